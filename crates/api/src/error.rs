@@ -8,7 +8,7 @@ use duramen_types::{FencingToken, HybridTime, Offset, batch};
 
 use crate::StreamRef;
 
-/// A failed operation: a stable code, a message that says what happened and what to do, and details for programs.
+/// A failed operation: a stable code, a message for people, and machine-readable details.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{message}")]
 pub struct Error {

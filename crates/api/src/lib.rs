@@ -1,4 +1,4 @@
-//! A node's requests, responses and errors. gRPC, HTTP, the admin port and embedding programs all use these types.
+//! A node's requests, responses and errors. gRPC, HTTP, the admin port and applications that embed a node all use these types.
 
 mod encoder;
 mod error;

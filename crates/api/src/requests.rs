@@ -8,7 +8,7 @@ use duramen_types::{
     ShardId, StreamConfig, StreamId, StreamName, TenantName, Term, TimestampPolicy,
 };
 
-/// A stream as its users name it.
+/// A stream's tenant and name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StreamRef {
     pub tenant: TenantName,
@@ -27,7 +27,7 @@ pub struct StreamInfo {
     pub stream: StreamRef,
     pub id: StreamId,
     pub shard: ShardId,
-    /// What was set explicitly.
+    /// The settings that were set explicitly.
     pub config: StreamConfig,
     /// The level for an append that doesn't specify one.
     pub acknowledgement: Acknowledgement,
@@ -45,7 +45,7 @@ pub struct StreamInfo {
     pub cursors: usize,
 }
 
-/// Changes of a stream's configuration: the outer `None` leaves a field alone, `Some(None)` returns it to the default.
+/// A change to a stream's configuration. The outer `None` keeps a field's value, and `Some(None)` resets it to the default.
 #[derive(Debug, Clone, Default)]
 pub struct StreamConfigPatch {
     pub acknowledgement: Option<Option<Acknowledgement>>,
@@ -60,7 +60,7 @@ pub struct StreamConfigPatch {
 #[derive(Debug, Clone)]
 pub struct StreamPage {
     pub streams: Vec<StreamInfo>,
-    /// Pass it as `after` for the next page; `None` when this was the last.
+    /// The value of `after` for the next page, or `None` on the last page.
     pub next: Option<StreamName>,
 }
 
@@ -98,7 +98,7 @@ pub(crate) fn record_bytes(record: &duramen_types::batch::Record) -> usize {
 pub struct AppendRequest {
     pub stream: StreamRef,
     pub payload: AppendPayload,
-    /// `None` takes the stream's default.
+    /// The acknowledgement level. `None` uses the stream's default.
     pub acknowledgement: Option<Acknowledgement>,
     /// Append only if the tail is at this offset.
     pub match_offset: Option<Offset>,
@@ -168,7 +168,7 @@ pub struct ReadRequest {
     pub seen: HybridTime,
 }
 
-/// A batch as it is served: its base offset filled in.
+/// A batch that a read returns, with its base offset filled in.
 #[derive(Debug, Clone)]
 pub struct ReadBatch {
     /// The encoded record batch.

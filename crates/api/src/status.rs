@@ -3,7 +3,7 @@
 use serde::Serialize;
 use utoipa::ToSchema;
 
-/// The verdict of a check, from best to worst.
+/// The result of a health check, ordered from best to worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Condition {
@@ -12,24 +12,24 @@ pub enum Condition {
     Unhealthy,
 }
 
-/// One check with how long it took and what it found.
+/// One health check, with its duration and result.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 pub struct Check {
     pub name: &'static str,
     pub condition: Condition,
     pub duration_seconds: f64,
-    /// What was found, and what to do where it is not `ok`.
+    /// What the check found. If the condition is not `ok`, it also says what to do.
     pub detail: String,
 }
 
-/// The worst condition of all checks, and each of them.
+/// The results of all health checks, and the worst condition among them.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 pub struct Health {
     pub condition: Condition,
     pub checks: Vec<Check>,
 }
 
-/// A node in one page.
+/// A summary of a node's state.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 pub struct Status {
     /// The release, and the commit that it was built from.
@@ -40,16 +40,16 @@ pub struct Status {
     pub data: String,
     pub archive: Option<String>,
     pub uptime_seconds: f64,
-    /// The node's hybrid time, microseconds since 1970.
+    /// The node's hybrid time, in microseconds since 1970.
     pub time: u64,
     pub shards: Vec<ShardStatus>,
     pub disk: DiskStatus,
-    /// The nodes of its cluster, as in `/cluster`; absent for a lone node.
+    /// The nodes of the cluster, as in `/cluster`. Absent on a single node.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub nodes: Vec<MemberStatus>,
 }
 
-/// One shard's watermarks; each is an exclusive end.
+/// A shard's log positions. Each position is an exclusive end.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 pub struct ShardStatus {
     pub shard: u16,
@@ -59,37 +59,37 @@ pub struct ShardStatus {
     pub flushed: u64,
     pub committed: u64,
     pub applied: u64,
-    /// The end of what is archived; 0 before the archive was opened after a start, and without one.
+    /// The end of the archived entries. It is 0 if there is no archive, or if the node has not opened it yet.
     pub archived: u64,
-    /// The first index that local segments still hold.
+    /// The first index that is still on the local disk.
     pub local_first: u64,
-    /// The effective time of the last applied entry, microseconds since 1970.
+    /// The effective time of the last applied entry, in microseconds since 1970.
     pub time: u64,
 }
 
-/// A cluster in one page, as one of its nodes knows it.
+/// A summary of the cluster's state, as seen by one node.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 pub struct ClusterStatus {
     pub cluster: String,
-    /// Every node is up and well, every shard has a leader, these are spread, and nobody lacks much.
+    /// True if every node is up and healthy, every shard has a leader, leadership is balanced, and no replica lags far behind.
     pub healthy: bool,
-    /// Shards are about to be handed over, so that each node leads as many.
+    /// True if leadership is about to be transferred, so that every node leads a similar number of shards.
     pub spreading: bool,
-    /// See `/rescued`.
+    /// The provisional windows whose records may be lost. See `/rescued`.
     pub possibly_lost: Vec<WindowStatus>,
     pub nodes: Vec<MemberStatus>,
     pub shards: Vec<GroupStatus>,
 }
 
-/// A cluster's status with its explanation; `/cluster` serves it.
+/// The cluster's status with its problems and warnings, as served by `/cluster`.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct ClusterReport {
     #[serde(flatten)]
     pub status: ClusterStatus,
-    /// Why the cluster is not healthy; empty if it is.
+    /// The reasons why the cluster is unhealthy. Empty if it is healthy.
     pub problems: Vec<Finding>,
-    /// What needs attention without making the cluster unhealthy.
+    /// Findings that need attention but don't make the cluster unhealthy.
     pub warnings: Vec<Finding>,
 }
 
@@ -105,9 +105,9 @@ impl ClusterReport {
 #[derive(Debug, Clone, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct Finding {
-    /// A stable name for programs, such as `node_unreachable`.
+    /// A stable, machine-readable code, such as `node_unreachable`.
     pub code: &'static str,
-    /// The node that it is about, if it is about one.
+    /// The affected node, if the finding concerns a single node.
     pub node: Option<u64>,
     pub message: String,
 }
@@ -122,7 +122,7 @@ impl Finding {
 #[derive(Debug, Clone, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct AcceptedTailLoss {
-    /// The node that votes again.
+    /// The node that is allowed to vote again.
     pub node: u64,
     /// The nodes that did not respond. Their disks may hold acknowledged records that the cluster now lacks.
     pub ignored_nodes: Vec<u64>,
@@ -138,26 +138,26 @@ impl AcceptedTailLoss {
 #[derive(Debug, Clone, Serialize, ToSchema)]
 pub struct MemberStatus {
     pub node: u64,
-    /// Where other nodes reach it.
+    /// The node's peer address.
     pub address: String,
-    /// Its `node.zone`.
+    /// The node's `node.zone` setting.
     pub zone: Option<String>,
-    /// `up`; `away` after 2 to 5 seconds without a response; `down` after 15.
+    /// The node's state: `up`, `away` after 2 to 5 seconds without a response, or `down` after 15 seconds.
     pub state: &'static str,
-    /// Since when it was not heard from; 0 for the one that answers.
+    /// The time since the node last responded. It is 0 for the reporting node.
     pub silent_seconds: Option<f64>,
-    /// Whether it counts for a majority; a new one learns the log first.
+    /// Whether the node counts towards a majority. A new node is a learner until it has caught up.
     pub voter: bool,
     pub version: Option<String>,
-    /// How many shards it leads.
+    /// The number of shards that the node leads.
     pub leads: usize,
-    /// Entries that it lacks, over all shards.
+    /// The node's replication lag in entries, summed over all shards.
     pub behind: u64,
-    /// Free space on its disk.
+    /// The free space on the node's disk.
     pub available_bytes: Option<u64>,
-    /// Bytes that the answering node has sent it since its own start.
+    /// The bytes that the reporting node has sent to this node since the reporting node started.
     pub sent_bytes: u64,
-    /// Why it leaves the leading to others, and what to do.
+    /// The reason why the node is ineligible to lead, and how to fix it.
     pub trouble: Option<String>,
 }
 
@@ -174,49 +174,51 @@ pub struct GroupStatus {
 pub struct ReplicaStatus {
     pub node: u64,
     pub voter: bool,
-    /// The end of its log, when it last said so.
+    /// The last reported end of the replica's log.
     pub received: u64,
-    /// The end of what it has synced, when it last said so.
+    /// The last reported end of the replica's fsynced entries.
     pub synced: u64,
-    /// Entries that it lacks.
+    /// The replica's lag in entries.
     pub behind: u64,
-    /// Their size, and the age of the oldest, as far as the answering node's log has them.
+    /// The lag in bytes. This and `behind_seconds`, the age of the oldest missing entry, cover only the entries that are still in the
+    /// reporting node's log.
     pub behind_bytes: u64,
     pub behind_seconds: f64,
 }
 
-/// A term whose leader answered `local` ahead of the commit, and then failed.
+/// A provisional window: a term whose leader acknowledged `local` appends before they were committed, and then failed.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 pub struct WindowStatus {
     pub shard: u16,
     pub term: u64,
-    /// The one that led.
+    /// The node that was the leader.
     pub node: u64,
     pub fate: WindowFate,
-    /// Provisional answers of this shard and term with a later time were displaced; all others hold. Microseconds since 1970.
+    /// Provisional acknowledgements from this shard and term were displaced if their time is later than this one. All others remain
+    /// valid. The unit is microseconds since 1970.
     pub time: u64,
-    /// At most so much was displaced, written within so long a time.
+    /// An upper bound on the displaced bytes. `most_seconds` is an upper bound on the period in which they were written.
     pub most_bytes: u64,
     pub most_seconds: f64,
-    /// What was rescued so far.
+    /// The records that have been rescued so far, by stream.
     pub streams: Vec<RescuedStream>,
-    /// Displaced records that were dropped.
+    /// The number of displaced records that were discarded because their stream had been deleted.
     pub records_of_deleted_streams: u64,
 }
 
-/// What became of a window's displaced records.
+/// The outcome for a provisional window's displaced records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum WindowFate {
-    /// If there are any, the disk of the node that led has them.
+    /// Any displaced records exist only on the former leader's disk.
     PossiblyLost,
-    /// All of them are accounted for.
+    /// All displaced records are accounted for.
     Rescued,
-    /// Possibly lost, and the node is not waited for.
+    /// Records may be lost, and the cluster has stopped waiting for the former leader.
     GivenUp,
 }
 
-/// A stream that took rescued records.
+/// A stream that received rescued records.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 pub struct RescuedStream {
     pub tenant: String,
@@ -231,44 +233,44 @@ pub struct DiskStatus {
     pub segments: usize,
     pub bytes: u64,
     pub available_bytes: u64,
-    /// Appends are refused because only the reserve is left.
+    /// True if appends are rejected because free space is down to the reserve.
     pub full: bool,
 }
 
-/// How far the archive is.
+/// The progress and health of archiving.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 pub struct ArchiveStatus {
     pub url: String,
     pub branch: String,
-    /// Nothing fails, as far as is known.
+    /// True if no archive operation is known to be failing.
     pub reachable: bool,
-    /// What fails now, and is tried again.
+    /// The operations that are currently failing. The node keeps retrying them.
     pub troubles: Vec<ArchiveTrouble>,
-    /// Entries committed and not yet archived, over all shards. Before the archive was opened after a start, that is what the
-    /// local log holds beyond the end that was known last: never less than what is not archived.
+    /// The number of committed entries that are not yet archived, summed over all shards. Until the node has opened the archive, this is
+    /// an upper bound that is based on the last known archive position.
     pub lag_entries: u64,
     pub lag_bytes: u64,
-    /// Age of the oldest user entry among them.
+    /// The age of the oldest unarchived user entry.
     pub lag_seconds: f64,
-    /// Every shard is closed through this hybrid time (microseconds since 1970): `--latest` restores to here.
+    /// The closed timestamp of all shards, in microseconds since 1970. `--latest` restores to this point in time.
     pub closed_through: Option<u64>,
     pub shards: Vec<ArchivedShard>,
 }
 
-/// A part of archiving that fails.
+/// A failing archive operation.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 pub struct ArchiveTrouble {
-    /// `opening`, `store`, `closing`, `shard 2`, `snapshot of shard 2`, `local retention of shard 2`.
+    /// The operation, such as `opening`, `store`, `closing`, `shard 2`, `snapshot of shard 2` or `local retention of shard 2`.
     pub part: String,
     pub message: String,
-    /// When it first failed since it last succeeded (microseconds since 1970).
+    /// The time of the first failure since the last success, in microseconds since 1970.
     pub since: u64,
 }
 
 #[derive(Debug, Clone, Serialize, ToSchema)]
 pub struct ArchivedShard {
     pub shard: u16,
-    /// The end of what is archived; `null` before the archive was opened after a start.
+    /// The end of the archived entries, or `null` if the node has not opened the archive yet.
     pub archived: Option<u64>,
     pub committed: u64,
     pub manifest: Option<u64>,

@@ -99,7 +99,7 @@ pub(crate) async fn query_with_timeout<T>(
     operation: impl Future<Output = Result<T>>,
 ) -> Result<T> {
     within(limit, operation).await.unwrap_or_else(|limit| {
-        let message = format!("no answer within the {limit:?} that the client allows; nothing was changed");
+        let message = format!("the request exceeded the client's deadline of {limit:?}; nothing was changed");
         Err(Error::new(Code::Unavailable, message))
     })
 }
@@ -117,8 +117,8 @@ async fn within<T>(
 /// The error for a mutation that timed out.
 pub(crate) fn unknown_outcome(limit: Duration) -> Error {
     let message = format!(
-        "no answer within {limit:?}: it may have been done or may still be. Look before repeating it, or repeat it \
-         with a producer stamp or match_offset"
+        "the request timed out after {limit:?} and may still take effect; check its outcome before you \
+         retry, unless it is an append with a producer id or match_offset"
     );
     Error::new(Code::UnknownOutcome, message)
 }

@@ -61,12 +61,12 @@ pub(crate) use validation::{RouteParameters, validate_request};
     servers((url = "http://127.0.0.1:7700", description = "A node on this machine")),
     security((), ("token" = [])),
     tags(
-        (name = "records", description = "Append and read"),
+        (name = "records", description = "Append and read records"),
         (name = "streams", description = "Named, totally ordered sequences of records"),
-        (name = "cursors", description = "Named consumer positions"),
-        (name = "tenants", description = "Namespaces"),
+        (name = "cursors", description = "Committed consumer offsets"),
+        (name = "tenants", description = "Namespaces for streams"),
         (name = "producers", description = "Idempotent producers"),
-        (name = "restore points", description = "Named instants"),
+        (name = "restore points", description = "Named points in time that you can restore to"),
     )
 )]
 struct Document;
@@ -97,7 +97,7 @@ fn parts() -> (Router<Arc<Edge>>, utoipa::openapi::OpenApi) {
 /// The OpenAPI document of the HTTP API as pretty-printed JSON. `/v1/openapi.json` serves the same document.
 pub fn openapi() -> String {
     let (_, document) = parts();
-    let mut text = document.to_pretty_json().expect("the document holds only what JSON can say");
+    let mut text = document.to_pretty_json().expect("the document is serialisable as JSON");
     text.push('\n');
     text
 }
@@ -120,18 +120,18 @@ pub(crate) fn router(edge: &Arc<Edge>) -> Router {
 
 /// Responds with 404 in the standard error format.
 async fn unknown_path(uri: axum::http::Uri) -> HttpError {
-    not_found(&uri, "/v1/openapi.json lists what there is")
+    not_found(&uri, "see /v1/openapi.json for the available routes")
 }
 
-/// A 404 error for `uri`. `instead` tells the client where to look.
-pub(crate) fn not_found(uri: &axum::http::Uri, instead: &str) -> HttpError {
-    let message = format!("there is nothing at {}: {instead}", redacted(uri.path()));
+/// A 404 error for `uri`. `hint` tells the client where to look.
+pub(crate) fn not_found(uri: &axum::http::Uri, hint: &str) -> HttpError {
+    let message = format!("no route matches {}; {hint}", redacted(uri.path()));
     HttpError::from(Error::new(Code::Unimplemented, message)).with_status(StatusCode::NOT_FOUND)
 }
 
 /// Responds with 405 in the standard error format.
 pub(crate) async fn unknown_method(method: axum::http::Method, uri: axum::http::Uri) -> HttpError {
-    let message = format!("{} does not take {method}", redacted(uri.path()));
+    let message = format!("{} does not support the method {method}", redacted(uri.path()));
     HttpError::from(Error::new(Code::Unimplemented, message)).with_status(StatusCode::METHOD_NOT_ALLOWED)
 }
 

@@ -39,8 +39,8 @@ const METRICS_UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(
-        "{address} ({key}) is in use by another process, perhaps by another node: stop that, or choose another \
-         address with {flag}"
+        "{address} ({key}) is in use by another process, possibly another node; stop that process or \
+         choose another address with {flag}"
     )]
     InUse { address: SocketAddr, key: &'static str, flag: &'static str },
     #[error("can't listen on {address} ({key}): choose another address with {flag}")]
@@ -51,7 +51,7 @@ pub enum Error {
         #[source]
         source: io::Error,
     },
-    #[error("the reflection service can't be set up")]
+    #[error("failed to set up the gRPC reflection service")]
     Reflection(#[from] tonic_reflection::server::Error),
     #[error("{0}")]
     Certificate(String),

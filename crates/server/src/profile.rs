@@ -27,19 +27,22 @@ pub(crate) async fn take(kind: &str, seconds: u64) -> Result<String> {
         _ => {
             return Err(Error::new(
                 Code::InvalidArgument,
-                format!("a profile is of cpu or heap, for 1 to {MAX_PROFILE_SECONDS} seconds"),
+                format!(
+                    "the profile kind must be cpu or heap, and the duration must be 1 to \
+                     {MAX_PROFILE_SECONDS} seconds"
+                ),
             ));
         }
     };
     let (_waiting, cancelled) = mpsc::channel::<()>();
     let taken = tokio::task::spawn_blocking(move || {
-        let _exclusive = PROFILER_LOCK.try_lock().ok_or("another one is being taken")?;
+        let _exclusive = PROFILER_LOCK.try_lock().ok_or("another profile is already being recorded")?;
         let stacks = watch(&|| _ = cancelled.recv_timeout(Duration::from_secs(seconds)));
         backtrace::clear_symbol_cache();
         stacks.map(folded)
     });
     let taken = taken.await.unwrap_or_else(|error| Err(error.to_string()));
-    taken.map_err(|reason| Error::new(Code::Unavailable, format!("no profile can be taken: {reason}")))
+    taken.map_err(|reason| Error::new(Code::Unavailable, format!("can't record a profile: {reason}")))
 }
 
 fn cpu(wait: &dyn Fn()) -> std::result::Result<Stacks, String> {

@@ -18,7 +18,10 @@ const MAX_PRODUCER_EPOCH: u16 = 32_767;
 
 pub(crate) fn producer_epoch(epoch: u32) -> Result<u16> {
     u16::try_from(epoch).ok().filter(|epoch| *epoch <= MAX_PRODUCER_EPOCH).ok_or_else(|| {
-        Error::new(Code::InvalidArgument, format!("the producer epoch {epoch} is above {MAX_PRODUCER_EPOCH}"))
+        Error::new(
+            Code::InvalidArgument,
+            format!("the producer epoch {epoch} exceeds the maximum of {MAX_PRODUCER_EPOCH}"),
+        )
     })
 }
 
@@ -27,7 +30,10 @@ pub(crate) fn seen(headers: &HeaderMap) -> Result<HybridTime> {
     let Some(value) = headers.get(SEEN_HEADER) else { return Ok(HybridTime::ZERO) };
     let micros = value.to_str().ok().and_then(|text| text.parse().ok());
     micros.map(HybridTime::from_micros).ok_or_else(|| {
-        let message = format!("{SEEN_HEADER} is not a hybrid time: send back what {TIME_HEADER} gave");
+        let message = format!(
+            "the header {SEEN_HEADER} is not a hybrid time; use a value from the response header \
+             {TIME_HEADER}"
+        );
         Error::new(Code::InvalidArgument, message)
     })
 }

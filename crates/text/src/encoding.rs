@@ -58,13 +58,15 @@ pub fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Option<String> {
 
 fn decode(bytes: Vec<u8>) -> Result<String, String> {
     match Bom::split(&bytes) {
-        Some((Bom::Utf32, _)) => return Err("it is written in UTF-32: save it as UTF-8".to_owned()),
+        Some((Bom::Utf32, _)) => {
+            return Err("the file is UTF-32, which is not supported; save it as UTF-8".to_owned());
+        }
         Some((Bom::Utf16(order), rest)) => {
             return utf16(rest, order.unit())
-                .ok_or("it is written in UTF-16, and damaged: save it as UTF-8".to_owned());
+                .ok_or("the file looks like UTF-16 but is malformed; save it as UTF-8".to_owned());
         }
         None if bytes.starts_with(b"\x1f\x8b") => {
-            return Err("it is packed with gzip: unpack it first".to_owned());
+            return Err("the file is compressed with gzip; decompress it first".to_owned());
         }
         Some((Bom::Utf8, _)) | None => {}
     }
@@ -73,7 +75,7 @@ fn decode(bytes: Vec<u8>) -> Result<String, String> {
         Err(error) => {
             let at = error.utf8_error().valid_up_to();
             let line = error.as_bytes().iter().take(at).filter(|byte| **byte == b'\n').count() + 1;
-            Err(format!("line {line} is not UTF-8: save the file as UTF-8"))
+            Err(format!("line {line} is not valid UTF-8; save the file as UTF-8"))
         }
     }
 }

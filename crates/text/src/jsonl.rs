@@ -35,7 +35,8 @@ const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 /// The error for a line that is not a valid record.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "not a record: {reason}; expected is {{\"timestamp\":…,\"key\":…,\"value\":…,\"headers\":[[\"name\",…]]}}"
+    "not a record: {reason}; the expected format is \
+     {{\"timestamp\":…,\"key\":…,\"value\":…,\"headers\":[[\"name\",…]]}}"
 )]
 pub struct Error {
     reason: String,
@@ -109,7 +110,7 @@ fn read<'a, T: Deserialize<'a>>(line: &'a [u8]) -> Result<T, String> {
     let line = line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line);
     serde_json::from_slice(line).map_err(|error| {
         // The input is a single line, and the caller reports its line number.
-        let reason = error.to_string().replace(" at line 1 column ", " in column ");
+        let reason = error.to_string().replace(" at line 1 column ", " at column ");
         match likely_cause(line, &error) {
             Some(cause) => format!("{reason}; {cause}"),
             None => reason,
@@ -119,23 +120,23 @@ fn read<'a, T: Deserialize<'a>>(line: &'a [u8]) -> Result<T, String> {
 
 fn likely_cause(line: &[u8], error: &serde_json::Error) -> Option<String> {
     if line.contains(&0) {
-        return Some("it holds bytes of 0, as UTF-16 does: save it as UTF-8".to_owned());
+        return Some("the line contains NUL bytes, so it may be UTF-16: save the input as UTF-8".to_owned());
     }
     if let Err(wrong) = std::str::from_utf8(line) {
         let (at, byte) = (wrong.valid_up_to(), line.get(wrong.valid_up_to())?);
         return Some(format!(
-            "byte 0x{byte:02X} in column {} is not UTF-8: if the text is from Windows, `iconv -f WINDOWS-1252 -t UTF-8` \
-             converts it",
+            "byte 0x{byte:02X} at column {} is not valid UTF-8: if the text is from Windows, convert it \
+             with `iconv -f WINDOWS-1252 -t UTF-8`",
             at + 1
         ));
     }
     let text = line.trim_ascii();
     let cause = match text.first()? {
         _ if text.contains(&b'\r') => {
-            "a carriage return alone ends no line: `tr '\\r' '\\n'` makes lines of such a file"
+            "lines must end with a newline, not a carriage return: convert them with `tr '\\r' '\\n'`"
         }
-        b'[' => "each element of an array belongs on a line of its own, as `jq -c '.[]'` writes them",
-        b'{' if error.is_eof() => "an object belongs on one line, as `jq -c .` writes it",
+        b'[' => "each record must be on its own line: split the array with `jq -c '.[]'`",
+        b'{' if error.is_eof() => "each object must be on a single line: reformat the input with `jq -c .`",
         _ => return None,
     };
     Some(cause.to_owned())
@@ -147,7 +148,7 @@ fn likely_cause(line: &[u8], error: &serde_json::Error) -> Option<String> {
 /// A parsed number may have lost digits. [`Fields::key`] preserves them.
 pub fn key(name: &str, value: Option<&serde_json::Value>) -> Result<Option<Bytes>, String> {
     match value {
-        None => Err(format!("it has no field {name:?} for the key")),
+        None => Err(format!("the key field {name:?} is missing")),
         Some(serde_json::Value::Null) => Ok(None),
         Some(serde_json::Value::String(text)) => Ok(Some(Bytes::copy_from_slice(text.as_bytes()))),
         Some(other) => Ok(Some(other.to_string().into())),
@@ -158,13 +159,13 @@ pub fn key(name: &str, value: Option<&serde_json::Value>) -> Result<Option<Bytes
 /// or an RFC 3339 string.
 pub fn timestamp(name: &str, value: Option<&serde_json::Value>) -> Result<i64, String> {
     match value {
-        Some(serde_json::Value::Number(number)) => {
-            number.as_i64().ok_or_else(|| format!("its field {name:?} is no whole number of milliseconds"))
-        }
+        Some(serde_json::Value::Number(number)) => number
+            .as_i64()
+            .ok_or_else(|| format!("the timestamp field {name:?} is not a whole number of milliseconds")),
         Some(serde_json::Value::String(text)) => {
             crate::when::parse_millis(text).map_err(|error| error.to_string())
         }
-        _ => Err(format!("its field {name:?} is no time: milliseconds since 1970, or RFC 3339")),
+        _ => Err(format!("the timestamp field {name:?} must be milliseconds since 1970 or an RFC 3339 time")),
     }
 }
 
@@ -201,7 +202,10 @@ struct Read<'a> {
 }
 
 #[derive(Deserialize)]
-#[serde(untagged, expecting = "a timestamp is a whole number of milliseconds since 1970, or RFC 3339")]
+#[serde(
+    untagged,
+    expecting = "a timestamp must be a whole number of milliseconds since 1970 or an RFC 3339 time"
+)]
 enum Time<'a> {
     Millis(i64),
     Text(#[serde(borrow)] Cow<'a, str>),
@@ -220,7 +224,7 @@ impl Time<'_> {
 
 /// Bytes in JSON: a string if they are valid UTF-8, and Base64 otherwise.
 #[derive(Serialize, Deserialize)]
-#[serde(untagged, expecting = "bytes are a string, {\"base64\":\"…\"} or null")]
+#[serde(untagged, expecting = "a key or value must be a string, {\"base64\":\"…\"} or null")]
 enum Value<'a> {
     Text(Cow<'a, str>),
     Binary(Binary),
@@ -246,8 +250,7 @@ impl<'a> Value<'a> {
             Self::Binary(binary) => match BASE64.decode(&binary.base64) {
                 Ok(bytes) => Ok(bytes.into()),
                 Err(_) => Err(Error {
-                    reason: "its base64 is wrong: it is of letters, digits, + and /, with = at its end"
-                        .to_owned(),
+                    reason: "invalid base64 (expected letters, digits, + and /, padded with =)".to_owned(),
                 }),
             },
         }

@@ -22,7 +22,7 @@ pub use self::unit::Unit;
 
 /// The error for text that is not a valid time. Its message lists the accepted formats.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not a time{reason}; write 2026-11-21T14:29:59Z{others}")]
+#[error("{text:?} is not a valid time{reason}; use a time like 2026-11-21T14:29:59Z{others}")]
 pub struct Error {
     text: String,
     /// The accepted formats other than RFC 3339.
@@ -48,7 +48,7 @@ pub fn parse(text: &str, now: HybridTime) -> Result<HybridTime, Error> {
         let ago = humantime::parse_duration(ago).map_err(|error| invalid_time(text, error.to_string()))?;
         return match u64::try_from(ago.as_micros()) {
             Ok(ago) if ago <= now.as_micros() => Ok(now.before(std::time::Duration::from_micros(ago))),
-            _ => Err(invalid_time(text, "it lies before 1970")),
+            _ => Err(invalid_time(text, "it is before 1970")),
         };
     }
     if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -56,7 +56,7 @@ pub fn parse(text: &str, now: HybridTime) -> Result<HybridTime, Error> {
             Ok(micros) if micros >= MIN_NUMERIC_MICROS => Ok(HybridTime::from_micros(micros)),
             Ok(_) => Err(invalid_time(
                 text,
-                "a number is one of microseconds since 1970, and this one is too small (are they seconds or milliseconds?)",
+                "the number is too small to be microseconds since 1970 (it may be seconds or milliseconds)",
             )),
             Err(error) => Err(invalid_time(text, error.to_string())),
         };
@@ -65,7 +65,7 @@ pub fn parse(text: &str, now: HybridTime) -> Result<HybridTime, Error> {
     let timestamp: Timestamp = text.parse().map_err(|_| invalid_time(text, without_zone(text)))?;
     match u64::try_from(timestamp.as_microsecond()) {
         Ok(micros) => Ok(HybridTime::from_micros(micros)),
-        Err(_) => Err(invalid_time(text, "it lies before 1970")),
+        Err(_) => Err(invalid_time(text, "it is before 1970")),
     }
 }
 
@@ -83,7 +83,7 @@ pub fn parse_millis(text: &str) -> Result<i64, Error> {
 
 fn without_zone(text: &str) -> &'static str {
     let is_local = text.parse::<jiff::civil::DateTime>().is_ok();
-    if is_local { "it has no zone (add Z for UTC)" } else { "" }
+    if is_local { "it has no time zone (add Z for UTC)" } else { "" }
 }
 
 /// Formats a time as RFC 3339 in UTC with microsecond precision, which [`parse`] reads back exactly. A time after the year 9999 is

@@ -164,7 +164,7 @@ pub(crate) fn size(record: &RecordRef<'_>) -> usize {
 }
 
 fn corruption(served: &ReadBatch, error: &duramen_types::batch::Error) -> Error {
-    Error::new(Code::Corruption, format!("the batch at offset {} can't be decoded: {error}", served.base))
+    Error::new(Code::Corruption, format!("failed to decode the batch at offset {}: {error}", served.base))
 }
 
 #[cfg(test)]

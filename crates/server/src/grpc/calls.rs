@@ -61,7 +61,7 @@ pub(super) async fn configure_stream(
     message: v1::ConfigureStreamRequest,
 ) -> Result<v1::StreamInfo> {
     let stream = traced_stream(&message.tenant, &message.stream)?;
-    let patch = message.patch.ok_or_else(|| convert::invalid("a change needs its patch"))?;
+    let patch = message.patch.ok_or_else(|| convert::invalid("the field `patch` is required"))?;
     let patch = convert::config_patch(&patch)?;
     Ok(convert::stream_info(&guard.configure_stream(&stream, patch).await?))
 }

@@ -47,7 +47,7 @@ where
 {
     M::try_from(number)
         .map(Into::into)
-        .map_err(|_| invalid(format!("{of} {number} is not known to this node")))
+        .map_err(|_| invalid(format!("this node does not support {of} {number}")))
 }
 
 fn acknowledgement(number: i32) -> Result<Option<Acknowledgement>> {
@@ -143,7 +143,7 @@ pub(super) fn restore_point(info: &RestorePointInfo) -> v1::RestorePoint {
 fn add(encoder: &mut Encoder, encoded: Bytes) -> Result<()> {
     encoder.check_size(encoded.len(), encoded.len() / MAX_PROTOBUF_OVERHEAD)?;
     let record = v1::Record::decode(encoded)
-        .map_err(|error| invalid(format!("a record can't be decoded as a duramen.v1.Record: {error}")))?;
+        .map_err(|error| invalid(format!("failed to decode a record as duramen.v1.Record: {error}")))?;
     encoder.push(Record {
         key: record.key,
         value: record.value,
@@ -171,7 +171,7 @@ pub(super) fn append(
             AppendPayload::Encoder(encoder)
         }
         Some(Payload::EncodedBatch(batch)) => AppendPayload::Encoded(batch),
-        None => return Err(invalid("an append needs records or an encoded_batch")),
+        None => return Err(invalid("an append requires either `records` or `encoded_batch`")),
     };
     Ok(AppendRequest {
         stream,
@@ -199,12 +199,12 @@ pub(super) fn ack(appended: &Appended) -> v1::AppendAck {
 pub(super) fn read(request: v1::ReadRequest, seen: HybridTime) -> Result<(ReadRequest, v1::ReadFormat)> {
     use v1::read_request::From;
     let format = v1::ReadFormat::try_from(request.format)
-        .map_err(|_| invalid(format!("read format {} is not known to this node", request.format)))?;
+        .map_err(|_| invalid(format!("this node does not support read format {}", request.format)))?;
     if request.limit_records == Some(0) || request.limit_bytes == Some(0) {
         return Err(invalid("limit_records and limit_bytes must be at least 1"));
     }
     if request.follow && request.as_of.is_some() {
-        return Err(invalid("follow and as_of exclude each other: the past gets no new records"));
+        return Err(invalid("follow can't be combined with as_of"));
     }
     let from = match request.from {
         None | Some(From::Earliest(_)) => ReadFrom::Earliest,

@@ -44,7 +44,8 @@ impl<M: Message + Default> Incoming<M> {
     /// Opens the request stream of a client-streaming call.
     pub(super) fn requests(request: http::Request<Body>) -> Result<Request<Self>, Status> {
         if request.headers().get("grpc-encoding").is_some_and(|encoding| encoding != IDENTITY_ENCODING) {
-            let what = "compressed messages are not taken: send them as they are (a batch may be compressed in itself)";
+            let what = "gRPC message compression is not supported; disable it, and compress the record batch \
+                 instead";
             let mut status = Status::unimplemented(what);
             status
                 .metadata_mut()
@@ -57,10 +58,12 @@ impl<M: Message + Default> Incoming<M> {
     /// Receives the request of a call whose client sends exactly one message.
     pub(super) async fn request(request: http::Request<Body>) -> Result<Request<M>, Status> {
         let (metadata, extensions, mut messages) = Self::requests(request)?.into_parts();
-        let message =
-            messages.next().await?.ok_or_else(|| Status::unimplemented("the call has no request"))?;
+        let message = messages
+            .next()
+            .await?
+            .ok_or_else(|| Status::unimplemented("the call contains no request message"))?;
         if messages.next().await?.is_some() {
-            return Err(Status::unimplemented("the call has more than one request"));
+            return Err(Status::unimplemented("the call contains more than one request message"));
         }
         Ok(Request::from_parts(metadata, extensions, message))
     }
@@ -77,13 +80,14 @@ impl<M: Message + Default> Incoming<M> {
         let Some(mut prefix) = self.take(GRPC_PREFIX_BYTES).await? else { return Ok(None) };
         if prefix.get_u8() != 0 {
             return Err(Status::internal(
-                "a message is marked as compressed, and the call names no encoding",
+                "a message is marked as compressed, but the call specifies no encoding",
             ));
         }
         let length = usize::try_from(prefix.get_u32()).unwrap_or(usize::MAX);
         if length > MAX_MESSAGE_BYTES {
             let what = format!(
-                "a message has {length} bytes, where {MAX_MESSAGE_BYTES} are the most: send less at once"
+                "a message of {length} bytes exceeds the limit of {MAX_MESSAGE_BYTES} bytes; send smaller \
+                 batches"
             );
             return Err(Status::out_of_range(what));
         }
@@ -129,7 +133,7 @@ pub(super) struct Outgoing {
 impl Outgoing {
     /// Writes the prefix of a message. The caller must then write exactly `length` bytes.
     pub(super) fn begin(&mut self, length: usize) {
-        let length = u32::try_from(length).expect("what is read or answered at once is far below 4 GiB");
+        let length = u32::try_from(length).expect("a single message is far smaller than 4 GiB");
         self.open.put_u8(0);
         self.open.put_u32(length);
     }

@@ -21,7 +21,7 @@ pub(super) fn page<T>(
     token: &str,
 ) -> Result<(Vec<T>, String)> {
     if token.len() > 255 {
-        return Err(invalid("the page token is none that this node gave"));
+        return Err(invalid("invalid page token; use the next_page_token of the previous page"));
     }
     items.sort_by(|a, b| name(a).cmp(name(b)));
     let mut rest = items.split_off(items.partition_point(|item| name(item) <= token));

@@ -50,7 +50,7 @@ pub(super) fn messages(
                 loop {
                     let news = tokio::select! {
                         () = edge.stopping.cancelled(), if follow => {
-                            let what = "the node is stopping: go on from the last next_offset";
+                            let what = "the node is stopping; resume the read from the last next_offset";
                             Ok(Some(Err(Error::new(Code::Unavailable, what))))
                         }
                         news = tokio::time::timeout(HEARTBEAT_INTERVAL, next.as_mut()) => news,

@@ -84,7 +84,7 @@ async fn admit(
     loop {
         let message = tokio::select! {
             () = edge.stopping.cancelled() => {
-                let error = Error::new(Code::Unavailable, "the node is stopping: go on in a new session");
+                let error = Error::new(Code::Unavailable, "the node is stopping; open a new session to continue");
                 // Sending fails only if the client has disconnected.
                 let _ = queue.send(Pending::End(error_status(&edge, &guard, error))).await;
                 return;
@@ -111,7 +111,8 @@ async fn admit(
 /// Admits an append, which fixes its order in its stream. Returns a future that waits for the acknowledgement.
 async fn start(guard: &Guard, session: &mut Session, append: Option<v1::AppendRequest>) -> PendingAck {
     let admitted = async {
-        let append = append.ok_or_else(|| convert::invalid("a request of a session needs its append"))?;
+        let append =
+            append.ok_or_else(|| convert::invalid("the field `append` is required in a session request"))?;
         let append = convert::append(append, |stream| guard.encoder(stream))?;
         session.admit(append).await
     };

@@ -27,31 +27,35 @@ const FENCING_TOKEN: &str = "duramen-fencing-token";
 const PRODUCER: &str = "duramen-producer";
 const KEY: &str = "duramen-key";
 
-/// How records are appended. Some of it may come as a request header instead, which is named there.
+/// The query parameters of an append. Some can also be sent as request headers.
 #[derive(Debug, Default, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(default)]
 pub(super) struct AppendQuery {
-    /// What the answer waits for; by default what the stream says. Header `duramen-ack`.
+    /// The acknowledgement level. The default is the stream's level. Can also be sent as the header `duramen-ack`.
     #[param(inline, value_type = Option<Ack>)]
     ack: Option<Acknowledgement>,
-    /// Append only if the stream's tail is this offset, else 412. Header `duramen-match-offset`.
+    /// Makes the append conditional: it fails with 412 unless the stream's tail is at this offset. Can also be sent as the header
+    /// `duramen-match-offset`.
     match_offset: Option<u64>,
-    /// The stream's fencing token, where it has one. Header `duramen-fencing-token`, which stays out of logs of URLs.
+    /// The stream's fencing token, which is required if the stream has one. Send it as the header `duramen-fencing-token` to keep it out
+    /// of URL logs.
     fencing_token: Option<String>,
-    /// An idempotent producer's stamp, `id:epoch:sequence`, like `17:0:42`. The id comes from `POST /v1/producers`: one of your own
-    /// choice may be given to somebody else. `sequence` counts records. Header `duramen-producer`.
+    /// Makes the append idempotent. The format is `id:epoch:sequence`, such as `17:0:42`, where `sequence` counts records. Get the id
+    /// from `POST /v1/producers`, because an id that you invent may be allocated to another producer. Can also be sent as the header
+    /// `duramen-producer`.
     producer: Option<String>,
-    /// Takes the body as it is: of NDJSON each line is one value, of JSON the whole document is.
+    /// Stores the body without parsing it as records. Each line of NDJSON becomes one value, and a JSON document becomes a single value.
     raw: bool,
-    /// The key of a raw body's record. Header `duramen-key`.
+    /// The key of raw records. Can also be sent as the header `duramen-key`.
     key: Option<String>,
-    /// The timestamp of raw records, in milliseconds since 1970; by default the time of arrival.
+    /// The timestamp of raw records, in milliseconds since 1970. The default is the arrival time.
     timestamp: Option<i64>,
-    /// Of raw NDJSON: the member of each line that is its record's key, a text without its quotes and anything else as it stands.
+    /// For raw NDJSON, the field of each line to use as the record's key. A string is used without its quotes, and any other value is
+    /// used as written.
     key_field: Option<String>,
-    /// Of raw NDJSON: the member of each line that is its record's timestamp, in milliseconds since 1970 or RFC 3339. Numbers that look
-    /// like seconds are refused.
+    /// For raw NDJSON, the field of each line to use as the record's timestamp, in milliseconds since 1970 or RFC 3339. A number that
+    /// looks like seconds is rejected.
     timestamp_field: Option<String>,
 }
 
@@ -62,13 +66,13 @@ pub(crate) struct AppendedJson {
     first_offset: u64,
     /// The offset after the last record.
     next_offset: u64,
-    /// The hybrid time of the append, microseconds since 1970.
+    /// The hybrid time of the append, in microseconds since 1970.
     time: u64,
-    /// The leader's term that wrote it.
+    /// The Raft term of the leader that acknowledged the append.
     term: u64,
-    /// True where a `local` append was answered before its commit: if the leader fails now, the records move to other offsets.
+    /// True if a `local` append was acknowledged before it was committed. If the leader fails now, the records move to other offsets.
     provisional: bool,
-    /// True where the stream had the records already, and this is their first answer again.
+    /// True if the stream already had these records, so nothing was appended. The offsets are those of the original append.
     duplicate: bool,
 }
 
@@ -85,23 +89,25 @@ impl From<Appended> for AppendedJson {
     }
 }
 
-/// Appends records, all of them or none.
+/// Appends records atomically.
 ///
-/// The content type says what the body is: `application/json` an object with `records`; `application/x-ndjson` one
-/// record object a line; anything else is one record whose value is the body, byte by byte. `curl -d` and some libraries say that JSON is a
-/// form (`application/x-www-form-urlencoded`): with `records` in it that is refused, as it would become one record.
+/// The content type determines how the body is parsed. `application/json` is an object with a `records` array. `application/x-ndjson` has
+/// one record object per line. With any other content type, the whole body becomes the value of one record.
+///
+/// `curl -d` and some libraries label JSON as a form (`application/x-www-form-urlencoded`). Such a body is rejected if it has a `records`
+/// field, because it would otherwise be stored as a single record.
 #[utoipa::path(
     post, path = "/v1/tenants/{tenant}/streams/{stream}/records", tag = "records",
     params(("tenant" = String, Path), ("stream" = String, Path), AppendQuery),
     request_body(content((RecordsIn = "application/json"), (RecordIn = "application/x-ndjson"), (String = "application/octet-stream"))),
     responses(
-        (status = 200, description = "Appended, as durable as asked for", body = AppendedJson),
+        (status = 200, description = "The records were appended and have reached the requested acknowledgement level", body = AppendedJson),
         (status = 409, description = "`producer_fenced`, `out_of_order_sequence`, `unknown_producer`", body = ErrorBody),
-        (status = 408, description = "`unavailable`: the body stopped coming", body = ErrorBody),
+        (status = 408, description = "`unavailable`: the request body timed out", body = ErrorBody),
         (status = 412, description = "`offset_mismatch` with the actual `tail`, or `fenced`", body = ErrorBody),
         (status = 413, description = "`record_too_large` or `batch_too_large`", body = ErrorBody),
-        (status = 429, description = "`resource_exhausted` or `rate_limited`: try again after `Retry-After`", body = ErrorBody),
-        (status = 504, description = "`unknown_outcome`: it may have been appended", body = ErrorBody),
+        (status = 429, description = "`resource_exhausted` or `rate_limited`: retry after the delay in `Retry-After`", body = ErrorBody),
+        (status = 504, description = "`unknown_outcome`: the records may have been appended", body = ErrorBody),
         (status = "default", description = "Any other error", body = ErrorBody),
     )
 )]
@@ -153,7 +159,7 @@ fn text<'h>(headers: &'h HeaderMap, name: &str) -> Result<Option<&'h str>, HttpE
     // Header values are bytes; names and tokens are UTF-8.
     std::str::from_utf8(value.as_bytes())
         .map(Some)
-        .map_err(|_| HttpError::invalid(format!("the header {name} is not UTF-8")))
+        .map_err(|_| HttpError::invalid(format!("the header {name} is not valid UTF-8")))
 }
 
 /// Rejects an unknown `duramen-` header. Otherwise a misspelled condition or fencing token would be silently ignored.
@@ -167,7 +173,7 @@ fn check_header_names(headers: &HeaderMap) -> Result<(), HttpError> {
         Some(name) => {
             let taken = APPEND_HEADERS.join(", ");
             Err(HttpError::invalid(format!(
-                "there is no header {}: an append takes {taken}",
+                "unknown header {}; an append accepts {taken}",
                 quote_truncated(name)
             )))
         }
@@ -179,18 +185,19 @@ impl AppendOptions {
         check_header_names(headers)?;
         let acknowledgement = match (query.ack, text(headers, ACK)?) {
             (None, Some(name)) => Some(Acknowledgement::parse(name).ok_or_else(|| {
-                HttpError::invalid(format!("{ACK} is {name:?}: write local, quorum or archived"))
+                HttpError::invalid(format!(
+                    "invalid value {name:?} for {ACK}: expected local, quorum or archived"
+                ))
             })?),
             (ack, _) => ack,
         };
-        let match_offset =
-            match (query.match_offset, text(headers, MATCH_OFFSET)?) {
-                (Some(offset), _) => Some(Offset::new(offset)),
-                (None, Some(offset)) => Some(offset.parse().map_err(|_| {
-                    HttpError::invalid(format!("{MATCH_OFFSET} is {offset:?}: write an offset"))
-                })?),
-                (None, None) => None,
-            };
+        let match_offset = match (query.match_offset, text(headers, MATCH_OFFSET)?) {
+            (Some(offset), _) => Some(Offset::new(offset)),
+            (None, Some(offset)) => Some(offset.parse().map_err(|_| {
+                HttpError::invalid(format!("invalid value {offset:?} for {MATCH_OFFSET}: expected an offset"))
+            })?),
+            (None, None) => None,
+        };
         let token = query.fencing_token.as_deref().or(text(headers, FENCING_TOKEN)?);
         let producer = query.producer.as_deref().or(text(headers, PRODUCER)?);
         Ok(Self {
@@ -211,7 +218,7 @@ fn parse_producer(text: &str) -> Result<Producer, HttpError> {
         parts.next().is_none().then_some((id, epoch, sequence))
     })();
     let (id, epoch, sequence) = producer.ok_or_else(|| {
-        HttpError::invalid(format!("the producer {text:?} is not id:epoch:sequence, like 17:0:42"))
+        HttpError::invalid(format!("invalid producer {text:?}: expected id:epoch:sequence, such as 17:0:42"))
     })?;
     Ok(Producer { id, epoch: crate::request::producer_epoch(epoch)?, sequence })
 }

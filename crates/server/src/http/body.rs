@@ -68,14 +68,12 @@ impl<'r> BodyFormat<'r> {
         let has_fields = key_field.is_some() || timestamp_field.is_some();
         if has_fields && !(raw && kind == MediaType::Lines) {
             return Err(HttpError::invalid(
-                "key_field and timestamp_field are for lines of JSON: send them as application/x-ndjson, \
-                 with raw=true",
+                "key_field and timestamp_field require raw=true and Content-Type application/x-ndjson",
             ));
         }
         if (key.is_some() && key_field.is_some()) || (timestamp.is_some() && timestamp_field.is_some()) {
             return Err(HttpError::invalid(
-                "a record has one key and one timestamp: write key or key_field, timestamp or \
-                 timestamp_field",
+                "key can't be combined with key_field, and timestamp can't be combined with timestamp_field",
             ));
         }
         if !raw
@@ -83,7 +81,8 @@ impl<'r> BodyFormat<'r> {
             && (key.is_some() || timestamp.is_some())
         {
             return Err(HttpError::invalid(
-                "key and timestamp are for raw records: write them into the records themselves",
+                "the key and timestamp parameters apply only to raw records; set these fields in each \
+                 record instead",
             ));
         }
         Ok(Self { headers, kind, raw, raw_options })
@@ -100,9 +99,9 @@ impl<'r> BodyFormat<'r> {
             && text::to_utf8(body.clone(), self.headers).is_ok_and(|body| has_records(&body))
         {
             return Err(HttpError::invalid(
-                "the body is JSON with records, and its Content-Type says that it is a form, which would \
-                 be one record: send it as application/json, as curl --json does (or with raw=true, to \
-                 append it as it stands)",
+                "the body contains JSON records, but its Content-Type is a form, so it would be stored as \
+                 one record; send it as application/json (curl --json), or set raw=true to store it \
+                 unchanged",
             ));
         }
         if matches!(self.kind, MediaType::WebForm | MediaType::Bytes) {
@@ -147,7 +146,7 @@ impl<'r> BodyFormat<'r> {
                 reject(
                     body,
                     format!(
-                        "{what} (each line is a record of its own, or with raw=true a value as it stands)"
+                        "{what} (each line must be a record object; set raw=true to store lines unchanged)"
                     ),
                 )
             })?;
@@ -191,20 +190,20 @@ fn timestamp(name: &str, field: Option<Field<'_>>) -> Result<i64, String> {
     let text = match &field {
         Some(Field::Text(text)) => &**text,
         Some(Field::Json(json)) => *json,
-        None => return Err(format!("it has no field {name:?} for the timestamp")),
+        None => return Err(format!("the timestamp field {name:?} is missing")),
     };
     match Unit::likely(text) {
         _ if Unit::is_date(text) => Err(format!(
-            "its field {name:?} is {text}, which looks like a date: write milliseconds since 1970, or a time \
-             like 2026-11-21T00:00:00Z"
+            "the timestamp field {name:?} is {text}, which looks like a date; use milliseconds since 1970 \
+             or a time like 2026-11-21T00:00:00Z"
         )),
         Some(unit) if unit != Unit::Milliseconds => Err(format!(
-            "its field {name:?} is {text}, which looks like {unit} since 1970: write milliseconds, or a \
-             time like 2026-11-21T14:29:59Z"
+            "the timestamp field {name:?} is {text}, which looks like {unit} since 1970; use milliseconds \
+             or a time like 2026-11-21T14:29:59Z"
         )),
         _ => Unit::whole_millis(text).map_or_else(|| when::parse_millis(text), Ok).map_err(|_| {
             format!(
-                "its field {name:?} is {}: write milliseconds since 1970, or a time like \
+                "the timestamp field {name:?} is {}; use milliseconds since 1970 or a time like \
                  2026-11-21T14:29:59Z",
                 quote_truncated(text)
             )
@@ -213,7 +212,7 @@ fn timestamp(name: &str, field: Option<Field<'_>>) -> Result<i64, String> {
 }
 
 fn no_records() -> HttpError {
-    Error::new(Code::EmptyBatch, "the body holds no record: an append has at least one").into()
+    Error::new(Code::EmptyBatch, "the body contains no records; an append needs at least one").into()
 }
 
 /// The lines of a body without their line endings. They share the body's memory.
@@ -306,7 +305,7 @@ impl<'de, F: FnMut(RecordIn) -> Result<(), ()>> Visitor<'de> for DocumentVisitor
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object with records")
+        f.write_str("an object with a records field")
     }
 
     fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<(), A::Error> {
@@ -345,7 +344,7 @@ impl<'de, F: FnMut(RecordIn) -> Result<(), ()>> Visitor<'de> for RecordsVisitor<
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<(), A::Error> {
         while let Some(record) = list.next_element()? {
             // The callback keeps the actual error.
-            (self.0)(record).map_err(|()| A::Error::custom("a record was refused"))?;
+            (self.0)(record).map_err(|()| A::Error::custom("a record was rejected"))?;
         }
         Ok(())
     }

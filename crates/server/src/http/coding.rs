@@ -37,7 +37,8 @@ impl Coding {
         let transfer_codings = named(headers, header::TRANSFER_ENCODING);
         if transfer_codings.split(',').any(|coding| !matches!(coding.trim(), "" | "identity" | "chunked")) {
             return Err(HttpError::invalid(format!(
-                "the body's Transfer-Encoding is {}: send it as it is or in chunks, and name a coding in Content-Encoding",
+                "unsupported Transfer-Encoding {}; only chunked is supported, so use Content-Encoding for \
+                 compression",
                 quote_truncated(&transfer_codings)
             )));
         }
@@ -51,8 +52,8 @@ impl Coding {
             (Some("deflate"), None) => Ok(Some(Self::Deflate)),
             (Some("zstd"), None) => Ok(Some(Self::Zstd)),
             _ => Err(HttpError::invalid(format!(
-                "the body's Content-Encoding is {}, which is not unpacked here: send one of {SUPPORTED_CODINGS}, or the body as it is \
-                 without this header",
+                "unsupported Content-Encoding {}; use one of {SUPPORTED_CODINGS}, or send the body \
+                 uncompressed",
                 quote_truncated(&named)
             ))),
         }
@@ -72,8 +73,8 @@ impl Coding {
             Ok(Some(decompressed)) => Ok(decompressed.into()),
             Ok(None) => Err(DecompressError::TooLarge),
             Err(error) => Err(DecompressError::Corrupt(HttpError::invalid(format!(
-                "the body is not the {self:?} that its header Content-Encoding says, or is damaged ({error}): pack it anew, or \
-                 leave the header out"
+                "failed to decompress the body as {self:?} ({error}); check that it matches the \
+                 Content-Encoding header"
             )))),
         }
     }
@@ -112,7 +113,7 @@ fn inflate(compressed: &[u8], limit: usize) -> io::Result<Option<Vec<u8>>> {
             return if is_all {
                 Ok(Some(decompressed))
             } else {
-                Err(io::Error::other("more bytes follow its end"))
+                Err(io::Error::other("unexpected data after the end of the compressed stream"))
             };
         }
         if (taken, decompressed.len()) == (before, had) {

@@ -17,17 +17,17 @@ use super::query::Query;
 use super::streams::{WhenQuery, stream_ref};
 use crate::edge::Edge;
 
-/// A named consumer position with its lag.
+/// A cursor: a consumer's committed offset, with its lag.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct CursorJson {
     cursor: String,
-    /// The next offset to read.
+    /// The offset of the next record to read.
     offset: u64,
-    /// Hybrid time of the commit, microseconds since 1970.
+    /// The hybrid time of the last commit, in microseconds since 1970.
     committed: u64,
-    /// Records between the cursor and the tail.
+    /// The number of records between the cursor and the tail.
     lag_records: u64,
-    /// Age of the oldest record that is still to be read; 0 without lag.
+    /// The age of the oldest unread record, or 0 if there is no lag.
     lag_seconds: f64,
 }
 
@@ -43,18 +43,18 @@ impl From<CursorInfo> for CursorJson {
     }
 }
 
-/// All cursors of a stream, by name.
+/// All cursors of a stream, sorted by name.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct CursorsJson {
     cursors: Vec<CursorJson>,
 }
 
-/// A position to commit.
+/// An offset to commit.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(example = json!(example(PositionJson::EXAMPLE)))]
 pub(crate) struct PositionJson {
-    /// The next offset to read, from 0 through the tail.
+    /// The offset of the next record to read. It can be anything from 0 to the tail.
     offset: u64,
 }
 
@@ -82,7 +82,7 @@ pub(super) async fn list_cursors(
     Ok(Json(CursorsJson { cursors: cursors.into_iter().map(Into::into).collect() }))
 }
 
-/// Reads a cursor.
+/// Returns a cursor's offset and lag.
 #[utoipa::path(
     get, path = "/v1/tenants/{tenant}/streams/{stream}/cursors/{cursor}", tag = "cursors",
     params(("tenant" = String, Path), ("stream" = String, Path), ("cursor" = String, Path), WhenQuery),
@@ -103,14 +103,16 @@ pub(super) async fn get_cursor(
     Ok(Json(info.into()))
 }
 
-/// Sets a cursor, creating it where needed; backwards too.
+/// Commits a cursor.
+///
+/// The cursor is created if it does not exist. It can also be moved backwards.
 #[utoipa::path(
     put, path = "/v1/tenants/{tenant}/streams/{stream}/cursors/{cursor}", tag = "cursors",
     params(("tenant" = String, Path), ("stream" = String, Path), ("cursor" = String, Path)),
     request_body = PositionJson,
     responses(
-        (status = 200, description = "The cursor as it is then", body = CursorJson),
-        (status = 416, description = "`out_of_range`: beyond the tail, which is `tail`", body = ErrorBody),
+        (status = 200, description = "The updated cursor", body = CursorJson),
+        (status = 416, description = "`out_of_range`: the offset is beyond `tail`", body = ErrorBody),
         (status = "default", description = "Any other error", body = ErrorBody),
     )
 )]
@@ -128,7 +130,7 @@ pub(super) async fn commit_cursor(
     delete, path = "/v1/tenants/{tenant}/streams/{stream}/cursors/{cursor}", tag = "cursors",
     params(("tenant" = String, Path), ("stream" = String, Path), ("cursor" = String, Path)),
     responses(
-        (status = 204, description = "The cursor is gone", headers(("duramen-committed" = u64, description = "When, microseconds since 1970"))),
+        (status = 204, description = "The cursor was deleted", headers(("duramen-committed" = u64, description = "The commit time, in microseconds since 1970"))),
         (status = 404, description = "`unknown_cursor`", body = ErrorBody),
         (status = "default", description = "Any other error", body = ErrorBody),
     )

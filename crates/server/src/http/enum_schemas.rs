@@ -23,7 +23,7 @@ macro_rules! schema {
     };
 }
 
-schema!(Ack: Acknowledgement, "A level of acknowledgement.");
-schema!(CompressionJson: Compression, "How archived blocks are compressed.");
-schema!(TimestampsJson: TimestampPolicy, "Whose time a record carries.");
-schema!(RescueJson: RescuePolicy, "Where records go that were acknowledged `local` and then displaced by another leader's log.");
+schema!(Ack: Acknowledgement, "How durable an append must be before it is acknowledged.");
+schema!(CompressionJson: Compression, "The compression of a stream's blocks in the archive.");
+schema!(TimestampsJson: TimestampPolicy, "The source of a record's timestamp.");
+schema!(RescueJson: RescuePolicy, "Where to append `local` records that were displaced by a leader change and then rescued.");

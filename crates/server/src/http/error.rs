@@ -29,26 +29,25 @@ pub(crate) struct HttpError {
 #[derive(Debug, Clone)]
 pub(super) struct ErrorExtension(pub(super) Error);
 
-/// An error as JSON.
+/// The body of an error response.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct ErrorBody {
     pub(crate) error: ErrorDetail,
 }
 
-/// What went wrong. Programs act on `code`, the two flags and the positions, never on `message`.
+/// The details of an error. Base your error handling on `code` and the other fields, and never on `message`.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct ErrorDetail {
-    /// Stable.
+    /// The stable error code.
     #[schema(value_type = String, example = "offset_mismatch")]
     code: &'static str,
-    /// What happened, where, what to do.
+    /// A description of the error for people. Its wording can change between releases.
     message: String,
-    /// Whether the same request may succeed later. A repeat is safe only if `may_have_had_effect` is false or the
-    /// request is idempotent.
+    /// Whether the same request may succeed later. A retry is safe only if `may_have_had_effect` is false or the request is idempotent.
     retryable: bool,
-    /// Whether the request may have been carried out in spite of this answer.
+    /// Whether the request may have taken effect, or may still do so, despite this error.
     may_have_had_effect: bool,
-    /// The stream's tail: the offset that the next record gets.
+    /// The stream's tail: the offset that the next record will get.
     #[serde(skip_serializing_if = "Option::is_none")]
     tail: Option<u64>,
     /// The stream's first readable offset.
@@ -63,21 +62,21 @@ pub(crate) struct ErrorDetail {
     /// The stream's current fencing token.
     #[serde(skip_serializing_if = "Option::is_none")]
     fencing_token: Option<String>,
-    /// The limit that was met: bytes for `record_too_large` and `batch_too_large`, a number for `limit_reached`.
+    /// The limit that was reached: bytes for `record_too_large` and `batch_too_large`, or a count for `limit_reached`.
     #[serde(skip_serializing_if = "Option::is_none")]
     limit: Option<u64>,
-    /// Which record of the batch is meant, from 0.
+    /// The zero-based index of the record in the batch that caused the error.
     #[serde(skip_serializing_if = "Option::is_none")]
     record: Option<u32>,
-    /// The hybrid time in question, microseconds since 1970: of the existing restore point, or for `not_covered` and
-    /// `future_time` the nearest instant that can be asked for.
+    /// A hybrid time in microseconds since 1970. For `restore_point_exists`, it is the time of the existing restore point. For
+    /// `not_covered` and `future_time`, it is the nearest time that you can request.
     #[serde(skip_serializing_if = "Option::is_none")]
     time: Option<u64>,
-    /// Where an append is committed and only what it was to wait for is missing, as with `ack=archived`: the offset of its first
-    /// record. Don't send it again.
+    /// The offset of the first record, if the append was committed but did not reach the requested acknowledgement level. This can happen
+    /// with `ack=archived`. Don't retry such an append.
     #[serde(skip_serializing_if = "Option::is_none")]
     first_offset: Option<u64>,
-    /// With `first_offset`: the offset after its last record.
+    /// The offset after the last record. Set together with `first_offset`.
     #[serde(skip_serializing_if = "Option::is_none")]
     next_offset: Option<u64>,
 }
@@ -142,8 +141,12 @@ impl HttpError {
     }
 
     pub(super) fn body_too_large(limit: BodyLimit) -> Self {
-        let BodyLimit { bytes, of } = limit;
-        Error::new(Code::BatchTooLarge, format!("the body is larger than the {bytes} bytes that {of}")).into()
+        let BodyLimit { bytes, explanation } = limit;
+        Error::new(
+            Code::BatchTooLarge,
+            format!("the request body exceeds the limit of {bytes} bytes {explanation}"),
+        )
+        .into()
     }
 
     /// The error for a body that could not be received completely.
@@ -153,7 +156,7 @@ impl HttpError {
                 Self::from(Error::from(cause)).with_status(StatusCode::REQUEST_TIMEOUT)
             }
             Some(cause @ BodyError::OverBudget) => Error::from(cause).into(),
-            None => Self::invalid(format!("the body could not be read: {error}")),
+            None => Self::invalid(format!("failed to read the request body: {error}")),
         }
     }
 
@@ -199,7 +202,7 @@ impl IntoResponse for HttpError {
 impl From<PathRejection> for HttpError {
     fn from(_: PathRejection) -> Self {
         Self::invalid(
-            "the path has a name that is not UTF-8: write it in UTF-8 and escape that, as in caf%C3%A9",
+            "a name in the path is not valid UTF-8; percent-encode its UTF-8 bytes, as in caf%C3%A9",
         )
     }
 }
@@ -221,12 +224,12 @@ impl<T: DeserializeOwned + Example> FromRequest<Arc<Edge>> for JsonBody<T> {
         let body = text::to_utf8(receive(&head, body, BodyLimit::SMALL).await?, &head.headers)?;
         if body.trim_ascii().is_empty() {
             return serde_json::from_slice(b"null").map(Self).map_err(|_| {
-                HttpError::invalid(format!("the request has no body: send JSON like {}", T::EXAMPLE))
+                HttpError::invalid(format!("the request has no body; send JSON such as {}", T::EXAMPLE))
             });
         }
         // Serde would otherwise accept a list and assign its elements to the struct's fields in order.
         if body.trim_ascii_start().starts_with(b"[") {
-            let what = format!("the body is a list: write an object, as in {}", T::EXAMPLE);
+            let what = format!("the body is a list, but must be an object such as {}", T::EXAMPLE);
             return Err(HttpError::invalid(what));
         }
         serde_json::from_slice(&body).map(Self).map_err(|_| {

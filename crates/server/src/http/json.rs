@@ -17,7 +17,7 @@ use utoipa::ToSchema;
 use super::error::HttpError;
 use super::json_errors::{Example, example};
 
-/// Bytes: a string for UTF-8 text, or an object with their Base64 form.
+/// A byte string. It is a JSON string for UTF-8 text, or an object with the bytes in Base64.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(untagged)]
 pub(crate) enum Blob {
@@ -27,7 +27,7 @@ pub(crate) enum Blob {
     Base64(Base64),
 }
 
-/// Any bytes in Base64.
+/// Arbitrary bytes, encoded in Base64.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Base64 {
@@ -42,7 +42,7 @@ impl<'de> Deserialize<'de> for Blob {
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str(
-                    "text as a string (JSON too: \"{\\\"delay\\\":1}\"), other bytes as \
+                    "a string (escape JSON, as in \"{\\\"delay\\\":1}\") or Base64 bytes like \
                      {\"base64\":\"AP8=\"}",
                 )
             }
@@ -69,14 +69,14 @@ impl<'de> Deserialize<'de> for Blob {
     }
 }
 
-/// How bytes are written in an answer.
+/// The encoding of keys, values and header values in a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Encoding {
-    /// As strings where they are UTF-8, else as `{"base64": …}`.
+    /// A string if the bytes are valid UTF-8, and `{"base64": …}` otherwise.
     #[default]
     Text,
-    /// Always as `{"base64": …}`.
+    /// Always `{"base64": …}`.
     Base64,
 }
 
@@ -91,24 +91,25 @@ impl Blob {
     fn into_bytes(self) -> Result<Bytes, String> {
         match self {
             Self::Text(text) => Ok(text.into()),
-            Self::Base64(Base64 { base64 }) => STANDARD.decode(base64).map(Bytes::from).map_err(|_| {
-                "holds invalid Base64: it is of letters, digits, + and /, with = at its end".to_owned()
-            }),
+            Self::Base64(Base64 { base64 }) => STANDARD
+                .decode(base64)
+                .map(Bytes::from)
+                .map_err(|_| "is not valid Base64 (use letters, digits, + and /, padded with =)".to_owned()),
         }
     }
 }
 
-/// A named value beside a record.
+/// A record header.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct HeaderJson {
     name: String,
-    /// `null` is a null value, which differs from an empty one.
+    /// The header's value. `null` is different from an empty value.
     #[serde(default)]
     value: Option<Blob>,
 }
 
-/// How headers may be written: a list in order, or an object of names to values.
+/// A record's headers: an ordered list, or an object that maps names to values.
 #[derive(ToSchema)]
 #[serde(untagged)]
 #[schema(as = HeadersIn)]
@@ -141,7 +142,7 @@ impl<'de> Deserialize<'de> for HeadersIn {
             type Value = Vec<HeaderJson>;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a list of {\"name\", \"value\"}, or an object of names to values")
+                f.write_str("a list of {\"name\", \"value\"} objects, or an object that maps names to values")
             }
 
             fn visit_unit<E: serde::de::Error>(self) -> Result<Self::Value, E> {
@@ -172,7 +173,7 @@ impl<'de> Deserialize<'de> for HeadersIn {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Millis(i64);
 
-/// How a time may be written: milliseconds since 1970, or RFC 3339.
+/// A timestamp: a number of milliseconds since 1970, or an RFC 3339 string.
 #[derive(ToSchema)]
 #[serde(untagged)]
 #[expect(dead_code, reason = "only its schema is used")]
@@ -188,7 +189,7 @@ impl<'de> Deserialize<'de> for Millis {
             type Value = Millis;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("whole milliseconds since 1970, or a time like \"2026-11-21T14:29:59Z\"")
+                f.write_str("an integer of milliseconds since 1970, or a time like \"2026-11-21T14:29:59Z\"")
             }
 
             fn visit_i64<E: serde::de::Error>(self, millis: i64) -> Result<Millis, E> {
@@ -213,7 +214,7 @@ impl<'de> Deserialize<'de> for Millis {
 pub(super) fn parse_rfc3339(text: &str) -> Result<jiff::Timestamp, String> {
     text.parse()
         .or_else(|error| restore_plus_sign(text).ok_or(error)?.parse())
-        .map_err(|_| format!("{text:?} is not a time like 2026-11-21T14:29:59Z"))
+        .map_err(|_| format!("invalid time {text:?}: expected a time like 2026-11-21T14:29:59Z"))
 }
 
 /// Parses a point in time in any supported form, including the microseconds that responses contain. Relative times count from `now`.
@@ -241,14 +242,14 @@ fn restore_plus_sign(text: &str) -> Option<String> {
 pub(crate) struct RecordIn {
     #[serde(default)]
     key: Option<Blob>,
-    /// `null` or absent is a null value, which differs from an empty one.
+    /// The record's value. If it is `null` or absent, the value is null, which is different from an empty value.
     #[serde(default)]
     value: Option<Blob>,
-    /// In order, as a list of `{"name", "value"}`, or as an object of names to values.
+    /// The record's headers: a list of `{"name", "value"}` objects, or an object that maps names to values. Their order is preserved.
     #[serde(default)]
     #[schema(value_type = HeadersSchema)]
     headers: HeadersIn,
-    /// Milliseconds since 1970, not seconds, or an RFC 3339 string; absent: the time of arrival.
+    /// The record's timestamp: milliseconds (not seconds) since 1970, or an RFC 3339 string. The default is the arrival time.
     #[serde(default)]
     #[schema(value_type = Option<TimestampIn>)]
     timestamp: Option<Millis>,
@@ -264,7 +265,7 @@ impl RecordIn {
         let bytes = |what: &str, blob: Option<Blob>| {
             blob.map(Blob::into_bytes)
                 .transpose()
-                .map_err(|error| HttpError::invalid(format!("{place}: its {what} {error}")))
+                .map_err(|error| HttpError::invalid(format!("{place}: field {what} {error}")))
         };
         let mut headers = Vec::with_capacity(self.headers.0.len());
         for HeaderJson { name, value } in self.headers.0 {
@@ -293,13 +294,13 @@ impl Example for RecordsIn {
     const EXAMPLE: &'static str = r#"{"records":[{"key":"k","value":"text"}]}"#;
 }
 
-/// A record of a stream.
+/// A record that was read from a stream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub(crate) struct RecordOut {
     pub(super) offset: u64,
-    /// Milliseconds since 1970.
+    /// The record's timestamp, in milliseconds since 1970.
     timestamp: i64,
-    /// The hybrid time of its append, microseconds since 1970: `as_of` at or after it shows the record.
+    /// The hybrid time of the append, in microseconds since 1970. A read with `as_of` at or after this time includes the record.
     time: u64,
     key: Option<Blob>,
     value: Option<Blob>,

@@ -16,7 +16,7 @@ pub(crate) trait Example {
 
 /// Parses an example for the OpenAPI document.
 pub(super) fn example(text: &str) -> serde_json::Value {
-    serde_json::from_str(text).expect("a test reads each example")
+    serde_json::from_str(text).expect("a test checks that every example parses")
 }
 
 impl<T: Example> Example for Option<T> {
@@ -27,7 +27,7 @@ impl<T: Example> Example for Option<T> {
 /// if `text` is one line of the body.
 pub(super) fn explain<T: DeserializeOwned + Example>(text: &[u8], line: Option<usize>) -> String {
     if text.trim_ascii().is_empty() {
-        return format!("the body is empty: write JSON, as in {}", T::EXAMPLE);
+        return format!("the body is empty; send JSON such as {}", T::EXAMPLE);
     }
     let mut deserializer = serde_json::Deserializer::from_slice(text);
     let read: Result<T, _> = serde_path_to_error::deserialize(&mut deserializer);
@@ -36,15 +36,15 @@ pub(super) fn explain<T: DeserializeOwned + Example>(text: &[u8], line: Option<u
         Ok(_) => match deserializer.end() {
             Err(error) => (String::new(), error),
             // The caller saw an error, but the text is a valid `T`.
-            Ok(()) => return "the body is not understood".to_owned(),
+            Ok(()) => return "the body is invalid".to_owned(),
         },
     };
     let what = sentence(&place, &error, line);
     let before = line.filter(|_| error.is_data()).map(|line| format!("line {line}: ")).unwrap_or_default();
-    format!("{before}{what}, as in {}", T::EXAMPLE)
+    format!("{before}{what}. Example: {}", T::EXAMPLE)
 }
 
-/// Describes a JSON path with 1-based record numbers, as in `record 2: its value`. The result is empty for the root.
+/// Describes a JSON path with 1-based record numbers, as in `record 2: field value`. The result is empty for the root.
 fn place(path: &Path) -> String {
     let mut place = String::new();
     let mut segments = path.iter().peekable();
@@ -73,7 +73,7 @@ fn place(path: &Path) -> String {
         member.push('…');
     }
     match (place.is_empty(), member.is_empty()) {
-        (false, false) => format!("{place}: its {member}"),
+        (false, false) => format!("{place}: field {member}"),
         _ => place + &member,
     }
 }
@@ -84,7 +84,7 @@ fn sentence(path: &str, error: &serde_json::Error, line: Option<usize>) -> Strin
     let column = error.column();
     let message =
         message.strip_suffix(&format!(" at line {} column {column}", error.line())).unwrap_or(&message);
-    let whole = if line.is_some() { "it" } else { "the body" };
+    let whole = if line.is_some() { "the record" } else { "the body" };
     let named = |place| match place {
         "" => whole,
         place => place,
@@ -92,15 +92,15 @@ fn sentence(path: &str, error: &serde_json::Error, line: Option<usize>) -> Strin
     let place = named(path);
     let line = line.unwrap_or(error.line());
     match error.classify() {
-        Category::Eof => return format!("the JSON ends too early, in line {line}: write all of it"),
+        Category::Eof => return format!("the JSON is incomplete: it ends at line {line}"),
         Category::Syntax | Category::Io => {
             let what = match message.strip_prefix("expected ") {
-                Some("value") => "no value begins there".to_owned(),
-                Some(missing) => format!("{missing} belongs there"),
-                None if message == "trailing characters" => "more follows its end".to_owned(),
+                Some("value") => "a value is missing".to_owned(),
+                Some(missing) => format!("{missing} is missing"),
+                None if message == "trailing characters" => "extra text follows the value".to_owned(),
                 None => message.to_owned(),
             };
-            return format!("the JSON is wrong at line {line}, column {column} ({what}): write it");
+            return format!("invalid JSON at line {line}, column {column}: {what}");
         }
         Category::Data => {}
     }
@@ -109,13 +109,13 @@ fn sentence(path: &str, error: &serde_json::Error, line: Option<usize>) -> Strin
         message.strip_prefix("invalid ").and_then(|rest| rest.split_once(", expected "))
     {
         let found = found.strip_prefix("type: ").or(found.strip_prefix("value: ")).unwrap_or(found);
-        return format!("{place} is {}: write {}", self::found(found), describe_expected(wanted));
+        return format!("{place} is {}, but must be {}", self::found(found), describe_expected(wanted));
     }
     if let Some(rest) = message.strip_prefix("missing field ") {
-        return format!("{place} has no {}: write it", quoted(rest).unwrap_or_default());
+        return format!("{place} has no {} field", quoted(rest).unwrap_or_default());
     }
     if let Some(rest) = message.strip_prefix("duplicate field ") {
-        return format!("{place} has {} twice: write it once", quoted(rest).unwrap_or_default());
+        return format!("{place} has the field {} more than once", quoted(rest).unwrap_or_default());
     }
     if let Some((unknown, known)) = message.strip_prefix("unknown ").and_then(|rest| rest.split_once(", ")) {
         let name = quoted(unknown).unwrap_or_default();
@@ -124,10 +124,10 @@ fn sentence(path: &str, error: &serde_json::Error, line: Option<usize>) -> Strin
         return if unknown.starts_with("field") {
             // The path ends with the unknown field, but the message is about the object that contains it.
             let of = unknown.split('`').nth(1).and_then(|member| path.strip_suffix(member)).unwrap_or(path);
-            let of = named(of.strip_suffix(": its ").unwrap_or(of.trim_end_matches('.')));
-            format!("{of} has the unknown member {name}: write {known}")
+            let of = named(of.strip_suffix(": field ").unwrap_or(of.trim_end_matches('.')));
+            format!("{of} has the unknown field {name} (allowed fields: {known})")
         } else {
-            format!("{place} is {name}: write one of {known}")
+            format!("{place} is {name}, but must be one of {known}")
         };
     }
     format!("{place}: {message}")
@@ -139,7 +139,7 @@ fn found(what: &str) -> String {
     match what.split(' ').next().unwrap_or_default() {
         "map" => "an object".to_owned(),
         "sequence" => "a list".to_owned(),
-        "null" => "null, or missing".to_owned(),
+        "null" => "null or missing".to_owned(),
         "boolean" => quoted.unwrap_or("a boolean").to_owned(),
         "integer" | "floating" => format!("the number {}", quoted.unwrap_or_default()),
         // Quoted as in JSON, and truncated if it is long.
@@ -154,7 +154,7 @@ fn found(what: &str) -> String {
 /// Rewords serde's description of the expected value (`Expected`). The descriptions of our own types are returned unchanged.
 fn describe_expected(what: &str) -> &str {
     match what {
-        "u8" | "u16" | "u32" | "u64" | "usize" => "a whole number that is not negative",
+        "u8" | "u16" | "u32" | "u64" | "usize" => "a non-negative whole number",
         "i8" | "i16" | "i32" | "i64" | "isize" => "a whole number",
         "a boolean" => "true or false",
         "string or map" => "a string",

@@ -57,7 +57,7 @@ pub(crate) async fn observe(
                 tracing::debug!(
                     code = code.as_str(),
                     status = response.status().as_u16(),
-                    "a request was refused"
+                    "a request was rejected"
                 );
             }
         }
@@ -94,9 +94,9 @@ fn reject_cross_site(request: &Request) -> Result<(), HttpError> {
     if is_ours {
         return Ok(());
     }
-    let what = "a browser sent this request for a page of another site, or of a name that may be made to lead here, which may not \
-                change anything: send it from a program, or through a proxy that decides who may ask and then strips the \
-                headers Origin and Sec-Fetch-Site";
+    let what = "cross-site request rejected: a browser can't make changes from a page on another site, or \
+         through a host name that is open to DNS rebinding. Use a client other than a browser, or a proxy \
+         that authorises the request and removes the headers Origin and Sec-Fetch-Site";
     Err(HttpError::invalid(what).with_status(StatusCode::FORBIDDEN))
 }
 

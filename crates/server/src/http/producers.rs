@@ -12,15 +12,17 @@ use super::error::{ErrorBody, HttpError};
 /// A new idempotent producer.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct ProducerJson {
-    /// Its epoch starts at 0, its sequence in each stream too.
+    /// The producer id. Start with epoch 0, and with sequence 0 in each stream.
     producer_id: u64,
 }
 
-/// Allocates an idempotent producer's id, which no other has or will have.
+/// Allocates an id for an idempotent producer.
+///
+/// Ids are never reused.
 #[utoipa::path(
     post, path = "/v1/producers", tag = "producers",
     responses(
-        (status = 201, description = "The producer", body = ProducerJson),
+        (status = 201, description = "The new producer id", body = ProducerJson),
         (status = "default", description = "Any error", body = ErrorBody),
     )
 )]

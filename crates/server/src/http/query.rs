@@ -51,15 +51,15 @@ impl serde::de::Error for QueryError {
     }
 
     fn unknown_variant(_: &str, known: &'static [&'static str]) -> Self {
-        Self(format!("write {}", known.join(" or ")))
+        Self(format!("must be {}", known.join(" or ")))
     }
 
     fn duplicate_field(name: &'static str) -> Self {
-        Self(format!("the query has {name} twice: write it once"))
+        Self(format!("the query parameter {name} is given more than once"))
     }
 
     fn missing_field(name: &'static str) -> Self {
-        Self(format!("the query has no {name}: write it"))
+        Self(format!("the query parameter {name} is required"))
     }
 }
 
@@ -71,11 +71,11 @@ struct Parameter<'q> {
 
 impl Parameter<'_> {
     fn invalid(&self, what: impl fmt::Display) -> QueryError {
-        QueryError(format!("{} is {}: {what}", self.name, quote_truncated(&self.text)))
+        QueryError(format!("invalid value {} for {}: {what}", quote_truncated(&self.text), self.name))
     }
 
     fn number<T: std::str::FromStr>(&self) -> Result<T, QueryError> {
-        let what = "write a whole number in digits, like";
+        let what = "must be a whole number, as in";
         self.text.trim().parse().map_err(|_| self.invalid(format_args!("{what} {}=10", self.name)))
     }
 }
@@ -104,7 +104,7 @@ impl<'de> Deserializer<'de> for Parameter<'_> {
         match self.text.to_ascii_lowercase().as_str() {
             "true" | "1" | "" => visitor.visit_bool(true),
             "false" | "0" => visitor.visit_bool(false),
-            _ => Err(self.invalid(format_args!("write {0}=true, or {0}=false", self.name))),
+            _ => Err(self.invalid(format_args!("use {0}=true or {0}=false", self.name))),
         }
     }
 

@@ -40,49 +40,49 @@ const MIN_TIMESTAMP_LIKE_OFFSET: u64 = 1_000_000_000;
 /// How often an idle event stream sends a heartbeat.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What to read of a stream.
+/// The query parameters of a read.
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct ReadQuery {
-    /// Where to start: an offset, `earliest` (the default), `tail`, `cursor:NAME`, or a time: RFC 3339, relative to now such as
-    /// `-15m`, or `timestamp:MS` in milliseconds since 1970, as records have them. A time means the first record whose
-    /// timestamp is at or after it.
+    /// The start position: an offset, `earliest` (the default), `tail`, `cursor:NAME`, or a time. A time is RFC 3339, relative to now
+    /// (such as `-15m`), or `timestamp:MS` in milliseconds since 1970. It selects the first record whose timestamp is at or after it.
     from: Option<String>,
-    /// At most this many records: 100 by default and 10,000 at most; with `follow` no limit by default.
+    /// The maximum number of records. The default is 100 and the maximum is 10,000. With `follow`, there is no limit by default.
     limit: Option<u64>,
-    /// Stop before the records exceed this many bytes, decompressed; at least one is read. 1 MiB by default and 16 MiB at
-    /// most; with `follow` it is the stored batches that count, and there is no limit by default.
+    /// The maximum size of the decompressed records, in bytes. The first record is returned even if it is larger. The default is 1 MiB
+    /// and the maximum is 16 MiB. With `follow`, the limit counts stored batches, and there is no limit by default.
     max_bytes: Option<u64>,
-    /// The stream as it was at this instant, even if it was trimmed or deleted since: an RFC 3339 time, microseconds since
-    /// 1970 as `time` in answers, or relative to now such as `-15m`. Not with `follow`.
+    /// Reads the stream as it was at this point in time, even if it has since been trimmed or deleted. Accepts RFC 3339, microseconds
+    /// since 1970 (like `time` in responses), or a relative time such as `-15m`. Can't be combined with `follow`.
     as_of: Option<String>,
-    /// How bytes are written: `text` as strings where they are UTF-8, else as `{"base64": …}`; `base64` always so.
+    /// The encoding of keys, values and header values. `text` returns a string if the bytes are valid UTF-8, and `{"base64": …}`
+    /// otherwise. `base64` always returns `{"base64": …}`.
     #[serde(default)]
     #[param(inline)]
     encoding: Encoding,
-    /// Answers with server-sent events that go on at the tail: first `position`, then one `record` each; on a failure
-    /// `error`, in the shape of errors. An event's id is the next offset, and `Last-Event-ID` goes on from it. After 10 s without an
-    /// event comes a comment, and the events end when the node stops. `Accept` is not looked at.
+    /// Tails the stream with server-sent events. The first event is `position`, followed by one `record` event per record. A failure
+    /// produces an `error` event in the standard error format. An event's id is the next offset, so `Last-Event-ID` resumes the read. The
+    /// node sends a comment after 10 s without an event, and closes the response when it shuts down. The `Accept` header is ignored.
     #[serde(default)]
     follow: bool,
 }
 
-/// Some records of a stream.
+/// A page of records.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct RecordsJson {
-    /// How bytes are written in this answer.
+    /// The encoding of keys, values and header values in this response.
     encoding: Encoding,
-    /// In offset order, without gaps.
+    /// The records in offset order, without gaps.
     records: Vec<RecordOut>,
-    /// Pass it as `from` to go on.
+    /// The value of `from` for the next page.
     next_offset: u64,
-    /// The offset that the next appended record gets; with `as_of`, the one then.
+    /// The offset that the next appended record will get. With `as_of`, this is the tail at that time.
     tail: u64,
-    /// With `as_of`, the one then.
+    /// The first readable offset. With `as_of`, this is the first readable offset at that time.
     first_readable: u64,
 }
 
-/// Where a followed read starts.
+/// The start position of a tailing read.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct PositionOut {
     next_offset: u64,
@@ -90,15 +90,15 @@ pub(crate) struct PositionOut {
     first_readable: u64,
 }
 
-/// Reads records, or follows the stream.
+/// Reads a page of records, or tails the stream.
 #[utoipa::path(
     get, path = "/v1/tenants/{tenant}/streams/{stream}/records", tag = "records",
     params(
         ("tenant" = String, Path), ("stream" = String, Path), ReadQuery,
-        ("Last-Event-ID" = Option<u64>, Header, description = "With `follow`: the offset to go on from, in place of `from`"),
+        ("Last-Event-ID" = Option<u64>, Header, description = "The offset at which a read with `follow` resumes. It overrides `from`"),
     ),
     responses(
-        (status = 200, description = "Records; with `follow`, server-sent events", content(
+        (status = 200, description = "A page of records, or server-sent events with `follow`", content(
             (RecordsJson = "application/json"),
             (RecordOut = "text/event-stream"),
         )),
@@ -118,7 +118,7 @@ pub(super) async fn read_records(
         return Err(HttpError::invalid("limit and max_bytes must be at least 1"));
     }
     if query.follow && query.as_of.is_some() {
-        return Err(HttpError::invalid("follow and as_of exclude each other: the past gets no new records"));
+        return Err(HttpError::invalid("follow can't be combined with as_of"));
     }
     let last_event = headers.get("last-event-id").filter(|_| query.follow);
     let from = match last_event {
@@ -157,7 +157,7 @@ fn event(kind: &str, id: Option<u64>, data: &impl Serialize) -> Event {
         Some(id) => event.id(id.to_string()),
         None => event,
     };
-    event.json_data(data).expect("these types serialise: their keys are strings and their numbers finite")
+    event.json_data(data).expect("these types have only string keys and finite numbers")
 }
 
 /// The events of a tailing read. The stream ends at a limit, after an error, when the client disconnects, or at shutdown.
@@ -205,7 +205,9 @@ fn events(
 
 fn parse_last_event(id: &[u8]) -> Result<Offset, HttpError> {
     std::str::from_utf8(id).ok().and_then(|id| id.trim().parse().ok()).ok_or_else(|| {
-        HttpError::invalid("Last-Event-ID is not an offset: send the id of the last event, or none")
+        HttpError::invalid(
+            "the header Last-Event-ID is not an offset; send the id of the last event that you received",
+        )
     })
 }
 
@@ -225,8 +227,8 @@ fn parse_from(text: &str, now: HybridTime) -> Result<ReadFrom, HttpError> {
         _ => match parse_rfc3339(time).ok().or_else(|| parse_relative(time, now)) {
             Some(time) => Ok(ReadFrom::Timestamp(time.as_millisecond())),
             None => Err(HttpError::invalid(format!(
-                "from is {}: write an offset, earliest, tail, cursor:NAME, or a time: 2026-11-21T14:29:59Z, -15m, or \
-                 timestamp:1795271399000 in milliseconds since 1970",
+                "invalid value {} for from: use an offset, earliest, tail, cursor:NAME, or a time \
+                 such as 2026-11-21T14:29:59Z, -15m or timestamp:1795271399000 (milliseconds since 1970)",
                 quote_truncated(text)
             ))),
         },
@@ -240,7 +242,8 @@ fn add_timestamp_hint(from: &ReadFrom, mut error: Error) -> Error {
         && offset.get() >= MIN_TIMESTAMP_LIKE_OFFSET
     {
         error.message.push_str(
-            ". If it is a time, write from=2026-11-21T14:29:59Z, or from=timestamp:1795271399000 in milliseconds since 1970",
+            ". If you meant a time, use from=2026-11-21T14:29:59Z or from=timestamp:1795271399000 \
+             (milliseconds since 1970)",
         );
     }
     error

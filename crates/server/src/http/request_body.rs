@@ -14,17 +14,17 @@ use crate::edge::Edge;
 pub(super) struct BodyLimit {
     pub(super) bytes: u64,
     /// The end of the error message: where the limit comes from, and what to do.
-    pub(super) of: &'static str,
+    pub(super) explanation: &'static str,
 }
 
 impl BodyLimit {
     /// The limit for requests other than appends, whose bodies are short.
-    pub(super) const SMALL: Self = Self { bytes: 64 << 10, of: "this request may have: it needs far less" };
+    pub(super) const SMALL: Self = Self { bytes: 64 << 10, explanation: "for requests other than appends" };
 
     /// The limit for appends: the largest batch, plus room for the overhead of JSON and Base64.
     pub(super) fn for_appends(edge: &Edge) -> Self {
         let bytes = edge.config.log.batch_limit.as_u64().saturating_mul(2);
-        Self { bytes, of: "this node takes (twice log.batch_limit): send less at once" }
+        Self { bytes, explanation: "(twice log.batch_limit); send fewer records per request" }
     }
 }
 

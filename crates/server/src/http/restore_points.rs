@@ -17,7 +17,7 @@ use super::json_errors::{Example, example};
 #[serde(deny_unknown_fields)]
 #[schema(example = json!(example(NewRestorePointJson::EXAMPLE)))]
 pub(crate) struct NewRestorePointJson {
-    /// By the rule of stream names.
+    /// The restore point's name. The rules for stream names apply.
     name: String,
 }
 
@@ -25,13 +25,13 @@ impl Example for NewRestorePointJson {
     const EXAMPLE: &'static str = r#"{"name":"before-migration"}"#;
 }
 
-/// A named instant that a restore can go back to.
+/// A named point in time that you can restore to.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct RestorePointJson {
     name: String,
-    /// The hybrid time that it stands for, microseconds since 1970.
+    /// The hybrid time of the restore point, in microseconds since 1970.
     time: u64,
-    /// Until when it can be restored at least; absent where the archive is not known to expire.
+    /// The restore point stays restorable at least until this time. Absent if the node knows of no archive expiry.
     #[serde(skip_serializing_if = "Option::is_none")]
     kept_until: Option<u64>,
 }
@@ -46,13 +46,15 @@ impl From<RestorePointInfo> for RestorePointJson {
     }
 }
 
-/// All named restore points, by name.
+/// All restore points, sorted by name.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct RestorePointsJson {
     restore_points: Vec<RestorePointJson>,
 }
 
-/// Names the present instant, once every shard is closed through it.
+/// Creates a restore point at the current time.
+///
+/// The request returns once the closed timestamp of every shard has reached that time.
 #[utoipa::path(
     post, path = "/v1/restore-points", tag = "restore points",
     request_body = NewRestorePointJson,
@@ -70,7 +72,7 @@ pub(super) async fn create_restore_point(
     Ok((StatusCode::CREATED, Json(RestorePointJson::from(info))))
 }
 
-/// Lists the named restore points.
+/// Lists the restore points.
 #[utoipa::path(
     get, path = "/v1/restore-points", tag = "restore points",
     responses(

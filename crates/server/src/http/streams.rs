@@ -29,12 +29,12 @@ pub(super) fn stream_ref(tenant: &str, stream: &str) -> Result<StreamRef, HttpEr
     Ok(StreamRef { tenant: TenantName::parse(tenant)?, name: StreamName::parse(stream)? })
 }
 
-/// When to look.
+/// The point in time of a query.
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct WhenQuery {
-    /// Answer as of this instant, with what a node restored to it would say, even if the stream was deleted since: an RFC 3339
-    /// time, microseconds since 1970 as `time` in answers, or relative to now such as `-15m`.
+    /// Returns the state at this point in time, as a node restored to it would, even if the stream has since been deleted. Accepts RFC
+    /// 3339, microseconds since 1970 (like `time` in responses), or a relative time such as `-15m`.
     as_of: Option<String>,
 }
 
@@ -49,23 +49,23 @@ pub(super) fn parse_as_of(edge: &Edge, as_of: Option<&str>) -> Result<Option<Hyb
     as_of.map(|text| parse_point_in_time("as_of", text, edge.wall_time())).transpose()
 }
 
-/// A stream's configuration; what is absent or null follows the cluster's default.
+/// A stream's configuration. Absent and null fields use the cluster's defaults.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 #[schema(example = json!(example(ConfigJson::EXAMPLE)))]
 pub(crate) struct ConfigJson {
-    /// What appends wait for that don't say.
+    /// The default acknowledgement level of appends.
     #[schema(value_type = Option<Ack>)]
     acknowledgement: Option<Acknowledgement>,
-    /// Seconds after its hybrid time that a record is kept; absent: for ever.
+    /// How long to keep a record, in seconds from the hybrid time of its append. If absent, there is no age limit.
     retention_age_seconds: Option<u64>,
-    /// Bytes of batches that are kept, newest first; absent: all.
+    /// How many bytes of the newest batches to keep. If absent, there is no size limit.
     retention_bytes: Option<u64>,
     #[schema(value_type = Option<CompressionJson>)]
     compression: Option<Compression>,
     #[schema(value_type = Option<TimestampsJson>)]
     timestamps: Option<TimestampPolicy>,
-    /// `separate` if absent.
+    /// The destination of rescued records. The default is `separate`.
     #[schema(value_type = Option<RescueJson>)]
     rescue: Option<RescuePolicy>,
 }
@@ -97,7 +97,7 @@ fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     Option::deserialize(deserializer).map(Some)
 }
 
-/// A change of a stream's configuration: absent fields stay as they are, null returns to the default.
+/// A change to a stream's configuration. An absent field keeps its value, and null resets it to the default.
 #[derive(Debug, Clone, Default, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 #[expect(clippy::option_option, reason = "the three cases of a merge patch")]
@@ -140,26 +140,26 @@ impl From<ConfigPatchJson> for StreamConfigPatch {
     }
 }
 
-/// A stream as it is now.
+/// A stream's configuration and state.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct StreamJson {
     tenant: String,
     name: String,
-    /// Its identity in its shard: another one after the stream was deleted and created again.
+    /// The stream's id within its shard. A stream that is deleted and created again gets a new id.
     id: u64,
     shard: u16,
-    /// The configuration as it was set.
+    /// The settings that were set explicitly.
     config: ConfigJson,
-    /// The configuration in force, defaults filled in.
+    /// The settings in effect, including the defaults.
     effective_config: ConfigJson,
-    /// Hybrid time of the creation, microseconds since 1970.
+    /// The hybrid time at which the stream was created, in microseconds since 1970.
     created: u64,
-    /// Hybrid time of the last append, or of the creation, microseconds since 1970.
+    /// The hybrid time of the last append, in microseconds since 1970. It equals `created` until the first append.
     last_append: u64,
     first_readable: u64,
-    /// The offset that the next record gets.
+    /// The offset that the next record will get.
     tail: u64,
-    /// Bytes of all batches ever appended.
+    /// The total size of all batches ever appended, in bytes.
     appended_bytes: u64,
     /// Whether appends must carry a fencing token.
     fenced: bool,
@@ -203,13 +203,13 @@ impl From<StreamInfo> for StreamJson {
 
 /// Creates a stream.
 ///
-/// The body may be empty: the stream then follows the cluster's defaults.
+/// If the body is empty, the stream uses the cluster's defaults.
 #[utoipa::path(
     put, path = "/v1/tenants/{tenant}/streams/{stream}", tag = "streams",
     params(("tenant" = String, Path), ("stream" = String, Path)),
     request_body(content = Option<ConfigJson>, content_type = "application/json"),
     responses(
-        (status = 201, description = "The stream is there", body = StreamJson),
+        (status = 201, description = "The stream was created", body = StreamJson),
         (status = 409, description = "`stream_exists`", body = ErrorBody),
         (status = "default", description = "Any other error", body = ErrorBody),
     )
@@ -229,7 +229,7 @@ pub(super) async fn create_stream(
     get, path = "/v1/tenants/{tenant}/streams/{stream}", tag = "streams",
     params(("tenant" = String, Path), ("stream" = String, Path), WhenQuery),
     responses(
-        (status = 200, description = "The stream as it is now", body = StreamJson),
+        (status = 200, description = "The stream's configuration and state", body = StreamJson),
         (status = 404, description = "`unknown_stream` or `unknown_tenant`", body = ErrorBody),
         (status = "default", description = "Any other error", body = ErrorBody),
     )
@@ -251,8 +251,8 @@ pub(super) async fn describe_stream(
     params(("tenant" = String, Path), ("stream" = String, Path)),
     request_body = ConfigPatchJson,
     responses(
-        (status = 200, description = "The stream as it is then", body = StreamJson),
-        (status = 409, description = "`config_changed`: changed by another at the same time", body = ErrorBody),
+        (status = 200, description = "The updated stream", body = StreamJson),
+        (status = 409, description = "`config_changed`: another request changed the configuration concurrently", body = ErrorBody),
         (status = "default", description = "Any other error", body = ErrorBody),
     )
 )]
@@ -265,12 +265,14 @@ pub(super) async fn configure_stream(
     Ok(Json(guard.configure_stream(&stream, patch.into()).await?.into()))
 }
 
-/// Deletes a stream with its cursors; its past stays readable with `as_of` inside the recovery window.
+/// Deletes a stream and its cursors.
+///
+/// You can still read the stream with `as_of` within the recovery window.
 #[utoipa::path(
     delete, path = "/v1/tenants/{tenant}/streams/{stream}", tag = "streams",
     params(("tenant" = String, Path), ("stream" = String, Path)),
     responses(
-        (status = 204, description = "The stream is gone", headers(("duramen-committed" = u64, description = "When, microseconds since 1970"))),
+        (status = 204, description = "The stream was deleted", headers(("duramen-committed" = u64, description = "The commit time, in microseconds since 1970"))),
         (status = "default", description = "Any error", body = ErrorBody),
     )
 )]
@@ -282,36 +284,36 @@ pub(super) async fn delete_stream(
     Ok(Committed(guard.delete_stream(&stream).await?))
 }
 
-/// Which streams to list.
+/// The query parameters for listing streams.
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct ListQuery {
-    /// Only names that begin with this.
+    /// Lists only the streams whose names start with this prefix.
     #[serde(default)]
     prefix: String,
-    /// At most this many; 100 by default, 1,000 at most.
+    /// The maximum number of streams. The default is 100 and the maximum is 1,000.
     limit: Option<usize>,
     /// The `next_page` of the previous page.
     page: Option<String>,
-    /// The streams that there were at this instant, deleted ones too, as they were: an RFC 3339 time, microseconds since 1970 as `time`
-    /// in answers, or relative to now such as `-15m` (with pages, an instant that stays the same).
+    /// Lists the streams as they were at this point in time, including those that have since been deleted. Accepts RFC 3339, microseconds
+    /// since 1970 (like `time` in responses), or a relative time such as `-15m`. Use an absolute time when you paginate.
     as_of: Option<String>,
 }
 
-/// A page of streams by name.
+/// A page of streams, sorted by name.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct StreamsJson {
     streams: Vec<StreamJson>,
-    /// Pass it as `page` for the next page; null: this was the last.
+    /// The value of `page` for the next page. It is null on the last page.
     next_page: Option<String>,
 }
 
-/// Lists a tenant's streams by name, page by page.
+/// Lists a tenant's streams, sorted by name.
 #[utoipa::path(
     get, path = "/v1/tenants/{tenant}/streams", tag = "streams",
     params(("tenant" = String, Path), ListQuery),
     responses(
-        (status = 200, description = "A page", body = StreamsJson),
+        (status = 200, description = "A page of streams", body = StreamsJson),
         (status = "default", description = "Any error", body = ErrorBody),
     )
 )]
@@ -324,7 +326,7 @@ pub(super) async fn list_streams(
     let tenant = TenantName::parse(&tenant)?;
     let after = query.page.as_deref().map(StreamName::parse).transpose()?;
     let limit = match query.limit {
-        Some(0) => return Err(HttpError::invalid("limit is 0: ask for at least one stream")),
+        Some(0) => return Err(HttpError::invalid("limit must be at least 1")),
         limit => limit.unwrap_or(DEFAULT_PAGE_SIZE).min(MAX_PAGE_SIZE),
     };
     let (prefix, after) = (&*query.prefix, after.as_ref());
@@ -337,12 +339,12 @@ pub(super) async fn list_streams(
     }))
 }
 
-/// Where a stream is to begin.
+/// A request to remove a stream's oldest records.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(example = json!(example(TrimJson::EXAMPLE)))]
 pub(crate) struct TrimJson {
-    /// The first offset to keep, at most the tail.
+    /// The first offset to keep. It must not be beyond the tail.
     to: u64,
 }
 
@@ -350,22 +352,22 @@ impl Example for TrimJson {
     const EXAMPLE: &'static str = r#"{"to":7}"#;
 }
 
-/// Where a stream begins.
+/// The result of a trim.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct TrimmedJson {
     first_readable: u64,
-    /// When the trim was committed, microseconds since 1970.
+    /// The commit time of the trim, in microseconds since 1970.
     time: u64,
 }
 
-/// Makes an offset the first readable one.
+/// Removes the records before an offset.
 #[utoipa::path(
     post, path = "/v1/tenants/{tenant}/streams/{stream}/trim", tag = "streams",
     params(("tenant" = String, Path), ("stream" = String, Path)),
     request_body = TrimJson,
     responses(
-        (status = 200, description = "Where the stream begins now", body = TrimmedJson),
-        (status = 416, description = "`out_of_range`: beyond the tail, which is `tail`", body = ErrorBody),
+        (status = 200, description = "The new first readable offset", body = TrimmedJson),
+        (status = 416, description = "`out_of_range`: the offset is beyond `tail`", body = ErrorBody),
         (status = "default", description = "Any other error", body = ErrorBody),
     )
 )]
@@ -379,15 +381,15 @@ pub(super) async fn trim_stream(
     Ok(Json(TrimmedJson { first_readable: first.get(), time: time.as_micros() }))
 }
 
-/// A compare-and-set of a stream's fencing token.
+/// A request to compare and set a stream's fencing token.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(example = json!(example(FenceJson::EXAMPLE)))]
 pub(crate) struct FenceJson {
-    /// The token that the stream must have now; null or absent: it must have none.
+    /// The stream's current token. Use null or omit it if you expect the stream to have no token.
     #[serde(default)]
     expected: Option<String>,
-    /// The new token; null or absent: appends need none from now on.
+    /// The new token. Use null or omit it to remove the token.
     #[serde(default)]
     token: Option<String>,
 }
@@ -396,14 +398,16 @@ impl Example for FenceJson {
     const EXAMPLE: &'static str = r#"{"expected":null,"token":"writer-2"}"#;
 }
 
-/// Replaces a stream's fencing token if it is the expected one. Appends without the token are refused from then on.
+/// Replaces a stream's fencing token with a compare-and-set.
+///
+/// While a stream has a fencing token, appends without that token are rejected.
 #[utoipa::path(
     put, path = "/v1/tenants/{tenant}/streams/{stream}/fencing-token", tag = "streams",
     params(("tenant" = String, Path), ("stream" = String, Path)),
     request_body = FenceJson,
     responses(
-        (status = 204, description = "The token is set", headers(("duramen-committed" = u64, description = "When, microseconds since 1970"))),
-        (status = 412, description = "`fenced`: it is not the expected one", body = ErrorBody),
+        (status = 204, description = "The token was set", headers(("duramen-committed" = u64, description = "The commit time, in microseconds since 1970"))),
+        (status = 412, description = "`fenced`: the current token is not the expected one", body = ErrorBody),
         (status = "default", description = "Any other error", body = ErrorBody),
     )
 )]

@@ -17,7 +17,7 @@ use super::json_errors::{Example, example};
 #[serde(deny_unknown_fields)]
 #[schema(example = json!(example(NewTenantJson::EXAMPLE)))]
 pub(crate) struct NewTenantJson {
-    /// 1 to 63 of `a-z 0-9 -`.
+    /// The tenant's name: 1 to 63 characters from `a-z 0-9 -`.
     name: String,
 }
 
@@ -25,11 +25,11 @@ impl Example for NewTenantJson {
     const EXAMPLE: &'static str = r#"{"name":"acme"}"#;
 }
 
-/// A tenant: a namespace with its own streams.
+/// A tenant: a namespace for streams.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct TenantJson {
     name: String,
-    /// Hybrid time of the creation, microseconds since 1970; 0 for `default`, which always exists.
+    /// The hybrid time at which the tenant was created, in microseconds since 1970. It is 0 for `default`, which always exists.
     created: u64,
 }
 
@@ -39,7 +39,7 @@ impl From<TenantInfo> for TenantJson {
     }
 }
 
-/// All tenants, by name.
+/// All tenants, sorted by name.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct TenantsJson {
     tenants: Vec<TenantJson>,
@@ -50,7 +50,7 @@ pub(crate) struct TenantsJson {
     post, path = "/v1/tenants", tag = "tenants",
     request_body = NewTenantJson,
     responses(
-        (status = 201, description = "The tenant is there", body = TenantJson),
+        (status = 201, description = "The tenant was created", body = TenantJson),
         (status = 409, description = "`tenant_exists`", body = ErrorBody),
         (status = "default", description = "Any other error", body = ErrorBody),
     )

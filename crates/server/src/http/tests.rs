@@ -9,11 +9,11 @@ use super::*;
 
 #[test]
 fn committed_openapi_document_is_up_to_date() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/openapi.json");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/openapi.json");
     let committed = std::fs::read_to_string(path).unwrap_or_default();
     assert!(
         committed == openapi(),
-        "docs/openapi.json is out of date; run: cargo run -p duramen -- openapi > docs/openapi.json"
+        "the OpenAPI document is out of date; run: cargo run -p duramen -- openapi > docs/reference/openapi.json"
     );
 }
 
@@ -67,14 +67,14 @@ fn error_codes_map_to_http_statuses() {
 }
 
 #[test]
-fn developer_guide_lists_each_code_with_status_and_flags() {
-    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/USING.md");
+fn error_reference_lists_each_code_with_status_and_flags() {
+    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/errors.md");
     let page = std::fs::read_to_string(page).unwrap();
     for code in Code::ALL {
         let [retryable, effect] =
             [code.is_retryable(), code.may_have_had_effect()].map(|is| if is { " yes " } else { " " });
         let row = format!("\n| `{code}` | {} |{retryable}|{effect}| ", status_of(*code).as_u16());
-        assert!(page.contains(&row), "docs/USING.md has no row {row}");
+        assert!(page.contains(&row), "docs/reference/errors.md has no row {row}");
     }
 }
 

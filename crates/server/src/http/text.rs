@@ -12,7 +12,7 @@ pub(super) fn to_utf8(body: Bytes, headers: &HeaderMap) -> Result<Bytes, HttpErr
     let (order, rest) = match (Bom::split(&body), &*body) {
         (Some((Bom::Utf8, rest)), _) => return Ok(body.slice_ref(rest)),
         (Some((Bom::Utf32, _)), _) => {
-            return Err(HttpError::invalid("the body is written in UTF-32: send it in UTF-8"));
+            return Err(HttpError::invalid("the body is UTF-32, which is not supported; send it as UTF-8"));
         }
         (Some((Bom::Utf16(order), rest)), _) => (order, rest),
         // The first character of a JSON text in UTF-16.
@@ -26,7 +26,7 @@ pub(super) fn to_utf8(body: Bytes, headers: &HeaderMap) -> Result<Bytes, HttpErr
         },
     };
     let text = utf16(rest, order.unit())
-        .ok_or_else(|| HttpError::invalid("the body is written in UTF-16, and damaged: send it in UTF-8"))?;
+        .ok_or_else(|| HttpError::invalid("the body looks like UTF-16 but is malformed; send it as UTF-8"))?;
     Ok(text.into())
 }
 
@@ -48,10 +48,10 @@ pub(super) fn not_utf8(text: &[u8], headers: &HeaderMap) -> Option<HttpError> {
     let line = text.get(..at).unwrap_or_default().split(|byte| *byte == b'\n').count();
     let named = charset(headers)
         .filter(|named| named != "utf-8")
-        .map(|named| format!(" (its Content-Type says charset={})", quote_truncated(&named)));
+        .map(|named| format!(" (its Content-Type declares charset={})", quote_truncated(&named)));
     Some(HttpError::invalid(format!(
-        "the body is not UTF-8{}: line {line} has the byte 0x{byte:02x}, as Latin-1 or Windows-1252 write letters with accents. \
-         Send it in UTF-8",
+        "the body is not valid UTF-8{}: line {line} contains the byte 0x{byte:02x}, so it may be Latin-1 \
+         or Windows-1252; send it as UTF-8",
         named.unwrap_or_default()
     )))
 }

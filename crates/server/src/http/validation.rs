@@ -56,11 +56,11 @@ impl RouteParameters {
         let unknown = form_urlencoded::parse(query.as_bytes()).find(|(name, _)| !taken.contains(&**name));
         let Some((name, _)) = unknown else { return Ok(()) };
         let known = match taken.iter().map(String::as_str).collect::<Vec<_>>().join(", ") {
-            none if none.is_empty() => "takes no parameters: leave it out".to_owned(),
-            known => format!("takes {known}"),
+            none if none.is_empty() => "accepts no parameters".to_owned(),
+            known => format!("accepts {known}"),
         };
         let (name, method) = (quote_truncated(&name), request.method());
-        Err(HttpError::invalid(format!("there is no query parameter {name} here: {method} {path} {known}")))
+        Err(HttpError::invalid(format!("unknown query parameter {name}; {method} {path} {known}")))
     }
 }
 

@@ -78,7 +78,7 @@ impl Acceptor {
                     continue;
                 }
                 Some(Err(error)) => {
-                    tracing::warn!(%error, "a connection could not be accepted");
+                    tracing::warn!(%error, "failed to accept a connection");
                     tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                     continue;
                 }
@@ -94,7 +94,7 @@ impl Acceptor {
                 };
                 let ended = tokio::select! {
                     ended = serve => ended,
-                    () = slot.evicted() => Err("another one needs its place".into()),
+                    () = slot.evicted() => Err("closed to make room for a new connection".into()),
                 };
                 if let Err(error) = ended {
                     metrics.connection_failed(port);
@@ -164,7 +164,7 @@ pub(super) async fn before_deadline<T>(
     step: impl Future<Output = io::Result<T>>,
 ) -> Result<Option<T>, ConnectionError> {
     match stop.run_until_cancelled(timeout_at(deadline, step)).await {
-        Some(result) => Ok(Some(result.map_err(|_| "the client sent nothing in time")??)),
+        Some(result) => Ok(Some(result.map_err(|_| "timed out waiting for the client to send data")??)),
         None => Ok(None),
     }
 }

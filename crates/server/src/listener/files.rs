@@ -16,7 +16,7 @@ pub fn raise_limit() {
     }
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
         // Some systems enforce a lower limit of their own. The current limit still works, with fewer connections.
-        tracing::debug!(%error, ?limit, "the limit of open files stays as it is");
+        tracing::debug!(%error, ?limit, "failed to raise the open file limit");
     }
 }
 
@@ -29,8 +29,8 @@ pub(super) fn fit(listen: &Listen) -> [Listen; 2] {
             open_files = open,
             clients = fitted[0],
             operators = fitted[1],
-            "the process may open too few files for listen.connections, and takes fewer connections: raise the limit \
-             (`ulimit -Hn`, or LimitNOFILE in a systemd unit)"
+            "the open file limit is too low for listen.connections, so fewer connections will be \
+             accepted; raise the limit (`ulimit -Hn`, or LimitNOFILE in a systemd unit)"
         );
     }
     fitted.map(|connections| Listen { connections, ..listen.clone() })

@@ -149,7 +149,7 @@ where
         .serve_connection(io, service_fn(move |request| handle_request(context.clone(), request)));
     interruptible(client, drive(connection, stop))
         .await
-        .map_err(|_| "the client takes nothing of its answer")??;
+        .map_err(|_| "timed out waiting for the client to read the response")??;
     Ok(())
 }
 

@@ -43,11 +43,11 @@ impl ReceiveBudget {
 /// Why a request body was aborted. The incomplete message had no effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum BodyError {
-    #[error("the request stopped coming, or came too slowly: send it in one go (listen.header_timeout)")]
+    #[error("the request body stalled or arrived too slowly (listen.header_timeout); send it without pauses")]
     TooSlow,
     #[error(
-        "requests that are not here completely take all of what log.byte_budget allows them: try again, with smaller ones or \
-         fewer at once"
+        "partly received requests have used up their share of log.byte_budget; retry with smaller or \
+         fewer concurrent requests"
     )]
     OverBudget,
 }

@@ -71,8 +71,9 @@ impl Listeners {
 }
 
 fn respond(path: &str, reason: Option<String>) -> Response {
-    let reason =
-        reason.unwrap_or_else(|| "it is waiting for its cluster, and its server log says why".to_owned());
+    let reason = reason.unwrap_or_else(|| {
+        "the node is waiting for its cluster; see the server log for the reason".to_owned()
+    });
     match path {
         "/live" => Json(Health { condition: Condition::Ok, checks: Vec::new() }).into_response(),
         "/health" | "/ready" => {

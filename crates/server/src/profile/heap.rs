@@ -1,7 +1,7 @@
 //! A sampling heap profiler that shows where memory was allocated and not freed during an interval. The C library's allocator has no such
 //! profiler.
 
-#![expect(unsafe_code, reason = "a global allocator cannot be written without")]
+#![expect(unsafe_code, reason = "a global allocator requires unsafe code")]
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -98,7 +98,7 @@ pub(super) fn watch(wait: &dyn Fn()) -> Result<Stacks, String> {
     wait();
     IS_SAMPLING.store(false, Relaxed);
     if ALLOCATED.load(Relaxed) == 0 {
-        return Err("this program does not use duramen::profile::Allocator".to_owned());
+        return Err("this binary does not use duramen::profile::Allocator".to_owned());
     }
     let mut left = Samples::new();
     with_samples(|samples| std::mem::swap(samples, &mut left));

@@ -25,7 +25,7 @@ pub enum Field<'a> {
 impl<'a> Fields<'a> {
     /// Parses a line. A byte order mark and a line ending are optional. The error describes what is wrong with the line.
     pub fn parse(line: &'a [u8]) -> Result<Self, String> {
-        super::read(line).map_err(|reason| format!("it is no JSON object: {reason}"))
+        super::read(line).map_err(|reason| format!("the line is not a JSON object: {reason}"))
     }
 
     /// Returns the member with this name, or the last one if the name is repeated.
@@ -42,7 +42,7 @@ impl<'a> Fields<'a> {
     /// written.
     pub fn key(&self, name: &str) -> Result<Option<Bytes>, String> {
         match self.get(name) {
-            None => Err(format!("it has no field {name:?} for the key")),
+            None => Err(format!("the key field {name:?} is missing")),
             Some(Field::Json("null")) => Ok(None),
             Some(Field::Text(text)) => Ok(Some(text.into_owned().into())),
             Some(Field::Json(json)) => Ok(Some(json.to_owned().into())),

@@ -40,7 +40,7 @@ pub(super) async fn respond(
             }
             yield Ok::<_, Infallible>(Bytes::from(std::mem::take(&mut text)));
             records = page.next().await.unwrap_or_else(|error| {
-                tracing::debug!(message = error.message, "a page ends early");
+                tracing::debug!(message = error.message, "truncated a page of records after a read error");
                 Vec::new()
             });
         }
@@ -116,6 +116,5 @@ impl Page {
 }
 
 fn json(value: &impl serde::Serialize) -> String {
-    serde_json::to_string(value)
-        .expect("these types serialise: their keys are strings and their numbers finite")
+    serde_json::to_string(value).expect("these types have only string keys and finite numbers")
 }
