@@ -1,18 +1,18 @@
-//! Runs every program and command of docs/USING.md, as printed, against a real node.
+//! Runs the clients in examples/ and the curl commands in docs/develop/ against a real node.
 
 #![expect(clippy::disallowed_methods, reason = "a test's own files")]
 
 mod grpc;
+mod lints;
 mod proxy;
 
-use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use duramen_tests::{
-    Deadline, NodeProcess, NodeSettings, Process, Shell, agent, example, pass_over, run, shell_blocks,
+    Deadline, NodeProcess, NodeSettings, Process, Shell, agent, example, pass_over, run, shell_blocks, text,
     workspace,
 };
 use serde_json::Value;
@@ -20,26 +20,22 @@ use tempfile::TempDir;
 
 use self::proxy::FaultProxy;
 
-/// The node's address on the page.
+/// The node's address in the manual, and the default of the examples.
 const DOCUMENTED_ADDRESS: &str = "127.0.0.1:7700";
-/// The number of records appended before the programs run. They fill more than two pages.
+/// The number of records appended before the examples run. They fill more than two pages.
 const INITIAL_RECORDS: usize = 250;
 
-fn page() -> Result<String> {
-    Ok(std::fs::read_to_string(workspace().join("docs/USING.md"))?)
+/// Returns the path of a file or directory in examples/.
+fn example_path(path: &str) -> PathBuf {
+    workspace().join("examples").join(path)
 }
 
-/// Returns the page's programs by file name, which is the first word of each program's first comment.
-fn programs_of(page: &str) -> BTreeMap<String, String> {
-    let mut programs = BTreeMap::new();
-    for block in page.split("\n```").skip(1).step_by(2) {
-        let Some((kind, text)) = block.split_once('\n') else { continue };
-        let name = text.split_whitespace().nth(1).unwrap_or_default();
-        if ["python", "go", "java", "rust"].contains(&kind) && name.contains('.') {
-            programs.insert(name.to_owned(), format!("{text}\n"));
-        }
-    }
-    programs
+/// Returns the path of an example's source file, and checks that the example connects to the documented address by default.
+fn example_source(file: &str) -> Result<PathBuf> {
+    let path = example_path(file);
+    let source = std::fs::read_to_string(&path).with_context(|| format!("examples/{file}"))?;
+    ensure!(source.contains(DOCUMENTED_ADDRESS), "{file} does not default to {DOCUMENTED_ADDRESS}");
+    Ok(path)
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -51,13 +47,13 @@ enum Language {
 }
 
 impl Language {
-    /// Returns the file name that the page uses for a program in this language.
+    /// Returns the source file of an example in this language, relative to examples/.
     fn file(self, name: &str) -> String {
         match self {
-            Self::Python => format!("{name}.py"),
-            Self::Go => format!("{name}.go"),
-            Self::Java => format!("{}{}.java", name[..1].to_uppercase(), &name[1..]),
-            Self::Rust => format!("{name}.rs"),
+            Self::Python => format!("python/{name}.py"),
+            Self::Go => format!("go/{name}/main.go"),
+            Self::Java => format!("java/{}{}.java", name[..1].to_uppercase(), &name[1..]),
+            Self::Rust => format!("rust/{name}.rs"),
         }
     }
 
@@ -77,7 +73,7 @@ impl Language {
     }
 }
 
-/// A node, a proxy between the node and the programs of one language, and the programs' working directory.
+/// A node, a proxy between the node and the examples of one language, and the examples' working directory.
 struct Fixture {
     language: Language,
     directory: TempDir,
@@ -98,34 +94,19 @@ impl Fixture {
         self.directory.path().join(name)
     }
 
-    /// Returns a command that runs one of the page's programs. It can be started repeatedly.
+    /// Returns a command that runs an example through the proxy. It can be started repeatedly.
     fn program(&self, name: &str) -> Result<Command> {
-        let file = self.language.file(name);
-        let programs = programs_of(&page()?);
-        let text = programs.get(&file).with_context(|| format!("docs/USING.md has no {file}"))?;
-        let address = self.proxy.address().to_string();
-        let path = self.file(&file);
-        if !matches!(self.language, Language::Rust) {
-            ensure!(text.contains(DOCUMENTED_ADDRESS), "{file} does not go to {DOCUMENTED_ADDRESS}");
-            std::fs::write(&path, text.replace(DOCUMENTED_ADDRESS, &address))?;
-        }
+        let path = example_source(&self.language.file(name))?;
+        let address = self.proxy.address();
         let mut command = match self.language {
             Language::Python => Command::new("python3"),
             Language::Java => Command::new("java"),
             Language::Go => {
                 let built = self.file(name);
-                run(Command::new("go").arg("build").arg("-o").arg(&built).arg(&path))?;
+                run(Command::new("go").args(["build", "-buildvcs=false", "-o"]).arg(&built).arg(&path))?;
                 Command::new(built)
             }
-            Language::Rust => {
-                let compiled =
-                    std::fs::read_to_string(workspace().join("crates/client/examples").join(&file))?;
-                ensure!(
-                    *text == compiled,
-                    "{file} is another one in crates/client/examples than on the page"
-                );
-                Command::new(example(name)?)
-            }
+            Language::Rust => Command::new(example(name)?),
         };
         if matches!(self.language, Language::Python | Language::Java) {
             command.arg(&path);
@@ -159,7 +140,7 @@ impl Fixture {
         Ok(())
     }
 
-    /// Checks the page's first task: a paginated read returns every record.
+    /// Checks `orders`: a paginated read returns every record.
     fn check_append_and_read(&self) -> Result<()> {
         self.append(0..INITIAL_RECORDS)?;
         let output = run(&mut self.program("orders")?)?;
@@ -171,7 +152,7 @@ impl Fixture {
         Ok(())
     }
 
-    /// Checks the second task: the reader resumes after a broken connection, and resumes from its committed cursor after it is killed.
+    /// Checks `consume`: the reader resumes after a broken connection, and resumes from its committed cursor after it is killed.
     fn check_tailing_reader(&self) -> Result<()> {
         let tail = INITIAL_RECORDS + 2;
         let billed = |process: &mut Process, value: &str| {
@@ -179,7 +160,7 @@ impl Fixture {
                 (line.starts_with("billed") && line.contains(value)).then_some(())
             })
         };
-        let mut process = self.start("bill")?;
+        let mut process = self.start("consume")?;
         billed(&mut process, "1 pen")?;
         self.proxy.disconnect_all();
         self.append(tail..tail + 1)?;
@@ -194,7 +175,7 @@ impl Fixture {
         ensure!(output.lines().filter(|line| line.starts_with("billed")).count() == tail + 1, "{output}");
 
         self.append(tail + 1..tail + 2)?;
-        let mut process = self.start("bill")?;
+        let mut process = self.start("consume")?;
         billed(&mut process, &format!("order {}.", tail + 1))?;
         process.kill_9()?;
         let output = process.output();
@@ -202,7 +183,7 @@ impl Fixture {
         Ok(())
     }
 
-    /// Checks the third task: each line is appended exactly once, even if a response is lost or the program's saved count is stale.
+    /// Checks `produce`: each line is appended exactly once, even if a response is lost or the producer's saved count is stale.
     fn check_idempotent_producer(&self) -> Result<()> {
         let before = self.get("")?["tail"].as_u64().context("a stream has a tail")?;
         let line = |number: usize| format!("line {number}, with an é and a \"quotation\" of some length");
@@ -215,7 +196,7 @@ impl Fixture {
         let output = run(&mut self.program("produce")?)?;
         ensure!(output.contains("the stream has 250 lines") && !self.proxy.has_pending_drop(), "{output}");
 
-        // Simulate a kill before the program saved its count: first with the same batch boundaries, then with different ones.
+        // Simulate a kill before the producer saved its count: first with the same batch boundaries, then with different ones.
         let saved = std::fs::read_to_string(self.file("producer"))?;
         let id = saved.strip_suffix(" 250").with_context(|| format!("the producer's file has {saved:?}"))?;
         for (count, lines) in [(100, 250), (170, 280)] {
@@ -265,26 +246,34 @@ fn rust_examples_behave_as_documented() -> Result<()> {
 
 #[test]
 fn curl_examples_and_read_start_positions_work() -> Result<()> {
-    let (page, directory) = (page()?, tempfile::tempdir()?);
+    let (producing, consuming) = (text("docs/develop/producing.md"), text("docs/develop/consuming.md"));
+    let directory = tempfile::tempdir()?;
     let node = NodeSettings::in_directory(&directory.path().join("node")).start()?;
-    for (section, expected) in [
-        ("Append and read", &[r#""first_offset":0,"next_offset":2"#, r#""key":"bob","value":"1 pen""#][..]),
+    // The sections build on each other, so their order matters.
+    for (page, section, expected) in [
+        (&producing, "Append records", &[r#""first_offset":0,"next_offset":2"#][..]),
+        (&consuming, "Read records", &[r#""key":"bob","value":"1 pen""#]),
+        (&consuming, "Tail a stream", &["event: position\nid: 0\n", "event: record\nid: 2\n"]),
+        (&consuming, "Cursors", &[r#""records":[]"#]),
+        (&consuming, "Read the past", &[r#""value":"keep me""#]),
         (
-            "Follow a stream, and remember how far",
-            &["event: position\nid: 0\n", "event: record\nid: 2\n", r#""records":[]"#],
-        ),
-        (
-            "Append once, whatever happens",
+            &producing,
+            "Idempotent producers",
             &[r#""first_offset":2,"#, r#""duplicate":true"#, r#""first_offset":4,"#],
         ),
-        ("After an unknown outcome", &[r#""code":"offset_mismatch""#, r#""tail":1"#, r#""value":"first""#]),
+        (
+            &producing,
+            "Conditional appends",
+            &[r#""code":"offset_mismatch""#, r#""tail":1"#, r#""value":"first""#],
+        ),
+        (&producing, "Fencing", &[r#""first_offset":1,"#, r#""code":"fenced""#]),
     ] {
         let mut shell = Shell::new(directory.path())?;
         // A progress bar would be interleaved with the checked output.
         std::fs::write(directory.path().join(".curlrc"), "silent\nshow-error\n")?;
         shell.variable("CURL_HOME", directory.path());
-        let blocks = shell_blocks(&page, section);
-        ensure!(!blocks.is_empty(), "docs/USING.md has no commands under {section:?}");
+        let blocks = shell_blocks(page, section);
+        ensure!(!blocks.is_empty(), "there are no commands under {section:?}");
         for mut block in blocks {
             ensure!(block.commands.contains(DOCUMENTED_ADDRESS), "{section}: {}", block.commands);
             block.commands =
@@ -293,13 +282,15 @@ fn curl_examples_and_read_start_positions_work() -> Result<()> {
         }
         let output = shell.run(Deadline::after_secs(120))?;
         for part in expected {
-            ensure!(output.contains(part), "{section} does not say {part}:\n{output}");
+            ensure!(output.contains(part), "the output of {section:?} lacks {part}:\n{output}");
         }
     }
 
-    let starts = page.split("\n## ").find(|section| section.starts_with("Where a read starts\n"));
-    let rows =
-        starts.context("the page says where a read starts")?.lines().filter(|line| line.starts_with("| `"));
+    let starts = consuming.split("\n## ").find(|section| section.starts_with("Start positions\n"));
+    let rows = starts
+        .context("consuming.md lists the start positions")?
+        .lines()
+        .filter(|line| line.starts_with("| `"));
     let spans: Vec<&str> = rows
         .filter_map(|row| row.split('|').nth(1))
         .flat_map(|cell| cell.split('`').skip(1).step_by(2))

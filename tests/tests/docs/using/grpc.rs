@@ -1,4 +1,4 @@
-//! Runs the page's programs that use generated gRPC clients.
+//! Runs the examples that use generated gRPC clients.
 
 use std::path::Path;
 use std::process::Command;
@@ -6,7 +6,7 @@ use std::process::Command;
 use anyhow::{Context as _, Result, ensure};
 use duramen_tests::{NodeSettings, python, run, tool, workspace};
 
-use super::{DOCUMENTED_ADDRESS, page, programs_of};
+use super::example_source;
 
 /// Generates a client into `directory`.
 fn generate(python: &Path, directory: &Path, options: &[String]) -> Result<()> {
@@ -19,19 +19,16 @@ fn generate(python: &Path, directory: &Path, options: &[String]) -> Result<()> {
     run(&mut protoc).map(drop)
 }
 
-/// Runs the page's `file` twice and checks that the second append is rejected.
+/// Copies the example `file` next to the generated client in `directory`, runs it twice, and checks that the second append is rejected.
 fn check_conditional_append(directory: &Path, file: &str, command: &mut Command) -> Result<()> {
     let node = NodeSettings::in_directory(&directory.join(".node")).start()?;
-    let text = programs_of(&page()?).remove(file).with_context(|| format!("docs/USING.md has no {file}"))?;
-    ensure!(text.contains(DOCUMENTED_ADDRESS), "{file} does not go to {DOCUMENTED_ADDRESS}");
-    std::fs::write(
-        directory.join(file),
-        text.replace(DOCUMENTED_ADDRESS, node.client_url().trim_start_matches("http://")),
-    )?;
-    command.current_dir(directory).arg(file);
+    let source = example_source(file)?;
+    let name = source.file_name().context("an example has a file name")?;
+    std::fs::copy(&source, directory.join(name))?;
+    command.current_dir(directory).env("DURAMEN_ENDPOINT", node.client_url()).arg(name);
     for expected in ["0 2 books\n", "offset_mismatch 1\n0 2 books\n"] {
         let output = run(command)?;
-        ensure!(output.starts_with(expected), "{file} says {output:?}, and not {expected:?}");
+        ensure!(output.starts_with(expected), "{file} printed {output:?} instead of {expected:?}");
     }
     Ok(())
 }
@@ -41,7 +38,7 @@ fn python_example_behaves_as_documented() -> Result<()> {
     let Some(python) = python()? else { return Ok(()) };
     let directory = tempfile::tempdir()?;
     generate(&python, directory.path(), &["--python_out=.", "--grpc_python_out=."].map(str::to_owned))?;
-    check_conditional_append(directory.path(), "first.py", &mut Command::new(python))
+    check_conditional_append(directory.path(), "python/grpc_client.py", &mut Command::new(python))
 }
 
 #[test]
@@ -63,7 +60,14 @@ fn go_example_behaves_as_documented() -> Result<()> {
     run(Command::new(&go).current_dir(directory.path()).args(["mod", "edit", "-module=example.com/orders"]))?;
     check_conditional_append(
         directory.path(),
-        "first.go",
-        Command::new(go).env("CGO_ENABLED", "0").args(["run", "-trimpath"]),
-    )
+        "go/grpc/main.go",
+        Command::new(&go).env("CGO_ENABLED", "0").args(["run", "-trimpath"]),
+    )?;
+    // This example compiles only with the generated client, so it is vetted here and not with the others.
+    run(Command::new(go).current_dir(directory.path()).env("CGO_ENABLED", "0").args([
+        "vet",
+        "-trimpath",
+        "main.go",
+    ]))
+    .map(drop)
 }

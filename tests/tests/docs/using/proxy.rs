@@ -1,4 +1,4 @@
-//! A TCP proxy between a program and a node that can break connections and drop responses.
+//! A TCP proxy between a client and a node that can break connections and drop responses.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -36,7 +36,7 @@ impl FaultProxy {
         // The thread runs until the test process exits.
         std::thread::spawn(move || {
             for client in listener.incoming().map_while(Result::ok) {
-                // The program under test must handle a broken connection.
+                // The client under test must handle a broken connection.
                 let _ = passed.connect(client, node);
             }
         });

@@ -1,11 +1,13 @@
-//! bill.rs follows a stream. Its cursor says how far it came, and there it goes on when it is started again.
+//! Tails the stream `orders` and commits its progress to the cursor `billing`.
+//!
+//! Delivery is at least once: after a crash, the records since the last commit are processed again.
 
 use std::time::Duration;
 
 use duramen_client::types::{CursorName, StreamName};
 use duramen_client::{Client, ErrorCode, ReadFrom, ReadOptions, ReadRecord};
 
-fn work(read: &ReadRecord) {
+fn process(read: &ReadRecord) {
     let value = read.record.value.clone().unwrap_or_default();
     println!("billed {} {}", read.offset, String::from_utf8_lossy(&value));
 }
@@ -21,16 +23,17 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         if error.code() != ErrorCode::UnknownCursor {
             return Err(error.into());
         }
+        // The cursor does not exist until the first commit.
         reader = client.reader(&orders, from(ReadFrom::Earliest));
     }
 
-    // The reader connects again by itself.
+    // The reader reconnects automatically. Each commit is a disk write, so commit at most once a second.
     let mut committed = reader.position();
     let mut second = tokio::time::interval(Duration::from_secs(1));
     loop {
         tokio::select! {
             read = reader.next() => match read? {
-                Some(read) => work(&read),
+                Some(read) => process(&read),
                 None => return Ok(()),
             },
             _ = second.tick(), if reader.position() != committed => {

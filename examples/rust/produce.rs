@@ -1,4 +1,7 @@
-//! produce.rs appends each line of orders.txt once, however often it, the node or the network stops.
+//! Appends each line of orders.txt to the stream `orders` exactly once.
+//!
+//! It is safe to kill this producer and run it again. It keeps its id and its next sequence number in the
+//! file `producer`, and the node discards any batch that it already has.
 
 use std::io::ErrorKind;
 
@@ -8,6 +11,7 @@ use duramen_client::{AppendOptions, Client, ErrorCode};
 use tokio::fs;
 use tokio::io::AsyncWriteExt as _;
 
+/// Replaces the state file atomically.
 async fn save(producer: ProducerId, sent: usize) -> std::io::Result<()> {
     let mut file = fs::File::create("producer.new").await?;
     file.write_all(format!("{producer} {sent}").as_bytes()).await?;
@@ -28,7 +32,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         }
         saved => {
             let saved = saved?;
-            let (id, sent) = saved.split_once(' ').ok_or("the file `producer` is damaged")?;
+            let (id, sent) = saved.split_once(' ').ok_or("the file `producer` is malformed")?;
             (id.parse()?, sent.parse()?)
         }
     };
@@ -39,14 +43,14 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         let batch: Vec<Record> = lines[sent..]
             .iter()
             .take(100)
-            // The timestamp -1 stands for the time of arrival.
+            // With a timestamp of -1, the node uses the arrival time.
             .map(|line| Record { value: Some((*line).to_owned().into()), timestamp: -1, ..Record::default() })
             .collect();
-        // With a producer's stamp the client sends the same again until there is an answer, for a minute by default.
+        // With a producer, the client retries the append automatically, for up to a minute by default.
         let producer = Some(Producer { id, epoch: 0, sequence: sent.try_into()? });
         match client.append(&orders, &batch, &AppendOptions { producer, ..AppendOptions::default() }).await {
             Ok(_) => sent += batch.len(),
-            // The stream knows better how much it has: this program was stopped before it could save that.
+            // The saved sequence number is stale, because the last run stopped before saving it.
             Err(error) if error.code() == ErrorCode::OutOfOrderSequence => {
                 let expected = error.node().and_then(|node| node.expected_sequence);
                 sent = expected.ok_or(error)?.try_into()?;

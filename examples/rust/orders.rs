@@ -1,11 +1,11 @@
-//! orders.rs appends two records, then prints all of the last 15 minutes.
+//! Appends two records to the stream `orders`, then prints the records of the last 15 minutes.
 
 use duramen_client::types::batch::Record;
 use duramen_client::types::{Clock as _, StreamName, SystemClock};
 use duramen_client::{AppendOptions, Client, ReadFrom, ReadOptions, when};
 
 fn record(key: &str, value: &str) -> Record {
-    // The timestamp -1 stands for the time of arrival.
+    // With a timestamp of -1, the node uses the arrival time.
     let (key, value) = (Some(key.to_owned().into()), Some(value.to_owned().into()));
     Record { key, value, timestamp: -1, ..Record::default() }
 }

@@ -1,0 +1,3 @@
+module example.com/duramen-examples
+
+go 1.24
