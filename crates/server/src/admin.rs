@@ -1,6 +1,9 @@
 //! The HTTP API of the admin port: health, metrics, status, tokens and archive operations.
 
 mod access;
+#[cfg(test)]
+mod reference;
+mod routes;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,7 +12,6 @@ use axum::extract::{Path, State};
 use axum::http::{StatusCode, header};
 use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
 use duramen_api::status::{
     AcceptedTailLoss, ArchiveStatus, ClusterReport, ClusterStatus, Condition, Health, Status, WindowStatus,
@@ -26,25 +28,7 @@ const PROMETHEUS_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8"
 
 /// The router of the admin port.
 pub(crate) fn router(edge: &Arc<Edge>) -> Router {
-    Router::new()
-        .route("/live", get(live))
-        .route("/health", get(health))
-        .route("/ready", get(ready))
-        .route("/metrics", get(metrics))
-        .route("/status", get(status))
-        .route("/stats", get(stats))
-        .route("/cluster", get(cluster))
-        .route("/admin/nodes/{node}/leave", post(leave))
-        .route("/admin/accept-tail-loss", post(accept_tail_loss))
-        .route("/rescued", get(rescued))
-        .route("/admin/nodes/{node}/give-up", post(give_up))
-        .route("/admin/snapshot", post(snapshot))
-        .route("/admin/archive/status", get(archive_status))
-        .route("/admin/archive/flush", post(archive_flush))
-        .route("/admin/archive/check", post(archive_check))
-        .route("/admin/config", get(config))
-        .route("/admin/profile/{kind}/{seconds}", post(profile))
-        .merge(access::routes())
+    routes::router()
         .fallback(unknown_path)
         .method_not_allowed_fallback(unknown_method)
         // No admin route takes query parameters.
@@ -57,8 +41,8 @@ pub(crate) fn router(edge: &Arc<Edge>) -> Router {
 async fn unknown_path(uri: axum::http::Uri) -> HttpError {
     not_found(
         &uri,
-        "this port is for operators, with /health, /ready, /live, /metrics, /status and more; /v1/openapi.json, on the port for \
-         clients, lists what clients may ask",
+        "this is the admin port, which serves /health, /ready, /live, /metrics, /status and /admin/. The API for \
+         streams is on the client port (default 7700), which describes it at /v1/openapi.json",
     )
 }
 

@@ -1,16 +1,13 @@
-//! The admin routes for tokens and tenant limits.
+//! The handlers of the admin routes for tokens and tenant limits.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use axum::extract::Path;
-use axum::routing::{get, post};
-use axum::{Extension, Json, Router};
+use axum::{Extension, Json};
 use duramen_node::access::{Guard, Limit, LimitChange, NewToken};
 use duramen_types::{TenantName, TokenName};
 use serde_json::Value;
 
-use crate::edge::Edge;
 use crate::http::{Example, HttpError, JsonBody};
 
 type JsonResult = Result<Json<Value>, HttpError>;
@@ -25,45 +22,38 @@ impl Example for LimitChanges {
     const EXAMPLE: &'static str = r#"{"append_rate":10485760,"streams":"none","calls":"default"}"#;
 }
 
-pub(super) fn routes() -> Router<Arc<Edge>> {
-    Router::new()
-        .route("/whoami", get(whoami))
-        .route("/admin/tokens", get(list).post(create))
-        .route("/admin/tokens/{name}/revoke", post(revoke))
-        .route("/admin/access/missing", get(missing))
-        .route("/admin/access/accept-restored", post(accept_restored))
-        .route("/admin/tenants/{tenant}/limits", get(limits).post(limit))
-}
-
-async fn whoami(Extension(guard): Extension<Guard>) -> JsonResult {
+pub(super) async fn whoami(Extension(guard): Extension<Guard>) -> JsonResult {
     Ok(Json(guard.whoami()?))
 }
 
-async fn list(Extension(guard): Extension<Guard>) -> JsonResult {
+pub(super) async fn list(Extension(guard): Extension<Guard>) -> JsonResult {
     Ok(Json(guard.tokens().await?))
 }
 
-async fn create(Extension(guard): Extension<Guard>, JsonBody(new): JsonBody<NewToken>) -> JsonResult {
+pub(super) async fn create(
+    Extension(guard): Extension<Guard>,
+    JsonBody(new): JsonBody<NewToken>,
+) -> JsonResult {
     Ok(Json(guard.create_token(new).await?))
 }
 
-async fn revoke(Extension(guard): Extension<Guard>, Path(name): Path<String>) -> JsonResult {
+pub(super) async fn revoke(Extension(guard): Extension<Guard>, Path(name): Path<String>) -> JsonResult {
     Ok(Json(guard.revoke_token(&TokenName::parse(&name)?).await?))
 }
 
-async fn missing(Extension(guard): Extension<Guard>) -> JsonResult {
+pub(super) async fn missing(Extension(guard): Extension<Guard>) -> JsonResult {
     Ok(Json(guard.missing()?))
 }
 
-async fn accept_restored(Extension(guard): Extension<Guard>) -> JsonResult {
+pub(super) async fn accept_restored(Extension(guard): Extension<Guard>) -> JsonResult {
     Ok(Json(guard.accept_restored().await?))
 }
 
-async fn limits(Extension(guard): Extension<Guard>, Path(tenant): Path<String>) -> JsonResult {
+pub(super) async fn limits(Extension(guard): Extension<Guard>, Path(tenant): Path<String>) -> JsonResult {
     Ok(Json(guard.limits(&TenantName::parse(&tenant)?).await?))
 }
 
-async fn limit(
+pub(super) async fn limit(
     Extension(guard): Extension<Guard>,
     Path(tenant): Path<String>,
     JsonBody(changes): JsonBody<LimitChanges>,

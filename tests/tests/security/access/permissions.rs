@@ -151,26 +151,28 @@ fn every_http_route_requires_its_permission() -> Result<()> {
     const ALL: &str = "read append admin observe stranger";
     walk("get", node.client_url() + "/v1/openapi.json", "", ALL)?;
     walk("get", node.client_url() + "/health", "", ALL)?;
-    // No document lists the admin routes, so read them from the source.
-    let source = duramen_tests::text("crates/server/src/admin.rs")
-        + &duramen_tests::text("crates/server/src/admin/access.rs");
+    // The reference page is generated from the same table as the router, so it lists every admin route.
+    let page = duramen_tests::text("docs/reference/admin-api.md");
     let routes: Vec<_> =
-        source.lines().filter_map(|line| line.trim().strip_prefix(".route(\"")?.split_once('"')).collect();
-    assert_eq!(routes.len(), source.matches(".route(").count());
+        page.lines().filter_map(|line| line.strip_prefix("| [`")?.split_once("`](")).collect();
+    assert!(routes.len() >= 25, "{routes:?}");
     let new = format!(r#"{{"name":"n","hash":"{}","allow":["admin"]}}"#, "0".repeat(64));
-    for (path, handlers) in routes {
-        for method in ["get", "post"].into_iter().filter(|method| handlers.contains(&format!("{method}("))) {
-            let url = node.admin_url() + path;
-            match (method, path) {
-                (_, "/live" | "/health" | "/ready") => {
-                    assert!(send("", "GET", &url, "")?.body().ends_with(r#"","checks":[]}"#))
-                }
-                (_, "/whoami") => walk(method, url, "", ALL)?,
-                (_, "/admin/tokens" | "/admin/config") => walk(method, url, &new, "")?,
-                ("get", _) => walk(method, url, "", "observe")?,
-                _ => walk(method, url, if path.ends_with("limits") { "{}" } else { "" }, "")?,
+    for (route, row) in routes {
+        let (method, path) = route.split_once(' ').context("a route has a method and a path")?;
+        let url = node.admin_url() + path;
+        let permission = match (method, path) {
+            (_, "/live" | "/health" | "/ready") => {
+                assert!(send("", "GET", &url, "")?.body().ends_with(r#"","checks":[]}"#));
+                "none"
             }
-        }
+            (_, "/whoami") => walk(method, url, "", ALL).map(|()| "any token")?,
+            (_, "/admin/tokens" | "/admin/config") => walk(method, url, &new, "").map(|()| "`admin`")?,
+            ("GET", _) => walk(method, url, "", "observe").map(|()| "`observe`")?,
+            _ => {
+                walk(method, url, if path.ends_with("limits") { "{}" } else { "" }, "").map(|()| "`admin`")?
+            }
+        };
+        assert!(row.contains(&format!("| {permission} |")), "{route} is documented with another permission");
     }
     Ok(())
 }

@@ -1,0 +1,222 @@
+//! The JSON objects in the responses of the admin port.
+
+use std::collections::BTreeSet;
+
+use duramen_api::status;
+use utoipa::ToSchema;
+
+use super::Field;
+
+/// Each object's name, description and fields.
+#[rustfmt::skip]
+pub(super) const ALL: &[(&str, &str, &[Field])] = &[
+    ("Health", "The result of the health checks. A caller without the `observe` permission gets only `condition` and an empty `checks`.", &[
+        ("status", "string", "The same value as `condition`, under the name that most monitoring tools expect."),
+        ("version", "string", "The release and its source commit."),
+        ("uptime_seconds", "number", "The time since the node started."),
+        ("condition", "string", "The worst condition of all checks: `ok`, `degraded` or `unhealthy`."),
+        ("checks", "array of [Check](#check)", "The individual checks."),
+    ]),
+    ("Check", "One health check.", &[
+        ("name", "string", "The check's name, such as `disk_space`, `shards` or `archive`."),
+        ("condition", "string", "`ok`, `degraded` or `unhealthy`."),
+        ("duration_seconds", "number", "How long the check took."),
+        ("detail", "string", "A human-readable result, with a hint if the check failed."),
+    ]),
+    ("Status", "The status of one node.", &[
+        ("version", "string", "The release and its source commit."),
+        ("node", "integer", "The node's number."),
+        ("cluster", "string", "The cluster's ID."),
+        ("branch", "string", "The archive branch that the node writes to."),
+        ("data", "string", "The data directory."),
+        ("archive", "string or null", "The archive's URL."),
+        ("uptime_seconds", "number", "The time since the node started."),
+        ("time", "integer", "The node's hybrid time."),
+        ("shards", "array of [ShardStatus](#shardstatus)", "This node's replica of each shard."),
+        ("disk", "[DiskStatus](#diskstatus)", "The disk that holds the WAL."),
+        ("nodes", "array of [MemberStatus](#memberstatus)", "The cluster's nodes. The field is omitted on a single node without a peer port."),
+    ]),
+    ("ShardStatus", "One replica on this node. Each end position is the index after the last entry.", &[
+        ("shard", "integer", "The shard number. Shard 0 is the meta shard."),
+        ("term", "integer", "The current Raft term."),
+        ("leader", "boolean", "Whether this node leads the shard."),
+        ("streams", "integer", "The number of streams in the shard."),
+        ("flushed", "integer", "The end of the entries that are fsynced on this node."),
+        ("committed", "integer", "The end of the committed entries."),
+        ("applied", "integer", "The end of the applied entries."),
+        ("archived", "integer", "The end of the archived entries, or 0 if no archive is open."),
+        ("local_first", "integer", "The first index that is still in the WAL."),
+        ("time", "integer", "The hybrid time of the last applied entry."),
+    ]),
+    ("DiskStatus", "The disk that holds the WAL.", &[
+        ("segments", "integer", "The number of WAL segment files."),
+        ("bytes", "integer", "The total size of the WAL segment files."),
+        ("available_bytes", "integer", "The free disk space."),
+        ("full", "boolean", "Whether appends are rejected because only `wal.reserve` is left."),
+    ]),
+    ("ClusterStatus", "The cluster as the responding node sees it.", &[
+        ("cluster", "string", "The cluster's ID."),
+        ("healthy", "boolean", "Whether the cluster has no problems."),
+        ("spreading", "boolean", "Whether shard leadership is being rebalanced."),
+        ("possibly_lost", "array of [WindowStatus](#windowstatus)", "The provisional windows whose records are possibly lost."),
+        ("nodes", "array of [MemberStatus](#memberstatus)", "The cluster's nodes."),
+        ("shards", "array of [GroupStatus](#groupstatus)", "The Raft group of each shard."),
+        ("problems", "array of [Finding](#finding)", "The reasons why the cluster is not healthy."),
+        ("warnings", "array of [Finding](#finding)", "Conditions that need attention, but don't make the cluster unhealthy."),
+    ]),
+    ("Finding", "A problem or warning of a cluster.", &[
+        ("code", "string", "A stable code, such as `node_unreachable`."),
+        ("node", "integer or null", "The affected node, if there is one."),
+        ("message", "string", "A human-readable description."),
+    ]),
+    ("MemberStatus", "One node of a cluster.", &[
+        ("node", "integer", "The node's number."),
+        ("address", "string", "The node's peer address."),
+        ("zone", "string or null", "The node's `node.zone`."),
+        ("state", "string", "`up`, `away` after 2 to 5 seconds without a response, or `down` after 15 seconds."),
+        ("silent_seconds", "number or null", "The time since the responding node last heard from this node."),
+        ("voter", "boolean", "Whether the node counts towards a majority. A new node is a learner until it has caught up."),
+        ("version", "string or null", "The node's release."),
+        ("leads", "integer", "The number of shards that the node leads."),
+        ("behind", "integer", "The node's replication lag in entries, summed over all shards."),
+        ("available_bytes", "integer or null", "The node's free disk space."),
+        ("sent_bytes", "integer", "The bytes that the responding node has sent to this node since the responding node started."),
+        ("trouble", "string or null", "Why the node is ineligible to lead shards, with a hint."),
+    ]),
+    ("GroupStatus", "The Raft group of one shard.", &[
+        ("shard", "integer", "The shard number."),
+        ("term", "integer", "The current Raft term."),
+        ("leader", "integer or null", "The leader's node number."),
+        ("replicas", "array of [ReplicaStatus](#replicastatus)", "The shard's replicas."),
+    ]),
+    ("ReplicaStatus", "One replica of a shard, as it was last reported.", &[
+        ("node", "integer", "The node that has the replica."),
+        ("voter", "boolean", "Whether the replica counts towards a majority."),
+        ("received", "integer", "The end of the replica's Raft log."),
+        ("synced", "integer", "The end of the entries that the replica has fsynced."),
+        ("behind", "integer", "The replication lag in entries."),
+        ("behind_bytes", "integer", "The size of the missing entries, as far as they are in the responding node's WAL."),
+        ("behind_seconds", "number", "The age of the oldest missing entry in the responding node's WAL."),
+    ]),
+    ("WindowStatus", "A provisional window: a term whose leader acknowledged `local` appends before they were committed, and then failed.", &[
+        ("shard", "integer", "The shard number."),
+        ("term", "integer", "The term of the failed leader."),
+        ("node", "integer", "The failed leader's node number."),
+        ("fate", "string", "The outcome of the displaced records: `possibly_lost`, `rescued` or `given_up`."),
+        ("time", "integer", "A hybrid time. Provisional acknowledgements of this shard and term were displaced if their time is later."),
+        ("most_bytes", "integer", "An upper bound for the size of the displaced records."),
+        ("most_seconds", "number", "An upper bound for the period in which the displaced records were written."),
+        ("streams", "array of [RescuedStream](#rescuedstream)", "The streams that have received rescued records so far."),
+        ("records_of_deleted_streams", "integer", "The number of displaced records that were dropped because their stream was deleted."),
+    ]),
+    ("RescuedStream", "A stream that has received rescued records.", &[
+        ("tenant", "string", "The tenant's name."),
+        ("stream", "string", "The stream's name."),
+        ("first_offset", "integer", "The offset of the first rescued record."),
+        ("records", "integer", "The number of rescued records."),
+    ]),
+    ("AcceptedTailLoss", "The result of accepting the loss of a WAL tail.", &[
+        ("node", "integer", "The node that votes again."),
+        ("ignored_nodes", "array of integers", "The nodes that did not respond. Keep their disks, which may hold acknowledged records that the cluster now lacks."),
+    ]),
+    ("ArchiveStatus", "The progress of archiving.", &[
+        ("url", "string", "The archive's URL."),
+        ("branch", "string", "The branch that the node writes to."),
+        ("reachable", "boolean", "Whether archiving has no known errors."),
+        ("troubles", "array of [ArchiveTrouble](#archivetrouble)", "The current errors. The node keeps retrying."),
+        ("lag_entries", "integer", "The number of committed entries that are not archived yet. It is an upper bound until the archive is open."),
+        ("lag_bytes", "integer", "The size of the unarchived entries."),
+        ("lag_seconds", "number", "The age of the oldest unarchived user entry."),
+        ("closed_through", "integer or null", "The closed timestamp, which is the hybrid time that `--latest` restores to."),
+        ("shards", "array of [ArchivedShard](#archivedshard)", "The progress of each shard."),
+    ]),
+    ("ArchiveTrouble", "An archiving error.", &[
+        ("part", "string", "The activity that is failing, such as `opening`, `store`, `closing`, `shard 2` or `snapshot of shard 2`."),
+        ("message", "string", "A human-readable description."),
+        ("since", "integer", "The hybrid time of the first failure since the last success."),
+    ]),
+    ("ArchivedShard", "The archiving progress of one shard.", &[
+        ("shard", "integer", "The shard number."),
+        ("archived", "integer or null", "The end of the archived entries, or `null` until the archive is open."),
+        ("committed", "integer", "The end of the committed entries."),
+        ("manifest", "integer or null", "The number of the latest manifest."),
+        ("snapshot", "integer or null", "The index of the latest snapshot."),
+    ]),
+    ("Snapshot", "A snapshot in the archive.", &[
+        ("shard", "integer", "The shard number."),
+        ("index", "integer", "The index at which the snapshot was taken."),
+        ("bytes", "integer", "The snapshot's size."),
+    ]),
+    ("Probe", "One step of an object store check.", &[
+        ("name", "string", "A short description of the step."),
+        ("outcome", "string or object", "`\"passed\"`, `\"skipped\"` after an earlier failure, `{\"failed\":\"reason\"}`, or `{\"noted\":\"remark\"}` for information only."),
+        ("duration_seconds", "number", "How long the step took."),
+    ]),
+    ("Token", "A token, without its secret.", &[
+        ("name", "string", "The token's name."),
+        ("allow", "array of strings", "The token's permissions."),
+        ("tenant", "string or null", "The only tenant that the token can access, or `null` for all tenants."),
+        ("streams", "string or null", "The stream or stream prefix that the token can access, or `null` for all streams."),
+        ("expires", "string or null", "The expiry time in RFC 3339 format."),
+        ("expired", "boolean", "Whether the token has expired."),
+    ]),
+    ("TokenList", "The cluster's tokens.", &[
+        ("mode", "string", "The responding node's `access.tokens`."),
+        ("nodes", "array of [NodeAccess](#nodeaccess)", "Whether each node has the current revocations and quotas."),
+        ("tokens", "array of [Token](#token)", "The tokens, sorted by name."),
+    ]),
+    ("AccessChange", "The result of a revocation or quota change. The change takes effect on all reachable nodes at once, even before it is committed.", &[
+        ("nodes", "array of [NodeAccess](#nodeaccess)", "Whether each node has applied the change. Unreachable nodes receive it later."),
+        ("committed", "boolean", "Whether the change has been committed."),
+        ("archived", "boolean or null", "Whether the change has been archived, or `null` without an archive."),
+    ]),
+    ("NodeAccess", "The state of the revocations and quotas on one node.", &[
+        ("node", "integer", "The node's number."),
+        ("state", "string", "`saved` (on disk), `in_memory` (not on disk yet), `unreachable`, or `first_token` (the node's own bootstrap token is revoked, but still works there)."),
+        ("mode", "string or null", "The node's `access.tokens`, or `null` if the node is unreachable."),
+    ]),
+    ("MissingAccess", "A group of requests that `require` would have rejected.", &[
+        ("reason", "string", "`no_tls`, `no_token`, `unknown_token`, `revoked`, `expired` or `not_allowed`."),
+        ("tenant", "string", "The requested tenant, if any."),
+        ("host", "string", "The client's address."),
+        ("count", "integer", "The number of requests since the node started."),
+    ]),
+    ("Limits", "The quotas in effect for a tenant. `null` means no limit.", &[
+        ("append_rate", "integer or null", "Bytes appended per second."),
+        ("read_rate", "integer or null", "Bytes read per second."),
+        ("operation_rate", "integer or null", "Other write operations per second."),
+        ("streams", "integer or null", "The number of streams."),
+        ("calls", "integer or null", "Open requests."),
+    ]),
+];
+
+/// Asserts that the object named like `T` lists exactly the fields of `T`, plus those that a response adds to it.
+#[track_caller]
+fn assert_fields<T: ToSchema>(added: &[&str]) {
+    let (name, schema) = (T::name(), serde_json::to_value(T::schema()).unwrap());
+    let serialised = schema["properties"].as_object().unwrap().keys().map(String::as_str);
+    let expected: BTreeSet<&str> = serialised.chain(added.iter().copied()).collect();
+    let (_, _, fields) = ALL.iter().find(|object| object.0 == name).unwrap();
+    let documented: BTreeSet<&str> = fields.iter().map(|field| field.0).collect();
+    assert_eq!(documented, expected, "{name}");
+}
+
+#[test]
+fn documented_fields_match_the_status_types() {
+    assert_fields::<status::Health>(&["status", "version", "uptime_seconds"]);
+    assert_fields::<status::ClusterStatus>(&["problems", "warnings"]);
+    assert_fields::<status::Check>(&[]);
+    assert_fields::<status::Status>(&[]);
+    assert_fields::<status::ShardStatus>(&[]);
+    assert_fields::<status::DiskStatus>(&[]);
+    assert_fields::<status::Finding>(&[]);
+    assert_fields::<status::MemberStatus>(&[]);
+    assert_fields::<status::GroupStatus>(&[]);
+    assert_fields::<status::ReplicaStatus>(&[]);
+    assert_fields::<status::WindowStatus>(&[]);
+    assert_fields::<status::RescuedStream>(&[]);
+    assert_fields::<status::AcceptedTailLoss>(&[]);
+    assert_fields::<status::ArchiveStatus>(&[]);
+    assert_fields::<status::ArchiveTrouble>(&[]);
+    assert_fields::<status::ArchivedShard>(&[]);
+}
