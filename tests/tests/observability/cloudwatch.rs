@@ -27,11 +27,11 @@ const MAX_NAME_LEN: usize = 255;
 /// How far a timestamp may be from the current time. CloudWatch drops metrics that are older than two weeks or more than two hours ahead.
 const MAX_TIMESTAMP_SKEW: Duration = Duration::from_secs(600);
 
-/// The metrics that `docs/MAX_METRICS.md` promises, with their units.
+/// The metrics that `docs/reference/metrics.md` promises, with their units.
 fn documented() -> BTreeMap<String, String> {
     let workspace = workspace();
-    let page = std::fs::read_to_string(workspace.join("docs/METRICS.md"))
-        .unwrap_or_else(|error| panic!("docs/METRICS.md: {error}"));
+    let page = std::fs::read_to_string(workspace.join("docs/reference/metrics.md"))
+        .unwrap_or_else(|error| panic!("docs/reference/metrics.md: {error}"));
     let part = page.split("\n## CloudWatch\n").nth(1).unwrap_or_default().to_owned();
     let rows = part.lines().filter(|line| line.starts_with("| `"));
     rows.map(|row| {

@@ -70,10 +70,10 @@ fn metric_names(query: &str) -> BTreeSet<&str> {
         .collect()
 }
 
-/// Returns the metrics in `docs/METRICS.md`. A histogram is expanded to its series.
+/// Returns the metrics in `docs/reference/metrics.md`. A histogram is expanded to its series.
 fn documented() -> BTreeSet<String> {
     let mut names = BTreeSet::new();
-    for row in text("docs/METRICS.md").lines().filter(|line| line.starts_with("| `duramen_")) {
+    for row in text("docs/reference/metrics.md").lines().filter(|line| line.starts_with("| `duramen_")) {
         let mut cells = row.split('|').map(str::trim).skip(1);
         let name = cells.next().unwrap().trim_matches('`').to_owned();
         if cells.next() == Some("histogram") {
@@ -149,7 +149,7 @@ fn queries_use_only_documented_metrics() {
     let mut used = BTreeSet::new();
     let mut check = |place: &str, query: &str| {
         for name in metric_names(query) {
-            assert!(documented.contains(name), "{place}: {name} is not in docs/METRICS.md");
+            assert!(documented.contains(name), "{place}: {name} is not in docs/reference/metrics.md");
             used.insert(name.to_owned());
         }
     };

@@ -169,7 +169,7 @@ fn stall_object_store(fixture: &mut Fixture) -> Result<()> {
     fixture.wait_for_alerts(120, &["DuramenUploadSlow"], |_| Ok(()))?;
     for append in waiting {
         let status = append.join().expect("an append does not panic")?;
-        ensure!(status == 200, "an append that waited for the store is answered with {status}");
+        ensure!(status == 200, "an append that waited for the store got status {status}");
     }
     small.stop()
 }

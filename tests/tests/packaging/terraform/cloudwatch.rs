@@ -82,7 +82,7 @@ fn dashboard_metrics(resources: &[Value]) -> Result<(Vec<MetricReference>, Vec<S
 
 /// Returns the CloudWatch metrics that a single node emits, with their units.
 fn documented() -> Result<BTreeMap<String, String>> {
-    let page = std::fs::read_to_string(workspace().join("docs/METRICS.md"))?;
+    let page = std::fs::read_to_string(workspace().join("docs/reference/metrics.md"))?;
     let part = page.split("\n## CloudWatch\n").nth(1).context("the page has a part for CloudWatch")?;
     let rows = part.lines().filter(|line| line.starts_with("| `") && !line.contains("| other nodes |"));
     Ok(rows

@@ -141,17 +141,28 @@ fn revocations_and_limits_take_effect_on_a_full_disk() -> Result<()> {
 }
 
 #[test]
-fn access_manual_commands_succeed() -> Result<()> {
+fn security_manual_commands_succeed() -> Result<()> {
     let (directory, [clients, admin]) = (tempfile::tempdir()?, free_addresses()?);
-    let page = duramen_tests::text("docs/ACCESS.md")
+    let page = duramen_tests::text("docs/operations/security.md")
         .replace(":7700", &format!(":{}", clients.port()))
         .replace(":7702", &format!(":{}", admin.port()));
+    let quotas = duramen_tests::text("docs/operations/quotas.md");
     let mut shell = Shell::new(directory.path())?;
     shell
         .variable("DURAMEN_LISTEN__CLIENTS", clients.to_string())
-        .variable("DURAMEN_LISTEN__ADMIN", admin.to_string());
-    for block in ["Try it", "Between nodes"].iter().flat_map(|section| shell_blocks(&page, section)) {
-        shell.block(&block);
+        .variable("DURAMEN_LISTEN__ADMIN", admin.to_string())
+        .variable("XDG_CONFIG_HOME", directory.path().join("config"));
+    for (page, section) in [
+        (&page, "TLS"),
+        (&page, "Authentication"),
+        (&quotas, "Override a quota for one tenant"),
+        (&page, "Audit log"),
+    ] {
+        let blocks = shell_blocks(page, section);
+        ensure!(!blocks.is_empty(), "the section {section} has no commands");
+        for block in &blocks {
+            shell.block(block);
+        }
     }
     let output = shell.run(Deadline::after_secs(180))?;
     ensure!(
