@@ -1,11 +1,11 @@
-# All four programs in a small image:
+# Builds a small image with all four binaries:
 #   docker build -f deploy/docker/Dockerfile --build-arg DURAMEN_COMMIT="$(git rev-parse --short=12 HEAD)" -t duramen .
 # Run it with a volume for /var/lib/duramen and a stop timeout of 90 seconds (docker run --stop-timeout 90).
 
 FROM rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .
-# What the programs say that they were built from: the history is not in the build's context.
+# The commit that the binaries report. The build context has no Git history.
 ARG DURAMEN_COMMIT=
 RUN cargo build --release --locked --workspace --bins \
     && install -D -t /image/usr/bin target/release/duramen target/release/duramen-archiver \
@@ -14,7 +14,7 @@ RUN cargo build --release --locked --workspace --bins \
 
 FROM gcr.io/distroless/cc-debian12:nonroot
 COPY --from=build /image/usr/bin/ /usr/bin/
-# A new volume takes over its owner.
+# A new volume inherits the owner of this directory.
 COPY --from=build --chown=65532:65532 /image/var/lib/duramen /var/lib/duramen
 ENV DURAMEN_NODE__DATA=/var/lib/duramen \
     DURAMEN_TELEMETRY__LOG_FORMAT=json \
@@ -24,7 +24,7 @@ WORKDIR /var/lib/duramen
 VOLUME /var/lib/duramen
 EXPOSE 7700 7702
 STOPSIGNAL SIGTERM
-# Unhealthy is what a restart may heal; a degraded node (its archive lags, its disk is full) goes on serving.
+# Only an unhealthy node fails the check. A degraded node (archive lag, full disk) still serves, and a restart would not help it.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=60s --retries=3 \
     CMD ["/usr/bin/duramenctl", "health", "--degraded-ok"]
 ENTRYPOINT ["/usr/bin/duramen"]

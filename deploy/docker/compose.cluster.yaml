@@ -1,7 +1,7 @@
-# Two more nodes beside that of compose.yaml: the three are one log. Kill one, and it goes on.
+# Adds two nodes to compose.yaml, forming a three-node cluster that survives the loss of any one node.
 #   docker compose -f deploy/docker/compose.yaml -f deploy/docker/compose.cluster.yaml up --build
-# Clients: 127.0.0.1:7700,127.0.0.1:7720,127.0.0.1:7730, operators: http://127.0.0.1:7702, :7722 and :7732.
-# A node that ran alone becomes the first of the three, with all that it has.
+# Client endpoints: 127.0.0.1:7700,127.0.0.1:7720,127.0.0.1:7730. Admin ports: 7702, 7722 and 7732.
+# An existing single node becomes the first of the three and keeps its data.
 x-node: &node
   build:
     context: ../..
@@ -19,7 +19,7 @@ x-node: &node
   ulimits: { nofile: 65536 }
 
 x-cluster: &cluster
-  # The same on each node. The port is not published: only containers of this network reach it.
+  # The same on every node. The peer port is not published, so only containers on this network can reach it.
   DURAMEN_CLUSTER__JOIN: duramen:7701,duramen-2:7701,duramen-3:7701
   DURAMEN_LISTEN__PEERS: 0.0.0.0:7701
 
@@ -60,7 +60,7 @@ services:
     volumes: ["duramen-3:/var/lib/duramen"]
 
   prometheus:
-    # In place of that of one node.
+    # Replaces the single-node configuration.
     volumes: ["./prometheus.cluster.yml:/etc/prometheus/prometheus.yml:ro"]
 
 volumes:

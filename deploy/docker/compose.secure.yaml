@@ -1,16 +1,16 @@
-# The node of compose.yaml with TLS, tokens and limits. Its self-signed certificate is made at the first start.
+# Adds TLS, tokens and quotas to the node in compose.yaml. The first start generates a self-signed certificate.
 #   docker compose -f deploy/docker/compose.yaml -f deploy/docker/compose.secure.yaml up --build
 #   docker compose -p duramen exec duramen /usr/bin/duramenctl token create me --tenant default --allow read,append
 #   docker compose -p duramen cp duramen:/public/node.pem .      # for --ca, and curl --cacert
 services:
   secrets:
-    # For its openssl; the build has fetched it already.
+    # Used only for openssl. The build has already pulled this image.
     image: rust:1.95-bookworm
     command:
       - sh
       - -ec
       - |
-        # Renewed by any start in its last 30 days.
+        # Renew the certificate if it expires within 30 days.
         openssl x509 -checkend 2592000 -noout -in /public/node.pem 2>/dev/null ||
           openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 365 -subj /CN=duramen \
             -addext subjectAltName=DNS:duramen,DNS:localhost,IP:127.0.0.1 -out /public/node.pem -keyout /private/node.key

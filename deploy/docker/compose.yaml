@@ -1,13 +1,13 @@
-# A node with its archive on MinIO, watched by Prometheus and Grafana, on one machine:
+# One node with its archive on MinIO, monitored by Prometheus and Grafana:
 #   docker compose -f deploy/docker/compose.yaml up --build
-# Clients: http://127.0.0.1:7700, operators: http://127.0.0.1:7702, Grafana: http://127.0.0.1:3000 (admin, admin).
-# A place to try things, not a production set-up: passwords are known, and everything is on one disk.
+# Client port: http://127.0.0.1:7700. Admin port: http://127.0.0.1:7702. Grafana: http://127.0.0.1:3000 (admin, admin).
+# For evaluation only: the passwords are public, and everything is on one disk.
 name: duramen
 
 services:
   minio:
     image: minio/minio:RELEASE.2025-04-22T22-12-26Z
-    # A directory that is there before the start is a bucket.
+    # MinIO treats an existing directory as a bucket.
     entrypoint: ["/bin/sh", "-c", "mkdir -p /data/duramen && exec minio server --address :9000 /data"]
     environment:
       MINIO_ROOT_USER: duramen-compose
@@ -26,7 +26,7 @@ services:
     image: duramen
     command: ["serve"]
     environment:
-      # In a network of containers; published on loopback only.
+      # Listens on the container network. The ports are published only on the host's loopback address.
       DURAMEN_LISTEN__CLIENTS: 0.0.0.0:7700
       DURAMEN_LISTEN__ADMIN: 0.0.0.0:7702
       DURAMEN_LISTEN__ALLOW_INSECURE: "true"

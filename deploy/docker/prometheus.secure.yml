@@ -1,5 +1,5 @@
-# Scrapes the node of compose.secure.yaml. For your own: the job is named duramen (an alert asks for it), and the label cluster
-# tells clusters apart on dashboards.
+# Scrapes the node in compose.secure.yaml. In your own configuration, keep the job name `duramen`, which alerts depend on. The `cluster`
+# label distinguishes clusters on the dashboards.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s

@@ -5,7 +5,7 @@
 
 mod compose;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
 use std::path::Path;
 use std::process::Command;
@@ -13,11 +13,23 @@ use std::process::Command;
 use anyhow::{Context, Result, bail, ensure};
 use duramen_tests::{programs, run, text, tool, workspace};
 
-/// Returns the environment variables listed in `docs/CONFIGURATION.md`.
-fn documented_variables() -> BTreeSet<String> {
-    let page = text("docs/CONFIGURATION.md");
-    let names = page.lines().filter_map(|line| line.strip_prefix("- Environment: `"));
-    names.map(|name| name.trim_end_matches('`').to_owned()).collect()
+const CONFIGURATION: &str = "docs/reference/configuration.md";
+
+/// The directory in which the package installs the manual, with the repository's layout.
+const MANUAL: &str = "/usr/share/doc/duramen/";
+
+/// Returns the default of each documented setting, by the name of its environment variable.
+fn documented_defaults() -> BTreeMap<String, String> {
+    let mut defaults = BTreeMap::new();
+    for row in text(CONFIGURATION).lines().filter(|line| line.starts_with("| `")) {
+        let cells: Vec<_> = row.split('|').map(|cell| cell.trim().trim_matches('`')).collect();
+        if let [_, _, variable, default, ..] = cells[..]
+            && variable.starts_with("DURAMEN_")
+        {
+            defaults.insert(variable.to_owned(), default.to_owned());
+        }
+    }
+    defaults
 }
 
 /// Variables that aren't node settings. They are read by the other binaries, the AWS libraries or the C library.
@@ -32,8 +44,8 @@ const OTHER_VARIABLES: [&str; 7] = [
 ];
 
 fn check_variable(place: &str, name: &str) {
-    let known = documented_variables().contains(name) || OTHER_VARIABLES.contains(&name);
-    assert!(known, "{place}: {name} is neither a setting of docs/CONFIGURATION.md nor known otherwise");
+    let known = documented_defaults().contains_key(name) || OTHER_VARIABLES.contains(&name);
+    assert!(known, "{place}: {name} is neither in {CONFIGURATION} nor in OTHER_VARIABLES");
 }
 
 /// Checks that a command line names one of the binaries, and that its subcommand and flags exist.
@@ -90,6 +102,17 @@ fn assets() -> Vec<(String, String)> {
         .collect()
 }
 
+/// Whether the package installs a page of `docs/` at `path`. `tests/packages/check` compares the installed pages with the repository.
+fn is_packaged_page(path: &str) -> bool {
+    let has_manual = assets()
+        .iter()
+        .any(|(source, to)| source == "target/package/doc/**/*" && to.strip_suffix('*') == Some(MANUAL));
+    has_manual
+        && path
+            .strip_prefix(MANUAL)
+            .is_some_and(|page| page.starts_with("docs/") && workspace().join(page).is_file())
+}
+
 #[test]
 fn package_assets_exist() {
     for (source, _) in assets() {
@@ -132,7 +155,7 @@ fn units_are_packaged_and_timers_are_documented() -> Result<()> {
         let unit = text(&format!("deploy/systemd/{service}.service"));
         if service == "duramen-expire" {
             ensure!(!unit.contains("duramen.env") && !unit.contains("User=duramen"), "the node could delete");
-            ensure!(text("docs/EXPIRY.md").contains(&name));
+            ensure!(text("docs/operations/retention.md").contains(&name));
             continue;
         }
         let verifies = directives(&unit, "ExecStart");
@@ -177,10 +200,13 @@ fn units_are_valid_hardened_and_use_packaged_paths() -> Result<()> {
             }
         }
         let files = directives(&unit, "EnvironmentFile").into_iter().map(|path| path.trim_start_matches('-'));
-        let pages =
-            directives(&unit, "Documentation").into_iter().filter_map(|url| url.strip_prefix("file://"));
-        for path in files.chain(pages) {
+        for path in files {
             ensure!(installed.contains(path), "{name}: the package doesn't install {path}");
+        }
+        for path in
+            directives(&unit, "Documentation").into_iter().filter_map(|url| url.strip_prefix("file://"))
+        {
+            ensure!(is_packaged_page(path), "{name}: the package doesn't install {path}");
         }
         // systemd checks that the binaries exist, so point it at the built ones.
         let built =
@@ -204,11 +230,11 @@ fn units_are_valid_hardened_and_use_packaged_paths() -> Result<()> {
 fn unit_sets_stop_timeout_notification_and_watchdog() -> Result<()> {
     let unit = text("deploy/systemd/duramen.service");
     // In-flight requests and then the archiver may each take up to `shutdown.timeout`.
-    let page = text("docs/CONFIGURATION.md");
-    let timeout = page.split("### `shutdown.timeout`").nth(1).context("the page has shutdown.timeout")?;
+    let defaults = documented_defaults();
+    let timeout = defaults.get("DURAMEN_SHUTDOWN__TIMEOUT").context("the page has shutdown.timeout")?;
     ensure!(
-        timeout.contains("- Default: `\"30s\"`"),
-        "the default has changed: the unit's, compose's and the task's with it"
+        timeout == "\"30s\"",
+        "the default has changed: update the stop timeouts of the unit, Compose and ECS"
     );
     ensure!(directives(&unit, "TimeoutStopSec") == ["90s"], "twice 30 s, and some");
     ensure!(
@@ -292,12 +318,10 @@ fn dockerfile_passes_lint_and_its_references_exist() -> Result<()> {
                 }
             }
             ["EXPOSE", ports @ ..] => {
-                let page = text("docs/CONFIGURATION.md");
+                let defaults = documented_defaults();
                 for port in ports {
-                    ensure!(
-                        page.contains(&format!("- Default: `\"127.0.0.1:{port}\"`")),
-                        "no port is {port}"
-                    );
+                    let address = format!("\"127.0.0.1:{port}\"");
+                    ensure!(defaults.values().any(|default| *default == address), "no port is {port}");
                 }
             }
             ["HEALTHCHECK", ..] => {
@@ -323,7 +347,7 @@ fn dockerfile_passes_lint_and_its_references_exist() -> Result<()> {
         text("crates/build-info/build.rs").contains("std::env::var(\"DURAMEN_COMMIT\")"),
         "nobody reads it"
     );
-    for page in ["deploy/README.md", "deploy/docker/Dockerfile"] {
+    for page in ["docs/start/install.md", "deploy/docker/Dockerfile"] {
         ensure!(
             text(page).contains("--build-arg DURAMEN_COMMIT=\"$(git rev-parse --short=12 HEAD)\""),
             "{page}"

@@ -180,10 +180,10 @@ fn check_prometheus_scrapes(
         let url = format!("http://{watcher}/api/v1/query");
         let query = "up{job=\"duramen\",cluster=\"compose\"} == 1";
         let body = ureq::get(url).query("query", query).call()?.into_body().read_to_string()?;
-        let answer: Value = serde_json::from_str(&body)?;
-        match answer["data"]["result"].as_array() {
+        let response: Value = serde_json::from_str(&body)?;
+        match response["data"]["result"].as_array() {
             Some(samples) if samples.len() == nodes => Ok(()),
-            _ => bail!("Prometheus doesn't see the nodes: {answer}"),
+            _ => bail!("Prometheus doesn't see the nodes: {response}"),
         }
     })
 }
