@@ -381,7 +381,7 @@ impl Bucket {
         AwsAuthorizer::new(&credential, "s3", REGION).try_authorize(&mut request, None)?;
         let (status, answer) = send_request(request.map(|_| body))?;
         if status != 204 && status != 200 {
-            bail!("{} takes no policy for {}: {status} {answer}", self.server.endpoint, self.name);
+            bail!("{} rejected the policy for {}: {status} {answer}", self.server.endpoint, self.name);
         }
         Ok(true)
     }

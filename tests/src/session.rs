@@ -32,7 +32,7 @@ impl Bucket {
         AwsAuthorizer::new(&credential, "sts", REGION).try_authorize(&mut request, None)?;
         let (status, answer) = send_request(request.map(|_| body))?;
         if status != 200 {
-            bail!("{} gives no session: {status} {answer}", self.server().endpoint());
+            bail!("{} returned no session: {status} {answer}", self.server().endpoint());
         }
         let element = |name: &str| {
             let (_, rest) = answer.split_once(&format!("<{name}>"))?;
