@@ -10,9 +10,8 @@ use serde_json::Value;
 pub use self::audit::{AuditArgs, audit};
 pub use self::limits::{LimitArgs, limit};
 pub use self::tokens::{TokenCommand, token};
-use crate::cluster::{items, text};
 use crate::error::CommandError;
-use crate::output;
+use crate::output::{self, items, text};
 
 /// Fails with an unknown outcome and the message `message` if a revocation or a limit might not take effect on some node.
 fn check_propagation(response: &Value, message: &str) -> Result<(), CommandError> {
@@ -32,18 +31,22 @@ fn show_propagation(response: &Value) -> Result<(), CommandError> {
     for node in items(&response["nodes"]) {
         let state = match text(&node["state"]).as_str() {
             "saved" => "in force",
-            "in_memory" => "in force, but not on its disk yet: repeat this if it restarts",
-            "first_token" => "NOT in force: this is its first token. Replace that file, and reload the node",
+            "in_memory" => "in force, but not yet saved to disk; repeat this command if the node restarts",
+            "first_token" => {
+                "NOT in force, because this is the node's bootstrap token; replace the token file and reload the node"
+            }
             _ => {
-                "NOT reached; it follows once it meets a node that knows. If clients reach it, repeat this there"
+                "NOT reached; the node gets the change when it reconnects to the cluster. If clients can still reach it, repeat \
+                 this command on that node"
             }
         };
         output::line(&format!("node {}: {state}", node["node"]))?;
     }
     if response["committed"] == false || response["archived"] == false {
-        let place = if response["committed"] == false { "log" } else { "archive" };
+        let place = if response["committed"] == false { "Raft log" } else { "archive" };
         output::line(&format!(
-            "not in the {place} yet; the nodes keep trying. If you restore before that, repeat this afterwards"
+            "the change is not in the {place} yet, and the nodes will keep retrying. If you restore before they succeed, repeat this \
+             command after the restore"
         ))?;
     }
     Ok(())

@@ -33,8 +33,8 @@ const MAX_IN_FLIGHT_BYTES: u64 = 64 << 20;
 const MAX_CONCURRENT_CREATES: usize = 64;
 
 /// The possible reasons for a late response, as shown to the user.
-const SLOW_RESPONSE_REASONS: &str = "the node is busy, holds the tenant to a limit, waits for its disk, for other nodes or for `token \
-                    accept-restored`, or can't be reached";
+const SLOW_RESPONSE_REASONS: &str = "the node may be busy, unreachable, rate-limiting the tenant, or waiting for its disk, for other \
+                                     nodes or for `duramenctl token accept-restored`";
 
 /// A record that was handed to an appender and is not acknowledged yet.
 #[derive(Debug)]
@@ -120,17 +120,21 @@ pub async fn run(
     run.progress.finish();
     if is_end && run.line == 1 && run.has_inner_cr && !as_json {
         eprintln!(
-            "note: {} has carriage returns and no line feed, so it is one record; `tr '\\r' '\\n'` makes lines of it",
+            "note: {} contains carriage returns but no line feed, so it became a single record; to split it, use `tr '\\r' '\\n'`",
             run.input
         );
     } else if run.ends_in_cr > 0 && !as_json {
         eprintln!(
-            "note: the carriage return at the end of a line stays in its record ({} times in {}); `tr -d '\\r'` removes them all",
-            run.ends_in_cr, run.input
+            "note: kept the trailing carriage return in {} from {}; to remove carriage returns, use `tr -d '\\r'`",
+            counted(run.ends_in_cr, "record"),
+            run.input
         );
     }
     if run.reserved > 0 && !as_json {
-        eprintln!("note: tokens and the audit trail are not imported ({} of the lines)", run.reserved);
+        eprintln!(
+            "note: skipped {}, because tokens and the audit trail are never imported",
+            counted(run.reserved, "line")
+        );
     }
     run.summarise(as_json)?;
     run.outcomes.into_result((!is_end).then_some(run.line + 1))
@@ -251,7 +255,7 @@ impl AppendRun<'_> {
             })
             .buffered(MAX_CONCURRENT_CREATES);
         for (line, what) in lines {
-            let next = async { created.next().await.expect("there is an answer for each") };
+            let next = async { created.next().await.expect("each stream yields a result") };
             match self.created(&what, next).await {
                 Ok(destination) => self.targets.add(destination),
                 Err(failure) => return Some((line, failure)),
@@ -278,7 +282,7 @@ impl AppendRun<'_> {
         let target = match &next.to {
             None => 0,
             Some(destination) => {
-                self.targets.number(destination).expect("a stream that a line names was created before")
+                self.targets.number(destination).expect("the stream was registered before its first line")
             }
         };
         while !self.in_flight.is_empty()
@@ -295,10 +299,11 @@ impl AppendRun<'_> {
             let open = if options.idempotent { Client::halting_appender } else { Client::appender };
             open(&client.with_tenant(tenant.clone()), stream, options.clone())
         });
-        let what = || format!("room for line {line} of {} among the records without an answer", self.input);
+        let what =
+            || format!("earlier records to be acknowledged before sending line {line} of {}", self.input);
         let why = || match appender.trouble() {
             Some(error) => error.to_string(),
-            None => "the node is slow, waits for the archive, or can't be reached".to_owned(),
+            None => "the node may be slow, unreachable or waiting for the archive".to_owned(),
         };
         let awaited = AwaitedResponse { what: &what, why: &why, is_change: true };
         let taken = self.waiter.wait_since(&mut self.silence, awaited, appender.append(&next.record)).await;
@@ -324,13 +329,13 @@ impl AppendRun<'_> {
         let Some(front) = self.in_flight.front_mut() else { return std::future::pending().await };
         let (input, line, target) = (&self.input, front.line, front.target);
         let what = || match count {
-            1 => format!("the answer to line {line} of {input}"),
-            _ => format!("the answer to {count} records, from line {line} of {input} on"),
+            1 => format!("the acknowledgement of line {line} of {input}"),
+            _ => format!("the acknowledgement of {count} records, starting at line {line} of {input}"),
         };
         let why = || match (self.targets.last_error(target), self.plan.options.acknowledgement) {
             (Some(error), _) => error.to_string(),
             (None, Some(Acknowledgement::Archived)) => {
-                "an append is acknowledged once the archive has it, which is not so yet".to_owned()
+                "the records are not in the archive yet, which --ack archived requires".to_owned()
             }
             _ => SLOW_RESPONSE_REASONS.to_owned(),
         };
@@ -373,7 +378,7 @@ impl AppendRun<'_> {
                 // The wait timed out, so give up on all in-flight records. Their outcomes are unknown.
                 let mut silence = Some(silence);
                 for in_flight in std::mem::take(&mut self.in_flight) {
-                    let why = || silence.take().expect("it is the reason of the first one only");
+                    let why = || silence.take().expect("only the first failed line needs a reason");
                     self.outcomes.failed(in_flight.line, LineOutcome::Unknown, why);
                 }
                 return;
@@ -435,7 +440,7 @@ impl AppendRun<'_> {
         output::table(&["stream", "records", "first offset", "next offset"], rows.collect())?;
         if provisional > 0 {
             output::line(&format!(
-                "provisional: {} answered before replication",
+                "provisional: {} acknowledged before replication",
                 counted(provisional, "record")
             ))?;
         }
@@ -451,7 +456,7 @@ impl AppendRun<'_> {
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
-    reason = "a rate for people, rounded down"
+    reason = "the rates are only displayed, and may be rounded down"
 )]
 fn rates(records: u64, bytes: u64, seconds: f64) -> (u64, u64) {
     ((records as f64 / seconds) as u64, (bytes as f64 / seconds) as u64)

@@ -1,19 +1,25 @@
 //! The commands for streams, cursors, tenants and restore points.
 
+use std::time::Duration;
+
 use bytesize::ByteSize;
 use duramen_client::{
     Client, CursorInfo, Error, ErrorCode, Page, RestorePoint, StreamInfo, TenantInfo, when,
 };
-use duramen_types::{HybridTime, StreamConfig};
+use duramen_types::{HybridTime, Offset, StreamConfig, StreamName, counted};
 use serde_json::{Value, json};
 
 use crate::cli::{AsOfArg, CursorCommand, RestorePointCommand, StreamCommand};
+use crate::connection::Connection;
 use crate::error::CommandError;
 use crate::{output, read};
 
 const PAGE_SIZE: u32 = 1000;
+/// The timeout of the request that finds out what a trim or delete will remove. That only improves the message, so it must not delay them.
+const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub async fn stream(client: &Client, command: &StreamCommand, as_json: bool) -> Result<(), CommandError> {
+pub async fn stream(client: &Client, command: &StreamCommand, to: &Connection) -> Result<(), CommandError> {
+    let as_json = to.as_json;
     match command {
         StreamCommand::Create { stream, config } => {
             show_stream(&client.create_stream(stream, &config.config()).await?, as_json)
@@ -52,25 +58,81 @@ pub async fn stream(client: &Client, command: &StreamCommand, as_json: bool) -> 
             let headings = ["stream", "first", "tail", "appended", "cursors", "shard", "last append"];
             output::table(&headings, streams.iter().map(row).collect())
         }
-        StreamCommand::Trim { stream, to } => {
-            let (first, time) = client.trim_stream(stream, *to).await?;
-            if as_json {
-                let trimmed = json!({ "stream": stream.as_str(), "first_readable": first.get() });
-                return output::json(&with_time(trimmed, time));
-            }
-            let before = when::format(time);
-            output::line(&format!(
-                "{stream} begins at offset {first}; what was before is readable --as-of before {before}"
-            ))
-        }
-        StreamCommand::Delete { stream } => {
-            let time = client.delete_stream(stream).await?;
-            if as_json {
-                return output::json(&with_time(json!({ "stream": stream.as_str(), "deleted": true }), time));
-            }
-            let before = when::format(time);
-            output::line(&format!("{stream} is deleted; it stays readable --as-of before {before}"))
-        }
+        StreamCommand::Trim { stream, to: offset } => trim(client, stream, *offset, to).await,
+        StreamCommand::Delete { stream } => delete(client, stream, to).await,
+    }
+}
+
+async fn trim(
+    client: &Client,
+    stream: &StreamName,
+    offset: Offset,
+    to: &Connection,
+) -> Result<(), CommandError> {
+    let before = describe_before_change(client, stream, to).await;
+    let (first, time) = client.trim_stream(stream, offset).await?;
+    if to.as_json {
+        let trimmed = json!({ "stream": stream.as_str(), "first_readable": first.get() });
+        return output::json(&with_time(trimmed, time));
+    }
+    let count = before.map(|before| first.since(before.first_readable));
+    if count == Some(0) {
+        return output::line(&format!(
+            "nothing to trim: the first readable offset of {stream} is already {first}"
+        ));
+    }
+    let records = count.map_or_else(|| "the records".to_owned(), |count| counted(count, "record"));
+    let limit = count.map(|count| format!(" --limit {count}")).unwrap_or_default();
+    output::line(&format!(
+        "trimmed stream {stream}: deleted {records} before offset {first}\n\
+         Within the recovery window, you can still read the deleted records:\n  {}",
+        suggested("read", stream, &format!("{}{limit}", as_of_just_before(time)), to),
+    ))
+}
+
+async fn delete(client: &Client, stream: &StreamName, to: &Connection) -> Result<(), CommandError> {
+    let before = describe_before_change(client, stream, to).await;
+    let time = client.delete_stream(stream).await?;
+    if to.as_json {
+        return output::json(&with_time(json!({ "stream": stream.as_str(), "deleted": true }), time));
+    }
+    let contents = before.map(|before| {
+        let records = counted(before.tail.since(before.first_readable), "record");
+        format!(" ({records}, {})", counted(before.cursors, "cursor"))
+    });
+    let as_of = as_of_just_before(time);
+    output::line(&format!(
+        "deleted stream {stream}{}\n\
+         Within the recovery window, you can still read it:\n  {}\n\
+         To restore its records into a new stream, with offsets from 0 and no cursors:\n  {} | {}",
+        contents.unwrap_or_default(),
+        suggested("read", stream, &as_of, to),
+        suggested("read", stream, &format!("{as_of} --json"), to),
+        suggested("append", stream, "--import", to),
+    ))
+}
+
+/// Describes a stream for the message of a trim or delete. Returns `None` for JSON output and after any error.
+async fn describe_before_change(client: &Client, stream: &StreamName, to: &Connection) -> Option<StreamInfo> {
+    if to.as_json {
+        return None;
+    }
+    // Leave most of a short `--timeout` to the change itself.
+    let timeout = to.timeout.map_or(DESCRIBE_TIMEOUT, |timeout| DESCRIBE_TIMEOUT.min(timeout / 4));
+    tokio::time::timeout(timeout, client.describe_stream(stream)).await.ok()?.ok()
+}
+
+/// Returns the option that reads the state immediately before the change at `time`.
+fn as_of_just_before(time: HybridTime) -> String {
+    format!("--as-of {}", when::format(time.before(Duration::from_micros(1))))
+}
+
+/// Formats a command on `stream` that the user can paste.
+fn suggested(command: &str, stream: &StreamName, options: &str, to: &Connection) -> String {
+    let flags = &to.repeated_flags;
+    match stream.as_str().starts_with('-') {
+        true => format!("duramenctl {command} {options}{flags} -- {stream}"),
+        false => format!("duramenctl {command} {stream} {options}{flags}"),
     }
 }
 
@@ -98,7 +160,7 @@ pub async fn cursor(client: &Client, command: &CursorCommand, as_json: bool) -> 
                     json!({ "stream": stream.as_str(), "cursor": cursor.as_str(), "deleted": true });
                 return output::json(&with_time(deleted, time));
             }
-            return output::line(&format!("cursor {cursor} of {stream} is deleted"));
+            return output::line(&format!("deleted cursor {cursor} of stream {stream}"));
         }
     };
     if as_json {
@@ -184,7 +246,7 @@ impl AsOfArg {
 }
 
 /// Creates a stream unless it exists.
-pub async fn ensure_stream(client: &Client, stream: &duramen_types::StreamName) -> Result<(), Error> {
+pub async fn ensure_stream(client: &Client, stream: &StreamName) -> Result<(), Error> {
     match client.create_stream(stream, &StreamConfig::default()).await {
         Ok(_) => Ok(()),
         Err(error) if error.code() == ErrorCode::StreamExists => Ok(()),
@@ -238,9 +300,10 @@ fn show_stream(stream: &StreamInfo, as_json: bool) -> Result<(), CommandError> {
         ("acknowledgement", mark(level(effective.acknowledgement), set.acknowledgement.is_none())),
         (
             "retention by age",
-            effective.retention.age_seconds.map_or("none".to_owned(), |seconds| {
-                when::format_duration(std::time::Duration::from_secs(seconds))
-            }),
+            effective
+                .retention
+                .age_seconds
+                .map_or("none".to_owned(), |seconds| when::format_duration(Duration::from_secs(seconds))),
         ),
         (
             "retention by size",
@@ -297,6 +360,6 @@ fn with_time(mut value: Value, time: HybridTime) -> Value {
     value
 }
 
-fn whole_millis(duration: std::time::Duration) -> std::time::Duration {
-    std::time::Duration::from_millis(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
+fn whole_millis(duration: Duration) -> Duration {
+    Duration::from_millis(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
 }

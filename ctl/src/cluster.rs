@@ -3,61 +3,62 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::admin::{ADMIN_ACTION_TIMEOUT, ADMIN_TIMEOUT, call};
+use crate::admin;
 use crate::connection::Connection;
 use crate::error::CommandError;
-use crate::output;
+use crate::output::{self, items, size, text};
 
 const PATH: &str = "/cluster";
 /// How often `cluster wait-healthy` polls the node.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 async fn fetch_status(to: &Connection) -> Result<Value, CommandError> {
-    call(to, Method::GET, PATH, ADMIN_TIMEOUT).await?.document(PATH)
+    admin::get(to, PATH).await
 }
 
 pub async fn status(to: &Connection, as_json: bool) -> Result<(), CommandError> {
     show(&fetch_status(to).await?, as_json)
 }
 
-fn show(cluster: &Value, as_json: bool) -> Result<(), CommandError> {
-    if as_json {
-        return output::json(cluster);
-    }
+/// Prints a table of a cluster's nodes.
+pub fn show_nodes(nodes: &Value) -> Result<(), CommandError> {
     let row = |node: &Value| {
-        let state = text(&node["state"]);
+        let state = if node["state"] == "away" { "unreachable".to_owned() } else { text(&node["state"]) };
         let silent = node["silent_seconds"].as_f64().filter(|_| state != "up");
         vec![
             text(&node["node"]),
             text(&node["address"]),
             text(&node["zone"]),
             silent.map(|silent| format!("{state} for {silent:.0} s")).unwrap_or(state),
-            if node["voter"].as_bool() == Some(true) { "voter" } else { "learns" }.to_owned(),
+            if node["voter"].as_bool() == Some(true) { "voter" } else { "learner" }.to_owned(),
             text(&node["leads"]),
             text(&node["behind"]),
             size(&node["available_bytes"]),
             text(&node["version"]),
         ]
     };
-    let nodes = items(&cluster["nodes"]).map(row).collect();
-    output::table(
-        &[
-            "node",
-            "address",
-            "zone",
-            "state",
-            "role",
-            "leads shards",
-            "entries behind",
-            "disk free",
-            "version",
-        ],
-        nodes,
-    )?;
+    let headings = [
+        "node",
+        "address",
+        "zone",
+        "state",
+        "role",
+        "leads shards",
+        "entries behind",
+        "disk free",
+        "version",
+    ];
+    output::table(&headings, items(nodes).map(row).collect())
+}
+
+fn show(cluster: &Value, as_json: bool) -> Result<(), CommandError> {
+    if as_json {
+        return output::json(cluster);
+    }
+    show_nodes(&cluster["nodes"])?;
     for line in explanation(cluster) {
         output::line(&line)?;
     }
@@ -65,7 +66,7 @@ fn show(cluster: &Value, as_json: bool) -> Result<(), CommandError> {
         items(&cluster["possibly_lost"]).map(|window| text(&window["node"])).collect();
     for node in nodes_with_losses {
         output::line(&format!(
-            "`local` appends that node {node} answered are possibly lost: see `duramenctl rescued`"
+            "`local` appends that node {node} acknowledged are possibly lost; see `duramenctl cluster rescued`"
         ))?;
     }
     output::line(if cluster["healthy"].as_bool() == Some(true) {
@@ -78,7 +79,7 @@ fn show(cluster: &Value, as_json: bool) -> Result<(), CommandError> {
 /// Returns the lines that explain why the cluster is not healthy, followed by the warnings.
 fn explanation(cluster: &Value) -> Vec<String> {
     if !cluster["problems"].is_array() {
-        // In responses from release 0.2.0 and to `node leave`, the only explanations are those of nodes that are ineligible to lead.
+        // In responses from release 0.2.0 and to `cluster remove`, the only explanations are those of nodes that are ineligible to lead.
         let ineligible = items(&cluster["nodes"]).filter(|node| node["trouble"].is_string());
         return ineligible.map(|node| format!("node {}: {}", node["node"], text(&node["trouble"]))).collect();
     }
@@ -94,22 +95,6 @@ fn shards(cluster: &Value) -> impl Iterator<Item = &Value> {
     items(&cluster["shards"])
 }
 
-pub fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
-}
-
-pub fn size(bytes: &Value) -> String {
-    bytes.as_u64().map_or_else(|| "-".to_owned(), |bytes| bytesize::ByteSize(bytes).to_string())
-}
-
-pub fn text(value: &Value) -> String {
-    match value {
-        Value::String(text) => output::visible(text),
-        Value::Null => "-".to_owned(),
-        other => other.to_string(),
-    }
-}
-
 pub async fn replicas(to: &Connection, as_json: bool) -> Result<(), CommandError> {
     let cluster = fetch_status(to).await?;
     if as_json {
@@ -119,11 +104,11 @@ pub async fn replicas(to: &Connection, as_json: bool) -> Result<(), CommandError
     for shard in shards(&cluster) {
         for replica in items(&shard["replicas"]) {
             let role = if replica["node"] == shard["leader"] {
-                "leads"
+                "leader"
             } else if replica["voter"].as_bool() == Some(true) {
-                "follows"
+                "follower"
             } else {
-                "learns"
+                "learner"
             };
             let (shard, node) = (text(&shard["shard"]), text(&replica["node"]));
             let [received, synced, behind] =
@@ -171,12 +156,15 @@ pub async fn wait_until_healthy(
             }
             cluster
         });
-        let is_denied = cluster.as_ref().is_err_and(CommandError::is_access_denied);
+        let is_permanent = cluster.as_ref().is_err_and(|error| error.is_access_denied() || error.is_usage());
         let is_healthy = cluster.as_ref().is_ok_and(|cluster| cluster["healthy"].as_bool() == Some(true));
-        if is_healthy || is_denied || Instant::now() + POLL_INTERVAL >= until {
+        if is_healthy || is_permanent || Instant::now() + POLL_INTERVAL >= until {
             let cluster = cluster?;
             show(&cluster, as_json)?;
-            let what = format!("the cluster is not healthy after {longest:?}");
+            let what = format!(
+                "the cluster is still not healthy after {}",
+                duramen_client::when::format_duration(longest)
+            );
             return if is_healthy {
                 Ok(())
             } else {
@@ -197,40 +185,39 @@ fn advice(cluster: &Value) -> &'static str {
         return "fix the problems that `duramenctl cluster status` lists";
     }
     if shards(cluster).all(|shard| shard["leader"].is_null()) {
-        return "start the nodes that are away (runbook, \"Cluster majority lost\")";
+        return "start the unreachable nodes; see \"Cluster majority lost\" in the runbook";
     }
     match (unreachable.is_empty(), reachable.iter().all(|node| node["voter"] == true)) {
         (true, true) => {
-            "wait longer; if cluster.join names more nodes than these, start them, or take them out of it and restart each node"
+            "wait longer; if cluster.join lists nodes that are missing here, start them, or remove them from it and restart every node"
         }
         (true, false) => {
-            "wait longer if a node is catching up; add one more, or take off one that is too many (`duramenctl node leave`)"
+            "wait longer if a learner is catching up; otherwise add another node, or remove the extra one with `duramenctl cluster remove`"
         }
         (false, false) => {
-            "start the nodes that are away; a new node at the address of one takes its place by itself after 15 s"
+            "start the unreachable nodes; a new node at the same address replaces the old one automatically after 15 s"
         }
         (false, true) => {
-            "start the nodes that are away; for one that won't come back see the runbook, \"Cluster node lost\""
+            "start the unreachable nodes; if one is permanently lost, see \"Cluster node lost\" in the runbook"
         }
     }
 }
 
-pub async fn leave(to: &Connection, number: u64, as_json: bool) -> Result<(), CommandError> {
+pub async fn remove(to: &Connection, number: u64, as_json: bool) -> Result<(), CommandError> {
     let path = format!("/admin/nodes/{number}/leave");
-    show(&call(to, Method::POST, &path, ADMIN_ACTION_TIMEOUT).await?.document(&path)?, as_json)
+    show(&admin::run_action(to, &path).await?, as_json)
 }
 
 pub async fn accept_tail_loss(to: &Connection, as_json: bool) -> Result<(), CommandError> {
-    const PATH: &str = "/admin/accept-tail-loss";
-    let accepted = call(to, Method::POST, PATH, ADMIN_ACTION_TIMEOUT).await?.document(PATH)?;
+    let accepted = admin::run_action(to, "/admin/accept-tail-loss").await?;
     if as_json {
         return output::json(&accepted);
     }
     output::line(&format!("node {} takes part in elections again", accepted["node"]))?;
     items(&accepted["ignored_nodes"]).try_for_each(|node| {
         output::line(&format!(
-            "node {node} was ignored, and can't return: replace it. Keep its disk, which may have acknowledged records that the \
-             others lack (runbook, \"WAL tail cut\")"
+            "node {node} was ignored and can't rejoin, so replace it. Keep its disk, which may hold acknowledged records that the \
+             other nodes lack. See \"WAL tail cut\" in the runbook"
         ))
     })
 }
@@ -246,7 +233,7 @@ mod tests {
         let dead = json!({ "state": "down", "voter": true, "trouble": "it is stopping" });
         for (others, expected) in [
             (vec![node(0.5, true)], "cluster.join"),
-            (vec![node(0.5, false)], "duramenctl node leave"),
+            (vec![node(0.5, false)], "duramenctl cluster remove"),
             (vec![node(3.0, true), node(0.5, false)], "15 s"),
             (vec![dead], "Cluster node lost"),
         ] {

@@ -1,13 +1,20 @@
-//! The connection options. A command accepts only the options that it uses, and they may also precede the command.
+//! The connection settings of a command, which come from flags, environment variables, a context and the defaults, in that order.
 
+mod options;
+
+use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::error::ErrorKind;
-use clap::{Args, CommandFactory as _};
 use duramen_client::{Credentials, is_on_this_machine};
 use duramen_types::TenantName;
+use duramen_types::access::redacted;
 
-use crate::cli::{Cli, Command, TenantCommand};
+pub use self::options::{
+    AdminArg, BeforeArgs, COMMON_OPTIONS_HEADING, EndpointArg, TenantArg, check_options, explain_wrong_port,
+    timeout,
+};
+use crate::cli::{Cli, Command};
+use crate::context::{self, Context, ContextFile};
 use crate::error::CommandError;
 use crate::local_node::LocalNode;
 use crate::wait::ResponseWaiter;
@@ -15,63 +22,18 @@ use crate::wait::ResponseWaiter;
 const DEFAULT_ENDPOINT: &str = "http://127.0.0.1:7700";
 const DEFAULT_ADMIN: &str = "http://127.0.0.1:7702";
 
-/// The help heading of the options that many commands share.
-pub const COMMON_OPTIONS_HEADING: &str = "Common options";
+/// Environment variables that users commonly set but that are not read, each with the variable or option to use instead.
+const IGNORED_VARIABLES: [(&str, &str); 6] = [
+    ("DURAMEN_ADDR", "DURAMEN_ENDPOINT"),
+    ("DURAMEN_ADDRESS", "DURAMEN_ENDPOINT"),
+    ("DURAMEN_HOST", "DURAMEN_ENDPOINT"),
+    ("DURAMEN_URL", "DURAMEN_ENDPOINT"),
+    ("DURAMEN_TENANT", "--tenant"),
+    ("DURAMEN_TIMEOUT", "--timeout"),
+];
 
-/// Where a node serves clients.
-#[derive(Debug, Clone, Default, Args)]
-pub struct EndpointArg {
-    /// Where the node serves clients; of a cluster several, with commas between them [env: DURAMEN_ENDPOINT] [default:
-    /// http://127.0.0.1:7700].
-    #[arg(long, global = true, help_heading = COMMON_OPTIONS_HEADING, value_name = "URL")]
-    pub endpoint: Option<String>,
-    /// How long the node may be silent while something is due, such as 90s or 5m [default: 60s].
-    #[arg(long, global = true, help_heading = COMMON_OPTIONS_HEADING, value_name = "DURATION", value_parser = timeout)]
-    pub timeout: Option<Duration>,
-}
-
-/// Whose streams are meant.
-#[derive(Debug, Clone, Default, Args)]
-pub struct TenantArg {
-    /// The tenant whose streams are meant [default: default].
-    #[arg(long, global = true, help_heading = COMMON_OPTIONS_HEADING, value_name = "NAME", value_parser = TenantName::parse)]
-    pub tenant: Option<TenantName>,
-}
-
-/// Where a node serves operators.
-#[derive(Debug, Clone, Default, Args)]
-pub struct AdminArg {
-    /// Where the node serves operators [env: DURAMEN_ADMIN] [default: http://127.0.0.1:7702].
-    #[arg(long, global = true, help_heading = COMMON_OPTIONS_HEADING, value_name = "URL")]
-    pub admin: Option<String>,
-    /// How long to wait for the answer, such as 90s or 5m [default: 10s; 5m where the answer waits for the archive].
-    #[arg(long, global = true, help_heading = COMMON_OPTIONS_HEADING, value_name = "DURATION", value_parser = timeout)]
-    pub timeout: Option<Duration>,
-}
-
-/// The same before the command, where it is not known yet which of them the command has.
-#[derive(Debug, Clone, Default, Args)]
-pub struct BeforeArgs {
-    /// Where the node serves clients, for commands of clients [env: DURAMEN_ENDPOINT] [default: http://127.0.0.1:7700].
-    #[arg(long, help_heading = COMMON_OPTIONS_HEADING, value_name = "URL")]
-    endpoint: Option<String>,
-    /// Where the node serves operators, for commands of operators [env: DURAMEN_ADMIN] [default:
-    /// http://127.0.0.1:7702].
-    #[arg(long, help_heading = COMMON_OPTIONS_HEADING, value_name = "URL")]
-    admin: Option<String>,
-    /// The tenant whose streams are meant, for stream, append, read and cursor [default: default].
-    #[arg(long, help_heading = COMMON_OPTIONS_HEADING, value_name = "NAME", value_parser = TenantName::parse)]
-    tenant: Option<TenantName>,
-    /// How long to wait for an answer; each command's help has its default.
-    #[arg(long, help_heading = COMMON_OPTIONS_HEADING, value_name = "DURATION", value_parser = timeout)]
-    timeout: Option<Duration>,
-}
-
-/// Parses a duration that is greater than zero.
-pub fn timeout(text: &str) -> Result<Duration, String> {
-    let duration = humantime::parse_duration(text).map_err(|error| error.to_string())?;
-    if duration.is_zero() { Err("it must be longer than nothing".to_owned()) } else { Ok(duration) }
-}
+/// Looks up an environment variable. An empty variable counts as unset.
+pub type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// The resolved connection settings of a command.
 #[derive(Debug, Clone)]
@@ -86,68 +48,70 @@ pub struct Connection {
     pub timeout: Option<Duration>,
     /// Whether the output is JSON.
     pub as_json: bool,
+    /// The token file from the flag or the context. If it is `None`, the token comes from the environment.
+    pub token_file: Option<PathBuf>,
+    /// The CA file from the flag or the context. If it is `None`, the file comes from the environment.
+    pub ca: Option<PathBuf>,
+    /// The flags that make a suggested command reach the same cluster and tenant, each with a leading space.
+    pub repeated_flags: String,
+    /// Settings that were ignored, as messages for the user.
+    pub warnings: Vec<String>,
 }
 
 impl Connection {
+    /// Resolves the settings of a command. It reads the contexts only if the command connects to a node.
+    pub fn new(cli: &Cli, environment: Environment<'_>) -> Result<Self, CommandError> {
+        let flags = cli.connection_flags();
+        let endpoint = flags.endpoint.map(str::to_owned).or_else(|| environment("DURAMEN_ENDPOINT"));
+        let admin = flags.admin.map(str::to_owned).or_else(|| environment("DURAMEN_ADMIN"));
+        let (endpoint, admin) = (endpoint.as_deref().map(with_schemes), admin.as_deref().map(with_schemes));
+        let mut warnings = Vec::new();
+        let context = match cli.command.connection() {
+            (_, _, Some(_)) => select_context(cli, admin.as_deref(), environment, &mut warnings)?,
+            (Some(_), ..) => select_context(cli, endpoint.as_deref(), environment, &mut warnings)?,
+            _ => None,
+        };
+        let context = context.as_ref();
+        let is_set = |name| environment(name).is_some();
+        let has_token_variable = is_set("DURAMEN_TOKEN_FILE") || is_set("DURAMEN_TOKEN");
+        // These commands span all tenants, and a default tenant must not narrow them.
+        let spans_tenants = match &cli.command {
+            Command::Append { args, .. } => args.all,
+            other => matches!(other, Command::Audit { .. }),
+        };
+        let mut connection = Self {
+            endpoint: endpoint
+                .or_else(|| Some(with_schemes(&context?.endpoint)))
+                .unwrap_or_else(|| DEFAULT_ENDPOINT.to_owned()),
+            admin: admin
+                .or_else(|| Some(with_schemes(&context?.admin)))
+                .unwrap_or_else(|| DEFAULT_ADMIN.to_owned()),
+            tenant: flags.tenant.cloned().or_else(|| context.filter(|_| !spans_tenants)?.tenant.clone()),
+            token_file: cli
+                .token_file
+                .clone()
+                .or_else(|| context.filter(|_| !has_token_variable)?.token_file.clone()),
+            ca: cli.ca.clone().or_else(|| context.filter(|_| !is_set("DURAMEN_CA"))?.ca.clone()),
+            timeout: flags.timeout,
+            as_json: cli.as_json(),
+            credentials: Credentials::default(),
+            is_tls_detected: false,
+            repeated_flags: repeated_flags(cli),
+            warnings,
+        };
+        for (name, instead) in connection.ignored_variables(cli, environment) {
+            connection.warnings.push(format!("{name} is ignored; use {instead}"));
+        }
+        Ok(connection)
+    }
+
     /// Returns a [`ResponseWaiter`] with the value of `--timeout`, or with `default` if the option was not given.
     pub fn waiter(&self, default: Duration) -> ResponseWaiter {
         ResponseWaiter::new(self.timeout.unwrap_or(default), self.as_json)
     }
 
-    /// Merges the options after the command, the options before it and the environment, in that order of precedence. An option that has no
-    /// effect on the command is a usage error.
-    pub fn new(cli: &Cli, variable: impl Fn(&str) -> Option<String>) -> Result<Self, clap::Error> {
-        let (endpoint, tenant, admin) = cli.command.connection();
-        let is_of_tenant =
-            matches!(&cli.command, Command::Tenant { endpoint, .. } if endpoint.endpoint.is_some());
-        let useless = [
-            ("--endpoint", (cli.before.endpoint.is_some() || is_of_tenant) && endpoint.is_none()),
-            ("--tenant", cli.before.tenant.is_some() && tenant.is_none()),
-            ("--admin", cli.before.admin.is_some() && admin.is_none()),
-            ("--timeout", cli.before.timeout.is_some() && endpoint.is_none() && admin.is_none()),
-        ];
-        if let Some((option, _)) = useless.into_iter().find(|(_, is_useless)| *is_useless) {
-            let what = format!("{option} does nothing for this command: leave it out");
-            // Don't advise dropping `--tenant` from `token create`: the token would then be valid for all tenants.
-            let is_misplaced = option == "--tenant" && matches!(cli.command, Command::Token { .. });
-            let what = if is_misplaced { "write --tenant behind `token create`".to_owned() } else { what };
-            return Err(Cli::command().error(ErrorKind::ArgumentConflict, what));
-        }
-        let url = |after: Option<&Option<String>>, before: &Option<String>, name: &str, default: &str| {
-            let given = after.cloned().flatten().or_else(|| before.clone());
-            let url = given.or_else(|| variable(name).filter(|url| !url.is_empty()));
-            // Accept `host:port` without a scheme, which is how people type it and how the node's settings write it.
-            url.map_or_else(
-                || default.to_owned(),
-                |urls| {
-                    let with_scheme = |url: &str| {
-                        if url.contains("://") { url.to_owned() } else { format!("http://{url}") }
-                    };
-                    urls.split(',').map(|url| with_scheme(url.trim())).collect::<Vec<_>>().join(",")
-                },
-            )
-        };
-        Ok(Self {
-            endpoint: url(
-                endpoint.map(|arg| &arg.endpoint),
-                &cli.before.endpoint,
-                "DURAMEN_ENDPOINT",
-                DEFAULT_ENDPOINT,
-            ),
-            admin: url(admin.map(|arg| &arg.admin), &cli.before.admin, "DURAMEN_ADMIN", DEFAULT_ADMIN),
-            tenant: tenant.and_then(|arg| arg.tenant.clone()).or_else(|| cli.before.tenant.clone()),
-            timeout: endpoint
-                .and_then(|arg| arg.timeout)
-                .or_else(|| admin.and_then(|arg| arg.timeout))
-                .or(cli.before.timeout),
-            as_json: cli.json,
-            credentials: Credentials::default(),
-            is_tls_detected: false,
-        })
-    }
-
-    /// Adds the credentials from the options or the environment. For a node on this machine, also trusts its certificate and falls back to
-    /// its bootstrap token.
+    /// Loads the token and the CA certificates. For a node on this machine, also trusts its certificate and falls back to its bootstrap
+    /// token.
     pub fn with_credentials(mut self, cli: &Cli) -> Result<Self, CommandError> {
         let url = match cli.command.connection() {
             (_, _, Some(_)) => &mut self.admin,
@@ -155,11 +119,10 @@ impl Connection {
             _ => return Ok(self),
         };
         if cli.command.connection().2.is_some() && url.contains(',') {
-            let what = "--admin takes one node: each has its own health, status and view of the cluster";
-            return Err(CommandError::usage(what, "name one that is up"));
+            return Err(CommandError::several_admin_addresses());
         }
         let mut credentials =
-            Credentials::from_files_or_environment(cli.token_file.as_deref(), cli.ca.as_deref())?;
+            Credentials::from_files_or_environment(self.token_file.as_deref(), self.ca.as_deref())?;
         if url.split(',').all(is_on_this_machine) {
             let node = LocalNode::find();
             if credentials.token().is_none() {
@@ -175,25 +138,13 @@ impl Connection {
         }
         Ok(Self { credentials, ..self })
     }
-}
 
-/// Environment variables that users commonly set but that are not read, each with the variable or option to use instead.
-const IGNORED_VARIABLES: [(&str, &str); 6] = [
-    ("DURAMEN_ADDR", "DURAMEN_ENDPOINT"),
-    ("DURAMEN_ADDRESS", "DURAMEN_ENDPOINT"),
-    ("DURAMEN_HOST", "DURAMEN_ENDPOINT"),
-    ("DURAMEN_URL", "DURAMEN_ENDPOINT"),
-    ("DURAMEN_TENANT", "--tenant"),
-    ("DURAMEN_TIMEOUT", "--timeout"),
-];
-
-impl Connection {
     /// Returns the ignored environment variables that deserve a warning, each with its replacement. A variable is listed if it is set, the
     /// command uses the corresponding setting, and that setting was not given in another way.
-    pub fn ignored_variables(
+    fn ignored_variables(
         &self,
         cli: &Cli,
-        variable: impl Fn(&str) -> Option<String>,
+        environment: Environment<'_>,
     ) -> Vec<(&'static str, &'static str)> {
         let (endpoint, tenant, admin) = cli.command.connection();
         let lacks = |option: &str| match option {
@@ -203,118 +154,65 @@ impl Connection {
         };
         IGNORED_VARIABLES
             .into_iter()
-            .filter(|(name, option)| lacks(option) && variable(name).is_some())
+            .filter(|(name, option)| lacks(option) && environment(name).is_some())
             .collect()
     }
 }
 
-impl Command {
-    /// Returns the groups of connection options that the command accepts.
-    fn connection(&self) -> (Option<&EndpointArg>, Option<&TenantArg>, Option<&AdminArg>) {
-        match self {
-            Self::Stream { endpoint, tenant, .. }
-            | Self::Append { endpoint, tenant, .. }
-            | Self::Audit { endpoint, tenant, .. }
-            | Self::Read { endpoint, tenant, .. }
-            | Self::Cursor { endpoint, tenant, .. } => (Some(endpoint), Some(tenant), None),
-            Self::Tenant { command: TenantCommand::Limit { admin, .. }, .. } => (None, None, Some(admin)),
-            Self::Tenant { endpoint, .. } | Self::RestorePoint { endpoint, .. } => {
-                (Some(endpoint), None, None)
-            }
-            Self::Status { admin }
-            | Self::Metrics { admin }
-            | Self::Health { admin, .. }
-            | Self::Archive { admin, .. }
-            | Self::Cluster { admin, .. }
-            | Self::Replicas { admin }
-            | Self::Rescued { admin, .. }
-            | Self::Node { admin, .. }
-            | Self::Token { admin, .. }
-            | Self::Diagnostics { admin, .. }
-            | Self::Profile { admin, .. }
-            | Self::Snapshot { admin } => (None, None, Some(admin)),
-            Self::Completions { .. } => (None, None, None),
+/// Returns the context that applies to a command. `address` is the command's address, if a flag or variable gives one.
+///
+/// A context that the user named always applies. The current context applies only to its own hosts, so that its token and CA are never
+/// used for another cluster.
+fn select_context(
+    cli: &Cli,
+    address: Option<&str>,
+    environment: Environment<'_>,
+    warnings: &mut Vec<String>,
+) -> Result<Option<Context>, CommandError> {
+    let saved = ContextFile::locate(environment).load();
+    if let Some(name) = context::named(cli.context.as_ref(), environment)? {
+        return Ok(Some(saved?.get(&name)?.clone()));
+    }
+    let saved = match saved {
+        Ok(saved) => saved,
+        Err(error) if address.is_some() => {
+            warnings.push(format!("{}; continuing without a context", error.message()));
+            return Ok(None);
         }
+        // Falling back to the default address could send the command to the wrong cluster.
+        Err(error) => return Err(error),
+    };
+    let current = saved.current.as_ref().and_then(|name| saved.contexts.get(name));
+    Ok(current.filter(|context| address.is_none_or(|urls| context.covers(urls))).cloned())
+}
+
+/// Adds `http://` to each of the comma-separated URLs that has no scheme. People type `host:port`, and the node's settings use that form.
+pub fn with_schemes(urls: &str) -> String {
+    let with_scheme = |url: &str| if url.contains("://") { url.to_owned() } else { format!("http://{url}") };
+    urls.split(',').map(|url| with_scheme(url.trim())).collect::<Vec<_>>().join(",")
+}
+
+/// Formats the flags of the command line that select the client port, the credentials and the tenant, quoted for a shell.
+fn repeated_flags(cli: &Cli) -> String {
+    let flags = cli.connection_flags();
+    let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
+    let values = [
+        ("--context", cli.context.as_ref().map(ToString::to_string)),
+        ("--endpoint", flags.endpoint.map(redacted)),
+        ("--token-file", path(&cli.token_file)),
+        ("--ca", path(&cli.ca)),
+        ("--tenant", flags.tenant.map(ToString::to_string)),
+    ];
+    values.into_iter().filter_map(|(flag, value)| Some(format!(" {flag} {}", quoted(&value?)))).collect()
+}
+
+fn quoted(word: &str) -> String {
+    if word.chars().all(|c| c.is_ascii_alphanumeric() || "/._-:,".contains(c)) {
+        word.to_owned()
+    } else {
+        format!("'{}'", word.replace('\'', r"'\''"))
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use clap::Parser as _;
-
-    fn connection(line: &str) -> Result<Connection, clap::Error> {
-        let cli = Cli::try_parse_from(line.split_whitespace())?;
-        let variable = |name: &str| (name == "DURAMEN_ENDPOINT").then(|| "http://variable:1".to_owned());
-        Connection::new(&cli, variable)
-    }
-
-    #[test]
-    fn options_come_from_either_position_or_the_environment() {
-        for (line, expected) in [
-            ("duramenctl read s", "http://variable:1"),
-            ("duramenctl --endpoint http://a:1 read s", "http://a:1"),
-            ("duramenctl read s --endpoint http://a:1", "http://a:1"),
-            ("duramenctl stream list --endpoint http://a:1", "http://a:1"),
-            ("duramenctl stream list --endpoint localhost:7700", "http://localhost:7700"),
-            ("duramenctl stream --endpoint http://a:1 list", "http://a:1"),
-            ("duramenctl --endpoint http://b:1 stream list --endpoint http://a:1", "http://a:1"),
-        ] {
-            assert_eq!(connection(line).unwrap().endpoint, expected, "{line}");
-        }
-        assert_eq!(connection("duramenctl archive flush").unwrap().admin, DEFAULT_ADMIN);
-        assert_eq!(connection("duramenctl archive flush --admin http://a:1").unwrap().admin, "http://a:1");
-        let tenant = |line| connection(line).unwrap().tenant.map(|tenant| tenant.to_string());
-        assert_eq!(tenant("duramenctl --tenant acme stream list").as_deref(), Some("acme"));
-        assert_eq!(tenant("duramenctl stream list --tenant acme").as_deref(), Some("acme"));
-        assert_eq!(tenant("duramenctl stream list"), None);
-        let timeout = |line| connection(line).unwrap().timeout;
-        assert_eq!(timeout("duramenctl read s --timeout 5m"), Some(Duration::from_secs(300)));
-        assert_eq!(timeout("duramenctl --timeout 1s archive flush"), Some(Duration::from_secs(1)));
-        assert_eq!(timeout("duramenctl status"), None);
-        assert!(connection("duramenctl status --timeout 0s").is_err());
-        assert!(connection("duramenctl --timeout 1s completions bash").is_err());
-    }
-
-    #[test]
-    fn ignored_variables_are_reported_only_if_relevant() {
-        let ignored_variables = |line: &str| {
-            let cli = Cli::try_parse_from(line.split_whitespace()).unwrap();
-            let variable = |name: &str| ["DURAMEN_URL", "DURAMEN_TENANT"].contains(&name).then(String::new);
-            let to = Connection::new(&cli, variable).unwrap();
-            to.ignored_variables(&cli, variable)
-        };
-        let (url, tenant) = (("DURAMEN_URL", "DURAMEN_ENDPOINT"), ("DURAMEN_TENANT", "--tenant"));
-        assert_eq!(ignored_variables("duramenctl stream list"), [url, tenant]);
-        assert_eq!(ignored_variables("duramenctl stream list --endpoint http://a:1"), [tenant]);
-        assert_eq!(ignored_variables("duramenctl stream list --tenant acme"), [url]);
-        assert_eq!(ignored_variables("duramenctl tenant list"), [url]);
-        assert_eq!(ignored_variables("duramenctl status"), []);
-    }
-
-    #[test]
-    fn option_without_effect_is_a_usage_error() {
-        for (option, commands) in [
-            (
-                "--admin http://a:1",
-                ["read s", "append s", "stream list", "tenant list", "restore-point list"],
-            ),
-            (
-                "--tenant acme",
-                ["status", "tenant list", "restore-point list", "snapshot", "completions bash"],
-            ),
-            ("--endpoint http://a:1", ["status", "metrics", "health", "archive status", "completions bash"]),
-        ] {
-            for command in commands {
-                for line in
-                    [format!("duramenctl {option} {command}"), format!("duramenctl {command} {option}")]
-                {
-                    let error = connection(&line).expect_err(&line);
-                    assert_eq!(error.exit_code(), 2, "{line}");
-                    let name = option.split(' ').next().unwrap();
-                    assert!(error.to_string().contains(name), "{line}: {error}");
-                }
-            }
-        }
-    }
-}
+mod tests;

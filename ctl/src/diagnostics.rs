@@ -34,7 +34,7 @@ pub async fn collect(to: &Connection, file: &Path) -> Result<(), CommandError> {
         to,
         file,
         &format!("{all:#}\n"),
-        "it names tenants, streams and hosts, and has no secrets or records",
+        "it contains the names of tenants, streams and hosts, but no secrets or records",
     )
 }
 
@@ -47,7 +47,11 @@ pub async fn profile(to: &Connection, kind: &str, seconds: u64, file: &Path) -> 
         to,
         file,
         &stacks,
-        if stacks.is_empty() { "it is empty: the node did next to nothing" } else { "open it in speedscope" },
+        if stacks.is_empty() {
+            "the profile is empty, because the node was almost idle"
+        } else {
+            "open it in speedscope"
+        },
     )
 }
 

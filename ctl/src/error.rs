@@ -12,17 +12,19 @@ pub const FAILED: u8 = 1;
 pub const USAGE: u8 = 2;
 pub const UNKNOWN_OUTCOME: u8 = 3;
 
-const UNAUTHENTICATED_ADVICE: &str = "give a valid token with --token-file or DURAMEN_TOKEN_FILE; the first one is admin.token in the node's data directory";
+const UNAUTHENTICATED_ADVICE: &str = "pass a valid token with --token-file, DURAMEN_TOKEN_FILE or a context; the bootstrap token is \
+                                      admin.token in the node's data directory";
 const PERMISSION_DENIED_ADVICE: &str =
-    "name the token's tenant with --tenant, or use another token; `duramenctl token whoami` shows its rights";
-
+    "check --tenant, or use a token with more rights; `duramenctl token whoami` shows this token's rights";
 const UNKNOWN_OUTCOME_ADVICE: &str =
-    "the change may have happened, or may still happen: check before you repeat it";
+    "the change may have been made, or may still be made, so check before you retry";
 
 /// The reason why a command exits early or unsuccessfully.
 #[derive(Debug)]
 pub struct CommandError {
     what: String,
+    /// The part of `what` that is the node's own advice. Text output omits it, because `advice` says the same in terms of commands.
+    node_advice: Option<Box<str>>,
     advice: String,
     code: &'static str,
     retryable: bool,
@@ -38,10 +40,19 @@ impl CommandError {
         Self { exit: USAGE, ..Self::failed("usage", what, advice) }
     }
 
+    /// Creates the usage error for a list of admin addresses.
+    pub fn several_admin_addresses() -> Self {
+        Self::usage(
+            "--admin takes a single address, because each node reports its own status",
+            "choose one running node",
+        )
+    }
+
     /// Creates an error with exit code 1, for a local problem or a failed admin request.
     pub fn failed(code: &'static str, what: impl Into<String>, advice: impl Into<String>) -> Self {
         Self {
             what: what.into(),
+            node_advice: None,
             advice: advice.into(),
             code,
             retryable: false,
@@ -56,8 +67,8 @@ impl CommandError {
         let exit = if may_have_had_effect { UNKNOWN_OUTCOME } else { self.exit };
         let advice = match code {
             ErrorCode::Unauthenticated => UNAUTHENTICATED_ADVICE.to_owned(),
-            ErrorCode::PermissionDenied => "use a token with that right".to_owned(),
-            ErrorCode::InvalidArgument => "nothing was changed; correct the command".to_owned(),
+            ErrorCode::PermissionDenied => "use a token that has the required right".to_owned(),
+            ErrorCode::InvalidArgument => "correct the command; nothing was changed".to_owned(),
             ErrorCode::UnknownOutcome => UNKNOWN_OUTCOME_ADVICE.to_owned(),
             _ => self.advice,
         };
@@ -74,19 +85,13 @@ impl CommandError {
     pub fn timeout(awaited: &AwaitedResponse<'_>, timeout: Duration) -> Self {
         let longest = when::format_duration(timeout);
         let (code, effect, exit, outcome) = match awaited.is_change {
-            true => (
-                ErrorCode::UnknownOutcome,
-                true,
-                UNKNOWN_OUTCOME,
-                "it may or may not have been done, and may still happen",
-            ),
+            true => (ErrorCode::UnknownOutcome, true, UNKNOWN_OUTCOME, "the outcome is unknown"),
             false => (ErrorCode::Unavailable, false, FAILED, "nothing was changed"),
         };
-        let first = if awaited.is_change { "look what is there before doing it again" } else { "try again" };
-        let what =
-            format!("no answer within {longest} while waiting for {}: {outcome} [{code}]", (awaited.what)());
-        let advice =
-            format!("{first}; `duramenctl health` tells how the node is, and --timeout waits longer");
+        let first =
+            if awaited.is_change { UNKNOWN_OUTCOME_ADVICE } else { "check `duramenctl health`, then retry" };
+        let what = format!("timed out after {longest} waiting for {}; {outcome} [{code}]", (awaited.what)());
+        let advice = format!("{first}; to wait longer, use --timeout");
         Self {
             retryable: true,
             may_have_had_effect: effect,
@@ -105,7 +110,26 @@ impl CommandError {
         if error.kind() == io::ErrorKind::BrokenPipe {
             return Self::exit_only(0);
         }
-        Self::failed("output", format!("the output can't be written: {error}"), "check where it goes to")
+        Self::failed(
+            "output",
+            format!("can't write the output: {error}"),
+            "check that the destination is writable and has free space",
+        )
+    }
+
+    /// Whether the command line is wrong, so that a retry can't help.
+    pub fn is_usage(&self) -> bool {
+        self.code == "usage"
+    }
+
+    /// Returns what failed, without the advice.
+    pub fn message(&self) -> &str {
+        &self.what
+    }
+
+    /// Replaces the advice if the error has the given code.
+    pub fn with_advice_for(self, code: ErrorCode, advice: &str) -> Self {
+        if self.code == code.as_str() { Self { advice: advice.to_owned(), ..self } } else { self }
     }
 
     /// Whether authentication or authorization failed, so that a different token is needed.
@@ -186,7 +210,8 @@ impl CommandError {
 
 impl fmt::Display for CommandError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "error: {}\n  what to do: {}", self.what, self.advice)
+        let what = self.what.replacen(self.node_advice.as_deref().unwrap_or_default(), "", 1);
+        write!(f, "error: {what}\n  what to do: {}", self.advice)
     }
 }
 
@@ -196,6 +221,7 @@ impl From<Error> for CommandError {
         let effect = error.may_have_had_effect();
         Self {
             what: format!("{error} [{code}]"),
+            node_advice: node_advice(&error),
             advice: advice(&error),
             code: code.as_str(),
             retryable: error.is_retryable(),
@@ -213,15 +239,21 @@ impl From<Error> for CommandError {
 /// Returns advice if `reason` describes a known TLS handshake failure.
 pub fn tls_advice(reason: &str) -> Option<&'static str> {
     let known = [
-        ("not valid for name", "use a name that is in the node's certificate"),
+        ("not valid for name", "use a host name that is listed in the node's certificate"),
         ("certificate expired", "renew the node's certificate"),
-        ("peer certificate", "name the authority that signed the node's certificate with --ca or DURAMEN_CA"),
-        (
-            "corrupt message",
-            "that port does not speak TLS: use http://, or set listen.certificate on the node",
-        ),
+        ("peer certificate", "pass the CA that signed the node's certificate with --ca or DURAMEN_CA"),
+        ("corrupt message", "this port does not use TLS; use http://, or set listen.certificate on the node"),
     ];
     known.into_iter().find(|(sign, _)| reason.contains(sign)).map(|(_, advice)| advice)
+}
+
+/// Returns the part of a node's "does not exist" message that follows the first clause. Names contain no spaces, so they can't end the
+/// clause early. If the message has another form, nothing is omitted.
+fn node_advice(error: &Error) -> Option<Box<str>> {
+    let is_missing = matches!(error.code(), ErrorCode::UnknownStream | ErrorCode::UnknownTenant);
+    let message = &error.node().filter(|_| is_missing)?.message;
+    let end = [": ", "; ", ". "].into_iter().filter_map(|separator| message.find(separator)).min()?;
+    message[..end].contains("exist").then(|| message[end..].into())
 }
 
 fn advice(error: &Error) -> String {
@@ -229,73 +261,65 @@ fn advice(error: &Error) -> String {
         position.map(|position| format!("; {what} is {position}")).unwrap_or_default()
     };
     if let Error::Unreachable { reason, .. } = error {
-        return tls_advice(reason)
-            .unwrap_or("start the node, or name its address with --endpoint or DURAMEN_ENDPOINT")
-            .to_owned();
+        let advice = "check that the node is running, and set its address with --endpoint, DURAMEN_ENDPOINT or a context";
+        return tls_advice(reason).unwrap_or(advice).to_owned();
     }
-    if error.is_appended() {
-        return "see `duramenctl archive status` for what the archive waits for".to_owned();
-    }
-    if error.may_have_had_effect() {
-        return "look at the stream before doing it again: it may have been done".to_owned();
-    }
-    match error.code() {
-        ErrorCode::InvalidArgument => "correct the command; see --help".to_owned(),
-        ErrorCode::RecordTooLarge => "split the record, or raise the node's limit".to_owned(),
-        ErrorCode::BatchTooLarge => {
-            "send less at once (--batch-records), or raise the node's limit".to_owned()
+    let advice = match error.code() {
+        _ if error.is_appended() => "run `duramenctl archive status` to see why archiving is delayed",
+        _ if error.may_have_had_effect() => UNKNOWN_OUTCOME_ADVICE,
+        ErrorCode::InvalidArgument => "correct the command; see --help",
+        ErrorCode::RecordTooLarge => "split the record, or raise log.record_limit on the node",
+        ErrorCode::BatchTooLarge => "lower --batch-records, or raise log.batch_limit on the node",
+        ErrorCode::EmptyBatch => "send at least one record",
+        ErrorCode::UnknownTenant => {
+            "check the name with `duramenctl tenant list`, or run `duramenctl tenant create`"
         }
-        ErrorCode::EmptyBatch => "give at least one record".to_owned(),
-        ErrorCode::UnknownTenant => "see `duramenctl tenant list`, or create it".to_owned(),
         ErrorCode::UnknownStream => {
-            "see `duramenctl stream list`, or create it with `duramenctl stream create NAME`; one that was \
-             deleted is read with `duramenctl read NAME --as-of TIME`"
-                .to_owned()
+            "check the name with `duramenctl stream list`, or run `duramenctl stream create`"
         }
-        ErrorCode::UnknownCursor => "see `duramenctl cursor list STREAM`".to_owned(),
-        ErrorCode::UnknownRestorePoint => "see `duramenctl restore-point list`".to_owned(),
+        ErrorCode::UnknownCursor => "check the name with `duramenctl cursor list STREAM`",
+        ErrorCode::UnknownRestorePoint => "check the name with `duramenctl restore-point list`",
         ErrorCode::StreamExists | ErrorCode::TenantExists | ErrorCode::RestorePointExists => {
-            "use the one that exists, or choose another name".to_owned()
+            "use the existing one, or choose another name"
         }
         ErrorCode::OffsetMismatch => {
-            format!("read what was appended meanwhile, then try again{}", known("the tail", error.tail()))
+            return format!("read the new records, then retry{}", known("the tail", error.tail()));
         }
         ErrorCode::Fenced | ErrorCode::ProducerFenced => {
-            "another writer has taken over: find out which, and stop one of them".to_owned()
+            "another writer has taken over the stream; find it, and stop one of the two writers"
         }
         ErrorCode::OutOfOrderSequence | ErrorCode::UnknownProducer => {
-            "compare with the stream's tail, then run the command again for what is missing: a restore takes \
-             back lines that were acknowledged, too"
-                .to_owned()
+            "a restore may have rolled back acknowledged lines, so check the end of the stream and append the missing lines again"
         }
-        ErrorCode::ConfigChanged => "run it again".to_owned(),
-        ErrorCode::OutOfRange => format!(
-            "ask for what there is{}{}",
-            known("the first readable offset", error.first_readable()),
-            known("the tail", error.tail())
-        ),
+        ErrorCode::ConfigChanged => "run the command again",
+        ErrorCode::OutOfRange => {
+            return format!(
+                "choose an offset within the stream{}{}",
+                known("the first readable offset", error.first_readable()),
+                known("the tail", error.tail())
+            );
+        }
         ErrorCode::NotCovered => {
-            "choose an instant inside the recovery window (duramen-restore list)".to_owned()
+            "choose a time within the recovery window; `duramen-restore list` shows how far back the archive can be restored"
         }
-        ErrorCode::FutureTime => "choose an earlier time, and compare the machines' clocks".to_owned(),
+        ErrorCode::FutureTime => "choose an earlier time, or check the clocks of this machine and the node",
         ErrorCode::LimitReached => {
-            "delete streams or cursors that nobody needs; tenants and restore points stay".to_owned()
+            "delete unused streams or cursors; tenants and restore points can't be deleted"
         }
-        ErrorCode::ResourceExhausted => "try again, with less at once".to_owned(),
-        ErrorCode::DiskFull => "free space on the node's disk, or shorten its local retention".to_owned(),
-        ErrorCode::Unavailable => "try again; `duramenctl health` tells how the node is".to_owned(),
-        ErrorCode::UnknownOutcome => "look at the stream before doing it again".to_owned(),
+        ErrorCode::ResourceExhausted => "retry with fewer concurrent requests or smaller batches",
+        ErrorCode::DiskFull => "free space on the node's disk, or shorten its local retention",
+        ErrorCode::Unavailable => "retry; if the error persists, check `duramenctl health`",
+        ErrorCode::UnknownOutcome => UNKNOWN_OUTCOME_ADVICE,
         ErrorCode::Corruption => {
-            "run `duramen doctor` on the node's data and `duramen-restore verify` on the archive".to_owned()
+            "run `duramen doctor` on the node's data directory and `duramen-restore verify` on the archive"
         }
-        ErrorCode::Unimplemented => "use a client and a node of the same release".to_owned(),
-        ErrorCode::Unauthenticated => UNAUTHENTICATED_ADVICE.to_owned(),
-        ErrorCode::PermissionDenied => PERMISSION_DENIED_ADVICE.to_owned(),
-        ErrorCode::RateLimited => {
-            "try again later; `duramenctl tenant limit TENANT` shows the limits".to_owned()
-        }
-        ErrorCode::Internal => "look into the node's log".to_owned(),
-    }
+        ErrorCode::Unimplemented => "use the same release for duramenctl and the node",
+        ErrorCode::Unauthenticated => UNAUTHENTICATED_ADVICE,
+        ErrorCode::PermissionDenied => PERMISSION_DENIED_ADVICE,
+        ErrorCode::RateLimited => "retry later; `duramenctl tenant limit TENANT` shows the limits",
+        ErrorCode::Internal => "check the node's server log",
+    };
+    advice.to_owned()
 }
 
 #[cfg(test)]

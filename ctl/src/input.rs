@@ -52,12 +52,8 @@ impl Input {
             }
             Some(path) => {
                 let unreadable = |error: io::Error| {
-                    let what = format!("{} can't be read: {error}", path.display());
-                    CommandError::failed(
-                        "input",
-                        what,
-                        "name a file that you may read, or - for standard input",
-                    )
+                    let what = format!("can't read {}: {error}", path.display());
+                    CommandError::failed("input", what, "give a readable file, or - for standard input")
                 };
                 let file = File::open(path).map_err(unreadable)?;
                 let metadata = file.metadata().map_err(unreadable)?;
@@ -158,7 +154,7 @@ mod tests {
             assert_eq!((unpacked.unwrap(), size), (["a", "b", "a", "b"].map(str::to_owned).to_vec(), None));
         }
         let cut = &packed[..packed.len() - 5];
-        assert!(lines(cut, LineMode::Plain).0.is_err(), "a file that is cut short is no shorter file");
+        assert!(lines(cut, LineMode::Plain).0.is_err(), "a truncated file must be an error");
     }
 
     #[test]

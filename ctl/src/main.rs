@@ -3,12 +3,15 @@
 mod access;
 mod admin;
 mod append;
+mod archive;
 mod catalog;
 mod cli;
 mod cluster;
 mod connection;
+mod context;
 mod diagnostics;
 mod error;
+mod health;
 mod input;
 mod local_node;
 mod output;
@@ -16,6 +19,7 @@ mod read;
 #[cfg(test)]
 mod released_client_api;
 mod rescued;
+mod status;
 mod wait;
 
 use std::process::ExitCode;
@@ -25,7 +29,7 @@ use clap::{CommandFactory as _, Parser as _};
 use duramen_client::{Client, ConnectOptions};
 use duramen_types::access::redacted;
 
-use crate::cli::{Cli, ClusterCommand, Command, NodeCommand, TenantCommand};
+use crate::cli::{ArchiveCommand, Cli, ClusterCommand, Command, NodeCommand, TenantCommand};
 use crate::connection::Connection;
 use crate::error::CommandError;
 use crate::wait::{AwaitedResponse, ResponseWaiter};
@@ -36,7 +40,8 @@ const RETRY_FOR: Duration = Duration::from_secs(20);
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn main() -> ExitCode {
-    let cli = match Cli::try_parse() {
+    let parsed = Cli::try_parse().map_err(|error| connection::explain_wrong_port(error, std::env::args_os()));
+    let cli = match parsed.and_then(|cli| connection::check_options(&cli).map(|()| cli)) {
         Ok(cli) => cli,
         // clap's error would echo a token that was passed as an argument.
         Err(error) if error.use_stderr() && redacted(&error.to_string()) != error.to_string() => {
@@ -45,40 +50,41 @@ fn main() -> ExitCode {
         }
         Err(error) => error.exit(),
     };
-    let to = match Connection::new(&cli, |name| std::env::var(name).ok()) {
-        Ok(to) => to,
-        Err(error) => error.exit(),
-    };
-    // With `--json`, a program may parse standard error too, so print no warnings.
-    if !cli.json {
-        for (name, instead) in to.ignored_variables(&cli, |name| std::env::var(name).ok()) {
-            eprintln!("warning: {name} is not read: use {instead}");
-        }
-    }
-    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => {
-            let failure =
-                CommandError::failed("runtime", error.to_string(), "free resources of this machine");
-            failure.report(cli.json);
-            return failure.exit.into();
-        }
-    };
-    let (as_json, outcome) = (cli.json, runtime.block_on(run(cli, to)));
-    // A thread that is blocked on standard input must not prevent the process from exiting.
-    runtime.shutdown_background();
-    match outcome {
+    match execute(&cli) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            failure.report(as_json);
+            failure.report(cli.as_json());
             failure.exit.into()
         }
     }
 }
 
-async fn run(cli: Cli, to: Connection) -> Result<(), CommandError> {
-    let to = &to.with_credentials(&cli)?;
-    let json = cli.json;
+/// Returns the value of an environment variable, unless it is unset or empty.
+fn environment(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+fn execute(cli: &Cli) -> Result<(), CommandError> {
+    let to = Connection::new(cli, &environment)?;
+    // With `--json`, a script may parse standard error too, so print no warnings.
+    if !to.as_json {
+        for warning in &to.warnings {
+            eprintln!("warning: {}", redacted(warning));
+        }
+    }
+    let to = to.with_credentials(cli)?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|error| {
+        let what = format!("can't start the async runtime: {error}");
+        CommandError::failed("runtime", what, "check the limits on memory and open files")
+    })?;
+    let outcome = runtime.block_on(run(cli, &to));
+    // A thread that is blocked on standard input must not prevent the process from exiting.
+    runtime.shutdown_background();
+    outcome
+}
+
+async fn run(cli: &Cli, to: &Connection) -> Result<(), CommandError> {
+    let json = to.as_json;
     let waiter = to.waiter(CLIENT_TIMEOUT);
     match &cli.command {
         Command::Append { args, .. } => {
@@ -86,12 +92,12 @@ async fn run(cli: Cli, to: Connection) -> Result<(), CommandError> {
             append::run(&connect(to).await?, plan, waiter, json).await
         }
         Command::Read { args, .. } => {
-            let options = read::options(args)?;
-            read::run(&connect(to).await?, &args.stream, options, waiter, json).await
+            let request = read::Request::new(args, json)?;
+            read::run(&connect(to).await?, &args.stream, &request, waiter).await
         }
         Command::Stream { command, .. } => {
             let (client, is_change) = (connect(to).await?, command.is_change());
-            wait_for_response(waiter, is_change, catalog::stream(&client, command, json)).await
+            wait_for_response(waiter, is_change, catalog::stream(&client, command, to)).await
         }
         Command::Cursor { command, .. } => {
             let (client, is_change) = (connect(to).await?, command.is_change());
@@ -113,26 +119,36 @@ async fn run(cli: Cli, to: Connection) -> Result<(), CommandError> {
             let (client, is_change) = (connect(to).await?, command.is_change());
             wait_for_response(waiter, is_change, catalog::restore_point(&client, command, json)).await
         }
-        Command::Status { .. } => admin::show(to, "/status", json).await,
-        Command::Metrics { .. } => admin::metrics(to, json).await,
-        Command::Health { degraded_ok, wait: None, .. } => admin::health(to, *degraded_ok, json).await,
+        Command::Context { command } => context::run(command, cli.context.as_ref(), &environment, json),
+        Command::Status { .. } => status::show(to).await,
+        Command::Metrics { .. } => status::metrics(to).await,
+        Command::Health { degraded_ok, wait: None, .. } => health::check(to, *degraded_ok).await,
         Command::Health { degraded_ok, wait: Some(longest), .. } => {
-            admin::wait_for_health(to, *degraded_ok, *longest, json).await
+            health::wait(to, *degraded_ok, *longest).await
         }
         Command::Cluster { command: ClusterCommand::Status, .. } => cluster::status(to, json).await,
         Command::Cluster { command: ClusterCommand::WaitHealthy { wait }, .. } => {
             cluster::wait_until_healthy(to, *wait, json).await
         }
-        Command::Replicas { .. } => cluster::replicas(to, json).await,
-        Command::Rescued { give_up, .. } => rescued::run(to, *give_up, json).await,
-        Command::Node { command: NodeCommand::Leave { number }, .. } => {
-            cluster::leave(to, *number, json).await
+        Command::Cluster { command: ClusterCommand::Replicas, .. } | Command::Replicas { .. } => {
+            cluster::replicas(to, json).await
+        }
+        Command::Cluster { command: ClusterCommand::Rescued(args), .. } | Command::Rescued { args, .. } => {
+            rescued::run(to, args.give_up, json).await
+        }
+        Command::Cluster { command: ClusterCommand::Remove(node), .. }
+        | Command::Node { command: NodeCommand::Leave(node), .. } => {
+            cluster::remove(to, node.number, json).await
         }
         Command::Node { command: NodeCommand::AcceptTailLoss, .. } => {
             cluster::accept_tail_loss(to, json).await
         }
-        Command::Archive { command, .. } => admin::archive(to, *command, json).await,
-        Command::Snapshot { .. } => admin::snapshot(to, json).await,
+        Command::Archive { command, .. } => archive::run(to, *command).await,
+        Command::Snapshot { .. } => archive::run(to, ArchiveCommand::Snapshot).await,
+        Command::Version if json => {
+            output::json(&serde_json::json!({ "version": duramen_build_info::VERSION }))
+        }
+        Command::Version => output::line(Cli::command().render_version().trim_end()),
         Command::Completions { shell, .. } => {
             let mut script = Vec::new();
             clap_complete::generate(*shell, &mut Cli::command(), "duramenctl", &mut script);
@@ -146,9 +162,9 @@ async fn wait_for_response(
     is_change: bool,
     command: impl Future<Output = Result<(), CommandError>>,
 ) -> Result<(), CommandError> {
-    let why = "a change waits for a majority of the cluster's nodes";
-    let why = if is_change { why } else { "the node is busy, or can't be reached" };
-    let (what, why) = (|| "the node's answer".to_owned(), || why.to_owned());
+    let why = "a change needs a majority of the cluster's nodes";
+    let why = if is_change { why } else { "the node may be busy or unreachable" };
+    let (what, why) = (|| "the node's response".to_owned(), || why.to_owned());
     waiter.wait(AwaitedResponse { what: &what, why: &why, is_change }, command).await?
 }
 

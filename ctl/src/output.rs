@@ -1,7 +1,8 @@
-//! Output formatting: tables for people and JSON for programs.
+//! Output formatting: tables for people and JSON for scripts.
 
 use std::borrow::Cow;
 use std::io::{self, Write as _};
+use std::time::Duration;
 
 use bytesize::ByteSize;
 use comfy_table::{ColumnConstraint, ContentArrangement, Table, Width, presets};
@@ -153,10 +154,7 @@ fn format_value(name: &str, value: &Value) -> String {
     let is = |unit: &str| last == unit || last.strip_suffix(unit).is_some_and(|start| start.ends_with('_'));
     match (value.as_u64(), value.as_f64()) {
         (Some(bytes), _) if is("bytes") => ByteSize(bytes).to_string(),
-        (Some(micros), _) if matches!(last, "time" | "since" | "closed_through") => match micros {
-            0 => "-".to_owned(),
-            _ => when::format(HybridTime::from_micros(micros)),
-        },
+        (Some(_), _) if matches!(last, "time" | "since" | "closed_through") => time(value),
         (None, Some(seconds)) if is("seconds") => format!("{seconds:.3}"),
         _ => text(value),
     }
@@ -166,7 +164,30 @@ fn join(name: &str, key: &str) -> String {
     if name.is_empty() { key.to_owned() } else { format!("{name}.{key}") }
 }
 
-fn text(value: &Value) -> String {
+/// Iterates over a JSON array. Any other value has no items.
+pub fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+/// Formats a number of bytes.
+pub fn size(bytes: &Value) -> String {
+    bytes.as_u64().map_or_else(|| "-".to_owned(), |bytes| ByteSize(bytes).to_string())
+}
+
+/// Formats a time in microseconds since 1970. Zero means that there is no time.
+pub fn time(micros: &Value) -> String {
+    let time = micros.as_u64().filter(|micros| *micros > 0).map(HybridTime::from_micros);
+    time.map_or_else(|| "-".to_owned(), when::format)
+}
+
+/// Formats a duration in seconds, without the fraction.
+pub fn whole_seconds(seconds: &Value) -> String {
+    let duration = seconds.as_f64().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+    duration.map_or_else(|| "-".to_owned(), when::format_days)
+}
+
+/// Formats a JSON value for a table cell.
+pub fn text(value: &Value) -> String {
     match value {
         Value::Null => "-".to_owned(),
         Value::String(text) => visible(text),
@@ -268,7 +289,7 @@ mod tests {
         assert_eq!(
             visible("\u{9b}31m\u{7f}"),
             "\\u{9b}31m\\u{7f}",
-            "a terminal may take one character for two"
+            "a terminal may treat a C1 character as an escape sequence"
         );
         for plain in ["", "a b", "£ é 𝄞 {\"a\":1}"] {
             assert!(matches!(escaped(plain), Cow::Borrowed(same) if same == plain));

@@ -1,105 +1,199 @@
 //! The `read` command, which prints records as lines.
 
-use std::io::{self, Write as _};
+use std::io::{self, IsTerminal as _, Write as _};
 
-use duramen_client::{Client, ReadFrom, ReadOptions, jsonl, when};
+use duramen_client::{Client, Error, ErrorCode, ReadFrom, ReadOptions, Reader, jsonl, when};
 use duramen_types::batch::RecordRef;
 use duramen_types::{Clock as _, CursorName, HybridTime, Offset, StreamName, SystemClock};
 
-use crate::cli::ReadArgs;
+use crate::cli::{ReadArgs, ReadFormat};
 use crate::error::CommandError;
 use crate::output;
 use crate::wait::{AwaitedResponse, ResponseWaiter};
 
 /// The possible reasons for a slow read, as shown to the user.
-const SLOW_READ_REASONS: &str = "the node fetches what is no longer on its disk from the archive, which does not answer so far, or is \
-                    busy, or holds the tenant to a limit; in a cluster, the shard may have no leader";
+const SLOW_READ_REASONS: &str = "the node may be busy, fetching old records from the archive, rate-limiting the tenant, \
+                                 or without a leader for the shard";
 
-/// Converts the arguments to read options.
-pub fn options(args: &ReadArgs) -> Result<ReadOptions, CommandError> {
-    let now = SystemClock::new().now();
-    let as_of = args.as_of.as_deref().map(parse_as_of).transpose()?;
-    Ok(ReadOptions {
-        from: from(&args.from, now)?,
-        limit_records: args.limit,
-        limit_bytes: None,
-        follow: args.follow,
-        as_of,
-    })
+const FROM_ADVICE: &str = "use an offset, earliest, latest (or tail), -10 for the last 10 records, cursor:NAME, or a time such as -15m";
+
+/// How often a read of the last N records starts again because a concurrent trim deleted its first record.
+const MAX_RESTARTS_AFTER_TRIM: usize = 3;
+
+/// The value of `--from`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Start {
+    At(ReadFrom),
+    /// This many records before the tail, or the first readable record if there are fewer.
+    Last(u64),
+}
+
+impl Start {
+    pub fn parse(text: &str, now: HybridTime) -> Result<Self, CommandError> {
+        let invalid =
+            |error: &dyn std::fmt::Display| CommandError::usage(format!("--from: {error}"), FROM_ADVICE);
+        let from = match text {
+            "earliest" => ReadFrom::Earliest,
+            "latest" | "tail" => ReadFrom::Tail,
+            _ => {
+                if let Some(name) = text.strip_prefix("cursor:") {
+                    ReadFrom::Cursor(CursorName::parse(name).map_err(|error| invalid(&error))?)
+                } else if let Ok(offset) = text.parse::<Offset>() {
+                    ReadFrom::Offset(offset)
+                } else if let Ok(count @ ..=-1) = text.parse::<i64>() {
+                    // `-0` doesn't match. It is the only duration that needs no unit, and means now.
+                    return Ok(Self::Last(count.unsigned_abs()));
+                } else {
+                    // Explain a malformed time only if the text starts like one.
+                    let is_time = text.starts_with(|c: char| c == '-' || c.is_ascii_digit());
+                    let time = when::parse(text, now).map_err(|error| match is_time {
+                        true => invalid(&error),
+                        false => invalid(&format!("{text:?} is not a position")),
+                    })?;
+                    // Round up to a whole millisecond.
+                    ReadFrom::Timestamp(i64::try_from(time.as_micros().div_ceil(1000)).unwrap_or(i64::MAX))
+                }
+            }
+        };
+        Ok(Self::At(from))
+    }
+}
+
+/// The validated arguments of `read`.
+#[derive(Debug)]
+pub struct Request {
+    start: Start,
+    /// The other options. Their `from` is unused.
+    options: ReadOptions,
+    format: ReadFormat,
+}
+
+impl Request {
+    pub fn new(args: &ReadArgs, as_json: bool) -> Result<Self, CommandError> {
+        let format = match args.format {
+            None | Some(ReadFormat::Json) if as_json => ReadFormat::Json,
+            Some(_) if as_json => {
+                return Err(CommandError::usage(
+                    "--json conflicts with this --format",
+                    "use only one of them",
+                ));
+            }
+            format => format.unwrap_or(ReadFormat::Table),
+        };
+        let start = Start::parse(&args.from, SystemClock::new().now())?;
+        let as_of = args.as_of.as_deref().map(parse_as_of).transpose()?;
+        let options =
+            ReadOptions { limit_records: args.limit, follow: args.follow, as_of, ..ReadOptions::default() };
+        Ok(Self { start, options, format })
+    }
 }
 
 /// Parses the value of `--as-of`.
 pub fn parse_as_of(as_of: &str) -> Result<HybridTime, CommandError> {
     when::parse(as_of, SystemClock::new().now())
-        .map_err(|error| CommandError::usage(format!("--as-of: {error}"), "name an instant of the past"))
+        .map_err(|error| CommandError::usage(format!("--as-of: {error}"), "give a point in time in the past"))
 }
 
-pub fn from(text: &str, now: HybridTime) -> Result<ReadFrom, CommandError> {
-    match text {
-        "earliest" => return Ok(ReadFrom::Earliest),
-        "tail" => return Ok(ReadFrom::Tail),
-        _ => {}
+/// Opens a reader at `start`, which replaces `options.from`, and waits for the node's first response.
+pub async fn open(
+    client: &Client,
+    stream: &StreamName,
+    start: &Start,
+    options: &ReadOptions,
+) -> Result<Reader, Error> {
+    let count = match start {
+        Start::At(from) => {
+            let mut reader = client.reader(stream, ReadOptions { from: from.clone(), ..options.clone() });
+            return reader.start().await.map(|_| reader);
+        }
+        Start::Last(count) => *count,
+    };
+    let mut restarts = 0;
+    loop {
+        // An empty read at the tail reports both ends of the stream, and needs no other rights than the read itself.
+        let at_tail = ReadOptions { from: ReadFrom::Tail, as_of: options.as_of, ..ReadOptions::default() };
+        let mut ends = client.reader(stream, at_tail);
+        let tail = ends.start().await?;
+        let count = count.min(tail.since(ends.first_readable()));
+        let limit_records = match options.follow {
+            true => options.limit_records,
+            false if count == 0 => return Ok(ends),
+            // Records that are appended in the meantime must not make the output longer than `count`.
+            false => Some(options.limit_records.map_or(count, |limit| limit.min(count))),
+        };
+        let from = ReadFrom::Offset(Offset::new(tail.get() - count));
+        let mut reader = client.reader(stream, ReadOptions { from, limit_records, ..options.clone() });
+        match reader.start().await {
+            Err(error) if error.code() == ErrorCode::OutOfRange && restarts < MAX_RESTARTS_AFTER_TRIM => {
+                restarts += 1
+            }
+            started => return started.map(|_| reader),
+        }
     }
-    if let Some(name) = text.strip_prefix("cursor:") {
-        return Ok(ReadFrom::Cursor(CursorName::parse(name).map_err(|error| usage_error("--from", error))?));
-    }
-    if let Ok(offset) = text.parse::<Offset>() {
-        return Ok(ReadFrom::Offset(offset));
-    }
-    let time = when::parse(text, now).map_err(|error| usage_error("--from", error))?;
-    // Round up to a whole millisecond.
-    Ok(ReadFrom::Timestamp(i64::try_from(time.as_micros().div_ceil(1000)).unwrap_or(i64::MAX)))
-}
-
-fn usage_error(option: &str, error: impl std::fmt::Display) -> CommandError {
-    CommandError::usage(format!("{option}: {error}"), "see `duramenctl read --help` for what it takes")
 }
 
 /// Prints the records.
 pub async fn run(
     client: &Client,
     stream: &StreamName,
-    options: ReadOptions,
+    request: &Request,
     waiter: ResponseWaiter,
-    as_json: bool,
 ) -> Result<(), CommandError> {
-    let follows = options.follow;
-    let mut reader = client.reader(stream, options);
-    if follows {
-        // The first response says whether the reader is already at the tail.
-        let what = || format!("records of {stream}");
-        let awaited =
-            AwaitedResponse { what: &what, why: &|| SLOW_READ_REASONS.to_owned(), is_change: false };
-        waiter.wait(awaited, reader.start()).await??;
-    }
+    let advice = match request.options.as_of {
+        None => "check the name with `duramenctl stream list`; to read a deleted stream, add --as-of TIME",
+        Some(_) => "check the name and the time with `duramenctl stream list --as-of TIME`",
+    };
+    let printed = print(client, stream, request, waiter).await;
+    printed.map_err(|error| error.with_advice_for(ErrorCode::UnknownStream, advice))
+}
+
+async fn print(
+    client: &Client,
+    stream: &StreamName,
+    request: &Request,
+    waiter: ResponseWaiter,
+) -> Result<(), CommandError> {
+    let why = || SLOW_READ_REASONS.to_owned();
+    let what = || format!("records of {stream}");
+    let opened = open(client, stream, &request.start, &request.options);
+    let mut reader =
+        waiter.wait(AwaitedResponse { what: &what, why: &why, is_change: false }, opened).await??;
+    let is_terminal = io::stdout().is_terminal();
     let mut out = io::BufWriter::with_capacity(64 << 10, io::stdout());
     loop {
         // A tailing reader that has caught up may wait indefinitely, so no timeout applies.
-        let at = reader.position();
-        let batch = if follows && at.is_some_and(|at| at >= reader.tail()) {
+        let at = reader.position().unwrap_or(Offset::ZERO);
+        let batch = if request.options.follow && at >= reader.tail() {
             reader.next_batch().await?
         } else {
-            let what = || match at {
-                Some(at) => format!("records of {stream} from offset {at}"),
-                None => format!("records of {stream}"),
-            };
-            let awaited =
-                AwaitedResponse { what: &what, why: &|| SLOW_READ_REASONS.to_owned(), is_change: false };
-            waiter.wait(awaited, reader.next_batch()).await??
+            let what = || format!("records of {stream} from offset {at}");
+            waiter
+                .wait(AwaitedResponse { what: &what, why: &why, is_change: false }, reader.next_batch())
+                .await??
         };
         let Some(batch) = batch else { break };
         for record in &batch.decode()? {
-            let record = record.map_err(duramen_client::Error::from)?;
+            let record = record.map_err(Error::from)?;
             if !batch.wanted().contains(&record.offset) {
                 continue;
             }
-            let written =
-                if as_json { jsonl::write_ref(&mut out, &record) } else { write_line(&mut out, &record) };
+            let written = match request.format {
+                ReadFormat::Table => write_line(&mut out, &record),
+                ReadFormat::Value => write_value(&mut out, record.value, is_terminal),
+                ReadFormat::Json => jsonl::write_ref(&mut out, &record),
+            };
             written.map_err(|error| CommandError::output(&error))?;
         }
         out.flush().map_err(|error| CommandError::output(&error))?;
     }
     Ok(())
+}
+
+/// Writes a value and a newline. A null value is an empty line. The bytes are unchanged, unless they could control a terminal.
+fn write_value(out: &mut impl io::Write, value: Option<&[u8]>, is_terminal: bool) -> io::Result<()> {
+    let value = value.unwrap_or_default();
+    if is_terminal { write_bytes(out, Some(value)) } else { out.write_all(value) }?;
+    out.write_all(b"\n")
 }
 
 /// Writes the offset, timestamp, key, value and headers, separated by tabs.
@@ -131,6 +225,9 @@ mod tests {
         let cases = [
             ("earliest", ReadFrom::Earliest),
             ("tail", ReadFrom::Tail),
+            ("latest", ReadFrom::Tail),
+            ("now", ReadFrom::Timestamp(1_000_000_000_001)),
+            ("-0", ReadFrom::Timestamp(1_000_000_000_001)),
             ("0", ReadFrom::Offset(Offset::ZERO)),
             ("42", ReadFrom::Offset(Offset::new(42))),
             ("cursor:c 1", ReadFrom::Cursor(CursorName::parse("c 1").unwrap())),
@@ -138,10 +235,25 @@ mod tests {
             ("1970-01-01T00:00:01Z", ReadFrom::Timestamp(1000)),
         ];
         for (text, expected) in cases {
-            assert_eq!(from(text, now).unwrap(), expected, "{text}");
+            assert_eq!(Start::parse(text, now).unwrap(), Start::At(expected), "{text}");
         }
-        for text in ["", "cursor:", "head", "-1", "1.5"] {
-            assert_eq!(from(text, now).unwrap_err().exit, crate::error::USAGE, "{text}");
+        assert_eq!(Start::parse("-1", now).unwrap(), Start::Last(1));
+        assert_eq!(Start::parse("-250", now).unwrap(), Start::Last(250));
+        for text in ["", "cursor:", "head", "-1.5", "--1", "1.5"] {
+            assert_eq!(Start::parse(text, now).unwrap_err().exit, crate::error::USAGE, "{text}");
         }
+    }
+
+    #[test]
+    fn values_are_escaped_only_on_a_terminal() {
+        let written = |value, is_terminal| {
+            let mut out = Vec::new();
+            write_value(&mut out, value, is_terminal).unwrap();
+            out
+        };
+        let value = Some(&b"\x1b[2J\xff\n"[..]);
+        assert_eq!(written(value, false), b"\x1b[2J\xff\n\n");
+        assert_eq!(written(value, true), "\\u{1b}[2J\u{fffd}\\n\n".as_bytes());
+        assert_eq!([written(None, false), written(None, true)], [b"\n"; 2]);
     }
 }

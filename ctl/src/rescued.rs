@@ -1,14 +1,13 @@
-//! The `rescued` command, which lists the outcomes of provisional acknowledgements whose leader failed.
+//! The `cluster rescued` command, which lists the outcomes of provisional acknowledgements whose leader failed.
 
 use duramen_types::HybridTime;
 use reqwest::Method;
 use serde_json::Value;
 
 use crate::admin::{ADMIN_ACTION_TIMEOUT, ADMIN_TIMEOUT, call};
-use crate::cluster::{items, size, text};
 use crate::connection::Connection;
 use crate::error::CommandError;
-use crate::output;
+use crate::output::{self, items, size, text};
 
 pub async fn run(to: &Connection, give_up: Option<u64>, as_json: bool) -> Result<(), CommandError> {
     let (method, path, limit) = match give_up {
@@ -21,20 +20,21 @@ pub async fn run(to: &Connection, give_up: Option<u64>, as_json: bool) -> Result
     }
     let rows: Vec<_> = items(&windows).flat_map(rows).collect();
     if rows.is_empty() {
-        return output::line("nothing was rescued, and nothing is possibly lost");
+        return output::line("no records were rescued, and none are possibly lost");
     }
     output::table(
-        &["node", "shard", "term", "answered after", "fate", "records", "now in", "from offset"],
+        &["node", "shard", "term", "acknowledged after", "outcome", "records", "now in", "from offset"],
         rows,
     )?;
     if let Some(window) = items(&windows).find(|window| window["fate"] == "possibly_lost") {
         let node = &window["node"];
-        output::line(&format!("start node {node} on its old disk, and it rescues what it has"))?;
+        output::line(&format!("to rescue the records, start node {node} with its old disk"))?;
         output::line(
-            "if it has rejoined after corruption, export them from its `.lost` (runbook, \"Records possibly lost\")",
+            "if the node has rejoined after corruption, export them from its `.lost` directory; \
+             see \"Records possibly lost\" in the runbook",
         )?;
         output::line(&format!(
-            "if that disk is gone, or the node was replaced: duramenctl rescued --give-up {node}"
+            "if the disk is lost or the node was replaced, run: duramenctl cluster rescued --give-up {node}"
         ))?;
     }
     Ok(())
@@ -43,9 +43,9 @@ pub async fn run(to: &Connection, give_up: Option<u64>, as_json: bool) -> Result
 fn rows(window: &Value) -> Vec<Vec<String>> {
     let time =
         duramen_client::when::format(HybridTime::from_micros(window["time"].as_u64().unwrap_or_default()));
-    let row = |fate: &str, records: String, stream: &str, offset: &Value| {
+    let row = |outcome: &str, records: String, stream: &str, offset: &Value| {
         let [node, shard, term] = ["node", "shard", "term"].map(|name| text(&window[name]));
-        vec![node, shard, term, time.clone(), fate.to_owned(), records, stream.to_owned(), text(offset)]
+        vec![node, shard, term, time.clone(), outcome.to_owned(), records, stream.to_owned(), text(offset)]
     };
     let mut rows = Vec::new();
     for stream in items(&window["streams"]) {

@@ -102,7 +102,7 @@ mod tests {
     }
 
     fn awaited(is_change: bool) -> AwaitedResponse<'static> {
-        AwaitedResponse { what: &|| "the answer".to_owned(), why: &|| "it may".to_owned(), is_change }
+        AwaitedResponse { what: &|| "the response".to_owned(), why: &|| "a reason".to_owned(), is_change }
     }
 
     #[tokio::test(start_paused = true)]

@@ -6,53 +6,54 @@ use duramen_types::access::{AUDIT_STREAM, RESERVED_TENANT};
 use duramen_types::{Clock as _, SystemClock};
 use serde_json::Value;
 
-use crate::cluster::text;
 use crate::connection::Connection;
 use crate::error::CommandError;
-use crate::output;
+use crate::output::{self, text};
+use crate::read::{Start, open};
 
 #[derive(Debug, Args)]
 pub struct AuditArgs {
-    /// Where to begin: a time (RFC 3339, or relative as -1d), an offset, `earliest` or `tail`.
+    /// Start position: a time (RFC 3339, or a relative time such as -1d), an offset, `earliest`, `latest`, or -N for the last N entries
+    /// before filtering.
     #[arg(
         long,
         visible_alias = "since",
-        value_name = "WHERE",
+        value_name = "POSITION",
         default_value = "earliest",
         allow_hyphen_values = true
     )]
     from: String,
-    /// Only acts on this stream.
+    /// Stream to filter by.
     #[arg(long, value_name = "NAME")]
     stream: Option<String>,
-    /// Only acts with the token of this name.
+    /// Token name to filter by.
     #[arg(long, value_name = "NAME")]
     actor: Option<String>,
-    /// Only acts of this kind, such as delete_stream.
-    #[arg(long)]
+    /// Action to filter by, such as delete_stream.
+    #[arg(long, value_name = "ACTION")]
     act: Option<String>,
-    /// At the end, wait for more.
-    #[arg(long)]
+    /// Follow mode, which waits for new entries.
+    #[arg(short, long)]
     follow: bool,
 }
 
 pub async fn audit(client: &Client, to: &Connection, args: &AuditArgs) -> Result<(), CommandError> {
-    let (tenant, stream) =
-        RESERVED_TENANT.parse().ok().zip(AUDIT_STREAM.parse().ok()).expect("reserved names keep the rules");
-    let from = crate::read::from(&args.from, SystemClock::new().now())?;
-    let mut reader = client
-        .with_tenant(tenant)
-        .reader(&stream, ReadOptions { from, follow: args.follow, ..ReadOptions::default() });
+    let (reserved, stream) =
+        RESERVED_TENANT.parse().ok().zip(AUDIT_STREAM.parse().ok()).expect("the reserved names are valid");
+    let start = Start::parse(&args.from, SystemClock::new().now())?;
     let tenant = to.tenant.as_ref().map(ToString::to_string);
     let filters = [("tenant", &tenant), ("stream", &args.stream), ("actor", &args.actor), ("act", &args.act)];
     let explained = |error: duramen_client::Error| match error.code() {
         ErrorCode::UnknownTenant | ErrorCode::UnknownStream => CommandError::failed(
             ErrorCode::UnknownStream.as_str(),
-            "there is no audit trail: it begins with the first act once access.tokens is \"accept\" or \"require\"",
-            "look for lines with the target `audit` in the node's log",
+            "there is no audit trail yet: it starts with the first action after access.tokens is set to \"accept\" or \"require\"",
+            "search the node's server log for lines with the target `audit`",
         ),
         _ => error.into(),
     };
+    let (client, options) =
+        (client.with_tenant(reserved), ReadOptions { follow: args.follow, ..ReadOptions::default() });
+    let mut reader = open(&client, &stream, &start, &options).await.map_err(explained)?;
     while let Some(read) = reader.next().await.map_err(explained)? {
         let mut entry: Value =
             serde_json::from_slice(&read.record.value.unwrap_or_default()).unwrap_or_default();

@@ -13,21 +13,22 @@ use crate::output;
 
 #[derive(Debug, Args)]
 pub struct LimitArgs {
+    /// Name of the tenant.
     #[arg(value_parser = TenantName::parse)]
     name: TenantName,
-    /// Bytes appended a second through each node, such as 10MiB.
+    /// Maximum bytes appended per second through each node, such as 10MiB.
     #[arg(long, value_name = "BYTES", value_parser = bytes)]
     append_rate: Option<Value>,
-    /// Bytes read a second from each node.
+    /// Maximum bytes read per second from each node.
     #[arg(long, value_name = "BYTES", value_parser = bytes)]
     read_rate: Option<Value>,
-    /// Commits of cursors, new producers, changes of streams and requests with as_of, a second on each node.
+    /// Maximum operations per second on each node. Cursor commits, new producers, stream changes and --as-of requests count as operations.
     #[arg(long, value_name = "N", value_parser = number)]
     operation_rate: Option<Value>,
-    /// Streams.
+    /// Maximum number of streams.
     #[arg(long, value_name = "N", value_parser = number)]
     streams: Option<Value>,
-    /// Open calls on each node; those beyond it are ended.
+    /// Maximum number of open calls on each node. Calls over the limit are terminated.
     #[arg(long, value_name = "N", value_parser = number)]
     calls: Option<Value>,
 }
@@ -35,13 +36,15 @@ pub struct LimitArgs {
 fn number(text: &str) -> Result<Value, &'static str> {
     match text {
         "none" | "default" => Ok(text.into()),
-        _ => text.parse::<u64>().map(Value::from).or(Err("write a number, none or default")),
+        _ => text.parse::<u64>().map(Value::from).or(Err("expected a number, none or default")),
     }
 }
 
 fn bytes(text: &str) -> Result<Value, &'static str> {
     let size = text.trim_end_matches("/s").parse::<ByteSize>();
-    size.map(|size| size.as_u64().into()).or(number(text)).or(Err("write a size like 10MiB, none or default"))
+    size.map(|size| size.as_u64().into())
+        .or(number(text))
+        .or(Err("expected a size such as 10MiB, none or default"))
 }
 
 pub async fn limit(to: &Connection, args: &LimitArgs) -> Result<(), CommandError> {
@@ -71,5 +74,5 @@ pub async fn limit(to: &Connection, args: &LimitArgs) -> Result<(), CommandError
         output::fields(all.map(|(name, _)| (name, shown(name))).into())?;
         super::show_propagation(&response)?;
     }
-    super::check_propagation(&response, "some nodes may lack the limit")
+    super::check_propagation(&response, "some nodes may not enforce the limit")
 }

@@ -12,47 +12,71 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::admin::{ADMIN_ACTION_TIMEOUT, ADMIN_TIMEOUT, call, post};
-use crate::cluster::{items, text};
+use crate::cli::examples;
 use crate::connection::{Connection, timeout};
 use crate::error::CommandError;
-use crate::output;
+use crate::output::{self, items, text};
 
 #[derive(Debug, Subcommand)]
 pub enum TokenCommand {
-    /// Make a token and print it. It can't be shown again.
+    /// Create an access token and print it.
+    ///
+    /// The nodes store only a hash of the token, so it can't be shown again.
+    #[command(after_help = examples![
+        "# Let an application read and append to some streams of one tenant",
+        "duramenctl token create shop --tenant acme --streams 'orders.*' \\",
+        "  --allow read,append --expires 90d --out shop.token",
+        "# Let Prometheus scrape metrics",
+        "duramenctl token create prometheus --allow observe",
+    ])]
     Create(CreateArgs),
-    /// List the tokens with their rights.
+    /// List tokens and their rights.
+    #[command(visible_alias = "ls", after_help = examples!["duramenctl token list"])]
     List,
-    /// Make a token invalid and end its calls: at once, also with a full disk or without a majority.
+    /// Revoke a token and terminate its open calls.
+    ///
+    /// This takes effect immediately, even if the disk is full or the cluster has no majority. The exit code is 3 if some node may still
+    /// accept the token.
+    #[command(visible_alias = "rm", after_help = examples!["duramenctl token revoke shop"])]
     Revoke {
-        /// Its name; `token whoami` tells the name of a token that you have.
+        /// Name of the token, not the token itself. `duramenctl token whoami` shows the name.
         name: String,
     },
-    /// Show the name and the rights of the token in --token-file or the environment.
+    /// Show the name and rights of the token that you are using.
+    #[command(after_help = examples!["duramenctl token whoami --token-file shop.token"])]
     Whoami,
-    /// With access.tokens = "accept": show the requests to this node that "require" would have refused.
+    /// Show which clients still lack a valid token.
+    ///
+    /// While access.tokens is "accept", each node counts the requests that "require" would reject. Run this on every node before you switch
+    /// to "require".
+    #[command(after_help = examples!["duramenctl token missing --admin https://node2.example.com:7702"])]
     Missing,
-    /// After a restore: take over the newest tokens and limits of the history that was restored.
+    /// Activate the previous tokens and limits after a restore.
+    ///
+    /// A restored cluster accepts only its own bootstrap tokens. This command adopts the newest tokens and tenant limits of the branch that
+    /// was restored, regardless of the restore's target time.
+    #[command(after_help = examples!["duramenctl token accept-restored"])]
     AcceptRestored,
 }
 
 #[derive(Debug, Args)]
 pub struct CreateArgs {
-    /// What lists and the audit trail call it.
+    /// Name of the token, as shown in lists and in the audit trail.
     name: String,
-    /// Its rights, with commas between them. admin without --tenant and --streams allows everything.
+    /// Rights to grant, separated by commas. Without --tenant and --streams, admin allows everything.
     #[arg(long, required = true, value_name = "RIGHTS", value_delimiter = ',', value_parser = ["read", "append", "admin", "observe"])]
     allow: Vec<String>,
-    /// The one tenant that it opens [default: all tenants].
-    #[arg(long, value_name = "NAME", value_parser = TenantName::parse)]
+    /// The only tenant that the token can access. The tenant of a context is not used here [default: all tenants].
+    #[arg(short, long, value_name = "NAME", value_parser = TenantName::parse)]
     tenant: Option<TenantName>,
-    /// One stream, or a prefix like 'orders.*' [default: all streams].
+    /// Streams that the token can access: one name, or a prefix such as 'orders.*' [default: all streams].
     #[arg(long, value_parser = Streams::parse)]
     streams: Option<Streams>,
-    /// After how long it expires, such as 90d [default: never].
+    /// Lifetime of the token, such as 90d [default: never].
     #[arg(long, value_name = "DURATION", value_parser = timeout)]
     expires: Option<Duration>,
-    /// Write it to this file, which only you can read. If the file has a token, that one is used, so the command can be repeated.
+    /// File to write the token to, with mode 0600. If the file already contains a token, that token is registered instead of a new one, so
+    /// the command is safe to repeat.
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
 }
@@ -77,7 +101,7 @@ pub async fn token(to: &Connection, command: &TokenCommand) -> Result<(), Comman
     let response = call(to, method, &path, default).await?.document(&path)?;
     if to.as_json { output::json(&response) } else { show(&response) }?;
     if matches!(command, TokenCommand::Revoke { .. }) {
-        super::check_propagation(&response, "the token may still open some nodes")?;
+        super::check_propagation(&response, "some nodes may still accept the token")?;
     }
     Ok(())
 }
@@ -87,7 +111,7 @@ fn parse(name: &str) -> Result<TokenName, CommandError> {
     TokenName::parse(name).map_err(|error| {
         CommandError::usage(
             error.to_string(),
-            "give a name like shop-2027; `duramenctl token whoami` tells a token's name",
+            "use a name such as shop-2027; `duramenctl token whoami` shows a token's name",
         )
     })
 }
@@ -96,13 +120,20 @@ async fn create(to: &Connection, args: &CreateArgs) -> Result<(), CommandError> 
     let (name, mut random) = (parse(&args.name)?, [0; 32]);
     let filled = rustls::crypto::ring::default_provider().secure_random.fill(&mut random);
     filled.map_err(|_| {
-        CommandError::failed("runtime", "this machine gives no random bytes", "try another one")
+        CommandError::failed(
+            "runtime",
+            "can't generate a token: the system's random number generator failed",
+            "run the command on another machine",
+        )
     })?;
     let mut secret = Secret::from_random(random);
     let made = secret.hash();
     if let Some(file) = &args.out {
         secret = load_or_store_secret(file, secret).map_err(|error| {
-            CommandError::usage(format!("{}: {error}", file.display()), "name another file with --out")
+            CommandError::usage(
+                format!("can't use {} as the token file: {error}", file.display()),
+                "choose another file with --out",
+            )
         })?;
     }
     let new = json!({
@@ -124,8 +155,8 @@ async fn create(to: &Connection, args: &CreateArgs) -> Result<(), CommandError> 
     let [_, rights, tenant, streams, expires] = row(&token);
     eprintln!("token {name} allows {rights}; tenant: {tenant}; streams: {streams}; expires: {expires}");
     match args.out.as_deref().map(Path::display) {
-        Some(file) if is_new => eprintln!("its secret is new, and is in {file}"),
-        Some(file) => eprintln!("its secret is the one that was in {file}"),
+        Some(file) if is_new => eprintln!("wrote the new token to {file}"),
+        Some(file) => eprintln!("registered the existing token from {file}"),
         None => {}
     }
     shown.map_or(Ok(()), output::line)
@@ -156,10 +187,10 @@ fn show_list(response: &Value) -> Result<(), CommandError> {
     for node in items(&response["nodes"]) {
         match text(&node["state"]).as_str() {
             "first_token" => output::line(&format!(
-                "node {} still accepts its revoked first token: replace that file, and reload it",
+                "node {} still accepts its revoked bootstrap token; replace the token file and reload the node",
                 node["node"]
             ))?,
-            "unreachable" => output::line(&format!("node {} was not reached", node["node"]))?,
+            "unreachable" => output::line(&format!("node {} is unreachable", node["node"]))?,
             _ => {}
         }
     }
@@ -172,7 +203,7 @@ fn show_unprotected_nodes(response: &Value) -> Result<(), CommandError> {
         items(&response["nodes"]).filter(|node| node["mode"].as_str().is_some_and(|mode| mode != "require"))
     {
         output::line(&format!(
-            "node {} lets everybody in: its access.tokens is {}",
+            "node {} accepts requests without a token, because its access.tokens is {}",
             node["node"], node["mode"]
         ))?;
     }
@@ -184,11 +215,11 @@ fn show_missing(response: &Value) -> Result<(), CommandError> {
     let rows: Vec<_> =
         items(&response["missing"]).map(|row| headings.map(|name| text(&row[name])).into()).collect();
     match &response["mode"] {
-        mode if mode != "accept" => {
-            output::line(&format!("nothing is counted: access.tokens is {mode}, not \"accept\""))
-        }
+        mode if mode != "accept" => output::line(&format!(
+            "this node counts no requests, because access.tokens is {mode}, not \"accept\""
+        )),
         _ if rows.is_empty() => {
-            output::line("since this node started, \"require\" would have refused nothing")
+            output::line("\"require\" would not have rejected any request since this node started")
         }
         _ => output::table(&headings, rows),
     }

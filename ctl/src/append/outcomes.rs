@@ -70,7 +70,7 @@ impl LineOutcomes {
         }
         let is_unknown = self.failed.iter().any(|range| range.outcome != LineOutcome::Missing);
         let sentence =
-            self.sentence(if first.may_follow_restore() { "were acknowledged" } else { "are appended" });
+            self.sentence(if first.may_follow_restore() { "were acknowledged" } else { "were appended" });
         Err(first.with_lines(&sentence, self.document(), is_unknown))
     }
 
@@ -78,12 +78,12 @@ impl LineOutcomes {
         if let [LineRange { outcome: LineOutcome::Missing, first, last: None }] = self.failed[..] {
             return match first {
                 1 => "nothing was appended".to_owned(),
-                _ => format!("all lines before {first} {of_others}, and none from there on"),
+                _ => format!("all lines before line {first} {of_others}, and the rest were not"),
             };
         }
         let summary = [
-            ("appended, not archived yet", LineOutcome::NotArchived),
-            ("appended or not", LineOutcome::Unknown),
+            ("appended but not yet archived", LineOutcome::NotArchived),
+            ("outcome unknown", LineOutcome::Unknown),
             ("not appended", LineOutcome::Missing),
         ]
         .map(|(word, outcome)| {
@@ -210,7 +210,7 @@ mod tests {
     fn possibly_rolled_back_lines_are_called_acknowledged() {
         let mut outcomes = LineOutcomes::default();
         outcomes.failed(3, LineOutcome::Missing, || {
-            CommandError::failed("out_of_order_sequence", "refused", "look")
+            CommandError::failed("out_of_order_sequence", "rejected", "check")
         });
         let summary = outcomes.into_result(Some(4)).unwrap_err().to_string();
         assert!(summary.contains('3') && summary.contains("acknowledged"), "{summary}");

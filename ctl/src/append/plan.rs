@@ -33,38 +33,39 @@ pub struct Plan {
 impl Plan {
     /// Validates the arguments. `with_tenant` says whether `--tenant` was given.
     pub fn new(args: &AppendArgs, with_tenant: bool) -> Result<Self, CommandError> {
-        let each_its_own = match (args.all, &args.stream_field) {
+        let routing_option = match (args.all, &args.stream_field) {
             (true, _) => Some("--all"),
             (false, Some(_)) => Some("--stream-field"),
             (false, None) => None,
         };
         if args.all && with_tenant {
-            let what = "with --all each line names its tenant";
-            return Err(CommandError::usage(what, "leave --tenant out, or --all"));
+            let what = "--tenant can't be used with --all, because each line names its own tenant";
+            return Err(CommandError::usage(what, "remove --tenant or --all"));
         }
-        let (stream, file) = if let Some(option) = each_its_own {
+        let (stream, file) = if let Some(option) = routing_option {
             if args.second.is_some() {
-                let what = format!("{option} takes the place of STREAM: only a FILE may follow");
-                return Err(CommandError::usage(what, format!("leave STREAM out, or {option}")));
+                let what =
+                    format!("STREAM can't be used with {option}, because each line names its own stream");
+                return Err(CommandError::usage(what, format!("remove STREAM or {option}")));
             }
             (None, args.first.as_ref().map(PathBuf::from))
         } else {
             let Some(name) = &args.first else {
-                let what = "no stream is named";
-                let advice =
-                    "give STREAM, or --stream-field NAME or --import --all to take it from each line";
+                let what = "the stream name is missing";
+                let advice = "give STREAM, or take the stream from each line with --stream-field NAME or --import --all";
                 return Err(CommandError::usage(what, advice));
             };
             let stream = StreamName::parse(name).map_err(|error| {
-                CommandError::usage(error.to_string(), "give a stream's name first, then the file")
+                CommandError::usage(error.to_string(), "give the stream name first, then the file")
             })?;
             // Many file names are valid stream names. Without this check, `append --import FILE` would wait for standard input.
             if args.import && args.second.is_none() && std::path::Path::new(name).is_file() {
-                let what = format!("{name} is a file, and no stream is named to import it into");
+                let what =
+                    format!("{name} is a file, and the name of the stream to import it into is missing");
                 return Err(CommandError::usage(
                     what,
                     format!(
-                        "write --all to import it into the streams that its lines name, or STREAM {name}"
+                        "put the stream name before {name}, or add --all to take the stream from each line"
                     ),
                 ));
             }
@@ -103,8 +104,8 @@ impl Plan {
         match (&self.stream, named.stream) {
             (None, None) => Err(CommandError::failed(
                 "input",
-                "the line names no stream",
-                "give STREAM in the place of --all",
+                "the line doesn't name a stream",
+                "give STREAM instead of --all",
             )),
             (None, Some(stream)) => {
                 let tenant = named.tenant.unwrap_or_else(|| own.clone());
@@ -120,8 +121,8 @@ impl Plan {
                 let tenant = named.tenant.as_ref().unwrap_or(own);
                 Err(CommandError::failed(
                     "input",
-                    format!("the line is of stream {tenant}/{found}, not of {own}/{wanted}"),
-                    "give --all in the place of STREAM, and each record goes to its own",
+                    format!("the line belongs to stream {tenant}/{found}, not to {own}/{wanted}"),
+                    "use --all instead of STREAM to import each record into its own stream",
                 ))
             }
             (Some(_), _) => Ok(None),
@@ -136,15 +137,15 @@ impl Plan {
         plain: &str,
     ) -> Result<QualifiedStream, CommandError> {
         if !self.rename_rescued {
-            let what = format!("the line is of stream {tenant}/{stream}, which only the system appends to");
-            let advice = format!("--rename-rescued imports it as {plain}");
+            let what = format!("the line belongs to {tenant}/{stream}, which is a read-only system stream");
+            let advice = format!("add --rename-rescued to import it as {plain}");
             return Err(CommandError::failed("input", what, advice));
         }
         let plain = StreamName::parse(plain).map_err(|error| {
             CommandError::failed(
                 "input",
                 error.to_string(),
-                "export this stream alone, and import it by another name",
+                "export this stream separately, and import it under another name",
             )
         })?;
         Ok((tenant, plain))
@@ -160,7 +161,7 @@ mod tests {
     fn plan(args: &[&str]) -> Result<Plan, CommandError> {
         let args = ["duramenctl", "append"].iter().chain(args);
         let Command::Append { args, .. } = Cli::try_parse_from(args).unwrap().command else {
-            panic!("no append")
+            panic!("not an append command")
         };
         Plan::new(&args, false)
     }

@@ -7,25 +7,26 @@ use duramen_types::{
     Acknowledgement, Choice, Compression, RescuePolicy, RetentionPolicy, StreamConfig, TimestampPolicy,
 };
 
-/// A new stream's configuration; what is not given follows the cluster's default.
+/// The settings of a new stream. An omitted setting follows the cluster's default.
 #[derive(Debug, Args)]
 pub struct ConfigArgs {
-    /// What appends wait for that do not choose.
-    #[arg(long, value_parser = one_of::<Acknowledgement>())]
+    /// Default acknowledgement level of appends.
+    #[arg(long, value_name = "LEVEL", value_parser = one_of::<Acknowledgement>())]
     ack: Option<Acknowledgement>,
-    /// Keep records for this long, such as 30d; for ever by default.
+    /// Maximum age of records, such as 30d [default: no limit].
     #[arg(long, value_name = "DURATION", value_parser = seconds)]
     retention_age: Option<u64>,
-    /// Keep this much, such as 10GiB; everything by default.
+    /// Maximum size of the stream, such as 10GiB [default: no limit].
     #[arg(long, value_name = "SIZE", value_parser = size)]
     retention_bytes: Option<u64>,
-    /// How archived blocks are compressed.
+    /// Compression of archived blocks.
     #[arg(long, value_parser = one_of::<Compression>())]
     compression: Option<Compression>,
-    /// Whose time a record carries.
+    /// Source of record timestamps.
     #[arg(long, value_parser = one_of::<TimestampPolicy>())]
     timestamps: Option<TimestampPolicy>,
-    /// Where records go that were acknowledged `local` and then displaced by another leader's log; separate by default.
+    /// Destination of rescued records: those that were acknowledged at the `local` level and then displaced by a leader change [default:
+    /// separate].
     #[arg(long, value_parser = one_of::<RescuePolicy>())]
     rescue: Option<RescuePolicy>,
 }
@@ -42,26 +43,26 @@ impl ConfigArgs {
     }
 }
 
-/// Changes of a configuration; `default` returns a setting to the cluster's default, `none` removes a limit.
+/// Changes to a stream's settings. `default` resets a setting to the cluster's default, and `none` removes a limit.
 #[derive(Debug, Args)]
 #[group(required = true, multiple = true)]
 pub struct ChangeArgs {
-    /// What appends wait for that do not choose: local, quorum, archived or default.
-    #[arg(long, value_parser = or_default::<Acknowledgement>)]
+    /// Default acknowledgement level of appends: local, quorum, archived or default.
+    #[arg(long, value_name = "LEVEL", value_parser = or_default::<Acknowledgement>)]
     ack: Option<Change<Acknowledgement>>,
-    /// Keep records for this long, such as 30d, or none for ever.
+    /// Maximum age of records, such as 30d, or none for no limit.
     #[arg(long, value_name = "DURATION", value_parser = |text: &str| or_none(text, seconds))]
     retention_age: Option<Change<u64>>,
-    /// Keep this much, such as 10GiB, or none for everything.
+    /// Maximum size of the stream, such as 10GiB, or none for no limit.
     #[arg(long, value_name = "SIZE", value_parser = |text: &str| or_none(text, size))]
     retention_bytes: Option<Change<u64>>,
-    /// How archived blocks are compressed: zstd, none or default.
+    /// Compression of archived blocks: zstd, none or default.
     #[arg(long, value_parser = or_default::<Compression>)]
     compression: Option<Change<Compression>>,
-    /// Whose time a record carries: client-preferred, arrival or default.
+    /// Source of record timestamps: client-preferred, arrival or default.
     #[arg(long, value_parser = or_default::<TimestampPolicy>)]
     timestamps: Option<Change<TimestampPolicy>>,
-    /// Where records go that another leader's log displaced: separate, append or default.
+    /// Destination of rescued records: separate, append or default.
     #[arg(long, value_parser = or_default::<RescuePolicy>)]
     rescue: Option<Change<RescuePolicy>>,
 }
@@ -88,7 +89,7 @@ pub(super) fn one_of<T: Choice>() -> impl TypedValueParser<Value = T> {
     let names = T::ALL
         .iter()
         .map(|value| PossibleValue::new(value.as_str()).help(value.about().trim_end_matches('.')));
-    PossibleValuesParser::new(names).map(|name| T::parse(&name).expect("only the names of values get here"))
+    PossibleValuesParser::new(names).map(|name| T::parse(&name).expect("the parser accepts only these names"))
 }
 
 fn or_default<T: Choice>(text: &str) -> Result<Change<T>, String> {
@@ -108,14 +109,14 @@ fn or_none(text: &str, parse: fn(&str) -> Result<u64, String>) -> Result<Change<
 fn seconds(text: &str) -> Result<u64, String> {
     let duration = humantime::parse_duration(text).map_err(|error| error.to_string())?;
     match duration.as_secs() {
-        0 => Err("the shortest is 1s".to_owned()),
+        0 => Err("must be at least 1s".to_owned()),
         seconds => Ok(seconds),
     }
 }
 
 fn size(text: &str) -> Result<u64, String> {
     match text.parse::<bytesize::ByteSize>()?.as_u64() {
-        0 => Err("the smallest is 1 byte".to_owned()),
+        0 => Err("must be at least 1 byte".to_owned()),
         bytes => Ok(bytes),
     }
 }

@@ -18,9 +18,9 @@ const SAMPLE_BYTES: usize = 64;
 const MAGIC_NUMBERS: [(&[u8], Format); 5] = [
     (b"\x1f\x8b", Format::Gzip),
     (b"\x28\xb5\x2f\xfd", Format::Zstd),
-    (b"\xfd7zXZ\0", Format::Unsupported("packed with xz", "xz -dc")),
-    (b"BZh91AY&SY", Format::Unsupported("packed with bzip2", "bzip2 -dc")),
-    (b"PK\x03\x04", Format::Unsupported("packed with zip", "unzip -p")),
+    (b"\xfd7zXZ\0", Format::Unsupported("compressed with xz", "xz -dc")),
+    (b"BZh91AY&SY", Format::Unsupported("compressed with bzip2", "bzip2 -dc")),
+    (b"PK\x03\x04", Format::Unsupported("a zip archive", "unzip -p")),
 ];
 
 /// The prefixes that identify a format.
@@ -55,7 +55,7 @@ pub fn text(source: Source, is_json: bool) -> io::Result<Source> {
         Some(Format::Zstd) => text(buffered(zstd::stream::read::Decoder::with_buffer(source)?), is_json)?,
         Some(Format::Unsupported(what, unpack)) => return Err(unsupported(what, unpack)),
         Some(Format::Text(Bom::Utf32)) => {
-            return Err(unsupported("written in UTF-32", "iconv -f UTF-32 -t UTF-8"));
+            return Err(unsupported("encoded in UTF-32", "iconv -f UTF-32 -t UTF-8"));
         }
         Some(Format::Text(Bom::Utf8)) => source,
         Some(Format::Text(Bom::Utf16(order))) => buffered(Utf16::new(source, order)),
@@ -64,7 +64,9 @@ pub fn text(source: Source, is_json: bool) -> io::Result<Source> {
 }
 
 fn unsupported(what: &str, unpack: &str) -> io::Error {
-    let what = format!("it is {what}: `{unpack} FILE | duramenctl append …` appends its lines");
+    let what = format!(
+        "the input is {what}, which is not supported; convert it with `{unpack} FILE | duramenctl append …`"
+    );
     io::Error::new(io::ErrorKind::InvalidData, what)
 }
 
@@ -102,7 +104,7 @@ fn without_signature(mut source: Source, is_json: bool) -> io::Result<Source> {
         return Err(unsupported("a tar archive", "tar -xOf"));
     }
     if let Some(name) = utf32(prefix) {
-        return Err(unsupported("written in UTF-32", &format!("iconv -f {name} -t UTF-8")));
+        return Err(unsupported("encoded in UTF-32", &format!("iconv -f {name} -t UTF-8")));
     }
     let Some(order) = utf16_byte_order(prefix) else { return Ok(source) };
     if is_json {
@@ -110,8 +112,8 @@ fn without_signature(mut source: Source, is_json: bool) -> io::Result<Source> {
     }
     let name = if order == ByteOrder::Little { "UTF-16LE" } else { "UTF-16BE" };
     let what = format!(
-        "every other byte is 0, as in {name} without a byte order mark: `iconv -f {name} -t UTF-8 FILE | duramenctl append …` \
-         appends its text"
+        "the input looks like {name} without a byte order mark, because every second byte is 0; convert it with \
+         `iconv -f {name} -t UTF-8 FILE | duramenctl append …`"
     );
     Err(io::Error::new(io::ErrorKind::InvalidData, what))
 }
@@ -173,7 +175,7 @@ impl Utf16 {
         let begins_pair = |unit: &u16| (0xd800..0xdc00).contains(unit);
         let whole = self.units.len() - usize::from(!is_end && self.units.last().is_some_and(begins_pair));
         let invalid =
-            || io::Error::new(io::ErrorKind::InvalidData, "it is UTF-16 up to here, and no further");
+            || io::Error::new(io::ErrorKind::InvalidData, "the input contains invalid or truncated UTF-16");
         for decoded in char::decode_utf16(self.units.drain(..whole)) {
             let text = decoded.map_err(|_| invalid())?;
             self.decoded.extend(text.encode_utf8(&mut [0; 4]).as_bytes());

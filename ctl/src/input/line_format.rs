@@ -71,7 +71,7 @@ impl LineFormat {
             let fields = Fields::parse(&line)?;
             if let Some(name) = &self.stream_field {
                 let Some(Field::Text(text)) = fields.get(name) else {
-                    return Err(format!("its field {name:?} names no stream"));
+                    return Err(format!("field {name:?} must be a string with the stream name"));
                 };
                 named.stream = Some(StreamName::parse(&text).map_err(|error| error.to_string())?);
             }
@@ -91,13 +91,17 @@ impl LineFormat {
         let text = match &field {
             Some(Field::Text(text)) => text.trim(),
             Some(Field::Json(json)) if json.starts_with(|c: char| c == '-' || c.is_ascii_digit()) => json,
-            _ => return Err(format!("its field {name:?} is no time: a number since 1970, or RFC 3339")),
+            _ => {
+                return Err(format!(
+                    "field {name:?} must be a timestamp: RFC 3339, or a number of milliseconds since 1970"
+                ));
+            }
         };
         if let Some(unit) = self.timestamp_unit {
             match unit.millis(text) {
                 Some(millis) if millis.unsigned_abs() > MAX_TIMESTAMP_MILLIS => {
                     return Err(format!(
-                        "its field {name:?} is {text}, which is no time in {unit} since 1970"
+                        "field {name:?} is {text}, which is out of range for {unit} since 1970"
                     ));
                 }
                 Some(millis) => return Ok(millis),
@@ -105,19 +109,19 @@ impl LineFormat {
             }
         } else if Unit::is_date(text) {
             return Err(format!(
-                "its field {name:?} is {text}, which looks like a date, not milliseconds since 1970: write it like \
-                 2026-11-21T00:00:00Z, or say --timestamp-unit ms if it is right"
+                "field {name:?} is {text}, which looks like a date, not milliseconds since 1970; write it as \
+                 2026-11-21T00:00:00Z, or use --timestamp-unit ms if it really is milliseconds"
             ));
         } else if let Some(unit) = Unit::likely(text).filter(|unit| *unit != Unit::Milliseconds) {
             let option = option(unit);
             return Err(format!(
-                "its field {name:?} is {text}, which looks like {unit} since 1970, not milliseconds: say --timestamp-unit \
-                 {option}, or ms if it is right"
+                "field {name:?} is {text}, which looks like {unit} since 1970, not milliseconds; use --timestamp-unit \
+                 {option}, or --timestamp-unit ms if it really is milliseconds"
             ));
         } else if let Some(millis) = Unit::whole_millis(text) {
             return Ok(millis);
         } else if matches!(field, Some(Field::Json(_))) {
-            return Err(format!("its field {name:?} is {text}, which is no whole number of milliseconds"));
+            return Err(format!("field {name:?} is {text}, which is not a whole number of milliseconds"));
         }
         when::parse_millis(text).map_err(|error| error.to_string())
     }

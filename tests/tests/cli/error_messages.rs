@@ -30,7 +30,10 @@ fn repeated_commands_report_the_earlier_result() -> Result<()> {
     ensure!(again["snapshots"] == serde_json::json!([]), "{again}");
 
     ctl(&node, "stream delete orders")?.succeed()?;
-    ctl(&node, "read orders")?.fail(1, &["`as_of`", "recovery window", "--as-of", "[unknown_stream]"])?;
+    ctl(&node, "read orders")?.fail(1, &["--as-of", "[unknown_stream]"])?;
+    // JSON output keeps the node's complete message.
+    ctl(&node, "read orders --json")?
+        .fail(1, &["`as_of`", "recovery window", "--as-of", "[unknown_stream]"])?;
     Ok(())
 }
 
@@ -54,8 +57,8 @@ fn admin_port_404_points_to_the_client_port() -> Result<()> {
     let node = NodeSettings::in_directory(&directory.path().join("node")).start()?;
     let agent = ureq::Agent::config_builder().http_status_as_error(false).build().new_agent();
     let get = |url: String| -> Result<(u16, Value)> {
-        let mut answer = agent.get(url).call()?;
-        Ok((answer.status().as_u16(), serde_json::from_str(&answer.body_mut().read_to_string()?)?))
+        let mut response = agent.get(url).call()?;
+        Ok((response.status().as_u16(), serde_json::from_str(&response.body_mut().read_to_string()?)?))
     };
     let (status, body) = get(format!("{}/nope", node.admin_url()))?;
     let message = body["error"]["message"].as_str().context("it has a message")?;

@@ -108,7 +108,7 @@ fn acknowledged_records_are_kept_rescued_or_reported_lost() -> Result<()> {
         rescued.len()
     );
     ensure!(output.contains("default/readings~rescued") && output.contains("--give-up"), "{output}");
-    ensure!(ctl("cluster status")?.contains("duramenctl rescued"));
+    ensure!(ctl("cluster status")?.contains("duramenctl cluster rescued"));
     let windows: Vec<Value> =
         serde_json::from_str(&ctl(&format!("rescued --json --give-up {}", lost["node"]))?)?;
     let has_outcome = |outcome: &str| windows.iter().any(|window| window["fate"] == outcome);

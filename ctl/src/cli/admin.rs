@@ -1,0 +1,99 @@
+//! The subcommands for clusters, nodes and the archive.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+
+use super::examples;
+use crate::connection::timeout;
+
+#[derive(Debug, Clone, Copy, Subcommand)]
+pub enum ClusterCommand {
+    /// Show the state, role and lag of every node.
+    #[command(after_help = examples![
+        "duramenctl cluster status",
+        "duramenctl cluster status --json | jq .healthy",
+    ])]
+    Status,
+    /// Wait until the cluster is healthy.
+    ///
+    /// A cluster is healthy when every node is up, is a voter, and lags by less than 5 seconds. The exit code is 1 if that doesn't happen
+    /// in time.
+    #[command(after_help = examples![
+        "# Wait between two steps of a rolling restart",
+        "duramenctl cluster wait-healthy --wait 5m",
+    ])]
+    WaitHealthy {
+        /// Maximum time to wait.
+        #[arg(long, value_name = "TIME", default_value = "60s", value_parser = timeout)]
+        wait: Duration,
+    },
+    /// Show the role and progress of every replica of every shard.
+    #[command(after_help = examples!["duramenctl cluster replicas"])]
+    Replicas,
+    /// List records that were rescued or possibly lost after a leader failed.
+    ///
+    /// A leader can acknowledge an append at the `local` level before it is replicated. If the leader then fails, those records exist only
+    /// on its disk. The node rescues them when it restarts. Until then, they are listed as possibly lost.
+    #[command(after_help = examples![
+        "duramenctl cluster rescued",
+        "# Stop waiting for node 2, whose disk is lost",
+        "duramenctl cluster rescued --give-up 2",
+    ])]
+    Rescued(RescuedArgs),
+    /// Remove a node from the cluster permanently.
+    ///
+    /// The node can't rejoin, and its number is never reused.
+    #[command(visible_alias = "rm", after_help = examples!["duramenctl cluster remove 3"])]
+    Remove(NodeArg),
+}
+
+#[derive(Debug, Clone, Copy, Args)]
+pub struct RescuedArgs {
+    /// Node to stop waiting for, because its disk is lost. Its entries stay in the list, but no longer raise an alert.
+    #[arg(long, value_name = "NODE")]
+    pub give_up: Option<u64>,
+}
+
+#[derive(Debug, Clone, Copy, Args)]
+pub struct NodeArg {
+    /// Number of the node, as shown by `duramenctl cluster status`.
+    #[arg(value_name = "NODE")]
+    pub number: u64,
+}
+
+#[derive(Debug, Clone, Copy, Subcommand)]
+pub enum NodeCommand {
+    /// Remove a node from the cluster permanently (the old name of `cluster remove`).
+    #[command(hide = true)]
+    Leave(NodeArg),
+    /// Let a node with a truncated WAL vote again, at the risk of losing acknowledged writes.
+    ///
+    /// A node whose WAL tail was cut doesn't vote until it has heard from the other nodes. This command makes it stop waiting for the
+    /// unreachable ones. The most recent acknowledged writes can be lost, so use it only if those nodes can't be started.
+    ///
+    /// Send the command to the node for which `duramenctl cluster status` reports a cut WAL tail.
+    #[command(after_help = examples!["duramenctl node accept-tail-loss --admin node2.example.com:7702"])]
+    AcceptTailLoss,
+}
+
+#[derive(Debug, Clone, Copy, Subcommand)]
+pub enum ArchiveCommand {
+    /// Show the archive's recovery point, lag and errors.
+    #[command(after_help = examples![
+        "duramenctl archive status",
+        "duramenctl archive status --json | jq .lag_seconds",
+    ])]
+    Status,
+    /// Upload all committed records to the archive, and wait until that is done.
+    #[command(after_help = examples!["duramenctl archive flush", "duramenctl archive flush --timeout 30m"])]
+    Flush,
+    /// Write a snapshot of each shard's state to the archive.
+    ///
+    /// A restore starts from a snapshot and replays the log after it, so a recent snapshot makes restores faster.
+    #[command(after_help = examples!["duramenctl archive snapshot"])]
+    Snapshot,
+    /// Check that the object store supports every operation that archiving needs.
+    #[command(after_help = examples!["duramenctl archive check"])]
+    Check,
+}

@@ -1,0 +1,221 @@
+//! The subcommands for streams, cursors, tenants and restore points.
+
+use clap::{Args, Subcommand};
+use duramen_types::{CursorName, Offset, RestorePointName, StreamName, TenantName};
+
+use super::config::{ChangeArgs, ConfigArgs};
+use super::examples;
+use crate::access::LimitArgs;
+use crate::connection::AdminArg;
+
+#[derive(Debug, Subcommand)]
+pub enum StreamCommand {
+    /// Create a stream.
+    ///
+    /// Settings that you omit follow the cluster's defaults.
+    #[command(after_help = examples![
+        "duramenctl stream create orders",
+        "duramenctl stream create clicks --ack local --retention-age 7d",
+    ])]
+    Create {
+        /// Name of the new stream, made of letters, digits, '.', '_' and '-'.
+        #[arg(value_parser = StreamName::parse)]
+        stream: StreamName,
+        #[command(flatten)]
+        config: ConfigArgs,
+    },
+    /// List streams.
+    #[command(visible_alias = "ls", after_help = examples![
+        "duramenctl stream list",
+        "# List the streams of tenant acme whose names start with \"orders.\"",
+        "duramenctl stream list orders. -t acme",
+        "# List the streams that existed an hour ago",
+        "duramenctl stream list --as-of -1h",
+    ])]
+    List {
+        /// Prefix of the names to list [default: all streams].
+        #[arg(default_value = "", hide_default_value = true)]
+        prefix: String,
+        #[command(flatten)]
+        past: AsOfArg,
+    },
+    /// Show a stream's offsets, size and settings.
+    #[command(visible_alias = "info", after_help = examples![
+        "duramenctl stream describe orders",
+        "duramenctl stream describe orders --json | jq .tail",
+    ])]
+    Describe {
+        /// Name of the stream.
+        #[arg(value_parser = StreamName::parse)]
+        stream: StreamName,
+        #[command(flatten)]
+        past: AsOfArg,
+    },
+    /// Change a stream's settings.
+    ///
+    /// Settings that you omit stay unchanged. The value `default` resets a setting to the cluster's default, and `none` removes a retention
+    /// limit.
+    #[command(after_help = examples![
+        "duramenctl stream set orders --retention-age 90d",
+        "duramenctl stream set orders --ack default --retention-bytes none",
+    ])]
+    Set {
+        /// Name of the stream.
+        #[arg(value_parser = StreamName::parse)]
+        stream: StreamName,
+        #[command(flatten)]
+        change: ChangeArgs,
+    },
+    /// Delete the records before an offset.
+    ///
+    /// There is no confirmation prompt. Within the recovery window, `duramenctl read --as-of` can still read the deleted records.
+    #[command(after_help = examples!["# Delete offsets 0 to 999", "duramenctl stream trim orders 1000"])]
+    Trim {
+        /// Name of the stream.
+        #[arg(value_parser = StreamName::parse)]
+        stream: StreamName,
+        /// First offset to keep.
+        to: Offset,
+    },
+    /// Delete a stream with its records and cursors.
+    ///
+    /// There is no confirmation prompt. Within the recovery window, `duramenctl read --as-of` can still read the deleted stream.
+    #[command(visible_alias = "rm", after_help = examples![
+        "duramenctl stream delete orders",
+        "# Read the stream as it was 5 minutes ago, before it was deleted",
+        "duramenctl read orders --as-of -5m",
+    ])]
+    Delete {
+        /// Name of the stream.
+        #[arg(value_parser = StreamName::parse)]
+        stream: StreamName,
+    },
+}
+
+#[derive(Debug, Args)]
+pub struct AsOfArg {
+    /// Point in time to show instead of the present: RFC 3339, a relative time such as -15m, or microseconds since 1970.
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    pub as_of: Option<String>,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum CursorCommand {
+    /// List a stream's cursors with their offsets and lag.
+    #[command(visible_alias = "ls", after_help = examples!["duramenctl cursor list orders"])]
+    List {
+        /// Name of the stream.
+        #[arg(value_parser = StreamName::parse)]
+        stream: StreamName,
+        #[command(flatten)]
+        past: AsOfArg,
+    },
+    /// Show a cursor's offset and lag.
+    #[command(after_help = examples![
+        "duramenctl cursor get orders billing",
+        "# Show where the consumer was an hour ago",
+        "duramenctl cursor get orders billing --as-of -1h",
+    ])]
+    Get {
+        /// Name of the stream.
+        #[arg(value_parser = StreamName::parse)]
+        stream: StreamName,
+        /// Name of the cursor.
+        #[arg(value_parser = CursorName::parse)]
+        cursor: CursorName,
+        #[command(flatten)]
+        past: AsOfArg,
+    },
+    /// Set a cursor's offset, creating the cursor if necessary.
+    #[command(after_help = examples![
+        "# Mark offsets 0 to 41 as processed, then resume from there",
+        "duramenctl cursor commit orders billing 42",
+        "duramenctl read orders --from cursor:billing",
+    ])]
+    Commit {
+        /// Name of the stream.
+        #[arg(value_parser = StreamName::parse)]
+        stream: StreamName,
+        /// Name of the cursor.
+        #[arg(value_parser = CursorName::parse)]
+        cursor: CursorName,
+        /// Offset of the next record to read.
+        offset: Offset,
+    },
+    /// Delete a cursor.
+    #[command(visible_alias = "rm", after_help = examples!["duramenctl cursor delete orders billing"])]
+    Delete {
+        /// Name of the stream.
+        #[arg(value_parser = StreamName::parse)]
+        stream: StreamName,
+        /// Name of the cursor.
+        #[arg(value_parser = CursorName::parse)]
+        cursor: CursorName,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub enum TenantCommand {
+    /// Create a tenant.
+    #[command(after_help = examples!["duramenctl tenant create acme"])]
+    Create {
+        /// Name of the new tenant, made of lower-case letters, digits and '-'.
+        #[arg(value_parser = TenantName::parse)]
+        name: TenantName,
+    },
+    /// List tenants.
+    #[command(visible_alias = "ls", after_help = examples!["duramenctl tenant list"])]
+    List,
+    /// Show or change a tenant's limits.
+    ///
+    /// Each limit takes a number, `none` for no limit, or `default` for the value in the node's configuration. A change takes effect
+    /// immediately, even if the disk is full or the cluster has no majority. This command uses the admin port.
+    #[command(after_help = examples![
+        "# Show the limits",
+        "duramenctl tenant limit acme",
+        "# Change two of them",
+        "duramenctl tenant limit acme --append-rate 10MiB --streams 1000",
+        "# Block the tenant in an emergency",
+        "duramenctl tenant limit acme --calls 0",
+    ])]
+    Limit {
+        #[command(flatten)]
+        admin: AdminArg,
+        #[command(flatten)]
+        args: Box<LimitArgs>,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub enum RestorePointCommand {
+    /// Create a restore point at the current time.
+    ///
+    /// To restore to it later, pass its name to `duramen-restore` with --target-name.
+    #[command(after_help = examples!["duramenctl restore-point create before-migration"])]
+    Create {
+        /// Name of the new restore point.
+        #[arg(value_parser = RestorePointName::parse)]
+        name: RestorePointName,
+    },
+    /// List restore points.
+    #[command(visible_alias = "ls", after_help = examples!["duramenctl restore-point list"])]
+    List,
+}
+
+impl StreamCommand {
+    pub const fn is_change(&self) -> bool {
+        !matches!(self, Self::List { .. } | Self::Describe { .. })
+    }
+}
+
+impl CursorCommand {
+    pub const fn is_change(&self) -> bool {
+        !matches!(self, Self::List { .. } | Self::Get { .. })
+    }
+}
+
+impl RestorePointCommand {
+    pub const fn is_change(&self) -> bool {
+        !matches!(self, Self::List)
+    }
+}
