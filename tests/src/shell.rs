@@ -73,6 +73,8 @@ impl Shell {
             }
         }
         command.env("PATH", path);
+        // Keep `duramenctl` from reading or changing the developer's saved contexts.
+        command.env("XDG_CONFIG_HOME", directory.join(".config"));
         let script = String::from(
             "set -eu\n\
              BLOCK=none\n\

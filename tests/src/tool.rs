@@ -102,6 +102,8 @@ impl Tool {
         }
         let mut child = command
             .args(&self.arguments)
+            // Hide the developer's saved `duramenctl` contexts.
+            .env("XDG_CONFIG_HOME", "/dev/null")
             .envs(self.environment.iter().map(|(name, value)| (name, value)))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

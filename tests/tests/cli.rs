@@ -1,6 +1,8 @@
 //! The command lines: exit codes, help and error messages.
 
 mod bad_input;
+mod contexts;
+mod conventions;
 mod demo;
 mod error_messages;
 mod programs;
