@@ -86,8 +86,8 @@ impl Fixture {
         (status, code): (u16, &str),
         parts: &[&str],
     ) -> Result<Value> {
-        let (found, answer) = self.http(method, path, body)?;
-        let error = answer.get("error").with_context(|| format!("{method} {path}: {found} {answer}"))?;
+        let (found, document) = self.http(method, path, body)?;
+        let error = document.get("error").with_context(|| format!("{method} {path}: {found} {document}"))?;
         ensure!((found, error["code"].as_str()) == (status, Some(code)), "{method} {path}: {found} {error}");
         ensure!(error["retryable"].is_boolean() && error["may_have_had_effect"].is_boolean(), "{error}");
         let message = error["message"].as_str().unwrap_or_default();
@@ -104,8 +104,8 @@ impl Fixture {
         (status, code): (tonic::Code, &str),
         parts: &[&str],
     ) -> Result<v1::Error> {
-        let answer = self.runtime.block_on(call(&mut self.log));
-        let rejection = answer.err().context("the call succeeded")?;
+        let response = self.runtime.block_on(call(&mut self.log));
+        let rejection = response.err().context("the call succeeded")?;
         let error = error_of(&rejection).with_context(|| format!("no details: {rejection:?}"))?;
         ensure!(
             (rejection.code(), error.code.as_str()) == (status, code),

@@ -61,7 +61,7 @@ fn directory_in_use_is_rejected_with_the_owning_process() -> Result<()> {
     Tool::node()?.args(["doctor", "--data"]).args([data.as_os_str()]).fail(1, &parts)?;
     Tool::restore(&url)?.args(["repair", "--data"]).args([data.as_os_str()]).fail(1, &parts)?;
     Tool::archiver(&url)?.args(["run", "--data"]).args([data.as_os_str()]).fail(1, &parts)?;
-    ensure!(fixture.node.admin_get("/ready")?.0 == 200, "the node that has it goes on");
+    ensure!(fixture.node.admin_get("/ready")?.0 == 200, "the first node is no longer ready");
     Ok(())
 }
 

@@ -135,7 +135,7 @@ fn as_of_shows_past_streams_and_cursors() -> Result<()> {
     };
     ctl("append orders --json")?;
     let committed = ctl("cursor commit orders c 1 --json")?;
-    let then = committed["committed"].as_str().context("an instant")?.to_owned();
+    let then = committed["committed"].as_str().context("no commit time")?.to_owned();
     ctl("cursor commit orders c 2 --json")?;
     ctl("append orders --json")?;
     ctl("stream delete orders --json")?;

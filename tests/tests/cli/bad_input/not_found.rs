@@ -115,8 +115,8 @@ fn unallocated_producer_id_is_rejected_with_a_hint() -> Result<()> {
     let fixture = Fixture::start()?;
     fixture.ctl("stream create orders")?.succeed()?;
     let id = |fixture: &Fixture| -> Result<u64> {
-        let (status, answer) = fixture.http("POST", "/v1/producers", "")?;
-        answer["producer_id"].as_u64().with_context(|| format!("{status} {answer}"))
+        let (status, response) = fixture.http("POST", "/v1/producers", "")?;
+        response["producer_id"].as_u64().with_context(|| format!("{status} {response}"))
     };
     let given = id(&fixture)?;
     let append = |id: u64| format!("/orders/records?producer={id}:0:0");
@@ -129,7 +129,7 @@ fn unallocated_producer_id_is_rejected_with_a_hint() -> Result<()> {
         fixture.expect_http_error(("POST", &append(made_up)), body, expected, &parts)?;
     }
     let next = id(&fixture)?;
-    let (_, answer) = fixture.http("POST", &append(next), body)?;
-    ensure!(answer["duplicate"] != true, "{answer}");
+    let (_, response) = fixture.http("POST", &append(next), body)?;
+    ensure!(response["duplicate"] != true, "{response}");
     Ok(())
 }

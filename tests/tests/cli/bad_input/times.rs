@@ -85,7 +85,7 @@ fn time_before_recovery_window_is_rejected_with_its_start() -> Result<()> {
         ensure!(other_time(&error["message"], utc)? > micros(utc)?, "the start of the window: {error}");
         let path = format!("/orders/records?as_of={}", escaped(time));
         let error = fixture.expect_http_error(("GET", &path), "", (416, "not_covered"), &parts)?;
-        ensure!(error["time"].as_u64() > Some(micros(utc)?), "the earliest instant: {error}");
+        ensure!(error["time"].as_u64() > Some(micros(utc)?), "the earliest time: {error}");
         let plan = fixture.restore("plan --target-time")?.args([time]);
         plan.fail(4, &["branch main", &fixture.archive_url(), utc, "earliest restorable"])?;
     }
