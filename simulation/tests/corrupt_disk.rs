@@ -7,6 +7,8 @@
 
 #[path = "corrupt_disk/remedies.rs"]
 mod remedies;
+#[path = "corrupt_disk/replay.rs"]
+mod replay;
 mod support;
 
 use std::collections::BTreeMap;
@@ -35,6 +37,7 @@ fn main() -> Result<()> {
     if !support::is_selected("corrupt_disk") {
         return Ok(());
     }
+    support::seeded(1, replay::corrupt_entry_after_the_checkpoint).context("corruption during replay")?;
     let first: u64 = support::setting("DURAMEN_DAMAGE_SEED").unwrap_or(1);
     let count: u64 = support::setting("DURAMEN_DAMAGE_SEEDS").unwrap_or(3);
     let bits: usize = support::setting("DURAMEN_DAMAGE_BITS").unwrap_or(4);

@@ -32,6 +32,7 @@ use self::storage::{Opener, PeerPort, Storage};
 use crate::access_control::TokenStore;
 use crate::archiving::{self, ArchiveTask};
 use crate::environment::Environment;
+use crate::errors::is_full;
 use crate::local::{LocalNode, Settings};
 use crate::node::Node;
 use crate::shard_map::ShardMap;
@@ -261,10 +262,15 @@ async fn start_shards(
 ) -> Result<Vec<Arc<Shard>>, StartError> {
     let shards = try_join_all((0..=data_shards).map(ShardId::new).map(async |id| {
         if is_member {
-            Shard::join_with(id, context, archive.clone()).await
-        } else {
-            Shard::start_with(id, context, archive.clone()).await
+            return Ok(Shard::join_with(id, context, archive.clone()).await?);
         }
+        // Raft reports a failed read only as text. The WAL's own error has the hint for a repair.
+        Shard::start_with(id, context, archive.clone()).await.map_err(|error| {
+            match context.wal.unreadable(id) {
+                Some(entry) if !is_full(&error) => StartError::Log(entry.error),
+                _ => StartError::Io(error),
+            }
+        })
     }));
     Ok(shards.await?.into_iter().map(Arc::new).collect())
 }
