@@ -18,7 +18,7 @@ use crate::cases::{
 use crate::harness::Harness;
 use crate::operator;
 
-pub const ALL: [Case; 18] = [
+pub const ALL: [Case; 19] = [
     ("a corrupt last frame loses no quorum write", corrupt_last_frame),
     ("a suspect node elects no leader while its witness is down", suspect_waits_for_witness),
     ("accepting tail loss resumes, and the witness keeps its files", tail_loss_accepted),
@@ -37,6 +37,7 @@ pub const ALL: [Case; 18] = [
     ("a member with a wrong shard count accepts no append", wrong_shard_count),
     ("a member whose first, unarchived entry is corrupt rejoins", first_entry_corrupt),
     ("an entry that only a learner has blocks no election", learner_is_ahead),
+    ("a leader replicates past a corrupt entry that the follower has", follower_has_the_corrupt_entry),
 ];
 
 const STREAM: &str = "ledger";
@@ -377,6 +378,25 @@ fn corrupt_unarchived_entry() -> Result<Harness> {
     })?;
     set_store(cluster, Weather::clear());
     keeps_needle_after_recovery(harness)
+}
+
+/// The second node has the only intact copy. Its tail is torn, so it can't lead before it has the first node's later entries.
+fn follower_has_the_corrupt_entry() -> Result<Harness> {
+    let mut harness = keeping_everything(1024)?;
+    let cluster = &mut harness.cluster;
+    append(cluster, 0, "first")?;
+    stop(cluster, 2)?;
+    cluster.machines.iter().for_each(|machine| machine.store.set(Weather { down: true, ..Weather::clear() }));
+    append(cluster, 0, NEEDLE)?;
+    cluster.end(1, End::PowerCut);
+    tear_next_frame(&cluster.machines[1])?;
+    ensure!(append(cluster, 0, "uncommitted").is_err(), "a minority acknowledged a record");
+    stop(cluster, 0)?;
+    flip_needle(&cluster.machines[0])?;
+    cluster.machines.iter().for_each(|machine| machine.store.set(Weather::clear()));
+    let harness = keeps_needle_after_recovery(harness)?;
+    ensure!(!harness.cluster.machines.iter().any(has_rejoined));
+    Ok(harness)
 }
 
 fn corrupt_first_frame(cluster: &mut Cluster, at: usize) -> Result<()> {

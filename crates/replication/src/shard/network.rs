@@ -7,7 +7,7 @@ mod pace;
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_types::ShardId;
+use duramen_types::{EntryId, Index, ShardId};
 use duramen_wal::Wal;
 use futures::Stream;
 use futures::future::BoxFuture;
@@ -23,7 +23,7 @@ use openraft::type_config::alias::SnapshotOf;
 use openraft::{AnyError, RaftNetworkFactory};
 
 use super::machine::SnapshotState;
-use super::raft::{RaftLogId, RaftVote, ShardRaft, entry_id};
+use super::raft::{RaftLogId, RaftVote, ShardRaft, entry_id, log_id};
 use super::rpc::{InstallSnapshot, PreVote, Request, call};
 use crate::peers::{Peers, ReplicaId};
 
@@ -87,6 +87,23 @@ impl RaftClient {
         (prev.index() < corrupt.id.index.get()).then_some(prev)
     }
 
+    /// Asks the follower whether it already has the entry after `stall`, and returns that entry's id if it does.
+    ///
+    /// The library learns that a follower has an entry only by sending it. Without this request, replication would wait at a corrupt entry
+    /// even for a follower with an intact copy, and such a follower can't take over while it is catching up after a cut WAL tail.
+    async fn match_next_entry(
+        &self,
+        request: &AppendEntriesRequest<ShardRaft>,
+        stall: RaftLogId,
+    ) -> Result<Option<RaftLogId>, Unreachable<ShardRaft>> {
+        let index = Index::new(stall.index()).next();
+        let term = self.network.wal.as_ref().and_then(|wal| wal.term_of(self.network.shard, index));
+        let Some(next) = term.map(|term| log_id(EntryId { index, term })) else { return Ok(None) };
+        let probe = AppendEntriesRequest { prev_log_id: Some(next), ..request.clone() };
+        let response = self.send(&probe, APPEND_ENTRIES_TIMEOUT).await?;
+        Ok(matches!(response, AppendEntriesResponse::Success).then_some(next))
+    }
+
     async fn send<R: Request>(
         &self,
         request: &R,
@@ -124,6 +141,11 @@ impl RaftNetworkV2<ShardRaft> for RaftClient {
         let stall = self.stall_position(&request);
         if stall.is_some() && stall == self.stalled_at {
             return Err(unreachable("replication waits at a corrupt entry".to_owned()).into());
+        }
+        if let Some(stall) = stall
+            && let Some(matched) = self.match_next_entry(&request, stall).await?
+        {
+            return Ok(AppendEntriesResponse::PartialSuccess(Some(matched)));
         }
         let (original_prev, mut skipped) = (request.prev_log_id, Vec::new());
         if let Some(peers) = self.network.peers.as_ref().filter(|_| !request.entries.is_empty()) {
