@@ -8,7 +8,7 @@ mod routes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use axum::extract::{Path, State};
+use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
@@ -21,7 +21,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::edge::Edge;
-use crate::http::{HttpError, RouteParameters, not_found, observe, unknown_method, validate_request};
+use crate::http::{HttpError, Path, RouteParameters, not_found, observe, unknown_method, validate_request};
 
 /// The content type of the Prometheus text format.
 const PROMETHEUS_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";

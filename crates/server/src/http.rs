@@ -46,7 +46,7 @@ impl IntoResponse for Committed {
     }
 }
 
-pub(crate) use error::{HttpError, JsonBody};
+pub(crate) use error::{HttpError, JsonBody, Path};
 pub(crate) use json_errors::Example;
 pub(crate) use layer::observe;
 pub(crate) use validation::{RouteParameters, validate_request};

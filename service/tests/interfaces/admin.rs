@@ -42,6 +42,16 @@ async fn archive_can_be_flushed_checked_and_snapshotted() {
 }
 
 #[tokio::test]
+async fn invalid_path_parameter_is_a_json_error() {
+    let node = TestNode::start().await;
+    let error =
+        expect_error(node.client.post(node.admin("/admin/nodes/two/leave")), 400, "invalid_argument").await;
+    assert!(error["message"].as_str().unwrap().contains("two"), "{error}");
+    expect_error(node.client.delete(node.admin("/admin/tokens/%FF")), 400, "invalid_argument").await;
+    node.stop().await;
+}
+
+#[tokio::test]
 async fn live_node_exports_only_documented_metrics() {
     let node = TestNode::start().await;
     node.append("s", &["a"]).await;

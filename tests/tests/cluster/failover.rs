@@ -59,7 +59,7 @@ impl Producers {
             for (producer, before) in self.each.iter().zip(&before) {
                 ensure!(
                     count(producer) > before + 2 || producer.task.is_finished(),
-                    "{} stands still",
+                    "{} makes no progress",
                     producer.stream
                 );
             }

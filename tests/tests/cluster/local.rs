@@ -52,7 +52,7 @@ fn acknowledged_records_are_kept_rescued_or_reported_lost() -> Result<()> {
         (setting("DURAMEN_TEST_KILLS")?.unwrap_or(3_usize).max(2), BTreeMap::<String, Value>::new());
     let (mut sent, mut displacing) = (0, 0);
     while displacing < kills {
-        ensure!(sent < 100 * kills, "no leader answers by itself");
+        ensure!(sent < 100 * kills, "no leader acknowledges an append before the commit");
         cluster.wait_until_healthy(0)?;
         let leader = cluster.leader()?;
         cluster.nodes.swap(0, leader);

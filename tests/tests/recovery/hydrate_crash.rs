@@ -151,7 +151,7 @@ fn check_starts(bucket: &Bucket, to: &Path, branch: &str) -> Result<()> {
     }
     let cursor = Tool::ctl(&node)?.line(&format!("cursor get {STREAM} billing")).succeed()?;
     ensure!(cursor.contains('7'), "{cursor}");
-    Tool::ctl(&node)?.line(&format!("append {STREAM}")).input("goes on\n").succeed()?;
+    Tool::ctl(&node)?.line(&format!("append {STREAM}")).input("a later record\n").succeed()?;
     ensure!(node.terminate()?.code() == Some(0), "{}", node.process().output());
     Ok(())
 }

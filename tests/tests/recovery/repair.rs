@@ -79,7 +79,7 @@ fn corrupt_wal_blocks_startup_until_repaired_from_the_archive() -> Result<()> {
     let mut node = settings.start()?;
     let after = ctl(&node.client_url(), &node.admin_url(), &["read", "orders", "--json"], "")?;
     ensure!(before == after, "the repaired node holds something else");
-    ctl(&node.client_url(), &node.admin_url(), &["append", "orders", "-"], "it goes on\n")?;
+    ctl(&node.client_url(), &node.admin_url(), &["append", "orders", "-"], "a later record\n")?;
     ensure!(node.terminate()?.code() == Some(0), "{}", node.process().output());
     Ok(())
 }
@@ -129,7 +129,7 @@ fn read_reports_corruption_and_falls_back_to_the_archive() -> Result<()> {
     ensure!(reports.count() == 1, "it is logged once:\n{log}");
     let metrics = ctl(&endpoint, &admin, &["metrics"], "")?;
     ensure!(!metrics.contains("duramen_local_damage_total 0"), "{metrics}");
-    ctl(&endpoint, &admin, &["append", "orders", "-"], "it goes on\n")?;
+    ctl(&endpoint, &admin, &["append", "orders", "-"], "a later record\n")?;
 
     // Without the archive, the read fails with an error that names the repair command.
     let away = directory.path().join("away");
@@ -149,7 +149,7 @@ fn read_reports_corruption_and_falls_back_to_the_archive() -> Result<()> {
     let node = settings.start()?;
     let (endpoint, admin) = (node.client_url(), node.admin_url());
     let after = ctl(&endpoint, &admin, &["read", "orders", "--json"], "")?;
-    ensure!(after.starts_with(&before) && after.contains("it goes on"), "{after}");
+    ensure!(after.starts_with(&before) && after.contains("a later record"), "{after}");
     ctl(&endpoint, &admin, &["health"], "")?;
     ensure!(local_files_check(&node)?["condition"] == "ok", "the repair left corruption behind");
     Ok(())

@@ -2,13 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use axum::extract::Path;
 use axum::{Extension, Json};
 use duramen_node::access::{Guard, Limit, LimitChange, NewToken};
 use duramen_types::{TenantName, TokenName};
 use serde_json::Value;
 
-use crate::http::{Example, HttpError, JsonBody};
+use crate::http::{Example, HttpError, JsonBody, Path};
 
 type JsonResult = Result<Json<Value>, HttpError>;
 type LimitChanges = BTreeMap<Limit, LimitChange>;

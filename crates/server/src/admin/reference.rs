@@ -42,7 +42,7 @@ Each route lists its own errors. The following errors can occur in addition:
 
 | Status | Code | Meaning |
 | --- | --- | --- |
-| 400 | `invalid_argument` | The request is malformed. If a numeric path parameter is not a number, the response is plain text. |
+| 400 | `invalid_argument` | The request is malformed. |
 | 401 | `unauthenticated` | The token is missing, unknown, revoked or expired. |
 | 403 | `permission_denied` | The token lacks the route's permission. |
 | 403 | `invalid_argument` | A browser sent a cross-site `POST` request. |

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use axum::extract::path::ErrorKind;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{FromRequest, FromRequestParts, Request};
 use axum::http::{HeaderValue, StatusCode, header};
@@ -200,7 +201,13 @@ impl IntoResponse for HttpError {
 }
 
 impl From<PathRejection> for HttpError {
-    fn from(_: PathRejection) -> Self {
+    fn from(rejection: PathRejection) -> Self {
+        if let PathRejection::FailedToDeserializePathParams(error) = &rejection
+            && let ErrorKind::ParseError { value, .. } | ErrorKind::ParseErrorAtIndex { value, .. } =
+                error.kind()
+        {
+            return Self::invalid(format!("{} in the path is not a valid number", quote_truncated(value)));
+        }
         Self::invalid(
             "a name in the path is not valid UTF-8; percent-encode its UTF-8 bytes, as in caf%C3%A9",
         )
@@ -210,7 +217,7 @@ impl From<PathRejection> for HttpError {
 /// Extracts path parameters, and fails in the standard error format.
 #[derive(Debug, FromRequestParts)]
 #[from_request(via(axum::extract::Path), rejection(HttpError))]
-pub(super) struct Path<T>(pub(super) T);
+pub(crate) struct Path<T>(pub(crate) T);
 
 /// Extracts a JSON body, regardless of the content type. An empty body is treated as `null`.
 #[derive(Debug)]

@@ -91,7 +91,7 @@ impl Sandbox {
         let mut node = settings(&self.at(data), &self.at("archive")).set("archive.branch", branch).start()?;
         let read = Tool::ctl(&node)?.line("read orders --json").succeed()?;
         ensure!(read == records, "it has {} records: {read}", read.lines().count());
-        Tool::ctl(&node)?.line("append orders").input("it goes on\n").succeed()?;
+        Tool::ctl(&node)?.line("append orders").input("a later record\n").succeed()?;
         Tool::ctl(&node)?.line("archive flush").succeed()?;
         ensure!(node.terminate()?.success(), "{}", node.process().output());
         let exported = self.verify_and_export(branch)?;
