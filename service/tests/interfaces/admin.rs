@@ -47,7 +47,7 @@ async fn invalid_path_parameter_is_a_json_error() {
     let error =
         expect_error(node.client.post(node.admin("/admin/nodes/two/leave")), 400, "invalid_argument").await;
     assert!(error["message"].as_str().unwrap().contains("two"), "{error}");
-    expect_error(node.client.delete(node.admin("/admin/tokens/%FF")), 400, "invalid_argument").await;
+    expect_error(node.client.post(node.admin("/admin/tokens/%FF/revoke")), 400, "invalid_argument").await;
     node.stop().await;
 }
 
