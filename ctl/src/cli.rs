@@ -82,7 +82,7 @@ impl Cli {
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Create, list, configure, trim and delete streams.
-    #[command(after_help = examples![
+    #[command(alias = "topic", after_help = examples![
         "duramenctl stream create orders --retention-age 30d",
         "duramenctl stream ls",
         "duramenctl stream describe orders",
@@ -202,14 +202,14 @@ pub enum Command {
     /// Save connection settings under a name, and switch between them.
     ///
     /// A context holds the client and admin addresses of a cluster, and optionally a token file, a CA file and a tenant. Each setting comes
-    /// from the first of these that has it: a flag, an environment variable, the context, the default.
+    /// from the first of these that has it: its own flag, the context named by --context, its environment variable, the context named by
+    /// DURAMEN_CONTEXT or the current context, the default.
     ///
-    /// If a flag or variable names a host that is not in the current context, the command ignores that context, so its token is never sent
-    /// to another host. Ports on localhost count as separate hosts. A context that you name with --context or DURAMEN_CONTEXT always
-    /// applies.
+    /// If a flag or variable names a host that is not in the current context, the command warns and ignores that context, so its token is
+    /// never sent to another host. If that leaves the tenant unclear, the command fails. Ports on localhost count as separate hosts.
     ///
     /// Contexts are stored in $XDG_CONFIG_HOME/duramen/contexts.toml, by default under ~/.config. The file never contains a token.
-    #[command(after_help = examples![
+    #[command(alias = "ctx", after_help = examples![
         "duramenctl context add dev --endpoint localhost:7700 \\",
         "  --admin localhost:7702",
         "duramenctl context use dev",

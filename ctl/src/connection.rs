@@ -1,20 +1,24 @@
 //! The connection settings of a command, which come from flags, environment variables, a context and the defaults, in that order.
+//!
+//! A context that is named with `--context` counts as a flag.
 
 mod options;
+mod selection;
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-use duramen_client::{Credentials, is_on_this_machine};
+use duramen_client::{Credentials, ErrorCode, is_on_this_machine};
 use duramen_types::TenantName;
 use duramen_types::access::redacted;
 
 pub use self::options::{
-    AdminArg, BeforeArgs, COMMON_OPTIONS_HEADING, EndpointArg, TenantArg, check_options, explain_wrong_port,
+    AdminArg, BeforeArgs, COMMON_OPTIONS_HEADING, EndpointArg, TenantArg, check_options, explain_usage_error,
     timeout,
 };
+use self::selection::{Address, select_context};
 use crate::cli::{Cli, Command};
-use crate::context::{self, Context, ContextFile};
+use crate::context::ContextName;
 use crate::error::CommandError;
 use crate::local_node::LocalNode;
 use crate::wait::ResponseWaiter;
@@ -52,6 +56,8 @@ pub struct Connection {
     pub token_file: Option<PathBuf>,
     /// The CA file from the flag or the context. If it is `None`, the file comes from the environment.
     pub ca: Option<PathBuf>,
+    /// The context that applies to the command.
+    pub context: Option<ContextName>,
     /// The flags that make a suggested command reach the same cluster and tenant, each with a leading space.
     pub repeated_flags: String,
     /// Settings that were ignored, as messages for the user.
@@ -62,28 +68,40 @@ impl Connection {
     /// Resolves the settings of a command. It reads the contexts only if the command connects to a node.
     pub fn new(cli: &Cli, environment: Environment<'_>) -> Result<Self, CommandError> {
         let flags = cli.connection_flags();
-        let endpoint = flags.endpoint.map(str::to_owned).or_else(|| environment("DURAMEN_ENDPOINT"));
-        let admin = flags.admin.map(str::to_owned).or_else(|| environment("DURAMEN_ADMIN"));
-        let (endpoint, admin) = (endpoint.as_deref().map(with_schemes), admin.as_deref().map(with_schemes));
-        let mut warnings = Vec::new();
-        let context = match cli.command.connection() {
-            (_, _, Some(_)) => select_context(cli, admin.as_deref(), environment, &mut warnings)?,
-            (Some(_), ..) => select_context(cli, endpoint.as_deref(), environment, &mut warnings)?,
-            _ => None,
+        let is_context_a_flag = cli.context.is_some();
+        let address = |flag: Option<&str>, variable| match flag {
+            Some(urls) => Some(Address { urls: with_schemes(urls), variable: None }),
+            None if is_context_a_flag => None,
+            None => environment(variable)
+                .map(|urls| Address { urls: with_schemes(&urls), variable: Some(variable) }),
         };
-        let context = context.as_ref();
-        let is_set = |name| environment(name).is_some();
-        let has_token_variable = is_set("DURAMEN_TOKEN_FILE") || is_set("DURAMEN_TOKEN");
+        let (endpoint, admin) =
+            (address(flags.endpoint, "DURAMEN_ENDPOINT"), address(flags.admin, "DURAMEN_ADMIN"));
         // These commands span all tenants, and a default tenant must not narrow them.
         let spans_tenants = match &cli.command {
             Command::Append { args, .. } => args.all,
             other => matches!(other, Command::Audit { .. }),
         };
+        let needs_tenant = cli.command.connection().1.is_some() && flags.tenant.is_none() && !spans_tenants;
+        let mut warnings = Vec::new();
+        let selected = match cli.command.connection() {
+            (_, _, Some(_)) => select_context(cli, admin.as_ref(), needs_tenant, environment, &mut warnings)?,
+            (Some(_), ..) => {
+                select_context(cli, endpoint.as_ref(), needs_tenant, environment, &mut warnings)?
+            }
+            _ => None,
+        };
+        let (name, context) = selected.unzip();
+        let context = context.as_ref();
+        let overrides = |variable| !is_context_a_flag && environment(variable).is_some();
+        let has_token_variable = overrides("DURAMEN_TOKEN_FILE") || overrides("DURAMEN_TOKEN");
         let mut connection = Self {
             endpoint: endpoint
+                .map(|address| address.urls)
                 .or_else(|| Some(with_schemes(&context?.endpoint)))
                 .unwrap_or_else(|| DEFAULT_ENDPOINT.to_owned()),
             admin: admin
+                .map(|address| address.urls)
                 .or_else(|| Some(with_schemes(&context?.admin)))
                 .unwrap_or_else(|| DEFAULT_ADMIN.to_owned()),
             tenant: flags.tenant.cloned().or_else(|| context.filter(|_| !spans_tenants)?.tenant.clone()),
@@ -91,7 +109,8 @@ impl Connection {
                 .token_file
                 .clone()
                 .or_else(|| context.filter(|_| !has_token_variable)?.token_file.clone()),
-            ca: cli.ca.clone().or_else(|| context.filter(|_| !is_set("DURAMEN_CA"))?.ca.clone()),
+            ca: cli.ca.clone().or_else(|| context.filter(|_| !overrides("DURAMEN_CA"))?.ca.clone()),
+            context: name,
             timeout: flags.timeout,
             as_json: cli.as_json(),
             credentials: Credentials::default(),
@@ -121,8 +140,18 @@ impl Connection {
         if cli.command.connection().2.is_some() && url.contains(',') {
             return Err(CommandError::several_admin_addresses());
         }
-        let mut credentials =
-            Credentials::from_files_or_environment(self.token_file.as_deref(), self.ca.as_deref())?;
+        let mut credentials = Credentials::from_files_or_environment(
+            self.token_file.as_deref(),
+            self.ca.as_deref(),
+        )
+        .map_err(|error| {
+            let error = CommandError::from(error);
+            let Some(name) = &self.context else { return error };
+            let advice = format!(
+                "check the token and CA files; `duramenctl context show {name}` lists those of the context"
+            );
+            error.with_advice_for(ErrorCode::InvalidArgument, &advice)
+        })?;
         if url.split(',').all(is_on_this_machine) {
             let node = LocalNode::find();
             if credentials.token().is_none() {
@@ -157,33 +186,6 @@ impl Connection {
             .filter(|(name, option)| lacks(option) && environment(name).is_some())
             .collect()
     }
-}
-
-/// Returns the context that applies to a command. `address` is the command's address, if a flag or variable gives one.
-///
-/// A context that the user named always applies. The current context applies only to its own hosts, so that its token and CA are never
-/// used for another cluster.
-fn select_context(
-    cli: &Cli,
-    address: Option<&str>,
-    environment: Environment<'_>,
-    warnings: &mut Vec<String>,
-) -> Result<Option<Context>, CommandError> {
-    let saved = ContextFile::locate(environment).load();
-    if let Some(name) = context::named(cli.context.as_ref(), environment)? {
-        return Ok(Some(saved?.get(&name)?.clone()));
-    }
-    let saved = match saved {
-        Ok(saved) => saved,
-        Err(error) if address.is_some() => {
-            warnings.push(format!("{}; continuing without a context", error.message()));
-            return Ok(None);
-        }
-        // Falling back to the default address could send the command to the wrong cluster.
-        Err(error) => return Err(error),
-    };
-    let current = saved.current.as_ref().and_then(|name| saved.contexts.get(name));
-    Ok(current.filter(|context| address.is_none_or(|urls| context.covers(urls))).cloned())
 }
 
 /// Adds `http://` to each of the comma-separated URLs that has no scheme. People type `host:port`, and the node's settings use that form.

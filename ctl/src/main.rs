@@ -40,7 +40,8 @@ const RETRY_FOR: Duration = Duration::from_secs(20);
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn main() -> ExitCode {
-    let parsed = Cli::try_parse().map_err(|error| connection::explain_wrong_port(error, std::env::args_os()));
+    let parsed =
+        Cli::try_parse().map_err(|error| connection::explain_usage_error(error, std::env::args_os()));
     let cli = match parsed.and_then(|cli| connection::check_options(&cli).map(|()| cli)) {
         Ok(cli) => cli,
         // clap's error would echo a token that was passed as an argument.

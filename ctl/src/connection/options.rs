@@ -121,11 +121,14 @@ pub fn check_options(cli: &Cli) -> Result<(), clap::Error> {
     Err(Cli::command().error(ErrorKind::ArgumentConflict, what))
 }
 
-/// Replaces clap's "unexpected argument" with an explanation if the command line has the option of the wrong port.
-pub fn explain_wrong_port<T: Into<OsString> + Clone>(
+/// Replaces clap's error with an explanation if the command line has the option of the wrong port, or a command of another tool.
+pub fn explain_usage_error<T: Into<OsString> + Clone>(
     error: clap::Error,
     words: impl IntoIterator<Item = T>,
 ) -> clap::Error {
+    if let Some(advice) = advice_for_guess(&error) {
+        return Cli::command().error(ErrorKind::InvalidSubcommand, advice);
+    }
     let argument = error.get(ContextKind::InvalidArg).map(ToString::to_string);
     let (needed, what) = match (error.kind(), argument.as_deref()) {
         (ErrorKind::UnknownArgument, Some("--endpoint" | "-e")) => ("admin", NEEDS_ADMIN),
@@ -139,6 +142,23 @@ pub fn explain_wrong_port<T: Into<OsString> + Clone>(
         root.error(ErrorKind::ArgumentConflict, what)
     } else {
         error
+    }
+}
+
+/// Says where to find a command that users commonly expect `duramenctl` to have.
+fn advice_for_guess(error: &clap::Error) -> Option<&'static str> {
+    let context = |kind| error.get(kind).map(ToString::to_string);
+    match (context(ContextKind::InvalidSubcommand).as_deref(), context(ContextKind::InvalidArg).as_deref()) {
+        (Some("restore" | "branch" | "hydrate" | "export" | "verify" | "salvage"), _) => Some(
+            "this command works on the archive and belongs to another binary; see `duramen-restore --help`",
+        ),
+        (Some("serve" | "start"), _) => {
+            Some("duramenctl is only a client; to start a node, run `duramen serve`")
+        }
+        (_, Some("<KIND>")) if error.kind() == ErrorKind::InvalidValue => Some(
+            "`profile` records a cpu or heap profile; for saved connection settings, see `duramenctl context --help`",
+        ),
+        _ => None,
     }
 }
 

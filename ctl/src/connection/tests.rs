@@ -6,7 +6,7 @@ use super::*;
 
 fn parse(line: &str) -> Result<Cli, clap::Error> {
     let words = line.split_whitespace();
-    let cli = Cli::try_parse_from(words.clone()).map_err(|error| explain_wrong_port(error, words))?;
+    let cli = Cli::try_parse_from(words.clone()).map_err(|error| explain_usage_error(error, words))?;
     check_options(&cli).map(|()| cli)
 }
 
@@ -126,7 +126,8 @@ fn option_of_the_wrong_port_names_the_right_one() {
 fn address_precedence_is_flag_variable_context_default() {
     for (contexts, line, expected) in [
         (CONTEXTS, "DURAMEN_ADMIN=v:1 duramenctl status --admin f:1", "http://f:1"),
-        (CONTEXTS, "DURAMEN_ADMIN=v:1 duramenctl status --context dev", "http://v:1"),
+        (CONTEXTS, "DURAMEN_ADMIN=v:1 duramenctl status --context dev", "http://dev.invalid:7702"),
+        (CONTEXTS, "DURAMEN_ADMIN=v:1 duramenctl status", "http://v:1"),
         (CONTEXTS, "DURAMEN_CONTEXT=prod duramenctl status --context dev", "http://dev.invalid:7702"),
         (CONTEXTS, "DURAMEN_CONTEXT=dev duramenctl status", "http://dev.invalid:7702"),
         (CONTEXTS, "duramenctl status", "https://a.invalid:7702"),
@@ -143,7 +144,8 @@ fn context_credentials_stay_with_the_hosts_of_the_context() {
         ("duramenctl read s", [token, ca]),
         ("duramenctl status --admin https://b.invalid:7702", [token, ca]),
         ("DURAMEN_ADMIN=https://c.invalid duramenctl read s", [token, ca]),
-        ("duramenctl read s -e https://c.invalid", [None, None]),
+        ("duramenctl read s -e https://c.invalid -t acme", [None, None]),
+        ("DURAMEN_TOKEN=t DURAMEN_CA=c duramenctl read s --context prod", [token, ca]),
         ("DURAMEN_ADMIN=https://c.invalid duramenctl status", [None, None]),
         ("duramenctl read s -e https://c.invalid --context prod", [token, ca]),
         ("DURAMEN_CONTEXT=prod duramenctl read s -e https://c.invalid", [token, ca]),
@@ -161,12 +163,50 @@ fn context_tenant_applies_only_to_single_tenant_commands() {
     for (line, expected) in [
         ("duramenctl stream ls", Some("acme")),
         ("duramenctl stream ls -t other", Some("other")),
-        ("duramenctl stream ls -e c.invalid", None),
+        ("duramenctl audit -e c.invalid", None),
         ("duramenctl audit", None),
         ("duramenctl append --import --all", None),
     ] {
         let tenant = resolve(CONTEXTS, line).unwrap().tenant;
         assert_eq!(tenant.map(|tenant| tenant.to_string()).as_deref(), expected, "{line}");
+    }
+}
+
+#[test]
+fn unclear_cluster_or_tenant_is_a_usage_error() {
+    for (line, fact) in [
+        ("DURAMEN_CONTEXT=dev DURAMEN_ENDPOINT=c.invalid duramenctl stream rm s", "DURAMEN_ENDPOINT"),
+        ("DURAMEN_ENDPOINT=c.invalid duramenctl stream rm s", "acme"),
+        ("duramenctl stream rm s -e c.invalid", "acme"),
+    ] {
+        let error = resolve(CONTEXTS, line).expect_err(line);
+        assert!(error.is_usage() && error.message().contains(fact), "{line}: {error}");
+    }
+}
+
+#[test]
+fn ignored_current_context_is_reported() {
+    let warnings = |line| resolve(CONTEXTS, line).unwrap().warnings;
+    assert!(warnings("duramenctl status --admin c.invalid").concat().contains("--context prod"));
+    assert!(warnings("duramenctl status --admin b.invalid").is_empty());
+}
+
+#[test]
+fn missing_token_file_names_the_context() {
+    let line = "duramenctl status";
+    let error = resolve(CONTEXTS, line).unwrap().with_credentials(&parse(line).unwrap()).unwrap_err();
+    assert!(error.to_string().contains("context show prod"), "{error}");
+}
+
+#[test]
+fn commands_of_other_tools_point_to_the_right_one() {
+    for (line, expected) in [
+        ("duramenctl restore --latest", "duramen-restore"),
+        ("duramenctl serve", "`duramen serve`"),
+        ("duramenctl profile use dev", "duramenctl context"),
+    ] {
+        let error = parse(line).unwrap_err();
+        assert!(error.exit_code() == 2 && error.to_string().contains(expected), "{line}: {error}");
     }
 }
 

@@ -87,8 +87,10 @@ fn context_supplies_both_ports_token_ca_and_tenant() -> Result<()> {
             tool.clone().args(["--ca", &ca, "--json"]).fail(1, &[r#""code":"unauthenticated""#])?;
             let with_token = tool.clone().variable("DURAMEN_TOKEN", &node.first_token());
             ensure!(with_token.run()?.code != 0, "{line} trusted the context's CA");
-            tool.line("--context other").succeed()?;
         }
+        user.ctl(line)?.args([flag, url]).line("--context other").succeed()?;
+        // The flag `--context` takes precedence over the variable.
+        user.ctl(line)?.variable(variable, "https://127.0.0.1:1").line("--context prod").succeed()?;
     }
 
     // A corrupt file stops only the commands that depend on it.
