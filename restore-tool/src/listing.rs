@@ -1,4 +1,4 @@
-//! Lists an archive's branches, recovery windows, snapshots and restore points.
+//! Lists an archive's branches, restorable ranges, snapshots and restore points.
 
 use duramen_archive::{Ancestor, Branch, BranchView, ClosedTimes, Floor, Identity, Kept, Owner, Store};
 use duramen_types::{BranchName, HybridTime, Index, RestorePointName, ShardId};
@@ -29,7 +29,7 @@ pub struct BranchListing {
     pub created: HybridTime,
     /// The cluster that writes the branch, or `None` if it has no owner yet.
     pub owner: Option<Owner>,
-    /// The start of the recovery window: the time of the first entry or the retention horizon, whichever is later. The window ends at
+    /// The start of the restorable range: the time of the first entry or the retention horizon, whichever is later. The range ends at
     /// `latest`, the smallest closed timestamp of any shard.
     pub earliest: Option<HybridTime>,
     pub latest: HybridTime,
@@ -53,7 +53,7 @@ pub struct BranchListing {
     pub problems: Vec<String>,
 }
 
-/// The recovery window of one shard of a branch.
+/// The restorable range of one shard of a branch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ShardWindow {
     pub shard: ShardId,

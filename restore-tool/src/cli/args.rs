@@ -387,7 +387,7 @@ pub(crate) fn parallelism() -> RangedU64ValueParser<usize> {
 #[group(multiple = false)]
 pub(crate) struct TargetArgs {
     /// Point in time, inclusive: RFC 3339 with a time zone, relative such as -15m, or microseconds since 1970
-    #[arg(long, help_heading = TARGET_HEADING, value_name = "TIME", allow_hyphen_values = true)]
+    #[arg(long, alias = "timestamp", help_heading = TARGET_HEADING, value_name = "TIME", allow_hyphen_values = true)]
     pub target_time: Option<String>,
     /// Exact position: `shard:index` for every shard, separated by commas, or the output of `plan --json`; @FILE reads it from a file
     #[arg(long, help_heading = TARGET_HEADING, value_name = "POSITION")]

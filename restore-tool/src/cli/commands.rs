@@ -255,9 +255,22 @@ fn default_tenant() -> TenantName {
     TenantName::parse("default").expect("`default` is a valid tenant name")
 }
 
-/// The error for `branch` without a target. It says that the command creates a branch, because `name` may have been meant as a subcommand,
-/// and a branch can't be deleted.
+/// The error for `branch` without a target. A name that was probably meant as a subcommand gets no advice to add a target, because that
+/// would create a branch of this name, and a branch can't be deleted.
 fn missing_branch_target(name: Option<&BranchName>) -> CommandError {
+    let advice = match name.map(BranchName::as_str) {
+        Some("delete" | "remove" | "rm" | "drop") => Some("branches can't be deleted"),
+        Some("show" | "describe" | "info" | "status") => {
+            Some("to see the branches, run `duramen-restore list`")
+        }
+        Some("create" | "add" | "new") => {
+            Some("to create a branch, run `duramen-restore branch NAME --target-time TIME`")
+        }
+        _ => None,
+    };
+    if let Some((name, advice)) = name.zip(advice) {
+        return CommandError::usage(format!("`branch` has no subcommand `{name}`; {advice}"));
+    }
     let branch = name.map_or_else(|| "a branch".to_owned(), |name| format!("a branch named `{name}`"));
     CommandError::usage(format!(
         "creating {branch} needs a restore target; use {TARGET_OPTIONS}. To see the existing branches, run `duramen-restore list`"

@@ -104,7 +104,7 @@ fn one_branch(text: &mut String, branch: &BranchListing) {
     }
 }
 
-/// Appends the details that `--verbose` shows: the owner and each shard's recovery window.
+/// Appends the details that `--verbose` shows: the owner and each shard's restorable range.
 fn branch_internals(text: &mut String, branch: &BranchListing) {
     match &branch.owner {
         Some(owner) => line!(text, "  owner      cluster {}", owner.cluster),

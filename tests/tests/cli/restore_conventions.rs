@@ -50,7 +50,12 @@ fn branch_list_without_a_target_lists_the_branches() -> Result<()> {
         json(&restore.clone().line("hold ls --json"))? == json(&restore.clone().line("hold list --json"))?
     );
     // Any other name still needs a target, and the error says how to list.
-    restore.line("branch show").fail(2, &["`show`", "--latest", "duramen-restore list"])?;
+    restore.clone().line("branch other").fail(2, &["`other`", "--latest", "duramen-restore list"])?;
+    for verb in ["show", "delete", "create"] {
+        let stderr = restore.clone().args(["branch", verb]).fail(2, &["no subcommand", verb])?;
+        ensure!(!stderr.contains("--latest"), "{stderr}");
+    }
+    restore.line("plan --timestamp -1000d").fail(4, &[])?;
     ensure!(branch_names(&archive)? == ["main"]);
     Ok(())
 }
