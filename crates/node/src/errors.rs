@@ -180,5 +180,8 @@ pub fn is_full(error: &(dyn std::error::Error + 'static)) -> bool {
 }
 
 pub fn unknown_stream(stream: &StreamRef) -> Error {
-    Error::new(Code::UnknownStream, format!("stream {stream} does not exist"))
+    Error::new(
+        Code::UnknownStream,
+        format!("stream {stream} does not exist; create it, or list the streams to check the name"),
+    )
 }

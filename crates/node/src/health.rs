@@ -44,10 +44,8 @@ impl Monitor {
             self.check("disk_space", || match self.local.wal.check_space() {
                 Ok(()) => {
                     let headroom = self.local.wal.space().headroom;
-                    let detail = format!(
-                        "{} bytes are free, and appends can use {headroom} bytes",
-                        self.local.available()
-                    );
+                    let [free, usable] = [self.local.available(), headroom].map(bytesize::ByteSize);
+                    let detail = format!("{free} free, of which appends can use {usable}");
                     (Condition::Ok, detail)
                 }
                 Err(error) => (Condition::Degraded, error.to_string()),

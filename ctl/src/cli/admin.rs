@@ -10,7 +10,7 @@ use crate::connection::timeout;
 #[derive(Debug, Clone, Copy, Subcommand)]
 pub enum ClusterCommand {
     /// Show the state, role and lag of every node.
-    #[command(after_help = examples![
+    #[command(alias = "info", after_help = examples![
         "duramenctl cluster status",
         "duramenctl cluster status --json | jq .healthy",
     ])]

@@ -13,7 +13,7 @@ pub enum StreamCommand {
     /// Create a stream.
     ///
     /// Settings that you omit follow the cluster's defaults.
-    #[command(after_help = examples![
+    #[command(alias = "add", after_help = examples![
         "duramenctl stream create orders",
         "duramenctl stream create clicks --ack local --retention-age 7d",
     ])]

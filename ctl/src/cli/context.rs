@@ -13,7 +13,7 @@ pub enum ContextCommand {
     /// Save a context, replacing any context of the same name.
     ///
     /// Only the flags are saved, not environment variables. The command doesn't contact the cluster or change the current context.
-    #[command(after_help = examples![
+    #[command(alias = "create", after_help = examples![
         "duramenctl context add prod \\",
         "  -e https://node1.example.com:7700,https://node2.example.com:7700 \\",
         "  --admin https://node1.example.com:7702 \\",
@@ -21,7 +21,7 @@ pub enum ContextCommand {
     ])]
     Add(AddContextArgs),
     /// Set the current context, which commands use by default.
-    #[command(after_help = examples![
+    #[command(alias = "select", after_help = examples![
         "duramenctl context use prod",
         "# Go back to the default addresses",
         "duramenctl context use --none",

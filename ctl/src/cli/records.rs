@@ -85,7 +85,14 @@ pub struct ReadArgs {
     pub stream: StreamName,
     /// Start position: an offset, `earliest`, `latest` (or `tail`) for new records only, -N for the last N records, `cursor:NAME`, or a
     /// record timestamp (RFC 3339, or a relative time such as -15m).
-    #[arg(long, value_name = "POSITION", default_value = "earliest", allow_hyphen_values = true)]
+    #[arg(
+        long,
+        alias = "offset",
+        short_alias = 'o',
+        value_name = "POSITION",
+        default_value = "earliest",
+        allow_hyphen_values = true
+    )]
     pub from: String,
     /// Maximum number of records to print.
     #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]

@@ -83,7 +83,10 @@ fn usual_aliases_exist_for_every_verb() {
         }
     }
     assert_eq!(path_of(&["duramenctl", "produce", "orders"]), ["append"]);
-    assert_eq!(path_of(&["duramenctl", "consume", "orders"]), ["read"]);
+    assert_eq!(path_of(&["duramenctl", "consume", "orders", "--offset", "5"]), ["read"]);
+    assert_eq!(path_of(&["duramenctl", "topic", "add", "orders"]), ["stream", "create"]);
+    assert_eq!(path_of(&["duramenctl", "ctx", "select", "dev"]), ["context", "use"]);
+    assert_eq!(path_of(&["duramenctl", "cluster", "info"]), ["cluster", "status"]);
 }
 
 #[test]

@@ -45,7 +45,7 @@ fn variables(example: &str, bucket: &str) -> Vec<(&'static str, String)> {
                 format!("{{ bucket = \"acme\", key = \"duramen.tar.gz\", sha256 = \"{}\" }}", "a".repeat(64));
             variables.push(("package", package));
         }
-        "ecs" => variables.push(("image", "registry.example/duramen:0.1.0".to_owned())),
+        "ecs" => variables.push(("image", "registry.example/duramen:0.3.0".to_owned())),
         _ => {}
     }
     variables

@@ -1,6 +1,6 @@
 //! The Raft library's types for a shard, and their conversions to ours.
 //!
-//! The library's positions are inclusive; ours are half-open. The conversion happens here and nowhere else.
+//! The library's positions are inclusive; ours are half-open.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -69,7 +69,7 @@ fn secret_is_stored_privately_and_reloads_on_change() -> Result<()> {
         let secret = json!({ "node.pem": "c", "node.key": content, "admin.token": "t" });
         assert_eq!(fetch.clone().input(secret.to_string()).succeed()?, output);
     }
-    fetch.input(r#"{"node.key":"half"}"#).fail(1, &["must have node.pem"])?;
+    fetch.input(r#"{"node.key":"half"}"#).fail(1, &["must contain node.pem"])?;
     assert_eq!(
         (std::fs::read_to_string(&key)?.as_str(), key.metadata()?.permissions().mode() & 0o777),
         ("new", 0o600)
