@@ -216,7 +216,7 @@ mod tests {
         errors.set(Activity::Shard(ShardId::new(2)), "no response".to_owned());
         let since = errors.list()[0].since;
         errors.set(Activity::Shard(ShardId::new(1)), "shard 1: rejected".to_owned());
-        assert_eq!(errors.list()[0].message, "refused");
+        assert_eq!(errors.list()[0].message, "rejected");
         errors.set(Activity::Shard(ShardId::new(2)), "still no response".to_owned());
         errors.clear(Activity::Shard(ShardId::new(1)));
         errors.clear(Activity::Closing);

@@ -213,7 +213,10 @@ fn second_compressed_member_or_frame_is_rejected() {
         match check(assemble(codec, 6, &[data(codec), data(codec)].concat())) {
             Err(Error::Decompress { codec: found, reason }) => {
                 assert_eq!(found, codec);
-                assert!(reason.contains(&format!("{} bytes", data(codec).len())), "{codec}: {reason}");
+                assert!(
+                    reason.contains(&format!("{} unexpected bytes", data(codec).len())),
+                    "{codec}: {reason}"
+                );
             }
             other => panic!("{codec}: {other:?}"),
         }

@@ -105,7 +105,7 @@ fn invalid_heads_are_rejected_with_the_reason() {
         (timed(mixed), &["rescue", "stream"][..]),
         (timed(no_records), &["0 records"]),
         (timed(EntryBody::Append(vec![header(5, 0)])), &["0 bytes"]),
-        (timed(EntryBody::Append(Vec::new())), &["entry", "batches"]),
+        (timed(EntryBody::Append(Vec::new())), &["entry", "at least one batch"]),
         (timed(EntryBody::Blank), &["time", "kind 0"]),
         (untimed(EntryBody::Tick), &["time", "kind 5"]),
         (untimed(EntryBody::Append(vec![header(5, 1)])), &["time", "kind 2"]),
