@@ -3,7 +3,9 @@
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
@@ -39,6 +41,8 @@ const TRUSTED_WINDOW: u32 = 64 * STREAM_WINDOW + CONNECTION_WINDOW;
 const MAX_FRAME_BYTES: u32 = 256 << 10;
 /// The maximum number of concurrent calls on one HTTP/2 connection.
 const MAX_CONCURRENT_STREAMS: u32 = 1024;
+/// How long a stopping node waits for an HTTP/2 client to close its side of a finished connection.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The handlers of a port's requests.
 #[derive(Clone)]
@@ -91,13 +95,26 @@ async fn connection(http: Arc<Http>, accepted: Accepted) -> Result<(), Connectio
     let routers = Routers { unwritten: http.routers.unwritten.for_new_connection(), ..http.routers.clone() };
     let context = ConnectionContext { routers, origin: Origin { client, lacks_tls }, activity };
     let is_http2 = first == PREFACE;
-    let (read, write) = tokio::io::split(stream);
-    let io = TokioIo::new(tokio::io::join(io::Cursor::new(first).chain(read), write));
-    if is_http2 {
-        http2_connection(io, context, &http, &stop).await
-    } else {
-        http1_connection(io, context, &http.limits, &stop).await
+    if !is_http2 {
+        return http1_connection(rewound(first, stream), context, &http.limits, &stop).await;
     }
+    http2_connection(rewound(first, &mut stream), context, &http, &stop).await?;
+    if stop.is_cancelled() {
+        // Closing now would reset the connection when the client next writes. The client would then drop the responses that it has not
+        // read yet, and couldn't know the outcome of its appends.
+        let _ =
+            tokio::time::timeout(LINGER_TIMEOUT, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await;
+    }
+    Ok(())
+}
+
+/// Returns `stream` with the bytes that were already read from it put back in front.
+fn rewound<S: AsyncRead + AsyncWrite + Send>(
+    first: Vec<u8>,
+    stream: S,
+) -> TokioIo<impl AsyncRead + AsyncWrite + Unpin + Send> {
+    let (read, write) = tokio::io::split(stream);
+    TokioIo::new(tokio::io::join(io::Cursor::new(first).chain(read), write))
 }
 
 /// Reads enough bytes to tell whether the client speaks HTTP/2. The result is empty if the client disconnects first.
@@ -147,7 +164,7 @@ where
         .header_read_timeout(limits.header_timeout)
         .max_buf_size(headers)
         .serve_connection(io, service_fn(move |request| handle_request(context.clone(), request)));
-    interruptible(client, drive(connection, stop))
+    interruptible(client, drive(connection, stop, GracefulConnection::graceful_shutdown))
         .await
         .map_err(|_| "timed out waiting for the client to read the response")??;
     Ok(())
@@ -160,7 +177,7 @@ async fn http2_connection<T>(
     stop: &CancellationToken,
 ) -> Result<(), ConnectionError>
 where
-    T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    T: AsyncRead + AsyncWrite + Unpin + Send,
 {
     let (limits, client) = (&http.limits, context.origin.client);
     let connection = http2::Builder::new(CallExecutor { client, span: Span::current() })
@@ -174,7 +191,7 @@ where
         .keep_alive_interval(limits.keep_alive)
         .keep_alive_timeout(limits.keep_alive)
         .serve_connection(io, service_fn(move |request| handle_request(context.clone(), request)));
-    Ok(drive(connection, stop).await?)
+    Ok(drive(connection, stop, http2::Connection::graceful_shutdown).await?)
 }
 
 /// Spawns each HTTP/2 call as a task in the span of its connection, so that its log lines name the node.
@@ -196,11 +213,11 @@ where
 }
 
 /// Runs a connection. After `stop` is cancelled, it finishes the requests in flight and accepts no new ones.
-async fn drive<C: GracefulConnection>(connection: C, stop: &CancellationToken) -> Result<(), C::Error> {
+async fn drive<C: Future>(connection: C, stop: &CancellationToken, shut_down: fn(Pin<&mut C>)) -> C::Output {
     let mut connection = std::pin::pin!(connection);
     tokio::select! {
         result = connection.as_mut() => return result,
-        () = stop.cancelled() => connection.as_mut().graceful_shutdown(),
+        () = stop.cancelled() => shut_down(connection.as_mut()),
     }
     connection.await
 }

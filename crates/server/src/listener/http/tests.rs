@@ -1,5 +1,4 @@
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use axum::routing::get;
 use duramen_telemetry::{Metrics, Port};
@@ -145,4 +144,29 @@ async fn stopped_listener_finishes_requests_and_closes_its_port() {
     assert!(response.ends_with("done"), "{response}");
     tokio::time::timeout(TIMEOUT, running.task).await.unwrap().unwrap();
     assert!(TcpStream::connect(running.address).await.is_err(), "the port is closed");
+}
+
+/// A client may write before it has read the end of its call. If that write fails, it never reads the outcome of its requests.
+#[tokio::test]
+async fn stopping_server_does_not_reset_an_http2_connection() {
+    const PING: u8 = 6;
+    const EMPTY_SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+    let server = start(Listen::default(), hello()).await;
+    let mut client = send(server.address, &[PREFACE.as_slice(), &EMPTY_SETTINGS].concat()).await;
+    let mut header = [0; 9];
+    while client.read_exact(&mut header).await.is_ok() {
+        server.stop.cancel();
+        let mut payload = vec![0; usize::from(u16::from_be_bytes([header[1], header[2]]))];
+        client.read_exact(&mut payload).await.unwrap();
+        if header[3] == PING {
+            let acknowledgement = [0, 0, 8, PING, 1, 0, 0, 0, 0];
+            client.write_all(&[acknowledgement.as_slice(), &payload].concat()).await.unwrap();
+        }
+    }
+    // On loopback, a write to a closed socket is reset at once, which fails the next write.
+    for _ in 0..3 {
+        client.write_all(&EMPTY_SETTINGS).await.unwrap();
+    }
+    drop(client);
+    tokio::time::timeout(TIMEOUT, server.task).await.unwrap().unwrap();
 }
