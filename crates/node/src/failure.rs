@@ -3,6 +3,8 @@
 use duramen_types::ShardId;
 
 /// A failure after which the node can acknowledge nothing, and its process must exit.
+///
+/// The CloudWatch filters that `terraform/modules/monitoring` has deployed match the phrase in parentheses, so it must not change.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Failure {
     /// What the disk holds is unknown until the process restarts and recovers.
