@@ -4,6 +4,7 @@
 #![expect(clippy::disallowed_methods, reason = "a test's own files")]
 
 mod compose;
+mod debian;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
@@ -127,7 +128,7 @@ fn package_assets_exist() {
         };
         assert!(there, "service/Cargo.toml: {source} is not there");
     }
-    for script in ["postinst", "postrm"] {
+    for script in ["postinst", "postrm", "prerm"] {
         assert!(text(&format!("deploy/debian/{script}")).contains("#DEBHELPER#"), "{script}");
     }
 }
@@ -428,8 +429,10 @@ fn scripts_pass_shellcheck() -> Result<()> {
         "bench/beside/cluster",
         "bench/beside/rounds.bash",
         "bench/beside/run",
+        "deploy/debian/node-kind",
         "deploy/debian/postinst",
         "deploy/debian/postrm",
+        "deploy/debian/prerm",
         "deploy/package",
         "tests/packages/check",
         "tests/minio/build",
