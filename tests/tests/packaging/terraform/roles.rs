@@ -79,6 +79,7 @@ fn every_task_gets_the_secrets_and_ecs_may_read_them() -> Result<()> {
         "  secrets = {{ AWS_SECRET_ACCESS_KEY = \"{secret}:key::\", AWS_ACCESS_KEY_ID = \"{parameter}\" }}\n  secrets_kms_key_arns = [\"{KEY}\"]"
     );
     terraform.set_node_arguments("ecs", &arguments)?;
+    std::fs::write(terraform.example("ecs").join("terraform.tfvars"), "window_days = 30")?;
     let resources = terraform.apply("ecs", "acme-duramen")?;
     let statements = statements(&resources, "secrets")?;
     let read = statement(&statements, "ReadSecrets")?;
@@ -89,7 +90,7 @@ fn every_task_gets_the_secrets_and_ecs_may_read_them() -> Result<()> {
         { "name": "AWS_ACCESS_KEY_ID", "valueFrom": parameter },
         { "name": "AWS_SECRET_ACCESS_KEY", "valueFrom": format!("{secret}:key::") },
     ]);
-    for task in ["node", "hydrate", "verify"] {
+    for task in ["node", "hydrate", "verify", "expiry"] {
         let container = container(&resources, task)?;
         ensure!(container["secrets"] == given, "{task}: {container:#}");
     }
