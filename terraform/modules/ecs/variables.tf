@@ -35,7 +35,7 @@ variable "nodes" {
 }
 
 variable "image" {
-  description = "Container image built from deploy/docker/Dockerfile, in a registry that ECS can reach. Pin it by digest or by an immutable tag."
+  description = "Container image built from deploy/docker/Dockerfile, in a registry that ECS can reach. Pin it by digest or by an immutable tag. A change restarts the node."
   type        = string
 
   validation {

@@ -371,6 +371,7 @@ resource "aws_autoscaling_group" "node" {
   health_check_grace_period = 300
   enabled_metrics           = ["GroupInServiceInstances"]
 
+  # There is no instance_refresh block, because a new package would then replace all nodes at once.
   launch_template {
     id      = aws_launch_template.node[each.key].id
     version = aws_launch_template.node[each.key].latest_version

@@ -30,7 +30,7 @@ variable "nodes" {
 }
 
 variable "package" {
-  description = "S3 location and SHA-256 of a .tar.gz file with the binaries duramen, duramen-archiver, duramen-restore and duramenctl at its top level. Build them for the AMI's C library and for `architecture`."
+  description = "S3 location and SHA-256 of a .tar.gz file with the binaries duramen, duramen-archiver, duramen-restore and duramenctl at its top level. Build them for the AMI's C library and for `architecture`. A change restarts no node, and applies only to instances that start later."
   type = object({
     bucket = string
     key    = string

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::boot::{Machine, count, in_order, rendered_boot};
 use super::templates::validate_settings;
 use super::user_data::{source_env_file, user_data_files};
-use super::{Terraform, indexed, only};
+use super::{Terraform, indexed, only, variables};
 
 const NODE_IDS: [&str; 3] = ["1", "2", "3"];
 
@@ -129,5 +129,56 @@ fn replacement_vm_attaches_the_nodes_network_interface() -> Result<()> {
     without.set("interface-after", "1000")?;
     let calls = without.boot_failing(&["cannot attach the network interface eni-0123456789abcdef0"])?;
     ensure!(count(&calls, attach) == 120 && count(&calls, "systemctl") == 0, "{calls:#?}");
+    Ok(())
+}
+
+/// A new package changes only what future instances install. The operator then replaces the instances one at a time.
+#[test]
+fn new_package_restarts_no_node_and_reaches_replacements() -> Result<()> {
+    let Some(terraform) = Terraform::find()? else { return Ok(()) };
+    let before = terraform.apply("three-vms", "acme-duramen")?;
+    let checksum = "b".repeat(64);
+    let package = format!("{{ bucket = \"acme\", key = \"next.tar.gz\", sha256 = \"{checksum}\" }}");
+    let values = variables("three-vms", "acme-duramen").into_iter().chain([("package", package)]);
+    let options: Vec<_> = values.map(|(name, value)| format!("-var={name}={value}")).collect();
+    let mut arguments = vec!["plan", "-input=false", "-out=plan"];
+    arguments.extend(options.iter().map(String::as_str));
+    terraform.run("three-vms", &arguments)?;
+    let plan: Value = serde_json::from_str(&terraform.run("three-vms", &["show", "-json", "plan"])?)?;
+    for resource in plan["resource_changes"].as_array().context("the plan has changes")? {
+        let actions = &resource["change"]["actions"];
+        ensure!(*actions == json!(["no-op"]) || *actions == json!(["update"]), "{resource:#}");
+    }
+
+    // The mock provider plans spurious updates, so compare the strings in the two states to find the real ones.
+    terraform.run("three-vms", &["apply", "-input=false", "plan"])?;
+    let after = terraform.resources("three-vms")?;
+    let mut changed = BTreeSet::new();
+    for (old, new) in before.iter().zip(&after) {
+        for (name, value) in old["values"].as_object().context("a resource has values")? {
+            if value.is_string() && *value != new["values"][name] {
+                changed.insert(format!("{}.{name}", old["type"].as_str().unwrap_or_default()));
+            }
+        }
+    }
+    ensure!(
+        changed.iter().eq(["aws_iam_role_policy.policy", "aws_launch_template.user_data"]),
+        "{changed:?}"
+    );
+
+    // A group replaces its instance for a new template version only if it has `instance_refresh`.
+    let module = &plan["configuration"]["root_module"]["module_calls"]["node"]["module"];
+    let mut declared = module["resources"].as_array().into_iter().flatten();
+    let group = declared.find(|resource| resource["type"] == "aws_autoscaling_group").context("no group")?;
+    let version = &group["expressions"]["launch_template"][0]["version"]["references"];
+    ensure!(version[0] == "aws_launch_template.node", "a replacement would use an old template: {group:#}");
+    for number in NODE_IDS {
+        let group = indexed(&after, "aws_autoscaling_group", "node", number)?;
+        ensure!(group["instance_refresh"].as_array().is_none_or(Vec::is_empty), "{group:#}");
+        let boot = rendered_boot(&node_resources(&after, number), "node")?;
+        ensure!(boot.contains("'s3://acme/next.tar.gz'") && boot.contains(&checksum), "{boot}");
+    }
+    let policy = &only(&after, "aws_iam_role_policy", "boot")?["policy"];
+    ensure!(policy.to_string().contains(":s3:::acme/next.tar.gz"), "{policy}");
     Ok(())
 }
