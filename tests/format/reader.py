@@ -402,8 +402,9 @@ def stream(reader, version):
 def state(data, notes=None):
     body = sealed(data)
     reader = Reader(body, notes=notes)
-    version = reader.magic(b"DURSTATE", newest=3)
+    version = reader.magic(b"DURSTATE", newest=4)
     found = {"shard": reader.u16("shard")}
+    found["level"] = reader.u16("feature level") if version >= 4 else 1
     found["applied"] = reader.option("applied", lambda: (reader.u64("index"), reader.u64("term")))
     found["time"], found["chain"] = reader.u64("time"), reader.take(32, "chain value")
     found["user end"] = reader.u64("user end")
@@ -417,7 +418,7 @@ def state(data, notes=None):
     for _ in range(reader.count("streams", 69)):
         read = stream(reader, version)
         found["streams"][read["id"]] = read
-    for _ in range(reader.count("windows", 62) if version == 3 else 0):
+    for _ in range(reader.count("windows", 62) if version >= 3 else 0):
         reader.u64("term"), reader.take(16, "cluster id"), reader.u64("node"), reader.u64("bytes"), reader.u64("age")
         check(reader.u8("state") < 3, "a window is open, settled or given up")
         reader.option("ended", lambda: reader.u64("time")), reader.u64("refused")
@@ -706,7 +707,7 @@ def protobuf(data, notes=None, at=0):
 def framed(data, magic, notes=None):
     body = sealed(data)
     reader = Reader(body, notes=notes)
-    reader.magic(magic)
+    reader.magic(magic, newest=2 if magic == b"DURMANIF" else 1)
     check(reader.u32("length") == reader.left(), "its length is its own")
     fields = protobuf(body, reader.notes, reader.at)
     Reader(data, len(body), reader.notes).u32("CRC-32 of all before", hexadecimal)
@@ -779,6 +780,7 @@ def everything(root):
 
     for name in ("empty", "data", "meta", "windows"):
         state(read("crates/state", f"state-{name}.bin"))
+    check(state(read("crates/state", "state-level-2.bin"))["level"] == 2, "a state of version 4 has its level")
 
     sealed_segment = wal(read("crates/wal", "segment-sealed.wal"))
     open_segment = wal(read("crates/wal", "segment-open.wal"))
@@ -802,6 +804,8 @@ def everything(root):
         ("checkpoint", b"DURCHECK"),
     ):
         framed(read("crates/archive", f"{name}.bin"), magic)
+    finalized = framed(read("crates/archive", "manifest-level-2.bin"), b"DURMANIF")
+    check(finalized[13] == [2], "a manifest of version 2 has its level")
     page = read("crates/archive", "page.bin")
     reference = protobuf(framed(read("crates/archive", "checkpoint.bin"), b"DURCHECK")[2][0])
     check(reference[2][0] == blake3(page) and reference[1][0] == blake3(page)[:16], "a page is named by its hash")

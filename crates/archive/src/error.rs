@@ -192,7 +192,12 @@ impl Error {
 
     /// Returns whether the data is permanently unreadable, because it is corrupt or needs a newer release.
     pub(crate) const fn is_unreadable(&self) -> bool {
-        self.is_damage() || matches!(self, Self::Newer { .. } | Self::NotSupported { .. })
+        self.is_damage() || self.is_newer()
+    }
+
+    /// Returns whether an object needs a newer release.
+    pub const fn is_newer(&self) -> bool {
+        matches!(self, Self::Newer { .. } | Self::NotSupported { .. })
     }
 
     /// Returns whether the error proves that this is not the requested archive, or that this release cannot use it.

@@ -58,6 +58,16 @@ impl Frame {
         bytes: &Bytes,
         limits: &[(u32, usize)],
     ) -> Result<M, DecodeError> {
+        Ok(self.open_since(self.version, bytes, limits)?.1)
+    }
+
+    /// Like [`Self::open`], but accepts every version from `oldest` on, and also returns the version.
+    pub(crate) fn open_since<M: prost::Message + Default>(
+        self,
+        oldest: u32,
+        bytes: &Bytes,
+        limits: &[(u32, usize)],
+    ) -> Result<(u32, M), DecodeError> {
         let body_len = bytes.len().checked_sub(CRC_LEN);
         let Some((framed, crc)) = body_len.and_then(|len| bytes.split_at_checked(len)) else {
             return Err(DecodeError::Truncated { what: self.what, at: 0, needed: CRC_LEN });
@@ -72,13 +82,14 @@ impl Frame {
             return Err(DecodeError::Checksum { what: self.what, stored, computed });
         }
         let version = reader.u32()?;
-        if version != self.version {
+        if !(oldest..=self.version).contains(&version) {
             return Err(DecodeError::Version { what: self.what, found: version, supported: self.version });
         }
         let body = reader.long_bytes()?;
         reader.finish()?;
         self.check_field_counts(body, limits)?;
-        M::decode(bytes.slice_ref(body)).map_err(|error| DecodeError::invalid(self.what, error.to_string()))
+        let message = M::decode(bytes.slice_ref(body));
+        Ok((version, message.map_err(|error| DecodeError::invalid(self.what, error.to_string()))?))
     }
 
     fn check_field_counts(self, mut body: &[u8], limits: &[(u32, usize)]) -> Result<(), DecodeError> {

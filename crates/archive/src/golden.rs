@@ -283,7 +283,7 @@ fn snapshots() -> Vec<SnapshotRow> {
 }
 
 #[test]
-fn manifest_matches_golden_file() {
+fn manifests_match_golden_files() {
     let manifest = Manifest {
         number: ManifestNumber::new(7),
         nonce: Uuid::from_u128(12),
@@ -294,14 +294,12 @@ fn manifest_matches_golden_file() {
         rows: rows(),
         snapshots: snapshots(),
         checkpoint: Some(ManifestNumber::new(5)),
+        level: duramen_types::FeatureLevel::BASE,
     };
-    assert_golden_round_trip(
-        "manifest.bin",
-        &manifest,
-        &manifest.encode(),
-        fix_frame_checksum,
-        Manifest::decode,
-    );
+    let finalized = Manifest { level: duramen_types::FeatureLevel::new(2), ..manifest.clone() };
+    for (name, manifest) in [("manifest.bin", manifest), ("manifest-level-2.bin", finalized)] {
+        assert_golden_round_trip(name, &manifest, &manifest.encode(), fix_frame_checksum, Manifest::decode);
+    }
 }
 
 #[test]

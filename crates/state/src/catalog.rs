@@ -62,6 +62,10 @@ impl ShardState {
                 self.change_window(id.term, *op);
                 Ok(ControlResult::Done)
             }
+            ControlOp::SetLevel(level) => {
+                self.level = self.level.max(*level);
+                Ok(ControlResult::Done)
+            }
             ControlOp::AllocateProducer => {
                 self.require_meta_shard()?;
                 Ok(ControlResult::Producer(ProducerId::new(id.index.get())))

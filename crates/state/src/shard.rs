@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use duramen_types::{
-    BatchHeader, ChainValue, EntryBody, EntryHead, EntryId, HybridTime, Index, RestorePointName, ShardId,
-    StreamId, StreamName, TenantName, Term, genesis, leaf,
+    BatchHeader, ChainValue, EntryBody, EntryHead, EntryId, FeatureLevel, HybridTime, Index,
+    RestorePointName, ShardId, StreamId, StreamName, TenantName, Term, genesis, leaf,
 };
 
 use crate::{Applied, ApplyError, BatchOutcome, Rejection, Stream, Window};
@@ -13,6 +13,7 @@ use crate::{Applied, ApplyError, BatchOutcome, Rejection, Stream, Window};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShardState {
     pub(crate) shard: ShardId,
+    pub(crate) level: FeatureLevel,
     pub(crate) applied: Option<EntryId>,
     pub(crate) time: HybridTime,
     pub(crate) chain: ChainValue,
@@ -33,6 +34,7 @@ impl ShardState {
     pub fn new(shard: ShardId) -> Self {
         Self {
             shard,
+            level: FeatureLevel::BASE,
             applied: None,
             time: HybridTime::ZERO,
             chain: genesis(shard),
@@ -114,6 +116,14 @@ impl ShardState {
 
     pub const fn shard(&self) -> ShardId {
         self.shard
+    }
+
+    /// The shard's feature level.
+    ///
+    /// A rule that differs between levels must depend on this value, and never on the release or its configuration. Otherwise a later
+    /// replay would give other outcomes.
+    pub const fn level(&self) -> FeatureLevel {
+        self.level
     }
 
     /// The last applied entry.

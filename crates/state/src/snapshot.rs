@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! magic "DURSTATE" | version u32 | body | crc32 u32 (of everything before it)
-//! body = shard u16 | applied option (index u64, term u64) | time u64 | chain 32 | user end u64
+//! body = shard u16 | feature level u16 | applied option (index u64, term u64) | time u64 | chain 32 | user end u64
 //!      | terms: count, (term u64, first u64)…  | rescued: count, (stream u64, term u64, index u64)…
 //!      | tenants: count, (text, created u64)… | restore points: count, (text, time u64)…
 //!      | streams: count, stream… | windows: count, window…
@@ -13,8 +13,9 @@
 //!        | producers: count, (id u64, epoch u16, last seen u64, batches: u8, (sequence u32, records u32, base u64, time u64)…)…
 //! ```
 //!
-//! A state without windows is written as version 2, which has no window list. Version 1 has no times for remembered batches. It can still
-//! be read, and each batch then gets the time at which its producer was last seen.
+//! That is version 4. A state at the base feature level is written as version 3, which has no level, or as version 2, which has no window
+//! list either, if it has no windows. Version 1 has no times for remembered batches. It can still be read, and each batch then gets the
+//! time at which its producer was last seen.
 //!
 //! Integers are little-endian. Every list is sorted by key and has no duplicates, so equal states encode to equal bytes. Any input that
 //! decodes is re-encoded to the same bytes, except that version 1 is re-encoded as version 2.
@@ -22,9 +23,9 @@
 use std::collections::VecDeque;
 
 use duramen_types::{
-    CursorName, DecodeError, EntryId, FencingToken, Hash, HybridTime, Index, NameError, Offset, ProducerId,
-    Reader, RestorePointName, ShardId, StreamConfig, StreamId, StreamName, TenantName, Term, WindowScope,
-    Writer,
+    CursorName, DecodeError, EntryId, FeatureLevel, FencingToken, Hash, HybridTime, Index, NameError, Offset,
+    ProducerId, Reader, RestorePointName, ShardId, StreamConfig, StreamId, StreamName, TenantName, Term,
+    WindowScope, Writer,
 };
 
 use crate::{
@@ -34,7 +35,8 @@ use crate::{
 
 const FORMAT_NAME: &str = "shard state";
 const MAGIC: &[u8; 8] = b"DURSTATE";
-const VERSION: u32 = 3;
+const VERSION: u32 = 4;
+const VERSION_WITHOUT_LEVEL: u32 = 3;
 const VERSION_WITHOUT_WINDOWS: u32 = 2;
 /// The version of older archived snapshots, which have no times for remembered batches.
 const VERSION_WITHOUT_BATCH_TIMES: u32 = 1;
@@ -46,8 +48,15 @@ impl ShardState {
     /// Encodes the state. Equal states encode to equal bytes.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Writer::with_capacity(256 + self.streams.len() * 128);
-        let version = if self.windows.is_empty() { VERSION_WITHOUT_WINDOWS } else { VERSION };
+        let version = match self.level {
+            FeatureLevel::BASE if self.windows.is_empty() => VERSION_WITHOUT_WINDOWS,
+            FeatureLevel::BASE => VERSION_WITHOUT_LEVEL,
+            _ => VERSION,
+        };
         out.put(MAGIC).u32(version).u16(self.shard.get());
+        if version > VERSION_WITHOUT_LEVEL {
+            out.u16(self.level.get());
+        }
         out.option(self.applied.as_ref(), |out, id| {
             out.u64(id.index.get()).u64(id.term.get());
         });
@@ -73,7 +82,7 @@ impl ShardState {
             out.u64(id.get());
             encode_stream(stream, &mut out);
         }
-        if version == VERSION {
+        if version > VERSION_WITHOUT_WINDOWS {
             out.count(self.windows.len());
             for (term, window) in &self.windows {
                 encode_window(window, out.u64(term.get()));
@@ -112,6 +121,9 @@ impl ShardState {
 
 fn decode_body(reader: &mut Reader<'_>, version: u32) -> Result<ShardState, DecodeError> {
     let mut state = ShardState::new(ShardId::new(reader.u16()?));
+    if version > VERSION_WITHOUT_LEVEL {
+        state.level = FeatureLevel::stored(FORMAT_NAME, reader.u16()?.into())?;
+    }
     state.applied = reader
         .option(|reader| Ok(EntryId { index: Index::new(reader.u64()?), term: Term::new(reader.u64()?) }))?;
     state.time = time(reader)?;
@@ -144,10 +156,10 @@ fn decode_body(reader: &mut Reader<'_>, version: u32) -> Result<ShardState, Deco
         }
     }
     state.streams = streams.into_iter().collect();
-    if version == VERSION {
+    if version > VERSION_WITHOUT_WINDOWS {
         let windows =
             decode_sorted(reader, 62, |reader| Ok((Term::new(reader.u64()?), decode_window(reader)?)))?;
-        if windows.is_empty() {
+        if windows.is_empty() && version == VERSION_WITHOUT_LEVEL {
             return reader.invalid("version 3 requires at least one provisional window");
         }
         state.windows = windows.into_iter().collect();

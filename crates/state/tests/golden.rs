@@ -210,3 +210,23 @@ fn windows_match_golden_files() {
     assert_eq!(assert_resists_damage(&bytes, ShardState::decode), state);
     assert_total_behind_checksums(&bytes, seal, ShardState::decode);
 }
+
+/// Covers control operation 16 and snapshot version 4.
+#[test]
+fn feature_level_matches_golden_files() {
+    use duramen_types::FeatureLevel;
+
+    let level = FeatureLevel::new(2);
+    let mut driver = Driver { state: meta_shard(), term: 1 };
+    assert_eq!(driver.state.level(), FeatureLevel::BASE);
+    for requested in [level, FeatureLevel::BASE] {
+        driver.control(ControlOp::SetLevel(requested));
+        assert_eq!(driver.state.level(), level, "the level never decreases");
+    }
+    let head =
+        EntryHead { time: HybridTime::from_micros(7), body: EntryBody::Control(ControlOp::SetLevel(level)) };
+    assert_eq!(EntryHead::decode(&GOLDEN.assert_golden("set-level-head.bin", &head.encode())), Ok(head));
+    let bytes = GOLDEN.assert_golden("state-level-2.bin", &driver.state.encode());
+    assert_eq!(assert_resists_damage(&bytes, ShardState::decode), driver.state);
+    assert_total_behind_checksums(&bytes, seal, ShardState::decode);
+}

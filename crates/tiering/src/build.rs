@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use duramen_archive::{SegmentIdentity, SegmentObject, SegmentOptions, SegmentWriter};
 use duramen_state::ShardState;
-use duramen_types::{Compression, Entry, EntryId, Index, StreamId};
+use duramen_types::{Compression, Entry, EntryId, HybridTime, Index, StreamId};
 use duramen_wal::Wal;
 
 use crate::{Error, Result};
@@ -89,13 +89,22 @@ fn fill(
         for (id, payload) in entries {
             let wrong = |reason: String| Error::Entry { shard, id, reason };
             let entry = Entry::decode(payload).map_err(|error| wrong(error.to_string()))?;
-            if !writer.is_empty() && writer.size_bound_with(&entry) > max_bytes {
+            if !writer.is_empty()
+                && (writer.size_bound_with(&entry) > max_bytes || begins_new_level(&entry, state))
+            {
                 return Ok(());
             }
             push(writer, state, id, &entry)?;
         }
     }
     Ok(())
+}
+
+/// Whether the entry raises the feature level of a shard that has a history.
+///
+/// Such an entry starts a segment, so that every earlier entry is in a manifest that the previous release can read.
+fn begins_new_level(entry: &Entry, state: &ShardState) -> bool {
+    entry.body().feature_level() > state.level() && state.time() > HybridTime::ZERO
 }
 
 fn push(writer: &mut SegmentWriter, state: &mut ShardState, id: EntryId, entry: &Entry) -> Result<()> {

@@ -11,7 +11,7 @@ use duramen_archive::{
 };
 use duramen_failpoint::Point;
 use duramen_state::ShardState;
-use duramen_types::{ArchiveId, Compression, Index, ManifestNumber, SegmentId, ShardId};
+use duramen_types::{ArchiveId, Compression, FeatureLevel, Index, ManifestNumber, SegmentId, ShardId};
 use duramen_wal::Wal;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::{JoinError, JoinHandle};
@@ -283,7 +283,7 @@ impl ShardArchiver {
         cut.records += row.records;
         let edit = Edit { rows: vec![row], snapshots: Vec::new() };
         let manifest = i64::try_from(self.log.next_number().get()).unwrap_or(i64::MAX);
-        self.commit_next(edit)
+        self.commit_next(upload.state.level(), edit)
             .instrument(traced!("manifest", manifest))
             .await
             .map_err(|source| Error::Archive { shard, source })?;
@@ -293,9 +293,9 @@ impl ShardArchiver {
     }
 
     /// Commits the next manifest, after checking that the store still holds the history that it continues.
-    async fn commit_next(&self, edit: Edit) -> duramen_archive::Result<()> {
+    async fn commit_next(&self, level: FeatureLevel, edit: Edit) -> duramen_archive::Result<()> {
         self.check_store().await?;
-        self.log.commit(self.settings.committer, edit).await.map(drop)
+        self.log.commit_at(level, self.settings.committer, edit).await.map(drop)
     }
 
     /// Checks that the store still holds the history that this archiver continues.
@@ -355,7 +355,7 @@ impl ShardArchiver {
         duramen_failpoint::reached(Point::SnapshotCreated);
         let bytes = row.bytes;
         let edit = Edit { rows: Vec::new(), snapshots: vec![row] };
-        self.commit_next(edit).await.map_err(archive)?;
+        self.commit_next(self.boundary.level(), edit).await.map_err(archive)?;
         duramen_failpoint::reached(Point::SnapshotCommitted);
         self.since_snapshot = 0;
         self.last_snapshot = Some(Snapshotted { index, bytes });

@@ -22,8 +22,8 @@ use bytes::Bytes;
 
 use crate::batch::Batch;
 use crate::{
-    ControlOp, DecodeError, EntryId, FencingToken, Hash, HybridTime, Index, ManifestNumber, Offset,
-    ProducerId, Reader, StreamId, Term, Writer, leaf,
+    ControlOp, DecodeError, EntryId, FeatureLevel, FencingToken, Hash, HybridTime, Index, ManifestNumber,
+    Offset, ProducerId, Reader, StreamId, Term, Writer, leaf,
 };
 
 const FORMAT_NAME: &str = "log entry";
@@ -129,6 +129,19 @@ impl EntryBody {
     /// Whether the entry carries its own time.
     pub const fn is_timed(&self) -> bool {
         self.is_user() || matches!(self, Self::Tick)
+    }
+
+    /// The lowest feature level whose releases can all apply the entry.
+    pub const fn feature_level(&self) -> FeatureLevel {
+        match self {
+            Self::Control(op) => op.feature_level(),
+            Self::Blank
+            | Self::Membership(_)
+            | Self::Append(_)
+            | Self::Rescue { .. }
+            | Self::Tick
+            | Self::Archived { .. } => FeatureLevel::BASE,
+        }
     }
 
     /// The headers of the batches that the entry carries.

@@ -9,6 +9,7 @@ mod codec;
 mod entry;
 mod error;
 mod ids;
+mod level;
 mod names;
 mod op;
 mod plural;
@@ -26,6 +27,7 @@ pub use ids::{
     ArchiveId, ClusterId, EntryId, Index, ManifestNumber, NodeId, Offset, ProducerId, SegmentId, ShardId,
     StreamId, Term,
 };
+pub use level::{FeatureLevel, LevelTooLow};
 pub use names::{
     BranchName, CursorName, FencingToken, NameError, RestorePointName, StreamName, TenantName, TokenName,
     shard_of,

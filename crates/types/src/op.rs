@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::choice::choice;
 use crate::{
-    ClusterId, CursorName, DecodeError, FencingToken, HybridTime, NameError, NodeId, Offset, Reader,
-    RestorePointName, StreamId, StreamName, TenantName, Term, Writer,
+    ClusterId, CursorName, DecodeError, FeatureLevel, FencingToken, HybridTime, NameError, NodeId, Offset,
+    Reader, RestorePointName, StreamId, StreamName, TenantName, Term, Writer,
 };
 
 choice! {
@@ -132,6 +132,8 @@ pub enum ControlOp {
         name: RestorePointName,
     },
     Window(WindowOp),
+    /// Raises the shard's feature level. It never lowers it.
+    SetLevel(FeatureLevel),
 }
 
 /// A state change of a provisional window: a term in which the leader acknowledges `local` appends before they are committed.
@@ -192,6 +194,26 @@ impl ControlOp {
             Self::CreateRestorePoint { .. } => "create_restore_point",
             Self::DeleteRestorePoint { .. } => "delete_restore_point",
             Self::Window(_) => "window",
+            Self::SetLevel(_) => "set_level",
+        }
+    }
+
+    /// The lowest feature level whose releases can all apply the operation.
+    pub const fn feature_level(&self) -> FeatureLevel {
+        match self {
+            Self::CreateStream { .. }
+            | Self::ConfigureStream { .. }
+            | Self::TrimStream { .. }
+            | Self::DeleteStream { .. }
+            | Self::CommitCursor { .. }
+            | Self::DeleteCursor { .. }
+            | Self::SetFencingToken { .. }
+            | Self::AllocateProducer
+            | Self::CreateTenant { .. }
+            | Self::CreateRestorePoint { .. }
+            | Self::DeleteRestorePoint { .. }
+            | Self::Window(_) => FeatureLevel::BASE,
+            Self::SetLevel(level) => *level,
         }
     }
 
@@ -248,6 +270,9 @@ impl ControlOp {
             Self::Window(WindowOp::GiveUp(term)) => {
                 out.u8(15).u64(term.get());
             }
+            Self::SetLevel(level) => {
+                out.u8(16).u16(level.get());
+            }
         }
     }
 
@@ -291,6 +316,7 @@ impl ControlOp {
             13 => Self::Window(WindowOp::Close),
             14 => Self::Window(WindowOp::Settle(Term::new(reader.u64()?))),
             15 => Self::Window(WindowOp::GiveUp(Term::new(reader.u64()?))),
+            16 => Self::SetLevel(FeatureLevel::stored("control operation", reader.u16()?.into())?),
             other => return reader.invalid(format!("unknown control operation {other}")),
         })
     }

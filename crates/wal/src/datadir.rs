@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! LOCK              held by the running process; contains its pid
-//! node.json         the directory's owner
+//! node.json         the directory's owner, and its pinned feature level
 //! restore.json      written first by a restore: its source and progress
 //! activated.json    written last by a restore: marks the directory as complete
 //! wal/              the write-ahead log
@@ -20,6 +20,7 @@
 //! .lost/            the files of a corrupt member that has rejoined its cluster
 //! ```
 
+mod node_file;
 mod rejoin;
 mod unrelated_files;
 
@@ -27,16 +28,18 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use duramen_types::{ArchiveId, ClusterId, HybridTime, NodeId};
+use duramen_types::{ArchiveId, ClusterId, FeatureLevel, HybridTime, NodeId};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::disk::{Disk, LockGuard};
 use crate::durable;
 
+pub use node_file::NodeFile;
 pub use rejoin::{LOST, RejoinMarker};
 pub use unrelated_files::others_in;
 
-/// The newest data directory format that this release reads and writes.
+/// The version of a single node's [`NODE`] at the base feature level, and of a restore's markers.
 pub const FORMAT_VERSION: u32 = 1;
 
 /// The version of [`NODE`] in a cluster member's directory. A member's replicas are listed in the Raft log, and its `node` number has never
@@ -86,7 +89,8 @@ pub enum Error {
     Malformed { file: PathBuf, reason: String },
     /// A newer release wrote the directory.
     #[error(
-        "{dir} has format version {found}, but this release only reads versions up to {newest}; use a newer release"
+        "{dir} has feature level or format version {found}, but this release only supports up to {newest}; \
+         use a newer release"
     )]
     Newer { dir: PathBuf, found: u32, newest: u32 },
     /// The directory belongs to another node, cluster or archive.
@@ -132,7 +136,7 @@ impl Error {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodeDescription {
-    /// The directory's format.
+    /// [`FORMAT_VERSION`] for a single node, and [`MEMBER_VERSION`] for a cluster member. See [`NodeFile`] for the stored version.
     pub format_version: u32,
     pub node: NodeId,
     pub cluster: ClusterId,
@@ -191,6 +195,8 @@ pub struct DataDir {
     disk: Arc<dyn Disk>,
     root: PathBuf,
     _lock: Arc<LockGuard>,
+    /// Held from reading `node.json` to writing it, so that no update undoes another.
+    updating: Arc<Mutex<()>>,
 }
 
 impl DataDir {
@@ -256,7 +262,7 @@ impl DataDir {
     /// Like [`open_to_look`](Self::open_to_look), for a directory whose `node.json` may be corrupt.
     pub fn open_unchecked(disk: Arc<dyn Disk>, root: &Path) -> Result<Self, Error> {
         let lock = lock(&*disk, root)?;
-        Ok(Self { disk, root: root.to_owned(), _lock: Arc::new(lock) })
+        Ok(Self { disk, root: root.to_owned(), _lock: Arc::new(lock), updating: Arc::default() })
     }
 
     /// The directory itself.
@@ -307,8 +313,37 @@ impl DataDir {
 
     /// The directory's owner, or `None` if the directory is new.
     pub fn node(&self) -> Result<Option<NodeDescription>, Error> {
-        let node = self.read_versioned::<NodeDescription>(NODE, MEMBER_VERSION)?;
-        node.map(|node| node.validated(&self.root)).transpose()
+        Ok(self.node_file()?.map(|file| file.description))
+    }
+
+    fn node_file(&self) -> Result<Option<NodeFile>, Error> {
+        self.read(NODE)?.map(|bytes| NodeFile::decode(&bytes, &self.root)).transpose()
+    }
+
+    /// Applies `change` to `node.json`; durable when it returns. Does nothing if the directory has no owner.
+    fn update_node(&self, change: impl FnOnce(&mut NodeFile)) -> Result<(), Error> {
+        let _updating = self.updating.lock();
+        let Some(found) = self.node_file()? else { return Ok(()) };
+        let mut changed = found.clone();
+        change(&mut changed);
+        if changed == found { Ok(()) } else { self.write(NODE, &changed) }
+    }
+
+    /// The feature level that a release must support to open the directory.
+    pub fn pinned_level(&self) -> Result<FeatureLevel, Error> {
+        Ok(self.node_file()?.map_or(FeatureLevel::BASE, |file| file.pin))
+    }
+
+    /// Raises the pinned level; durable when it returns. Does nothing if the directory has no owner.
+    pub fn pin(&self, level: FeatureLevel) -> Result<(), Error> {
+        // Always written: after a failed fsync, an earlier attempt's file can be visible without being durable.
+        let _updating = self.updating.lock();
+        match self.node_file()? {
+            Some(file) if level > FeatureLevel::BASE => {
+                self.write(NODE, &NodeFile { pin: file.pin.max(level), ..file })
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Whether the directory belongs to a cluster member.
@@ -318,10 +353,7 @@ impl DataDir {
 
     /// Converts a single node's directory into a cluster member's; durable when it returns.
     pub fn become_member(&self) -> Result<(), Error> {
-        match self.node()? {
-            Some(node) => self.write(NODE, &NodeDescription { format_version: MEMBER_VERSION, ..node }),
-            None => Ok(()),
-        }
+        self.update_node(|file| file.description.format_version = MEMBER_VERSION)
     }
 
     /// Whether the directory is flagged as one that has served as a single node.
@@ -355,8 +387,13 @@ impl DataDir {
     /// The node, cluster and number of shards must match. The archive and branch must match if they are already recorded, and are recorded
     /// otherwise. Returns the stored description.
     pub fn bind(&self, wanted: &NodeDescription) -> Result<NodeDescription, Error> {
+        self.bind_at(wanted, FeatureLevel::BASE)
+    }
+
+    /// Like [`Self::bind`], but pins a new directory at `level` in the same write. An existing directory keeps its level.
+    pub fn bind_at(&self, wanted: &NodeDescription, level: FeatureLevel) -> Result<NodeDescription, Error> {
         let Some(found) = self.node()? else {
-            self.write(NODE, wanted)?;
+            self.write(NODE, &NodeFile { description: wanted.clone(), pin: level })?;
             return Ok(wanted.clone());
         };
         self.check_same("node", &found.node, &wanted.node)?;
@@ -378,22 +415,15 @@ impl DataDir {
             archive: found.archive.or(wanted.archive),
             branch: found.branch.clone().or_else(|| wanted.branch.clone()),
             cut: found.cut.or(wanted.cut),
-            ..found.clone()
+            ..found
         };
-        if bound != found {
-            self.write(NODE, &bound)?;
-        }
+        self.update_node(|file| file.description = bound.clone())?;
         Ok(bound)
     }
 
     /// Records that new timestamps must be later than `time`; durable when it returns. Does nothing if the directory has no owner.
     pub fn stamp_after(&self, time: HybridTime) -> Result<(), Error> {
-        match self.node()? {
-            Some(node) if node.cut.is_none_or(|cut| cut < time) => {
-                self.write(NODE, &NodeDescription { cut: Some(time), ..node })
-            }
-            _ => Ok(()),
-        }
+        self.update_node(|file| file.description.cut = file.description.cut.max(Some(time)))
     }
 
     /// Records the archive's URL, for error messages when an operator later omits it. Nothing else uses it, so a failure is harmless.
@@ -417,7 +447,7 @@ impl DataDir {
 
     /// The restore that was started into the directory, if any.
     pub fn restore(&self) -> Result<Option<RestoreDescription>, Error> {
-        self.read_versioned(RESTORE, FORMAT_VERSION)
+        self.read_versioned(RESTORE)
     }
 
     /// Records the start or progress of a restore; durable when it returns. A restore must write this first.
@@ -439,7 +469,7 @@ impl DataDir {
 
     /// Whether a restore into the directory was finished.
     pub fn is_activated(&self) -> Result<bool, Error> {
-        Ok(self.read_versioned::<Activated>(ACTIVATED, FORMAT_VERSION)?.is_some())
+        Ok(self.read_versioned::<Activated>(ACTIVATED)?.is_some())
     }
 
     fn check_same<T: PartialEq + ToString>(
@@ -470,15 +500,15 @@ impl DataDir {
 
     /// Reads a versioned JSON file, if it exists. The version is checked first, because a newer release may write fields that this release
     /// doesn't know.
-    fn read_versioned<T: for<'de> Deserialize<'de>>(
-        &self,
-        name: &str,
-        newest: u32,
-    ) -> Result<Option<T>, Error> {
+    fn read_versioned<T: for<'de> Deserialize<'de>>(&self, name: &str) -> Result<Option<T>, Error> {
         let Some(bytes) = self.read(name)? else { return Ok(None) };
         let VersionOnly { format_version } = self.parse(name, &bytes)?;
-        if format_version > newest {
-            return Err(Error::Newer { dir: self.root.clone(), found: format_version, newest });
+        if format_version > FORMAT_VERSION {
+            return Err(Error::Newer {
+                dir: self.root.clone(),
+                found: format_version,
+                newest: FORMAT_VERSION,
+            });
         }
         self.parse(name, &bytes).map(Some)
     }

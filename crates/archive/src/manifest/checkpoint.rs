@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use duramen_failpoint::Point;
-use duramen_types::{DecodeError, Hash, ManifestNumber, SegmentId, ShardId};
+use duramen_types::{DecodeError, FeatureLevel, Hash, ManifestNumber, SegmentId, ShardId};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::format::{Checkpoint, MAX_CHECKPOINT_BYTES, MAX_PAGE_BYTES, Manifest, Page, PageRef};
@@ -105,13 +105,22 @@ impl ManifestLog {
 
     /// Writes a checkpoint if enough manifests have accumulated. A failure is only logged, because it merely slows down opening the
     /// manifest log, and the next commit tries again.
-    pub(super) async fn checkpoint_if_due(&self) {
-        let state = self.state();
-        if state.next.since(state.uncovered) < self.shared.options.checkpoint_every {
+    ///
+    /// `newest` was just committed on top of `before`. Above the base feature level, the checkpoint leaves it out: readers skip the
+    /// manifests that a checkpoint covers, and only a manifest tells an older release to stop.
+    pub(super) async fn checkpoint_if_due(&self, before: &LogState, newest: &Manifest) {
+        let (current, covers_newest) = (self.state(), newest.level == FeatureLevel::BASE);
+        let covered = if covers_newest { &current } else { before };
+        if covered.next.since(covered.uncovered) < self.shared.options.checkpoint_every {
             return;
         }
-        match self.write_checkpoint((*state).clone()).await {
-            Ok(state) => self.publish(state),
+        match self.write_checkpoint(covered.clone()).await {
+            Ok(mut state) => {
+                // Only another writer's invalid checkpoint can fail to join the manifest. The current state then stays.
+                if covers_newest || state.apply(newest).is_ok() {
+                    self.publish(state);
+                }
+            }
             Err(error) => {
                 let (branch, shard) = (&self.shared.branch, self.shared.shard);
                 tracing::warn!(%branch, %shard, %error, "cannot write a manifest checkpoint");

@@ -3,13 +3,16 @@
 //! ```text
 //! message Manifest   { number 1, nonce 2 (16 bytes), cluster 3, node 4, created 5, previous_end 6, previous_chain 7,
 //!                      repeated SegmentRow rows 8, repeated bytes removed 9 (segment ids), repeated SnapshotRow 10,
-//!                      repeated uint64 removed_snapshots 11 (indexes), checkpoint 12 }
+//!                      repeated uint64 removed_snapshots 11 (indexes), checkpoint 12, level 13 }
 //! message Page       { repeated SegmentRow rows 1, repeated SnapshotRow snapshots 2 }
 //! message Checkpoint { number 1, repeated PageRef pages 2, repeated SegmentRow tail 3, repeated SnapshotRow 4 }
 //! message PageRef    { id 1, hash 2, bytes 3, rows 4, first 5, end 6, first_time 7, last_time 8, last_term 9,
 //!                      chain_before 10, chain_after 11, exact_streams 12, bloom_probes 13, bloom 14,
 //!                      first_snapshot 15, last_snapshot 16, segment_bytes 17, records 18 }
 //! ```
+//!
+//! A manifest has version 1 at the base feature level. Above it, a manifest has version 2 and names its level, so that a release that
+//! doesn't support the level stops there.
 //!
 //! A page is named by the first 16 bytes of its BLAKE3 hash. Magics: `DURMANIF`, `DURMPAGE`, `DURCHECK`.
 
@@ -22,7 +25,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use duramen_types::{
-    ChainValue, ClusterId, DecodeError, Hash, HybridTime, Index, ManifestNumber, NodeId, SegmentId, Term,
+    ChainValue, ClusterId, DecodeError, FeatureLevel, Hash, HybridTime, Index, ManifestNumber, NodeId,
+    SegmentId, Term,
 };
 use serde::Serialize;
 
@@ -30,7 +34,8 @@ use super::filter::StreamFilter;
 use super::row::{SegmentRow, SnapshotRow, WireRow, WireSnapshot, filter_fields, hash_bytes};
 use crate::frame::{FormatError, Frame, array};
 
-const MANIFEST: Frame = Frame { what: "manifest", magic: b"DURMANIF", version: 1 };
+const MANIFEST: Frame = Frame { what: "manifest", magic: b"DURMANIF", version: 2 };
+const MANIFEST_WITHOUT_LEVEL: Frame = Frame { version: 1, ..MANIFEST };
 const PAGE: Frame = Frame { what: "row page", magic: b"DURMPAGE", version: 1 };
 const CHECKPOINT: Frame = Frame { what: "manifest checkpoint", magic: b"DURCHECK", version: 1 };
 
@@ -71,6 +76,8 @@ pub struct Manifest {
     pub snapshots: Vec<SnapshotRow>,
     /// The newest checkpoint that the committer knew of. This link makes a lost checkpoint detectable.
     pub checkpoint: Option<ManifestNumber>,
+    /// The shard's feature level at the end of this manifest.
+    pub level: FeatureLevel,
 }
 
 impl Manifest {
@@ -146,6 +153,8 @@ struct WireManifest {
     removed_snapshots: Vec<u64>,
     #[prost(uint64, optional, tag = "12")]
     checkpoint: Option<u64>,
+    #[prost(uint32, optional, tag = "13")]
+    level: Option<u32>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -222,7 +231,9 @@ fn snapshots(what: &'static str, wire: Vec<WireSnapshot>) -> Result<Vec<Snapshot
 
 impl Manifest {
     pub(crate) fn encode(&self) -> Bytes {
-        MANIFEST.seal(&WireManifest {
+        let level = (self.level > FeatureLevel::BASE).then_some(self.level.get().into());
+        let frame = if level.is_some() { MANIFEST } else { MANIFEST_WITHOUT_LEVEL };
+        frame.seal(&WireManifest {
             number: self.number.get(),
             nonce: Bytes::copy_from_slice(self.nonce.as_bytes()),
             cluster: Bytes::copy_from_slice(self.committer.cluster.as_bytes()),
@@ -235,6 +246,7 @@ impl Manifest {
             snapshots: self.snapshots.iter().map(WireSnapshot::from).collect(),
             removed_snapshots: Vec::new(),
             checkpoint: self.checkpoint.map(ManifestNumber::get),
+            level,
         })
     }
 
@@ -242,7 +254,13 @@ impl Manifest {
     pub fn decode(bytes: &Bytes) -> Result<Self, FormatError> {
         let what = MANIFEST.what;
         let limits = [8, 9, 10, 11].map(|tag| (tag, MAX_ROWS_PER_MANIFEST));
-        let wire: WireManifest = MANIFEST.open(bytes, &limits)?;
+        let oldest = MANIFEST_WITHOUT_LEVEL.version;
+        let (version, wire): (_, WireManifest) = MANIFEST.open_since(oldest, bytes, &limits)?;
+        let level = if version == oldest {
+            FeatureLevel::BASE
+        } else {
+            FeatureLevel::stored(what, wire.level.unwrap_or_default())?
+        };
         if !wire.removed.is_empty() || !wire.removed_snapshots.is_empty() {
             return Err(FormatError::NotSupported("merging or expiry"));
         }
@@ -259,6 +277,7 @@ impl Manifest {
             rows: rows(what, wire.rows)?,
             snapshots: snapshots(what, wire.snapshots)?,
             checkpoint: wire.checkpoint.map(ManifestNumber::new),
+            level,
         })
     }
 }

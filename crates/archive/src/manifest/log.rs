@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use duramen_failpoint::Point;
-use duramen_types::{BranchName, DecodeError, Index, ManifestNumber, ShardId};
+use duramen_types::{BranchName, DecodeError, FeatureLevel, Index, ManifestNumber, ShardId};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Mutex as AsyncMutex;
 
@@ -126,8 +126,19 @@ impl ManifestLog {
     ///
     /// A manifest log that cannot be read to its end rejects all commits.
     pub async fn commit(&self, committer: Committer, edit: Edit) -> Result<ManifestNumber> {
+        self.commit_at(FeatureLevel::BASE, committer, edit).await
+    }
+
+    /// Like [`Self::commit`], for a shard that is at `level` after the edit. A manifest never gets a lower level than its predecessor.
+    pub async fn commit_at(
+        &self,
+        level: FeatureLevel,
+        committer: Committer,
+        edit: Edit,
+    ) -> Result<ManifestNumber> {
         let _advancing = self.shared.advancing.lock().await;
-        let mut state = (*self.state()).clone();
+        let before = self.state();
+        let mut state = (*before).clone();
         state.check_whole()?;
         let number = state.next;
         let manifest = Manifest {
@@ -140,6 +151,7 @@ impl ManifestLog {
             rows: edit.rows.into_iter().map(Arc::new).collect(),
             snapshots: edit.snapshots,
             checkpoint: state.uncovered.previous(),
+            level: level.max(state.level),
         };
         self.check(&manifest)?;
         let end = state.tip.end;
@@ -152,7 +164,7 @@ impl ManifestLog {
         }
         duramen_failpoint::reached(Point::ManifestCreated);
         self.publish(state);
-        self.checkpoint_if_due().await;
+        self.checkpoint_if_due(&before, &manifest).await;
         Ok(number)
     }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use duramen_types::{ChainValue, HybridTime, Index, ManifestNumber, ShardId, Term, genesis};
+use duramen_types::{ChainValue, FeatureLevel, HybridTime, Index, ManifestNumber, ShardId, Term, genesis};
 use serde::{Deserialize, Serialize};
 
 use super::filter::StreamFilter;
@@ -66,6 +66,8 @@ pub(super) struct LogState {
     /// The snapshots that are not in any page.
     pub snapshots: Vec<SnapshotRow>,
     pub tip: HistoryPoint,
+    /// The highest feature level of the manifests that were read. A checkpoint has no level.
+    pub level: FeatureLevel,
     /// The error that makes the following manifests unreadable; `None` if all manifests were read.
     pub obstacle: Option<Error>,
 }
@@ -74,7 +76,16 @@ impl LogState {
     pub(super) fn new(start: HistoryPoint) -> Self {
         let zero = ManifestNumber::ZERO;
         let (pages, tail, snapshots) = (vec![], vec![], vec![]);
-        Self { next: zero, uncovered: zero, pages, tail, snapshots, tip: start, obstacle: None }
+        Self {
+            next: zero,
+            uncovered: zero,
+            pages,
+            tail,
+            snapshots,
+            tip: start,
+            level: FeatureLevel::BASE,
+            obstacle: None,
+        }
     }
 
     pub(super) fn check_whole(&self) -> crate::Result<()> {
@@ -108,6 +119,7 @@ impl LogState {
             }
         }
         self.tip = tip;
+        self.level = self.level.max(manifest.level);
         self.next = self.next.next();
         self.tail.extend(manifest.rows.iter().cloned());
         self.snapshots.extend(manifest.snapshots.iter().cloned());
@@ -128,7 +140,16 @@ impl LogState {
         }
         let next = checkpoint.number.next();
         let Checkpoint { pages, tail, snapshots, .. } = checkpoint;
-        Ok(Self { next, uncovered: next, pages, tail, snapshots, tip, obstacle: None })
+        Ok(Self {
+            next,
+            uncovered: next,
+            pages,
+            tail,
+            snapshots,
+            tip,
+            level: FeatureLevel::BASE,
+            obstacle: None,
+        })
     }
 
     pub(super) fn to_checkpoint(&self, number: ManifestNumber) -> Checkpoint {

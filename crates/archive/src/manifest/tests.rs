@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use duramen_types::{
-    BranchName, ClusterId, Hash, HybridTime, Index, ManifestNumber, NodeId, SegmentId, ShardId, StreamId,
+    BranchName, ClusterId, FeatureLevel, Hash, HybridTime, Index, ManifestNumber, NodeId, SegmentId, ShardId,
+    StreamId,
 };
 use object_store::ObjectStore;
 use object_store::memory::InMemory;
@@ -346,4 +347,29 @@ async fn follower_of_a_long_log_keeps_a_bounded_tail() {
     }
     assert!(follower.state().tail.len() <= 4 * SMALL_PAGES.rows_per_page, "{}", follower.state().tail.len());
     assert_eq!(follower.tip(), log.tip());
+}
+
+#[tokio::test]
+async fn every_reader_meets_a_manifest_of_the_raised_level() {
+    let store = memory();
+    let options = LogOptions { checkpoint_every: 1, rows_per_page: 2 };
+    let open = async || {
+        ManifestLog::open(&store, &main_branch(), SHARD, HistoryPoint::genesis(SHARD), options).await.unwrap()
+    };
+    let mut log = open().await;
+    for time in 1..10 {
+        // Only the third commit names the level. The later ones inherit it, also after the log is opened again.
+        let level = if time == 3 { FeatureLevel::NEWEST } else { FeatureLevel::BASE };
+        let number =
+            log.commit_at(level, committer(), rows(vec![row_after(log.tip(), 1, &[1], time)])).await.unwrap();
+        let is_raised = log.read(number).await.unwrap().unwrap().level == FeatureLevel::NEWEST;
+        let is_covered = store.size(&log.checkpoint_key(number)).await.is_ok();
+        assert_eq!((is_raised, is_covered), (time >= 3, time < 3), "manifest {number}");
+        let reopened = open().await;
+        assert_eq!((reopened.tip(), reopened.state().uncovered), (log.tip(), log.state().uncovered));
+        assert!(log.next_number().since(log.state().uncovered) <= 1, "no checkpoint was written");
+        if time % 2 == 0 {
+            log = reopened;
+        }
+    }
 }

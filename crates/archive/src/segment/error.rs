@@ -8,10 +8,10 @@ use duramen_types::{DecodeError, Index};
 /// A segment is unreadable or is not the expected segment.
 #[derive(Debug, thiserror::Error)]
 pub enum SegmentError {
-    /// The bytes are malformed or fail a checksum.
+    /// The bytes are malformed or fail a checksum, or are [of a newer format](Self::is_newer).
     #[error(
         "{object}, {part}: {cause}; {}",
-        local_advice(.object).unwrap_or("put the object back from a copy of the archive, and run `duramen-restore verify --full`")
+        corruption_advice(.object, .cause)
     )]
     Damaged { object: String, part: String, cause: DecodeError },
     /// The segment's parts contradict each other, the history chain or the manifest.
@@ -46,6 +46,15 @@ pub enum SegmentError {
     Interrupted { object: String },
 }
 
+fn corruption_advice(object: &str, cause: &DecodeError) -> &'static str {
+    match cause {
+        DecodeError::Version { .. } => "the segment is intact, but was written by a newer release",
+        _ => local_advice(object).unwrap_or(
+            "put the object back from a copy of the archive, and run `duramen-restore verify --full`",
+        ),
+    }
+}
+
 /// Returns the repair hint if `object` is a local file. Local files are named by absolute paths, and archive objects by relative keys.
 pub(crate) fn local_advice(object: &str) -> Option<&'static str> {
     Path::new(object).is_absolute().then_some(
@@ -70,9 +79,21 @@ impl SegmentError {
         }
     }
 
-    /// Returns whether the segment is corrupt, as opposed to unreachable.
+    /// Returns whether the segment needs a newer release.
+    pub const fn is_newer(&self) -> bool {
+        match self {
+            Self::Store(error) => error.is_newer(),
+            _ => matches!(
+                self,
+                Self::Damaged { cause: DecodeError::Version { .. }, .. } | Self::Encrypted { .. }
+            ),
+        }
+    }
+
+    /// Returns whether the segment is corrupt, as opposed to unreachable or newer.
     pub const fn is_damage(&self) -> bool {
         match self {
+            _ if self.is_newer() => false,
             Self::Store(error) => error.is_damage(),
             Self::Damaged { .. }
             | Self::Altered { .. }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use duramen_state::{Applied, ShardState};
 use duramen_telemetry::Metrics;
-use duramen_types::{Entry, EntryBody, EntryId, HybridTime, Index, StreamId, Term};
+use duramen_types::{Entry, EntryBody, EntryId, FeatureLevel, HybridTime, Index, StreamId, Term};
 use futures::{Stream, TryStreamExt};
 use openraft::alias::{SnapshotMetaOf, SnapshotOf};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine, Snapshot, SnapshotMeta};
@@ -75,6 +75,11 @@ impl View {
 
     pub fn progress(&self) -> Progress {
         *self.progress.borrow()
+    }
+
+    /// The feature level of the applied state.
+    pub fn level(&self) -> FeatureLevel {
+        self.state.read().level()
     }
 
     pub fn watch(&self) -> watch::Receiver<Progress> {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
 
-use duramen_types::{EntryBody, EntryId, Index, ManifestNumber};
+use duramen_types::{ControlOp, EntryBody, EntryId, FeatureLevel, Index, ManifestNumber};
 use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::impls::EmptyNode;
@@ -62,6 +62,12 @@ impl Shard {
             let (sender, _) = oneshot::channel();
             self.submit(Job::Own(EntryBody::Archived { manifest, end }, Waiter::for_outcome(sender)));
         }
+    }
+
+    /// On the leader: raises the shard's feature level. Every node that has a replica must be pinned at that level already.
+    pub async fn set_level(&self, level: FeatureLevel) -> io::Result<()> {
+        let body = EntryBody::Control(ControlOp::SetLevel(level));
+        self.applied(|waiter| Job::Own(body, waiter)).await.map(drop)
     }
 
     /// The read barrier: waits until this replica has applied everything that was committed before the call. On a single node it returns at

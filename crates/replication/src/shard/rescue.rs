@@ -110,7 +110,7 @@ impl Shard {
         Ok(())
     }
 
-    async fn applied(&self, job: impl FnOnce(Waiter) -> Job) -> io::Result<Outcome> {
+    pub(super) async fn applied(&self, job: impl FnOnce(Waiter) -> Job) -> io::Result<Outcome> {
         let (sender, outcome) = oneshot::channel();
         self.submit(job(Waiter::for_outcome(sender)));
         let outcome = tokio::time::timeout(STEP_TIMEOUT, outcome).await.ok().and_then(Result::ok);

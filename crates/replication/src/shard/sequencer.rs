@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use duramen_types::batch::MAX_BATCH_BYTES;
 use duramen_types::{
-    AppendItem, ControlOp, Entry, EntryBody, EntryHead, HybridTime, RescueOrigin, ShardId, Term,
+    AppendItem, ControlOp, Entry, EntryBody, EntryHead, FeatureLevel, HybridTime, RescueOrigin, ShardId, Term,
 };
 use duramen_wal::{Keep, MAX_PAYLOAD_BYTES, Reservation, Wal};
 use openraft::Instant as _;
@@ -102,7 +102,8 @@ const fn kept(op: &ControlOp) -> Keep {
         | ControlOp::SetFencingToken { .. }
         | ControlOp::CreateRestorePoint { .. }
         | ControlOp::DeleteRestorePoint { .. }
-        | ControlOp::Window(_) => Keep::Quarter,
+        | ControlOp::Window(_)
+        | ControlOp::SetLevel(_) => Keep::Quarter,
     }
 }
 
@@ -158,10 +159,22 @@ struct Draft {
 enum Body {
     Appends(Vec<AppendItem>),
     Rescue(RescueOrigin, Vec<AppendItem>),
+    /// The body of a [`Job::Own`].
+    Own(EntryBody),
     Other(EntryBody),
 }
 
 impl Body {
+    /// The feature level that the shard must have. Only the leader's own job may raise the level, after it has checked the pins.
+    const fn required_level(&self) -> FeatureLevel {
+        match self {
+            Self::Appends(_) | Self::Rescue(..) | Self::Own(EntryBody::Control(ControlOp::SetLevel(_))) => {
+                FeatureLevel::BASE
+            }
+            Self::Own(body) | Self::Other(body) => body.feature_level(),
+        }
+    }
+
     fn of(entry: &Entry) -> Self {
         let items =
             || entry.batches().map(|(header, batch)| AppendItem { header: header.clone(), batch }).collect();
@@ -187,7 +200,7 @@ impl Draft {
                     items.into_iter().map(|item| (item.header, item.batch)).unzip();
                 Entry::with_batches(EntryHead { time, body: EntryBody::Rescue { origin, batches } }, &bytes)
             }
-            Body::Other(body) => {
+            Body::Own(body) | Body::Other(body) => {
                 let time = if body.is_timed() { time } else { HybridTime::ZERO };
                 Entry::new(EntryHead { time, body })
             }
@@ -311,6 +324,14 @@ impl Sequencer {
     /// The Raft library stops a shard permanently if the WAL rejects an entry. So nothing is proposed without a reservation, whatever the
     /// other shards propose in the meantime.
     async fn log(&self, term: Term, draft: Draft, last: &mut HybridTime, permit: OwnedSemaphorePermit) {
+        // A replica of an older release could not decode such an entry, and would stall.
+        let required = draft.body.required_level();
+        if required > FeatureLevel::BASE
+            && let Err(error) = self.view.level().require(required)
+        {
+            let rejection = NotProposed::Refused(error.to_string());
+            return draft.shares.into_iter().for_each(|share| share.waiting.refuse(rejection.clone()));
+        }
         // Applied entries of an earlier leader may be later than what this sequencer stamped.
         *last = self.clock.stamp((*last).max(self.view.progress().time));
         let Draft { body, mut shares, keep } = draft;
@@ -391,7 +412,11 @@ impl Sequencer {
                             shares: vec![own(waiting)],
                             keep: Keep::All,
                         },
-                        Job::Own(body, waiting) => Draft::with(body, Keep::Eighth, foreign(waiting)),
+                        Job::Own(body, waiting) => Draft {
+                            body: Body::Own(body),
+                            shares: vec![foreign(waiting)],
+                            keep: Keep::Eighth,
+                        },
                         Job::Foreign(entry, keep, waiting) => {
                             Draft { body: Body::of(&entry), shares: vec![foreign(waiting)], keep }
                         }

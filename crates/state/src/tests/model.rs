@@ -324,7 +324,7 @@ impl Model {
                     Ok(ControlResult::Done)
                 }
             },
-            ControlOp::Window(_) => Ok(ControlResult::Done),
+            ControlOp::Window(_) | ControlOp::SetLevel(_) => Ok(ControlResult::Done),
             ControlOp::DeleteRestorePoint { name } => match self.restore_points.remove(name) {
                 Some(_) => Ok(ControlResult::Done),
                 None => Err(Rejection::UnknownRestorePoint),

@@ -119,9 +119,17 @@ fn newer_or_malformed_directory_is_rejected() {
     let disk = Arc::new(SimDisk::new(1));
     drop(DataDir::open(disk.clone(), Path::new("/data")).unwrap());
     let node = Path::new("/data/node.json");
-    durable::write_file(&*disk, node, br#"{ "format_version": 3, "unheard_of": true }"#).unwrap();
-    let error = DataDir::open(disk.clone(), Path::new("/data")).unwrap_err();
-    assert!(matches!(error, Error::Newer { found: 3, newest: 2, .. }), "{error}");
+    for (json, expected) in [
+        (r#"{ "format_version": 4, "unheard_of": true }"#, (4, 3)),
+        (r#"{ "format_version": 3, "level": 7, "member": true, "unheard_of": true }"#, (7, 2)),
+    ] {
+        durable::write_file(&*disk, node, json.as_bytes()).unwrap();
+        let error = DataDir::open(disk.clone(), Path::new("/data")).unwrap_err();
+        assert!(
+            matches!(error, Error::Newer { found, newest, .. } if (found, newest) == expected),
+            "{error}"
+        );
+    }
     let restore = Path::new("/data/restore.json");
     durable::write_file(&*disk, node, b"{").unwrap();
     let error = DataDir::open(disk.clone(), Path::new("/data")).unwrap_err();
@@ -248,4 +256,31 @@ fn metadata_files_match_golden_files() {
     // The content of LOCK is only informational. The file lock is what excludes other processes.
     let pid = String::from_utf8(read(LOCK)).unwrap();
     assert_eq!(pid, format!("{}\n", std::process::id()));
+}
+
+#[test]
+fn pin_survives_every_other_change_of_node_json() {
+    let (disk, root, level) = (Arc::new(SimDisk::new(1)), Path::new("/data"), FeatureLevel::new(2));
+    let dir = DataDir::open(disk.clone(), root).unwrap();
+    dir.bind(&description()).unwrap();
+    dir.pin(level).unwrap();
+    assert_eq!((dir.pinned_level().unwrap(), dir.node().unwrap()), (level, Some(description())));
+    dir.bind(&NodeDescription { branch: Some("main".to_owned()), ..description() }).unwrap();
+    dir.stamp_after(HybridTime::from_micros(9)).unwrap();
+    dir.become_member().unwrap();
+    dir.pin(FeatureLevel::BASE).unwrap();
+    assert!(dir.pinned_level().unwrap() == level && dir.is_member().unwrap());
+
+    let golden = GOLDEN.assert_golden("node-pinned.json", &disk.content(&root.join(NODE)).unwrap());
+    let text = String::from_utf8(golden).unwrap();
+    // One flipped bit must not turn a pinned member into an unpinned or single node.
+    for (from, to) in [
+        ("_version\": 3", "_version\": 2"),
+        ("_version\": 3", "_version\": 1"),
+        ("level\": 2", "level\": 0"),
+        ("member", "lember"),
+    ] {
+        let error = NodeFile::decode(text.replace(from, to).as_bytes(), root).unwrap_err();
+        assert!(error.node_corruption().is_some(), "{to}: {error}");
+    }
 }

@@ -30,6 +30,7 @@ fn manifest() -> Manifest {
         rows: vec![Arc::new(first), Arc::new(second)],
         snapshots: vec![snapshot],
         checkpoint: Some(ManifestNumber::new(5)),
+        level: FeatureLevel::BASE,
     }
 }
 
@@ -79,10 +80,10 @@ fn unsupported_features_are_rejected_by_name() {
         let error = Manifest::decode(&MANIFEST.seal(&partial)).unwrap_err();
         assert!(matches!(&error, FormatError::NotSupported(name) if name.contains(feature)), "{error}");
     }
-    let newer = Frame { version: 2, ..MANIFEST }.seal(&PartialManifest::default());
+    let newer = Frame { version: 3, ..MANIFEST }.seal(&PartialManifest::default());
     let error = Manifest::decode(&newer).unwrap_err();
     assert!(
-        matches!(error, FormatError::Damaged(DecodeError::Version { found: 2, supported: 1, .. })),
+        matches!(error, FormatError::Damaged(DecodeError::Version { found: 3, supported: 2, .. })),
         "{error}"
     );
 }

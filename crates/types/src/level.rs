@@ -1,0 +1,94 @@
+//! Feature levels, which decide the formats and operations that a cluster may use (ADR 25).
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::DecodeError;
+
+/// A set of formats and operations. Each level includes the lower ones, and never changes once it is released.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct FeatureLevel(u16);
+
+impl FeatureLevel {
+    /// The level of release 0.2.0 and earlier, which don't know about levels.
+    pub const BASE: Self = Self(1);
+    /// The highest level that this release supports.
+    pub const NEWEST: Self = Self(2);
+
+    /// A level that this release may not support, such as one that a peer announces.
+    pub const fn new(level: u16) -> Self {
+        Self(level)
+    }
+
+    pub const fn get(self) -> u16 {
+        self.0
+    }
+
+    /// Validates the level in a stored format that exists only above [`Self::BASE`].
+    ///
+    /// A level above [`Self::NEWEST`] is a [`DecodeError::Version`], because only a newer release knows its rules.
+    pub fn stored(what: &'static str, level: u32) -> Result<Self, DecodeError> {
+        match u16::try_from(level).map(Self) {
+            Ok(level) if level <= Self::BASE => {
+                Err(DecodeError::invalid(what, format!("feature level {level} is never stored")))
+            }
+            Ok(level) if level <= Self::NEWEST => Ok(level),
+            _ => Err(DecodeError::Version {
+                what: "the feature level",
+                found: level,
+                supported: Self::NEWEST.0.into(),
+            }),
+        }
+    }
+
+    /// Describes the releases that support this level, for messages.
+    pub const fn releases(self) -> &'static str {
+        match self.0 {
+            0 | 1 => "any release",
+            2 => "release 0.3.0 or newer",
+            _ => "a release that is newer than 0.3.0",
+        }
+    }
+
+    /// Fails unless this level, which is the active one, includes `required`.
+    pub fn require(self, required: Self) -> Result<(), LevelTooLow> {
+        if required <= self { Ok(()) } else { Err(LevelTooLow { required, active: self }) }
+    }
+}
+
+impl fmt::Display for FeatureLevel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(&self.0, f)
+    }
+}
+
+/// An operation needs a higher level than the active one. It had no effect.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "this operation requires feature level {required}, but the cluster is at level {active}; upgrade every \
+     node, and then run `duramenctl cluster finalize`"
+)]
+#[non_exhaustive]
+pub struct LevelTooLow {
+    pub required: FeatureLevel,
+    pub active: FeatureLevel,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_level_is_valid_invalid_or_newer() {
+        let newest = u32::from(FeatureLevel::NEWEST.get());
+        assert_eq!(FeatureLevel::stored("test", newest), Ok(FeatureLevel::NEWEST));
+        for level in [0, 1] {
+            assert!(matches!(FeatureLevel::stored("test", level), Err(DecodeError::Invalid { .. })));
+        }
+        for level in [newest + 1, 0x1_0002] {
+            assert!(matches!(FeatureLevel::stored("test", level), Err(DecodeError::Version { .. })));
+        }
+    }
+}
