@@ -82,6 +82,14 @@ async fn dispatch(command: Command, archive: &str, json: bool) -> anyhow::Result
 
 async fn orphans(store: &Store, branch: &BranchName, delete: bool, json: bool) -> anyhow::Result<()> {
     let view = BranchView::open(store, branch).await?;
+    // Before the first deletion: one shard of a newer release makes the whole branch a newer one.
+    for shard in view.shard_ids() {
+        if let Err(error) = view.log(shard).await
+            && error.is_newer()
+        {
+            return Err(error.into());
+        }
+    }
     for shard in view.shard_ids() {
         let found = collect_orphans(&view, shard, !delete).await?;
         if json {

@@ -24,7 +24,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use duramen_archive::{Random, Store};
-use duramen_types::{Clock, ClusterId, HybridTime, NodeId};
+use duramen_types::{Clock, ClusterId, FeatureLevel, HybridTime, NodeId};
 use duramen_wal::datadir::{DataDir, FORMAT_VERSION, NodeDescription, RestoreDescription};
 use serde::{Deserialize, Serialize};
 
@@ -243,7 +243,10 @@ impl Salvage<'_> {
         tails: &Tails,
     ) -> Result<()> {
         survivors.access.write(dir, node.cluster)?;
-        dir.bind(&node)?;
+        // The copied entries may need the survivors' level. No older release may take them for corruption.
+        let pin =
+            survivors.all.iter().map(|survivor| survivor.description.pin).fold(FeatureLevel::BASE, Ord::max);
+        dir.bind_at(&node, pin)?;
         // Even with a clock that is behind, the new cluster stamps nothing at a time that the old one has used or closed.
         dir.stamp_after(tails.latest_time())?;
         // Last: a crash before this leaves a directory that no node starts on, and that the next run completes.

@@ -139,17 +139,11 @@ impl VerifyContext {
         self.options.observer.tell(Step::Done { objects: 1, bytes });
     }
 
-    /// Turns an error that indicates corruption or an unsupported format into a finding. Any other error aborts the verification.
+    /// Turns an error that indicates corruption into a finding. Any other error aborts the verification, even an object of a newer release.
     pub(crate) fn absorb<T>(&self, key: &ObjectKey, result: duramen_archive::Result<T>) -> Result<Option<T>> {
         match result {
             Ok(value) => Ok(Some(value)),
-            Err(error)
-                if error.is_damage()
-                    || matches!(
-                        error,
-                        duramen_archive::Error::NotSupported { .. } | duramen_archive::Error::Newer { .. }
-                    ) =>
-            {
+            Err(error) if error.is_damage() => {
                 self.add_finding(
                     object_key_of(&error).unwrap_or_else(|| key.to_string()),
                     describe_error(&error),
@@ -168,7 +162,7 @@ impl VerifyContext {
         match result {
             Ok(value) => Ok(Some(value)),
             Err(SegmentError::Store(error)) => self.absorb(key, Err(error)),
-            Err(error @ SegmentError::Interrupted { .. }) => Err(error.into()),
+            Err(error) if !error.is_damage() => Err(error.into()),
             Err(error) => {
                 self.add_finding(key, error.to_string());
                 Ok(None)
@@ -176,9 +170,9 @@ impl VerifyContext {
         }
     }
 
-    /// Unwraps the result of decoding an object, and turns an error into a finding.
-    pub(crate) fn decoded<T>(&self, key: &ObjectKey, result: Result<T, FormatError>) -> Option<T> {
-        result.map_err(|error| self.add_finding(key, describe_error(&self.store.unreadable(key, error)))).ok()
+    /// Unwraps the result of decoding an object, like [`Self::absorb`].
+    pub(crate) fn decoded<T>(&self, key: &ObjectKey, result: Result<T, FormatError>) -> Result<Option<T>> {
+        self.absorb(key, result.map_err(|error| self.store.unreadable(key, error)))
     }
 }
 
@@ -199,7 +193,8 @@ fn describe_error(error: &duramen_archive::Error) -> String {
 /// Verifies `branch` and its ancestors, and stores a report in the archive.
 ///
 /// Corruption is not an error: the report lists each finding with the object that it concerns. An error means that the archive could not be
-/// read, or has neither the branch nor any evidence of it. Writes only the report and a hold, and is safe while nodes are writing.
+/// read, needs a newer release, or has neither the branch nor any evidence of it. No report is stored then. Writes only the report and a
+/// hold, and is safe while nodes are writing.
 ///
 /// A pass with findings is repeated, because data may have been corrupted in transit. Verification ends when two passes have the same
 /// findings, or when a pass has none, which is the only way to a clean report. After four differing passes, the report lists the objects

@@ -3,11 +3,10 @@
 use std::path::Path;
 
 use duramen_archive::{Branch, Identity, Owner, Store};
-use duramen_types::{ClusterId, HybridTime, NodeId};
+use duramen_types::{ClusterId, FeatureLevel, HybridTime, NodeId};
 use duramen_wal::Disk;
-use duramen_wal::datadir::{self, MEMBER_VERSION, NodeDescription};
+use duramen_wal::datadir::{self, MEMBER_VERSION, NodeDescription, NodeFile};
 use serde::Deserialize;
-use serde_json::Value;
 
 use super::error::{Result, SalvageError};
 use super::survivor::read_json;
@@ -32,6 +31,7 @@ struct KnownPeer {
 #[derive(Debug)]
 pub(super) struct Description {
     pub node: NodeDescription,
+    pub pin: FeatureLevel,
     /// What is wrong with `node.json`. If it is set, only the cluster and the node number in `node` are certain.
     pub damage: Option<String>,
     /// Why the node was fenced from its cluster, if it was.
@@ -49,8 +49,10 @@ impl Description {
             path: path.clone(),
             source,
         })?;
-        let (reason, error) = match stored.map(|bytes| parse(&bytes, dir)) {
-            Some(Ok(node)) => return Ok(Self { node, damage: None, fenced }),
+        let (reason, error) = match stored.map(|bytes| NodeFile::decode(&bytes, dir)) {
+            Some(Ok(file)) => {
+                return Ok(Self { node: file.description, pin: file.pin, damage: None, fenced });
+            }
             Some(Err(error)) => match error.node_corruption() {
                 Some(reason) => (reason.to_owned(), error.into()),
                 None => return Err(error.into()),
@@ -72,7 +74,12 @@ impl Description {
             created: HybridTime::ZERO,
             cut: None,
         };
-        Ok(Self { node, damage: Some(format!("{}: {reason}", path.display())), fenced })
+        Ok(Self {
+            node,
+            pin: FeatureLevel::BASE,
+            damage: Some(format!("{}: {reason}", path.display())),
+            fenced,
+        })
     }
 
     /// Finds the shard count, the archive and the branch of the survivor in `dir`, if no survivor has an intact `node.json`.
@@ -108,15 +115,6 @@ impl Description {
 pub(super) fn archive_url(disk: &dyn Disk, dir: &Path) -> Option<String> {
     let url = read_json(disk, &dir.join("archive.url")).ok()??;
     Some(String::from_utf8_lossy(&url).trim().to_owned())
-}
-
-fn parse(bytes: &[u8], dir: &Path) -> Result<NodeDescription, datadir::Error> {
-    let node: Value = serde_json::from_slice(bytes).map_err(|error| malformed(dir, &error))?;
-    if let Some(found) = node["format_version"].as_u64().filter(|found| *found > MEMBER_VERSION.into()) {
-        let found = u32::try_from(found).unwrap_or(u32::MAX);
-        return Err(datadir::Error::Newer { dir: dir.to_owned(), found, newest: MEMBER_VERSION });
-    }
-    serde_json::from_value::<NodeDescription>(node).map_err(|error| malformed(dir, &error))?.validated(dir)
 }
 
 pub(super) fn malformed(dir: &Path, error: &impl ToString) -> datadir::Error {

@@ -366,6 +366,6 @@ impl ShardWalk<'_> {
         let bytes = self.context.store.get(key, MAX_METADATA_BYTES).await;
         let Some(bytes) = self.context.absorb(key, bytes)? else { return Ok(None) };
         self.context.count_object(u64::try_from(bytes.len()).unwrap_or(u64::MAX));
-        Ok(self.context.decoded(key, decode(&bytes)))
+        self.context.decoded(key, decode(&bytes))
     }
 }

@@ -132,7 +132,7 @@ impl ShardWalk<'_> {
         let decoded = Snapshot::decode(&bytes).and_then(|snapshot| {
             snapshot.check(context.identity.archive, &branch.name, self.shard, row).map(|()| snapshot)
         });
-        let Some(snapshot) = context.decoded(&key, decoded.map_err(Into::into)) else { return Ok(()) };
+        let Some(snapshot) = context.decoded(&key, decoded.map_err(Into::into))? else { return Ok(()) };
         if snapshot.state.time() != row.time {
             let (time, stated) = (snapshot.state.time(), row.time);
             context.add_finding(
