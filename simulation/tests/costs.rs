@@ -118,6 +118,8 @@ fn hourly_requests_match_the_documented_counts() {
     let (world, store) = world();
     world.live(async {
         let node = Node::start_in(world.environment(), &defaults()).await.unwrap();
+        // A new node uploads each shard once, for its feature level.
+        node.archive_flush().await.unwrap();
         let everywhere = one_in_every_shard();
         assert_eq!(everywhere.len(), 8);
         let [idle, one, every, snapshots] = LOADS;

@@ -370,6 +370,15 @@ fn wrong_shard_count_in_node_json_is_rejected() -> Result<()> {
 fn truncated_wal_is_reported_as_corruption() -> Result<()> {
     on_large_stack(|| {
         let mut old = half_archived()?;
+        // The WAL may have just begun a new segment.
+        let is_too_short = |machine: &duramen_simulation::cluster::Machine| {
+            let newest = machine.files(FileKind::NewestSegment).pop();
+            newest.is_none_or(|newest| machine.frames(&newest).map_or(true, |frames| frames.len() < 2))
+        };
+        while is_too_short(&old.cluster.machines[1]) {
+            old.append_to_both(0, 1)?;
+            old.cluster.wait(SECOND)?;
+        }
         let machine = &mut old.cluster.machines[1];
         machine.disk.write_back();
         let newest = machine.files(FileKind::NewestSegment).pop().context("it has a WAL")?;

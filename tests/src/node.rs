@@ -40,8 +40,14 @@ impl NodeSettings {
     /// Sets `section.key` through its environment variable. The last value wins.
     #[must_use]
     pub fn set(self, key: &str, value: &str) -> Self {
-        let name = format!("DURAMEN_{}", key.to_ascii_uppercase().replace('.', "__"));
-        self.variable(&name, value)
+        self.variable(&variable_of(key), value)
+    }
+
+    /// Undoes [`Self::set`].
+    #[must_use]
+    pub fn unset(mut self, key: &str) -> Self {
+        self.environment.retain(|(name, _)| *name != variable_of(key));
+        self
     }
 
     /// Sets an environment variable.
@@ -116,6 +122,10 @@ impl NodeSettings {
             process.wait_for_line(Deadline::after_secs(START_STOP_TIMEOUT_SECS), parse_listen_addresses)?;
         Ok(RunningNode { process, clients, admin })
     }
+}
+
+fn variable_of(key: &str) -> String {
+    format!("DURAMEN_{}", key.to_ascii_uppercase().replace('.', "__"))
 }
 
 /// Starts nodes that wait for each other, such as those of a cluster, and waits until all are ready.

@@ -1,5 +1,6 @@
 //! A node's status, as the admin endpoints serialise it.
 
+use duramen_types::FeatureLevel;
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -91,13 +92,80 @@ pub struct ClusterReport {
     pub problems: Vec<Finding>,
     /// Findings that need attention but don't make the cluster unhealthy.
     pub warnings: Vec<Finding>,
+    pub feature_level: FeatureLevels,
 }
 
 impl ClusterReport {
     /// Sets `status.healthy` according to `problems`.
-    pub fn new(mut status: ClusterStatus, problems: Vec<Finding>, warnings: Vec<Finding>) -> Self {
+    pub fn new(
+        mut status: ClusterStatus,
+        problems: Vec<Finding>,
+        warnings: Vec<Finding>,
+        feature_level: FeatureLevels,
+    ) -> Self {
         status.healthy = problems.is_empty();
-        Self { status, problems, warnings }
+        Self { status, problems, warnings, feature_level }
+    }
+}
+
+/// The feature levels of a cluster and its nodes.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct FeatureLevels {
+    /// The level whose formats and operations the cluster uses.
+    pub active: u16,
+    /// The highest level that every node is known to support.
+    pub available: u16,
+    pub nodes: Vec<NodeLevels>,
+}
+
+impl FeatureLevels {
+    pub fn new(active: FeatureLevel, nodes: Vec<NodeLevels>) -> Self {
+        let (active, supported) = (active.get(), nodes.iter().map(|node| node.supported).min().flatten());
+        Self { active, available: active.max(supported.unwrap_or_default()), nodes }
+    }
+}
+
+/// The feature levels of one node. They are unknown until the node has responded to the reporting node.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct NodeLevels {
+    pub node: u64,
+    /// The highest level of the node's release.
+    pub supported: Option<u16>,
+    /// The level that a release must support to open the node's data directory.
+    pub pinned: Option<u16>,
+}
+
+impl NodeLevels {
+    /// `levels` has the supported level and the pinned level.
+    pub fn new(node: u64, levels: Option<(FeatureLevel, FeatureLevel)>) -> Self {
+        let (supported, pinned) = levels.map(|(supported, pinned)| (supported.get(), pinned.get())).unzip();
+        Self { node, supported, pinned }
+    }
+}
+
+/// The result of `duramenctl cluster finalize`.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct Finalization {
+    /// Only the checks were made.
+    pub dry_run: bool,
+    /// The level that was active before. It equals `level` if the cluster was finalized already.
+    pub previous_level: u16,
+    pub level: u16,
+    /// The restore point from which the previous release can be started. `None` without an archive, or if the level didn't change.
+    pub restore_point: Option<String>,
+}
+
+impl Finalization {
+    pub const fn new(
+        dry_run: bool,
+        previous: FeatureLevel,
+        level: FeatureLevel,
+        restore_point: Option<String>,
+    ) -> Self {
+        Self { dry_run, previous_level: previous.get(), level: level.get(), restore_point }
     }
 }
 

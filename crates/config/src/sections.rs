@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use duramen_types::batch::MAX_BATCH_BYTES;
-use duramen_types::{Acknowledgement, BranchName};
+use duramen_types::{Acknowledgement, BranchName, FeatureLevel};
 
 use super::section::section;
 use super::value::{Fsync, LogFormat, Tokens};
@@ -62,6 +62,10 @@ section! {
         /// Whether nodes transfer shard leadership until every node leads about the same number of shards. Use the same value on every
         /// node.
         spread_leaders: bool = true;
+        /// The [feature level](../operations/upgrade.md#feature-levels) at which a new cluster starts. If unset, it is the newest level of
+        /// this release. Set it to 1 to keep a new cluster compatible with release 0.2.0. It has no effect on an existing or restored
+        /// cluster, whose level only `duramenctl cluster finalize` raises.
+        level: Option<u16> = None, in Some(FeatureLevel::BASE.get()) => Some(FeatureLevel::NEWEST.get());
     }
 }
 

@@ -10,7 +10,7 @@ const READ_ELSEWHERE: [&str; 9] =
 
 /// Variable names that similar software uses, each with the equivalent setting. A variable that has a setting's own name needs no entry
 /// here.
-const COMMON_NAMES: [(&str, &str); 17] = [
+const COMMON_NAMES: [(&str, &str); 18] = [
     ("ADDR", "listen.clients"),
     ("ADDRESS", "listen.clients"),
     ("ADMIN_PORT", "listen.admin"),
@@ -26,6 +26,7 @@ const COMMON_NAMES: [(&str, &str); 17] = [
     ("HOST", "listen.clients"),
     ("LISTEN", "listen.clients"),
     ("LISTEN_ADDRESS", "listen.clients"),
+    ("LOGLEVEL", "telemetry.log_level"),
     ("PORT", "listen.clients"),
     ("S3_BUCKET", "archive.url"),
 ];

@@ -194,11 +194,27 @@ impl Catalog {
     }
 
     pub(crate) async fn create_restore_point(&self, name: RestorePointName) -> Result<RestorePointInfo> {
-        // Commit a tick in every shard first. The restore point is the latest of their times.
-        let ticks = self.local.shards.all().iter().map(|shard| self.tick(shard));
-        let time = try_join_all(ticks).await?.into_iter().max().unwrap_or_default();
+        let time = self.tick_all().await?;
         self.meta(ControlOp::CreateRestorePoint { name: name.clone(), time }, name.as_str()).await?;
         Ok(self.restore_point(name, time))
+    }
+
+    /// Gives `name` to `time`, whether or not a restore point has that name already.
+    pub(crate) async fn replace_restore_point(
+        &self,
+        name: &RestorePointName,
+        time: HybridTime,
+    ) -> Result<()> {
+        if self.local.shards.meta().view.state.read().restore_point(name).is_some() {
+            self.meta(ControlOp::DeleteRestorePoint { name: name.clone() }, name.as_str()).await?;
+        }
+        self.meta(ControlOp::CreateRestorePoint { name: name.clone(), time }, name.as_str()).await.map(drop)
+    }
+
+    /// Commits a tick in every shard, and returns the latest of their times. Every earlier write precedes it.
+    pub(crate) async fn tick_all(&self) -> Result<HybridTime> {
+        let ticks = self.local.shards.all().iter().map(|shard| self.tick(shard));
+        Ok(try_join_all(ticks).await?.into_iter().max().unwrap_or_default())
     }
 
     fn restore_point(&self, name: RestorePointName, time: duramen_types::HybridTime) -> RestorePointInfo {
@@ -244,6 +260,7 @@ impl Catalog {
         to_error: impl FnOnce(&Rejection) -> Error,
     ) -> Result<(Outcome, ControlResult)> {
         self.cluster.check_replicated(shard)?;
+        self.cluster.require_level(shard, op.feature_level()).await?;
         let (sender, outcome) = oneshot::channel();
         let name = op.name();
         shard.submit(Job::Control(op, Waiter::for_outcome(sender)));

@@ -6,16 +6,19 @@
 //! | [`exchange`] | the regular exchange of status with every peer |
 //! | [`self_check`] | whether this node may take part, and whether it should lead |
 //! | [`membership`], [`removal`] | adding, promoting and removing replicas |
+//! | [`levels`], [`activation`] | the feature levels of the nodes, and raising those of the shards |
 //! | [`leadership`] | handing shards over |
 //! | [`tail_recovery`] | recovery from a cut WAL tail |
 //! | [`windows`] | the rescue of provisionally acknowledged records |
 //! | [`rpc`] | the requests of peers |
 
+mod activation;
 mod archive_requests;
 mod bootstrap;
 mod exchange;
 mod findings;
 mod leadership;
+mod levels;
 mod member;
 mod membership;
 mod reachability;
@@ -35,10 +38,11 @@ use std::time::Duration;
 use duramen_api::status::AcceptedTailLoss;
 use duramen_api::{Code, Error, More, Result};
 use duramen_config::Config;
-use duramen_replication::peers::{Peers, ReplicaId};
+use duramen_replication::peers::{Levels, Peers, ReplicaId};
 use duramen_replication::shard::Shard;
-use duramen_types::HybridTime;
+use duramen_types::{FeatureLevel, HybridTime};
 
+use self::activation::Activation;
 pub(crate) use self::bootstrap::{VoterTarget, join_addresses};
 use self::member::Member;
 pub(crate) use self::rejection::removal_message;
@@ -50,6 +54,7 @@ use self::tail_recovery::OverrideError;
 use crate::corruption::Corruption;
 use crate::errors::not_proposed;
 use crate::local::LocalNode;
+use crate::pin::LevelPin;
 
 /// The pause between two runs of a member's periodic jobs, such as the status exchange.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -64,6 +69,8 @@ pub(crate) const STATUS_OVERDUE_AFTER: Duration = INTERVAL.saturating_add(STATUS
 pub(crate) struct Cluster {
     local: Arc<LocalNode>,
     corruption: Arc<Corruption>,
+    pin: Arc<LevelPin>,
+    activation: Activation,
     /// `None` for a single node without a peer port.
     member: Option<Member>,
 }
@@ -73,19 +80,23 @@ impl Cluster {
     pub(crate) fn new(
         local: Arc<LocalNode>,
         corruption: Arc<Corruption>,
+        pin: Arc<LevelPin>,
         peers: Option<(Arc<Peers>, StoredRoster)>,
         voter_target: VoterTarget,
         config: &Config,
     ) -> Self {
-        let member = peers
-            .map(|(peers, stored)| Member::new(&local, &corruption, peers, stored, voter_target, config));
-        Self { local, corruption, member }
+        let member = peers.map(|(peers, stored)| {
+            Member::new(&local, &corruption, &pin, peers, stored, voter_target, config)
+        });
+        let activation =
+            Activation::new(local.clone(), pin.clone(), member.as_ref().map(|member| member.peers.clone()));
+        Self { local, corruption, pin, activation, member }
     }
 
     /// Runs a member's heartbeats and periodic jobs. It never returns on a member.
     pub(crate) async fn run(self: Arc<Self>) {
         if let Some(member) = &self.member {
-            member.run(|| self.rescue_windows(member)).await;
+            member.run(&self.activation, || self.rescue_windows(member)).await;
         }
     }
 
@@ -164,6 +175,28 @@ impl Cluster {
             member.self_check.check_takes_part(shard)?;
         }
         shard.read_barrier().await.map_err(|reason| not_proposed(format_args!("shard {}", shard.id), &reason))
+    }
+
+    pub(crate) fn own_levels(&self) -> Levels {
+        self.pin.levels()
+    }
+
+    /// Raises the shards of a single node to its pinned level. Once [`Self::run`] has started on a node with a peer port, that does it.
+    pub(crate) async fn activate_level(&self) {
+        self.activation.run_once().await;
+    }
+
+    /// Rejects an operation that needs a higher feature level than the shard has.
+    pub(crate) async fn require_level(&self, shard: &Shard, required: FeatureLevel) -> Result<()> {
+        if shard.view.level() < required {
+            // This replica may not have applied the new level yet.
+            self.read_barrier(shard).await?;
+        }
+        shard
+            .view
+            .level()
+            .require(required)
+            .map_err(|error| Error::new(Code::InvalidArgument, error.to_string()))
     }
 
     pub(crate) async fn accept_tail_loss(&self) -> Result<AcceptedTailLoss> {

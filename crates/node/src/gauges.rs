@@ -72,6 +72,8 @@ impl Gauges {
         if let Some(archive) = &self.local.archive {
             archive.observe(observed);
         }
+        let levels = self.cluster.feature_levels();
+        observed.feature_levels(levels.active, levels.available, self.cluster.own_levels().pinned.get());
         if let Some(cluster) = self.cluster.metrics() {
             observed.cluster(cluster);
         }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use duramen_api::{AppendPayload, AppendRequest, StreamRef};
 use duramen_config::Config;
 use duramen_replication::peers::{
-    Message, Network, PeerResponse, Port, Request, RequestKind, RpcError, Tcp, Transport, decode_response,
+    Envelope, Message, Network, PeerResponse, Port, RequestKind, RpcError, Tcp, Transport, decode_response,
 };
 use duramen_types::batch::Record;
 use duramen_types::{Acknowledgement, StreamName, TenantName};
@@ -27,7 +27,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 #[derive(Debug, Default)]
 struct Recorder {
     tcp: Tcp,
-    exchanges: Arc<Mutex<Vec<(Request, PeerResponse)>>>,
+    exchanges: Arc<Mutex<Vec<(Envelope, PeerResponse)>>>,
 }
 
 impl Transport for Recorder {
@@ -37,7 +37,7 @@ impl Transport for Recorder {
         request: Bytes,
         limit: Duration,
     ) -> BoxFuture<'static, Result<Bytes, RpcError>> {
-        let (decoded, exchanges) = (Request::decode(&request).unwrap(), Arc::clone(&self.exchanges));
+        let (decoded, exchanges) = (Envelope::decode(&request).unwrap(), Arc::clone(&self.exchanges));
         let sending = self.tcp.send(address, request, limit);
         Box::pin(async move {
             let response = sending.await?;
@@ -65,7 +65,7 @@ impl Recorder {
             loop {
                 action().await;
                 let found = self.exchanges.lock().iter().rev().find_map(|(request, response)| {
-                    (request.kind == kind && is_wanted(&request.body, response))
+                    (request.kind == kind.into() && is_wanted(&request.body, response))
                         .then(|| (request.body.clone(), response.clone()))
                 });
                 match found {
@@ -162,7 +162,7 @@ async fn requests_of_a_follower_match_golden_files() {
     let golden = GOLDEN.assert_golden("peer-leave.bin", &4711_u64.to_le_bytes());
     let (peers, to) = (follower.0.cluster.peers().unwrap(), leader.0.local.id());
     let response =
-        peers.send(to, &Message::decode(RequestKind::Leave, golden.into()).unwrap(), TIMEOUT).await;
+        peers.send(to, &Message::decode(RequestKind::Leave.into(), golden.into()).unwrap(), TIMEOUT).await;
     assert!(matches!(&response, Err(RpcError::Refused(reason)) if reason.contains("4711")), "{response:?}");
     let own = follower.number();
     let is_own = |body: &Bytes, _: &PeerResponse| body[..] != 4711_u64.to_le_bytes();

@@ -6,12 +6,12 @@
 //! | --- | --- |
 //! | `shutdown`, `startup`, `guard` | the node's life cycle, and authorisation of each request |
 //! | `node` | the facade |
-//! | `health`, `gauges`, `retention`, `cursors`, `reserved_streams`, `certificates` | jobs on top of the data path |
+//! | `finalize`, `health`, `gauges`, `retention`, `cursors`, `reserved_streams`, `certificates` | jobs on top of the data path |
 //! | `append`, `read` | the data path |
 //! | `access_control` | authentication, quotas and the audit trail |
 //! | `catalog` | tenants, streams and producers |
 //! | `cluster` | membership, leadership, self-checks and peer requests |
-//! | `corruption`, `local`, `archiving`, `shard_map`, `tasks` | the resources that all components share |
+//! | `corruption`, `pin`, `local`, `archiving`, `shard_map`, `tasks` | the resources that all components share |
 
 pub mod access;
 mod access_control;
@@ -27,6 +27,7 @@ mod cursors;
 mod environment;
 mod errors;
 mod failure;
+mod finalize;
 mod gauges;
 #[cfg(test)]
 mod golden_requests;
@@ -34,6 +35,7 @@ mod guard;
 mod health;
 mod local;
 mod node;
+mod pin;
 mod read;
 mod reserved_streams;
 mod retention;

@@ -21,6 +21,7 @@ use crate::catalog::Catalog;
 use crate::certificates;
 use crate::cluster::Cluster;
 use crate::cursors::Cursors;
+use crate::finalize::Finalizer;
 use crate::health::Monitor;
 use crate::local::LocalNode;
 use crate::read::{ReadSession, Reads};
@@ -41,6 +42,7 @@ pub(crate) struct Components {
     pub(crate) cursors: Cursors,
     pub(crate) access: Arc<Access>,
     pub(crate) monitor: Monitor,
+    pub(crate) finalizer: Finalizer,
     pub(crate) tasks: Tasks,
     /// Changes at each configuration reload.
     pub(crate) reloads: watch::Sender<()>,

@@ -19,7 +19,9 @@ use duramen_replication::shard::{ArchivedEntries, DiskSpace, Shard, ShardContext
 use duramen_replication::time::{Age, HybridClock};
 use duramen_telemetry::Metrics;
 use duramen_types::batch::Limits;
-use duramen_types::{Acknowledgement, Compression, NodeId, ShardId, TimestampPolicy, WindowScope};
+use duramen_types::{
+    Acknowledgement, Compression, FeatureLevel, NodeId, ShardId, TimestampPolicy, WindowScope,
+};
 use duramen_wal::datadir::DataDir;
 use duramen_wal::{Disk, Fsync, Wal, WalOptions};
 use futures::future::{BoxFuture, try_join_all};
@@ -35,6 +37,7 @@ use crate::environment::Environment;
 use crate::errors::is_full;
 use crate::local::{LocalNode, Settings};
 use crate::node::Node;
+use crate::pin::LevelPin;
 use crate::shard_map::ShardMap;
 use crate::tasks::Tasks;
 
@@ -65,9 +68,14 @@ impl Node {
         status: &StartupStatus,
     ) -> Result<Self, StartError> {
         let certificate = Certificate::of_peers(&config.peers).map_err(StartError::Other)?;
-        let node =
-            Self::start_explained(environment, Arc::new(Tcp::new(certificate.clone())), config, status)
-                .await?;
+        let node = Self::start_explained(
+            environment,
+            Arc::new(Tcp::new(certificate.clone())),
+            config,
+            status,
+            FeatureLevel::NEWEST,
+        )
+        .await?;
         certificate.into_iter().for_each(|certificate| node.watch_certificate(certificate));
         Ok(node)
     }
@@ -78,7 +86,19 @@ impl Node {
         network: Arc<dyn Network>,
         config: &Config,
     ) -> Result<Self, StartError> {
-        Self::start_explained(environment, network, config, &StartupStatus::default()).await
+        Self::start_supporting(FeatureLevel::NEWEST, environment, network, config).await
+    }
+
+    /// Like [`Node::start_among`], but the node acts as a release whose newest feature level is `supported`. Simulations use it to mix
+    /// releases.
+    pub async fn start_supporting(
+        supported: FeatureLevel,
+        environment: Environment,
+        network: Arc<dyn Network>,
+        config: &Config,
+    ) -> Result<Self, StartError> {
+        let supported = supported.clamp(FeatureLevel::BASE, FeatureLevel::NEWEST);
+        Self::start_explained(environment, network, config, &StartupStatus::default(), supported).await
     }
 
     async fn start_explained(
@@ -86,9 +106,10 @@ impl Node {
         network: Arc<dyn Network>,
         config: &Config,
         status: &StartupStatus,
+        supported: FeatureLevel,
     ) -> Result<Self, StartError> {
         let disk = Arc::clone(&environment.disk);
-        let started = start(environment, network, config, status).await;
+        let started = start(environment, network, config, status, supported).await;
         started.map_err(|error| error.explained(&*disk, config))
     }
 }
@@ -99,6 +120,7 @@ fn start<'a>(
     network: Arc<dyn Network>,
     config: &'a Config,
     status: &'a StartupStatus,
+    supported: FeatureLevel,
 ) -> BoxFuture<'a, Result<Node, StartError>> {
     Box::pin(async move {
         let blocking = environment.blocking();
@@ -120,6 +142,7 @@ fn start<'a>(
             metrics: &metrics,
             status,
             peer_port,
+            supported,
         };
         let Storage { description, binding, is_member, wal, voter_target, peers, archived_entries } =
             opener.open().await?;
@@ -202,7 +225,8 @@ fn start<'a>(
                 Arc::clone(&metrics),
             )
         });
-        let local = LocalNode {
+        let pinned = directory.pinned_level()?;
+        let local = Arc::new(LocalNode {
             settings: settings(config, is_member),
             shards: ShardMap::new(description.shards, shards),
             description,
@@ -218,8 +242,9 @@ fn start<'a>(
             archive,
             metrics,
             closing,
-        };
-        let node = wiring::assemble(local, peers, voter_target, tokens, tasks, config);
+        });
+        let pin = LevelPin::new(Arc::clone(&local), supported, pinned);
+        let node = wiring::assemble(local, pin, peers, voter_target, tokens, tasks, config);
         wiring::activate(&node, port, is_member, age, config).await?;
         Ok(node)
     })
@@ -345,7 +370,12 @@ mod tests {
     }
 
     async fn node_on(disk: &SimDisk) -> Node {
+        node_at_level(disk, None).await
+    }
+
+    async fn node_at_level(disk: &SimDisk, level: Option<u16>) -> Node {
         let mut config = Config::default();
+        config.cluster.level = level;
         config.node.data = "/data".into();
         config.cluster.shards = Some(1);
         config.wal.segment_size = bytesize::ByteSize::mib(1);
@@ -400,6 +430,40 @@ mod tests {
         };
         let (purged, ()) = tokio::join!(meta.purge(last), appended);
         purged.unwrap();
+    }
+
+    /// `SetLevel` is the one operation of level 2, so it stands for a feature here.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn operation_above_the_active_level_is_rejected() {
+        use duramen_replication::shard::{Job, NotProposed, Waiter};
+        use duramen_types::{ControlOp, Entry, EntryBody, EntryHead, HybridTime};
+
+        let op = ControlOp::SetLevel(FeatureLevel::NEWEST);
+        let stream =
+            duramen_api::StreamRef { tenant: "default".parse().unwrap(), name: "s".parse().unwrap() };
+        let request =
+            async |node: &Node| node.catalog().control(node.0.local.shards.meta(), op.clone(), &stream).await;
+        request(&node().await).await.expect("a new node starts at the newest level");
+
+        let node = node_at_level(&SimDisk::new(1), Some(1)).await;
+        let error = request(&node).await.unwrap_err();
+        assert!(
+            error.code == duramen_api::Code::InvalidArgument && error.message.contains("finalize"),
+            "{error}"
+        );
+        let (sender, outcome) = tokio::sync::oneshot::channel();
+        let entry =
+            Entry::new(EntryHead { time: HybridTime::from_micros(1), body: EntryBody::Control(op.clone()) });
+        node.0.local.shards.meta().submit(Job::Foreign(
+            entry,
+            duramen_wal::Keep::All,
+            Waiter::for_outcome(sender),
+        ));
+        assert!(matches!(outcome.await, Ok(Err(NotProposed::Refused(_)))), "a forwarded entry was accepted");
+        assert_eq!(node.feature_levels().active, FeatureLevel::BASE);
+
+        assert_eq!(node.finalize().await.unwrap().restore_point, None);
+        request(&node).await.unwrap();
     }
 
     #[test]

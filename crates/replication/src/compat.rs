@@ -16,15 +16,47 @@ pub mod peers {
     use std::time::Duration;
 
     use bytes::Bytes;
-    use duramen_types::{Index, ShardId};
+    use duramen_types::{ClusterId, DecodeError, HybridTime, Index, ShardId};
     use tokio::sync::OwnedSemaphorePermit;
 
+    use crate::peers::{
+        Envelope, Hello, Levels, MessageKind, Peer, Peers, ReplicaId, Transport, send_anonymously,
+    };
     pub use crate::peers::{
         KnownPeer as Known, LocalIdentity as Me, PeerResponse as Answer, PeerStatus as Greeting,
         ReplicaReport as Report, RequestHandler as Answers, RequestKind as Kind, RpcError as Failed,
         UNREACHABLE_AFTER as AWAY_AFTER, encode_response as encode_answer,
     };
-    use crate::peers::{Peer, Peers, ReplicaId, Transport, send_anonymously};
+
+    /// An [`Envelope`] with one of the request types of 0.2.0.
+    #[derive(Debug)]
+    pub struct Request {
+        pub kind: Kind,
+        pub cluster: Option<ClusterId>,
+        pub to: u64,
+        pub from: u64,
+        pub time: HybridTime,
+        pub body: Bytes,
+    }
+
+    impl Request {
+        pub fn encode(&self) -> Bytes {
+            let &Self { kind, cluster, to, from, time, ref body } = self;
+            Envelope { kind: kind.into(), cluster, to, from, time, body: body.clone() }.encode()
+        }
+
+        pub fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
+            match Envelope::decode(bytes)? {
+                Envelope { kind: MessageKind::Released(kind), cluster, to, from, time, body } => {
+                    Ok(Self { kind, cluster, to, from, time, body })
+                }
+                other => Err(DecodeError::invalid(
+                    "peer message",
+                    format!("unknown request kind {:?}", other.kind),
+                )),
+            }
+        }
+    }
 
     pub const fn joined(index: u64) -> u64 {
         ReplicaId::joined_at(Index::new(index)).get()
@@ -40,7 +72,7 @@ pub mod peers {
         kind: Kind,
         limit: Duration,
     ) -> Result<Bytes, Failed> {
-        send_anonymously(transport, address, kind, Greeting::default().encode(), limit).await
+        send_anonymously(transport, address, kind.into(), Greeting::default().encode(), limit).await
     }
 
     #[doc(hidden)]
@@ -70,11 +102,13 @@ pub mod peers {
             greeting: Bytes,
             limit: Duration,
         ) -> Result<Greeting, Failed> {
-            self.exchange_status(address, greeting, limit).await
+            let status = Greeting::decode(&greeting).map_err(|error| Failed::Unsent(error.to_string()))?;
+            let own = Hello { status, levels: Levels::default() };
+            Ok(self.exchange_status(address, &own, limit).await?.status)
         }
 
         pub fn met(&self, greeting: Arc<Greeting>, at: Option<&str>) -> Result<(), String> {
-            self.record_status(greeting, at).map_err(|conflict| conflict.to_string())
+            self.record_status(greeting, Levels::default(), at).map_err(|conflict| conflict.to_string())
         }
 
         pub fn heard_of(&self, peer: &Known) {

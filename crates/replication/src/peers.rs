@@ -4,6 +4,7 @@ mod fence;
 #[cfg(test)]
 mod golden;
 mod heartbeats;
+mod hello;
 mod message;
 mod replica_id;
 mod status;
@@ -18,7 +19,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use duramen_types::{ClusterId, DecodeError, HybridTime, Index, ShardId};
+use duramen_types::{ClusterId, DecodeError, FeatureLevel, HybridTime, Index, ShardId};
 use futures::future::BoxFuture;
 use parking_lot::RwLock;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -30,11 +31,12 @@ use crate::time::HybridClock;
 pub use crate::compat::peers::*;
 pub use fence::{Fence, REPLACE_ADVICE, SALVAGE_ADVICE};
 pub use heartbeats::{bundle, unbundle};
+pub use hello::{Hello, Levels};
 pub use message::{Message, ShardMessage, ShardRpc, decode_number, encode_number};
 pub use replica_id::ReplicaId;
 pub use status::{KnownPeer, PeerStatus, ReplicaReport};
 pub use tcp::Tcp;
-pub use wire::{PeerResponse, Request, RequestKind, decode_response, encode_response};
+pub use wire::{Envelope, MessageKind, PeerResponse, RequestKind, decode_response, encode_response};
 
 /// A node that has been silent for this long counts as unreachable.
 pub const UNREACHABLE_AFTER: Duration = Duration::from_secs(5);
@@ -131,6 +133,8 @@ pub struct Peer {
     pub kept: Vec<u64>,
     /// Total bytes of the requests that this process has sent to the peer.
     pub sent: u64,
+    /// The feature levels that came with `greeting`.
+    levels: Levels,
     /// When the peer last made a request after which it waits for a commit.
     awaited: Option<Duration>,
     catching_up: Option<Arc<Semaphore>>,
@@ -223,7 +227,7 @@ impl Peers {
     pub(crate) async fn send_encoded(
         &self,
         replica: ReplicaId,
-        kind: RequestKind,
+        kind: impl Into<MessageKind>,
         body: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, RpcError> {
@@ -239,21 +243,21 @@ impl Peers {
                 return Err(RpcError::Unsent(format!("no status has been received from node {replica} yet")));
             }
         };
-        self.send_to_address(&address, Some(replica), kind, body, timeout).await
+        self.send_to_address(&address, Some(replica), kind.into(), body, timeout).await
     }
 
     async fn send_to_address(
         &self,
         address: &str,
         to: Option<ReplicaId>,
-        kind: RequestKind,
+        kind: MessageKind,
         body: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, RpcError> {
         if let Some(reason) = self.barred.get() {
             return Err(RpcError::Unsent(reason.clone()));
         }
-        let request = Request {
+        let request = Envelope {
             kind,
             cluster: Some(self.me.cluster),
             to: to.map_or(0, ReplicaId::get),
@@ -266,25 +270,30 @@ impl Peers {
         response.map_err(RpcError::Refused)
     }
 
-    /// Sends this node's encoded status to `address`, and returns the status of the node there.
+    /// Sends this node's status to `address`, and returns the status of the node there.
     pub async fn exchange_status(
         &self,
         address: &str,
-        own: Bytes,
+        own: &Hello,
         timeout: Duration,
-    ) -> Result<PeerStatus, RpcError> {
+    ) -> Result<Hello, RpcError> {
         let expected =
             self.known.read().iter().find(|(_, peer)| peer.address == address).map(|(replica, _)| *replica);
-        let response = self.send_to_address(address, expected, RequestKind::Greet, own, timeout).await?;
-        let status = PeerStatus::decode(&response).map_err(|error| undecodable_response(address, &error))?;
-        if status.process == self.me.process {
+        let send = |kind, body| self.send_to_address(address, expected, kind, body, timeout);
+        let other = hello::exchange(address, own, send).await?;
+        if other.status.process == self.me.process {
             address.clone_into(&mut self.address.write());
         }
-        Ok(status)
+        Ok(other)
     }
 
     /// Records the status of a peer. `at` is the address at which it responded, if this node asked.
-    pub fn record_status(&self, status: Arc<PeerStatus>, at: Option<&str>) -> Result<(), AddressConflict> {
+    pub fn record_status(
+        &self,
+        status: Arc<PeerStatus>,
+        levels: Levels,
+        at: Option<&str>,
+    ) -> Result<(), AddressConflict> {
         status.known.iter().for_each(|known| self.merge(known));
         let replica = status.id();
         let mut known = self.known.write();
@@ -305,6 +314,7 @@ impl Peers {
             tracing::info!(node = replica.number(), address = peer.address, "a peer is reachable again");
         }
         peer.advance_kept(status.reports.iter().map(|report| report.kept));
+        peer.levels = if is_other_process { levels } else { peer.levels.merged(levels) };
         (peer.heard, peer.greeting) = (Some(self.clock.wall().monotonic()), Some(status));
         Ok(())
     }
@@ -381,6 +391,11 @@ impl Peers {
         self.known.read().get(&replica)?.greeting.clone()
     }
 
+    /// The feature levels in the latest status of a peer.
+    pub fn levels_of(&self, replica: ReplicaId) -> Option<Levels> {
+        self.known.read().get(&replica).filter(|peer| peer.greeting.is_some()).map(|peer| peer.levels)
+    }
+
     /// A copy of what is known about every peer.
     pub fn table(&self) -> BTreeMap<ReplicaId, Peer> {
         self.known.read().clone()
@@ -403,6 +418,18 @@ fn undecodable_response(address: &str, error: &DecodeError) -> RpcError {
     RpcError::Lost(format!("cannot decode the response from {address}: {error}"))
 }
 
+/// Requests the status of the node at `address`, on behalf of a node that belongs to no cluster yet.
+pub async fn request_status(
+    transport: &dyn Transport,
+    address: &str,
+    supported: FeatureLevel,
+    timeout: Duration,
+) -> Result<Hello, RpcError> {
+    let own = Hello { status: PeerStatus::default(), levels: Levels { supported, ..Levels::default() } };
+    hello::exchange(address, &own, |kind, body| send_anonymously(transport, address, kind, body, timeout))
+        .await
+}
+
 /// Sends a request on behalf of a node that belongs to no cluster yet, and returns the body of the response.
 pub async fn send_before_joining(
     transport: &dyn Transport,
@@ -417,11 +444,11 @@ pub async fn send_before_joining(
 pub(crate) async fn send_anonymously(
     transport: &dyn Transport,
     address: &str,
-    kind: RequestKind,
+    kind: MessageKind,
     body: Bytes,
     timeout: Duration,
 ) -> Result<Bytes, RpcError> {
-    let request = Request { kind, cluster: None, to: 0, from: 0, time: HybridTime::ZERO, body };
+    let request = Envelope { kind, cluster: None, to: 0, from: 0, time: HybridTime::ZERO, body };
     round_trip(transport, address, &request, timeout).await?.1.map_err(RpcError::Refused)
 }
 
@@ -429,7 +456,7 @@ pub(crate) async fn send_anonymously(
 async fn round_trip(
     transport: &dyn Transport,
     address: &str,
-    request: &Request,
+    request: &Envelope,
     timeout: Duration,
 ) -> Result<(HybridTime, PeerResponse), RpcError> {
     let response = transport.send(address, request.encode(), timeout).await?;

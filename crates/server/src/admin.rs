@@ -14,7 +14,8 @@ use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json, Router};
 use duramen_api::status::{
-    AcceptedTailLoss, ArchiveStatus, ClusterReport, ClusterStatus, Condition, Health, Status, WindowStatus,
+    AcceptedTailLoss, ArchiveStatus, ClusterReport, ClusterStatus, Condition, Finalization, Health, Status,
+    WindowStatus,
 };
 use duramen_node::access::Guard;
 use serde::Serialize;
@@ -117,6 +118,14 @@ async fn cluster(Extension(guard): Extension<Guard>) -> Result<Json<ClusterRepor
 
 async fn accept_tail_loss(Extension(guard): Extension<Guard>) -> Result<Json<AcceptedTailLoss>, HttpError> {
     Ok(Json(guard.accept_tail_loss().await?))
+}
+
+async fn finalize(Extension(guard): Extension<Guard>) -> Result<Json<Finalization>, HttpError> {
+    Ok(Json(guard.finalize().await?))
+}
+
+async fn check_finalize(Extension(guard): Extension<Guard>) -> Result<Json<Finalization>, HttpError> {
+    Ok(Json(guard.check_finalize().await?))
 }
 
 async fn config(Extension(guard): Extension<Guard>) -> Result<impl IntoResponse, HttpError> {

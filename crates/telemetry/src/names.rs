@@ -60,6 +60,13 @@ metrics! {
     BUILD_INFO = "duramen_build_info", MetricType::Gauge, "",
         [("version", "the release"), ("commit", "the source commit")],
         "Always 1. The labels identify the running build.";
+    LEVEL_ACTIVE = "duramen_feature_level_active", MetricType::Gauge, "", [],
+        "The feature level whose formats and operations the cluster uses.";
+    LEVEL_AVAILABLE = "duramen_feature_level_available", MetricType::Gauge, "", [],
+        "The highest feature level that every node supports. If it is above the active level, \
+         `duramenctl cluster finalize` activates it.";
+    LEVEL_PINNED = "duramen_feature_level_pinned", MetricType::Gauge, "", [],
+        "The feature level that a release must support to open this node's data directory.";
 
     APPENDS = "duramen_appends_total", MetricType::Counter, "", [ACK],
         "Acknowledged appends, including duplicates.";

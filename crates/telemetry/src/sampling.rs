@@ -72,6 +72,9 @@ pub struct Observed {
     open_files: Gauge,
     open_files_limit: Gauge,
     disk_size: Gauge,
+    level_active: Gauge,
+    level_available: Gauge,
+    level_pinned: Gauge,
     wal_reads: [Counter; 2],
     local_damage: Counter,
     failing: Gauge,
@@ -111,6 +114,9 @@ impl Observed {
             open_files: registry.gauge(names::PROCESS_FILES, &[]),
             open_files_limit: registry.gauge(names::PROCESS_FILES_LIMIT, &[]),
             disk_size: registry.gauge(names::DISK_SIZE, &[]),
+            level_active: registry.gauge(names::LEVEL_ACTIVE, &[]),
+            level_available: registry.gauge(names::LEVEL_AVAILABLE, &[]),
+            level_pinned: registry.gauge(names::LEVEL_PINNED, &[]),
             wal_reads: ["memory", "file"].map(|source| registry.counter(names::WAL_READS, &[source])),
             local_damage: registry.counter(names::LOCAL_DAMAGE, &[]),
             failing: registry.gauge(names::ARCHIVE_FAILING, &[]),
@@ -203,6 +209,13 @@ impl Observed {
         exposition::write(text, names::CLUSTER_EXPECTED, of.map(|of| number(of.expected)));
         exposition::write(text, names::CLUSTER_POSSIBLY_LOST, of.map(|of| number(of.possibly_lost)));
         exposition::write(text, names::CLUSTER_VOTERS, of.map(|of| number(of.voters)));
+    }
+
+    /// Sets the cluster's active and available feature levels, and this node's pinned level.
+    pub fn feature_levels(&self, active: u16, available: u16, pinned: u16) {
+        self.level_active.set(active);
+        self.level_available.set(available);
+        self.level_pinned.set(pinned);
     }
 
     /// Sets the size of the data directory's file system.

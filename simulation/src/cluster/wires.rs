@@ -7,7 +7,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use bytes::Bytes;
-use duramen_replication::peers::{Answers, Failed, Kind, Network, Port, Request, Transport};
+use duramen_replication::peers::{Answers, Envelope, Failed, Kind, Network, Port, Transport};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -188,7 +188,7 @@ impl Wires {
         // node never resends a proposal that is unsafe to retry.
         if let Payload::Request(request) = &message.payload
             && inner.random.random_ratio(repeated, 1000)
-            && Request::decode(request).is_ok_and(|request| request.kind != Kind::Propose)
+            && Envelope::decode(request).is_ok_and(|request| request.kind != Kind::Propose.into())
         {
             let (from, to) = (message.from.clone(), message.to.clone());
             inner.post(Message {

@@ -463,7 +463,7 @@ fn node_json_corrupt() -> Result<Harness> {
     let mut harness = three_nodes()?;
     let cluster = &mut harness.cluster;
     // Each is one flipped bit.
-    for (at, old, new) in [(0, "\"format_version\": 2", "\"format_version\": 0"), (1, "{", "z")] {
+    for (at, old, new) in [(0, "\"format_version\": 3", "\"format_version\": 1"), (1, "{", "z")] {
         edit_node_json(cluster, at, old, new)?;
         wait_for_rejoin(cluster, at)?;
     }

@@ -10,6 +10,7 @@ use anyhow::{Context as _, Result, ensure};
 use duramen_tests::{
     Deadline, NodeSettings, Process, Tool, agent, free_addresses, programs, released_programs,
 };
+use duramen_types::FeatureLevel;
 use serde_json::Value;
 
 use crate::cluster::Cluster;
@@ -72,7 +73,15 @@ fn read(cluster: &Cluster, at: usize) -> Result<String> {
 
 /// Returns a cluster whose three nodes are all down, and in which only the first two have [`LAST_RECORD`].
 fn acknowledged_by_two() -> Result<Cluster> {
-    let mut cluster = Cluster::with(|settings| settings.set("archive.segment_age", "10m"))?;
+    acknowledged_by_two_at(FeatureLevel::NEWEST)
+}
+
+fn acknowledged_by_two_at(level: FeatureLevel) -> Result<Cluster> {
+    let mut cluster = Cluster::with(|settings| {
+        settings.set("archive.segment_age", "10m").set("cluster.level", &level.to_string())
+    })?;
+    // Release 0.2.0 doesn't know the setting.
+    cluster.settings = cluster.settings.into_iter().map(|settings| settings.unset("cluster.level")).collect();
     append(&cluster, 0, "first")?;
     cluster.nodes[2].terminate()?;
     append(&cluster, 0, LAST_RECORD)?;
@@ -167,7 +176,7 @@ fn accept_tail_loss_resumes_and_is_audited() -> Result<()> {
 #[test]
 fn ignored_node_keeps_its_records_among_nodes_of_0_2_0() -> Result<()> {
     let Some(release) = released_programs()? else { return Ok(()) };
-    let cluster = acknowledged_by_two()?;
+    let cluster = acknowledged_by_two_at(FeatureLevel::BASE)?;
     cut_wal_tail(&cluster)?;
     let old = |at: usize| cluster.settings[at].clone().program(&release.duramen);
     let (mut suspect, _stale) = (UnreadyNode::spawn(&cluster.settings[0])?, UnreadyNode::spawn(&old(2))?);

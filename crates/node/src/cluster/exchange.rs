@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_replication::peers::{PeerStatus, Peers, ReplicaId, RpcError, UNREACHABLE_AFTER};
+use duramen_replication::peers::{Hello, Levels, PeerStatus, Peers, ReplicaId, RpcError, UNREACHABLE_AFTER};
 use duramen_replication::time::PeerClocks;
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
@@ -15,6 +15,7 @@ use super::roster::Roster;
 use super::self_check::SelfCheck;
 use crate::corruption::Corruption;
 use crate::local::LocalNode;
+use crate::pin::LevelPin;
 
 /// A node that has no replica is forgotten after this much silence.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
@@ -44,6 +45,7 @@ pub(super) struct StatusExchange {
     roster: Arc<Roster>,
     self_check: Arc<SelfCheck>,
     corruption: Arc<Corruption>,
+    pin: Arc<LevelPin>,
     /// `node.zone`, or empty.
     pub(super) zone: String,
     /// Why the last request was rejected, by address.
@@ -60,6 +62,7 @@ impl StatusExchange {
         roster: Arc<Roster>,
         self_check: Arc<SelfCheck>,
         corruption: Arc<Corruption>,
+        pin: Arc<LevelPin>,
         zone: String,
     ) -> Self {
         Self {
@@ -68,6 +71,7 @@ impl StatusExchange {
             roster,
             self_check,
             corruption,
+            pin,
             zone,
             rejections: Mutex::default(),
             clocks: Mutex::default(),
@@ -86,10 +90,10 @@ impl StatusExchange {
         }
     }
 
-    fn own_status(&self) -> PeerStatus {
+    fn own_status(&self) -> Hello {
         let (me, description) = (&self.peers.me, &self.local.description);
         let reaches = self.self_check.responded().into_iter().map(ReplicaId::get).collect();
-        PeerStatus {
+        let status = PeerStatus {
             cluster: Some(me.cluster),
             replica: me.replica,
             address: self.peers.address(),
@@ -114,11 +118,12 @@ impl StatusExchange {
             reports: self.local.shards.all().iter().map(|shard| shard.report()).collect(),
             known: self.roster.known(),
             reaches,
-        }
+        };
+        Hello { status, levels: self.pin.levels() }
     }
 
-    /// Exchanges the status with every peer, and waits for their responses.
-    pub(super) fn run_once(&self) -> BoxFuture<'_, ()> {
+    /// Exchanges the status with every peer, and waits for their responses. Returns the nodes that responded.
+    pub(super) fn run_once(&self) -> BoxFuture<'_, Vec<ReplicaId>> {
         Box::pin(async move {
             let (peers, holders) = (&self.peers, self.local.shards.replica_holders());
             let mut addresses: BTreeSet<String> = self.roster.expected.iter().cloned().collect();
@@ -129,19 +134,19 @@ impl StatusExchange {
                 addresses.insert(peer.address);
             }
             addresses.retain(|address| !address.is_empty() && *address != peers.address());
-            let status = self.own_status().encode();
+            let own = self.own_status();
             let responses = Mutex::new(BTreeMap::new());
             let rejections = addresses.into_iter().map(async |address| {
                 let (sent, sent_at) = (self.local.wall_time(), self.local.uptime());
-                let rejection = match peers.exchange_status(&address, status.clone(), STATUS_TIMEOUT).await {
-                    Ok(other) if other.id() == peers.id() => {
+                let rejection = match peers.exchange_status(&address, &own, STATUS_TIMEOUT).await {
+                    Ok(Hello { status: other, .. }) if other.id() == peers.id() => {
                         self.self_check.check_original(&other, &address).err()
                     }
-                    Ok(other) => {
+                    Ok(Hello { status: other, levels }) => {
                         self.self_check.record_clock(other.id(), sent..self.local.wall_time(), other.wall);
                         responses.lock().insert(other.id(), other.reachable().collect());
                         let round_trip = self.local.uptime().saturating_sub(sent_at);
-                        self.accept_status(other, Some((&address, round_trip))).err()
+                        self.accept_status(other, levels, Some((&address, round_trip))).await.err()
                     }
                     Err(RpcError::Refused(reason)) => Some(Rejection::ByPeer(reason)),
                     Err(error) => {
@@ -152,7 +157,8 @@ impl StatusExchange {
                 Some((address, rejection?.to_string()))
             });
             let rejections = join_all(rejections).await;
-            self.self_check.record_responses(&responses.into_inner());
+            let responses = responses.into_inner();
+            self.self_check.record_responses(&responses);
             self.update_clock_bounds();
             let (removal, meta) = (removal_message(peers.id()), self.local.shards.meta());
             // A deposed leader doesn't know the members that joined after its term, so only the current leader is believed.
@@ -166,17 +172,21 @@ impl StatusExchange {
                 .any(|(address, reason)| *reason == removal && is_believed(address));
             self.self_check.set_removed(is_removed);
             // Just after a restart, peers may still reject this process because they heard from the previous one recently.
-            if self.local.uptime() < UNREACHABLE_AFTER {
-                return;
+            if self.local.uptime() >= UNREACHABLE_AFTER {
+                self.log_new_rejections(rejections.into_iter().flatten().collect());
             }
-            let mut logged = self.rejections.lock();
-            for (address, reason) in
-                rejections.iter().flatten().filter(|(address, reason)| logged.get(address) != Some(reason))
-            {
-                tracing::error!(%address, reason, "the handshake with a peer was rejected");
-            }
-            *logged = rejections.into_iter().flatten().collect();
+            responses.into_keys().collect()
         })
+    }
+
+    fn log_new_rejections(&self, rejections: BTreeMap<String, String>) {
+        let mut logged = self.rejections.lock();
+        for (address, reason) in
+            rejections.iter().filter(|(address, reason)| logged.get(*address) != Some(reason))
+        {
+            tracing::error!(%address, reason, "the handshake with a peer was rejected");
+        }
+        *logged = rejections;
     }
 
     fn update_clock_bounds(&self) {
@@ -187,12 +197,17 @@ impl StatusExchange {
     }
 
     /// Responds to a peer's status with this node's.
-    pub(super) fn respond(&self, other: PeerStatus) -> Result<PeerStatus, Rejection> {
+    pub(super) async fn respond(&self, Hello { status: other, levels }: Hello) -> Result<Hello, Rejection> {
+        // A member of an older release may stay until the level is active. A new node could never be added.
+        let required = if other.cluster.is_some() { self.pin.levels().active } else { self.pin.pinned() };
+        if levels.supported < required {
+            return Err(Rejection::OldSender(required));
+        }
         if other.cluster.is_some() && other.id() != self.peers.id() {
             let (meta, replica) = (self.local.shards.meta(), other.id());
             let was_removed =
                 !other.is_new && meta.is_leader() && !meta.replica_set().replicas.contains(&replica);
-            self.accept_status(other, None)?;
+            self.accept_status(other, levels, None).await?;
             if was_removed {
                 return Err(Rejection::Removed(replica));
             }
@@ -201,7 +216,12 @@ impl StatusExchange {
     }
 
     /// Processes a peer's status. If it was a response, `response` has the peer's address and the round-trip time.
-    fn accept_status(&self, other: PeerStatus, response: Option<(&str, Duration)>) -> Result<(), Rejection> {
+    async fn accept_status(
+        &self,
+        other: PeerStatus,
+        levels: Levels,
+        response: Option<(&str, Duration)>,
+    ) -> Result<(), Rejection> {
         let (this, (at, round_trip)) = (self.peers.id(), response.unzip());
         if let Some((ours, theirs)) =
             self.local.description.archive.zip(other.archive).filter(|(ours, theirs)| ours != theirs)
@@ -217,15 +237,27 @@ impl StatusExchange {
                 theirs: other.shards,
             });
         }
+        self.follow_levels(levels).await?;
         self.self_check.check_up_to_date(&other)?;
         // Before the first vote is exchanged with the peer: no leader stamps without the clocks of its majority.
         let now = self.local.clock.wall().monotonic();
         self.clocks.lock().record(other.id(), other.process, other.wall, round_trip, now);
         self.update_clock_bounds();
         let other = Arc::new(other);
-        self.peers.record_status(Arc::clone(&other), at)?;
+        self.peers.record_status(Arc::clone(&other), levels, at)?;
         self.local.archive.iter().for_each(|archive| archive.hear_closed(&other.closed));
         self.self_check.compare_histories(&other);
         Ok(())
+    }
+
+    /// Makes sure that no entry flows between this node and a peer unless both are pinned at its feature level.
+    async fn follow_levels(&self, other: Levels) -> Result<(), Rejection> {
+        let active = self.pin.levels().active;
+        if other.supported < active {
+            return Err(Rejection::OldPeer(active));
+        }
+        // A pinned leader adds only pinned nodes. A member keeps its own pin, so that it can be rolled back until `finalize` reaches it.
+        let required = if self.roster.has_joined() { other.active } else { other.pinned };
+        Ok(self.pin.raise(required).await?)
     }
 }

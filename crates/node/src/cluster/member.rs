@@ -9,6 +9,7 @@ use duramen_replication::shard::BEATS;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::activation::Activation;
 use super::bootstrap::VoterTarget;
 use super::exchange::StatusExchange;
 use super::leadership::Leadership;
@@ -19,6 +20,7 @@ use super::tail_recovery::TailRecovery;
 use super::{INTERVAL, STARTUP_INTERVAL};
 use crate::corruption::Corruption;
 use crate::local::LocalNode;
+use crate::pin::LevelPin;
 
 #[derive(Debug)]
 pub(super) struct Member {
@@ -40,6 +42,7 @@ impl Member {
     pub(super) fn new(
         local: &Arc<LocalNode>,
         corruption: &Arc<Corruption>,
+        pin: &Arc<LevelPin>,
         peers: Arc<Peers>,
         stored: StoredRoster,
         voter_target: VoterTarget,
@@ -62,6 +65,7 @@ impl Member {
             roster.clone(),
             self_check.clone(),
             corruption.clone(),
+            pin.clone(),
             zone,
         ));
         Self {
@@ -72,7 +76,13 @@ impl Member {
                 exchange.clone(),
                 config.cluster.spread_leaders,
             ),
-            membership: Membership::new(local.clone(), peers.clone(), roster.clone(), self_check.clone()),
+            membership: Membership::new(
+                local.clone(),
+                peers.clone(),
+                roster.clone(),
+                self_check.clone(),
+                pin.clone(),
+            ),
             local,
             peers,
             roster,
@@ -85,7 +95,7 @@ impl Member {
     }
 
     /// Sends heartbeats until it is dropped, and runs the periodic jobs until the node shuts down.
-    pub(super) async fn run<F: Future>(&self, rescue_windows: impl Fn() -> F) {
+    pub(super) async fn run<F: Future>(&self, activation: &Activation, rescue_windows: impl Fn() -> F) {
         // Separate loops, because a membership change waits for a majority and a file for the disk, and neither may delay the others.
         futures::join!(
             self.send_heartbeats(),
@@ -95,7 +105,10 @@ impl Member {
             self.repeat(|| self.roster.save()),
             self.repeat(|| self.leadership.rebalance()),
             self.repeat(rescue_windows),
-            self.repeat(|| self.membership.reconcile()),
+            self.repeat(|| async {
+                self.membership.reconcile().await;
+                activation.run_once().await;
+            }),
         );
     }
 

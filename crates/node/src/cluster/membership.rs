@@ -12,6 +12,7 @@ use futures::future::join_all;
 use super::roster::Roster;
 use super::self_check::SelfCheck;
 use crate::local::LocalNode;
+use crate::pin::LevelPin;
 
 /// A new node at the address of a member replaces that member once it has been unreachable for this long.
 const REPLACED_AFTER: Duration = Duration::from_secs(15);
@@ -23,6 +24,7 @@ pub(super) struct Membership {
     peers: Arc<Peers>,
     roster: Arc<Roster>,
     self_check: Arc<SelfCheck>,
+    pin: Arc<LevelPin>,
 }
 
 impl Membership {
@@ -31,8 +33,9 @@ impl Membership {
         peers: Arc<Peers>,
         roster: Arc<Roster>,
         self_check: Arc<SelfCheck>,
+        pin: Arc<LevelPin>,
     ) -> Self {
-        Self { local, peers, roster, self_check }
+        Self { local, peers, roster, self_check, pin }
     }
 
     /// Updates the membership of the shards that this node leads. Shard 0 follows the nodes that are present, and the others follow shard
@@ -151,6 +154,16 @@ impl Membership {
             shard.remove_learners(learners).await?;
         }
         for replica in target.replicas.difference(&now.replicas) {
+            // The pin decides, because this leader may hold a `SetLevel` that it has not applied yet.
+            if shard.id == ShardId::META
+                && self.peers.levels_of(*replica).unwrap_or_default().pinned < self.pin.pinned()
+            {
+                tracing::debug!(
+                    node = replica.number(),
+                    "not adding a node until it is pinned at this node's feature level"
+                );
+                continue;
+            }
             self.become_member().await?;
             tracing::info!(shard = %shard.id, node = replica.number(), "adding a replica as a learner");
             // Shard 0 is small, and its log tells the new node of the others.

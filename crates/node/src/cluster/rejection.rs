@@ -2,7 +2,9 @@
 
 use duramen_replication::peers::{AddressConflict, ReplicaId};
 use duramen_replication::shard::{self, NotProposed};
-use duramen_types::{ArchiveId, ClusterId, DecodeError, ShardId};
+use duramen_types::{ArchiveId, ClusterId, DecodeError, FeatureLevel, ShardId};
+
+use crate::pin::PinError;
 
 /// It travels as text.
 #[derive(Debug, thiserror::Error)]
@@ -44,7 +46,18 @@ pub(super) enum Rejection {
         "the node at {0} has the same node number, so its data directory is a copy of this node's; stop that node"
     )]
     Copy(String),
-
+    #[error(
+        "the cluster requires feature level {0}, which the release on the other node doesn't support; install {releases} there",
+        releases = .0.releases()
+    )]
+    OldPeer(FeatureLevel),
+    #[error(
+        "the cluster requires feature level {0}, which your release doesn't support; install {releases} on this node",
+        releases = .0.releases()
+    )]
+    OldSender(FeatureLevel),
+    #[error(transparent)]
+    Pin(#[from] PinError),
     #[error("{}", removal_message(*.0))]
     Removed(ReplicaId),
     #[error(transparent)]

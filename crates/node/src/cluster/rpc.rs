@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use duramen_replication::peers::{
-    KnownPeer, Message, PeerStatus, ReplicaId, Request, RequestHandler, RequestKind, ShardMessage, ShardRpc,
-    bundle, encode_number, encode_response,
+    Envelope, Hello, KnownPeer, Levels, Message, MessageKind, ReplicaId, RequestHandler, RequestKind,
+    ShardMessage, ShardRpc, bundle, encode_number, encode_response,
 };
 use duramen_replication::shard::{BEATS, Job, StateLoader, Waiter, is_leadership_transfer};
+use duramen_types::FeatureLevel;
 use duramen_wal::Keep;
 use futures::future::{BoxFuture, join_all};
 use tokio::sync::oneshot;
@@ -40,7 +41,13 @@ impl RequestHandler for RpcHandler {
     fn answer(&self, request: Bytes) -> BoxFuture<'static, Bytes> {
         let handler = Arc::clone(&self.0);
         Box::pin(async move {
-            let response = match (&handler.cluster.member, Request::decode(&request)) {
+            let response = match (&handler.cluster.member, Envelope::decode(&request)) {
+                (_, Ok(request)) if !handler.knows(request.kind) => Err(Rejection::UnknownRequest),
+                // The sender takes a rejected `Hello` for a sign of an older release.
+                (Some(member), Ok(request)) if request.kind == MessageKind::Hello => {
+                    let response = handler.handle(member, request).await;
+                    Ok(response.unwrap_or_else(|rejection| Hello::encode_rejection(rejection.to_string())))
+                }
                 (Some(member), Ok(request)) => handler.handle(member, request).await,
                 (_, Err(error)) => Err(error.into()),
                 (None, _) => Err(Rejection::NoCluster),
@@ -51,15 +58,25 @@ impl RequestHandler for RpcHandler {
 }
 
 impl Handler {
-    async fn handle(&self, member: &Member, request: Request) -> Response {
+    /// A node that stands in for release 0.2.0 knows only the requests of that release.
+    fn knows(&self, kind: MessageKind) -> bool {
+        matches!(kind, MessageKind::Released(_)) || self.cluster.pin.supported() > FeatureLevel::BASE
+    }
+
+    async fn handle(&self, member: &Member, request: Envelope) -> Response {
         self.check_envelope(member, &request)?;
         let from = request.sender();
-        let Request { kind, cluster, time, body, .. } = request;
+        let Envelope { kind, cluster, time, body, .. } = request;
         if cluster.is_some() {
             self.local.clock.adopt(time);
         }
         match Message::decode(kind, body)? {
-            Message::Status(status) => Self::exchange_status(member, *status).await,
+            Message::Hello(hello) => Ok(Self::exchange_status(member, *hello).await?.encode()),
+            Message::Status(status) => {
+                let hello = Hello { status: *status, levels: Levels::default() };
+                Ok(Self::exchange_status(member, hello).await?.status.encode())
+            }
+            Message::Pin(level) => Ok(self.cluster.pin.raise(level).await.map(|()| Bytes::new())?),
             Message::Enrol => self.enrol().await.map(|id| encode_number(id.get())),
             Message::RequestUpload(shard) => {
                 self.local.archive.iter().for_each(|archive| archive.request_cut(shard));
@@ -105,8 +122,8 @@ impl Handler {
     }
 
     /// Checks that the request is for this node and from its cluster, or from a node that wants to join it.
-    fn check_envelope(&self, member: &Member, request: &Request) -> Result<(), Rejection> {
-        let (me, &Request { kind, cluster, .. }) = (&member.peers.me, request);
+    fn check_envelope(&self, member: &Member, request: &Envelope) -> Result<(), Rejection> {
+        let (me, &Envelope { kind, cluster, .. }) = (&member.peers.me, request);
         if member.peers.barred.get().is_some() {
             return Err(Rejection::Exiting);
         }
@@ -116,20 +133,20 @@ impl Handler {
             }
             return Err(Rejection::OtherCluster { ours: me.cluster, theirs });
         }
-        if cluster.is_none() && !matches!(kind, RequestKind::Greet | RequestKind::Enrol) {
+        if cluster.is_none() && !kind.is_status() && kind != RequestKind::Enrol.into() {
             return Err(Rejection::NotAMember);
         }
         match request.recipient() {
-            Some(addressed) if addressed != me.id() && kind != RequestKind::Greet => {
+            Some(addressed) if addressed != me.id() && !kind.is_status() => {
                 Err(Rejection::OtherNode { this: me.id(), addressed })
             }
             _ => Ok(()),
         }
     }
 
-    async fn exchange_status(member: &Member, status: PeerStatus) -> Response {
-        let has_exclusion = status.known.iter().any(KnownPeer::is_excluded);
-        let response = member.exchange.respond(status).map(|own| own.encode());
+    async fn exchange_status(member: &Member, hello: Hello) -> Result<Hello, Rejection> {
+        let has_exclusion = hello.status.known.iter().any(KnownPeer::is_excluded);
+        let response = member.exchange.respond(hello).await;
         if has_exclusion {
             // Durable before the sender allows an election, so that no restart lets this node truncate the excluded one.
             member.roster.save().await;

@@ -14,7 +14,7 @@ use duramen_types::{ChainValue, Entry, EntryId, Index, ShardId};
 
 use super::exchange::{covered_corruption, ineligibility};
 use super::findings::{self, Facts};
-use super::{Cluster, Member, STATUS_OVERDUE_AFTER};
+use super::{Cluster, Member, STATUS_OVERDUE_AFTER, levels};
 
 /// A replica's position and history. Replicas that have applied the same entry have the same chain value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -81,8 +81,11 @@ impl Cluster {
                 .filter_map(|status| Some((status.id().number(), covered_corruption(&status)?.to_owned())));
             facts.covered_corruption.extend(corruption);
         }
-        let (problems, warnings) = (findings::problems(&status, &facts), findings::warnings(&status, &facts));
-        ClusterReport::new(status, problems, warnings)
+        let (problems, mut warnings) =
+            (findings::problems(&status, &facts), findings::warnings(&status, &facts));
+        let feature_levels = self.feature_levels();
+        warnings.extend(levels::warning(&feature_levels));
+        ClusterReport::new(status, problems, warnings, feature_levels)
     }
 
     /// Why this node rejects appends to some shard, other than for lack of a leader.

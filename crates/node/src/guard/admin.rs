@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use duramen_api::status::{
-    AcceptedTailLoss, ArchiveStatus, ClusterReport, ClusterStatus, Health, Status, WindowStatus,
+    AcceptedTailLoss, ArchiveStatus, ClusterReport, ClusterStatus, Finalization, Health, Status, WindowStatus,
 };
 use duramen_api::{Code, Error, Result};
 use duramen_types::{TenantName, TokenName};
@@ -64,6 +64,14 @@ impl Guard {
             self.node().remove_node(number),
         )
         .await
+    }
+
+    pub async fn finalize(&self) -> Result<Finalization> {
+        self.administer(Entry::of("finalize"), self.node().finalize()).await
+    }
+
+    pub async fn check_finalize(&self) -> Result<Finalization> {
+        self.observe()?.check_finalize().await
     }
 
     pub async fn accept_tail_loss(&self) -> Result<AcceptedTailLoss> {

@@ -2,8 +2,9 @@
 
 use duramen_api::Result;
 use duramen_api::status::{
-    AcceptedTailLoss, ArchiveStatus, ClusterReport, ClusterStatus, Health, Status, WindowStatus,
+    AcceptedTailLoss, ArchiveStatus, ClusterReport, ClusterStatus, Finalization, Health, Status, WindowStatus,
 };
+use duramen_replication::peers::Levels;
 use serde_json::Value;
 
 use super::Node;
@@ -15,6 +16,24 @@ impl Node {
     /// Once the removal may have begun, a failure is [`Code::UnknownOutcome`](duramen_api::Code::UnknownOutcome): the cluster may still complete it.
     pub async fn remove_node(&self, number: u64) -> Result<ClusterStatus> {
         self.0.cluster.remove_node(number).await
+    }
+
+    /// Raises the cluster to the newest feature level of this release. Earlier releases can't run it afterwards.
+    ///
+    /// It returns when every shard has archived the new level. Once a node may be pinned, a failure is
+    /// [`Code::UnknownOutcome`](duramen_api::Code::UnknownOutcome), and the call should be repeated.
+    pub async fn finalize(&self) -> Result<Finalization> {
+        self.0.finalizer.run(false).await
+    }
+
+    /// Makes the checks of [`Node::finalize`], and changes nothing.
+    pub async fn check_finalize(&self) -> Result<Finalization> {
+        self.0.finalizer.run(true).await
+    }
+
+    /// This node's own feature levels. [`Node::cluster_report`] has those of the cluster.
+    pub fn feature_levels(&self) -> Levels {
+        self.0.cluster.own_levels()
     }
 
     /// Lists the provisional windows whose leader failed. A window is left out once it is known that it displaced no records.

@@ -8,7 +8,7 @@ use duramen_config::{self as config, Config};
 use duramen_failpoint::Point;
 use duramen_replication::shard::{Checkpoint, ShardContext, seed};
 use duramen_state::ShardState;
-use duramen_types::{BranchName, Clock, ClusterId, Index, NodeId, ShardId};
+use duramen_types::{BranchName, Clock, ClusterId, FeatureLevel, Index, NodeId, ShardId};
 use duramen_wal::datadir::{DataDir, FORMAT_VERSION, MEMBER_VERSION, NodeDescription};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::sync::oneshot;
@@ -26,13 +26,17 @@ pub(super) struct Binding {
 }
 
 /// Establishes the data directory's identity, and checks that this cluster owns its archive branch.
+///
+/// A new directory without any history is pinned at `cluster.level`, or else at `supported`.
 pub(super) async fn bind(
     config: &Config,
     directory: &DataDir,
     store: Option<Store>,
     clock: &Arc<dyn Clock>,
     random: &Random,
+    supported: FeatureLevel,
 ) -> Result<(NodeDescription, Option<Binding>), StartError> {
+    let mut level = config.cluster.level.map_or(supported, FeatureLevel::new).min(supported);
     let known = directory.node()?;
     // A member's id is assigned by its cluster, so `node.id` doesn't apply.
     let member = known.as_ref().filter(|known| known.format_version == MEMBER_VERSION);
@@ -62,7 +66,7 @@ pub(super) async fn bind(
                     "no archive is configured, so records are stored only on this machine's disk. To back \
                      them up, set archive.url, --archive or DURAMEN_ARCHIVE"
                 );
-                Ok((directory.bind(&wanted)?, None))
+                Ok((directory.bind_at(&wanted, level)?, None))
             }
         };
     };
@@ -130,7 +134,10 @@ pub(super) async fn bind(
             duramen_archive::Error::UnknownBranch { .. } => StartError::NoBranch(error),
             error => error.into(),
         })?;
-        wanted.cut = found.cut.map(|cut| cut.time);
+        if let Some(cut) = found.cut {
+            // The restored states decide the level, once they are loaded.
+            (wanted.cut, level) = (Some(cut.time), FeatureLevel::BASE);
+        }
     }
     wanted.archive = Some(identity.archive);
     wanted.branch = Some(branch.to_string());
@@ -139,7 +146,7 @@ pub(super) async fn bind(
         Owner::claim(&store, &branch, wanted.cluster).await?;
     }
     // Durable before the branch is claimed, so that the node has the same cluster id after a crash.
-    let description = directory.bind(&wanted)?;
+    let description = directory.bind_at(&wanted, level)?;
     duramen_failpoint::reached(Point::ClaimKept);
     Owner::claim(&store, &branch, description.cluster).await?;
     duramen_failpoint::reached(Point::ClaimOwned);
@@ -202,13 +209,15 @@ pub(super) async fn seed_from_archive(
         if let Some(restored) = restored {
             // Only the archive could prove that the node has lost entries. Without it, the cached archived ends are the best evidence.
             let archived = archiving::archived_ends(&directory.archived(), &binding.description);
-            let states = seed_shards(lacking, &restored.view, &restored.history, &archived, context).await?;
+            let states =
+                seed_shards(lacking, &restored.view, &restored.history, &archived, context, directory)
+                    .await?;
             return Ok(Some(archiving::Entered { view: None, states }));
         }
     }
     let view = BranchView::open(&binding.store, &binding.branch).await?;
     let history = archiving::open_history(&view, folders.hydrated, &config.archive, context.blocking);
-    let states = seed_shards(lacking, &view, &history, &[], context).await?;
+    let states = seed_shards(lacking, &view, &history, &[], context, directory).await?;
     Ok(Some(archiving::Entered { view: Some(view), states }))
 }
 
@@ -218,10 +227,11 @@ async fn seed_shards(
     history: &History,
     archived: &[Index],
     context: &ShardContext,
+    directory: &DataDir,
 ) -> Result<BTreeMap<ShardId, ShardState>, StartError> {
     let entering = stream::iter(lacking).map(|shard| {
         let archived = archived.get(usize::from(shard.get())).copied().unwrap_or_default();
-        seed_shard(shard, view, history, archived, context)
+        seed_shard(shard, view, history, archived, context, directory)
     });
     entering.buffer_unordered(archiving::SHARDS_AT_ONCE).try_collect().await
 }
@@ -233,6 +243,7 @@ async fn seed_shard(
     history: &History,
     archived: Index,
     context: &ShardContext,
+    directory: &DataDir,
 ) -> Result<(ShardId, ShardState), StartError> {
     let shard_view = view.shard(shard).await?;
     let start = view.log(shard).await?.start();
@@ -258,6 +269,10 @@ async fn seed_shard(
         }
         state => state?,
     };
+    if state.level() > directory.pinned_level()? {
+        // Durable before the checkpoint, which an older release can't read.
+        directory.pin(state.level())?;
+    }
     let records = seed(context, state.clone(), &log)?;
     if records.is_empty() {
         return Ok((shard, state));

@@ -6,15 +6,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_archive::{Error as ArchiveError, Identity, Owner, Random, Store};
+use duramen_archive::{Error as ArchiveError, Identity, Owner, Store};
 use duramen_config::Config;
-use duramen_replication::peers::{self, Message, PeerStatus, ReplicaId, RpcError, Transport};
-use duramen_types::Clock;
+use duramen_replication::peers::{self, Hello, Message, PeerStatus, ReplicaId, RpcError, Transport};
+use duramen_types::{Clock, FeatureLevel};
 use duramen_wal::datadir::{DataDir, MEMBER_VERSION, NodeDescription};
-use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use futures::{Stream, StreamExt as _};
 
-use super::{StartError, StartupStatus};
+use super::StartError;
+use super::storage::Opener;
 use crate::archiving;
 use crate::cluster::join_addresses;
 
@@ -27,15 +28,9 @@ const ENROL_TIMEOUT: Duration = Duration::from_secs(5);
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Binds a new directory to an existing cluster. Returns without doing so if this node should bootstrap one.
-pub(super) async fn join(
-    config: &Config,
-    directory: &DataDir,
-    transport: &dyn Transport,
-    store: Option<&Store>,
-    clock: &Arc<dyn Clock>,
-    random: &Random,
-    status: &StartupStatus,
-) -> Result<(), StartError> {
+pub(super) async fn join(opener: &Opener<'_>, transport: &dyn Transport) -> Result<(), StartError> {
+    let &Opener { config, directory, random, status, supported, ref store, .. } = opener;
+    let clock = opener.clock.wall();
     let addresses = join_addresses(config);
     if addresses.is_empty() || directory.node()?.is_some() {
         return Ok(());
@@ -52,12 +47,12 @@ pub(super) async fn join(
     loop {
         let responses = addresses
             .iter()
-            .map(|address| request_status(transport, address))
+            .map(|address| request_status(transport, address, supported))
             .collect::<FuturesUnordered<_>>();
-        let first = responses.filter_map(std::future::ready).boxed().next().await;
+        let (first, rejection) = first_member(responses).await;
         let has_responded = first.is_some();
         if let Some((address, member)) = first {
-            let enrolled = match check(config, &address, &member, store.as_ref()).await {
+            let enrolled = match check(config, &address, &member.status, store.as_ref()).await {
                 Err(StartError::Archive(error)) if error.is_retryable() => Err(error.to_string()),
                 Err(error) => return Err(error),
                 Ok(()) => enrol(transport, &address).await.map_err(|error| error.to_string()),
@@ -76,6 +71,8 @@ pub(super) async fn join(
                  majority lost\""
                     .to_owned(),
             ),
+            // The cluster exists, so this node must not bootstrap another one.
+            _ if rejection.is_some() => rejection,
             None => Some(
                 "no cluster member responds at these addresses. If the cluster exists, start its nodes. To \
                  bootstrap a new cluster without an archive, start one node without cluster.join (--join) \
@@ -122,22 +119,31 @@ pub(super) fn lost_bootstrap_race(error: &StartError, config: &Config, directory
     is_owned && !join_addresses(config).is_empty() && is_untouched()
 }
 
-async fn request_status(transport: &dyn Transport, address: &str) -> Option<(String, PeerStatus)> {
-    let status = match peers::send_before_joining(
-        transport,
-        address,
-        &Message::Status(Box::default()),
-        STATUS_TIMEOUT,
-    )
-    .await
-    {
-        Ok(response) => PeerStatus::decode(&response).map_err(|error| error.to_string()),
-        Err(RpcError::Refused(reason)) => Err(reason),
-        Err(RpcError::Unsent(_) | RpcError::Lost(_)) => return None,
-    };
-    let status = status
-        .inspect_err(|reason| tracing::warn!(address, reason, "cannot join the cluster through this peer"));
-    Some((address.to_owned(), status.ok()?))
+async fn request_status(
+    transport: &dyn Transport,
+    address: &str,
+    supported: FeatureLevel,
+) -> (String, Result<Hello, RpcError>) {
+    (address.to_owned(), peers::request_status(transport, address, supported, STATUS_TIMEOUT).await)
+}
+
+/// Returns the first member that responds, with its address. Also describes a rejection, if there was one before that.
+async fn first_member(
+    mut responses: impl Stream<Item = (String, Result<Hello, RpcError>)> + Unpin,
+) -> (Option<(String, Hello)>, Option<String>) {
+    let mut rejection = None;
+    while let Some((address, response)) = responses.next().await {
+        match response {
+            Ok(member) => return (Some((address, member)), rejection),
+            Err(RpcError::Refused(reason)) => {
+                rejection = Some(format!("the node at {address} rejects this node: {reason}"));
+            }
+            Err(error) => {
+                tracing::debug!(address, %error, "no response to a request for the cluster's status")
+            }
+        }
+    }
+    (None, rejection)
 }
 
 /// Whether this node's settings fit the cluster.
@@ -198,10 +204,10 @@ async fn enrol(transport: &dyn Transport, address: &str) -> Result<ReplicaId, Rp
     peers::decode_number(&response).map(ReplicaId::new).map_err(|error| RpcError::Lost(error.to_string()))
 }
 
-/// Durably binds the directory to the replica's id, which never changes afterwards.
+/// Durably binds the directory to the replica's id, which never changes afterwards, and pins it at the member's level.
 fn write(
     directory: &DataDir,
-    member: &PeerStatus,
+    Hello { status: member, levels }: &Hello,
     replica: ReplicaId,
     clock: &Arc<dyn Clock>,
 ) -> Result<(), duramen_wal::datadir::Error> {
@@ -216,7 +222,7 @@ fn write(
         created: clock.now(),
         cut: member.cut,
     };
-    directory.bind(&description)?;
+    directory.bind_at(&description, levels.pinned)?;
     tracing::info!(%cluster, node = replica.number(), "joining a cluster");
     Ok(())
 }

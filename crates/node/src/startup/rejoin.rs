@@ -9,11 +9,12 @@ use std::time::Duration;
 
 use duramen_config::Config;
 use duramen_replication::peers::{
-    LocalIdentity, PeerStatus, Peers, REPLACE_ADVICE, ReplicaId, RpcError, SALVAGE_ADVICE, Transport,
+    Hello, Levels, LocalIdentity, PeerStatus, Peers, REPLACE_ADVICE, ReplicaId, RpcError, SALVAGE_ADVICE,
+    Transport,
 };
 use duramen_replication::shard::commit_tick_at;
 use duramen_replication::time::HybridClock;
-use duramen_types::ShardId;
+use duramen_types::{FeatureLevel, ShardId};
 use duramen_wal::datadir::{DataDir, LOST};
 use futures::future::join_all;
 
@@ -90,7 +91,11 @@ impl<'a> Quarantine<'a> {
     }
 
     /// Returns once the files are set aside, or are due to be examined again. Fails if the node has no peer to rejoin.
-    pub(super) async fn run(mut self, status: &StartupStatus) -> Result<(), StartError> {
+    pub(super) async fn run(
+        mut self,
+        status: &StartupStatus,
+        supported: FeatureLevel,
+    ) -> Result<(), StartError> {
         if self.addresses().is_empty() {
             return Err(StartError::Other(format!(
                 "{}. This node belongs to a cluster, but knows no other member. Replace it only if the \
@@ -98,6 +103,8 @@ impl<'a> Quarantine<'a> {
                 self.corruption
             )));
         }
+        let pinned = self.directory.pinned_level().unwrap_or(FeatureLevel::BASE);
+        let levels = Levels { supported, pinned, ..Levels::default() };
         let mut obstacle = self.local_obstacle().unwrap_or(Obstacle::NoProof);
         while self.uptime() < RECHECK_AFTER {
             let problem = format!("its data directory is corrupt: {}. {obstacle}", self.corruption);
@@ -107,7 +114,7 @@ impl<'a> Quarantine<'a> {
                     "this node cannot take part in its cluster; its files are unchanged"
                 );
             }
-            let exchange = self.exchange_status(problem).await;
+            let exchange = self.exchange_status(problem, levels).await;
             obstacle = match exchange.objection.or_else(|| self.local_obstacle()) {
                 Some(obstacle) => obstacle,
                 None if self.verify_replaceable(&exchange.members).await => return self.set_aside(),
@@ -153,9 +160,9 @@ impl<'a> Quarantine<'a> {
 
     /// Sends this node's status to the others, so that their `cluster status` shows `problem` and their leaders accept a tick from this
     /// node.
-    async fn exchange_status(&self, problem: String) -> Exchange {
+    async fn exchange_status(&self, problem: String, levels: Levels) -> Exchange {
         let (peers, me) = (&self.peers, &self.peers.me);
-        let own_status = PeerStatus {
+        let status = PeerStatus {
             cluster: Some(me.cluster),
             replica: me.replica,
             address: peers.address(),
@@ -169,19 +176,25 @@ impl<'a> Quarantine<'a> {
             lease: self.config.cluster.lease,
             majority: join_addresses(self.config).len() as u64 / 2 + 1,
             ..PeerStatus::default()
-        }
-        .encode();
-        let responses = self.addresses().into_iter().map(async |address| {
-            (peers.exchange_status(&address, own_status.clone(), STATUS_TIMEOUT).await, address)
-        });
+        };
+        let own = Hello { status, levels };
+        let responses = self
+            .addresses()
+            .into_iter()
+            .map(async |address| (peers.exchange_status(&address, &own, STATUS_TIMEOUT).await, address));
         let mut exchange = Exchange::default();
         for (response, address) in join_all(responses).await {
             match response {
-                Ok(other) if other.id() == me.id() => exchange.objection = Some(Obstacle::Duplicate(address)),
-                Ok(other) => {
+                Ok(other) if other.status.id() == me.id() => {
+                    exchange.objection = Some(Obstacle::Duplicate(address))
+                }
+                Ok(Hello { status: other, levels }) => {
                     let (node, shards) = (other.id(), other.shards);
                     exchange.members.extend(
-                        peers.record_status(Arc::new(other), Some(&address)).ok().map(|()| (node, shards)),
+                        peers
+                            .record_status(Arc::new(other), levels, Some(&address))
+                            .ok()
+                            .map(|()| (node, shards)),
                     );
                 }
                 Err(RpcError::Refused(reason)) if reason == removal_message(me.id()) => {

@@ -13,8 +13,8 @@ use duramen_replication::peers::{
 use duramen_replication::shard::{ArchivedEntries, EntryReader, check_member_replica};
 use duramen_replication::time::HybridClock;
 use duramen_telemetry::Metrics;
-use duramen_types::{Clock, ClusterId, Index, SegmentId, ShardId};
-use duramen_wal::datadir::{DataDir, NODE, NodeDescription};
+use duramen_types::{Clock, ClusterId, FeatureLevel, Index, SegmentId, ShardId};
+use duramen_wal::datadir::{self, DataDir, NODE, NodeDescription};
 use duramen_wal::{SyncMarkPolicy, Wal};
 
 use super::binding::{Binding, bind};
@@ -34,6 +34,8 @@ pub(super) struct Opener<'a> {
     pub(super) status: &'a StartupStatus,
     /// `None` for a node without a peer port.
     pub(super) peer_port: Option<PeerPort>,
+    /// The newest feature level of this release.
+    pub(super) supported: FeatureLevel,
 }
 
 /// How this process appears to its peers.
@@ -77,6 +79,11 @@ enum Attempt {
 
 impl Opener<'_> {
     pub(super) async fn open(&self) -> Result<Storage, StartError> {
+        if let Some(pinned) = self.directory.pinned_level().ok().filter(|pinned| *pinned > self.supported) {
+            let (dir, found, newest) =
+                (self.directory.root().to_owned(), pinned.get().into(), self.supported.get().into());
+            return Err(datadir::Error::Newer { dir, found, newest }.into());
+        }
         let has_peers = has_had_peers(self.directory);
         loop {
             let attempt = self.attempt().await.inspect_err(|error| {
@@ -96,7 +103,7 @@ impl Opener<'_> {
             let Some(port) = &self.peer_port else { return Err(StartError::Other(reason)) };
             let (me, clock) = (port.me(cluster, replica), Arc::clone(self.clock));
             Quarantine::new(self.config, self.directory, me, port.transport(), clock, reason)
-                .run(self.status)
+                .run(self.status, self.supported)
                 .await?;
         }
     }
@@ -161,15 +168,14 @@ impl Opener<'_> {
     }
 
     async fn join_and_bind(&self) -> Result<(NodeDescription, Option<Binding>), StartError> {
-        let Self { config, directory, random, .. } = *self;
+        let Self { config, directory, random, supported, .. } = *self;
         let clock: &Arc<dyn Clock> = self.clock.wall();
         let Some(port) = &self.peer_port else {
-            return bind(config, directory, self.store.clone(), clock, random).await;
+            return bind(config, directory, self.store.clone(), clock, random, supported).await;
         };
         loop {
-            joining::join(config, directory, &*port.network, self.store.as_ref(), clock, random, self.status)
-                .await?;
-            match bind(config, directory, self.store.clone(), clock, random).await {
+            joining::join(self, &*port.network).await?;
+            match bind(config, directory, self.store.clone(), clock, random, supported).await {
                 // Another node bootstraps the cluster.
                 Err(error) if joining::lost_bootstrap_race(&error, config, directory) => {
                     directory.forget()?

@@ -19,10 +19,12 @@ use crate::catalog::Catalog;
 use crate::cluster::{Cluster, RpcHandler, STATUS_OVERDUE_AFTER, StoredRoster, VoterTarget};
 use crate::corruption::Corruption;
 use crate::cursors::Cursors;
+use crate::finalize::Finalizer;
 use crate::gauges::Gauges;
 use crate::health::Monitor;
 use crate::local::LocalNode;
 use crate::node::{Components, Node};
+use crate::pin::LevelPin;
 use crate::read::Reads;
 use crate::reserved_streams::ReservedStreams;
 use crate::retention::Retention;
@@ -33,16 +35,18 @@ const ARCHIVE_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Creates the components, each after those that it depends on.
 pub(super) fn assemble(
-    local: LocalNode,
+    local: Arc<LocalNode>,
+    pin: LevelPin,
     peers: Option<(Arc<Peers>, StoredRoster)>,
     voter_target: VoterTarget,
     tokens: TokenStore,
     tasks: Tasks,
     config: &Config,
 ) -> Node {
-    let (local, has_peers) = (Arc::new(local), peers.is_some());
+    let (pin, has_peers) = (Arc::new(pin), peers.is_some());
     let corruption = Arc::new(Corruption::new(local.clone(), has_peers));
-    let cluster = Arc::new(Cluster::new(local.clone(), corruption.clone(), peers, voter_target, config));
+    let cluster =
+        Arc::new(Cluster::new(local.clone(), corruption.clone(), pin.clone(), peers, voter_target, config));
     let catalog = Arc::new(Catalog::new(local.clone(), cluster.clone()));
     let appends = Arc::new(Appends::new(local.clone(), cluster.clone(), catalog.clone()));
     let reads = Arc::new(Reads::new(
@@ -59,6 +63,7 @@ pub(super) fn assemble(
     Node(Arc::new(Components {
         cursors: Cursors::new(local.clone(), catalog.clone(), reads.clone()),
         monitor: Monitor::new(local.clone(), cluster.clone(), corruption, access.clone()),
+        finalizer: Finalizer::new(local.clone(), pin, cluster.clone(), catalog.clone()),
         local,
         cluster,
         catalog,
@@ -80,6 +85,10 @@ pub(super) async fn activate(
     config: &Config,
 ) -> Result<(), StartError> {
     let Components { local, cluster, catalog, appends, access, tasks, peer_port_closed, .. } = &*node.0;
+    if !is_member {
+        // Before the first request, so that a new cluster never rejects a feature.
+        cluster.activate_level().await;
+    }
     if local.shards.meta().is_leader() {
         create_default_tenant(local).await?;
     }

@@ -1,4 +1,4 @@
-//! The bytes that nodes of release 0.2.0 exchange: the envelope of every request kind, the peer status and the heartbeat bundle.
+//! The bytes that nodes exchange: the envelope of every request kind, the peer status and the heartbeat bundle.
 //!
 //! Nodes of different releases run in one cluster during an upgrade, so these files never change. The bodies of the Raft messages
 //! are in `shard/golden.rs`, and those of the restrictions in the node's `access_control/golden.rs`.
@@ -6,11 +6,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use duramen_types::{ArchiveId, ChainValue, ClusterId, HybridTime, Index};
+use duramen_types::{ArchiveId, ChainValue, ClusterId, FeatureLevel, HybridTime, Index};
 
 use super::{
-    KnownPeer, PeerStatus, ReplicaId, ReplicaReport, Request, RequestKind, bundle, decode_response,
-    encode_response, unbundle,
+    Envelope, Hello, KnownPeer, Levels, Message, PeerStatus, ReplicaId, ReplicaReport, Request, RequestKind,
+    bundle, decode_response, encode_response, unbundle,
 };
 use crate::golden::GOLDEN;
 
@@ -63,10 +63,9 @@ fn response_envelopes_match_golden_files() {
     }
 }
 
-#[test]
-fn peer_status_matches_golden_files() {
-    // No two numbers are equal, so that swapped fields show.
-    let member = PeerStatus {
+/// No two numbers are equal, so that swapped fields show.
+fn member_status() -> PeerStatus {
+    PeerStatus {
         cluster: Some(ClusterId::from_bytes([7; 16])),
         replica: joined(3),
         address: "10.0.0.3:7701".to_owned(),
@@ -93,9 +92,13 @@ fn peer_status_matches_golden_files() {
         }],
         known: vec![KnownPeer { replica: 1, address: "10.0.0.1:7701".to_owned(), kept: vec![17, 0] }],
         reaches: vec![1, joined(18)],
-    };
+    }
+}
+
+#[test]
+fn peer_status_matches_golden_files() {
     for (name, greeting) in
-        [("peer-greeting.bin", member), ("peer-greeting-empty.bin", PeerStatus::default())]
+        [("peer-greeting.bin", member_status()), ("peer-greeting-empty.bin", PeerStatus::default())]
     {
         let golden = GOLDEN.assert_golden(name, &greeting.encode());
         assert_eq!(PeerStatus::decode(&golden).unwrap(), greeting);
@@ -108,4 +111,23 @@ fn heartbeat_bundle_matches_golden_file() {
     let parts = [&b"first"[..], b"", b"third"].map(Bytes::from_static);
     let golden = GOLDEN.assert_golden("peer-heartbeats.bin", &bundle(&parts));
     assert_eq!(unbundle(&golden.into()).unwrap(), parts);
+}
+
+#[test]
+fn requests_of_feature_level_2_match_golden_files() {
+    let [supported, pinned, active] = [4, 3, 2].map(FeatureLevel::new);
+    let hello = Hello { status: member_status(), levels: Levels { supported, pinned, active } };
+    for (name, code, message) in
+        [("peer-hello.bin", 14, Message::Hello(Box::new(hello))), ("peer-pin.bin", 15, Message::Pin(active))]
+    {
+        let (kind, body) = message.encode();
+        let request = Envelope { kind, cluster: None, to: 1, from: 2, time: TIME, body };
+        let golden = GOLDEN.assert_golden(name, &request.encode());
+        assert_eq!(golden[0], code);
+        let request = Envelope::decode(&golden.into()).unwrap();
+        assert_eq!(
+            format!("{:?}", Message::decode(request.kind, request.body).unwrap()),
+            format!("{message:?}")
+        );
+    }
 }

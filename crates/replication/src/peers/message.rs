@@ -1,18 +1,23 @@
-//! The requests between nodes as types, each with its encoding. The bytes are those of release 0.2.0.
+//! The requests between nodes as types, each with its encoding. The bytes of a released request never change.
 
 use bytes::Bytes;
-use duramen_types::{DecodeError, Reader, ShardId, Writer};
+use duramen_types::{DecodeError, FeatureLevel, Reader, ShardId, Writer};
 
 use super::heartbeats::{bundle, unbundle};
+use super::hello::Hello;
 use super::status::PeerStatus;
-use super::wire::RequestKind;
+use super::wire::{MessageKind, RequestKind};
 
 /// A request from one node to another. The response is empty unless the variant says otherwise.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Message {
-    /// The sender's status. The response is the receiver's.
+    /// The sender's status in the encoding of release 0.2.0. The response is the receiver's.
     Status(Box<PeerStatus>),
+    /// The sender's status and feature levels. The response has the receiver's.
+    Hello(Box<Hello>),
+    /// Pin your data directory at this feature level, and respond when that is durable.
+    Pin(FeatureLevel),
     /// Asks for the number of a new replica. The response is a [number](encode_number).
     Enrol,
     /// Archive everything in the shards that you lead, and respond when that is done.
@@ -98,8 +103,12 @@ impl ShardMessage {
 
 impl Message {
     /// The kind and the body of its request.
-    pub fn encode(&self) -> (RequestKind, Bytes) {
-        match self {
+    pub fn encode(&self) -> (MessageKind, Bytes) {
+        let (kind, body) = match self {
+            Self::Hello(hello) => return (MessageKind::Hello, hello.encode()),
+            Self::Pin(level) => {
+                return (MessageKind::Pin, Bytes::copy_from_slice(&level.get().to_le_bytes()));
+            }
             Self::Status(status) => (RequestKind::Greet, status.encode()),
             Self::Enrol => (RequestKind::Enrol, PeerStatus::default().encode()),
             Self::FlushLedShards => (RequestKind::Flush, Bytes::new()),
@@ -114,10 +123,23 @@ impl Message {
                 bundle(&heartbeats.iter().map(ShardMessage::encode).collect::<Vec<_>>()),
             ),
             Self::Shard(message) => (message.rpc.kind(), message.encode()),
+        };
+        (kind.into(), body)
+    }
+
+    pub fn decode(kind: MessageKind, body: Bytes) -> Result<Self, DecodeError> {
+        match kind {
+            MessageKind::Released(kind) => Self::decode_released(kind, body),
+            MessageKind::Hello => Ok(Self::Hello(Box::new(Hello::decode(&body)?))),
+            MessageKind::Pin => {
+                let mut reader = Reader::new("pin request", &body);
+                let level = FeatureLevel::new(reader.u16()?);
+                reader.finish().map(|()| Self::Pin(level))
+            }
         }
     }
 
-    pub fn decode(kind: RequestKind, body: Bytes) -> Result<Self, DecodeError> {
+    fn decode_released(kind: RequestKind, body: Bytes) -> Result<Self, DecodeError> {
         Ok(match kind {
             RequestKind::Greet => Self::Status(Box::new(PeerStatus::decode(&body)?)),
             // A joining node sends an empty status along, which is ignored.
@@ -180,7 +202,7 @@ mod tests {
             ),
         ];
         for (message, kind, body) in cases {
-            let body = Bytes::copy_from_slice(body);
+            let (kind, body) = (kind.into(), Bytes::copy_from_slice(body));
             assert_eq!(message.encode(), (kind, body.clone()));
             assert_eq!(format!("{:?}", Message::decode(kind, body).unwrap()), format!("{message:?}"));
         }
@@ -195,7 +217,10 @@ mod tests {
             (RequestKind::Leave, 9),
             (RequestKind::Append, 1),
         ] {
-            assert!(Message::decode(kind, vec![0; length].into()).is_err(), "{kind:?} with {length} bytes");
+            assert!(
+                Message::decode(kind.into(), vec![0; length].into()).is_err(),
+                "{kind:?} with {length} bytes"
+            );
         }
     }
 }

@@ -1,4 +1,6 @@
 //! The status that nodes exchange once a second. Both the request and the response carry one.
+//!
+//! The encoding here is that of release 0.2.0, and must never change. New fields belong in [`Hello`](super::Hello).
 
 use std::time::Duration;
 
@@ -8,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ReplicaId;
 
-/// Both peers must have the same version. Raise it whenever anything that nodes exchange changes, including entries and archived states.
+/// Release 0.2.0 rejects any other version.
 const PROTOCOL: u32 = 2;
 
 /// A node's identity and state. The default describes a node that belongs to no cluster yet.

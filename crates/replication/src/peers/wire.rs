@@ -18,6 +18,44 @@ const CRC: usize = 4;
 
 /// The type of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum MessageKind {
+    /// A request that every release knows.
+    Released(RequestKind),
+    /// The status exchange since feature level 2. Nodes that belong to no cluster yet send it too.
+    Hello,
+    /// Pin your data directory at a feature level. It is sent only to nodes whose `Hello` supports that level.
+    Pin,
+}
+
+impl From<RequestKind> for MessageKind {
+    fn from(kind: RequestKind) -> Self {
+        Self::Released(kind)
+    }
+}
+
+impl MessageKind {
+    /// The code on the wire, which never changes.
+    const fn code(self) -> u8 {
+        match self {
+            Self::Released(kind) => kind.code(),
+            Self::Hello => 14,
+            Self::Pin => 15,
+        }
+    }
+
+    fn all() -> impl Iterator<Item = Self> {
+        RequestKind::ALL.into_iter().map(Self::Released).chain([Self::Hello, Self::Pin])
+    }
+
+    /// Whether it is a status exchange in either encoding.
+    pub const fn is_status(self) -> bool {
+        matches!(self, Self::Hello | Self::Released(RequestKind::Greet))
+    }
+}
+
+/// The request types of release 0.2.0.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RequestKind {
     /// The status exchange. Nodes that belong to no cluster yet send it too.
     Greet,
@@ -87,8 +125,8 @@ impl RequestKind {
 
 /// A request as it is received.
 #[derive(Debug)]
-pub struct Request {
-    pub kind: RequestKind,
+pub struct Envelope {
+    pub kind: MessageKind,
     /// `None` if the sender belongs to no cluster yet.
     pub cluster: Option<ClusterId>,
     /// The id of the recipient, or 0 if the sender doesn't know it.
@@ -98,7 +136,7 @@ pub struct Request {
     pub body: Bytes,
 }
 
-impl Request {
+impl Envelope {
     pub const fn sender(&self) -> ReplicaId {
         ReplicaId::new(self.from)
     }
@@ -119,7 +157,7 @@ impl Request {
         let body = verify_checksum(bytes)?;
         let mut reader = Reader::new(WHAT, &body);
         let code = reader.u8()?;
-        let Some(kind) = RequestKind::ALL.into_iter().find(|kind| kind.code() == code) else {
+        let Some(kind) = MessageKind::all().find(|kind| kind.code() == code) else {
             return reader.invalid(format!("unknown request kind {code}"));
         };
         let cluster = reader.array()?;
@@ -179,10 +217,10 @@ mod tests {
             let time = HybridTime::from_micros(5);
             assert_eq!(decode_response(&encode_response(time, &response)).unwrap(), (time, response));
         }
-        for kind in RequestKind::ALL {
+        for kind in MessageKind::all() {
             let body = Bytes::from_static(b"entry");
-            let request = Request { kind, cluster: None, to: 1, from: 2, time: HybridTime::ZERO, body };
-            let read = Request::decode(&request.encode()).unwrap();
+            let request = Envelope { kind, cluster: None, to: 1, from: 2, time: HybridTime::ZERO, body };
+            let read = Envelope::decode(&request.encode()).unwrap();
             assert_eq!((read.kind, read.to, read.from, &read.body[..]), (kind, 1, 2, &b"entry"[..]));
         }
     }
@@ -190,8 +228,8 @@ mod tests {
     #[test]
     fn flipped_bit_in_a_request_is_detected() {
         let body = Bytes::from_static(b"entry");
-        let request = Request {
-            kind: RequestKind::Append,
+        let request = Envelope {
+            kind: RequestKind::Append.into(),
             cluster: None,
             to: 1,
             from: 2,
@@ -202,7 +240,7 @@ mod tests {
         for at in 0..sent.len() {
             let mut received = sent.to_vec();
             received[at] ^= 1;
-            assert!(Request::decode(&received.into()).is_err(), "byte {at}");
+            assert!(Envelope::decode(&received.into()).is_err(), "byte {at}");
         }
     }
 }

@@ -31,7 +31,8 @@ use super::rpc::{Body, InstallSnapshot, Propose, ProposeResponse};
 use super::{NotProposed, Outcome, is_leadership_transfer};
 use crate::golden::GOLDEN;
 use crate::peers::{
-    LocalIdentity, PeerStatus, Peers, ReplicaId, Request, RequestKind, RpcError, Transport, encode_response,
+    Levels, LocalIdentity, PeerStatus, Peers, ReplicaId, Request, RequestKind, RpcError, Transport,
+    encode_response,
 };
 use crate::time::HybridClock;
 
@@ -68,6 +69,7 @@ impl ScriptedPeer {
         peers
             .record_status(
                 Arc::new(PeerStatus { replica: FOLLOWER, ..PeerStatus::default() }),
+                Levels::default(),
                 Some("follower:1"),
             )
             .unwrap();

@@ -83,13 +83,35 @@ routes! {
   "shards":[{"shard":1,"term":1,"leader":1,
     "replicas":[{"node":1,"voter":true,"received":6,"synced":6,"behind":0,"behind_bytes":0,"behind_seconds":0.0}]}],
   "problems":[],
-  "warnings":[{"code":"one_copy","node":null,"message":"only one node is a voter, so `quorum` appends are stored on only one disk"}]}"#,
+  "warnings":[{"code":"one_copy","node":null,"message":"only one node is a voter, so `quorum` appends are stored on only one disk"}],
+  "feature_level":{"active":2,"available":2,"nodes":[{"node":1,"supported":2,"pinned":2}]}}"#,
+    }
+    get "/admin/finalize" => super::check_finalize, {
+        permission: Permission::Observe,
+        summary: "Check whether an upgrade can be finalized, without changing anything.",
+        response: "A [Finalization](#finalization) object that describes what a `POST` would do.",
+        errors: &[
+            (Code::InvalidArgument, "A node's release doesn't support the level."),
+            (Code::Unavailable, "A node doesn't respond, a shard has no leader, or archiving is failing."),
+        ],
+        example_response: r#"{"dry_run":true,"previous_level":1,"level":2,"restore_point":"before-level-2"}"#,
+    }
+    post "/admin/finalize" => super::finalize, {
+        summary: "Raise the cluster to the newest feature level of this node's release.",
+        details: "This can't be undone, and earlier releases can't run the cluster afterwards. Read \
+            [Upgrade and roll back](../operations/upgrade.md#finalize-the-upgrade) first. It is safe to repeat the request.",
+        response: "A [Finalization](#finalization) object.",
+        errors: &[
+            (Code::InvalidArgument, "A node's release doesn't support the level."),
+            (Code::Unavailable, "A node doesn't respond, a shard has no leader, or archiving is failing."),
+            (Code::UnknownOutcome, "Some nodes may be pinned already. Fix the cause, and repeat the request."),
+        ],
     }
     post "/admin/nodes/{node}/leave" => super::leave, {
         summary: "Remove a node from the cluster permanently.",
         details: "The node's number is never used again.",
         parameters: &[("node", "The node's number, as shown by `/cluster`.", "3")],
-        response: "A [ClusterStatus](#clusterstatus) object without `problems` and `warnings`.",
+        response: "A [ClusterStatus](#clusterstatus) object without `problems`, `warnings` and `feature_level`.",
         errors: &[
             (Code::InvalidArgument, "The node doesn't exist, is the last node, is needed for a majority, or may have the only copy of some records."),
             (Code::UnknownOutcome, "The removal has not completed, but may still complete. Leave the node running, and check `/cluster`."),

@@ -63,6 +63,23 @@ pub(super) const ALL: &[(&str, &str, &[Field])] = &[
         ("shards", "array of [GroupStatus](#groupstatus)", "The Raft group of each shard."),
         ("problems", "array of [Finding](#finding)", "The reasons why the cluster is not healthy."),
         ("warnings", "array of [Finding](#finding)", "Conditions that need attention, but don't make the cluster unhealthy."),
+        ("feature_level", "[FeatureLevels](#featurelevels)", "The progress of an upgrade."),
+    ]),
+    ("FeatureLevels", "The [feature levels](../operations/upgrade.md#feature-levels) of a cluster.", &[
+        ("active", "integer", "The level whose formats and operations the cluster uses."),
+        ("available", "integer", "The highest level that every node is known to support."),
+        ("nodes", "array of [NodeLevels](#nodelevels)", "The levels of each node."),
+    ]),
+    ("NodeLevels", "The feature levels of one node. They are `null` until the responding node has heard from this node.", &[
+        ("node", "integer", "The node's number."),
+        ("supported", "integer or null", "The highest level of the node's release."),
+        ("pinned", "integer or null", "The level that a release must support to open the node's data directory."),
+    ]),
+    ("Finalization", "The result of finalizing an upgrade.", &[
+        ("dry_run", "boolean", "Whether only the checks were made."),
+        ("previous_level", "integer", "The level that was active before. It equals `level` if the cluster was finalized already."),
+        ("level", "integer", "The new level."),
+        ("restore_point", "string or null", "The restore point from which the previous release can be started, or `null` if there is no archive or the level didn't change."),
     ]),
     ("Finding", "A problem or warning of a cluster.", &[
         ("code", "string", "A stable code, such as `node_unreachable`."),
@@ -204,7 +221,10 @@ fn assert_fields<T: ToSchema>(added: &[&str]) {
 #[test]
 fn documented_fields_match_the_status_types() {
     assert_fields::<status::Health>(&["status", "version", "uptime_seconds"]);
-    assert_fields::<status::ClusterStatus>(&["problems", "warnings"]);
+    assert_fields::<status::ClusterStatus>(&["problems", "warnings", "feature_level"]);
+    assert_fields::<status::FeatureLevels>(&[]);
+    assert_fields::<status::NodeLevels>(&[]);
+    assert_fields::<status::Finalization>(&[]);
     assert_fields::<status::Check>(&[]);
     assert_fields::<status::Status>(&[]);
     assert_fields::<status::ShardStatus>(&[]);

@@ -1,0 +1,112 @@
+//! The feature levels of the cluster's nodes: what status pages show, and the requests that `finalize` sends.
+
+use duramen_api::status::{FeatureLevels, Finding, NodeLevels};
+use duramen_replication::peers::{Message, ReplicaId, RpcError};
+use duramen_types::FeatureLevel;
+use std::time::Duration;
+
+use super::Cluster;
+use crate::pin::PinError;
+
+/// How long a peer may take to write its `node.json`.
+const PIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Why a node may not be pinned.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NotPinned {
+    #[error(transparent)]
+    Local(#[from] PinError),
+    #[error(transparent)]
+    Peer(#[from] RpcError),
+}
+
+impl Cluster {
+    /// The levels of every node that has a replica, as they were last reported.
+    pub(crate) fn feature_levels(&self) -> FeatureLevels {
+        let own = self.pin.levels();
+        let levels_of =
+            |node| if node == self.local.id() { Some(own) } else { self.peers()?.levels_of(node) };
+        let holders = self.local.shards.replica_holders();
+        let active =
+            holders.iter().filter_map(|node| Some(levels_of(*node)?.active)).fold(own.active, Ord::max);
+        let describe = |node: ReplicaId| {
+            NodeLevels::new(node.number(), levels_of(node).map(|levels| (levels.supported, levels.pinned)))
+        };
+        FeatureLevels::new(active, holders.into_iter().map(describe).collect())
+    }
+
+    /// Asks every peer for its status now. Returns the nodes that have a replica, each with whether it has responded.
+    pub(crate) async fn roll_call(&self) -> Vec<(ReplicaId, bool)> {
+        let mut responded = vec![self.local.id()];
+        if let Some(member) = &self.member {
+            responded.extend(member.exchange.run_once().await);
+        }
+        self.local
+            .shards
+            .replica_holders()
+            .into_iter()
+            .map(|node| (node, responded.contains(&node)))
+            .collect()
+    }
+
+    /// Pins a node's data directory. The pin is durable when this returns.
+    pub(crate) async fn pin_node(&self, node: ReplicaId, level: FeatureLevel) -> Result<(), NotPinned> {
+        match self.peers().filter(|peers| node != peers.id()) {
+            Some(peers) => Ok(peers.send(node, &Message::Pin(level), PIN_TIMEOUT).await.map(drop)?),
+            None => Ok(self.pin.raise(level).await?),
+        }
+    }
+}
+
+/// Reminds the operator of an upgrade that is not finalized.
+pub(super) fn warning(levels: &FeatureLevels) -> Option<Finding> {
+    let FeatureLevels { active, available, nodes, .. } = levels;
+    let pinned = nodes.iter().filter(|node| node.pinned > Some(*active));
+    let pinned: Vec<String> = pinned.map(|node| node.node.to_string()).collect();
+    let (code, message) = if !pinned.is_empty() {
+        let message = format!(
+            "finalizing has begun, and node {} can't be rolled back, but feature level {active} is still \
+             active; run `duramenctl cluster finalize` again",
+            pinned.join(", ")
+        );
+        ("finalize_incomplete", message)
+    } else if available > active {
+        let message = format!(
+            "feature level {available} is available; when you no longer need to roll back, run \
+             `duramenctl cluster finalize`"
+        );
+        ("finalize_available", message)
+    } else {
+        return None;
+    };
+    Some(Finding::new(code, None, message))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn warning_follows_the_stage_of_the_upgrade() {
+        let (old, upgraded, pinned) = (Some((1, 1)), Some((2, 1)), Some((2, 2)));
+        for (active, nodes, available, code) in [
+            (1, [upgraded, old], 1, None),
+            (1, [upgraded, None], 1, None),
+            (1, [upgraded, upgraded], 2, Some("finalize_available")),
+            (1, [pinned, old], 1, Some("finalize_incomplete")),
+            (1, [pinned, upgraded], 2, Some("finalize_incomplete")),
+            (2, [pinned, None], 2, None),
+        ] {
+            let level = FeatureLevel::new;
+            let node = |(node, levels): (u64, Option<(u16, u16)>)| {
+                NodeLevels::new(node, levels.map(|(supported, pinned)| (level(supported), level(pinned))))
+            };
+            let levels = FeatureLevels::new(level(active), (1..).zip(nodes).map(node).collect());
+            assert_eq!(
+                (levels.available, warning(&levels).map(|found| found.code)),
+                (available, code),
+                "{nodes:?}"
+            );
+        }
+    }
+}
