@@ -67,7 +67,7 @@ async fn send(
     let why = match path.split('/').nth(2) {
         _ if !is_action => "the node may be busy or unreachable",
         Some("profile") => "the node is recording the profile",
-        Some("tokens" | "tenants") => "the node is waiting for other nodes or for the archive",
+        Some("tokens" | "tenants" | "finalize") => "the node is waiting for other nodes or for the archive",
         Some("nodes" | "accept-tail-loss") => "the node is waiting for the other nodes",
         _ => "the node is waiting for the archive",
     };

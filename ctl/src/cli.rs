@@ -253,7 +253,7 @@ pub enum Command {
         #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "60s", value_parser = timeout)]
         wait: Option<Duration>,
     },
-    /// Inspect a cluster and remove nodes from it.
+    /// Inspect a cluster, remove nodes from it, and finalize upgrades.
     #[command(after_help = examples![
         "duramenctl cluster status",
         "duramenctl cluster wait-healthy --wait 5m",

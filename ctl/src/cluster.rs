@@ -59,7 +59,7 @@ fn show(cluster: &Value, as_json: bool) -> Result<(), CommandError> {
         return output::json(cluster);
     }
     show_nodes(&cluster["nodes"])?;
-    for line in explanation(cluster) {
+    for line in feature_levels(&cluster["feature_level"]).into_iter().chain(explanation(cluster)) {
         output::line(&line)?;
     }
     let nodes_with_losses: BTreeSet<String> =
@@ -73,6 +73,22 @@ fn show(cluster: &Value, as_json: bool) -> Result<(), CommandError> {
         "the cluster is healthy"
     } else {
         "the cluster is not healthy"
+    })
+}
+
+/// Describes the feature levels in one line. Release 0.2.0 reports none.
+fn feature_levels(levels: &Value) -> Option<String> {
+    let (active, available) = (levels["active"].as_u64()?, &levels["available"]);
+    let nodes =
+        || items(&levels["nodes"]).filter_map(|node| Some((&node["node"], node["supported"].as_u64()?)));
+    let newest = nodes().map(|(_, supported)| supported).max().unwrap_or_default();
+    let outdated: Vec<String> =
+        nodes().filter(|(_, supported)| *supported < newest).map(|(node, _)| text(node)).collect();
+    let line = format!("feature level: {active} active, {available} available");
+    Some(if outdated.is_empty() {
+        line
+    } else {
+        format!("{line}; level {newest} needs an upgrade of node {}", outdated.join(", "))
     })
 }
 

@@ -11,6 +11,7 @@ mod connection;
 mod context;
 mod diagnostics;
 mod error;
+mod finalize;
 mod health;
 mod input;
 mod local_node;
@@ -140,6 +141,9 @@ async fn run(cli: &Cli, to: &Connection) -> Result<(), CommandError> {
         Command::Cluster { command: ClusterCommand::Remove(node), .. }
         | Command::Node { command: NodeCommand::Leave(node), .. } => {
             cluster::remove(to, node.number, json).await
+        }
+        Command::Cluster { command: ClusterCommand::Finalize { dry_run }, .. } => {
+            finalize::run(to, *dry_run, json).await
         }
         Command::Node { command: NodeCommand::AcceptTailLoss, .. } => {
             cluster::accept_tail_loss(to, json).await

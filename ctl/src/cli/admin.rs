@@ -46,6 +46,23 @@ pub enum ClusterCommand {
     /// The node can't rejoin, and its number is never reused.
     #[command(visible_alias = "rm", after_help = examples!["duramenctl cluster remove 3"])]
     Remove(NodeArg),
+    /// Finish an upgrade by activating the newest feature level.
+    ///
+    /// Until then, the cluster keeps the formats of its previous release, and you can roll back one node at a time. Finalizing can't be
+    /// undone: afterwards, older releases can't open the data directories or the archive.
+    ///
+    /// Every node must be up and run the new release. Also upgrade the machines that run `duramen-restore` and `duramen-archiver` first. The
+    /// command works on a single node too, causes no downtime, and is safe to repeat.
+    #[command(alias = "finalise", after_help = examples![
+        "# Check that every node is ready",
+        "duramenctl cluster finalize --dry-run",
+        "duramenctl cluster finalize",
+    ])]
+    Finalize {
+        /// Make the checks and show the result, without changing anything.
+        #[arg(long)]
+        dry_run: bool,
+    },
 }
 
 #[derive(Debug, Clone, Copy, Args)]

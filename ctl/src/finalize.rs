@@ -1,0 +1,54 @@
+//! `duramenctl cluster finalize`.
+
+use duramen_client::ErrorCode;
+use reqwest::Method;
+use serde_json::Value;
+
+use crate::admin::{self, ADMIN_ACTION_TIMEOUT};
+use crate::connection::Connection;
+use crate::error::CommandError;
+use crate::output;
+
+const PATH: &str = "/admin/finalize";
+
+pub async fn run(to: &Connection, dry_run: bool, as_json: bool) -> Result<(), CommandError> {
+    let method = if dry_run { Method::GET } else { Method::POST };
+    let result =
+        admin::call(to, method, PATH, ADMIN_ACTION_TIMEOUT).await?.document(PATH).map_err(|error| {
+            error
+                .with_advice_for(
+                    ErrorCode::Unimplemented,
+                    "this node runs a release without feature levels; upgrade every node first",
+                )
+                .with_advice_for(
+                    ErrorCode::InvalidArgument,
+                    "no node was pinned; see the releases in `duramenctl cluster status`",
+                )
+        })?;
+    if as_json {
+        return output::json(&result);
+    }
+    describe(&result).iter().try_for_each(|line| output::line(line))
+}
+
+fn describe(result: &Value) -> Vec<String> {
+    let (previous, level) = (&result["previous_level"], &result["level"]);
+    if previous == level {
+        return vec![format!("feature level {level} is already active; there is nothing to finalize")];
+    }
+    let (summary, verb) = if result["dry_run"] == true {
+        (
+            format!(
+                "dry run: every check passed, and finalizing would raise the feature level from {previous} to {level}"
+            ),
+            "would",
+        )
+    } else {
+        (format!("raised the feature level from {previous} to {level}"), "will")
+    };
+    let way_back = match result["restore_point"].as_str() {
+        Some(name) => format!("the only way back is the restore point {name}, which omits all later records"),
+        None => "there is no restore point to go back to".to_owned(),
+    };
+    vec![summary, format!("releases that don't support level {level} {verb} no longer start; {way_back}")]
+}
