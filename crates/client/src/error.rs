@@ -149,7 +149,7 @@ impl Error {
     pub(crate) fn from_node(error: v1::Error) -> Self {
         Self::Node(Box::new(NodeError {
             code: error.known_code(),
-            message: error.message,
+            message: explain_rollback(error.message),
             retryable: error.retryable,
             may_have_had_effect: error.may_have_had_effect,
             tail: error.tail.map(Offset::new),
@@ -274,6 +274,17 @@ fn reason_of(status: &Status) -> String {
         None if status.message().is_empty() => format!("status {:?}", status.code()),
         None => status.message().to_owned(),
     }
+}
+
+/// Release 0.2.0 rejects the producer ids of later releases with a message that suggests a loss of records. This corrects that impression.
+fn explain_rollback(message: String) -> String {
+    if !message.ends_with("before it got this one, what it appended is gone") {
+        return message;
+    }
+    format!(
+        "{message}. This node runs release 0.2.0. If the cluster was rolled back to that release, no \
+         acknowledged records are lost; restart the producer, so that it gets a new id"
+    )
 }
 
 /// Formats an error and its causes on one line, omitting repeated text.
