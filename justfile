@@ -46,7 +46,7 @@ sims first="1" count="100":
 sim-cluster seed:
     DURAMEN_SIM_CLUSTER_SEED={{ seed }} cargo test -p duramen-simulation --test clusters
 
-# Run the cluster simulation with a range of seeds: crashes, partitions, corruption, clock jumps and restores
+# Run the cluster simulation with a range of seeds: crashes, partitions, corruption, clock jumps, restores and upgrades
 sim-clusters first="1" count="5000":
     DURAMEN_SIM_FIRST={{ first }} DURAMEN_SIM_CLUSTERS={{ count }} cargo test --release -p duramen-simulation --test clusters
 

@@ -6,6 +6,7 @@
 mod client;
 mod corruption;
 mod invariants;
+mod levels;
 mod machine;
 mod producers;
 mod restore;
@@ -18,10 +19,11 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use duramen_archive::Random;
 use duramen_node::Node;
-use duramen_types::{Clock as _, HybridTime};
+use duramen_types::{Clock as _, FeatureLevel, HybridTime};
 use object_store::memory::InMemory;
 use tokio::sync::oneshot;
 
+use self::levels::LevelInvariants;
 use crate::SimClock;
 
 pub use client::{Client, Manner, Told};
@@ -45,6 +47,7 @@ pub struct Cluster {
     random: Random,
     now: Duration,
     pub invariants: Invariants,
+    levels: LevelInvariants,
     /// A machine that a test has deliberately broken. Its node may fail, and its history may diverge.
     pub spoiled: Option<usize>,
     /// How far the log's time may be ahead of the true time. Set it only while a majority of the clocks is right.
@@ -67,6 +70,7 @@ impl Cluster {
             random: Random::from_seed(seed),
             now: Duration::ZERO,
             invariants: Invariants::default(),
+            levels: LevelInvariants::default(),
             spoiled: None,
             max_time_ahead: None,
         }
@@ -81,6 +85,11 @@ impl Cluster {
         SimClock::stopped_at(self.now).now()
     }
 
+    /// The highest feature level that any node has applied since the cluster was bootstrapped or restored.
+    pub fn active_level(&self) -> FeatureLevel {
+        self.levels.active()
+    }
+
     pub fn start(&mut self, machine: usize) {
         if let Some(machine) = self.machines.get_mut(machine).filter(|machine| !machine.is_up()) {
             machine.start(self.now, &self.wires, &self.random);
@@ -90,6 +99,7 @@ impl Cluster {
     pub fn end(&mut self, machine: usize, how: End) {
         let seed = self.now.as_nanos() as u64;
         self.invariants.process_ends(machine);
+        self.levels.process_ends(machine);
         if let Some(machine) = self.machines.get_mut(machine) {
             machine.end(how, &self.wires, seed);
         }
@@ -123,6 +133,7 @@ impl Cluster {
         ended.into_iter().for_each(|(at, how)| self.end(at, how));
         restarted.into_iter().for_each(|at| self.start(at));
         self.check_time()?;
+        self.levels.check(&self.machines, self.spoiled)?;
         let positions = self
             .machines
             .iter()

@@ -29,6 +29,8 @@ mod runner;
 #[path = "support/seeds.rs"]
 mod seeds;
 mod support;
+#[path = "clusters/upgrades.rs"]
+mod upgrades;
 
 use anyhow::{Context as _, Result};
 
@@ -43,7 +45,8 @@ fn main() -> Result<()> {
         println!("seed {seed}: {report}");
         return Ok(());
     }
-    let cases = [cases::ALL.as_slice(), &local::ALL, &corrupt_disks::ALL, &health::ALL].concat();
+    let cases =
+        [cases::ALL.as_slice(), &local::ALL, &corrupt_disks::ALL, &health::ALL, &upgrades::ALL].concat();
     if let Some(number) = support::setting::<usize>("DURAMEN_SIM_CLUSTER_CASE") {
         let (name, case) = cases.get(number).context("there is no such case")?;
         println!("{name}: {}", support::seeded(1, || case()?.finish()).context(*name)?);

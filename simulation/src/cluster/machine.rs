@@ -6,7 +6,8 @@ use std::time::Duration;
 use duramen_archive::{Random, Store};
 use duramen_config::Config;
 use duramen_node::{Environment, Node, Position, StartError};
-use duramen_types::{Acknowledgement, Clock};
+use duramen_types::{Acknowledgement, Clock, FeatureLevel};
+use duramen_wal::datadir::{NODE, NodeFile};
 use duramen_wal::sim::SimDisk;
 use object_store::ObjectStore;
 use object_store::path::Path;
@@ -40,6 +41,8 @@ pub struct Machine {
     pub store: Arc<FaultyStore>,
     /// The configuration for the next start.
     pub config: Config,
+    /// The newest feature level of the release for the next start.
+    pub release: FeatureLevel,
     /// How long a write and its sync take.
     latency: Arc<Mutex<Duration>>,
     process: Option<Process>,
@@ -76,6 +79,7 @@ impl Machine {
             clock: Arc::new(SimClock::default()),
             store: Arc::new(FaultyStore::new(objects, seed)),
             config,
+            release: FeatureLevel::NEWEST,
             latency: Arc::new(Mutex::new(DISK_LATENCY)),
             process: None,
             failures_since_corruption: None,
@@ -101,6 +105,12 @@ impl Machine {
         }
         self.failures_since_corruption = Some(0);
         Ok(())
+    }
+
+    /// The `node.json` on the disk, if there is a valid one.
+    pub fn node_file(&self) -> Option<NodeFile> {
+        let root = &self.config.node.data;
+        NodeFile::decode(&self.disk.content(&root.join(NODE)).ok()?, root).ok()
     }
 
     /// Whether a file on this disk was ever corrupted.
@@ -137,9 +147,10 @@ impl Machine {
         let state = Arc::new(Mutex::new(ProcessState::Starting));
         let (network, config, shared_state) =
             (wires.end(&self.address), self.config.clone(), Arc::clone(&state));
+        let release = self.release;
         runtime.block_on(async { self.clock.start_process_at(now) });
         runtime.spawn(async move {
-            match Node::start_among(environment, network, &config).await {
+            match Node::start_supporting(release, environment, network, &config).await {
                 Ok(node) => {
                     *shared_state.lock() = ProcessState::Running(node.clone());
                     let failure = node.failed().await;

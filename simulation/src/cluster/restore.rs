@@ -8,7 +8,7 @@ use duramen_restore::{BranchOptions, HydrateOptions, Plan, Target};
 use duramen_types::{BranchName, NodeId};
 use object_store::path::Path;
 
-use super::{Cluster, End, Invariants};
+use super::{Cluster, End};
 use crate::SimClock;
 
 /// How the restored history gets to the new nodes.
@@ -38,7 +38,7 @@ impl Cluster {
     /// The invariants start over, because the new history reuses indexes and terms.
     pub fn restore(&mut self, target: &Target, method: RestoreMethod) -> Result<Plan> {
         (0..self.machines.len()).for_each(|at| self.end(at, End::Wiped));
-        self.invariants = Invariants::default();
+        (self.invariants, self.levels) = Default::default();
         let (store, parent) = (self.operator_store(), self.branch());
         let name = BranchName::parse(&format!("restored-{}", self.now.as_millis()))?;
         let runtime =

@@ -8,12 +8,12 @@ use duramen_node::Node;
 use duramen_simulation::Weather;
 use duramen_simulation::cluster::{Client, Cluster, DISK_LATENCY, End, Traffic};
 use duramen_types::HybridTime;
-use rand::Rng as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
+use rand::{Rng as _, SeedableRng as _};
 
 use crate::harness::{Harness, closed};
-use crate::{clocks, disks, operator, restores, support};
+use crate::{clocks, disks, operator, restores, support, upgrades};
 
 /// The length and the load of a history.
 #[derive(Debug, Clone, Copy)]
@@ -30,7 +30,7 @@ const SHORT: Pace = Pace { duration: Duration::from_secs(10), max_pause_millis: 
 const LONG: Pace = Pace { duration: Duration::from_secs(25), max_pause_millis: 2000, think_time: 40 };
 /// How far the clocks of a minority may move the log's time ahead of the true time.
 const MAX_TIME_AHEAD: Duration = Duration::from_secs(1);
-const FAULT_CLASSES: [&str; 3] = ["disks", "clocks", "restores"];
+const FAULT_CLASSES: [&str; 4] = ["disks", "clocks", "restores", "upgrades"];
 
 /// The optional fault classes of one history. Each history has only some, so that one class doesn't mask another.
 #[derive(Debug)]
@@ -40,6 +40,8 @@ struct Profile {
     /// The minority whose clocks are stepped. If it is empty, any clock may be off by some seconds.
     bad_clocks: Vec<usize>,
     has_restores: bool,
+    /// The cluster starts at the old feature level, and is finalized at the end at the latest.
+    has_upgrades: bool,
 }
 
 impl Profile {
@@ -52,7 +54,7 @@ impl Profile {
                 "DURAMEN_SIM_FAULTS has {class:?}: choose from {FAULT_CLASSES:?}"
             );
         }
-        let [has_disks, has_clocks, has_restores] = FAULT_CLASSES.map(|class| {
+        let [has_disks, has_clocks, has_restores, has_upgrades] = FAULT_CLASSES.map(|class| {
             let is_drawn = random.random();
             chosen.as_ref().map_or(is_drawn, |chosen| chosen.contains(&class))
         });
@@ -60,14 +62,19 @@ impl Profile {
             let minority = rand::seq::index::sample(random, size, size / 2);
             if is_active { minority.into_vec() } else { Vec::new() }
         });
-        Ok(Self { bad_disks, bad_clocks, has_restores })
+        Ok(Self { bad_disks, bad_clocks, has_restores, has_upgrades })
     }
 }
 
 pub fn play(seed: u64) -> Result<String> {
     let size = if seed.is_multiple_of(4) { 5 } else { 3 };
-    let mut harness = Harness::bootstrap(Cluster::new(size, seed), seed)?;
-    let profile = Profile::draw(size, &mut harness.random)?;
+    // The harness has a generator of its own, with `seed` itself.
+    let (mut cluster, mut random) = (Cluster::new(size, seed), StdRng::seed_from_u64(!seed));
+    let profile = Profile::draw(size, &mut random)?;
+    if profile.has_upgrades {
+        upgrades::mix_releases(&mut cluster, &mut random);
+    }
+    let mut harness = Harness::bootstrap(cluster, seed)?;
     // Standard error is shown if the seed fails.
     eprintln!("{profile:?}");
     harness.cluster.max_time_ahead = (!profile.bad_clocks.is_empty()).then_some(MAX_TIME_AHEAD);
@@ -89,6 +96,8 @@ pub fn play(seed: u64) -> Result<String> {
             } else {
                 (0, "had all faults cleared")
             }
+        } else if profile.has_upgrades && harness.random.random_ratio(1, 4) {
+            upgrades::step(&mut harness)?
         } else {
             inject(&mut harness, &profile)?
         };
@@ -107,11 +116,18 @@ pub fn play(seed: u64) -> Result<String> {
             "the archive is closed {ahead:?} ahead of the true time"
         );
         was_closed = is_closed;
+        if profile.has_upgrades {
+            upgrades::check_archive(&harness.cluster)?;
+        }
     }
     clear_faults(&mut harness.cluster);
     eprintln!("{:?}: no more faults", harness.cluster.now());
+    upgrades::upgrade_all(&mut harness)?;
     let released = operator::release_stuck_nodes(&mut harness)?;
     operator::remove_unknown_learner(&mut harness)?;
+    if profile.has_upgrades {
+        upgrades::finalize(&mut harness)?;
+    }
     Ok(format!("{}, {released} released by the operator, {faults:?}", harness.finish()?))
 }
 

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result};
 use duramen_restore::Target;
 use duramen_simulation::cluster::RestoreMethod;
 use duramen_simulation::stream_ref;
-use duramen_types::{HybridTime, shard_of};
+use duramen_types::{FeatureLevel, HybridTime, shard_of};
 use rand::Rng as _;
 
 use crate::harness::{Harness, closed};
@@ -34,8 +34,16 @@ pub fn restore(harness: &mut Harness, earliest: HybridTime) -> Result<bool> {
         true => RestoreMethod::Branch,
         false => RestoreMethod::Hydrate(harness.random.random_range(0..size)),
     };
+    restore_to(harness, &target, method).map(|()| true)
+}
+
+/// Destroys the cluster, restores `target`, and waits until the new cluster is healthy.
+pub fn restore_to(harness: &mut Harness, target: &Target, method: RestoreMethod) -> Result<()> {
     eprintln!("    restoring {target:?} by {method:?}");
-    let plan = harness.cluster.restore(&target, method).context("the restore")?;
+    let size = harness.cluster.machines.len();
+    // The archive may be at a level that an old release can't read.
+    harness.cluster.machines.iter_mut().for_each(|machine| machine.release = FeatureLevel::NEWEST);
+    let plan = harness.cluster.restore(target, method).context("the restore")?;
     let shards = harness.cluster.machines[0].config.cluster.shards.context("the shard count is set")?;
     for client in &mut harness.clients {
         let stream = stream_ref(&client.stream);
@@ -47,5 +55,5 @@ pub fn restore(harness: &mut Harness, earliest: HybridTime) -> Result<bool> {
         cluster.now().subsec_millis().is_multiple_of(50) && cluster.is_healthy()
     })?;
     harness.cluster.invariants.majority = size / 2 + 1;
-    Ok(true)
+    Ok(())
 }
