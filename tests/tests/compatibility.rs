@@ -1,4 +1,5 @@
 //! Stored data, binaries and Rust paths of earlier releases.
 
 mod mixed_releases;
+mod newer_archive;
 mod released;

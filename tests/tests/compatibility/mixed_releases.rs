@@ -1,14 +1,15 @@
 //! Runs the real binaries of release 0.2.0 together with the current ones. A rolling upgrade and a rollback must lose no acknowledged
 //! record.
 
+mod finalize;
 mod producers;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use duramen_tests::{
-    Deadline, NodeProcess, NodeSettings, Programs, Tool, Written, free_addresses, number_of, programs,
-    released_programs, start_together,
+    Authority, Deadline, NodeProcess, NodeSettings, Programs, Tool, Written, free_addresses, number_of,
+    programs, released_programs, start_together,
 };
 use serde_json::Value;
 
@@ -23,10 +24,16 @@ struct Deployment {
     directory: tempfile::TempDir,
     settings: Vec<NodeSettings>,
     nodes: Vec<NodeProcess>,
+    /// The certificate authority, if all ports require TLS and tokens.
+    ca: Option<PathBuf>,
 }
 
 impl Deployment {
     fn start(count: usize, release: &Programs) -> Result<Self> {
+        Self::start_secured(count, release, None)
+    }
+
+    fn start_secured(count: usize, release: &Programs, authority: Option<&Authority>) -> Result<Self> {
         let directory = tempfile::tempdir()?;
         let addresses = free_addresses::<6>()?.map(|address| address.to_string());
         let (peers, clients) = addresses.split_at(3);
@@ -44,25 +51,70 @@ impl Deployment {
             }
             settings.set("cluster.join", &peers.join(",")).set("listen.peers", &peers[index])
         };
-        let settings: Vec<_> = (0..count).map(node).collect();
+        let mut settings: Vec<_> = (0..count).map(node).collect();
+        if let Some(authority) = authority {
+            let (own, peer, ca) = (authority.for_loopback()?, authority.for_peer()?, authority.file());
+            let secure = |node: NodeSettings| {
+                node.set("listen.certificate", &own.certificate)
+                    .set("listen.key", &own.key)
+                    .set("peers.certificate", &peer.certificate)
+                    .set("peers.key", &peer.key)
+                    .set("peers.ca", &ca.display().to_string())
+                    .set("access.tokens", "require")
+            };
+            settings = settings.into_iter().map(secure).collect();
+        }
         let nodes = start_together(settings.iter().map(|node| node.clone().program(&release.duramen)))?;
-        let deployment = Self { directory, settings, nodes };
+        let deployment = Self { directory, settings, nodes, ca: authority.map(Authority::file) };
         deployment.wait_until_healthy()?;
         Ok(deployment)
     }
 
     fn urls(&self) -> Vec<String> {
-        self.nodes.iter().map(NodeProcess::client_url).collect()
+        self.nodes.iter().map(|node| self.with_scheme(node.client_url())).collect()
+    }
+
+    fn with_scheme(&self, url: String) -> String {
+        if self.ca.is_some() { url.replace("http", "https") } else { url }
+    }
+
+    /// Fetches `/cluster` or `/status`.
+    fn page(&self, index: usize, path: &str) -> Result<Value> {
+        if self.ca.is_none() {
+            return self.nodes[index].admin_page(path);
+        }
+        let command = if path == "/cluster" { "cluster status --json" } else { "status --json" };
+        Ok(serde_json::from_str(&self.tool(index, programs()?).line(command).succeed()?)?)
+    }
+
+    /// `duramenctl` of `release`, with the addresses and the bootstrap token of a node.
+    fn tool(&self, index: usize, release: &Programs) -> Tool {
+        let node = &self.nodes[index % self.nodes.len()];
+        let tool = Tool::at(&release.duramenctl)
+            .variable("DURAMEN_ENDPOINT", &self.with_scheme(node.client_url()))
+            .variable("DURAMEN_ADMIN", &self.with_scheme(node.admin_url()));
+        match &self.ca {
+            Some(ca) => tool
+                .variable("DURAMEN_CA", &ca.display().to_string())
+                .variable("DURAMEN_TOKEN", &node.first_token()),
+            None => tool,
+        }
+    }
+
+    /// `duramen-restore` of `release`, on the nodes' archive.
+    fn restore(&self, release: &Programs) -> Tool {
+        let url = format!("file://{}", self.directory.path().join("archive").display());
+        Tool::at(&release.duramen_restore).variable("DURAMEN_ARCHIVE", &url)
     }
 
     /// Waits until every node sees a healthy cluster and leads its share of the data shards.
     fn wait_until_healthy(&self) -> Result<()> {
         Deadline::after_secs(TIMEOUT_SECONDS).wait(|| {
-            for node in &self.nodes {
-                let cluster = node.admin_page("/cluster")?;
+            for index in 0..self.nodes.len() {
+                let cluster = self.page(index, "/cluster")?;
                 let members = cluster["nodes"].as_array().map_or(0, Vec::len);
                 ensure!(cluster["healthy"] == true && members == self.nodes.len(), "{cluster}");
-                let status = node.admin_page("/status")?;
+                let status = self.page(index, "/status")?;
                 let shards = status["shards"].as_array().context("no shards")?;
                 let led = shards.iter().skip(1).filter(|shard| shard["leader"] == true).count();
                 ensure!(led == DATA_SHARDS / self.nodes.len(), "{status}");
@@ -88,19 +140,14 @@ impl Deployment {
     fn launch(&mut self, index: usize, release: &Programs) -> Result<()> {
         self.nodes[index] = self.settings[index].clone().program(&release.duramen).start()?;
         let printed = Tool::at(&release.duramen).line("--version").succeed()?;
-        let running = self.nodes[index].admin_page("/status")?["version"].clone();
+        let running = self.page(index, "/status")?["version"].clone();
         ensure!(running == printed.trim().trim_start_matches("duramen "), "node {index} runs {running}");
         self.wait_until_healthy().with_context(|| format!("after starting node {index} with {running}"))
     }
 
     /// Runs `duramenctl` of `release` on a node. Retries, because a change of leader may fail an admin request.
     fn ctl(&self, index: usize, release: &Programs, line: &str) -> Result<Value> {
-        let node = &self.nodes[index % self.nodes.len()];
-        let tool = Tool::at(&release.duramenctl)
-            .variable("DURAMEN_ENDPOINT", &node.client_url())
-            .variable("DURAMEN_ADMIN", &node.admin_url())
-            .line(line)
-            .line("--json");
+        let tool = self.tool(index, release).line(line).line("--json");
         Ok(serde_json::from_str(&Deadline::after_secs(TIMEOUT_SECONDS).wait(|| tool.succeed())?)?)
     }
 

@@ -155,7 +155,35 @@ fn check_opens_intact(release: &Path) -> Result<()> {
         .succeed()?;
     check_before_incident(&stored.settings("again").start()?, "")?;
     check_before_incident(&stored.settings("branch").set("archive.branch", "old").start()?, "")?;
+    check_finalized(&ReleaseData::unpack(release)?)?;
     check_expiry(&ReleaseData::unpack(release)?)
+}
+
+/// Finalizes the stored node, and checks reads and restores of the time before that and of the present.
+fn check_finalized(stored: &ReleaseData) -> Result<()> {
+    let mut node = stored.settings("node").start()?;
+    let finalized: Value =
+        serde_json::from_str(&Tool::ctl(&node)?.line("cluster finalize --json").succeed()?)?;
+    ensure!(finalized["previous_level"] == 1 && finalized["level"] == 2, "{finalized}");
+    Tool::ctl(&node)?.line("snapshot").succeed()?;
+    node.kill_9()?;
+    node.start_again()?;
+    check_latest(&node)?;
+    check_before_incident(&node, &format!("--as-of {}", stored.then))?;
+    node.terminate()?;
+
+    stored.restore("verify --full --branch main")?.succeed()?;
+    let restored = |name: &str, target: &str, level: u64| {
+        let line = format!("hydrate --copy --branch main {target} --to");
+        stored.restore(&line)?.args([stored.directory.path().join(name)]).succeed()?;
+        let node = stored.settings(name).start()?;
+        let levels = &node.admin_page("/cluster")?["feature_level"];
+        ensure!(levels["active"] == level && levels["nodes"][0]["pinned"] == level, "{target}: {levels}");
+        Ok(node)
+    };
+    check_before_incident(&restored("then", &format!("--target-time {}", stored.then), 1)?, "")?;
+    check_latest(&restored("before", "--target-name before-level-2", 1)?)?;
+    check_latest(&restored("latest", "--latest", 2)?)
 }
 
 /// Runs expiry with the retention horizon at the incident and then at the present, and checks restores after each run.

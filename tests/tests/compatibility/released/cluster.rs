@@ -30,12 +30,18 @@ fn cluster_of_0_2_0_opens_intact_at_new_addresses() -> Result<()> {
         check_records(node)?;
         check_access_rules(node, root)?;
     }
+    let finalized = json(&nodes[1], "cluster finalize")?;
+    ensure!(finalized["previous_level"] == 1 && finalized["level"] == 2, "{finalized}");
+    check_records(&nodes[2])?;
     Tool::ctl(&nodes[0])?.line("append tail").input("more\n").succeed()?;
     Tool::ctl(&nodes[0])?.line("archive flush").succeed()?;
     nodes.iter_mut().try_for_each(NodeProcess::kill_9)?;
 
     let restore = Tool::restore(&format!("file://{}", root.join("archive").display()))?;
     restore.clone().line("verify --full").succeed()?;
+    ensure!(
+        restore.clone().line("export tail --target-name before-level-2").succeed()?.lines().count() == 2000
+    );
     ensure!(restore.line("export tail --latest").succeed()?.lines().count() == 2001);
     Ok(())
 }
