@@ -103,6 +103,9 @@ pub struct Cli {
     /// `duramen` binary to start nodes with, for comparing builds [default: the node built into this binary]
     #[arg(long, value_name = "FILE", conflicts_with = "node")]
     pub program: Option<PathBuf>,
+    /// `duramen` binary of the previous release, for the rolling-upgrade workload
+    #[arg(long, value_name = "FILE", conflicts_with = "node")]
+    pub old_program: Option<PathBuf>,
     /// Setting for the nodes that the benchmark starts; repeatable
     #[arg(long, value_name = "SECTION.KEY=VALUE", conflicts_with = "node")]
     pub set: Vec<String>,
@@ -164,11 +167,18 @@ impl Cli {
             bail!("--pid: there is no process {pid} on this machine");
         }
         // A bare name is looked up in PATH.
-        if let Some(program) = self.program.as_ref().filter(|program| program.components().count() > 1) {
+        for program in
+            self.program.iter().chain(&self.old_program).filter(|program| program.components().count() > 1)
+        {
             program.metadata().with_context(|| program.display().to_string())?;
         }
         if self.record_bytes.get() > MAX_BATCH_BYTES {
             bail!("--record-bytes: a record can have at most {MAX_BATCH_BYTES} bytes");
+        }
+        if self.old_program.is_none() && workloads.contains(&Workload::RollingUpgrade) {
+            bail!(
+                "the rolling-upgrade workload needs --old-program; `tests/released/build` builds the previous release"
+            );
         }
         if self.svg.is_some() && !workloads.contains(&Workload::Sweep) {
             bail!("--svg plots the results of the sweep workload; add `sweep` to the workloads");

@@ -145,6 +145,11 @@ impl ManagedNode {
         self.environment = archive.environment();
     }
 
+    /// Sets the binary for the node's next start. See [`NodeFactory::program`].
+    pub fn set_program(&mut self, program: Option<PathBuf>) {
+        self.factory.program = program;
+    }
+
     /// Adds a setting for the node's next start.
     pub fn set(&mut self, setting: impl Into<String>) {
         self.settings.push(setting.into());

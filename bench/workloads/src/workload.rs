@@ -87,6 +87,8 @@ pub enum Workload {
     StoppedFollower,
     /// Ten rolling restarts of three nodes, at 1,000 records/s over 8 streams
     RollingRestart,
+    /// The same load while three nodes are upgraded from --old-program, rolled back, upgraded again and finalized; not part of `all`
+    RollingUpgrade,
 }
 
 /// The workloads that run if none is named. All of them can run against an external node.
@@ -111,13 +113,14 @@ pub fn list() -> String {
     Workload::value_variants().iter().filter_map(line).collect::<Vec<_>>().join("\n")
 }
 
-/// Resolves workload names. `all` selects every workload, and an empty list selects the defaults.
+/// Resolves workload names. `all` selects every workload that needs no other binary, and an empty list selects the defaults.
 pub fn named(names: &[String]) -> Result<Vec<Workload>> {
     if names.is_empty() {
         return Ok(DEFAULT_WORKLOADS.to_vec());
     }
     if names.iter().any(|name| name == "all") {
-        return Ok(Workload::value_variants().to_vec());
+        let all = Workload::value_variants().iter().copied();
+        return Ok(all.filter(|workload| *workload != Workload::RollingUpgrade).collect());
     }
     let find = |name: &String| {
         Workload::from_str(name, false)
@@ -150,6 +153,8 @@ pub struct Bench {
     pub archive_bytes: u64,
     /// How many times the failover workload kills the leader.
     pub kills: usize,
+    /// The binary of the previous release.
+    pub old_program: Option<std::path::PathBuf>,
 }
 
 /// The node that one workload measures. A managed node is stopped on drop.
@@ -226,6 +231,7 @@ impl Workload {
             Self::IdleCluster => cluster::idle(bench, self).await,
             Self::StoppedFollower => cluster::stopped_follower(bench, self).await,
             Self::RollingRestart => cluster::rolling_restart(bench, self).await,
+            Self::RollingUpgrade => cluster::rolling_upgrade(bench, self).await,
             Self::Rejoin => cluster::rejoin(bench, self).await,
         }
     }

@@ -1,5 +1,6 @@
-//! Three-node workloads: failover, idle cost, rejoining after a wipe, a stopped follower and rolling restarts.
+//! Three-node workloads: failover, idle cost, rejoining after a wipe, a stopped follower, rolling restarts and upgrades.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -15,7 +16,7 @@ use super::archive::until_archived;
 use super::local::steady_schedule;
 use super::{Bench, Workload};
 use crate::content::{Content, record};
-use crate::node::{ManagedNode, Target};
+use crate::node::{ManagedNode, NodeFactory, Target};
 use crate::produce::{Batches, Schedule, batches, scheduled, scheduled_until, stream};
 use crate::report::{Measurement, Meter, Totals};
 use crate::turns::{compare_p99, merge_turns, turns};
@@ -176,7 +177,32 @@ pub async fn stopped_follower(bench: &Bench, workload: Workload) -> Result<Vec<M
 /// Restarts each node repeatedly under load. Any failed append fails the workload.
 pub async fn rolling_restart(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> {
     const ROUNDS: usize = 10;
-    let (_archive, mut nodes) = cluster(bench)?;
+    let (_archive, nodes) = cluster(bench)?;
+    let rounds = vec![bench.factory.program.clone(); ROUNDS];
+    let mut measured = restart_under_load(bench, workload, nodes, &rounds, |_| Ok(())).await?;
+    measured.setting = format!("{NODES} nodes, each restarted {ROUNDS} times; {}", measured.setting);
+    Ok(vec![measured])
+}
+
+/// Upgrades each node under load, rolls them back, upgrades them again and finalizes. Any failed append fails the workload.
+pub async fn rolling_upgrade(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> {
+    let (old, new) = (bench.old_program.clone(), bench.factory.program.clone());
+    let (_archive, nodes) = cluster_of(&NodeFactory { program: old.clone(), ..bench.factory.clone() })?;
+    let finalize = |node: Target| node.post("/admin/finalize");
+    let mut measured = restart_under_load(bench, workload, nodes, &[new.clone(), old, new], finalize).await?;
+    measured.setting =
+        format!("{NODES} nodes upgraded, rolled back, upgraded and finalized; {}", measured.setting);
+    Ok(vec![measured])
+}
+
+/// Measures appends while every node is restarted with each binary of `rounds`, and while `finish` then runs on one of them.
+async fn restart_under_load(
+    bench: &Bench,
+    workload: Workload,
+    mut nodes: Vec<ManagedNode>,
+    rounds: &[Option<PathBuf>],
+    finish: fn(Target) -> Result<()>,
+) -> Result<Measurement> {
     until_healthy(&nodes).await?;
     let (target, name, done) = (all(&nodes)?, workload.name(), Arc::new(AtomicBool::new(false)));
     let how = Schedule {
@@ -186,20 +212,21 @@ pub async fn rolling_restart(bench: &Bench, workload: Workload) -> Result<Vec<Me
         ..steady_schedule(HEALTH_TIMEOUT * 60)
     };
     let restarts = async {
-        for _ in 0..ROUNDS * NODES {
+        for program in rounds.iter().flat_map(|program| std::iter::repeat_n(program, NODES)) {
             tokio::time::sleep(SETTLE_TIME).await;
             let mut node = nodes.remove(0);
+            node.set_program(program.clone());
             let node =
                 tokio::task::spawn_blocking(move || node.stop().and_then(|()| node.start()).map(|_| node));
             nodes.push(node.await??);
             until_healthy(&nodes).await?;
         }
+        let first = nodes[0].target()?;
+        tokio::task::spawn_blocking(move || finish(first)).await??;
         done.store(true, Ordering::Relaxed);
         Ok(())
     };
-    let (mut measured, ()) = tokio::try_join!(scheduled_until(&target, &name, how, &done), restarts)?;
-    measured.setting = format!("{NODES} nodes, each restarted {ROUNDS} times; {}", measured.setting);
-    Ok(vec![measured])
+    Ok(tokio::try_join!(scheduled_until(&target, &name, how, &done), restarts)?.0)
 }
 
 /// Returns a target that lists the addresses of all nodes.
@@ -210,11 +237,15 @@ fn all(nodes: &[ManagedNode]) -> Result<Target> {
 
 /// Starts a cluster with an archive in a temporary directory. Each node keeps its addresses across restarts.
 fn cluster(bench: &Bench) -> Result<(TempDir, Vec<ManagedNode>)> {
-    let archive = tempfile::Builder::new().prefix("duramen-bench-").tempdir_in(&bench.factory.directory)?;
+    cluster_of(&bench.factory)
+}
+
+fn cluster_of(factory: &NodeFactory) -> Result<(TempDir, Vec<ManagedNode>)> {
+    let archive = tempfile::Builder::new().prefix("duramen-bench-").tempdir_in(&factory.directory)?;
     let addresses = free_addresses::<{ 2 * NODES }>()?.map(|address| address.to_string());
     let (peers, clients) = addresses.split_at(NODES);
     let start = |(peer, client): (&String, &String)| {
-        let mut node = bench.factory.prepare()?;
+        let mut node = factory.prepare()?;
         node.set(format!("archive.url=file://{}", archive.path().display()));
         node.set(format!("cluster.join={}", peers.join(",")));
         node.set(format!("listen.peers={peer}"));
