@@ -82,7 +82,9 @@ impl Machine {
         // As on a real machine, this file is the binaries' only source of object store settings.
         let mut environment = std::fs::read_to_string(workspace().join("deploy/duramen.env"))?;
         let archive = ("DURAMEN_ARCHIVE".to_owned(), machine.url());
-        for (name, value) in machine.bucket.environment().into_iter().chain([archive]) {
+        // As after an upgrade, so that there is something to finalize.
+        let level = ("DURAMEN_CLUSTER__LEVEL".to_owned(), "1".to_owned());
+        for (name, value) in machine.bucket.environment().into_iter().chain([archive, level]) {
             writeln!(environment, "{name}='{value}'")?;
         }
         std::fs::write(root.join("etc/duramen/duramen.env"), environment)?;

@@ -23,7 +23,11 @@ pub(super) struct Scenario {
 pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario::inline("Running the commands"),
     Scenario::inline("Install"),
-    Scenario::linked("Upgrade and rollback", "upgrade.md", &["Upgrade a single node", "Roll back"]),
+    Scenario::linked(
+        "Upgrade and rollback",
+        "upgrade.md",
+        &["Upgrade a single node", "Roll back", "Finalize the upgrade", "Go back after finalizing"],
+    ),
     Scenario::inline("Daily check"),
     Scenario::linked(
         "Backup without an archive",
@@ -76,7 +80,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario::inline("Audit failing"),
     Scenario::linked("Single node to three", "cluster-membership.md", &["Grow a single node to three"]),
     Scenario::linked("Cluster restart", "cluster.md", &["Rolling restart"]),
-    Scenario::linked("Cluster upgrade", "upgrade.md", &["Upgrade a cluster"]),
+    Scenario::linked("Cluster upgrade", "upgrade.md", &["Upgrade a cluster", "Finalize the upgrade"]),
     Scenario::linked("Cluster growth", "cluster-membership.md", &["Add nodes"]),
     Scenario::linked("Cluster shrink", "cluster-membership.md", &["Remove nodes"]),
     Scenario::inline("Cluster node lost"),
