@@ -13,6 +13,7 @@
 
 mod dry_run;
 mod fetch;
+mod level;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use std::sync::Arc;
 use duramen_archive::{Blocking, Branch, BranchView, Identity, Owner, Store};
 use duramen_failpoint::Point;
 use duramen_text::when;
-use duramen_types::{ArchiveId, BranchName, ClusterId, HybridTime, NodeId};
+use duramen_types::{ArchiveId, BranchName, ClusterId, FeatureLevel, HybridTime, NodeId};
 use duramen_wal::datadir::{self, DataDir, FORMAT_VERSION, NodeDescription, RestoreDescription};
 use duramen_wal::{Disk, RealDisk};
 use futures::future::BoxFuture;
@@ -402,8 +403,9 @@ fn finish<'a>(
     options: &'a HydrateOptions,
 ) -> BoxFuture<'a, Result<HydrateReport>> {
     Box::pin(async move {
-        let Downloaded { node, fetched, note } = download(store, dir, &mut details, resumed, options).await?;
-        dir.bind(&node)?;
+        let Downloaded { node, level, fetched, note } =
+            download(store, dir, &mut details, resumed, options).await?;
+        dir.bind_at(&node, level)?;
         duramen_failpoint::reached(Point::HydrateBound);
         dir.activate(store.clock().now())?;
         duramen_failpoint::reached(Point::HydrateActivated);
@@ -415,6 +417,8 @@ fn finish<'a>(
 pub(crate) struct Downloaded {
     /// The content to write to `node.json`.
     pub node: NodeDescription,
+    /// The feature level of the restored state.
+    pub level: FeatureLevel,
     pub note: Option<String>,
     fetched: fetch::FetchTotals,
 }
@@ -452,7 +456,8 @@ pub(crate) fn download<'a>(
             created: details.started,
             cut: view.branch().cut.as_ref().map(|cut| cut.time),
         };
-        Ok(Downloaded { node, fetched, note: expiry::note_on_copy(floor.as_ref(), view.branch()) })
+        let level = level::at_restore_position(&view, &details.plan).await?;
+        Ok(Downloaded { node, level, fetched, note: expiry::note_on_copy(floor.as_ref(), view.branch()) })
     })
 }
 

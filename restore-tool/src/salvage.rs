@@ -173,8 +173,8 @@ impl Salvage<'_> {
             let downloaded = hydrate::download(store, &dir, &mut details, report.resumed, options).await?;
             report.notes.extend(downloaded.note);
             let prefix = Some((&archive.view, &details.plan));
-            copy::write(&dir, details.node, prefix, &tails, &survivors, self.options).await?;
-            self.activate(&dir, downloaded.node, &survivors, &tails)?;
+            let level = copy::write(&dir, details.node, prefix, &tails, &survivors, self.options).await?;
+            self.activate(&dir, downloaded.node, level.max(downloaded.level), &survivors, &tails)?;
         }
         (report.branch, report.plan) = (Some(details.branch), Some(details.plan));
         Ok(report)
@@ -219,7 +219,7 @@ impl Salvage<'_> {
         })?;
         // An interrupted run may have written `node.json` with another cluster id, which no node has used.
         dir.forget()?;
-        copy::write(&dir, options.node, None, &tails, &survivors, self.options).await?;
+        let level = copy::write(&dir, options.node, None, &tails, &survivors, self.options).await?;
         let node = NodeDescription {
             format_version: FORMAT_VERSION,
             node: options.node,
@@ -230,7 +230,7 @@ impl Salvage<'_> {
             created: clock.now(),
             cut: Some(HybridTime::ZERO),
         };
-        self.activate(&dir, node, &survivors, &tails)?;
+        self.activate(&dir, node, level, &survivors, &tails)?;
         Ok(report)
     }
 
@@ -239,14 +239,12 @@ impl Salvage<'_> {
         &self,
         dir: &DataDir,
         node: NodeDescription,
+        level: FeatureLevel,
         survivors: &Survivors,
         tails: &Tails,
     ) -> Result<()> {
         survivors.access.write(dir, node.cluster)?;
-        // The copied entries may need the survivors' level. No older release may take them for corruption.
-        let pin =
-            survivors.all.iter().map(|survivor| survivor.description.pin).fold(FeatureLevel::BASE, Ord::max);
-        dir.bind_at(&node, pin)?;
+        dir.bind_at(&node, level)?;
         // Even with a clock that is behind, the new cluster stamps nothing at a time that the old one has used or closed.
         dir.stamp_after(tails.latest_time())?;
         // Last: a crash before this leaves a directory that no node starts on, and that the next run completes.

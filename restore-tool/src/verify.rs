@@ -139,11 +139,11 @@ impl VerifyContext {
         self.options.observer.tell(Step::Done { objects: 1, bytes });
     }
 
-    /// Turns an error that indicates corruption into a finding. Any other error aborts the verification, even an object of a newer release.
+    /// Turns an error that indicates corruption into a finding. Any other error aborts the verification.
     pub(crate) fn absorb<T>(&self, key: &ObjectKey, result: duramen_archive::Result<T>) -> Result<Option<T>> {
         match result {
             Ok(value) => Ok(Some(value)),
-            Err(error) if error.is_damage() => {
+            Err(error) if error.is_damage() || is_newer_document(&error) => {
                 self.add_finding(
                     object_key_of(&error).unwrap_or_else(|| key.to_string()),
                     describe_error(&error),
@@ -174,6 +174,25 @@ impl VerifyContext {
     pub(crate) fn decoded<T>(&self, key: &ObjectKey, result: Result<T, FormatError>) -> Result<Option<T>> {
         self.absorb(key, result.map_err(|error| self.store.unreadable(key, error)))
     }
+}
+
+/// Whether the error is about the version of a JSON object, which no checksum covers.
+///
+/// That is corruption if the verification completes, because a newer archive also has newer manifests, and those abort it.
+fn is_newer_document(error: &duramen_archive::Error) -> bool {
+    use ObjectKey as Key;
+    let key = object_key_of(error).filter(|_| error.is_newer()).and_then(|key| Key::parse(&key));
+    matches!(
+        key,
+        Some(
+            Key::Branch(_)
+                | Key::Owner(_)
+                | Key::Hold { .. }
+                | Key::Verdict { .. }
+                | Key::Floor { .. }
+                | Key::Expired { .. }
+        )
+    )
 }
 
 /// Describes an error without its key and archive URL, which are clear from the finding.
@@ -312,12 +331,17 @@ async fn open(context: &VerifyContext) -> Result<Option<BranchView>> {
             );
             return Ok(None);
         }
+        // Without the branch, no manifest would be read that could confirm this.
+        Err(error) if error.is_newer() => return Err(error.into()),
         opened => opened,
     };
     let Some(own) = context.absorb(&key, own)? else { return Ok(None) };
     for ancestor in &own.ancestry {
         let key = ObjectKey::Branch(ancestor.branch.clone());
-        let found = context.absorb(&key, Branch::open_if_present(&context.store, &ancestor.branch).await)?;
+        let found = match Branch::open_if_present(&context.store, &ancestor.branch).await {
+            Err(error) if error.is_newer() => return Err(error.into()),
+            found => context.absorb(&key, found)?,
+        };
         match found {
             Some(Some(_)) => context.count_object(0),
             Some(None) => {

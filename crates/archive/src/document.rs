@@ -74,7 +74,10 @@ impl Document {
         if header.format != self.format {
             return Err(DecodeError::invalid(what, format!("its format is {:?}", header.format)));
         }
-        if !(self.oldest..=self.version).contains(&header.version) {
+        if header.version < self.oldest {
+            return Err(DecodeError::invalid(what, format!("no release writes version {}", header.version)));
+        }
+        if header.version > self.version {
             return Err(DecodeError::Version { what, found: header.version, supported: self.version });
         }
         let envelope: Envelope = serde_json::from_slice(bytes).map_err(invalid)?;

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use duramen_types::{BranchName, DecodeError, Index, ShardId};
+use duramen_types::{BranchName, DecodeError, FeatureLevel, Index, ShardId};
 use tokio::sync::OnceCell;
 
 use crate::{Branch, HistoryPoint, Identity, LogOptions, ManifestLog, ObjectKey, Result, Store};
@@ -126,6 +126,15 @@ impl BranchView {
             }
         }
         ShardView::new(shard, parts)
+    }
+
+    /// An upper bound for the shard's feature level anywhere in this history. An ancestor may have reached it only after the fork.
+    pub async fn highest_level(&self, shard: ShardId) -> Result<FeatureLevel> {
+        let mut level = FeatureLevel::BASE;
+        for (member, _) in self.ends(shard).enumerate().filter(|(_, end)| *end != Some(Index::ZERO)) {
+            level = level.max(self.member_log(member, shard).await?.level());
+        }
+        Ok(level)
     }
 
     /// Where the archived history of a shard ends.

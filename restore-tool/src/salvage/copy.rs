@@ -4,7 +4,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use duramen_archive::{Blocking, BranchView, HistoryPoint};
-use duramen_types::{Entry, EntryBody, EntryHead, EntryId, HybridTime, NodeId, ShardId, Writer};
+use duramen_types::{
+    Entry, EntryBody, EntryHead, EntryId, FeatureLevel, HybridTime, NodeId, ShardId, Writer,
+};
 use duramen_wal::Record;
 use duramen_wal::datadir::DataDir;
 
@@ -70,7 +72,7 @@ impl Tails {
     }
 }
 
-/// Replaces the WAL in `dir`, which no node has used yet. The WAL is durable on `Ok`.
+/// Replaces the WAL in `dir`, which no node has used yet. The WAL is durable on `Ok`, which has the feature level that its entries need.
 ///
 /// `archive` is the old branch with the start of the new one, or `None` without an archive.
 pub(super) async fn write(
@@ -80,7 +82,8 @@ pub(super) async fn write(
     tails: &Tails,
     survivors: &Survivors,
     options: &SalvageOptions,
-) -> Result<()> {
+) -> Result<FeatureLevel> {
+    let mut level = FeatureLevel::BASE;
     let blocking = options.restore.blocking;
     let (disk, folder) = (Arc::clone(dir.disk()), dir.wal());
     let (clock, random) = (Arc::clone(&options.clock), options.random.clone());
@@ -94,6 +97,7 @@ pub(super) async fn write(
             let rows = view.shard(shard).await.map_err(Error::from)?;
             let mut entries = plan::history(view).entries(&rows, start.end..base.point.end);
             while let Some((id, _, entry)) = entries.next().await.map_err(Error::from)? {
+                level = level.max(entry.body().feature_level());
                 writer.push(id, &entry).await?;
             }
         }
@@ -109,12 +113,13 @@ pub(super) async fn write(
                 entries.collect::<Result<Vec<_>>>()
             };
             for (id, entry) in run(blocking, read).await? {
+                level = level.max(entry.body().feature_level());
                 writer.push(id, &entry).await?;
             }
         }
         writer.finish(node).await?;
     }
-    run(blocking, move || Ok(wal.finish()?)).await
+    run(blocking, move || Ok(wal.finish()?)).await.map(|()| level)
 }
 
 type Located = (EntryId, PathBuf, Location);

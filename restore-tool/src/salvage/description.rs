@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use duramen_archive::{Branch, Identity, Owner, Store};
-use duramen_types::{ClusterId, FeatureLevel, HybridTime, NodeId};
+use duramen_types::{ClusterId, HybridTime, NodeId};
 use duramen_wal::Disk;
 use duramen_wal::datadir::{self, MEMBER_VERSION, NodeDescription, NodeFile};
 use serde::Deserialize;
@@ -31,7 +31,6 @@ struct KnownPeer {
 #[derive(Debug)]
 pub(super) struct Description {
     pub node: NodeDescription,
-    pub pin: FeatureLevel,
     /// What is wrong with `node.json`. If it is set, only the cluster and the node number in `node` are certain.
     pub damage: Option<String>,
     /// Why the node was fenced from its cluster, if it was.
@@ -51,7 +50,7 @@ impl Description {
         })?;
         let (reason, error) = match stored.map(|bytes| NodeFile::decode(&bytes, dir)) {
             Some(Ok(file)) => {
-                return Ok(Self { node: file.description, pin: file.pin, damage: None, fenced });
+                return Ok(Self { node: file.description, damage: None, fenced });
             }
             Some(Err(error)) => match error.node_corruption() {
                 Some(reason) => (reason.to_owned(), error.into()),
@@ -74,12 +73,7 @@ impl Description {
             created: HybridTime::ZERO,
             cut: None,
         };
-        Ok(Self {
-            node,
-            pin: FeatureLevel::BASE,
-            damage: Some(format!("{}: {reason}", path.display())),
-            fenced,
-        })
+        Ok(Self { node, damage: Some(format!("{}: {reason}", path.display())), fenced })
     }
 
     /// Finds the shard count, the archive and the branch of the survivor in `dir`, if no survivor has an intact `node.json`.

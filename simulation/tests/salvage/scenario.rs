@@ -371,6 +371,14 @@ impl Rescue {
         expected: &Records,
         machines: usize,
     ) -> Result<()> {
+        let file = duramen_wal::datadir::NodeFile::decode(
+            &self.disk.content(&self.to.join("node.json"))?,
+            &self.to,
+        )?;
+        ensure!(
+            file.pin == duramen_types::FeatureLevel::NEWEST,
+            "an older release would take the salvaged log for corrupt"
+        );
         let mut new = self.start(machines)?;
         (new.acknowledged, new.written) = (expected.clone(), 1000);
         new.append_to_both(machines - 1, 1)?;

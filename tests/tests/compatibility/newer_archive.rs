@@ -56,6 +56,13 @@ fn tools_report_a_newer_archive_and_change_nothing() -> Result<()> {
     Tool::ctl(&node)?.line("append orders --ack archived").input("one\n").succeed()?;
     node.terminate()?;
 
+    // No checksum covers the version of a JSON object. Without a newer manifest, a higher one is a flipped bit.
+    let flipped = directory.path().join("flipped");
+    copy_directory(&original, &flipped)?;
+    let owner = flipped.join("main/owner.json");
+    std::fs::write(&owner, std::fs::read_to_string(&owner)?.replace("\"version\":1", "\"version\":3"))?;
+    Tool::restore(&format!("file://{}", flipped.display()))?.line("verify").fail(3, &[])?;
+
     let changes: [(&str, Change); 3] = [
         ("manifest", raise_manifest_version),
         ("manifest", raise_manifest_level),

@@ -113,6 +113,11 @@ impl ManifestLog {
         self.state().tip
     }
 
+    /// The feature level of the newest manifest.
+    pub(crate) fn level(&self) -> FeatureLevel {
+        self.state().level
+    }
+
     /// The number that the next manifest gets.
     pub fn next_number(&self) -> ManifestNumber {
         self.state().next
