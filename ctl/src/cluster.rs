@@ -88,7 +88,7 @@ fn feature_levels(levels: &Value) -> Option<String> {
     Some(if outdated.is_empty() {
         line
     } else {
-        format!("{line}; level {newest} needs an upgrade of node {}", outdated.join(", "))
+        format!("{line}; level {newest} needs an upgrade of these nodes: {}", outdated.join(", "))
     })
 }
 

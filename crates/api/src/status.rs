@@ -154,7 +154,8 @@ pub struct Finalization {
     /// The level that was active before. It equals `level` if the cluster was finalized already.
     pub previous_level: u16,
     pub level: u16,
-    /// The restore point from which the previous release can be started. `None` without an archive, or if the level didn't change.
+    /// The restore point from which the previous release can be started. `None` without an archive, at the limit of restore points,
+    /// or if the level didn't change.
     pub restore_point: Option<String>,
 }
 

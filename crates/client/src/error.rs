@@ -277,6 +277,8 @@ fn reason_of(status: &Status) -> String {
 }
 
 /// Release 0.2.0 rejects the producer ids of later releases with a message that suggests a loss of records. This corrects that impression.
+///
+/// Only the text identifies the case, and the text of a released binary never changes.
 fn explain_rollback(message: String) -> String {
     if !message.ends_with("before it got this one, what it appended is gone") {
         return message;

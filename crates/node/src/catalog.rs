@@ -11,7 +11,7 @@ use duramen_api::{
 };
 use duramen_archive::Random;
 use duramen_replication::shard::{Job, Outcome, Shard, Waiter};
-use duramen_state::{ControlResult, Rejection, Stream};
+use duramen_state::{ControlResult, MAX_RESTORE_POINTS, Rejection, Stream};
 use duramen_types::{
     ControlOp, FencingToken, HybridTime, Offset, ProducerId, RestorePointName, ShardId, StreamConfig,
     StreamId, StreamName, TenantName,
@@ -197,6 +197,12 @@ impl Catalog {
         let time = self.tick_all().await?;
         self.meta(ControlOp::CreateRestorePoint { name: name.clone(), time }, name.as_str()).await?;
         Ok(self.restore_point(name, time))
+    }
+
+    /// Whether [`Self::replace_restore_point`] stays within the limit of restore points. There is no read barrier.
+    pub(crate) fn can_set_restore_point(&self, name: &RestorePointName) -> bool {
+        let state = self.local.shards.meta().view.state.read();
+        state.restore_points().len() < MAX_RESTORE_POINTS || state.restore_point(name).is_some()
     }
 
     /// Gives `name` to `time`, whether or not a restore point has that name already.

@@ -44,6 +44,7 @@ use duramen_types::{FeatureLevel, HybridTime};
 
 use self::activation::Activation;
 pub(crate) use self::bootstrap::{VoterTarget, join_addresses};
+pub(crate) use self::levels::name_nodes;
 use self::member::Member;
 pub(crate) use self::rejection::removal_message;
 pub use self::roster::has_had_peers;

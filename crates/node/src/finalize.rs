@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_api::status::Finalization;
+use duramen_api::status::{Finalization, NodeLevels};
 use duramen_api::{Code, Error, Result};
 use duramen_replication::peers::ReplicaId;
 use duramen_types::{FeatureLevel, RestorePointName};
@@ -14,7 +14,7 @@ use futures::future::{BoxFuture, try_join_all};
 use tokio::time::Instant;
 
 use crate::catalog::Catalog;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, name_nodes};
 use crate::local::LocalNode;
 use crate::pin::LevelPin;
 
@@ -52,17 +52,13 @@ impl Finalizer {
             let previous = self.local.shards.meta().view.level();
             let nodes =
                 if previous < level { self.check(level).await.map_err(not_begun)? } else { Vec::new() };
-            let mut point = (previous < level && self.local.has_archive()).then(|| restore_point_name(level));
+            // Users can't delete restore points, so reaching their limit must not block an upgrade.
+            let point = Some(restore_point_name(level)).filter(|name| {
+                previous < level && self.local.has_archive() && self.catalog.can_set_restore_point(name)
+            });
             if !dry_run {
                 if let Some(name) = &point {
-                    match self.create_restore_point(name, level).await {
-                        // Users can't delete restore points, so this must not block an upgrade.
-                        Err(error) if error.code == Code::LimitReached => {
-                            tracing::warn!(%error, "finalizing without a restore point; to go back, restore to the time of this message");
-                            point = None;
-                        }
-                        created => created.map_err(not_begun)?,
-                    }
+                    self.create_restore_point(name, level).await.map_err(not_begun)?;
                 }
                 self.pin_all(&nodes, level).await?;
                 self.wait_until_active(level).await?;
@@ -82,32 +78,32 @@ impl Finalizer {
     /// Checks that the archive and every node respond, and that every node supports `level`. Returns the nodes, this one first.
     async fn check(&self, level: FeatureLevel) -> Result<Vec<ReplicaId>> {
         let (mut nodes, mut silent, mut outdated) = (Vec::new(), Vec::new(), Vec::new());
-        for (node, has_responded) in self.cluster.roll_call().await {
+        for (node, has_responded) in self.cluster.probe_nodes().await {
             let levels = self.cluster.peers().and_then(|peers| peers.levels_of(node));
             if !has_responded {
-                silent.push(node.to_string());
+                silent.push(node.number());
             } else if levels.is_some_and(|levels| levels.supported < level) {
-                outdated.push(node.to_string());
+                outdated.push(node.number());
             }
             nodes.push(node);
         }
         if !outdated.is_empty() {
             let message = format!(
-                "node {} runs a release that doesn't support it; install {} there, or remove the node",
-                outdated.join(", "),
+                "the release on {} doesn't support it; install {} there",
+                name_nodes(&outdated),
                 level.releases()
             );
             return Err(Error::new(Code::InvalidArgument, message));
         }
         if !silent.is_empty() {
             let message = format!(
-                "node {} doesn't respond; start it, or remove it with `duramenctl cluster remove`",
-                silent.join(", ")
+                "there is no response from {}; start every node, or remove a lost one with `duramenctl cluster remove`",
+                name_nodes(&silent)
             );
             return Err(Error::new(Code::Unavailable, message));
         }
         if let Some(archive) = &self.local.archive {
-            archive.probe().await;
+            archive.probe_now().await;
             if let Some(trouble) = archive.status().troubles.first() {
                 let message =
                     format!("archiving is failing: {}; see `duramenctl archive status`", trouble.message);
@@ -123,8 +119,10 @@ impl Finalizer {
         let time = self.catalog.tick_all().await?;
         let meta = self.local.shards.meta();
         self.cluster.read_barrier(meta).await?;
-        if meta.view.level() >= level {
-            // Another attempt has succeeded in the meantime. Its restore point is the last one that is of use.
+        let is_pinned = |node: &NodeLevels| node.pinned >= Some(level.get());
+        let is_rising = self.cluster.feature_levels().nodes.iter().all(is_pinned);
+        if meta.view.level() >= level || (is_rising && meta.view.state.read().restore_point(name).is_some()) {
+            // Another attempt has pinned every node. A later restore point might be above the old level already.
             return Ok(());
         }
         self.catalog.replace_restore_point(name, time).await?;

@@ -43,11 +43,7 @@ impl LevelPin {
 
     pub(crate) fn levels(&self) -> Levels {
         let active = self.local.shards.all().iter().map(|shard| shard.view.level()).max();
-        Levels {
-            supported: self.supported,
-            pinned: self.pinned(),
-            active: active.unwrap_or(FeatureLevel::BASE),
-        }
+        Levels::new(self.supported, self.pinned(), active.unwrap_or(FeatureLevel::BASE))
     }
 
     /// Pins the directory at `level` or higher. When it returns, no release below that level can start on it, even after a power cut.

@@ -72,10 +72,7 @@ impl ShardMap {
 
     /// The nodes that have a replica of any shard, or had one until a change that is not committed yet.
     pub(crate) fn replica_holders(&self) -> BTreeSet<ReplicaId> {
-        self.local
-            .iter()
-            .flat_map(|shard| &shard.replica_set().replicas | &shard.committed_replica_ids())
-            .collect()
+        self.local.iter().flat_map(|shard| shard.holders()).collect()
     }
 
     /// The first local replica that has stopped permanently.

@@ -47,7 +47,7 @@ pub mod peers {
 
         pub fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
             match Envelope::decode(bytes)? {
-                Envelope { kind: MessageKind::Released(kind), cluster, to, from, time, body } => {
+                Envelope { kind: MessageKind::Base(kind), cluster, to, from, time, body } => {
                     Ok(Self { kind, cluster, to, from, time, body })
                 }
                 other => Err(DecodeError::invalid(

@@ -396,6 +396,23 @@ impl Peers {
         self.known.read().get(&replica).filter(|peer| peer.greeting.is_some()).map(|peer| peer.levels)
     }
 
+    /// The levels that came with a status, completed with those that the same process has reported before.
+    ///
+    /// They differ if the status was delayed, or if it has the old encoding because a `Hello` was corrupted in transit.
+    pub fn merged_levels(&self, status: &PeerStatus, levels: Levels) -> Levels {
+        let known = self.known.read();
+        let is_same_process =
+            |peer: &&Peer| peer.greeting.as_ref().is_some_and(|last| last.process == status.process);
+        known.get(&status.id()).filter(is_same_process).map_or(levels, |peer| peer.levels.merged(levels))
+    }
+
+    /// Stops exchanging entries and votes with a peer until its next status is recorded.
+    pub fn undo_handshake(&self, replica: ReplicaId) {
+        if let Some(peer) = self.known.write().get_mut(&replica) {
+            (peer.greeting, peer.levels) = (None, Levels::default());
+        }
+    }
+
     /// A copy of what is known about every peer.
     pub fn table(&self) -> BTreeMap<ReplicaId, Peer> {
         self.known.read().clone()

@@ -41,7 +41,7 @@ impl LevelInvariants {
                 continue;
             }
             has_changed = true;
-            let Levels { supported, pinned, active } = levels;
+            let Levels { supported, pinned, active, .. } = levels;
             ensure!(active <= pinned && pinned <= supported, "machine {at} has {levels:?}");
             ensure!(
                 before.is_none_or(|before| before.active <= active),

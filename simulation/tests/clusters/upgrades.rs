@@ -22,13 +22,15 @@ const NEW: FeatureLevel = FeatureLevel::NEWEST;
 /// After the last fault, finalizing must succeed within this time.
 const FINALIZE_TIMEOUT: Duration = Duration::from_secs(120);
 
-pub const ALL: [Case; 7] = [
+pub const ALL: [Case; 9] = [
     ("finalizing survives a crash at each step", crash_at_each_step),
     ("a single node survives a power cut at each write of finalizing", power_cut_at_each_write),
     ("finalizing changes nothing unless every node and the archive are ready", blocked),
     ("a node that is rolled back after the check stops finalizing", rolled_back_after_the_check),
     ("an old release can't use a pinned directory or join its cluster", old_release_is_turned_away),
     ("a pinned leader adds a node only once that is pinned too", pinned_leader_admits),
+    ("an old release on a disk snapshot from before finalizing fences itself", snapshot_from_before),
+    ("a single node that loses its node.json is not finalized", node_json_lost),
     ("a restored cluster has the level of its restore position", restored_level),
 ];
 
@@ -292,7 +294,7 @@ fn blocked() -> Result<Harness> {
     for code in [Code::Unavailable, Code::InvalidArgument] {
         harness.work(3 * SECOND)?;
         let error = finalize_error(&mut harness.cluster, 1)?;
-        ensure!(error.code == code && error.message.contains(&format!("node {number} ")), "{error}");
+        ensure!(error.code == code && error.message.contains(&format!("node {number}")), "{error}");
         harness.cluster.machines[2].release = OLD;
         harness.cluster.start(2);
     }
@@ -379,6 +381,39 @@ fn pinned_leader_admits() -> Result<Harness> {
     ensure!(pin(&harness.cluster.machines[2]) == NEW);
     finalize(&mut harness)?;
     Ok(harness)
+}
+
+fn snapshot_from_before() -> Result<Harness> {
+    let mut harness = upgraded_cluster()?;
+    let snapshot = harness.cluster.machines[1].disk.fork(1);
+    finalize(&mut harness)?;
+    harness.work(3 * SECOND)?;
+    let cluster = &mut harness.cluster;
+    cluster.end(1, End::Killed);
+    (cluster.machines[1].disk, cluster.machines[1].release, cluster.spoiled) = (snapshot, OLD, Some(1));
+    cluster.start(1);
+    cluster.until("it fences itself", 5 * SECOND, |cluster| Ok(cluster.machines[1].failure().is_some()))?;
+    cluster.end(1, End::Wiped);
+    (cluster.machines[1].release, cluster.spoiled) = (NEW, None);
+    Ok(harness)
+}
+
+fn node_json_lost() -> Result<Harness> {
+    let mut cluster = Cluster::new(1, 1);
+    let config = &mut cluster.machines[0].config;
+    (config.archive.url, config.cluster.join, config.listen.peers, config.cluster.level) =
+        (None, None, None, Some(OLD.get()));
+    for _ in 0..2 {
+        cluster.start(0);
+        cluster.until("it runs", WAIT_TIMEOUT, |cluster| Ok(cluster.machines[0].node().is_some()))?;
+        stop(&mut cluster, 0)?;
+        let machine = &mut cluster.machines[0];
+        ensure!(machine.node_file().is_some_and(|file| file.pin == OLD));
+        duramen_wal::durable::remove_file(&machine.disk, &machine.config.node.data.join("node.json"))?;
+        machine.config.cluster.level = None;
+    }
+    // The final checks need a cluster with an archive.
+    upgraded_cluster()
 }
 
 fn restored_level() -> Result<Harness> {

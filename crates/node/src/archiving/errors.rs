@@ -193,6 +193,11 @@ impl ArchiveTask {
         self.shared.probe(PROBE_AGE).await;
     }
 
+    /// The same check without the cached result, for a step that can't be undone.
+    pub(crate) async fn probe_now(&self) {
+        self.shared.probe(Duration::ZERO).await;
+    }
+
     /// The same check for metrics. It runs every `archive.check_interval`, and more often while the store is failing.
     pub async fn probe_in_time(&self) {
         let failing = self.shared.errors.holds(Activity::Store);

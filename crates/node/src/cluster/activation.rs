@@ -3,7 +3,6 @@
 //! This is the only code that commits `SetLevel`, whether the pins come from `finalize`, a bootstrap or a restore. It maintains the
 //! invariant `level(shard) <= pin(node)` for every node that has a replica of the shard.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use duramen_replication::peers::{Peers, ReplicaId};
@@ -29,7 +28,7 @@ impl Activation {
 
     /// Takes the steps that are due. It must not run at the same time as a membership change on this node.
     pub(super) async fn run_once(&self) {
-        // The log can be ahead of the pin after `salvage`, or if `node.json` was put back from an old copy.
+        // The log can be ahead of the pin if `node.json` was lost, or was put back from an old copy.
         if let Err(error) = self.pin.raise(self.pin.levels().active).await {
             tracing::warn!(%error, "failed to pin the data directory at the active feature level");
         }
@@ -42,7 +41,7 @@ impl Activation {
         let is_due = |shard: &&Arc<Shard>| {
             shard.view.level() < level
                 && shard.is_leader()
-                && holders(shard).is_subset(&meta.committed_replica_ids())
+                && shard.holders().is_subset(&meta.committed_replica_ids())
         };
         join_all(self.local.shards.data().iter().filter(is_due).map(|shard| set_level(shard, level))).await;
     }
@@ -55,7 +54,7 @@ impl Activation {
         if level > meta.view.level()
             && meta.is_up_to_date().await
             && meta.term() == term
-            && holders(meta).is_subset(&nodes)
+            && meta.holders().is_subset(&nodes)
         {
             set_level(meta, level).await;
         }
@@ -67,11 +66,6 @@ impl Activation {
         }
         self.peers.as_ref().and_then(|peers| peers.levels_of(node)).unwrap_or_default().pinned
     }
-}
-
-/// The nodes that have a replica, or had one until a change that is not committed yet.
-fn holders(shard: &Shard) -> BTreeSet<ReplicaId> {
-    &shard.replica_set().replicas | &shard.committed_replica_ids()
 }
 
 async fn set_level(shard: &Shard, level: FeatureLevel) {

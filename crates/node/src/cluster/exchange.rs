@@ -119,10 +119,10 @@ impl StatusExchange {
             known: self.roster.known(),
             reaches,
         };
-        Hello { status, levels: self.pin.levels() }
+        Hello::new(status, self.pin.levels())
     }
 
-    /// Exchanges the status with every peer, and waits for their responses. Returns the nodes that responded.
+    /// Exchanges the status with every peer, and waits for their responses. Returns the nodes whose status was accepted.
     pub(super) fn run_once(&self) -> BoxFuture<'_, Vec<ReplicaId>> {
         Box::pin(async move {
             let (peers, holders) = (&self.peers, self.local.shards.replica_holders());
@@ -135,18 +135,22 @@ impl StatusExchange {
             }
             addresses.retain(|address| !address.is_empty() && *address != peers.address());
             let own = self.own_status();
-            let responses = Mutex::new(BTreeMap::new());
+            let (responses, accepted) = (Mutex::new(BTreeMap::new()), Mutex::new(Vec::new()));
             let rejections = addresses.into_iter().map(async |address| {
                 let (sent, sent_at) = (self.local.wall_time(), self.local.uptime());
                 let rejection = match peers.exchange_status(&address, &own, STATUS_TIMEOUT).await {
                     Ok(Hello { status: other, .. }) if other.id() == peers.id() => {
                         self.self_check.check_original(&other, &address).err()
                     }
-                    Ok(Hello { status: other, levels }) => {
+                    Ok(Hello { status: other, levels, .. }) => {
                         self.self_check.record_clock(other.id(), sent..self.local.wall_time(), other.wall);
-                        responses.lock().insert(other.id(), other.reachable().collect());
+                        let (node, reaches) = (other.id(), other.reachable().collect());
                         let round_trip = self.local.uptime().saturating_sub(sent_at);
-                        self.accept_status(other, levels, Some((&address, round_trip))).await.err()
+                        let result = self.accept_status(other, levels, Some((&address, round_trip))).await;
+                        if !matches!(result, Err(Rejection::OldPeer(_))) {
+                            responses.lock().insert(node, reaches);
+                        }
+                        result.map(|()| accepted.lock().push(node)).err()
                     }
                     Err(RpcError::Refused(reason)) => Some(Rejection::ByPeer(reason)),
                     Err(error) => {
@@ -157,8 +161,7 @@ impl StatusExchange {
                 Some((address, rejection?.to_string()))
             });
             let rejections = join_all(rejections).await;
-            let responses = responses.into_inner();
-            self.self_check.record_responses(&responses);
+            self.self_check.record_responses(&responses.into_inner());
             self.update_clock_bounds();
             let (removal, meta) = (removal_message(peers.id()), self.local.shards.meta());
             // A deposed leader doesn't know the members that joined after its term, so only the current leader is believed.
@@ -175,7 +178,7 @@ impl StatusExchange {
             if self.local.uptime() >= UNREACHABLE_AFTER {
                 self.log_new_rejections(rejections.into_iter().flatten().collect());
             }
-            responses.into_keys().collect()
+            accepted.into_inner()
         })
     }
 
@@ -197,17 +200,26 @@ impl StatusExchange {
     }
 
     /// Responds to a peer's status with this node's.
-    pub(super) async fn respond(&self, Hello { status: other, levels }: Hello) -> Result<Hello, Rejection> {
-        // A member of an older release may stay until the level is active. A new node could never be added.
-        let required = if other.cluster.is_some() { self.pin.levels().active } else { self.pin.pinned() };
-        if levels.supported < required {
-            return Err(Rejection::OldSender(required));
+    pub(super) async fn respond(
+        &self,
+        Hello { status: other, levels, .. }: Hello,
+    ) -> Result<Hello, Rejection> {
+        if other.cluster.is_none() && levels.supported < self.pin.pinned() {
+            // It could never be added.
+            return Err(Rejection::OldSender(self.pin.pinned()));
         }
         if other.cluster.is_some() && other.id() != self.peers.id() {
             let (meta, replica) = (self.local.shards.meta(), other.id());
             let was_removed =
                 !other.is_new && meta.is_leader() && !meta.replica_set().replicas.contains(&replica);
-            self.accept_status(other, levels, None).await?;
+            match self.accept_status(other, levels, None).await {
+                // A member can only run an older release on a copy of its directory from before the pin. It needs this node's status to
+                // find that out and fence itself. Otherwise a majority of such copies would start a second history.
+                Err(Rejection::OldPeer(_))
+                    if was_removed || self.local.shards.replica_holders().contains(&replica) => {}
+                Err(Rejection::OldPeer(level)) => return Err(Rejection::OldSender(level)),
+                result => result?,
+            }
             if was_removed {
                 return Err(Rejection::Removed(replica));
             }
@@ -237,7 +249,7 @@ impl StatusExchange {
                 theirs: other.shards,
             });
         }
-        self.follow_levels(levels).await?;
+        self.follow_levels(&other, levels).await?;
         self.self_check.check_up_to_date(&other)?;
         // Before the first vote is exchanged with the peer: no leader stamps without the clocks of its majority.
         let now = self.local.clock.wall().monotonic();
@@ -250,10 +262,11 @@ impl StatusExchange {
         Ok(())
     }
 
-    /// Makes sure that no entry flows between this node and a peer unless both are pinned at its feature level.
-    async fn follow_levels(&self, other: Levels) -> Result<(), Rejection> {
-        let active = self.pin.levels().active;
+    /// Ends the exchange of entries with a peer that doesn't support the active feature level, and pins this node if the peer is ahead.
+    async fn follow_levels(&self, status: &PeerStatus, levels: Levels) -> Result<(), Rejection> {
+        let (active, other) = (self.pin.levels().active, self.peers.merged_levels(status, levels));
         if other.supported < active {
+            self.peers.undo_handshake(status.id());
             return Err(Rejection::OldPeer(active));
         }
         // A pinned leader adds only pinned nodes. A member keeps its own pin, so that it can be rolled back until `finalize` reaches it.

@@ -11,9 +11,9 @@ use crate::pin::PinError;
 /// How long a peer may take to write its `node.json`.
 const PIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Why a node may not be pinned.
+/// Why pinning a node has failed. The pin may still have reached its disk.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum NotPinned {
+pub(crate) enum PinFailure {
     #[error(transparent)]
     Local(#[from] PinError),
     #[error(transparent)]
@@ -36,7 +36,7 @@ impl Cluster {
     }
 
     /// Asks every peer for its status now. Returns the nodes that have a replica, each with whether it has responded.
-    pub(crate) async fn roll_call(&self) -> Vec<(ReplicaId, bool)> {
+    pub(crate) async fn probe_nodes(&self) -> Vec<(ReplicaId, bool)> {
         let mut responded = vec![self.local.id()];
         if let Some(member) = &self.member {
             responded.extend(member.exchange.run_once().await);
@@ -50,7 +50,7 @@ impl Cluster {
     }
 
     /// Pins a node's data directory. The pin is durable when this returns.
-    pub(crate) async fn pin_node(&self, node: ReplicaId, level: FeatureLevel) -> Result<(), NotPinned> {
+    pub(crate) async fn pin_node(&self, node: ReplicaId, level: FeatureLevel) -> Result<(), PinFailure> {
         match self.peers().filter(|peers| node != peers.id()) {
             Some(peers) => Ok(peers.send(node, &Message::Pin(level), PIN_TIMEOUT).await.map(drop)?),
             None => Ok(self.pin.raise(level).await?),
@@ -58,16 +58,22 @@ impl Cluster {
     }
 }
 
+/// Returns "node 2" or "nodes 2, 3".
+pub(crate) fn name_nodes(numbers: &[u64]) -> String {
+    let list: Vec<String> = numbers.iter().map(u64::to_string).collect();
+    format!("{} {}", if list.len() == 1 { "node" } else { "nodes" }, list.join(", "))
+}
+
 /// Reminds the operator of an upgrade that is not finalized.
 pub(super) fn warning(levels: &FeatureLevels) -> Option<Finding> {
     let FeatureLevels { active, available, nodes, .. } = levels;
     let pinned = nodes.iter().filter(|node| node.pinned > Some(*active));
-    let pinned: Vec<String> = pinned.map(|node| node.node.to_string()).collect();
+    let pinned: Vec<u64> = pinned.map(|node| node.node).collect();
     let (code, message) = if !pinned.is_empty() {
         let message = format!(
-            "finalizing has begun, and node {} can't be rolled back, but feature level {active} is still \
+            "finalizing has begun, and {} can't be rolled back, but feature level {active} is still \
              active; run `duramenctl cluster finalize` again",
-            pinned.join(", ")
+            name_nodes(&pinned)
         );
         ("finalize_incomplete", message)
     } else if available > active {

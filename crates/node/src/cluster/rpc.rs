@@ -43,7 +43,7 @@ impl RequestHandler for RpcHandler {
         Box::pin(async move {
             let response = match (&handler.cluster.member, Envelope::decode(&request)) {
                 (_, Ok(request)) if !handler.knows(request.kind) => Err(Rejection::UnknownRequest),
-                // The sender takes a rejected `Hello` for a sign of an older release.
+                // The rejection goes inside a successful response, because the sender takes a rejected request for a sign of an older release.
                 (Some(member), Ok(request)) if request.kind == MessageKind::Hello => {
                     let response = handler.handle(member, request).await;
                     Ok(response.unwrap_or_else(|rejection| Hello::encode_rejection(rejection.to_string())))
@@ -60,7 +60,7 @@ impl RequestHandler for RpcHandler {
 impl Handler {
     /// A node that stands in for release 0.2.0 knows only the requests of that release.
     fn knows(&self, kind: MessageKind) -> bool {
-        matches!(kind, MessageKind::Released(_)) || self.cluster.pin.supported() > FeatureLevel::BASE
+        matches!(kind, MessageKind::Base(_)) || self.cluster.pin.supported() > FeatureLevel::BASE
     }
 
     async fn handle(&self, member: &Member, request: Envelope) -> Response {
@@ -73,7 +73,7 @@ impl Handler {
         match Message::decode(kind, body)? {
             Message::Hello(hello) => Ok(Self::exchange_status(member, *hello).await?.encode()),
             Message::Status(status) => {
-                let hello = Hello { status: *status, levels: Levels::default() };
+                let hello = Hello::new(*status, Levels::default());
                 Ok(Self::exchange_status(member, hello).await?.status.encode())
             }
             Message::Pin(level) => Ok(self.cluster.pin.raise(level).await.map(|()| Bytes::new())?),

@@ -36,7 +36,12 @@ pub(super) async fn bind(
     random: &Random,
     supported: FeatureLevel,
 ) -> Result<(NodeDescription, Option<Binding>), StartError> {
-    let mut level = config.cluster.level.map_or(supported, FeatureLevel::new).min(supported);
+    // A WAL without `node.json` has a history, and losing that file must not finalize an upgrade.
+    let is_empty = directory.disk().list(&directory.wal()).is_ok_and(|files| files.is_empty());
+    let mut level = match config.cluster.level.map_or(supported, FeatureLevel::new) {
+        level if is_empty => level.min(supported),
+        _ => FeatureLevel::BASE,
+    };
     let known = directory.node()?;
     // A member's id is assigned by its cluster, so `node.id` doesn't apply.
     let member = known.as_ref().filter(|known| known.format_version == MEMBER_VERSION);

@@ -207,7 +207,7 @@ async fn enrol(transport: &dyn Transport, address: &str) -> Result<ReplicaId, Rp
 /// Durably binds the directory to the replica's id, which never changes afterwards, and pins it at the member's level.
 fn write(
     directory: &DataDir,
-    Hello { status: member, levels }: &Hello,
+    Hello { status: member, levels, .. }: &Hello,
     replica: ReplicaId,
     clock: &Arc<dyn Clock>,
 ) -> Result<(), duramen_wal::datadir::Error> {

@@ -104,7 +104,7 @@ impl<'a> Quarantine<'a> {
             )));
         }
         let pinned = self.directory.pinned_level().unwrap_or(FeatureLevel::BASE);
-        let levels = Levels { supported, pinned, ..Levels::default() };
+        let levels = Levels::new(supported, pinned, FeatureLevel::BASE);
         let mut obstacle = self.local_obstacle().unwrap_or(Obstacle::NoProof);
         while self.uptime() < RECHECK_AFTER {
             let problem = format!("its data directory is corrupt: {}. {obstacle}", self.corruption);
@@ -177,7 +177,7 @@ impl<'a> Quarantine<'a> {
             majority: join_addresses(self.config).len() as u64 / 2 + 1,
             ..PeerStatus::default()
         };
-        let own = Hello { status, levels };
+        let own = Hello::new(status, levels);
         let responses = self
             .addresses()
             .into_iter()
@@ -188,7 +188,7 @@ impl<'a> Quarantine<'a> {
                 Ok(other) if other.status.id() == me.id() => {
                     exchange.objection = Some(Obstacle::Duplicate(address))
                 }
-                Ok(Hello { status: other, levels }) => {
+                Ok(Hello { status: other, levels, .. }) => {
                     let (node, shards) = (other.id(), other.shards);
                     exchange.members.extend(
                         peers

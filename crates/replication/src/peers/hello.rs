@@ -18,6 +18,7 @@ const MAX_BYTES: usize = 1 << 20;
 
 /// The feature levels of one node: `active <= pinned <= supported`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Levels {
     /// The highest level of the node's release.
     pub supported: FeatureLevel,
@@ -35,6 +36,10 @@ impl Default for Levels {
 }
 
 impl Levels {
+    pub const fn new(supported: FeatureLevel, pinned: FeatureLevel, active: FeatureLevel) -> Self {
+        Self { supported, pinned, active }
+    }
+
     /// Combines two reports of the same process, whichever is the later one.
     pub(super) fn merged(self, other: Self) -> Self {
         Self {
@@ -47,6 +52,7 @@ impl Levels {
 
 /// The request and the response of a status exchange.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Hello {
     pub status: PeerStatus,
     pub levels: Levels,
@@ -64,19 +70,11 @@ pub(super) async fn exchange<F: Future<Output = Result<Bytes, RpcError>>>(
 ) -> Result<Hello, RpcError> {
     let undecodable = |error| undecodable_response(address, &error);
     if own.levels.supported > FeatureLevel::BASE {
-        let active = own.levels.active;
         match send(MessageKind::Hello, own.encode()).await {
             Ok(body) => {
                 return Hello::decode_response(&body).map_err(undecodable)?.map_err(RpcError::Refused);
             }
-            Err(RpcError::Refused(_)) if active == FeatureLevel::BASE => {}
-            Err(RpcError::Refused(reason)) => {
-                return Err(RpcError::Refused(format!(
-                    "the cluster is at feature level {active}, but that node doesn't seem to support it \
-                     ({reason}); install {} there",
-                    active.releases()
-                )));
-            }
+            Err(RpcError::Refused(_)) => {}
             Err(error) => return Err(error),
         }
     }
@@ -171,6 +169,10 @@ struct WirePeer {
 }
 
 impl Hello {
+    pub const fn new(status: PeerStatus, levels: Levels) -> Self {
+        Self { status, levels }
+    }
+
     pub fn encode(&self) -> Bytes {
         let Self { status, levels } = self.clone();
         let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
@@ -330,16 +332,14 @@ mod tests {
 
     fn old_peer(kind: MessageKind) -> Result<Bytes, RpcError> {
         match kind {
-            MessageKind::Released(RequestKind::Greet) => Ok(hello(2, Levels::default()).status.encode()),
+            MessageKind::Base(RequestKind::Greet) => Ok(hello(2, Levels::default()).status.encode()),
             _ => Err(RpcError::Refused("unknown".to_owned())),
         }
     }
 
     #[test]
-    fn old_peer_gets_the_old_encoding_only_at_the_base_level() {
+    fn old_peer_gets_the_old_encoding() {
         assert_eq!(exchange_with(NEW, old_peer), (Ok(hello(2, Levels::default())), 2));
-        let finalized = Levels { pinned: FeatureLevel::NEWEST, active: FeatureLevel::NEWEST, ..NEW };
-        assert!(matches!(exchange_with(finalized, old_peer), (Err(RpcError::Refused(_)), 1)));
     }
 
     #[test]

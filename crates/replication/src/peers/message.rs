@@ -129,7 +129,7 @@ impl Message {
 
     pub fn decode(kind: MessageKind, body: Bytes) -> Result<Self, DecodeError> {
         match kind {
-            MessageKind::Released(kind) => Self::decode_released(kind, body),
+            MessageKind::Base(kind) => Self::decode_base(kind, body),
             MessageKind::Hello => Ok(Self::Hello(Box::new(Hello::decode(&body)?))),
             MessageKind::Pin => {
                 let mut reader = Reader::new("pin request", &body);
@@ -139,7 +139,7 @@ impl Message {
         }
     }
 
-    fn decode_released(kind: RequestKind, body: Bytes) -> Result<Self, DecodeError> {
+    fn decode_base(kind: RequestKind, body: Bytes) -> Result<Self, DecodeError> {
         Ok(match kind {
             RequestKind::Greet => Self::Status(Box::new(PeerStatus::decode(&body)?)),
             // A joining node sends an empty status along, which is ignored.

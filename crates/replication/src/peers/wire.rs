@@ -20,8 +20,8 @@ const CRC: usize = 4;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum MessageKind {
-    /// A request that every release knows.
-    Released(RequestKind),
+    /// A request of the base feature level, which every release knows.
+    Base(RequestKind),
     /// The status exchange since feature level 2. Nodes that belong to no cluster yet send it too.
     Hello,
     /// Pin your data directory at a feature level. It is sent only to nodes whose `Hello` supports that level.
@@ -30,7 +30,7 @@ pub enum MessageKind {
 
 impl From<RequestKind> for MessageKind {
     fn from(kind: RequestKind) -> Self {
-        Self::Released(kind)
+        Self::Base(kind)
     }
 }
 
@@ -38,19 +38,19 @@ impl MessageKind {
     /// The code on the wire, which never changes.
     const fn code(self) -> u8 {
         match self {
-            Self::Released(kind) => kind.code(),
+            Self::Base(kind) => kind.code(),
             Self::Hello => 14,
             Self::Pin => 15,
         }
     }
 
     fn all() -> impl Iterator<Item = Self> {
-        RequestKind::ALL.into_iter().map(Self::Released).chain([Self::Hello, Self::Pin])
+        RequestKind::ALL.into_iter().map(Self::Base).chain([Self::Hello, Self::Pin])
     }
 
     /// Whether it is a status exchange in either encoding.
     pub const fn is_status(self) -> bool {
-        matches!(self, Self::Hello | Self::Released(RequestKind::Greet))
+        matches!(self, Self::Hello | Self::Base(RequestKind::Greet))
     }
 }
 

@@ -144,6 +144,11 @@ impl Shard {
             .collect()
     }
 
+    /// The nodes that have a replica, or had one until a change that is not committed yet.
+    pub fn holders(&self) -> BTreeSet<ReplicaId> {
+        &self.replica_set().replicas | &self.committed_replica_ids()
+    }
+
     /// This replica's progress, for the status exchange.
     pub fn report(&self) -> ReplicaReport {
         let mut marks = self.view.marks.of(&self.view.state.read());

@@ -27,7 +27,7 @@ pub struct NodeFile {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Pinned<T> {
+struct PinnedFields<T> {
     #[serde(flatten)]
     description: T,
     level: u32,
@@ -49,7 +49,7 @@ impl NodeFile {
             let description: NodeDescription = serde_json::from_slice(bytes).map_err(invalid)?;
             return Ok(Self { description: description.validated(root)?, pin: FeatureLevel::BASE });
         }
-        let file: Pinned<Map<String, Value>> = serde_json::from_slice(bytes).map_err(invalid)?;
+        let file: PinnedFields<Map<String, Value>> = serde_json::from_slice(bytes).map_err(invalid)?;
         let pin = FeatureLevel::stored(NODE, file.level).map_err(|error| match error {
             DecodeError::Version { found, supported, .. } => newer(found, supported),
             _ => malformed(format!("level is {}", file.level)),
@@ -67,7 +67,7 @@ impl Serialize for NodeFile {
         if self.pin == FeatureLevel::BASE {
             return self.description.serialize(serializer);
         }
-        let file = Pinned {
+        let file = PinnedFields {
             description: NodeDescription { format_version: PINNED_VERSION, ..self.description.clone() },
             level: self.pin.get().into(),
             member: self.description.format_version == MEMBER_VERSION,

@@ -111,7 +111,10 @@ async fn secured_cluster_upgrades_rolls_back_and_finalizes() -> Result<()> {
 
     cluster.restart(0, new)?;
     cluster.tool(0, new).line("cluster finalize --json").fail(1, &["invalid_argument", "0.3.0"])?;
-    cluster.restart(1, new)?;
+    let snapshot = cluster.directory.path().join("snapshot");
+    cluster.nodes[1].terminate()?;
+    duramen_tests::copy_directory(cluster.nodes[1].data(), &snapshot)?;
+    cluster.launch(1, new)?;
     cluster.restart(2, new)?;
     cluster.ctl(0, new, "archive flush")?;
     cluster.restore(old).line("verify --full").succeed()?;
@@ -125,12 +128,15 @@ async fn secured_cluster_upgrades_rolls_back_and_finalizes() -> Result<()> {
 
     cluster.nodes[1].terminate()?;
     expect_exit_without_writing(&cluster.settings[1], cluster.nodes[1].data(), old)?;
+    let old_on = |data: &Path| {
+        cluster.settings[1].clone().set("node.data", &data.display().to_string()).program(&old.duramen)
+    };
+    // A disk snapshot is no way to roll back: the old release learns that it is outdated.
+    old_on(&snapshot).start_expecting_failure()?;
+    let peers: Value = serde_json::from_slice(&std::fs::read(snapshot.join("peers.json"))?)?;
+    ensure!(peers["barred"].is_string(), "the outdated copy is not fenced: {peers}");
     let empty = cluster.directory.path().join("empty");
-    let mut joining = cluster.settings[1]
-        .clone()
-        .set("node.data", &empty.display().to_string())
-        .program(&old.duramen)
-        .spawn()?;
+    let mut joining = old_on(&empty).spawn()?;
     let has_reason = |line: &str| (line.contains("feature level 2") && line.contains("0.3.0")).then_some(());
     joining.wait_for_line(Deadline::after_secs(TIMEOUT_SECONDS), has_reason)?;
     joining.kill_9()?;
@@ -184,6 +190,14 @@ fn old_release_serves_only_the_restore_point_of_finalize() -> Result<()> {
         tool.fail(1, &["newer release"])?;
     }
     ensure!(contents(&archive)? == before, "a tool of the old release has changed the archive");
+
+    let restored = node.directory.path().join("restored");
+    node.restore(new).line("hydrate --copy --latest --to").args([&restored]).succeed()?;
+    expect_exit_without_writing(
+        &node.settings[0].clone().set("node.data", &restored.display().to_string()),
+        &restored,
+        old,
+    )?;
 
     node.restore(new).line("branch back --target-name before-level-2").succeed()?;
     let data = node.directory.path().join("back");

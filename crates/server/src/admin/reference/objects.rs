@@ -79,7 +79,7 @@ pub(super) const ALL: &[(&str, &str, &[Field])] = &[
         ("dry_run", "boolean", "Whether only the checks were made."),
         ("previous_level", "integer", "The level that was active before. It equals `level` if the cluster was finalized already."),
         ("level", "integer", "The new level."),
-        ("restore_point", "string or null", "The restore point from which the previous release can be started, or `null` if there is no archive or the level didn't change."),
+        ("restore_point", "string or null", "The restore point from which the previous release can be started. It is `null` if there is no archive, if the limit of restore points is reached, or if the level didn't change."),
     ]),
     ("Finding", "A problem or warning of a cluster.", &[
         ("code", "string", "A stable code, such as `node_unreachable`."),
