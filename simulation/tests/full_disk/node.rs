@@ -19,6 +19,8 @@ use super::probe::{Probe, TailingReader, is_disk_full_rejection, read};
 const ROUNDS_AFTER_RECOVERY: u64 = 3;
 /// Maximum number of appends that a full disk may still accept into preallocated space.
 const MAX_APPENDS_WHEN_FULL: u32 = 200;
+/// How long the node is given to recycle archived segments.
+const RECYCLE_DELAY: Duration = Duration::from_secs(1);
 /// Time limits for resuming once space is available, and for a start, a flush or a shutdown.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(30);
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(120);
@@ -185,8 +187,12 @@ async fn check_writes_rejected(
         match probe.append(node).await {
             Ok(()) => {}
             Err(error) if is_disk_full_rejection(&error) => {
-                rejected = true;
-                break;
+                // A rejection makes the node recycle its archived segments, after which it may accept appends again.
+                tokio::time::sleep(RECYCLE_DELAY).await;
+                rejected = node.status().await.disk.full;
+                if rejected {
+                    break;
+                }
             }
             Err(error) if error.code == Code::UnknownOutcome => {}
             Err(error) => bail!("an append failed with {:?}: {error}", error.code),
