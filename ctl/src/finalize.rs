@@ -22,7 +22,11 @@ pub async fn run(to: &Connection, dry_run: bool, as_json: bool) -> Result<(), Co
                 )
                 .with_advice_for(
                     ErrorCode::InvalidArgument,
-                    "no node was pinned; see the releases in `duramenctl cluster status`",
+                    "this attempt changed nothing; `duramenctl cluster status` shows each node's release",
+                )
+                .with_advice_for(
+                    ErrorCode::Unavailable,
+                    "this attempt finalized nothing; `duramenctl cluster status` shows each node's address and state",
                 )
         })?;
     if as_json {

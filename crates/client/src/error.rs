@@ -283,9 +283,11 @@ fn explain_rollback(message: String) -> String {
     if !message.ends_with("before it got this one, what it appended is gone") {
         return message;
     }
+    let fact = message.split_once(": ask the node").map_or(message.as_str(), |(fact, _)| fact);
     format!(
-        "{message}. This node runs release 0.2.0. If the cluster was rolled back to that release, no \
-         acknowledged records are lost; restart the producer, so that it gets a new id"
+        "{fact} by this node, which runs release 0.2.0; restart the producer, so that it gets a new id. If \
+         the node was rolled back to that release, no acknowledged records are lost. Only a restore to an \
+         earlier time omits records"
     )
 }
 
