@@ -1,0 +1,58 @@
+"""Corrections for the cases in which moto doesn't return what it was sent, which Terraform would report as drift.
+
+They depend on the internals of the moto version in requirements.txt. After an upgrade, remove those that the tests no longer need.
+"""
+
+from collections.abc import Callable
+from functools import partialmethod
+from typing import Any
+
+import xmltodict
+from moto.core.responses import ActionResult
+from moto.core.utils import camelcase_to_underscores
+from moto.ec2.models.security_groups import SecurityGroupRule
+from moto.ec2.responses.launch_templates import LaunchTemplates
+from moto.ecs.responses import EC2ContainerServiceResponse
+from moto.s3.responses import S3Response
+
+
+def keep_bucket_tags(handler: S3Response, original: Callable[..., Any], request: Any, bucket: str, query: dict[str, Any]) -> Any:
+    """Stores the tags in a CreateBucket request."""
+    response = original(handler, request, bucket, query)
+    if handler.body and not query:
+        configuration = xmltodict.parse(handler.body, force_list=["Tag"])["CreateBucketConfiguration"]
+        if tags := configuration.get("Tags"):
+            handler.backend.put_bucket_tagging(bucket, {tag["Key"]: tag["Value"] for tag in tags["Tag"]})
+    return response
+
+
+def separate_template_tags(handler: LaunchTemplates, original: Callable[..., ActionResult]) -> ActionResult:
+    """Keeps a launch template's own tags out of the tag specifications for its instances."""
+    requested = list(handler._get_param("LaunchTemplateData.TagSpecifications", []))
+    response = original(handler)
+    template = handler.ec2_backend.get_launch_template_by_name(handler._get_param("LaunchTemplateName"))
+    template.latest_version().data["TagSpecifications"] = requested
+    return response
+
+
+def keep_service_settings(handler: EC2ContainerServiceResponse, original: Callable[..., ActionResult]) -> ActionResult:
+    """Stores the settings in a CreateService request that moto has no field for, as its UpdateService does."""
+    response = original(handler)
+    for name in ("availabilityZoneRebalancing", "deploymentConfiguration", "healthCheckGracePeriodSeconds", "placementConstraints"):
+        setattr(response.result["service"], camelcase_to_underscores(name), handler._get_param(name))
+    return response
+
+
+def rule_description(rule: SecurityGroupRule) -> str | None:
+    """Returns the description of a rule for a security group too, and not only of a rule for an address range."""
+    return (rule.ip_range or rule.source_group).get("Description")
+
+
+def install() -> None:
+    for owner, method, patch in (
+        (S3Response, "_bucket_response_put", keep_bucket_tags),
+        (LaunchTemplates, "create_launch_template", separate_template_tags),
+        (EC2ContainerServiceResponse, "create_service", keep_service_settings),
+    ):
+        setattr(owner, method, partialmethod(patch, getattr(owner, method)))
+    SecurityGroupRule.description = property(rule_description)
