@@ -1,5 +1,5 @@
-# CloudWatch alarms and a dashboard for each node's embedded metrics (cloudwatch.emf), server log, instance and volume. The thresholds
-# match those in grafana/alerts.
+# CloudWatch alarms and a dashboard for each node's embedded metrics (cloudwatch.emf), server log, instance and volume, and for the
+# cluster as a whole. The thresholds match those in grafana/alerts.
 
 data "aws_region" "current" {}
 
@@ -29,6 +29,17 @@ locals {
   alarms = merge([for number in local.nodes : {
     for name, limit in local.limits : "${number}-${name}" => merge(limit, { node = number })
   }]...)
+
+  # Every member reports its own view of the cluster. These alarms take the worst view, so they fire once and survive the loss of a node.
+  clustered = length(local.nodes) > 1
+  cluster_limits = {
+    shard-without-leader  = { metric = "shards_without_leader", above = 0, minutes = 2, about = "A shard has no leader that a majority supports: RUNBOOK.md#cluster-majority-lost" }
+    node-unreachable      = { metric = "peer_silence", above = 15, minutes = 5, about = "A node is not responding to its peers: RUNBOOK.md#cluster-node-lost" }
+    follower-behind       = { metric = "peers_behind_entries", above = 10000, minutes = 5, about = "The followers of a node are more than 10,000 entries behind: RUNBOOK.md#cluster-node-lost" }
+    records-possibly-lost = { metric = "possibly_lost_windows", above = 0, minutes = 2, about = "Records that a failed leader acknowledged with local may be lost: RUNBOOK.md#records-possibly-lost" }
+    voters-missing        = { metric = "voters_missing", above = 0, minutes = 5, about = "The cluster has fewer voters than cluster.join lists: RUNBOOK.md#cluster-node-replaced" }
+  }
+
   # The age of the oldest unarchived entry is divided by archive.segment_age.
   lag = ["archive_lag_age", "archive_segment_age"]
 
@@ -39,7 +50,8 @@ locals {
   }
   counts_of_lines = "Duramen/${var.name}"
 
-  widgets = [
+  widgets = concat(local.node_widgets, [for widget in local.cluster_widgets : widget if local.clustered])
+  node_widgets = [
     { title = "Appends per minute", metrics = ["appends", "append_records"], statistic = "Sum" },
     { title = "Reads per minute", metrics = ["reads"], statistic = "Sum" },
     { title = "Bytes per minute", metrics = ["append_bytes", "read_bytes"], statistic = "Sum" },
@@ -52,6 +64,11 @@ locals {
     { title = "Age of the last snapshot and verification, seconds", metrics = ["snapshot_age", "verification_age"], statistic = "Maximum" },
     { title = "Disk used, percent", metrics = ["disk_used"], statistic = "Maximum" },
     { title = "Memory, bytes", metrics = ["resident_memory"], statistic = "Maximum" },
+  ]
+  cluster_widgets = [
+    { title = "Cluster failures (0 is healthy)", metrics = ["shards_without_leader", "voters_missing", "possibly_lost_windows"], statistic = "Maximum" },
+    { title = "Longest silence of a peer, seconds", metrics = ["peer_silence"], statistic = "Maximum" },
+    { title = "Replication lag by leader, entries", metrics = ["peers_behind_entries"], statistic = "Maximum" },
   ]
   # The layout has two metric widgets per row, then the volumes, then the log.
   rows_of_metrics = ceil(length(local.widgets) / 2)
@@ -119,6 +136,44 @@ resource "aws_cloudwatch_metric_alarm" "node" {
   alarm_actions       = var.alarm_actions
   ok_actions          = var.alarm_actions
   tags                = var.tags
+}
+
+resource "aws_cloudwatch_metric_alarm" "cluster" {
+  for_each = { for name, limit in local.cluster_limits : name => limit if local.clustered }
+
+  alarm_name          = "${var.name}-${each.key}"
+  alarm_description   = each.value.about
+  evaluation_periods  = each.value.minutes
+  comparison_operator = "GreaterThanThreshold"
+  threshold           = each.value.above
+  # If no node reports, the nodes' own `unhealthy` alarms fire.
+  treat_missing_data = "notBreaching"
+  alarm_actions      = var.alarm_actions
+  ok_actions         = var.alarm_actions
+  tags               = var.tags
+
+  metric_query {
+    id          = "worst"
+    expression  = "MAX(METRICS())"
+    label       = "Highest ${each.value.metric} of all nodes"
+    return_data = true
+  }
+
+  dynamic "metric_query" {
+    for_each = local.nodes
+
+    content {
+      id = "node_${metric_query.value}"
+
+      metric {
+        namespace   = local.namespace
+        metric_name = each.value.metric
+        dimensions  = { cluster = var.name, node = metric_query.value }
+        period      = 60
+        stat        = "Minimum"
+      }
+    }
+  }
 }
 
 resource "aws_cloudwatch_metric_alarm" "archive_lag_age" {

@@ -32,7 +32,7 @@ variable "kms_key_arn" {
 }
 
 variable "autoscaling_groups" {
-  description = "Auto Scaling group names by node number. Pass the `autoscaling_groups` output of the vm or ecs module."
+  description = "Auto Scaling group names by node number. Pass the `autoscaling_groups` output of the vm or ecs module. Several entries enable the cluster alarms."
   type        = map(string)
 
   validation {
