@@ -19,6 +19,12 @@ module "node" {
   client_cidrs       = var.client_cidrs
   operator_cidrs     = var.operator_cidrs
 
+  architecture          = var.architecture
+  instance_type         = var.instance_type
+  image_id              = var.image_id
+  settings              = var.settings
+  start_timeout_minutes = var.start_timeout_minutes
+
   access_secret_arn = var.access_secret_arn
 
   expiry = var.window_days == null ? null : { window_days = var.window_days, policy_arn = module.archive.expiry_policy_arn }

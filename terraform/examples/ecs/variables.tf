@@ -108,3 +108,33 @@ variable "window_days" {
     error_message = "The value must be a whole number from 1 to 9999."
   }
 }
+
+variable "architecture" {
+  description = "CPU architecture of the instance and of the container image: arm64 or x86_64."
+  type        = string
+  default     = "arm64"
+}
+
+variable "instance_type" {
+  description = "EC2 instance type. It must match `architecture`."
+  type        = string
+  default     = "m7g.large"
+}
+
+variable "image_id" {
+  description = "ID of the instances' AMI, which must be based on the ECS-optimised Amazon Linux 2023 and match `architecture`. If unset, the newest one is used. A change affects only instances that start afterwards."
+  type        = string
+  default     = null
+}
+
+variable "settings" {
+  description = "Additional node settings by `section.key`, like { \"local_retention.bytes\" = \"20GiB\" }. See docs/reference/configuration.md."
+  type        = map(string)
+  default     = {}
+}
+
+variable "start_timeout_minutes" {
+  description = "Time that a node may take to start, replay its WAL and catch up. After that, ECS replaces a single node's task if it is unhealthy, and a cluster's rolling restart fails."
+  type        = number
+  default     = 20
+}

@@ -3,7 +3,7 @@
 locals {
   secure = var.access_secret_arn != null
 
-  access_settings = !local.secure ? { "listen.allow_insecure" = "true" } : {
+  access_settings = !local.secure ? { "listen.allow_insecure" = "true" } : merge({
     "listen.certificate"      = "/etc/duramen/secrets/node.pem"
     "listen.key"              = "/etc/duramen/secrets/node.key"
     "access.tokens"           = "require"
@@ -11,7 +11,13 @@ locals {
     "limits.streams"          = "100000"
     "limits.operation_rate"   = "2000"
     "limits.calls"            = "2000"
-  }
+    }, !local.clustered ? {} : {
+    "peers.certificate" = "/etc/duramen/secrets/peer.pem"
+    "peers.key"         = "/etc/duramen/secrets/peer.key"
+    "peers.ca"          = "/etc/duramen/secrets/peers-ca.pem"
+  })
+
+  access_mounts = local.secure ? [{ sourceVolume = "secrets", containerPath = "/etc/duramen/secrets", readOnly = true }] : []
 
   access_sources = "${path.module}/../../../deploy/aws/duramen-secrets"
   access_files = !local.secure ? {} : {

@@ -2,6 +2,9 @@
 
 locals {
   expiry_family = "${var.name}-expire"
+
+  # A node reports that it is degraded if its recovery window is longer than the history that expiry keeps.
+  expiry_settings = var.expiry == null ? {} : { "archive.recovery_window" = "${var.expiry.window_days}d" }
 }
 
 resource "aws_iam_role" "expiry" {

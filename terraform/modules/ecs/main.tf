@@ -1,9 +1,10 @@
-# Runs one node as an ECS service on its own EC2 instance. The data volume outlives the instance and is bind-mounted into the task. A task
+# Runs each node as an ECS service on its own EC2 instance. The data volume outlives the instance and is bind-mounted into the task. A task
 # stops before its replacement starts, because only one process may use a data directory.
 
 data "aws_partition" "current" {}
 data "aws_region" "current" {}
 data "aws_caller_identity" "current" {}
+data "aws_default_tags" "current" {}
 
 data "aws_ssm_parameter" "image" {
   name = "/aws/service/ecs/optimized-ami/amazon-linux-2023${var.architecture == "arm64" ? "/arm64" : ""}/recommended/image_id"
@@ -19,6 +20,10 @@ locals {
   ec2_arn   = "${local.arn}:ec2:${data.aws_region.current.region}:${data.aws_caller_identity.current.account_id}"
   first     = data.aws_subnet.node[keys(var.nodes)[0]]
   node_tags = { for number, _ in var.nodes : number => merge(var.tags, { Name = "${var.name}-${number}", "duramen:node" = "${var.name}-${number}" }) }
+  # The provider doesn't add its default tags to Auto Scaling groups, or to the instances and volumes that they launch.
+  default_tags = data.aws_default_tags.current.tags
+
+  subnets_by_zone = { for subnet in data.aws_subnet.node : subnet.availability_zone => subnet.id... }
 
   settings = merge({
     "node.data"            = "/var/lib/duramen"
@@ -30,7 +35,7 @@ locals {
     # The monitoring module's alarms and dashboard use these metrics.
     "cloudwatch.emf"     = "true"
     "cloudwatch.cluster" = var.name
-  }, local.access_settings, var.settings)
+  }, local.access_settings, local.expiry_settings, var.settings)
 
   # Attaching an encrypted volume requires access to its key. EC2 receives a grant and uses it to generate the data key.
   key_statements = [for statement in [
@@ -79,7 +84,7 @@ locals {
     ]
   }
   # Log configuration by log stream prefix.
-  logs = { for prefix in concat([for number, _ in var.nodes : "node-${number}"], ["hydrate", "verify", "expire"]) : prefix => {
+  logs = { for prefix in concat([for number, _ in var.nodes : "node-${number}"], ["hydrate", "verify", "expire", "check"]) : prefix => {
     logConfiguration = {
       logDriver = "awslogs"
       options = {
@@ -103,16 +108,8 @@ locals {
     }]
   })
 
-  containers = { for number, _ in var.nodes : number => [merge(local.container, local.with_archive, local.with_data, local.logs["node-${number}"], {
-    name        = "duramen"
-    command     = ["serve"]
-    stopTimeout = local.stop_seconds
-    environment = concat(
-      [for key, value in merge(local.settings, { "node.id" = number }) : { name = "DURAMEN_${upper(replace(key, ".", "__"))}", value = value }],
-      [{ name = "DURAMEN_ARCHIVE", value = var.archive_url }],
-    )
-    mountPoints  = concat(local.with_data.mountPoints, local.secure ? [{ sourceVolume = "secrets", containerPath = "/etc/duramen/secrets", readOnly = true }] : [])
-    portMappings = [for port in [7700, 7702] : { containerPort = port, hostPort = port, protocol = "tcp" }]
+  # A cluster member has no container health check; see aws_ecs_service.member.
+  health_check = local.clustered ? {} : {
     healthCheck = {
       command     = ["CMD", "/usr/bin/duramenctl", "health", "--degraded-ok"]
       interval    = 10
@@ -120,7 +117,19 @@ locals {
       retries     = 3
       startPeriod = 120
     }
-  })] }
+  }
+
+  containers = { for number, _ in var.nodes : number => [merge(local.container, local.with_archive, local.with_data, local.logs["node-${number}"], {
+    name        = "duramen"
+    command     = ["serve"]
+    stopTimeout = local.stop_seconds
+    environment = concat(
+      [for key, value in merge(lookup(local.member_settings, number, {}), local.settings, { "node.id" = number }) : { name = "DURAMEN_${upper(replace(key, ".", "__"))}", value = value }],
+      [{ name = "DURAMEN_ARCHIVE", value = var.archive_url }],
+    )
+    mountPoints  = concat(local.with_data.mountPoints, local.access_mounts)
+    portMappings = [for port in(local.clustered ? [7700, 7701, 7702] : [7700, 7702]) : { containerPort = port, hostPort = port, protocol = "tcp" }]
+  }, local.health_check, local.member_labels)] }
 }
 
 # The files that cloud-init writes on the instance.
@@ -168,6 +177,17 @@ resource "aws_ebs_volume" "data" {
   lifecycle {
     # The volume holds unarchived records. Remove this protection before you decommission a node.
     prevent_destroy = true
+
+    # The layout is checked here because a volume can't move once it exists.
+    precondition {
+      condition     = !local.clustered || 2 * length(local.subnets_by_zone[data.aws_subnet.node[each.key].availability_zone]) < length(var.nodes)
+      error_message = "Node ${each.key} is in ${data.aws_subnet.node[each.key].availability_zone}, which holds half of the nodes or more, so the loss of that zone would stop the cluster. Spread the nodes evenly over at least three availability zones."
+    }
+
+    precondition {
+      condition     = data.aws_subnet.node[each.key].vpc_id == local.first.vpc_id
+      error_message = "The subnet of node ${each.key} is not in ${local.first.vpc_id}. All nodes must be in one VPC."
+    }
   }
 }
 
@@ -296,7 +316,7 @@ resource "aws_vpc_security_group_ingress_rule" "operators" {
   for_each = toset(concat(var.operator_cidrs, var.load_balancer ? [for subnet in data.aws_subnet.node : subnet.cidr_block] : []))
 
   security_group_id = aws_security_group.node.id
-  description       = "Operators and the load balancer's health checks"
+  description       = "Operators and load balancer health checks"
   cidr_ipv4         = each.value
   ip_protocol       = "tcp"
   from_port         = 7702
@@ -316,7 +336,7 @@ resource "aws_launch_template" "machine" {
   for_each = var.nodes
 
   name                   = "${var.name}-${each.key}"
-  image_id               = data.aws_ssm_parameter.image.value
+  image_id               = coalesce(var.image_id, data.aws_ssm_parameter.image.insecure_value)
   instance_type          = var.instance_type
   user_data              = local.user_data[each.key]
   update_default_version = true
@@ -350,13 +370,13 @@ resource "aws_launch_template" "machine" {
 
   tag_specifications {
     resource_type = "instance"
-    tags          = local.node_tags[each.key]
+    tags          = merge(local.default_tags, local.node_tags[each.key])
   }
 
   # Tags of the root volume. EC2 rejects an empty tag list, and "duramen:node" would allow an instance to attach this volume.
   tag_specifications {
     resource_type = "volume"
-    tags          = merge(var.tags, { Name = "${var.name}-${each.key}-root" })
+    tags          = merge(local.default_tags, var.tags, { Name = "${var.name}-${each.key}-root" })
   }
 }
 
@@ -377,7 +397,7 @@ resource "aws_autoscaling_group" "machine" {
   }
 
   dynamic "tag" {
-    for_each = local.node_tags[each.key]
+    for_each = merge(local.default_tags, local.node_tags[each.key])
 
     content {
       key                 = tag.key
@@ -435,8 +455,9 @@ resource "aws_ecs_task_definition" "node" {
   }
 }
 
+# The service of a single node. The services of a cluster are in cluster.tf.
 resource "aws_ecs_service" "node" {
-  for_each = var.nodes
+  for_each = local.clustered ? {} : var.nodes
 
   name            = "${var.name}-${each.key}"
   cluster         = aws_ecs_cluster.this.id
@@ -446,13 +467,22 @@ resource "aws_ecs_service" "node" {
   # The old task stops before the new one starts.
   deployment_minimum_healthy_percent = 0
   deployment_maximum_percent         = 100
-  health_check_grace_period_seconds  = var.load_balancer ? 300 : null
+  health_check_grace_period_seconds  = 60 * var.start_timeout_minutes
+  wait_for_steady_state              = true
   propagate_tags                     = "SERVICE"
   tags                               = var.tags
 
+  # The circuit breaker would count the placements that fail while the instance boots, and then give up. Its rollback could also start an
+  # old image on a data directory that a new one has upgraded.
   deployment_circuit_breaker {
-    enable   = true
-    rollback = true
+    enable   = false
+    rollback = false
+  }
+
+  # The extra time is for the instance to boot, or for the old task to stop.
+  timeouts {
+    create = "${var.start_timeout_minutes + 10}m"
+    update = "${var.start_timeout_minutes + 10}m"
   }
 
   network_configuration {
@@ -474,7 +504,13 @@ resource "aws_ecs_service" "node" {
     }
   }
 
-  depends_on = [aws_autoscaling_group.machine, aws_lb_listener.clients]
+  # The node needs the archive from its start until it has uploaded its last records at shutdown.
+  depends_on = [
+    aws_autoscaling_group.machine,
+    aws_iam_role_policy_attachment.task,
+    aws_lb_listener.clients,
+    aws_vpc_security_group_egress_rule.https,
+  ]
 }
 
 resource "aws_service_discovery_private_dns_namespace" "this" {
@@ -508,7 +544,7 @@ resource "aws_lb" "clients" {
   name                             = var.name
   internal                         = true
   load_balancer_type               = "network"
-  subnets                          = local.subnets
+  subnets                          = [for subnets in local.subnets_by_zone : subnets[0]] # AWS allows only one in each zone.
   enable_cross_zone_load_balancing = true
   enable_deletion_protection       = true
   tags                             = var.tags

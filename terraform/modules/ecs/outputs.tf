@@ -22,3 +22,8 @@ output "volume_ids" {
   description = "Data volume IDs by node number."
   value       = { for number, volume in aws_ebs_volume.data : number => volume.id }
 }
+
+output "rolling_restart_command" {
+  description = "Shell command that restarts a cluster's outdated nodes one at a time, and waits until the cluster is healthy. It is null for a single node."
+  value       = local.rolling_restart_command
+}

@@ -15,12 +15,12 @@ variable "name" {
 }
 
 variable "nodes" {
-  description = "Subnet of the node, by node number (`node.id`). The node's volume stays in the availability zone of its subnet."
+  description = "Subnets of one, three or five nodes, by node number (`node.id`). A node's volume stays in the availability zone of its subnet. A cluster must be in one VPC, with fewer than half of its nodes in any one zone."
   type        = map(object({ subnet_id = string }))
 
   validation {
-    condition     = length(var.nodes) == 1
-    error_message = "This module runs one node. Use the vm module for a cluster."
+    condition     = contains([1, 3, 5], length(var.nodes))
+    error_message = "This module runs one node, or a cluster of three or five. An even number tolerates no more failures than one node fewer."
   }
 
   validation {
@@ -35,7 +35,7 @@ variable "nodes" {
 }
 
 variable "image" {
-  description = "Container image built from deploy/docker/Dockerfile, in a registry that ECS can reach. Pin it by digest or by an immutable tag. A change restarts the node."
+  description = "Container image built from deploy/docker/Dockerfile, in a registry that ECS can reach. Pin it by digest or by an immutable tag. A change restarts the nodes, one at a time."
   type        = string
 
   validation {
@@ -75,7 +75,7 @@ variable "verify_policy_arns" {
 }
 
 variable "expiry" {
-  description = "Enables daily archive expiry, which deletes segments that no restore within the last `window_days` days needs. Set `policy_arn` to the `expiry_policy_arn` output of the archive module. All nodes and tools must be newer than 0.1.0. See docs/operations/retention.md."
+  description = "Enables daily archive expiry, which deletes segments that no restore within the last `window_days` days needs. It also sets `archive.recovery_window`. Set `policy_arn` to the `expiry_policy_arn` output of the archive module. All nodes and tools must be newer than 0.1.0. See docs/operations/retention.md."
   type        = object({ window_days = number, policy_arn = string })
   default     = null
 
@@ -198,6 +198,23 @@ variable "task" {
   }
 }
 
+variable "start_timeout_minutes" {
+  description = "Time that a node may take to start, replay its WAL and catch up. After that, ECS replaces a single node's task if it is unhealthy, and a cluster's rolling restart fails."
+  type        = number
+  default     = 20
+
+  validation {
+    condition     = can(regex("^[1-9][0-9]{0,3}$", var.start_timeout_minutes))
+    error_message = "The value must be a whole number from 1 to 9999."
+  }
+}
+
+variable "rolling_restart" {
+  description = "Whether `terraform apply` restarts a cluster's nodes after a change, which needs Bash and the AWS CLI. If false, they keep their old image and settings until you run the `rolling_restart_command` output. A single node is always restarted."
+  type        = bool
+  default     = true
+}
+
 variable "architecture" {
   description = "CPU architecture of the instance and of the container image: arm64 or x86_64."
   type        = string
@@ -206,6 +223,17 @@ variable "architecture" {
   validation {
     condition     = contains(["arm64", "x86_64"], var.architecture)
     error_message = "The architecture must be arm64 or x86_64."
+  }
+}
+
+variable "image_id" {
+  description = "ID of the instances' AMI, which must be based on the ECS-optimised Amazon Linux 2023 and match `architecture`. If unset, the newest one is used. A change affects only instances that start afterwards."
+  type        = string
+  default     = null
+
+  validation {
+    condition     = var.image_id == null || can(regex("^ami-[0-9a-f]+$", var.image_id))
+    error_message = "The value must be null or an AMI ID, like ami-0123456789abcdef0."
   }
 }
 

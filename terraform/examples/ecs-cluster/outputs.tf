@@ -1,0 +1,19 @@
+output "endpoints" {
+  description = "Comma-separated endpoints for clients in the VPC, in the format of DURAMEN_ENDPOINT."
+  value       = join(",", values(module.node.endpoints))
+}
+
+output "load_balancer_dns_name" {
+  description = "DNS name of the load balancer, for clients that can't resolve the private DNS namespace."
+  value       = module.node.load_balancer_dns_name
+}
+
+output "archive_url" {
+  description = "URL of the archive, for duramen-restore."
+  value       = module.archive.url
+}
+
+output "rolling_restart_command" {
+  description = "Shell command that restarts a cluster's outdated nodes one at a time, and waits until the cluster is healthy."
+  value       = module.node.rolling_restart_command
+}
