@@ -3,18 +3,21 @@
 The account starts with the subnets in `SUBNETS`. `POST /reset` returns it to that state.
 """
 
+import gc
 import logging
+import multiprocessing
 import os
 import sys
 import threading
-from collections.abc import Iterable
+from collections.abc import Iterator
 from unittest import mock
 from wsgiref.types import StartResponse, WSGIEnvironment
 
 from moto.core import DEFAULT_ACCOUNT_ID
 from moto.ec2.models import ec2_backends
-from moto.moto_api._internal.models import moto_api_backend
+from moto.iam.models import iam_backends
 from moto.moto_server.werkzeug_app import DomainDispatcherApplication, create_backend_app
+from moto.ssm.models import ssm_backends
 from werkzeug.serving import make_server
 
 import moto_patches
@@ -29,30 +32,51 @@ SUBNETS = {
 }
 
 
-def reset_account() -> None:
-    moto_api_backend.reset()
+def create_account() -> None:
     ec2 = ec2_backends[DEFAULT_ACCOUNT_ID][REGION]
     for prefix, zones in SUBNETS.items():
         vpc = ec2.create_vpc(f"{prefix}.0.0/16")
         for number, zone in zones.items():
             with mock.patch("moto.ec2.models.subnets.random_subnet_id", return_value=f"subnet-0123456789abcdef{number:x}"):
                 ec2.create_subnet(vpc.id, f"{prefix}.{number}.0/24", availability_zone=REGION + zone)
+    # moto loads AWS's public images and policies on first use. Load them now, so that a reset doesn't repeat that.
+    for parameter in ("ami-amazon-linux-latest/al2023-ami-kernel-default-arm64", "ecs/optimized-ami/amazon-linux-2023/recommended"):
+        ssm_backends[DEFAULT_ACCOUNT_ID][REGION].get_parameter(f"/aws/service/{parameter}")
+    iam_backends[DEFAULT_ACCOUNT_ID]["aws"].get_roles()
 
 
-class Application:
-    """Passes requests to moto one at a time, because its backends are not thread-safe."""
+class Server:
+    """Serves the account from a forked process. A reset replaces that process, which is seconds faster than moto's own reset."""
 
-    def __init__(self) -> None:
+    def __init__(self, port: int) -> None:
         self._moto = DomainDispatcherApplication(create_backend_app)
+        # moto's backends are not thread-safe.
         self._lock = threading.Lock()
+        self._listener = make_server("127.0.0.1", port, self._handle, threaded=True)
 
-    def __call__(self, request: WSGIEnvironment, respond: StartResponse) -> Iterable[bytes]:
+    def run(self) -> None:
+        while True:
+            process = multiprocessing.get_context("fork").Process(target=self._serve)
+            process.start()
+            process.join()
+            if process.exitcode != 0:
+                sys.exit(f"moto exited with {process.exitcode}")
+
+    def _serve(self) -> None:
+        threading.Thread(target=self._listener.serve_forever, args=[0.05], daemon=True).start()
+        if parent := multiprocessing.parent_process():
+            parent.join()
+
+    def _handle(self, request: WSGIEnvironment, respond: StartResponse) -> Iterator[bytes]:
         with self._lock:
-            if (request["REQUEST_METHOD"], request["PATH_INFO"]) == ("POST", "/reset"):
-                reset_account()
-                respond("204 No Content", [])
-                return []
-            return list(self._moto(request, respond))
+            if (request["REQUEST_METHOD"], request["PATH_INFO"]) != ("POST", "/reset"):
+                yield from self._moto(request, respond)
+                return
+            # Stop accepting connections before responding, so that the client's next request goes to the next process.
+            self._listener.shutdown()
+            respond("204 No Content", [])
+            yield b""
+            os._exit(0)
 
 
 def main() -> None:
@@ -60,10 +84,12 @@ def main() -> None:
     os.environ.update(MOTO_IAM_LOAD_MANAGED_POLICIES="true", MOTO_ECS_SERVICE_RUNNING="1")
     logging.getLogger("werkzeug").setLevel(logging.WARNING)
     moto_patches.install()
-    reset_account()
-    server = make_server("127.0.0.1", int(sys.argv[1]), Application(), threaded=True)
+    create_account()
+    server = Server(int(sys.argv[1]))
+    # Otherwise each garbage collection in a forked process would scan and copy all of the memory.
+    gc.freeze()
     print("ready", flush=True)
-    server.serve_forever()
+    server.run()
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Corrections for the cases in which moto doesn't return what it was sent, which Terraform would report as drift.
+"""Corrections for moto. In most of these cases it doesn't return what it was sent, which Terraform would report as drift.
 
 They depend on the internals of the moto version in requirements.txt. After an upgrade, remove those that the tests no longer need.
 """
@@ -13,6 +13,8 @@ from moto.core.utils import camelcase_to_underscores
 from moto.ec2.models.security_groups import SecurityGroupRule
 from moto.ec2.responses.launch_templates import LaunchTemplates
 from moto.ecs.responses import EC2ContainerServiceResponse
+from moto.elbv2.exceptions import ELBClientError
+from moto.elbv2.models import ELBv2Backend
 from moto.s3.responses import S3Response
 
 
@@ -43,6 +45,13 @@ def keep_service_settings(handler: EC2ContainerServiceResponse, original: Callab
     return response
 
 
+def enforce_deletion_protection(backend: ELBv2Backend, original: Callable[..., None], arn: str) -> None:
+    """Rejects the deletion of a protected load balancer."""
+    if backend.describe_load_balancer_attributes(arn)["deletion_protection.enabled"] == "true":
+        raise ELBClientError("OperationNotPermitted", f"{arn} has deletion protection")
+    original(backend, arn)
+
+
 def rule_description(rule: SecurityGroupRule) -> str | None:
     """Returns the description of a rule for a security group too, and not only of a rule for an address range."""
     return (rule.ip_range or rule.source_group).get("Description")
@@ -53,6 +62,7 @@ def install() -> None:
         (S3Response, "_bucket_response_put", keep_bucket_tags),
         (LaunchTemplates, "create_launch_template", separate_template_tags),
         (EC2ContainerServiceResponse, "create_service", keep_service_settings),
+        (ELBv2Backend, "delete_load_balancer", enforce_deletion_protection),
     ):
         setattr(owner, method, partialmethod(patch, getattr(owner, method)))
     SecurityGroupRule.description = property(rule_description)

@@ -53,11 +53,11 @@ fn go_example_behaves_as_documented() -> Result<()> {
             &[format!("--plugin={}", plugin.display()), format!("--{name}_out=.")],
         )?;
     }
-    // The tests' Terraform provider pins the same libraries, so they are already compiled.
+    // These files pin the versions of the example's libraries.
+    let pins = workspace().join("tests/tests/docs/using/grpc");
     for file in ["go.mod", "go.sum"] {
-        std::fs::copy(workspace().join("tests/terraform/provider").join(file), directory.path().join(file))?;
+        std::fs::copy(pins.join(file), directory.path().join(file))?;
     }
-    run(Command::new(&go).current_dir(directory.path()).args(["mod", "edit", "-module=example.com/orders"]))?;
     check_conditional_append(
         directory.path(),
         "go/grpc/main.go",

@@ -15,9 +15,9 @@ const VOLUME: &str = "module.node.aws_ebs_volume.data[\"1\"]";
 #[test]
 fn volume_is_recreated_only_after_removal_from_state() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
-    for (example, module) in [("single-vm", "vm"), ("ecs", "ecs")] {
+    for (example, module, template) in [("single-vm", "vm", "node"), ("ecs", "ecs", "machine")] {
         let bucket = "acme-duramen";
-        terraform.apply(example, bucket)?;
+        let before = terraform.deploy(example, bucket)?;
         let error = terraform.apply_with(example, bucket, &[&format!("-replace={VOLUME}")]);
         let error = error.expect_err("the volume holds what is not archived yet");
         ensure!(format!("{error:#}").contains("prevent_destroy"), "{example}: {error:#}");
@@ -28,10 +28,17 @@ fn volume_is_recreated_only_after_removal_from_state() -> Result<()> {
         ensure!(readme.contains(&forget), "{example}: the README says it otherwise than {forget}");
         terraform.run(example, &["state", "rm", VOLUME])?;
         let output = terraform.apply_with(example, bucket, &[])?;
-        // The fake AWS returns some arguments with different values, so Terraform also reports changes.
         let end = output.lines().rfind(|line| line.starts_with("Apply complete!")).unwrap_or_default();
         ensure!(end.contains(" 1 added,") && end.ends_with(" 0 destroyed."), "{example}: {output}");
         ensure!(output.contains(&format!("# {VOLUME} will be created")), "{example}: {output}");
+
+        // The next instance must attach the new volume.
+        let after = terraform.resources(example)?;
+        let files = user_data_files(&after, template)?;
+        for (resources, is_used) in [(&before, false), (&after, true)] {
+            let id = only(resources, "aws_ebs_volume", "data")?["id"].as_str().context("it has an ID")?;
+            ensure!(files.values().any(|file| file.contains(id)) == is_used, "{example}: {id} in {files:#?}");
+        }
     }
     Ok(())
 }
@@ -153,13 +160,13 @@ fn restore_branch_is_passed_to_tools_but_not_the_node() -> Result<()> {
                 "  settings = {{ \"archive.branch\" = \"back\" }}\n  restore_branch = \"{restore_branch}\""
             );
             terraform.set_node_arguments(example, &arguments)?;
-            match (terraform.apply(example, "acme-duramen"), rejection) {
+            match (terraform.plan(example, &[]), rejection) {
                 (Ok(_), None) => {}
                 (Err(error), Some(rejection)) => {
                     let error = strip_frame(&format!("{error:#}"));
                     ensure!(error.contains(rejection), "{example}: {error}");
                 }
-                (applied, _) => anyhow::bail!("{example} with {restore_branch}: {applied:?}"),
+                (planned, _) => anyhow::bail!("{example} with {restore_branch}: {planned:?}"),
             }
         }
     }

@@ -23,7 +23,7 @@ impl Session {
     fn of(bucket: &Bucket, policy: &Value) -> Result<Option<Self>> {
         let Some(python) = python()? else { return Ok(None) };
         let mut child = Command::new(python)
-            .arg(workspace().join("tests/terraform/session"))
+            .arg(workspace().join("tests/minio/session"))
             .arg(bucket.server().endpoint())
             .envs(bucket.environment())
             .stdin(Stdio::piped())
@@ -149,7 +149,6 @@ async fn boot_policy_allows_reading_only_the_package() -> Result<()> {
         println!("passed over: only a MinIO enforces policies");
         return Ok(());
     }
-    terraform.run("single-vm", &["init", "-input=false", "-no-color"])?;
     let package = format!(
         "-var=package={{ bucket = \"{}\", key = \"builds/duramen.tar.gz\", sha256 = \"{}\" }}",
         bucket.name(),

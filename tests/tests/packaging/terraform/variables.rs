@@ -1,5 +1,7 @@
 //! Checks that variable validation rejects invalid values before any resource is created.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Context, Result, ensure};
 
 use super::{Terraform, workspace};
@@ -45,24 +47,43 @@ pub(crate) fn strip_frame(output: &str) -> String {
 #[test]
 fn examples_reject_invalid_values_before_aws_does() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
-    terraform.run("ecs", &["init", "-input=false", "-no-color"])?;
-    for (invalid_values, message) in [
-        ("name=Acme_Duramen", "lower-case letters, digits and hyphens"),
+    let invalid_values = [
+        ("name", "Acme_Duramen", "lower-case letters, digits and hyphens"),
         // AWS doesn't allow these names for load balancers.
-        ("name=acme-", "not ending with a hyphen"),
-        ("name=internal-acme", "may not begin with internal-"),
-        ("bucket_name=acme.duramen", "no dots"),
-        ("region=Frankfurt", "like eu-central-1"),
-        ("subnet_id=vpc-1", "like subnet-"),
-        ("client_cidrs=[\"0.0.0.0/0\"]", "never the whole internet"),
-        ("operator_cidrs=[\"everybody\"]", "never the whole internet"),
-        ("alarm_actions=[\"me@acme.example\"]", "the ARN of an SNS topic"),
-        ("image=registry.example/duramen:latest", "a tag other than latest"),
-    ] {
-        let error = terraform.apply_with("ecs", "acme-duramen", &[&format!("-var={invalid_values}")]);
-        let error = format!("{:#}", error.err().with_context(|| format!("{invalid_values} is taken"))?);
-        ensure!(error.contains("Invalid value for variable"), "{invalid_values}: {error}");
-        ensure!(strip_frame(&error).contains(message), "{invalid_values}: {error}");
+        ("name", "acme-", "not ending with a hyphen"),
+        ("name", "internal-acme", "may not begin with internal-"),
+        ("bucket_name", "acme.duramen", "no dots"),
+        ("region", "Frankfurt", "like eu-central-1"),
+        ("subnet_id", "vpc-1", "like subnet-"),
+        ("client_cidrs", "[\"0.0.0.0/0\"]", "never the whole internet"),
+        ("operator_cidrs", "[\"everybody\"]", "never the whole internet"),
+        ("alarm_actions", "[\"me@acme.example\"]", "the ARN of an SNS topic"),
+        ("image", "registry.example/duramen:latest", "a tag other than latest"),
+    ];
+    let invalid_values = invalid_values.map(|(name, value, message)| (name, value.to_owned(), message));
+    expect_rejections(&invalid_values, |options| terraform.plan("ecs", options))
+}
+
+/// Checks that `plan`, given each value as a `-var` option, rejects it with its message.
+fn expect_rejections(
+    invalid_values: &[(&str, String, &str)],
+    plan: impl Fn(&[&str]) -> Result<String>,
+) -> Result<()> {
+    // Terraform reports all errors at once, but a variable can only have one value. Each round therefore tests one invalid value per
+    // variable.
+    let mut rest: Vec<_> = invalid_values.iter().collect();
+    while !rest.is_empty() {
+        let mut names = BTreeSet::new();
+        let round: Vec<_> = rest.extract_if(.., |(name, ..)| names.insert(*name)).collect();
+        let options: Vec<_> = round.iter().map(|(name, value, _)| format!("-var={name}={value}")).collect();
+        let options: Vec<_> = options.iter().map(String::as_str).collect();
+        let error = plan(&options).err().with_context(|| format!("{options:?} are accepted"))?;
+        let error = strip_frame(&format!("{error:#}"));
+        let reported = error.matches("Error: Invalid value for variable").count();
+        ensure!(reported == round.len(), "{reported} errors for {options:?}: {error}");
+        for (name, value, message) in round {
+            ensure!(error.contains(message), "{name} = {value} is not reported: {error}");
+        }
     }
     Ok(())
 }
@@ -107,6 +128,8 @@ fn valid_values(module: &str) -> Vec<(&'static str, String)> {
 fn invalid_values(module: &str) -> Vec<(&'static str, String, &'static str)> {
     let group = |name: &str, arn: &str| format!("{{ name = \"{name}\", arn = \"{arn}\" }}");
     let text = |name, value: &str, message| (name, value.to_owned(), message);
+    let node = |number| format!("\"{number}\" = {{ subnet_id = \"subnet-0123456789abcdef{number}\" }}");
+    let two_nodes = format!("{{ {}, {} }}", node(1), node(2));
     let of_a_node = vec![
         text("policy_arns", "{ archive = \"acme-duramen-node\" }", "ARNs of IAM policies"),
         text("policy_arns", "{ archive = \"arn:aws:s3:::acme-duramen\" }", "ARNs of IAM policies"),
@@ -129,9 +152,6 @@ fn invalid_values(module: &str) -> Vec<(&'static str, String, &'static str)> {
             text("kms_key_arn", "arn:aws:kms:eu-central-1:123456789012:alias/archive", "not of an alias"),
         ],
         "vm" => {
-            let node =
-                |number| format!("\"{number}\" = {{ subnet_id = \"subnet-0123456789abcdef{number}\" }}");
-            let two_nodes = format!("{{ {}, {} }}", node(1), node(2));
             let package = |bucket: &str, key: &str| {
                 format!("{{ bucket = \"{bucket}\", key = \"{key}\", sha256 = \"{}\" }}", "a".repeat(64))
             };
@@ -144,6 +164,7 @@ fn invalid_values(module: &str) -> Vec<(&'static str, String, &'static str)> {
         }
         "ecs" => {
             let more = vec![
+                ("nodes", two_nodes, "a cluster of three or five"),
                 text("name", "internal-acme", "may not begin with internal-"),
                 text("verify_policy_arns", "{ archive = \"made-up\" }", "ARNs of IAM policies"),
                 text("expiry", "{ window_days = 0, policy_arn = \"a\" }", "whole number"),
@@ -179,48 +200,14 @@ fn modules_reject_invalid_arns_and_script_breaking_values() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
     for module in ["archive", "vm", "ecs", "monitoring"] {
         let folder = format!("modules/{module}");
-        terraform.run_in(&folder, &["init", "-input=false", "-no-color"])?;
-        let plan = |variables: &[(&str, &str)]| {
-            let values: Vec<_> =
-                variables.iter().map(|(name, value)| format!("-var={name}={value}")).collect();
-            let mut arguments = vec!["plan", "-input=false", "-no-color"];
-            arguments.extend(values.iter().map(String::as_str));
-            terraform.run_in(&folder, &arguments)
-        };
-        let valid_values = valid_values(module);
-        let valid_values: Vec<_> = valid_values.iter().map(|(name, value)| (*name, value.as_str())).collect();
-        plan(&valid_values).with_context(|| format!("{module} takes what is right"))?;
-        // Terraform reports all errors at once, but a variable can only have one value. Each round therefore tests one invalid value per
-        // variable.
-        let invalid_values = invalid_values(module);
-        let mut rest: Vec<_> = invalid_values.iter().collect();
-        while !rest.is_empty() {
-            let mut round: Vec<&(&str, String, &str)> = Vec::new();
-            rest.retain(|next| {
-                let is_next = round.iter().all(|taken| taken.0 != next.0);
-                if is_next {
-                    round.push(next);
-                }
-                !is_next
-            });
-            // The last value for a variable wins.
-            let values: Vec<_> = valid_values
-                .iter()
-                .copied()
-                .chain(round.iter().map(|(name, value, _)| (*name, value.as_str())))
-                .collect();
-            let error = plan(&values).err().with_context(|| format!("{module} takes {round:?}"))?;
-            let error = strip_frame(&format!("{error:#}"));
-            let reported = error.matches("Error: Invalid value for variable").count();
-            ensure!(
-                reported == round.len(),
-                "{module}: {reported} of {} were reported: {round:?}: {error}",
-                round.len()
-            );
-            for (name, value, message) in round {
-                ensure!(error.contains(message), "{module}: nothing is said of {name} = {value}: {error}");
-            }
-        }
+        terraform.run_in(&folder, &["init"])?;
+        let valid: Vec<_> =
+            valid_values(module).iter().map(|(name, value)| format!("-var={name}={value}")).collect();
+        let valid: Vec<_> = valid.iter().map(String::as_str).collect();
+        // The last value for a variable wins.
+        let plan = |options: &[&str]| terraform.run_in(&folder, &[&["plan"], &valid[..], options].concat());
+        plan(&[]).with_context(|| format!("{module} rejects valid values"))?;
+        expect_rejections(&invalid_values(module), plan).context(module)?;
     }
     Ok(())
 }
