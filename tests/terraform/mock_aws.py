@@ -13,14 +13,13 @@ from collections.abc import Iterator
 from unittest import mock
 from wsgiref.types import StartResponse, WSGIEnvironment
 
+import moto_patches
 from moto.core import DEFAULT_ACCOUNT_ID
 from moto.ec2.models import ec2_backends
 from moto.iam.models import iam_backends
 from moto.moto_server.werkzeug_app import DomainDispatcherApplication, create_backend_app
 from moto.ssm.models import ssm_backends
 from werkzeug.serving import make_server
-
-import moto_patches
 
 REGION = "eu-central-1"
 

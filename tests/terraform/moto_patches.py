@@ -12,6 +12,7 @@ from moto.core.responses import ActionResult
 from moto.core.utils import camelcase_to_underscores
 from moto.ec2.models.security_groups import SecurityGroupRule
 from moto.ec2.responses.launch_templates import LaunchTemplates
+from moto.ecs.models import EC2ContainerServiceBackend, Service
 from moto.ecs.responses import EC2ContainerServiceResponse
 from moto.elbv2.exceptions import ELBClientError
 from moto.elbv2.models import ELBv2Backend
@@ -45,6 +46,14 @@ def keep_service_settings(handler: EC2ContainerServiceResponse, original: Callab
     return response
 
 
+def merge_deployment_settings(backend: EC2ContainerServiceBackend, original: Callable[..., Service], update: dict[str, Any]) -> Service:
+    """Keeps the deployment settings that an UpdateService request omits. The provider sends only those that have changed."""
+    if changed := update.get("deployment_configuration"):
+        service = backend._get_service(update["cluster"], update["service"].split("/")[-1])
+        update["deployment_configuration"] = (service.deployment_configuration or {}) | changed
+    return original(backend, update)
+
+
 def enforce_deletion_protection(backend: ELBv2Backend, original: Callable[..., None], arn: str) -> None:
     """Rejects the deletion of a protected load balancer."""
     if backend.describe_load_balancer_attributes(arn)["deletion_protection.enabled"] == "true":
@@ -62,6 +71,7 @@ def install() -> None:
         (S3Response, "_bucket_response_put", keep_bucket_tags),
         (LaunchTemplates, "create_launch_template", separate_template_tags),
         (EC2ContainerServiceResponse, "create_service", keep_service_settings),
+        (EC2ContainerServiceBackend, "update_service", merge_deployment_settings),
         (ELBv2Backend, "delete_load_balancer", enforce_deletion_protection),
     ):
         setattr(owner, method, partialmethod(patch, getattr(owner, method)))
