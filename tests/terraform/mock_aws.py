@@ -4,6 +4,7 @@ The account starts with the subnets in `SUBNETS`. `POST /reset` returns it to th
 """
 
 import gc
+import json
 import logging
 import multiprocessing
 import os
@@ -69,13 +70,22 @@ class Server:
     def _handle(self, request: WSGIEnvironment, respond: StartResponse) -> Iterator[bytes]:
         with self._lock:
             if (request["REQUEST_METHOD"], request["PATH_INFO"]) != ("POST", "/reset"):
-                yield from self._moto(request, respond)
+                yield from self._call_moto(request, respond)
                 return
             # Stop accepting connections before responding, so that the client's next request goes to the next process.
             self._listener.shutdown()
             respond("204 No Content", [])
             yield b""
             os._exit(0)
+
+    def _call_moto(self, request: WSGIEnvironment, respond: StartResponse) -> list[bytes]:
+        try:
+            return list(self._moto(request, respond))
+        except Exception as error:
+            # Usually an action that moto lacks. The provider would retry a status of 500 until its timeout.
+            logging.exception("moto failed")
+            respond("400 Bad Request", [("Content-Type", "application/json")])
+            return [json.dumps({"__type": "MotoFailure", "message": repr(error)}).encode()]
 
 
 def main() -> None:

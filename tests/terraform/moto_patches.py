@@ -54,6 +54,23 @@ def merge_deployment_settings(backend: EC2ContainerServiceBackend, original: Cal
     return original(backend, update)
 
 
+def list_service_deployments(handler: EC2ContainerServiceResponse) -> ActionResult:
+    """Implements enough of ListServiceDeployments for `wait_for_steady_state`."""
+    service = handler.ecs_backend._get_service(handler._get_param("cluster"), handler._get_param("service").split("/")[-1])
+    arn = service.arn + service.deployments[0]["id"].removeprefix("ecs-svc")
+    deployment = {
+        "serviceDeploymentArn": arn.replace(":service/", ":service-deployment/"),
+        "targetServiceRevisionArn": arn.replace(":service/", ":service-revision/"),
+    }
+    return ActionResult({"serviceDeployments": [deployment]})
+
+
+def describe_service_deployments(handler: EC2ContainerServiceResponse) -> ActionResult:
+    """Reports every deployment as successful, because moto starts no task that could fail."""
+    arns = handler._get_param("serviceDeploymentArns")
+    return ActionResult({"serviceDeployments": [{"serviceDeploymentArn": arn, "status": "SUCCESSFUL"} for arn in arns]})
+
+
 def enforce_deletion_protection(backend: ELBv2Backend, original: Callable[..., None], arn: str) -> None:
     """Rejects the deletion of a protected load balancer."""
     if backend.describe_load_balancer_attributes(arn)["deletion_protection.enabled"] == "true":
@@ -76,3 +93,5 @@ def install() -> None:
     ):
         setattr(owner, method, partialmethod(patch, getattr(owner, method)))
     SecurityGroupRule.description = property(rule_description)
+    EC2ContainerServiceResponse.list_service_deployments = list_service_deployments
+    EC2ContainerServiceResponse.describe_service_deployments = describe_service_deployments

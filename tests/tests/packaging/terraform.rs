@@ -10,6 +10,7 @@ mod cluster;
 mod ecs;
 mod examples;
 mod lifecycle;
+mod instances;
 mod lost_volume;
 mod network;
 mod policies;
@@ -27,7 +28,7 @@ use anyhow::{Context, Result, bail, ensure};
 use duramen_tests::{python, run, tool, workspace};
 use serde_json::Value;
 
-use self::runner::{Terraform, variables};
+use self::runner::Terraform;
 
 /// Returns the values of the only resource with this type, name and index.
 fn indexed<'a>(resources: &'a [Value], kind: &str, name: &str, index: &str) -> Result<&'a Value> {
@@ -49,6 +50,7 @@ fn only<'a>(resources: &'a [Value], kind: &str, name: &str) -> Result<&'a Value>
 fn files_are_formatted() -> Result<()> {
     let Some(terraform) = tool("terraform")? else { return Ok(()) };
     run(Command::new(terraform)
+        .env("CHECKPOINT_DISABLE", "1")
         .args(["fmt", "-check", "-recursive", "-diff"])
         .arg(workspace().join("terraform")))?;
     Ok(())
@@ -59,7 +61,7 @@ fn checkov_passes_and_every_skip_has_a_reason() -> Result<()> {
     let Some(python) = python()? else { return Ok(()) };
     let directory = workspace().join("terraform");
     let mut command = Command::new(python.with_file_name("checkov"));
-    command.arg("-d").arg(&directory);
+    command.env("CKV_SKIP_PACKAGE_UPDATE_CHECK", "true").arg("-d").arg(&directory);
     let output =
         command.args(["--framework", "terraform", "--output", "json", "--skip-download"]).output()?;
     let report: Value = serde_json::from_slice(&output.stdout)

@@ -35,7 +35,7 @@ pub(super) fn declares(example: &str, variable: &str) -> bool {
 }
 
 /// Returns values for an example's variables. The subnets are listed in `tests/terraform/mock_aws.py`.
-pub(super) fn variables(example: &str, bucket: &str) -> Vec<(&'static str, String)> {
+fn variables(example: &str, bucket: &str) -> Vec<(&'static str, String)> {
     let subnet = |number| format!("subnet-0123456789abcdef{number}");
     let package = json!({ "bucket": "acme", "key": "duramen.tar.gz", "sha256": "a".repeat(64) });
     let mut variables = vec![
