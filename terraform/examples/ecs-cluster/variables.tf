@@ -113,30 +113,55 @@ variable "architecture" {
   description = "CPU architecture of the instance and of the container image: arm64 or x86_64."
   type        = string
   default     = "arm64"
+
+  validation {
+    condition     = contains(["arm64", "x86_64"], var.architecture)
+    error_message = "The architecture must be arm64 or x86_64."
+  }
 }
 
 variable "instance_type" {
   description = "EC2 instance type. It must match `architecture`."
   type        = string
   default     = "m7g.large"
+
+  validation {
+    condition     = can(regex("^[a-z][a-z0-9-]*[.][a-z0-9-]+$", var.instance_type))
+    error_message = "The value must be an EC2 instance type, like m7g.large."
+  }
 }
 
 variable "image_id" {
   description = "ID of the instances' AMI, which must be based on the ECS-optimised Amazon Linux 2023 and match `architecture`. If unset, the newest one is used. A change affects only instances that start afterwards."
   type        = string
   default     = null
+
+  validation {
+    condition     = var.image_id == null || can(regex("^ami-[0-9a-f]+$", var.image_id))
+    error_message = "The value must be null or an AMI ID, like ami-0123456789abcdef0."
+  }
 }
 
 variable "settings" {
   description = "Additional node settings by `section.key`, like { \"local_retention.bytes\" = \"20GiB\" }. See docs/reference/configuration.md."
   type        = map(string)
   default     = {}
+
+  validation {
+    condition     = alltrue([for key in keys(var.settings) : can(regex("^[a-z_]+\\.[a-z_]+$", key))])
+    error_message = "Each key must have the form section.key. See docs/reference/configuration.md."
+  }
 }
 
 variable "start_timeout_minutes" {
   description = "Time that a node may take to start, replay its WAL and catch up. After that, ECS replaces a single node's task if it is unhealthy, and a cluster's rolling restart fails."
   type        = number
   default     = 20
+
+  validation {
+    condition     = can(regex("^[1-9][0-9]{0,3}$", var.start_timeout_minutes))
+    error_message = "The value must be a whole number from 1 to 9999."
+  }
 }
 
 variable "rolling_restart" {
