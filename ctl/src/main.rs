@@ -5,6 +5,7 @@ mod admin;
 mod append;
 mod archive;
 mod catalog;
+mod catch_up;
 mod cli;
 mod cluster;
 mod connection;
@@ -131,6 +132,9 @@ async fn run(cli: &Cli, to: &Connection) -> Result<(), CommandError> {
         Command::Cluster { command: ClusterCommand::Status, .. } => cluster::status(to, json).await,
         Command::Cluster { command: ClusterCommand::WaitHealthy { wait }, .. } => {
             cluster::wait_until_healthy(to, *wait, json).await
+        }
+        Command::Cluster { command: ClusterCommand::WaitCaughtUp { wait }, .. } => {
+            catch_up::wait(to, *wait).await
         }
         Command::Cluster { command: ClusterCommand::Replicas, .. } | Command::Replicas { .. } => {
             cluster::replicas(to, json).await

@@ -28,6 +28,17 @@ pub enum ClusterCommand {
         #[arg(long, value_name = "TIME", default_value = "60s", value_parser = timeout)]
         wait: Duration,
     },
+    /// Wait until one node has caught up.
+    ///
+    /// The node that the command contacts must be a voter of every shard, and have the entries that each shard's leader last reported.
+    /// Unlike `wait-healthy`, this succeeds while a minority of the nodes is down, so it suits a startup probe. The exit code is 1 if the
+    /// node doesn't catch up in time.
+    #[command(after_help = examples!["duramenctl cluster wait-caught-up --wait 5m"])]
+    WaitCaughtUp {
+        /// Maximum time to wait.
+        #[arg(long, value_name = "TIME", default_value = "60s", value_parser = timeout)]
+        wait: Duration,
+    },
     /// Show the role and progress of every replica of every shard.
     #[command(after_help = examples!["duramenctl cluster replicas"])]
     Replicas,
