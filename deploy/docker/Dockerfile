@@ -2,7 +2,7 @@
 #   docker build -f deploy/docker/Dockerfile --build-arg DURAMEN_COMMIT="$(git rev-parse --short=12 HEAD)" -t duramen .
 # Run it with a volume for /var/lib/duramen and a stop timeout of 90 seconds (docker run --stop-timeout 90).
 
-FROM rust:1.95-bookworm AS build
+FROM rust:1.95-trixie AS build
 WORKDIR /src
 COPY . .
 # The commit that the binaries report. The build context has no Git history.
@@ -12,7 +12,7 @@ RUN cargo build --release --locked --workspace --bins \
         target/release/duramen-restore target/release/duramenctl \
     && install -d -m 0700 /image/var/lib/duramen
 
-FROM gcr.io/distroless/cc-debian12:nonroot
+FROM gcr.io/distroless/cc-debian13:nonroot
 COPY --from=build /image/usr/bin/ /usr/bin/
 # A new volume inherits the owner of this directory.
 COPY --from=build --chown=65532:65532 /image/var/lib/duramen /var/lib/duramen

@@ -3,11 +3,9 @@
 # Client endpoints: 127.0.0.1:7700,127.0.0.1:7720,127.0.0.1:7730. Admin ports: 7702, 7722 and 7732.
 # An existing single node becomes the first of the three and keeps its data.
 x-node: &node
-  build:
-    context: ../..
-    dockerfile: deploy/docker/Dockerfile
-    args: { DURAMEN_COMMIT: "${DURAMEN_COMMIT:-}" }
+  # Only the first node's service builds the image, because parallel builds of one tag can fail.
   image: duramen
+  pull_policy: never
   command: ["serve"]
   depends_on:
     minio: { condition: service_healthy }

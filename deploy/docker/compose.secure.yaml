@@ -5,7 +5,7 @@
 services:
   secrets:
     # Used only for openssl. The build has already pulled this image.
-    image: rust:1.95-bookworm
+    image: rust:1.95-trixie
     command:
       - sh
       - -ec

@@ -1,22 +1,29 @@
 # One node with its archive on MinIO, monitored by Prometheus and Grafana:
 #   docker compose -f deploy/docker/compose.yaml up --build
+# The first start compiles Duramen and MinIO, which takes several minutes.
 # Client port: http://127.0.0.1:7700. Admin port: http://127.0.0.1:7702. Grafana: http://127.0.0.1:3000 (admin, admin).
 # For evaluation only: the passwords are public, and everything is on one disk.
 name: duramen
 
 services:
   minio:
-    image: minio/minio:RELEASE.2025-04-22T22-12-26Z
+    build:
+      context: ../../tests/minio
+      dockerfile: ../../deploy/docker/minio.Dockerfile
     # MinIO treats an existing directory as a bucket.
     entrypoint: ["/bin/sh", "-c", "mkdir -p /data/duramen && exec minio server --address :9000 /data"]
     environment:
       MINIO_ROOT_USER: duramen-compose
       MINIO_ROOT_PASSWORD: duramen-compose-secret
+      MINIO_UPDATE: "off"
     volumes: ["minio:/data"]
     healthcheck:
-      test: ["CMD", "mc", "ready", "local"]
+      # Not health/ready, which succeeds before MinIO accepts requests. Docker may set proxy variables in every container.
+      test: ["CMD", "curl", "-fsS", "--noproxy", "*", "http://127.0.0.1:9000/minio/health/cluster"]
       interval: 2s
       retries: 30
+    # Like the node, which would otherwise be left without its archive after a reboot.
+    restart: unless-stopped
 
   duramen:
     build:

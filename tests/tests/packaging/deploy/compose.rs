@@ -26,6 +26,74 @@ fn words(value: &Value) -> Vec<&str> {
     value.as_array().into_iter().flatten().filter_map(Value::as_str).collect()
 }
 
+/// Returns the services of `compose.yaml` and the given override files, as Compose itself merges them. That needs no Docker engine.
+fn merged_services(compose: &Path, overrides: &[&str]) -> Result<serde_json::Map<String, Value>> {
+    let files = ["compose.yaml"].iter().chain(overrides).flat_map(|file| ["--file", file]);
+    // `run` appends standard error, so a warning makes the JSON invalid.
+    let merged = run(Command::new(compose)
+        .current_dir(workspace().join("deploy/docker"))
+        .args(files)
+        .args(["config", "--format", "json"]))?;
+    let project: Value = serde_json::from_str(&merged).context(merged)?;
+    project["services"].as_object().cloned().context("it has services")
+}
+
+#[test]
+fn every_image_is_built_once_or_pulled_by_version() -> Result<()> {
+    // Before you add a repository, check that it is still published. MinIO's were withdrawn, old tags included.
+    const PUBLISHED: [&str; 3] = ["grafana/grafana", "prom/prometheus", "rust"];
+    let Some(compose) = tool("docker-compose")? else { return Ok(()) };
+    for overrides in [&[][..], &["compose.cluster.yaml"], &["compose.secure.yaml"]] {
+        let services = merged_services(&compose, overrides)?;
+        let (builders, others): (Vec<_>, Vec<_>) =
+            services.iter().partition(|(_, service)| service.get("build").is_some());
+        let mut built = BTreeSet::new();
+        for (name, service) in builders {
+            // Compose builds in parallel, and two builds of one tag can fail with "already exists".
+            let image = service["image"].as_str().unwrap_or(name);
+            ensure!(built.insert(image), "{name} builds {image} again");
+            check_build(&service["build"]).with_context(|| name.clone())?;
+        }
+        for (name, service) in others {
+            let image = service["image"].as_str().context("it has an image")?;
+            if built.contains(image) {
+                ensure!(service["pull_policy"] == "never", "{name} would pull {image}");
+                continue;
+            }
+            let (repository, tag) = image.split_once(':').unwrap_or((image, "latest"));
+            ensure!(PUBLISHED.contains(&repository) && tag != "latest", "{name} pulls {image}");
+        }
+    }
+    Ok(())
+}
+
+/// Checks that a Dockerfile passes the linter, and that its build context has the files that it copies.
+fn check_build(build: &Value) -> Result<()> {
+    let context = Path::new(build["context"].as_str().context("it has a context")?);
+    let dockerfile = context.join(build["dockerfile"].as_str().context("it has a Dockerfile")?);
+    let steps = std::fs::read_to_string(&dockerfile)?;
+    let copies = steps.lines().filter_map(|line| line.strip_prefix("COPY "));
+    for source in copies.filter(|copy| !copy.starts_with("--from")).flat_map(|copy| copy.rsplit(' ').skip(1))
+    {
+        ensure!(context.join(source).exists(), "the build context has no {source}");
+    }
+    let Some(hadolint) = tool("hadolint")? else { return Ok(()) };
+    run(Command::new(hadolint).arg(dockerfile)).map(drop)
+}
+
+#[test]
+fn build_uses_only_the_toolchain_of_its_base_image() -> Result<()> {
+    let is_ignored = text(".dockerignore").lines().any(|line| line == "rust-toolchain.toml");
+    ensure!(is_ignored, "rustup would download the components of rust-toolchain.toml for every build");
+    let Some(secure) = yaml(&workspace().join("deploy/docker/compose.secure.yaml"))? else { return Ok(()) };
+    let image = secure["services"]["secrets"]["image"].as_str().context("it has an image")?;
+    ensure!(
+        text("deploy/docker/Dockerfile").contains(&format!("FROM {image} ")),
+        "{image} is a second download"
+    );
+    Ok(())
+}
+
 #[test]
 fn referenced_paths_ports_and_variables_exist() -> Result<()> {
     let Some(compose) = compose()? else { return Ok(()) };
@@ -111,8 +179,8 @@ fn replaced(text: &str, addresses: &AddressMap) -> String {
     addresses.iter().fold(text.to_owned(), |text, (from, to)| text.replace(from, to))
 }
 
-/// Starts MinIO with the file's command line, but a different data directory and port. Prints a notice and returns `None` if MinIO is
-/// unavailable.
+/// Starts MinIO with the file's command line, but a different data directory and port, and waits for the file's health check. Prints a
+/// notice and returns `None` if MinIO is unavailable.
 fn start_minio(services: &Value, directory: &Path, address: &str) -> Result<Option<Process>> {
     let Some(minio) = tool("bash")?
         .and_then(|bash| run(Command::new(bash).arg(workspace().join("tests/minio/build"))).ok())
@@ -120,6 +188,9 @@ fn start_minio(services: &Value, directory: &Path, address: &str) -> Result<Opti
         println!("passed over: there is no MinIO");
         return Ok(None);
     };
+    let check = words(&services["minio"]["healthcheck"]["test"]);
+    let ["CMD", checker, arguments @ ..] = &check[..] else { bail!("the health check is {check:?}") };
+    let Some(checker) = tool(checker)? else { return Ok(None) };
     let data = directory.join("minio");
     let shell = words(&services["minio"]["entrypoint"]).last().context("it has a command")?.to_string();
     let shell = shell
@@ -135,10 +206,8 @@ fn start_minio(services: &Value, directory: &Path, address: &str) -> Result<Opti
         command.env(name, value.as_str().unwrap_or_default());
     }
     let mut minio = Process::start("minio", &mut command)?;
-    minio.wait_until(Deadline::after_secs(60), || {
-        // The same endpoint as the file's health check. `health/ready` succeeds before MinIO accepts requests.
-        Ok(ureq::get(format!("http://{address}/minio/health/cluster")).call()?)
-    })?;
+    let arguments: Vec<_> = arguments.iter().map(|word| word.replace("127.0.0.1:9000", address)).collect();
+    minio.wait_until(Deadline::after_secs(60), || run(Command::new(&checker).args(&arguments)))?;
     Ok(Some(minio))
 }
 
@@ -253,8 +322,7 @@ fn cluster_override_forms_a_three_node_cluster() -> Result<()> {
     let mut published = BTreeSet::new();
     for name in names {
         let service = if name == "duramen" { &alone[name] } else { &services[name] };
-        for same in ["build", "image", "command", "depends_on", "stop_grace_period", "read_only", "cap_drop"]
-        {
+        for same in ["image", "command", "depends_on", "stop_grace_period", "read_only", "cap_drop"] {
             ensure!(!service[same].is_null() && service[same] == alone["duramen"][same], "{name}: {same}");
         }
         for port in words(&service["ports"]) {
