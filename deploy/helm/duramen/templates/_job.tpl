@@ -1,0 +1,40 @@
+{{/*
+The spec of a Job. Takes `root`, `component`, `command`, `account`, `credentials`, the `finalExitCodes` that a retry can't fix, and optional
+`claims`, each with a `name`, a `path` and `readOnly`.
+*/}}
+{{- define "duramen.jobSpec" -}}
+{{- $secrets := dict "store-ca" .root.Values.archive.caSecret -}}
+podFailurePolicy:
+  rules:
+    - action: Ignore
+      onPodConditions: [{ type: DisruptionTarget, status: "True" }]
+    - action: FailJob
+      onExitCodes: { containerName: {{ .component }}, operator: In, values: {{ toJson .finalExitCodes }} }
+template:
+  metadata:
+    {{- include "duramen.podMetadata" . | nindent 4 }}
+  spec:
+    {{- include "duramen.podSpec" .root | nindent 4 }}
+    serviceAccountName: {{ .account }}
+    restartPolicy: Never
+    containers:
+      - name: {{ .component }}
+        {{- include "duramen.container" . | nindent 8 }}
+        command: {{ toJson .command }}
+        resources: {{ toJson .root.Values.jobResources }}
+        env:
+          {{- include "duramen.sharedEnv" .root | nindent 10 }}
+    {{- if or .claims .root.Values.archive.caSecret }}
+        volumeMounts:
+          {{- include "duramen.secretMounts" $secrets | indent 10 }}
+          {{- range $index, $claim := .claims }}
+          - { name: claim-{{ $index }}, mountPath: {{ quote $claim.path }}, readOnly: {{ $claim.readOnly }} }
+          {{- end }}
+    volumes:
+      {{- include "duramen.secretVolumes" $secrets | indent 6 }}
+      {{- range $index, $claim := .claims }}
+      - name: claim-{{ $index }}
+        persistentVolumeClaim: { claimName: {{ quote $claim.name }} }
+      {{- end }}
+    {{- end }}
+{{- end }}

@@ -1,0 +1,94 @@
+{{/* The parts that the pods of the nodes and of the jobs share. */}}
+
+{{/* Takes `root` and `component`. It has no version label, so a new chart version alone restarts no node. */}}
+{{- define "duramen.podMetadata" -}}
+{{- $labels := include "duramen.releaseLabels" .root | fromYaml -}}
+labels: {{ merge $labels (dict "app.kubernetes.io/component" .component) .root.Values.podLabels | toJson }}
+{{- with .root.Values.podAnnotations }}
+annotations: {{ toJson . }}
+{{- end }}
+{{- end }}
+
+{{- define "duramen.podSpec" -}}
+automountServiceAccountToken: false
+# Otherwise, every Service whose name begins with "duramen" would add DURAMEN_… variables, which look like settings.
+enableServiceLinks: false
+securityContext: {{ toJson .Values.podSecurityContext }}
+{{- with .Values.image.pullSecret }}
+imagePullSecrets: [{ name: {{ quote . }} }]
+{{- end }}
+{{- range $field, $value := pick .Values "nodeSelector" "tolerations" "priorityClassName" }}
+{{- if $value }}
+{{ $field }}: {{ toJson $value }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Takes `root`, and the name of the Secret with the store's `credentials`. */}}
+{{- define "duramen.container" -}}
+{{- $image := .root.Values.image -}}
+image: {{ printf "%s:%s" $image.repository ($image.tag | default .root.Chart.AppVersion) | quote }}
+imagePullPolicy: {{ $image.pullPolicy }}
+# Only user 65532 can enter the image's own working directory.
+workingDir: /
+terminationMessagePolicy: FallbackToLogsOnError
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: { drop: [ALL] }
+{{- with .credentials }}
+envFrom:
+  - secretRef: { name: {{ quote . }} }
+{{- end }}
+{{- end }}
+
+{{- define "duramen.sharedEnv" -}}
+- { name: DURAMEN_ARCHIVE, value: {{ quote .Values.archive.url }} }
+{{- with .Values.archive.restoredBranch }}
+- { name: DURAMEN_BRANCH, value: {{ quote . }} }
+{{- end }}
+{{- if .Values.archive.caSecret }}
+- { name: AWS_CA_BUNDLE, value: /etc/duramen/store-ca/ca.crt }
+{{- end }}
+{{- range .Values.extraEnv }}
+- {{ toJson . }}
+{{- end }}
+{{- end }}
+
+{{/*
+Takes a map from volume names to Secret names, and skips the empty ones. The keys are listed so that Kubernetes reports a missing one, and
+so that a CA's private key in the same Secret stays out of the pod.
+*/}}
+{{- define "duramen.secretVolumes" -}}
+{{- $keys := dict "store-ca" "ca.crt" "server-tls" "tls.crt tls.key" "peer-tls" "tls.crt tls.key ca.crt" "bootstrap" "token" }}
+{{- range $volume, $secret := . }}
+{{- if $secret }}
+- name: {{ $volume }}
+  secret:
+    secretName: {{ quote $secret }}
+    defaultMode: 288 # 0440, readable through fsGroup
+    items:
+      {{- range get $keys $volume | splitList " " }}
+      - { key: {{ . }}, path: {{ . }} }
+      {{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Takes the same map. It mounts whole directories, because a subPath mount would never get a renewed certificate. */}}
+{{- define "duramen.secretMounts" -}}
+{{- range $volume, $secret := . }}
+{{- if $secret }}
+- { name: {{ $volume }}, mountPath: /etc/duramen/{{ $volume }}, readOnly: true }
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "duramen.claimSpec" -}}
+accessModes: [ReadWriteOnce]
+resources:
+  requests: { storage: {{ .Values.storage.size }} }
+{{- with .Values.storage.className }}
+storageClassName: {{ quote . }}
+{{- end }}
+{{- end }}

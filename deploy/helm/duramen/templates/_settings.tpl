@@ -1,0 +1,59 @@
+{{/* The node settings that follow from the chart's values. Kubernetes expands the $(…) references. */}}
+{{- define "duramen.derivedSettings" -}}
+node.id: $(POD_INDEX)
+node.data: /var/lib/duramen
+listen.clients: "{{ .Values.listenAddress }}:7700"
+listen.admin: "{{ .Values.listenAddress }}:7702"
+listen.allow_insecure: {{ .Values.allowInsecure }}
+{{- if gt (int .Values.replicas) 1 }}
+{{- $peers := list }}
+{{- range until (int .Values.replicas) }}
+{{- $peers = append $peers (printf "%s-%d.%s:7701" (include "duramen.name" $) (add1 .) (include "duramen.podDomain" $)) }}
+{{- end }}
+cluster.join: {{ join "," $peers }}
+listen.peers: "{{ .Values.listenAddress }}:7701"
+# A pod's IP address changes with every restart, but its name doesn't.
+listen.advertise_peers: $(POD_NAME).{{ include "duramen.podDomain" . }}:7701
+{{- if .Values.tls.peerSecret }}
+peers.certificate: /etc/duramen/peer-tls/tls.crt
+peers.key: /etc/duramen/peer-tls/tls.key
+peers.ca: /etc/duramen/peer-tls/ca.crt
+{{- end }}
+{{- end }}
+{{- if .Values.tls.serverSecret }}
+listen.certificate: /etc/duramen/server-tls/tls.crt
+listen.key: /etc/duramen/server-tls/tls.key
+{{- end }}
+{{- if .Values.bootstrapTokenSecret }}
+access.admin_token_file: /etc/duramen/bootstrap/token
+{{- end }}
+{{- if .Values.expiry.enabled }}
+# A node is degraded while its recovery window is longer than the retention window.
+archive.recovery_window: {{ int .Values.expiry.windowDays }}d
+{{- end }}
+{{- end }}
+
+{{/* All node settings, as environment variables. A change therefore causes a rolling restart. */}}
+{{- define "duramen.settingsEnv" -}}
+{{- $all := include "duramen.derivedSettings" . | fromYaml }}
+{{- range $section, $settings := .Values.settings }}
+{{- range $key, $value := $settings }}
+{{- $name := print $section "." $key }}
+{{- if or (hasKey $all $name) (has $name (list "cluster.join" "listen.peers")) }}
+{{- fail (printf "settings.%s can't be set, because the chart derives it from other values" $name) }}
+{{- end }}
+{{- if has $name (list "archive.url" "archive.endpoint" "archive.region" "archive.path_style" "archive.allow_http") }}
+{{- fail (printf "settings.%s would not reach the jobs; put it in archive.url, as in s3://bucket/prefix?region=eu-west-1" $name) }}
+{{- end }}
+{{- $_ := set $all $name $value }}
+{{- end }}
+{{- end }}
+{{- if and (or .Values.tls.serverSecret .Values.bootstrapTokenSecret) (not (hasKey $all "access.tokens")) }}
+{{- $_ := set $all "access.tokens" "require" }}
+{{- end }}
+{{- range $name, $value := $all }}
+- name: DURAMEN_{{ $name | replace "." "__" | upper }}
+  {{- /* Helm reads numbers as floats, so `quote` alone would turn 1000000 into 1e+06. */}}
+  value: {{ ternary $value (toJson $value) (kindIs "string" $value) | quote }}
+{{- end }}
+{{- end }}

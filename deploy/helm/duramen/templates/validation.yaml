@@ -1,0 +1,51 @@
+{{- /* Rejects the mistakes that values.schema.json can't explain, all at once. It renders nothing. */}}
+{{- $errors := list }}
+{{- $replicas := int .Values.replicas }}
+
+{{- if not .Values.image.repository }}
+{{- $errors = append $errors "image.repository is required: build deploy/docker/Dockerfile, and push the image to your registry" }}
+{{- end }}
+{{- if not .Values.archive.url }}
+{{- $errors = append $errors "archive.url is required, such as s3://bucket/prefix" }}
+{{- end }}
+{{- if not (or .Values.tls.serverSecret .Values.allowInsecure) }}
+{{- $errors = append $errors "tls.serverSecret is required, unless you set allowInsecure" }}
+{{- end }}
+{{- if not (or .Values.tls.peerSecret .Values.allowInsecure (eq $replicas 1)) }}
+{{- $errors = append $errors "tls.peerSecret is required for a cluster, unless you set allowInsecure" }}
+{{- end }}
+{{- if and .Values.expiry.enabled .Values.archive.credentialsSecret }}
+{{- if eq .Values.expiry.credentialsSecret .Values.archive.credentialsSecret }}
+{{- $errors = append $errors "expiry.credentialsSecret must differ from archive.credentialsSecret, because nodes must not be able to delete" }}
+{{- else if not (or .Values.expiry.credentialsSecret .Values.expiry.serviceAccountAnnotations) }}
+{{- $errors = append $errors "expiry.credentialsSecret is required, because expiry doesn't use the nodes' credentials" }}
+{{- end }}
+{{- end }}
+
+{{- /* `lookup` finds nothing in `helm template`, so tools that apply its output don't get these checks. */}}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "duramen.name" .) }}
+{{- if $.Values.restore.args }}
+{{- $errors = append $errors "restore.args would stop the running nodes; if you intend that, uninstall the release first" }}
+{{- end }}
+{{- if lt $replicas (int .spec.replicas) }}
+{{- if eq $replicas 1 }}
+{{- $errors = append $errors "replicas can't be lowered to 1, because the remaining node would have no majority; restore into a single node instead" }}
+{{- else if not $.Values.confirmScaleDown }}
+{{- $errors = append $errors "before you lower replicas, remove the last two pods' nodes with `duramenctl cluster remove`, and set confirmScaleDown" }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- /* Nodes on old volumes would continue the old cluster beside the restored one. duramen-restore itself checks the first volume. */}}
+{{- if .Values.restore.args }}
+{{- range $index := list 1 2 3 4 5 }}
+{{- $claim := printf "%s-%s-%d" $.Values.storage.name (include "duramen.name" $) $index }}
+{{- if or (has $claim $.Values.restore.oldClaims) (and (gt $index 1) (lookup "v1" "PersistentVolumeClaim" $.Release.Namespace $claim)) }}
+{{- $errors = append $errors (printf "a restore needs new volumes, but the claim %s exists; set another storage.name" $claim) }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- if $errors }}
+{{- fail (print "invalid values:\n- " (join "\n- " $errors)) }}
+{{- end }}

@@ -1,0 +1,115 @@
+# See docs/operations/kubernetes.md. Every value whose name ends in "Secret" names an existing Secret in the release's namespace.
+
+# The number of nodes: 1, 3 or 5.
+replicas: 3
+# Confirms that you have removed two of five nodes with `duramenctl cluster remove`. Set it only for the upgrade that lowers `replicas`.
+confirmScaleDown: false
+
+image:
+  # Required. Build deploy/docker/Dockerfile, and push the image to your own registry.
+  repository: ""
+  # The default is the chart's appVersion. To pin a digest, write TAG@sha256:DIGEST.
+  tag: ""
+  pullPolicy: IfNotPresent
+  pullSecret: ""
+
+archive:
+  # Required, with a separate prefix for each release: s3://bucket/prefix?region=eu-west-1
+  url: ""
+  # Its keys become environment variables, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. They should not allow deletion.
+  credentialsSecret: ""
+  # For an S3 store with a private certificate authority. Key: ca.crt.
+  caSecret: ""
+  # After a restore, the branch that is now in use. Verification and later restores start from it (DURAMEN_BRANCH).
+  restoredBranch: ""
+
+tls:
+  # Enables TLS and tokens on the client port and the admin port. Keys: tls.crt, tls.key.
+  serverSecret: ""
+  # Enables mutual TLS between the nodes. The certificate must have the DNS name duramen-peer. Keys: tls.crt, tls.key, ca.crt.
+  peerSecret: ""
+# Enables tokens, with the same bootstrap token on all nodes. Without it, each node generates its own. Key: token.
+bootstrapTokenSecret: ""
+# Allows an installation without the TLS Secrets. Anyone who can reach the pods may then have full access.
+allowInsecure: false
+
+# Further node settings, by section, such as {limits: {streams: 1000000}}. See docs/reference/configuration.md.
+settings: {}
+
+# Kubernetes doesn't allow these three values to change in an upgrade.
+storage:
+  size: 50Gi
+  # The default is the Kubernetes cluster's default class. It should have volumeBindingMode: WaitForFirstConsumer.
+  className: ""
+  # The prefix of the volume claims' names. A restore uses a new prefix, so that the old volumes are kept.
+  name: data
+
+# There is no CPU limit, because throttling can make a leader look dead.
+resources:
+  requests: { cpu: "1", memory: 2Gi }
+  limits: { memory: 2Gi }
+
+# How a cluster's pods are placed. A pod stays Pending if the rule can't be met.
+#   zones:    on separate machines, evenly over at least three zones
+#   machines: on separate machines, and in separate zones if possible
+#   none:     anywhere, for evaluation only
+spread: zones
+# It must exceed twice the setting shutdown.timeout (30 s) by more than 5 s.
+terminationGracePeriodSeconds: 90
+
+# The Service for clients. It doesn't expose the admin port or the peer port.
+service:
+  type: ClusterIP
+  annotations: {}
+clusterDomain: cluster.local
+# Use "[::]" if pods have IPv6 addresses.
+listenAddress: 0.0.0.0
+
+# For the service account of the nodes, verification and restores, such as eks.amazonaws.com/role-arn.
+serviceAccountAnnotations: {}
+
+# All schedules are in UTC.
+verification:
+  enabled: true
+  # Verifies new objects. An alert fires after eight days without a verification.
+  schedule: "17 2 * * 1"
+  # Reads the whole archive again. The object store may charge for that.
+  allSchedule: "17 4 1 * *"
+
+# Permanently deletes archived data that no restore within the window needs. See docs/operations/retention.md.
+expiry:
+  enabled: false
+  # The retention window. It also sets the nodes' archive.recovery_window.
+  windowDays: 30
+  # Keep it daily, because one run advances the retention horizon by at most two days.
+  schedule: "43 3 * * *"
+  # Expiry has its own credentials and service account, because only expiry may delete objects.
+  credentialsSecret: ""
+  serviceAccountAnnotations: {}
+
+restore:
+  # If set, the release runs `duramen-restore` with these arguments instead of the nodes. The first node's volume is at /var/lib/duramen.
+  args: []
+  # Existing volume claims to mount read-only at /old/NAME, for `salvage`.
+  oldClaims: []
+
+# For verification, expiry and restores.
+jobResources:
+  requests: { cpu: 250m, memory: 512Mi }
+  limits: { memory: 2Gi }
+
+# The remaining values apply to all pods, including those of the jobs.
+extraEnv: []
+podLabels: {}
+podAnnotations: {}
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+# If your platform assigns the IDs, as OpenShift does, set the first three fields to null.
+podSecurityContext:
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  runAsNonRoot: true
+  seccompProfile: { type: RuntimeDefault }

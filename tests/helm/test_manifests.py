@@ -1,0 +1,103 @@
+"""Checks the rendered manifests without running them."""
+
+import json
+import tomllib
+
+import kubernetes_validate
+import pytest
+import yaml
+from chart import CHART, REPOSITORY, documented_values, helm, render
+from control_plane import Object
+from kubelet import Kubelet
+from processes import CommandError, run
+
+# Each optional value has a marker that must appear in the manifests.
+MARKED_VALUES = [
+    *"image.tag image.pullSecret archive.caSecret archive.restoredBranch storage.className storage.name service.annotations.a".split(),
+    *"clusterDomain serviceAccountAnnotations.a expiry.credentialsSecret expiry.serviceAccountAnnotations.a extraEnv[0].name".split(),
+    *"podLabels.a podAnnotations.a nodeSelector.a tolerations[0].key priorityClassName settings.node.zone".split(),
+]
+ALL_OPTIONS = ["expiry.enabled=true", *(f"{name}=marker-{index}-x" for index, name in enumerate(MARKED_VALUES))]
+VARIANTS = {
+    "single": ["replicas=1", "allowInsecure=true", "tls.serverSecret=", "bootstrapTokenSecret=", "archive.credentialsSecret="],
+    "three": ["verification.enabled=false"],
+    "five": ["replicas=5", "spread=machines", "service.type=LoadBalancer", "listenAddress=[::]", *ALL_OPTIONS],
+    "restore": ["restore.args={list}", "restore.oldClaims={old}", *ALL_OPTIONS],
+}
+
+
+def node_pod(manifests: list[Object]) -> Object:
+    return next(manifest for manifest in manifests if manifest["kind"] == "StatefulSet")["spec"]["template"]["spec"]
+
+
+def test_chart_passes_lint_and_has_the_product_version() -> None:
+    helm("lint", "--strict", CHART, values=documented_values())
+    chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
+    version = tomllib.loads((REPOSITORY / "Cargo.toml").read_text())["workspace"]["package"]["version"]
+    assert chart["version"] == chart["appVersion"] == version
+
+
+@pytest.mark.parametrize("variant", VARIANTS)
+def test_manifests_match_the_oldest_and_newest_schemas(variant: str) -> None:
+    for manifest in render(*VARIANTS[variant]):
+        for version in ["1.31", "1.37"]:
+            kubernetes_validate.validate(manifest, version, strict=True)
+
+
+@pytest.mark.parametrize(("name", "variant"), [("123", "single"), ("my.log", "three"), ("x" * 53, "five"), ("x" * 53, "restore")])
+def test_api_server_accepts_awkward_release_names(kubelet: Kubelet, name: str, variant: str) -> None:
+    manifests = yaml.safe_dump_all(render(*VARIANTS[variant], release=name))
+    flags = [f"--kubeconfig={kubelet.api.kubeconfig}", "--dry-run=server", "--validate=strict"]
+    run("kubectl", "create", *flags, "--filename=-", stdin=manifests)
+
+
+def test_shortened_release_names_stay_distinct() -> None:
+    first, second = ({manifest["metadata"]["name"] for manifest in render(release="x" * 52 + last)} for last in "ab")
+    assert first.isdisjoint(second)
+
+
+def test_optional_values_reach_the_manifests() -> None:
+    manifests = json.dumps(render(*ALL_OPTIONS))
+    assert [name for index, name in enumerate(MARKED_VALUES) if f"marker-{index}-x" not in manifests] == []
+
+
+def test_settings_keep_their_exact_values() -> None:
+    settings = {"limits": {"streams": 10_000_000}, "log": {"auto_create_streams": False}, "access": {"tokens": "accept"}}
+    pod = node_pod(render(values={"settings": settings}))
+    variables = {entry["name"]: entry.get("value") for entry in pod["containers"][0]["env"]}
+    assert variables["DURAMEN_LIMITS__STREAMS"] == "10000000"
+    assert variables["DURAMEN_LOG__AUTO_CREATE_STREAMS"] == "false"
+    assert variables["DURAMEN_ACCESS__TOKENS"] == "accept"
+    assert pod["enableServiceLinks"] is False
+
+
+def test_timeouts_allow_slow_starts_stores_and_stops() -> None:
+    pod = node_pod(render())
+    (container,) = pod["containers"]
+    week, store_check, shutdown = 7 * 24 * 3600, 3, 2 * 30
+    assert container["startupProbe"]["periodSeconds"] * container["startupProbe"]["failureThreshold"] > week
+    assert container["readinessProbe"]["timeoutSeconds"] > store_check
+    assert pod["terminationGracePeriodSeconds"] > container["lifecycle"]["preStop"]["sleep"]["seconds"] + shutdown
+
+
+@pytest.mark.parametrize(
+    ("assignment", "named_value"),
+    [
+        ("replicas=2", "replicas"),
+        ("replicaCount=3", "replicaCount"),
+        ("image.repository=", "image.repository"),
+        ("archive.url=", "archive.url"),
+        ("archive.url=file:///archive", "archive.url"),
+        ("tls.serverSecret=", "tls.serverSecret"),
+        ("tls.peerSecret=", "tls.peerSecret"),
+        ("settings.node.data=/tmp", "settings.node.data"),
+        ("settings.archive.endpoint=https://store.invalid", "archive.url"),
+        ("expiry.enabled=true", "expiry.credentialsSecret"),
+        ("expiry.enabled=true,expiry.credentialsSecret=duramen-store", "expiry.credentialsSecret"),
+        ("expiry.enabled=true,expiry.credentialsSecret=own,settings.archive.recovery_window=90d", "recovery_window"),
+        ("restore.args={salvage},restore.oldClaims={data-duramen-2}", "storage.name"),
+    ],
+)
+def test_invalid_values_are_rejected_by_name(assignment: str, named_value: str) -> None:
+    with pytest.raises(CommandError, match=named_value):
+        render(assignment)

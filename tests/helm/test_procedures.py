@@ -1,0 +1,124 @@
+"""Follows the manual's procedures, each with its own release."""
+
+import json
+
+import pytest
+from processes import CommandError, wait_for
+from release import Release
+from store import BUCKET, Store
+
+
+def restore(release: Release, arguments: str, *assignments: str) -> None:
+    """Restores an uninstalled release onto new volumes, and starts it."""
+    release.values["storage"] = {"name": "restored"}
+    release.apply(f"restore.args={{{arguments},--to=/var/lib/duramen,--new-branch=restored}}", *assignments)
+    release.wait_for_job("duramen-restore-1")
+    release.values["archive"]["restoredBranch"] = "restored"
+    release.apply()
+    release.wait_until_ready(release.values.get("replicas", 3))
+
+
+def test_single_node_is_rebuilt_from_the_archive(release: Release) -> None:
+    release.values |= {"replicas": 1, "allowInsecure": True, "tls": {}, "bootstrapTokenSecret": ""}
+    release.apply()
+    release.wait_until_ready(1)
+    assert len(release.healthy_nodes()) == 1
+    assert release.may_evict(1)
+    release.ctl("append orders", stdin="one\n")
+    release.uninstall()
+    restore(release, "hydrate,--latest-per-shard")
+    assert release.records("orders") == ["one"]
+    assert release.kubectl("get pvc -o jsonpath={.items[*].metadata.name}") == "data-duramen-1 restored-duramen-1"
+
+
+@pytest.mark.slow
+def test_cluster_is_restored_to_a_restore_point(release: Release) -> None:
+    release.apply()
+    release.wait_until_ready(3)
+    release.ctl("append orders", stdin="good\n")
+    release.ctl("restore-point create before")
+    release.ctl("append orders", stdin="bad\n")
+    release.ctl("archive flush")
+    release.pod(1).exec("duramen-restore", "plan", "--target-name=before")
+    release.uninstall()
+    with pytest.raises(CommandError, match="storage.name"):
+        release.apply("restore.args={list}")
+    restore(release, "hydrate,--target-name=before")
+    release.ctl("token accept-restored")
+    assert len(release.healthy_nodes()) == 3
+    assert release.records("orders", index=3) == ["good"]
+    assert "restored" in release.run_cronjob("verify").log.read_text()
+
+
+@pytest.mark.slow
+def test_salvage_keeps_the_unarchived_records(release: Release) -> None:
+    release.apply("settings.archive.segment_age=1h")
+    release.wait_until_ready(3)
+    release.healthy_nodes()
+    release.ctl("append orders", stdin="unarchived\n")
+    assert release.records("orders", index=2) == ["unarchived"]
+    # A clean shutdown would archive the record.
+    for pod in release.pods():
+        pod.process.kill()
+    release.uninstall()
+    restore(release, "salvage,--from=/old/data-duramen-2", "restore.oldClaims={data-duramen-2}")
+    assert release.records("orders", index=3) == ["unarchived"]
+
+
+@pytest.mark.slow
+def test_release_grows_to_five_nodes_and_shrinks(release: Release) -> None:
+    release.apply("replicas=1")
+    release.wait_until_ready(1)
+    release.ctl("append orders", stdin="one\n")
+    release.apply("replicas=3")
+    release.kubectl("delete pod duramen-1")
+    release.wait_until_ready(3)
+    assert len(release.healthy_nodes()) == 3
+
+    release.apply("replicas=5")
+    release.wait_until_ready(5)
+    assert sorted(release.pod(index).spec["nodeName"][0] for index in range(1, 6)) == list("aabbc")
+    with pytest.raises(CommandError, match="confirmScaleDown"):
+        release.apply("replicas=3")
+    for node in release.healthy_nodes():
+        if node["address"].startswith(("duramen-4.", "duramen-5.")):
+            release.ctl(f"cluster remove {node['node']}")
+    release.apply("replicas=3", "confirmScaleDown=true")
+    release.kubectl("delete pvc data-duramen-4 data-duramen-5")
+    release.wait_until_ready(3)
+    assert len(release.healthy_nodes()) == 3
+    assert release.records("orders", index=3) == ["one"]
+
+
+@pytest.mark.slow
+def test_two_zones_leave_the_third_pod_pending(release: Release) -> None:
+    release.kubectl("delete node c1")
+    try:
+        release.apply()
+        release.wait_until_ready(2)
+        reasons = "get pods -o jsonpath={.items[*].status.conditions[*].message}"
+        wait_for("the scheduler's rejection", lambda: "topology spread" in release.kubectl(reasons))
+        assert len(release.pods()) == 2
+    finally:
+        release.api.add_machine("c1")
+    release.wait_until_ready(3)
+
+
+@pytest.mark.slow
+def test_finalize_works_with_generated_bootstrap_tokens(release: Release) -> None:
+    release.apply("settings.cluster.level=1", "bootstrapTokenSecret=", "listenAddress=[::]")
+    release.wait_until_ready(3)
+    release.healthy_nodes()
+    release.ctl("cluster finalize")
+    levels = json.loads(release.ctl("cluster status --json"))["feature_level"]
+    assert levels["active"] == levels["available"] > 1
+
+
+@pytest.mark.slow
+def test_corruption_fails_verification_without_a_retry(release: Release, store: Store) -> None:
+    release.apply("replicas=1")
+    release.wait_until_ready(1)
+    release.ctl("append orders", stdin="one\n")
+    release.ctl("archive flush")
+    store.client.remove_object(BUCKET, next(key for key in store.keys(release.namespace) if "/segments/" in key))
+    release.run_cronjob("verify-all", exit_code=3)
