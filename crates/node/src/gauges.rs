@@ -75,6 +75,7 @@ impl Gauges {
         let levels = self.cluster.feature_levels();
         observed.feature_levels(levels.active, levels.available, self.cluster.own_levels().pinned.get());
         if let Some(cluster) = self.cluster.metrics() {
+            observed.peer_addresses(self.cluster.peer_addresses());
             observed.cluster(cluster);
         }
     }

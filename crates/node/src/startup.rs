@@ -347,10 +347,9 @@ fn wal_options(config: &config::Wal, node: NodeId, metrics: Arc<Metrics>) -> Wal
             config::Fsync::Interval => Fsync::Interval(config.fsync_interval),
         },
         spin: config.spin,
-        on_frame: Some(Arc::new(move |frame| {
-            if let Some(sync) = frame.sync {
-                metrics.wal_synced(sync.as_secs_f64(), frame.records, frame.bytes);
-            }
+        on_frame: Some(Arc::new(move |frame| match frame.sync {
+            Some(sync) => metrics.wal_synced(sync.as_secs_f64(), frame.records, frame.bytes),
+            None => metrics.wal_written(frame.bytes),
         })),
         ..WalOptions::new(node)
     }

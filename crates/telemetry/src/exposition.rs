@@ -29,7 +29,7 @@ pub(super) fn write<'a>(
     text.push('\n');
 }
 
-/// Escapes a label value. Newlines need no escaping, because names can't contain control characters.
+/// Escapes a label value.
 fn escaped(value: &str) -> String {
-    value.replace('\\', "\\\\").replace('"', "\\\"")
+    value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }

@@ -213,7 +213,7 @@ impl Metrics {
         self.connections_failed[port as usize].increment(1);
     }
 
-    /// Sets the number of streams in the shards that this node leads.
+    /// Sets the number of streams in all shards.
     pub fn streams(&self, streams: u64) {
         self.streams.set(float(streams));
     }
@@ -227,6 +227,11 @@ impl Metrics {
     pub fn wal_synced(&self, seconds: f64, records: u64, bytes: u64) {
         self.fsync_duration.record(seconds);
         self.group_records.record(float(records));
+        self.wal_written(bytes);
+    }
+
+    /// Records the size of a WAL frame that was written without an fsync of its own.
+    pub fn wal_written(&self, bytes: u64) {
         self.wal_written.increment(bytes);
     }
 

@@ -119,7 +119,7 @@ metrics! {
     PROCESS_MEMORY = "duramen_process_resident_memory_bytes", MetricType::Gauge, "bytes", [],
         "Resident memory of the process.";
     STREAMS = "duramen_streams", MetricType::Gauge, "", [],
-        "Streams in the shards that this node leads.";
+        "Streams in all shards. Every node of a cluster counts all of them.";
     BUDGET_USED = "duramen_byte_budget_used_bytes", MetricType::Gauge, "bytes", [],
         "Size of the appends that are received but not yet acknowledged. At `log.byte_budget`, further \
          appends are rejected or wait.";
@@ -140,18 +140,18 @@ metrics! {
          reported.";
 
     WAL_FSYNC_DURATION = "duramen_wal_fsync_duration_seconds", MetricType::Histogram(LATENCY_BUCKETS), "seconds", [],
-        "Duration of the fsync of a WAL group commit.";
+        "Duration of the fsync of a WAL group commit. It is not measured if `wal.fsync` is `interval`.";
     WAL_GROUP_RECORDS = "duramen_wal_group_records", MetricType::Histogram(GROUP_COMMIT_BUCKETS), "", [],
-        "WAL records made durable by one fsync.";
+        "WAL records made durable by one fsync. It is not measured if `wal.fsync` is `interval`.";
     WAL_WRITTEN = "duramen_wal_written_bytes_total", MetricType::Counter, "bytes", [],
         "Bytes written to the WAL, including padding.";
     WAL_SEGMENTS = "duramen_wal_segments", MetricType::Gauge, "", [],
         "Number of WAL segment files.";
     WAL_BYTES = "duramen_wal_bytes", MetricType::Gauge, "bytes", [],
-        "Total size of the WAL segment files.";
+        "Total size of the WAL segment files, including preallocated ones.";
     WAL_READS = "duramen_wal_reads_total", MetricType::Counter, "",
         [("source", "`memory` or `file`")],
-        "Entries read from the WAL, for readers and for archiving.";
+        "Entries read from the WAL, for readers, replication and archiving.";
     LOCAL_DAMAGE = "duramen_local_damage_total", MetricType::Counter, "", [],
         "Reads that found corruption in local files. They were served from the archive if possible, and failed otherwise.";
     DISK_SIZE = "duramen_disk_size_bytes", MetricType::Gauge, "bytes", [],
@@ -175,9 +175,9 @@ metrics! {
          data is lost. It is based on the entry's own time, so a restart doesn't reset it.";
     ARCHIVE_UPLOADS = "duramen_archive_uploads_total", MetricType::Counter, "",
         [("result", "`ok`, or `failed` after all retries")],
-        "Object uploads to the archive.";
+        "Uploads of a shard's unarchived entries. `failed` also counts snapshots and closed timestamps.";
     ARCHIVE_UPLOADED = "duramen_archive_uploaded_bytes_total", MetricType::Counter, "bytes", [],
-        "Bytes uploaded to the archive.";
+        "Size of the archive segments that this node has uploaded.";
     ARCHIVE_UPLOAD_DURATION = "duramen_archive_upload_duration_seconds", MetricType::Histogram(UPLOAD_BUCKETS), "seconds", [],
         "Duration of an upload, including retries.";
 
@@ -222,6 +222,9 @@ metrics! {
         "1 while this node knows of no leader for the shard that is supported by a majority, otherwise 0.";
     CLUSTER_ELECTIONS = "duramen_cluster_elections_total", MetricType::Counter, "", [],
         "Leader elections that this node has seen, in all shards.";
+    CLUSTER_PEER_INFO = "duramen_cluster_peer_info", MetricType::Gauge, "",
+        [PEER, ("address", "the `host:port` of its peer port")],
+        "Always 1. The labels map a peer's node number to its machine. It is absent while the address is unknown.";
     CLUSTER_SILENT = "duramen_cluster_peer_silent_seconds", MetricType::Gauge, "seconds", [PEER],
         "Time since this node last heard from the peer, or since this node started if it has never heard from the peer.";
     CLUSTER_BEHIND = "duramen_cluster_peer_behind_entries", MetricType::Gauge, "", [PEER],

@@ -92,6 +92,7 @@ pub struct Observed {
     cursors: Mutex<BTreeMap<CursorId, u64>>,
     /// The latest view of the cluster, and the first nonzero sum of terms, from which elections are counted.
     cluster: Mutex<Option<(ClusterUse, u64)>>,
+    peer_addresses: Mutex<BTreeMap<u64, String>>,
 }
 
 struct TenantGauges {
@@ -133,6 +134,7 @@ impl Observed {
             all_cursors: registry.gauge(names::CURSORS, &[]),
             cursors: Mutex::default(),
             cluster: Mutex::default(),
+            peer_addresses: Mutex::default(),
             registry,
         }
     }
@@ -172,6 +174,7 @@ impl Observed {
             .map(|(id, lag)| (vec![id.tenant.as_str(), id.stream.as_str(), id.cursor.as_str()], float(*lag)));
         exposition::write(text, names::CURSOR_LAG, series);
         self.write_cluster(text);
+        self.write_peer_addresses(text);
     }
 
     /// Sets this node's view of its cluster. A single node never calls it, and so has no cluster series.
@@ -179,6 +182,18 @@ impl Observed {
         let mut known = self.cluster.lock();
         let first = known.as_ref().map(|(_, first)| *first).filter(|first| *first > 0).unwrap_or(of.terms);
         *known = Some((of, first));
+    }
+
+    /// Sets the addresses of this node's peers, by node number.
+    pub fn peer_addresses(&self, addresses: BTreeMap<u64, String>) {
+        *self.peer_addresses.lock() = addresses;
+    }
+
+    fn write_peer_addresses(&self, text: &mut String) {
+        let addresses = self.peer_addresses.lock();
+        let peers: Vec<_> = addresses.iter().map(|(peer, address)| (peer.to_string(), address)).collect();
+        let series = peers.iter().map(|(peer, address)| (vec![peer.as_str(), address.as_str()], 1.0));
+        exposition::write(text, names::CLUSTER_PEER_INFO, series);
     }
 
     fn write_cluster(&self, text: &mut String) {

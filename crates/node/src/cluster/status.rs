@@ -243,6 +243,14 @@ impl Cluster {
         Some((self.local.wal.payload_bytes(shard.id, range).ok()?, age))
     }
 
+    /// The known addresses of the other members, by node number.
+    pub(crate) fn peer_addresses(&self) -> BTreeMap<u64, String> {
+        let members = self.local.shards.members().replicas;
+        let mut peers = self.member.as_ref().map(|member| member.peers.table()).unwrap_or_default();
+        peers.retain(|id, peer| *id != self.local.id() && members.contains(id) && !peer.address.is_empty());
+        peers.into_iter().map(|(id, peer)| (id.number(), peer.address)).collect()
+    }
+
     /// The cluster metrics; `None` on a single node.
     pub(crate) fn metrics(&self) -> Option<ClusterUse> {
         let member = self.member.as_ref()?;
