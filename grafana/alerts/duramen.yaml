@@ -1,6 +1,8 @@
 # Prometheus alerting rules, tested by the files in tests/. Severity `critical` needs immediate attention; `warning` can wait for working
-# hours. Each alert links to a section of docs/operations/RUNBOOK.md. To make the links absolute, run:
-# sed -i 's#docs/operations/#https://git.example/duramen/docs/operations/#' duramen.yaml
+# hours. Each alert links to a section of the package's runbook. docs/operations/monitoring.md shows how to link to a published copy.
+#
+# An alert on state that all replicas share fires once per `cluster` label. Its summary looks the machines up with a query, because a label
+# that changed with the leader would restart the alert.
 groups:
   - name: duramen-node
     rules:
@@ -12,7 +14,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has been down for a minute (up is {{ $value }})"
           description: "Prometheus can't scrape this node, and its clients probably can't reach it. Acknowledged records are still on its disk."
-          runbook_url: docs/operations/RUNBOOK.md#node-down
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#node-down
 
       - alert: DuramenNodesMissing
         # A target that service discovery has dropped has no `up` series. Counting by cluster ignores a node that returned under another
@@ -24,7 +26,7 @@ groups:
         annotations:
           summary: "Prometheus has no Duramen targets{{ with $labels.cluster }} in cluster {{ . }}{{ end }} (seen in the last day: {{ $value }})"
           description: "The nodes are not being monitored. Check the service discovery in Prometheus, and check the nodes themselves."
-          runbook_url: docs/operations/RUNBOOK.md#node-down
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#node-down
 
       - alert: DuramenAppendSlow
         # Appends with ack=archived wait for an upload, so they are excluded.
@@ -34,7 +36,7 @@ groups:
           severity: warning
         annotations:
           summary: "p99 append latency on {{ $labels.instance }} is {{ $value | humanizeDuration }} for ack={{ $labels.ack }}, above 100 ms"
-          runbook_url: docs/operations/RUNBOOK.md#high-append-latency
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#high-append-latency
 
       - alert: DuramenErrors
         # Sums the error codes that indicate a server problem rather than a client mistake.
@@ -46,7 +48,7 @@ groups:
           summary: "{{ $labels.instance }} is returning {{ $value | humanize }} server errors per minute"
           description: >-
             Errors per minute by code:{{ range $i, $of := query (printf "topk(3, 60 * sum by (code) (rate(duramen_errors_total{cluster=%q,instance=%q,code=~\"unavailable|unknown_outcome|resource_exhausted|disk_full|corruption|internal\"}[5m])) > 0)" $labels.cluster $labels.instance) | sortByLabel "code" }}{{ if $i }},{{ end }} {{ $of.Labels.code }} {{ $of.Value | humanize }}{{ end }}
-          runbook_url: docs/operations/RUNBOOK.md#errors
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#errors
 
       - alert: DuramenCorruption
         # A read of a corrupt local file may succeed from the archive without an error. The disk is still suspect, so both counters are
@@ -58,7 +60,7 @@ groups:
           severity: critical
         annotations:
           summary: '{{ $labels.instance }} detected corrupt data (occurrences in 15 minutes: {{ printf "%.0f" $value }})'
-          runbook_url: docs/operations/RUNBOOK.md#corruption
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#corruption
 
       - alert: DuramenClockRefused
         expr: sum by (cluster, instance) (increase(duramen_errors_total{code="clock_refused"}[15m])) > 0
@@ -66,82 +68,103 @@ groups:
           severity: warning
         annotations:
           summary: '{{ $labels.instance }} rejected client timestamps more than 500 ms ahead of its clock (occurrences in 15 minutes: {{ printf "%.0f" $value }})'
-          runbook_url: docs/operations/RUNBOOK.md#clock-refused
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#clock-refused
 
       - alert: DuramenLogTimeAhead
-        expr: max by (cluster, instance) (duramen_hybrid_time_skew_seconds) > 5
+        expr: max by (cluster) (duramen_hybrid_time_skew_seconds) > 5
         for: 1m
         labels:
           severity: warning
         annotations:
-          summary: "Log time is {{ $value | humanizeDuration }} ahead of the clock on {{ $labels.instance }}"
+          summary: >-
+            Log time{{ with $labels.cluster }} in cluster {{ . }}{{ end }} is {{ $value | humanizeDuration }} ahead of the clock
+            (reported by{{ range printf "duramen_hybrid_time_skew_seconds{cluster=%q} > 5" $labels.cluster | query | sortByLabel "instance" }} {{ .Labels.instance }}{{ end }})
           description: "If every node reports this, a clock jump has moved log time forward, and point-in-time recovery can't target recent records by timestamp."
-          runbook_url: docs/operations/RUNBOOK.md#log-time-ahead
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#log-time-ahead
 
       - alert: DuramenConsumerBehind
         # A consumer that is clearing a backlog has a falling lag. A caught-up consumer is only a few batches behind.
-        expr: duramen_cursor_lag_records and delta(duramen_cursor_lag_records[15m]) >= 0 and min_over_time(duramen_cursor_lag_records[15m]) > 1000
+        expr: >-
+          max by (cluster, tenant, stream, cursor) (duramen_cursor_lag_records
+          and delta(duramen_cursor_lag_records[15m]) >= 0 and min_over_time(duramen_cursor_lag_records[15m]) > 1000
+          unless on (cluster, instance) duramen:node_isolated)
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "Cursor {{ $labels.cursor }} of {{ $labels.tenant }}/{{ $labels.stream }} is {{ $value | humanize }} records behind and is not catching up"
+          summary: >-
+            Cursor {{ $labels.cursor }} of {{ $labels.tenant }}/{{ $labels.stream }}{{ with $labels.cluster }} in cluster {{ . }}{{ end }}
+            is {{ $value | humanize }} records behind and is not catching up
           description: "The consumer has stopped or is slower than the producers. No records are lost unless the stream is trimmed."
-          runbook_url: docs/operations/RUNBOOK.md#consumer-behind
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#consumer-behind
 
   - name: duramen-cluster
     # A single node exports none of these series.
     rules:
+      - record: duramen:node_isolated
+        # Nodes that miss a shard's leader while another node sees every leader. Their view of the cluster is stale, so alerts ignore it.
+        expr: >-
+          max by (cluster, instance) (duramen_cluster_shard_leaderless) == 1
+          and on (cluster) max by (cluster, instance) (duramen_cluster_shard_leaderless) == 0
+
       - alert: DuramenShardWithoutLeader
-        expr: sum by (cluster, instance) (duramen_cluster_shard_leaderless) > 0
+        expr: max by (cluster) (sum by (cluster, instance) (duramen_cluster_shard_leaderless)) > 0
         for: 1m
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} sees no leader for {{ $value }} of its shards"
-          description: "The node rejects appends and reads for these shards. A majority of the nodes must be running and able to reach each other."
-          runbook_url: docs/operations/RUNBOOK.md#cluster-majority-lost
+          summary: >-
+            Shards without a leader{{ with $labels.cluster }} in cluster {{ . }}{{ end }}: {{ $value }}
+            (reported by{{ range printf "sum by (instance) (duramen_cluster_shard_leaderless{cluster=%q}) > 0" $labels.cluster | query | sortByLabel "instance" }} {{ .Labels.instance }}{{ end }})
+          description: "The reporting nodes reject appends and reads for these shards. A majority of the nodes must be running and able to reach each other."
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#cluster-majority-lost
 
       - alert: DuramenNodeAway
-        # Fires even if only one peer can't reach the node.
-        expr: max by (cluster, peer) (duramen_cluster_peer_silent_seconds) > 15
+        # Fires even if only one peer can't reach the node, unless that peer is itself isolated. Release 0.2.0 reports no addresses.
+        expr: max by (cluster, peer) (duramen_cluster_peer_silent_seconds unless on (cluster, instance) duramen:node_isolated) > 15
         for: 1m
         labels:
           severity: warning
         annotations:
-          summary: "Node {{ $labels.peer }} has been unreachable from at least one peer for {{ $value | humanizeDuration }}"
+          summary: >-
+            Node {{ $labels.peer }}{{ with printf "duramen_cluster_peer_info{cluster=%q,peer=%q} unless on (cluster, instance) duramen:node_isolated" $labels.cluster $labels.peer | query }} ({{ first . | label "address" }}){{ end }}{{ with $labels.cluster }} in cluster {{ . }}{{ end }}
+            has been unreachable from at least one peer for {{ $value | humanizeDuration }}
           description: "The cluster remains available while it has a majority, but it tolerates fewer additional failures."
-          runbook_url: docs/operations/RUNBOOK.md#cluster-node-lost
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#cluster-node-lost
 
       - alert: DuramenFollowerBehind
-        expr: sum by (cluster, peer) (duramen_cluster_peer_behind_entries) > 10000
+        expr: sum by (cluster, peer) (duramen_cluster_peer_behind_entries unless on (cluster, instance) duramen:node_isolated) > 10000
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "Node {{ $labels.peer }} is {{ $value | humanize }} entries behind the shard leaders"
+          summary: >-
+            Node {{ $labels.peer }}{{ with printf "duramen_cluster_peer_info{cluster=%q,peer=%q} unless on (cluster, instance) duramen:node_isolated" $labels.cluster $labels.peer | query }} ({{ first . | label "address" }}){{ end }}{{ with $labels.cluster }} in cluster {{ . }}{{ end }}
+            is {{ $value | humanize }} entries behind the shard leaders
           description: "The node is unreachable or can't keep up with appends. The missing entries have fewer replicas than usual."
-          runbook_url: docs/operations/RUNBOOK.md#cluster-node-lost
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#cluster-node-lost
 
       - alert: DuramenRecordsPossiblyLost
-        expr: max by (cluster) (duramen_cluster_possibly_lost_windows) > 0
+        expr: max by (cluster) (duramen_cluster_possibly_lost_windows unless on (cluster, instance) duramen:node_isolated) > 0
         for: 2m
         labels:
           severity: critical
         annotations:
           summary: "Acknowledged records may have been lost{{ with $labels.cluster }} in cluster {{ . }}{{ end }}"
           description: "A node failed after acknowledging appends with ack=local before they were committed, and has not returned. Do not wipe its disk."
-          runbook_url: docs/operations/RUNBOOK.md#records-possibly-lost
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#records-possibly-lost
 
       - alert: DuramenVotersMissing
-        expr: max by (cluster) (duramen_cluster_nodes_expected) - max by (cluster) (duramen_cluster_voters) > 0
+        expr: >-
+          max by (cluster) (duramen_cluster_nodes_expected unless on (cluster, instance) duramen:node_isolated)
+          - max by (cluster) (duramen_cluster_voters unless on (cluster, instance) duramen:node_isolated) > 0
         for: 5m
         labels:
           severity: warning
         annotations:
           summary: "Voters missing{{ with $labels.cluster }} in cluster {{ . }}{{ end }}: {{ $value }}"
           description: "The cluster has fewer voters than cluster.join lists, so it tolerates fewer failures than intended."
-          runbook_url: docs/operations/RUNBOOK.md#cluster-node-replaced
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#cluster-node-replaced
 
   - name: duramen-disk
     rules:
@@ -152,7 +175,7 @@ groups:
           severity: warning
         annotations:
           summary: "p99 fsync latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}, above 50 ms"
-          runbook_url: docs/operations/RUNBOOK.md#wal-slow
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#wal-slow
 
       - alert: DuramenDiskFilling
         expr: 100 * (1 - duramen_disk_available_bytes / duramen_disk_size_bytes) > 85
@@ -161,7 +184,7 @@ groups:
           severity: warning
         annotations:
           summary: "The disk of {{ $labels.instance }} is {{ $value | humanize }}% full"
-          runbook_url: docs/operations/RUNBOOK.md#disk-full
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#disk-full
 
       - alert: DuramenDiskFull
         # The first operand supplies the value for the summary.
@@ -170,28 +193,34 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} is rejecting appends because its disk is full ({{ $value | humanize1024 }}B of reserved space left)"
-          runbook_url: docs/operations/RUNBOOK.md#disk-full
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#disk-full
 
   - name: duramen-archive
     rules:
       - alert: DuramenArchiveLagEntries
-        expr: duramen_archive_lag_entries > 10000
+        expr: max by (cluster) (duramen_archive_lag_entries unless on (cluster, instance) duramen:node_isolated) > 10000
         for: 2m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value | humanize }} unarchived entries"
-          runbook_url: docs/operations/RUNBOOK.md#archive-lag
+          summary: >-
+            {{ $value | humanize }} entries{{ with $labels.cluster }} in cluster {{ . }}{{ end }} are not archived
+            (reported by{{ range printf "duramen_archive_lag_entries{cluster=%q} > 10000" $labels.cluster | query | sortByLabel "instance" }} {{ .Labels.instance }}{{ end }})
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#archive-lag
 
       - alert: DuramenArchiveLagAge
-        expr: duramen_archive_lag_seconds > 5 * (duramen_archive_segment_age_seconds > 0)
+        expr: >-
+          max by (cluster) (duramen_archive_lag_seconds unless on (cluster, instance) duramen:node_isolated)
+          > 5 * max by (cluster) (duramen_archive_segment_age_seconds > 0)
         for: 2m
         labels:
           severity: critical
         annotations:
-          summary: "The oldest unarchived record on {{ $labels.instance }} is {{ $value | humanizeDuration }} old"
+          summary: >-
+            The oldest unarchived record{{ with $labels.cluster }} in cluster {{ . }}{{ end }} is {{ $value | humanizeDuration }} old
+            (reported by{{ range printf "duramen_archive_lag_seconds{cluster=%q} > 5 * (duramen_archive_segment_age_seconds > 0)" $labels.cluster | query | sortByLabel "instance" }} {{ .Labels.instance }}{{ end }})
           description: "A single node would lose its unarchived records if its disk failed now. Appends continue while the disk has free space."
-          runbook_url: docs/operations/RUNBOOK.md#archive-lag
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#archive-lag
 
       - alert: DuramenUploadSlow
         expr: histogram_quantile(0.99, sum by (cluster, instance, le) (rate(duramen_archive_upload_duration_seconds_bucket[10m]))) > 30
@@ -200,55 +229,68 @@ groups:
           severity: warning
         annotations:
           summary: "p99 upload latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}, above 30 s"
-          runbook_url: docs/operations/RUNBOOK.md#archive-lag
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#archive-lag
 
       - alert: DuramenArchiveFailing
         # The first operand supplies the value for the summary.
-        expr: duramen_archive_lag_seconds and duramen_archive_failing == 1
+        expr: max by (cluster) (duramen_archive_lag_seconds) and max by (cluster) (duramen_archive_failing) == 1
         for: 5m
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} can't access its archive, and its oldest unarchived record is {{ $value | humanizeDuration }} old"
+          summary: >-
+            Archiving{{ with $labels.cluster }} in cluster {{ . }}{{ end }} is failing, and the oldest unarchived record is {{ $value | humanizeDuration }} old
+            (reported by{{ range printf "duramen_archive_failing{cluster=%q} == 1" $labels.cluster | query | sortByLabel "instance" }} {{ .Labels.instance }}{{ end }})
           description: "Archiving has failed for five minutes, or the archive can't be opened. Run `duramenctl archive status` to see the last error."
-          runbook_url: docs/operations/RUNBOOK.md#object-store-outage
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#object-store-outage
 
       - alert: DuramenSnapshotOld
-        expr: time() - (duramen_archive_snapshot_timestamp_seconds > 0) > 86400
+        # Each node takes the snapshots of the shards that it leads, so the oldest run counts.
+        expr: time() - min by (cluster) (duramen_archive_snapshot_timestamp_seconds > 0) > 86400
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} has not completed a scheduled snapshot run for {{ $value | humanizeDuration }}"
-          runbook_url: docs/operations/RUNBOOK.md#snapshot-old
+          summary: >-
+            Scheduled snapshots{{ with $labels.cluster }} in cluster {{ . }}{{ end }} have not completed for {{ $value | humanizeDuration }}
+            (reported by{{ range printf "time() - (duramen_archive_snapshot_timestamp_seconds{cluster=%q} > 0) > 86400" $labels.cluster | query | sortByLabel "instance" }} {{ .Labels.instance }}{{ end }})
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#snapshot-old
 
       - alert: DuramenVerificationFailed
-        expr: duramen_archive_verification_findings > 0
+        expr: max by (cluster) (duramen_archive_verification_findings) > 0
         labels:
           severity: critical
         annotations:
-          summary: "Verification found altered or missing objects in the archive of {{ $labels.instance }}: {{ $value }}"
+          summary: >-
+            Verification found altered or missing archive objects{{ with $labels.cluster }} in cluster {{ . }}{{ end }}: {{ $value }}
+            (reported by{{ range printf "duramen_archive_verification_findings{cluster=%q} > 0" $labels.cluster | query | sortByLabel "instance" }} {{ .Labels.instance }}{{ end }})
           description: "Restore intact copies of the objects, then run `duramen-restore verify --full`. A quick verification does not clear the findings of a full one."
-          runbook_url: docs/operations/RUNBOOK.md#verification-failed
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#verification-failed
 
       - alert: DuramenExpiryStalled
-        expr: duramen_archive_floor_seconds > 0 and duramen_archive_floor_seconds == duramen_archive_floor_seconds offset 3d
+        expr: max by (cluster) (duramen_archive_floor_seconds > 0) == max by (cluster) (duramen_archive_floor_seconds offset 3d)
         for: 1h
         labels:
           severity: warning
         annotations:
-          summary: "Archive expiry has not advanced the retention horizon of {{ $labels.instance }} for three days"
-          runbook_url: docs/operations/RUNBOOK.md#nothing-expires
+          summary: >-
+            Archive expiry{{ with $labels.cluster }} in cluster {{ . }}{{ end }} has not advanced the retention horizon for three days
+            (reported by{{ range printf "duramen_archive_floor_seconds{cluster=%q} > 0" $labels.cluster | query | sortByLabel "instance" }} {{ .Labels.instance }}{{ end }})
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#nothing-expires
 
       - alert: DuramenVerificationOld
         # Only full verifications count, including incremental ones (`--full --since`). If a branch has never had one, the age counts from
-        # the node's start. Nodes without an archive are excluded.
-        expr: time() - ((duramen_archive_verification_timestamp_seconds > 0 or duramen_process_start_time_seconds) and (duramen_archive_segment_age_seconds > 0)) > 691200
+        # the start of the longest-running node. Nodes without an archive are excluded.
+        expr: >-
+          time() - (max by (cluster) (duramen_archive_verification_timestamp_seconds > 0)
+          or min by (cluster) (duramen_process_start_time_seconds and duramen_archive_segment_age_seconds > 0)) > 691200
         labels:
           severity: warning
         annotations:
-          summary: "The archive of {{ $labels.instance }} has had no full verification for {{ $value | humanizeDuration }}"
+          summary: >-
+            The archive{{ with $labels.cluster }} in cluster {{ . }}{{ end }} has had no full verification for {{ $value | humanizeDuration }}
+            (reported by{{ range printf "duramen_archive_segment_age_seconds{cluster=%q} > 0" $labels.cluster | query | sortByLabel "instance" }} {{ .Labels.instance }}{{ end }})
           description: "Check duramen-verify.timer, which runs `duramen-restore verify --full --since` weekly. A quick `verify` does not clear this alert."
-          runbook_url: docs/operations/RUNBOOK.md#verification-failed
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#verification-failed
 
   - name: duramen-access
     rules:
@@ -259,7 +301,7 @@ groups:
           severity: warning
         annotations:
           summary: "The TLS certificate for the {{ $labels.port }} port of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
-          runbook_url: docs/operations/RUNBOOK.md#certificate-renewal
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#certificate-renewal
 
       - alert: DuramenCertificateUnusable
         expr: increase(duramen_certificate_reload_failures_total[3m]) > 0
@@ -268,16 +310,16 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} can't load the new TLS certificate for its {{ $labels.port }} port, and would fail to restart"
-          runbook_url: docs/operations/RUNBOOK.md#certificate-renewal
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#certificate-renewal
 
       - alert: DuramenTokenExpires
-        expr: duramen_token_expires_seconds < 14 * 86400
+        expr: min by (cluster, token) (duramen_token_expires_seconds) < 14 * 86400
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "Token {{ $labels.token }} is in use and expires in {{ $value | humanizeDuration }}"
-          runbook_url: docs/operations/RUNBOOK.md#token-leaked-or-expiring
+          summary: "Token {{ $labels.token }}{{ with $labels.cluster }} in cluster {{ . }}{{ end }} is in use and expires in {{ $value | humanizeDuration }}"
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#token-leaked-or-expiring
 
       - alert: DuramenAuditFailing
         expr: increase(duramen_audit_failures_total[10m]) > 10
@@ -286,4 +328,4 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} is failing to write its audit log"
-          runbook_url: docs/operations/RUNBOOK.md#audit-failing
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#audit-failing

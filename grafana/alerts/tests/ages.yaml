@@ -15,10 +15,9 @@ tests:
           - exp_labels:
               severity: warning
               cluster: prod
-              instance: n1
             exp_annotations:
-              summary: 'n1 has not completed a scheduled snapshot run for 1d 1h 0m 0s'
-              runbook_url: docs/operations/RUNBOOK.md#snapshot-old
+              summary: 'Scheduled snapshots in cluster prod have not completed for 1d 1h 0m 0s (reported by n1)'
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#snapshot-old
   - name: DuramenSnapshotOld is silent
     interval: 1h
     input_series:
@@ -39,11 +38,11 @@ tests:
         values: '600000x200'
       - series: 'duramen_archive_segment_age_seconds{cluster="prod", instance="n1"}'
         values: '5x200'
-      - series: 'duramen_archive_verification_timestamp_seconds{cluster="prod", instance="n2"}'
+      - series: 'duramen_archive_verification_timestamp_seconds{cluster="unverified", instance="n2"}'
         values: '0x200'
-      - series: 'duramen_process_start_time_seconds{cluster="prod", instance="n2"}'
+      - series: 'duramen_process_start_time_seconds{cluster="unverified", instance="n2"}'
         values: '3600x200'
-      - series: 'duramen_archive_segment_age_seconds{cluster="prod", instance="n2"}'
+      - series: 'duramen_archive_segment_age_seconds{cluster="unverified", instance="n2"}'
         values: '5x200'
     alert_rule_test:
       - eval_time: 8d2h
@@ -52,19 +51,17 @@ tests:
           - exp_labels:
               severity: warning
               cluster: prod
-              instance: n1
             exp_annotations:
-              summary: 'The archive of n1 has had no full verification for 8d 1h 0m 0s'
+              summary: 'The archive in cluster prod has had no full verification for 8d 1h 0m 0s (reported by n1)'
               description: 'Check duramen-verify.timer, which runs `duramen-restore verify --full --since` weekly. A quick `verify` does not clear this alert.'
-              runbook_url: docs/operations/RUNBOOK.md#verification-failed
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#verification-failed
           - exp_labels:
               severity: warning
-              cluster: prod
-              instance: n2
+              cluster: unverified
             exp_annotations:
-              summary: 'The archive of n2 has had no full verification for 8d 1h 0m 0s'
+              summary: 'The archive in cluster unverified has had no full verification for 8d 1h 0m 0s (reported by n2)'
               description: 'Check duramen-verify.timer, which runs `duramen-restore verify --full --since` weekly. A quick `verify` does not clear this alert.'
-              runbook_url: docs/operations/RUNBOOK.md#verification-failed
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#verification-failed
   - name: DuramenVerificationOld is silent
     interval: 1h
     input_series:
@@ -74,11 +71,11 @@ tests:
         values: '60x200'
       - series: 'duramen_archive_segment_age_seconds{cluster="prod", instance="n1"}'
         values: '5x200'
-      - series: 'duramen_archive_verification_timestamp_seconds{cluster="prod", instance="n2"}'
+      - series: 'duramen_archive_verification_timestamp_seconds{cluster="unverified", instance="n2"}'
         values: '0x200'
-      - series: 'duramen_process_start_time_seconds{cluster="prod", instance="n2"}'
+      - series: 'duramen_process_start_time_seconds{cluster="unverified", instance="n2"}'
         values: '60x200'
-      - series: 'duramen_archive_segment_age_seconds{cluster="prod", instance="n2"}'
+      - series: 'duramen_archive_segment_age_seconds{cluster="unverified", instance="n2"}'
         values: '0x200'
     alert_rule_test:
       - eval_time: 8d2h
@@ -100,7 +97,7 @@ tests:
             exp_annotations:
               summary: 'Prometheus has no Duramen targets in cluster prod (seen in the last day: 1)'
               description: 'The nodes are not being monitored. Check the service discovery in Prometheus, and check the nodes themselves.'
-              runbook_url: docs/operations/RUNBOOK.md#node-down
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#node-down
       - eval_time: 26h
         alertname: DuramenNodesMissing
         exp_alerts:
@@ -110,7 +107,7 @@ tests:
             exp_annotations:
               summary: 'Prometheus has no Duramen targets (seen in the last day: 0)'
               description: 'The nodes are not being monitored. Check the service discovery in Prometheus, and check the nodes themselves.'
-              runbook_url: docs/operations/RUNBOOK.md#node-down
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#node-down
   - name: DuramenExpiryStalled fires
     interval: 4m
     input_series:
@@ -120,10 +117,10 @@ tests:
       - eval_time: 74h
         alertname: DuramenExpiryStalled
         exp_alerts:
-          - exp_labels: { severity: warning, instance: n1 }
+          - exp_labels: { severity: warning }
             exp_annotations:
-              summary: "Archive expiry has not advanced the retention horizon of n1 for three days"
-              runbook_url: docs/operations/RUNBOOK.md#nothing-expires
+              summary: "Archive expiry has not advanced the retention horizon for three days (reported by n1)"
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#nothing-expires
   - name: DuramenExpiryStalled is silent
     interval: 4m
     input_series:
@@ -135,3 +132,21 @@ tests:
       - eval_time: 74h
         alertname: DuramenExpiryStalled
         exp_alerts: []
+  - name: Alerts on the archive's ages fire once per cluster
+    interval: 1h
+    input_series:
+      - { series: 'duramen_archive_snapshot_timestamp_seconds{cluster="prod", instance="n1"}', values: 60x200 }
+      - { series: 'duramen_archive_snapshot_timestamp_seconds{cluster="prod", instance="n2"}', values: 60x200 }
+      - { series: 'duramen_archive_verification_timestamp_seconds{cluster="prod", instance="n1"}', values: 60x200 }
+      - { series: 'duramen_archive_verification_timestamp_seconds{cluster="prod", instance="n2"}', values: 60x200 }
+      - { series: 'duramen_archive_floor_seconds{cluster="prod", instance="n1"}', values: 60x200 }
+      - { series: 'duramen_archive_floor_seconds{cluster="prod", instance="n2"}', values: 60x200 }
+      - { series: 'duramen_archive_segment_age_seconds{cluster="prod", instance="n1"}', values: 5x200 }
+      - { series: 'duramen_archive_segment_age_seconds{cluster="prod", instance="n2"}', values: 5x200 }
+    promql_expr_test:
+      - eval_time: 8d2h
+        expr: count by (alertname, cluster) (ALERTS{alertstate="firing", alertname!="DuramenNodesMissing"})
+        exp_samples:
+          - { labels: '{alertname="DuramenExpiryStalled", cluster="prod"}', value: 1 }
+          - { labels: '{alertname="DuramenSnapshotOld", cluster="prod"}', value: 1 }
+          - { labels: '{alertname="DuramenVerificationOld", cluster="prod"}', value: 1 }

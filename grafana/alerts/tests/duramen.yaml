@@ -1,4 +1,4 @@
-# A firing case and a silent case for each alert. Run: promtool test rules duramen.yaml ages.yaml
+# A firing case and a silent case for each alert. Run: promtool test rules *.yaml
 # Time starts at 0 (1970). Cases sit just above and just below each threshold, and check an alert just before and just after it fires.
 # Changing any number in the rules by 10% makes a case fail.
 rule_files:
@@ -25,7 +25,7 @@ tests:
             exp_annotations:
               summary: 'n1 has been down for a minute (up is 0)'
               description: "Prometheus can't scrape this node, and its clients probably can't reach it. Acknowledged records are still on its disk."
-              runbook_url: docs/operations/RUNBOOK.md#node-down
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#node-down
   - name: DuramenNodeDown is silent
     interval: 30s
     input_series:
@@ -63,7 +63,7 @@ tests:
             exp_annotations:
               summary: 'Prometheus has no Duramen targets in cluster prod (seen in the last day: 2)'
               description: 'The nodes are not being monitored. Check the service discovery in Prometheus, and check the nodes themselves.'
-              runbook_url: docs/operations/RUNBOOK.md#node-down
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#node-down
   - name: DuramenNodesMissing fires if there never was a target
     interval: 30s
     input_series:
@@ -82,7 +82,7 @@ tests:
             exp_annotations:
               summary: 'Prometheus has no Duramen targets (seen in the last day: 0)'
               description: 'The nodes are not being monitored. Check the service discovery in Prometheus, and check the nodes themselves.'
-              runbook_url: docs/operations/RUNBOOK.md#node-down
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#node-down
   - name: DuramenNodesMissing is silent
     # The node returns under another address within five minutes.
     interval: 30s
@@ -122,7 +122,7 @@ tests:
               ack: local
             exp_annotations:
               summary: 'p99 append latency on n1 is 113.6ms for ack=local, above 100 ms'
-              runbook_url: docs/operations/RUNBOOK.md#high-append-latency
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#high-append-latency
       - eval_time: 14m24s
         alertname: DuramenAppendSlow
         exp_alerts:
@@ -133,7 +133,7 @@ tests:
               ack: local
             exp_annotations:
               summary: 'p99 append latency on n1 is 105.5ms for ack=local, above 100 ms'
-              runbook_url: docs/operations/RUNBOOK.md#high-append-latency
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#high-append-latency
   - name: DuramenAppendSlow is silent
     # The p99 is 98 ms.
     interval: 30s
@@ -174,7 +174,7 @@ tests:
             exp_annotations:
               summary: 'n1 is returning 12 server errors per minute'
               description: 'Errors per minute by code: unavailable 12'
-              runbook_url: docs/operations/RUNBOOK.md#errors
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#errors
       - eval_time: 14m24s
         alertname: DuramenErrors
         exp_alerts:
@@ -185,7 +185,7 @@ tests:
             exp_annotations:
               summary: 'n1 is returning 10.58 server errors per minute'
               description: 'Errors per minute by code: unavailable 10.58'
-              runbook_url: docs/operations/RUNBOOK.md#errors
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#errors
   - name: DuramenErrors fires for codes that are each below the limit
     # The description lists the three most frequent codes.
     interval: 30s
@@ -213,7 +213,7 @@ tests:
             exp_annotations:
               summary: 'n1 is returning 11 server errors per minute'
               description: 'Errors per minute by code: internal 3, unavailable 4, unknown_outcome 2.5'
-              runbook_url: docs/operations/RUNBOOK.md#errors
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#errors
   - name: DuramenErrors is silent
     interval: 30s
     input_series:
@@ -243,7 +243,7 @@ tests:
               instance: n1
             exp_annotations:
               summary: 'n1 detected corrupt data (occurrences in 15 minutes: 1)'
-              runbook_url: docs/operations/RUNBOOK.md#corruption
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#corruption
       - eval_time: 19m24s
         alertname: DuramenCorruption
         exp_alerts:
@@ -253,7 +253,7 @@ tests:
               instance: n1
             exp_annotations:
               summary: 'n1 detected corrupt data (occurrences in 15 minutes: 1)'
-              runbook_url: docs/operations/RUNBOOK.md#corruption
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#corruption
       - eval_time: 19m42s
         alertname: DuramenCorruption
         exp_alerts: []
@@ -277,7 +277,7 @@ tests:
               instance: n1
             exp_annotations:
               summary: 'n1 detected corrupt data (occurrences in 15 minutes: 2)'
-              runbook_url: docs/operations/RUNBOOK.md#corruption
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#corruption
   - name: DuramenCorruption is silent
     interval: 30s
     input_series:
@@ -307,7 +307,7 @@ tests:
               instance: n1
             exp_annotations:
               summary: 'n1 rejected client timestamps more than 500 ms ahead of its clock (occurrences in 15 minutes: 2)'
-              runbook_url: docs/operations/RUNBOOK.md#clock-refused
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#clock-refused
       - eval_time: 19m24s
         alertname: DuramenClockRefused
         exp_alerts:
@@ -317,7 +317,7 @@ tests:
               instance: n1
             exp_annotations:
               summary: 'n1 rejected client timestamps more than 500 ms ahead of its clock (occurrences in 15 minutes: 2)'
-              runbook_url: docs/operations/RUNBOOK.md#clock-refused
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#clock-refused
       - eval_time: 19m42s
         alertname: DuramenClockRefused
         exp_alerts: []
@@ -345,11 +345,10 @@ tests:
           - exp_labels:
               severity: warning
               cluster: prod
-              instance: n1
             exp_annotations:
-              summary: "Log time is 1h 0m 0s ahead of the clock on n1"
+              summary: "Log time in cluster prod is 1h 0m 0s ahead of the clock (reported by n1)"
               description: "If every node reports this, a clock jump has moved log time forward, and point-in-time recovery can't target recent records by timestamp."
-              runbook_url: docs/operations/RUNBOOK.md#log-time-ahead
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#log-time-ahead
   - name: DuramenLogTimeAhead is silent
     interval: 30s
     input_series:
@@ -375,14 +374,13 @@ tests:
           - exp_labels:
               severity: warning
               cluster: prod
-              instance: n1
               tenant: acme
               stream: orders
               cursor: billing
             exp_annotations:
-              summary: 'Cursor billing of acme/orders is 1.1k records behind and is not catching up'
+              summary: 'Cursor billing of acme/orders in cluster prod is 1.1k records behind and is not catching up'
               description: 'The consumer has stopped or is slower than the producers. No records are lost unless the stream is trimmed.'
-              runbook_url: docs/operations/RUNBOOK.md#consumer-behind
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#consumer-behind
   - name: DuramenConsumerBehind is silent
     # One cursor is 920 records behind, one is clearing a backlog, and one catches up periodically.
     interval: 30s
@@ -426,7 +424,7 @@ tests:
               instance: n1
             exp_annotations:
               summary: 'p99 fsync latency on n1 is 54.55ms, above 50 ms'
-              runbook_url: docs/operations/RUNBOOK.md#wal-slow
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#wal-slow
       - eval_time: 14m24s
         alertname: DuramenWalSlow
         exp_alerts:
@@ -436,7 +434,7 @@ tests:
               instance: n1
             exp_annotations:
               summary: 'p99 fsync latency on n1 is 52.23ms, above 50 ms'
-              runbook_url: docs/operations/RUNBOOK.md#wal-slow
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#wal-slow
   - name: DuramenWalSlow is silent
     # The p99 is 49 ms.
     interval: 30s
@@ -471,7 +469,7 @@ tests:
               instance: n1
             exp_annotations:
               summary: 'The disk of n1 is 86% full'
-              runbook_url: docs/operations/RUNBOOK.md#disk-full
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#disk-full
   - name: DuramenDiskFilling is silent
     interval: 30s
     input_series:
@@ -503,7 +501,7 @@ tests:
               instance: n1
             exp_annotations:
               summary: 'n1 is rejecting appends because its disk is full (256MiB of reserved space left)'
-              runbook_url: docs/operations/RUNBOOK.md#disk-full
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#disk-full
   - name: DuramenDiskFull is silent
     interval: 30s
     input_series:
@@ -530,10 +528,9 @@ tests:
           - exp_labels:
               severity: warning
               cluster: prod
-              instance: n1
             exp_annotations:
-              summary: 'n1 has 10k unarchived entries'
-              runbook_url: docs/operations/RUNBOOK.md#archive-lag
+              summary: '10k entries in cluster prod are not archived (reported by n1)'
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#archive-lag
   - name: DuramenArchiveLagEntries is silent
     interval: 30s
     input_series:
@@ -560,11 +557,10 @@ tests:
           - exp_labels:
               severity: critical
               cluster: prod
-              instance: n1
             exp_annotations:
-              summary: 'The oldest unarchived record on n1 is 26s old'
+              summary: 'The oldest unarchived record in cluster prod is 26s old (reported by n1)'
               description: 'A single node would lose its unarchived records if its disk failed now. Appends continue while the disk has free space.'
-              runbook_url: docs/operations/RUNBOOK.md#archive-lag
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#archive-lag
   - name: DuramenArchiveLagAge is silent
     interval: 30s
     input_series:
@@ -572,9 +568,9 @@ tests:
         values: '25x40'
       - series: 'duramen_archive_segment_age_seconds{cluster="prod", instance="n1"}'
         values: '5x40'
-      - series: 'duramen_archive_lag_seconds{cluster="prod", instance="n2"}'
+      - series: 'duramen_archive_lag_seconds{cluster="without-archive", instance="n2"}'
         values: '1x40'
-      - series: 'duramen_archive_segment_age_seconds{cluster="prod", instance="n2"}'
+      - series: 'duramen_archive_segment_age_seconds{cluster="without-archive", instance="n2"}'
         values: '0x40'
     alert_rule_test:
       - eval_time: 15m
@@ -603,7 +599,7 @@ tests:
               instance: n1
             exp_annotations:
               summary: 'p99 upload latency on n1 is 32.73s, above 30 s'
-              runbook_url: docs/operations/RUNBOOK.md#archive-lag
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#archive-lag
       - eval_time: 24m24s
         alertname: DuramenUploadSlow
         exp_alerts:
@@ -613,7 +609,7 @@ tests:
               instance: n1
             exp_annotations:
               summary: 'p99 upload latency on n1 is 31.24s, above 30 s'
-              runbook_url: docs/operations/RUNBOOK.md#archive-lag
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#archive-lag
   - name: DuramenUploadSlow is silent
     # The p99 is 29 s.
     interval: 30s
@@ -645,11 +641,10 @@ tests:
           - exp_labels:
               severity: critical
               cluster: prod
-              instance: n1
             exp_annotations:
-              summary: "n1 can't access its archive, and its oldest unarchived record is 30s old"
+              summary: "Archiving in cluster prod is failing, and the oldest unarchived record is 30s old (reported by n1)"
               description: "Archiving has failed for five minutes, or the archive can't be opened. Run `duramenctl archive status` to see the last error."
-              runbook_url: docs/operations/RUNBOOK.md#object-store-outage
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#object-store-outage
   - name: DuramenArchiveFailing is silent
     interval: 30s
     input_series:
@@ -679,11 +674,10 @@ tests:
           - exp_labels:
               severity: critical
               cluster: prod
-              instance: n1
             exp_annotations:
-              summary: 'Verification found altered or missing objects in the archive of n1: 3'
+              summary: 'Verification found altered or missing archive objects in cluster prod: 3 (reported by n1)'
               description: 'Restore intact copies of the objects, then run `duramen-restore verify --full`. A quick verification does not clear the findings of a full one.'
-              runbook_url: docs/operations/RUNBOOK.md#verification-failed
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#verification-failed
   - name: DuramenVerificationFailed is silent
     interval: 30s
     input_series:
@@ -714,11 +708,10 @@ tests:
           - exp_labels:
               severity: critical
               cluster: prod
-              instance: n1
             exp_annotations:
-              summary: 'n1 sees no leader for 2 of its shards'
-              description: 'The node rejects appends and reads for these shards. A majority of the nodes must be running and able to reach each other.'
-              runbook_url: docs/operations/RUNBOOK.md#cluster-majority-lost
+              summary: 'Shards without a leader in cluster prod: 2 (reported by n1)'
+              description: 'The reporting nodes reject appends and reads for these shards. A majority of the nodes must be running and able to reach each other.'
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#cluster-majority-lost
   - name: DuramenShardWithoutLeader is silent
     interval: 30s
     input_series:
@@ -757,9 +750,9 @@ tests:
               cluster: prod
               peer: '3'
             exp_annotations:
-              summary: 'Node 3 has been unreachable from at least one peer for 16s'
+              summary: 'Node 3 in cluster prod has been unreachable from at least one peer for 16s'
               description: 'The cluster remains available while it has a majority, but it tolerates fewer additional failures.'
-              runbook_url: docs/operations/RUNBOOK.md#cluster-node-lost
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#cluster-node-lost
   - name: DuramenNodeAway is silent
     interval: 30s
     input_series:
@@ -796,9 +789,9 @@ tests:
               cluster: prod
               peer: '3'
             exp_annotations:
-              summary: 'Node 3 is 11k entries behind the shard leaders'
+              summary: 'Node 3 in cluster prod is 11k entries behind the shard leaders'
               description: "The node is unreachable or can't keep up with appends. The missing entries have fewer replicas than usual."
-              runbook_url: docs/operations/RUNBOOK.md#cluster-node-lost
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#cluster-node-lost
   - name: DuramenFollowerBehind is silent
     interval: 30s
     input_series:
@@ -838,7 +831,7 @@ tests:
             exp_annotations:
               summary: 'Voters missing in cluster prod: 1'
               description: 'The cluster has fewer voters than cluster.join lists, so it tolerates fewer failures than intended.'
-              runbook_url: docs/operations/RUNBOOK.md#cluster-node-replaced
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#cluster-node-replaced
   - name: DuramenVotersMissing is silent
     interval: 30s
     input_series:
@@ -879,7 +872,7 @@ tests:
             exp_annotations:
               summary: 'Acknowledged records may have been lost in cluster prod'
               description: 'A node failed after acknowledging appends with ack=local before they were committed, and has not returned. Do not wipe its disk.'
-              runbook_url: docs/operations/RUNBOOK.md#records-possibly-lost
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#records-possibly-lost
   - name: DuramenRecordsPossiblyLost is silent
     interval: 30s
     input_series:
@@ -901,7 +894,7 @@ tests:
           - exp_labels: { severity: warning, instance: n1, port: peers }
             exp_annotations:
               summary: "The TLS certificate for the peers port of n1 expires in 1d 0h 0m 0s"
-              runbook_url: docs/operations/RUNBOOK.md#certificate-renewal
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#certificate-renewal
   - name: DuramenCertificateExpires is silent
     interval: 30s
     input_series:
@@ -923,7 +916,7 @@ tests:
           - exp_labels: { severity: warning, instance: n1, port: peers }
             exp_annotations:
               summary: "n1 can't load the new TLS certificate for its peers port, and would fail to restart"
-              runbook_url: docs/operations/RUNBOOK.md#certificate-renewal
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#certificate-renewal
   - name: DuramenCertificateUnusable is silent
     interval: 30s
     input_series:
@@ -942,10 +935,10 @@ tests:
       - eval_time: 8m
         alertname: DuramenTokenExpires
         exp_alerts:
-          - exp_labels: { severity: warning, instance: n1, token: shop }
+          - exp_labels: { severity: warning, token: shop }
             exp_annotations:
               summary: "Token shop is in use and expires in 1d 0h 0m 0s"
-              runbook_url: docs/operations/RUNBOOK.md#token-leaked-or-expiring
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#token-leaked-or-expiring
   - name: DuramenTokenExpires is silent
     interval: 30s
     input_series:
@@ -967,7 +960,7 @@ tests:
           - exp_labels: { severity: warning, instance: n1 }
             exp_annotations:
               summary: "n1 is failing to write its audit log"
-              runbook_url: docs/operations/RUNBOOK.md#audit-failing
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#audit-failing
   - name: DuramenAuditFailing is silent
     interval: 30s
     input_series:

@@ -10,6 +10,7 @@ mod load;
 mod optional_features;
 mod prometheus;
 mod queries;
+mod values;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -17,7 +18,10 @@ use std::process::Command;
 
 use anyhow::Result;
 use duramen_tests::{python, run, text, tool, workspace};
-use serde_json::Value;
+use serde_json::{Value, json};
+
+/// The runbook in the package. A relative link would lead into Grafana or Alertmanager.
+const RUNBOOK_URL: &str = "file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md";
 
 /// Returns the path and parsed contents of each dashboard.
 fn dashboards() -> Vec<(PathBuf, Value)> {
@@ -50,9 +54,9 @@ fn expand_variables(query: &str) -> String {
     query
 }
 
-/// Whether the query only has data on a multi-node cluster.
+/// Whether the query only has data on a multi-node cluster. Its first metric decides, because later ones may only filter it.
 fn is_cluster_query(query: &str) -> bool {
-    query.contains("duramen_cluster_")
+    query.split_once("duramen_").is_some_and(|(_, rest)| rest.starts_with("cluster_"))
 }
 
 /// Whether the query only has data on nodes with certificates, tokens or archive expiry.
@@ -120,7 +124,7 @@ fn panels_have_a_description_unit_and_runbook_link() {
                 "{path} has no variable {wanted}"
             );
             let used = Value::from(panels(&dashboard).into_iter().cloned().collect::<Vec<_>>()).to_string();
-            let how = [format!("${wanted}\\\""), format!("${{{wanted}}}")];
+            let how = [format!("${wanted}\\\""), format!("${{{wanted}")];
             assert!(how.iter().any(|how| used.contains(how)), "{path}: no panel uses the variable {wanted}");
         }
         let mut titles = BTreeSet::new();
@@ -128,17 +132,50 @@ fn panels_have_a_description_unit_and_runbook_link() {
             let title = panel["title"].as_str().unwrap();
             assert!(titles.insert(title), "{path}: {title} is there twice");
             let description = panel["description"].as_str().unwrap();
+            let (description, section) = description.split_once(" Runbook section: ").unwrap();
             assert!(description.len() > 15 && description.ends_with('.'), "{path}: {title}: {description}");
             let defaults = &panel["fieldConfig"]["defaults"];
             assert!(!defaults["unit"].as_str().unwrap().is_empty(), "{path}: {title}");
             assert!(!defaults["thresholds"]["steps"].as_array().unwrap().is_empty(), "{path}: {title}");
             let link = panel["links"][0]["url"].as_str().unwrap();
             let anchor =
-                link.strip_prefix("${runbook}#").unwrap_or_else(|| panic!("{path}: {title}: {link}"));
+                link.strip_prefix("${runbook:raw}#").unwrap_or_else(|| panic!("{path}: {title}: {link}"));
             assert!(anchors.contains(anchor), "{path}: {title}: the runbook has no #{anchor}");
+            assert!(section.contains(anchor), "{path}: {title}: {section}");
             for target in panel["targets"].as_array().unwrap() {
                 assert_eq!(target["datasource"]["uid"], "${datasource}", "{path}: {title}");
             }
+        }
+    }
+}
+
+#[test]
+fn import_selects_default_data_source_and_shows_runbook_url() {
+    for (path, dashboard) in dashboards() {
+        let variables = dashboard["templating"]["list"].as_array().unwrap();
+        for (name, value) in [("datasource", "default"), ("runbook", RUNBOOK_URL)] {
+            let variable = variables.iter().find(|variable| variable["name"] == name).unwrap();
+            assert_eq!(variable["current"], json!({ "text": value, "value": value }), "{}", path.display());
+            assert_eq!(variable["hide"], 0, "{}: {name}", path.display());
+        }
+    }
+}
+
+#[test]
+fn dead_nodes_and_missing_values_are_not_shown_in_green() {
+    let overview = read_json(&workspace().join("grafana/dashboards/overview.json"));
+    for (title, value) in [("Nodes", 0), ("Nodes down", 1)] {
+        let panel = panels(&overview).into_iter().find(|panel| panel["title"] == title).unwrap();
+        let steps = panel["fieldConfig"]["defaults"]["thresholds"]["steps"].as_array().unwrap();
+        let reached = steps.iter().rfind(|step| step["value"].as_u64() <= Some(value)).unwrap();
+        assert_eq!(reached["color"], "red", "{title}");
+    }
+    for (_, dashboard) in dashboards() {
+        for panel in panels(&dashboard).into_iter().filter(|panel| panel["type"] == "stat") {
+            let mappings = panel["fieldConfig"]["defaults"]["mappings"].as_array().unwrap();
+            let missing = mappings.iter().find(|mapping| mapping["options"]["match"] == "null+nan");
+            let colour = missing.and_then(|mapping| mapping["options"]["result"]["color"].as_str());
+            assert_eq!(colour, Some("text"), "{}", panel["title"]);
         }
     }
 }
@@ -161,7 +198,7 @@ fn queries_use_only_documented_metrics() {
             }
         }
     }
-    for line in text("grafana/alerts/duramen.yaml").lines().filter(|line| line.trim().starts_with("expr:")) {
+    for line in text("grafana/alerts/duramen.yaml").lines().filter(|line| !line.trim().starts_with('#')) {
         check("duramen.yaml", line);
     }
     assert!(used.len() > 30, "{used:?}");
@@ -191,7 +228,7 @@ fn alert_rules_are_valid_tested_and_linked_to_the_runbook() -> Result<()> {
     assert_eq!(links.len(), names.len(), "each alert has a link to the runbook");
     let runbook = text("docs/operations/RUNBOOK.md");
     for (name, link) in names.iter().zip(links) {
-        let anchor = link.strip_prefix("docs/operations/RUNBOOK.md#").unwrap_or_else(|| panic!("{link}"));
+        let anchor = link.strip_prefix(&format!("{RUNBOOK_URL}#")).unwrap_or_else(|| panic!("{link}"));
         assert!(anchors.contains(anchor), "the runbook has no #{anchor}");
         let row = runbook.lines().find(|line| line.starts_with('|') && line.contains(name));
         let row = row.unwrap_or_else(|| panic!("{name} is not in the runbook's table"));
@@ -208,6 +245,7 @@ fn alert_rules_are_valid_tested_and_linked_to_the_runbook() -> Result<()> {
     let alerts = workspace().join("grafana/alerts");
     run(Command::new(&promtool).args(["check", "rules"]).arg(alerts.join("duramen.yaml")))?;
     let mut tests = Command::new(&promtool);
-    run(tests.current_dir(alerts.join("tests")).args(["test", "rules", "duramen.yaml", "ages.yaml"]))?;
+    tests.current_dir(alerts.join("tests")).args(["test", "rules"]);
+    run(tests.args(["duramen.yaml", "ages.yaml", "replicas.yaml"]))?;
     Ok(())
 }

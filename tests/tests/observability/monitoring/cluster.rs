@@ -21,6 +21,19 @@ fn wait_for_alert(prometheus: &mut Prometheus, alert: &str) -> Result<()> {
     wait_for_data(prometheus, &format!("ALERTS{{alertname=\"{alert}\",alertstate=\"firing\"}}"))
 }
 
+/// Waits until the alert fires exactly once, with `machine` in its summary.
+fn wait_for_alert_naming(prometheus: &mut Prometheus, alert: &str, machine: &str) -> Result<()> {
+    let client = prometheus.client();
+    prometheus.wait_until(Deadline::after_secs(180), || {
+        let rules = client.alerts()?;
+        let active = &rules.iter().find(|rule| rule["name"] == alert).context("no such rule")?["alerts"];
+        let summary = active[0]["annotations"]["summary"].as_str().unwrap_or_default();
+        ensure!(active[0]["state"] == "firing" && active[1].is_null(), "{alert}: {active}");
+        ensure!(summary.contains(machine), "{alert} doesn't name {machine}: {summary}");
+        Ok(())
+    })
+}
+
 #[test]
 fn cluster_alerts_fire_only_after_nodes_are_lost() -> Result<()> {
     let Some(program) = tool("prometheus")? else { return Ok(()) };
@@ -47,7 +60,10 @@ fn cluster_alerts_fire_only_after_nodes_are_lost() -> Result<()> {
     wait_for_data(&mut prometheus, &format!("absent({firing})"))?;
 
     let first = cluster.leader()?;
-    let number = cluster.nodes[first].admin_page("/status")?["node"].as_u64().context("it has a number")?;
+    let status = cluster.nodes[first].admin_page("/status")?;
+    let number = status["node"].as_u64().context("it has a number")?;
+    let member = status["nodes"].as_array().into_iter().flatten().find(|node| node["node"] == number);
+    let address = member.and_then(|node| node["address"].as_str()).context("it has an address")?;
     // The second append is committed after the provisional window has opened.
     for _ in 0..2 {
         cluster.nodes[first].append("readings", "ack=local", "a record")?;
@@ -55,8 +71,8 @@ fn cluster_alerts_fire_only_after_nodes_are_lost() -> Result<()> {
     cluster.nodes[first].kill_9()?;
     let (second, third) = ((first + 1) % 3, (first + 2) % 3);
     let load = Load::of_small_appends(&cluster.nodes[third]);
-    wait_for_alert(&mut prometheus, "DuramenNodeAway")?;
-    wait_for_alert(&mut prometheus, "DuramenFollowerBehind")?;
+    wait_for_alert_naming(&mut prometheus, "DuramenNodeAway", address)?;
+    wait_for_alert_naming(&mut prometheus, "DuramenFollowerBehind", address)?;
     wait_for_alert(&mut prometheus, "DuramenRecordsPossiblyLost")?;
     load.stop()?;
     for act in ["give-up", "leave"] {
@@ -72,7 +88,8 @@ fn cluster_alerts_fire_only_after_nodes_are_lost() -> Result<()> {
         format!("{firing} and ALERTS{{alertname=\"DuramenShardWithoutLeader\",alertstate=\"firing\"}}");
     ensure!(client.query(&seen)?.is_empty(), "two of three have a majority");
     cluster.nodes[second].kill_9()?;
-    wait_for_alert(&mut prometheus, "DuramenShardWithoutLeader")?;
+    let survivor = cluster.nodes[third].admin_url().replace("http://", "");
+    wait_for_alert_naming(&mut prometheus, "DuramenShardWithoutLeader", &survivor)?;
 
     for (path, dashboard) in dashboards() {
         for panel in panels(&dashboard) {

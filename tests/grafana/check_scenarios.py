@@ -1,0 +1,157 @@
+"""Checks panels with promtool, in states that check_values.py doesn't cause: `check_scenarios.py PROMTOOL GRAFANA_DIRECTORY`."""
+
+import json
+import subprocess
+import sys
+import tempfile
+from dataclasses import dataclass
+from pathlib import Path
+
+from dashboards import Query, read_queries
+
+
+@dataclass(frozen=True)
+class Scenario:
+    name: str
+    # Each series has a value for the nodes n1, n2 and so on: a constant, `start+increase` per minute, or `_` if it is absent.
+    series: dict[str, str]
+    # The values of each panel's queries, by their labels other than `cluster`.
+    panels: dict[str, list[dict[str, float]]]
+
+
+CURSOR = 'tenant="acme",stream="orders",cursor="billing"'
+N1, N2 = 'instance="n1"', 'instance="n2"'
+
+SCENARIOS = [
+    Scenario(
+        "an isolated former leader reports stale values",
+        {
+            'duramen_cluster_shard_leaderless{shard="0"}': "1 0",
+            'duramen_cluster_shard_leaderless{shard="1"}': "1 0",
+            'duramen_cluster_peer_silent_seconds{peer="1"}': "_ 90",
+            'duramen_cluster_peer_silent_seconds{peer="2"}': "90 _",
+            'duramen_cluster_peer_behind_entries{peer="3"}': "500 7",
+            'duramen_cluster_peer_info{peer="1",address="n1:7701"}': "_ 1",
+            "duramen_cluster_possibly_lost_windows": "2 1",
+            "duramen_cluster_voters": "5 4",
+            "duramen_cluster_nodes_expected": "5 5",
+            "duramen_streams": "12 10",
+            'duramen_tenant_records{tenant="acme"}': "900 400",
+            f"duramen_cursor_lag_records{{{CURSOR}}}": "800 3",
+            "duramen_archive_segment_age_seconds": "5 5",
+            "duramen_archive_lag_seconds": "90 2",
+            "duramen_archive_closed_through_timestamp_seconds": "210 296",
+        },
+        {
+            "overview/Shards without a leader": [{N1: 2, N2: 0}],
+            "overview/Unreachable nodes": [{'peer="1",address="n1:7701"': 90}],
+            "overview/Replication lag": [{'peer="3"': 7}],
+            "overview/Possibly lost appends": [{"": 1}],
+            "overview/Voters": [{"": 4}, {"": 5}],
+            "overview/Streams": [{"": 10}],
+            "overview/Records by tenant": [{'tenant="acme"': 400}],
+            "overview/Archive lag (RPO)": [{"": 2}],
+            "archive/Lag in seconds": [{"": 2}, {"": 25}],
+            "archive/Recovery point age": [{"": 4}],
+            "log/Consumer lag": [{CURSOR: 3}],
+        },
+    ),
+    Scenario(
+        "the majority is lost, and service discovery has dropped its targets",
+        {
+            'up{job="duramen"}': "1",
+            "duramen_build_info": "1",
+            "duramen_cluster_voters": "3",
+            'duramen_cluster_shard_leaderless{shard="0"}': "1",
+            'duramen_tenant_streams{tenant="acme"}': "12",
+        },
+        {"overview/Nodes": [{"": 1}], "overview/Nodes down": [{"": 2}], "overview/Streams by tenant": [{'tenant="acme"': 12}]},
+    ),
+    Scenario(
+        "nodes of release 0.2.0 report no addresses",
+        {'duramen_cluster_peer_silent_seconds{peer="3"}': "60 61", 'duramen_cluster_peer_behind_entries{peer="3"}': "20 30"},
+        {"overview/Unreachable nodes": [{'peer="3"': 61}], "overview/Replication lag": [{'peer="3"': 50}]},
+    ),
+    Scenario(
+        "one node has faults, and the archive is corrupt",
+        {
+            "duramen_disk_full": "1 0",
+            "duramen_checkpoint_failures_total": "0+30 0",
+            "duramen_hybrid_time_skew_seconds": "7 0",
+            "duramen_byte_budget_used_bytes": "4096 0",
+            "duramen_archive_segment_age_seconds": "5 5",
+            "duramen_archive_failing": "1 0",
+            'duramen_archive_uploads_total{result="failed"}': "0+30 0",
+            "duramen_archive_snapshot_timestamp_seconds": "100 290",
+            "duramen_archive_verification_timestamp_seconds": "50 250",
+            "duramen_archive_verification_findings": "2 2",
+        },
+        {
+            "overview/Disk full": [{N1: 1, N2: 0}],
+            "overview/Memory": [{}, {N1: 4096, N2: 0}],
+            "overview/Archive failing": [{N1: 1, N2: 0}],
+            "archive/Archive failing": [{N1: 1, N2: 0}],
+            "archive/Uploads": [{'result="failed"': 0.5}],
+            "archive/Snapshot age": [{"": 200}],
+            "archive/Last verification": [{"": 50}],
+            "archive/Verification result": [{"": 2}],
+            "log/Failed checkpoints": [{N1: 30, N2: 0}],
+            "log/Log time skew": [{N1: 7, N2: 0}],
+        },
+    ),
+    Scenario(
+        "a new node has no appends, no verification and no start time yet",
+        {
+            "duramen_process_start_time_seconds": "0",
+            "duramen_wal_written_bytes_total": "0+4096",
+            "duramen_append_bytes_total": "0",
+            "duramen_archive_verification_timestamp_seconds": "0",
+            "duramen_archive_verification_findings": "0",
+        },
+        {"overview/Uptime": [{}], "log/Write amplification": [{}], "archive/Verification result": [{}]},
+    ),
+]
+
+
+def selector(*labels: str) -> str:
+    return "{" + ",".join(filter(None, labels)) + "}"
+
+
+def promtool_test(scenario: Scenario, queries: list[Query], clusters: list[str]) -> dict[str, object]:
+    """A test at time 300 s, in which each of the clusters is in the scenario's state."""
+    inputs = []
+    for series, values in scenario.series.items():
+        metric, _, labels = series.rstrip("}").partition("{")
+        inputs += [
+            {"series": metric + selector(cluster, f'instance="n{node}"', labels), "values": f"{value}x5"}
+            for cluster in clusters
+            for node, value in enumerate(values.split(), start=1)
+            if value != "_"
+        ]
+    checks = [
+        {
+            # Adding 0 drops the metric's name.
+            "expr": f"({query.expand(240)}) + 0",
+            "eval_time": "5m",
+            "exp_samples": [{"labels": selector(one, labels), "value": value} for one in clusters for labels, value in expected.items()],
+        }
+        for panel, expectations in scenario.panels.items()
+        for query, expected in zip([query for query in queries if query.panel == panel], expectations, strict=True)
+    ]
+    return {"name": scenario.name, "interval": "1m", "input_series": inputs, "promql_expr_test": checks}
+
+
+def main() -> int:
+    promtool, grafana = sys.argv[1:]
+    queries = read_queries(Path(grafana))
+    # A Prometheus without the `cluster` label, and one with two clusters whose nodes have the same names.
+    layouts = [[""], ['cluster="prod"', 'cluster="test"']]
+    tests = [promtool_test(scenario, queries, clusters) for scenario in SCENARIOS for clusters in layouts]
+    with tempfile.NamedTemporaryFile("w", suffix=".yaml") as file:
+        json.dump({"tests": tests}, file)
+        file.flush()
+        return subprocess.run([promtool, "test", "rules", file.name], check=False).returncode
+
+
+if __name__ == "__main__":
+    sys.exit(main())
