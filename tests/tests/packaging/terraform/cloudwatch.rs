@@ -41,7 +41,7 @@ fn alarm_metrics(resources: &[Value]) -> Vec<(MetricReference, String)> {
             statistic: text(&of[statistic]),
         };
         let about = text(&alarm["alarm_description"]);
-        if alarm["metric_name"].is_string() {
+        if alarm["metric_query"][0].is_null() {
             watched.push((of(alarm, "statistic"), about));
         } else {
             let metrics = list(&alarm["metric_query"]).flat_map(|query| list(&query["metric"]));
@@ -80,11 +80,13 @@ fn dashboard_metrics(resources: &[Value]) -> Result<(Vec<MetricReference>, Vec<S
     Ok((watched, queries))
 }
 
-/// Returns the CloudWatch metrics that a single node emits, with their units.
-fn documented() -> Result<BTreeMap<String, String>> {
+/// Returns the CloudWatch metrics that a single node or a cluster member emits, with their units.
+fn documented(is_member: bool) -> Result<BTreeMap<String, String>> {
     let page = std::fs::read_to_string(workspace().join("docs/reference/metrics.md"))?;
     let part = page.split("\n## CloudWatch\n").nth(1).context("the page has a part for CloudWatch")?;
-    let rows = part.lines().filter(|line| line.starts_with("| `") && !line.contains("| other nodes |"));
+    let rows = part
+        .lines()
+        .filter(|line| line.starts_with("| `") && (is_member || !line.contains("| other nodes |")));
     Ok(rows
         .map(|row| {
             let cells: Vec<_> = row.split('|').map(str::trim).collect();
@@ -116,7 +118,7 @@ fn environment(resources: &[Value], example: &str) -> Result<BTreeMap<String, St
 #[test]
 fn alarms_and_dashboards_match_the_emitted_metrics() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
-    let documented = documented()?;
+    let documented = documented(false)?;
     let anchors = anchors()?;
     for example in ["ecs", "single-vm"] {
         let resources = terraform.apply(example, "acme-duramen")?;
@@ -150,6 +152,37 @@ fn alarms_and_dashboards_match_the_emitted_metrics() -> Result<()> {
         }
         let unused: Vec<_> = documented.keys().filter(|name| !used.contains(*name)).collect();
         ensure!(unused.is_empty(), "{example}: billed, and watched by nobody: {unused:?}");
+    }
+    Ok(())
+}
+
+/// `tests/ecs` compares the same alarms with the output of running nodes.
+#[test]
+fn each_cluster_metric_of_each_node_has_an_alarm() -> Result<()> {
+    let Some(terraform) = Terraform::find()? else { return Ok(()) };
+    let (of_single_node, anchors) = (documented(false)?, anchors()?);
+    let mut expected = BTreeSet::new();
+    for metric in documented(true)?.keys().filter(|metric| !of_single_node.contains_key(*metric)) {
+        for node in ["1", "2", "3"] {
+            expected
+                .insert((metric.clone(), map(&serde_json::json!({ "cluster": "duramen", "node": node }))));
+        }
+    }
+    ensure!(!expected.is_empty(), "no cluster metric is documented");
+    for example in ["ecs-cluster", "three-vms"] {
+        let resources = terraform.apply(example, "acme-duramen")?;
+        let (in_alarms, descriptions): (Vec<_>, Vec<_>) = alarm_metrics(&resources).into_iter().unzip();
+        for (_, anchor) in descriptions.iter().filter_map(|text| text.split_once("RUNBOOK.md#")) {
+            ensure!(anchors.contains(anchor), "the runbook has no #{anchor}");
+        }
+        for references in [in_alarms, dashboard_metrics(&resources)?.0] {
+            let found: BTreeSet<_> = references
+                .into_iter()
+                .filter(|found| found.namespace == "Duramen" && !of_single_node.contains_key(&found.metric))
+                .map(|found| (found.metric, found.dimensions))
+                .collect();
+            ensure!(found == expected, "{example}: {found:?}");
+        }
     }
     Ok(())
 }
