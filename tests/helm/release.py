@@ -52,7 +52,11 @@ class Release:
 
     def uninstall(self) -> None:
         helm("uninstall", "duramen", "--ignore-not-found", *self.flags)
-        wait_for("the pods to stop", lambda: all(pod.exit_code is not None for pod in self.pods()))
+        self.kubectl("wait --for=delete pods --selector=app.kubernetes.io/component=node --timeout=5m")
+
+    def delete(self, objects: str) -> None:
+        """Starts a deletion. kubectl's own wait can hang if the StatefulSet quickly recreates a pod with the same name."""
+        self.kubectl(f"delete --wait=false {objects}")
 
     def kubectl(self, command: str) -> str:
         return self.api.kubectl(f"--namespace={self.namespace}", *command.split())

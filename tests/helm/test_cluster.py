@@ -35,6 +35,7 @@ def test_clients_need_tls_and_a_token(cluster: Release, tmp_path: Path) -> None:
 def test_cronjobs_verify_and_expire_the_archive(cluster: Release, store: Store) -> None:
     cluster.ctl("append archived", stdin="one\n")
     cluster.ctl("archive flush")
+    cluster.pod(1).exec("duramen-archiver", "expire", "--window", "30d")
     pods = [cluster.run_cronjob(name) for name in ["expire", "verify", "verify-all"]]
     identities = [(pod.environment["AWS_ACCESS_KEY_ID"], pod.spec["serviceAccountName"]) for pod in pods]
     assert identities == [("expiry", "duramen-expire"), ("node", "duramen"), ("node", "duramen")]
@@ -79,7 +80,7 @@ def test_upgrade_that_stops_the_majority_is_rejected(cluster: Release, assignmen
 def test_pod_with_a_new_volume_is_ready_only_as_a_voter(cluster: Release) -> None:
     cluster.ctl("append replaced", stdin="one\n")
     old_numbers = {node["node"] for node in cluster.healthy_nodes()}
-    cluster.kubectl("delete pvc/data-duramen-2 pod/duramen-2")
+    cluster.delete("pvc/data-duramen-2 pod/duramen-2")
     cluster.wait_until_ready(3)
     nodes = json.loads(cluster.ctl("cluster status --json", index=2))["nodes"]
     assert [node["voter"] for node in nodes if node["node"] not in old_numbers] == [True]
@@ -93,9 +94,9 @@ def test_probes_and_budget_follow_the_majority(cluster: Release) -> None:
     try:
         for zone in zones:
             cluster.kubectl(f"cordon {zone}")
-        cluster.kubectl("delete pod duramen-3")
+        cluster.delete("pod duramen-3")
         wait_for("the budget to protect the majority", lambda: not cluster.may_evict(1))
-        cluster.kubectl("delete pod duramen-2")
+        cluster.delete("pod duramen-2")
         cluster.wait_until_ready(0)
         assert cluster.pod(1).passes("livenessProbe")
 

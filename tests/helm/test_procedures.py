@@ -3,6 +3,7 @@
 import json
 
 import pytest
+from chart import helm
 from processes import CommandError, wait_for
 from release import Release
 from store import BUCKET, Store
@@ -29,6 +30,7 @@ def test_single_node_is_rebuilt_from_the_archive(release: Release) -> None:
     restore(release, "hydrate,--latest-per-shard")
     assert release.records("orders") == ["one"]
     assert release.kubectl("get pvc -o jsonpath={.items[*].metadata.name}") == "data-duramen-1 restored-duramen-1"
+    assert release.kubectl("get pvc -o jsonpath={.items[*].metadata.deletionTimestamp}") == ""
 
 
 @pytest.mark.slow
@@ -71,7 +73,7 @@ def test_release_grows_to_five_nodes_and_shrinks(release: Release) -> None:
     release.wait_until_ready(1)
     release.ctl("append orders", stdin="one\n")
     release.apply("replicas=3")
-    release.kubectl("delete pod duramen-1")
+    release.delete("pod duramen-1")
     release.wait_until_ready(3)
     assert len(release.healthy_nodes()) == 3
 
@@ -122,3 +124,36 @@ def test_corruption_fails_verification_without_a_retry(release: Release, store: 
     release.ctl("archive flush")
     store.client.remove_object(BUCKET, next(key for key in store.keys(release.namespace) if "/segments/" in key))
     release.run_cronjob("verify-all", exit_code=3)
+
+
+@pytest.mark.slow
+def test_bad_upgrade_stops_at_one_pod_and_rolls_back(release: Release) -> None:
+    release.apply()
+    release.wait_until_ready(3)
+    others = [release.pod(1), release.pod(2)]
+    release.apply("settings.wal.misspelt=1")
+    wait_for("the new pod to reject its settings", lambda: release.pod(3).exit_code == 2)
+    broken = release.pod(3)
+    release.ctl("append orders", stdin="one\n")
+    helm("rollback", "duramen", *release.flags)
+    wait_for("the deletion of the broken pod", broken.deleted.is_set)
+    release.wait_until_ready(3)
+    assert [release.pod(1), release.pod(2)] == others
+    assert release.records("orders", index=3) == ["one"]
+
+
+@pytest.mark.slow
+def test_peer_tls_and_a_new_volume_size_can_be_applied(release: Release) -> None:
+    release.apply("allowInsecure=true", "tls.peerSecret=")
+    release.wait_until_ready(3)
+    release.ctl("append orders", stdin="one\n")
+    release.apply()
+    release.delete("pods --selector=app.kubernetes.io/component=node")
+    release.wait_until_ready(3)
+
+    pods = release.pods()
+    release.kubectl("delete statefulset duramen --cascade=orphan")
+    release.apply("storage.size=200Gi")
+    release.wait_until_ready(3)
+    assert release.pods() == pods
+    assert release.records("orders", index=3) == ["one"]
