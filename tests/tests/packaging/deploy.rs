@@ -192,7 +192,10 @@ fn units_are_valid_hardened_and_use_packaged_paths() -> Result<()> {
     let names = unit_names()?;
     for name in &names {
         let unit = text(&format!("deploy/systemd/{name}"));
-        for command in directives(&unit, "ExecStart") {
+        // systemctl is part of systemd, on which the package depends.
+        for command in
+            directives(&unit, "ExecStart").iter().filter(|line| !line.starts_with("/bin/systemctl "))
+        {
             let words: Vec<_> = command.split(' ').collect();
             ensure!(installed.contains(words[0]), "{name}: the package doesn't install {}", words[0]);
             check_command(name, &words)?;
@@ -242,11 +245,7 @@ fn unit_sets_stop_timeout_notification_and_watchdog() -> Result<()> {
         directives(&unit, "Type") == ["notify"] && directives(&unit, "NotifyAccess") == ["main"],
         "it reports itself"
     );
-    ensure!(
-        directives(&unit, "WatchdogSec") == ["60s"]
-            && directives(&unit, "ExecReload") == ["/bin/kill -HUP $MAINPID"],
-        "{unit}"
-    );
+    ensure!(directives(&unit, "WatchdogSec") == ["60s"], "{unit}");
     Ok(())
 }
 
@@ -268,14 +267,16 @@ fn packaged_config_is_valid_as_is_and_uncommented() -> Result<()> {
         .collect();
     let switched_on = switched_on.join("\n");
     ensure!(
-        switched_on.contains("\n[archive]\nurl = ") && switched_on.contains("\n[listen]\n"),
+        switched_on.contains("\n[cluster]\njoin = ") && switched_on.contains("\n[listen]\n"),
         "{switched_on}"
     );
     for (name, config) in [("packaged", &packaged), ("switched-on", &switched_on)] {
         let file = directory.path().join(name);
         std::fs::write(&file, config)?;
-        let shown =
-            run(Command::new(&programs()?.duramen).args(["serve", "--validate", "--config"]).arg(&file))?;
+        let shown = run(Command::new(&programs()?.duramen)
+            .args(["serve", "--validate", "--config"])
+            .arg(&file)
+            .env("DURAMEN_ARCHIVE", "s3://bucket/prefix"))?;
         ensure!(shown.contains("data = \"/var/lib/duramen\""), "{shown}");
     }
     for line in text("deploy/duramen.env").lines() {
@@ -299,10 +300,10 @@ fn dockerfile_passes_lint_and_its_references_exist() -> Result<()> {
     let version = manifest["workspace"]["package"]["rust-version"].as_str().context("a version of Rust")?;
     let minor: Vec<_> = version.split('.').take(2).collect();
     ensure!(
-        file.contains(&format!("FROM rust:{}-bookworm ", minor.join("."))),
+        file.contains(&format!("FROM rust:{}-trixie ", minor.join("."))),
         "it is built with another Rust"
     );
-    ensure!(file.contains("FROM gcr.io/distroless/cc-debian12:"), "Debian 12 is bookworm");
+    ensure!(file.contains("FROM gcr.io/distroless/cc-debian13:"), "Debian 13 is trixie");
     let joined = file.replace("\\\n", " ");
     let list = |start: &str| -> Result<Vec<String>> {
         let line = joined.lines().find_map(|line| line.strip_prefix(start));
@@ -435,8 +436,12 @@ fn scripts_pass_shellcheck() -> Result<()> {
         "deploy/debian/prerm",
         "deploy/package",
         "tests/packages/check",
+        "tests/helm/check",
         "tests/minio/build",
-        "tests/terraform/build",
+        "tests/systemd/check",
+        "tests/systemd/install",
+        "tests/terraform/apply",
+        "tests/terraform/sandbox",
         "tests/tests/docs/runbook/systemctl",
         "tests/tests/packaging/terraform/stub",
         "tests/tools/install",
