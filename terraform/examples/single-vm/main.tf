@@ -12,6 +12,9 @@ module "node" {
   name           = var.name
   nodes          = { "1" = { subnet_id = var.subnet_id } }
   package        = var.package
+  architecture   = var.architecture
+  instance_type  = var.instance_type
+  image_id       = var.image_id
   archive_url    = module.archive.url
   policy_arns    = { archive = module.archive.node_policy_arn }
   log_group      = module.monitoring.log_group

@@ -31,7 +31,7 @@ variable "bucket_name" {
 }
 
 variable "subnet_ids" {
-  description = "IDs of three private subnets in one VPC, each in a different availability zone. They must reach S3, SSM and EC2 through a NAT gateway or VPC endpoints."
+  description = "IDs of three private subnets in one VPC, each in a different availability zone. They must reach S3, SSM, EC2, CloudWatch Logs and Secrets Manager through a NAT gateway or VPC endpoints."
   type        = list(string)
 
   validation {
@@ -46,7 +46,7 @@ variable "subnet_ids" {
 }
 
 variable "package" {
-  description = "S3 location and SHA-256 of the .tar.gz file with the binaries."
+  description = "S3 location and SHA-256 of the tarball with the binaries, which must be built for `architecture`."
   type = object({
     bucket = string
     key    = string
@@ -61,6 +61,39 @@ variable "package" {
   validation {
     condition     = can(regex("^[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]$", var.package.bucket)) && can(regex("^[A-Za-z0-9_.=/+@-]+$", var.package.key))
     error_message = "The bucket must be a valid bucket name, and the key may contain only letters, digits and _.=/+@- because both are used in a shell script."
+  }
+}
+
+variable "architecture" {
+  description = "CPU architecture of the AMI and of the binaries in `package`: arm64 or x86_64."
+  type        = string
+  default     = "arm64"
+
+  validation {
+    condition     = contains(["arm64", "x86_64"], var.architecture)
+    error_message = "The architecture must be arm64 or x86_64."
+  }
+}
+
+variable "instance_type" {
+  description = "EC2 instance type. It must match `architecture`. If unset, it is m7g.large for arm64 and m7i.large for x86_64."
+  type        = string
+  default     = null
+
+  validation {
+    condition     = var.instance_type == null || can(regex("^[a-z][a-z0-9-]*[.][a-z0-9-]+$", var.instance_type))
+    error_message = "The value must be an EC2 instance type, like m7g.large."
+  }
+}
+
+variable "image_id" {
+  description = "ID of an AMI that is based on Amazon Linux 2023 and matches `architecture`. If unset, each plan selects the latest Amazon Linux 2023. A change applies only to instances that start later."
+  type        = string
+  default     = null
+
+  validation {
+    condition     = var.image_id == null || can(regex("^ami-[0-9a-f]+$", var.image_id))
+    error_message = "The value must be null or an AMI ID, like ami-0123456789abcdef0."
   }
 }
 

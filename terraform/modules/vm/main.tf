@@ -4,6 +4,7 @@
 data "aws_partition" "current" {}
 data "aws_region" "current" {}
 data "aws_caller_identity" "current" {}
+data "aws_default_tags" "current" {}
 
 data "aws_ssm_parameter" "image" {
   name = "/aws/service/ami-amazon-linux-latest/al2023-ami-kernel-default-${var.architecture}"
@@ -20,6 +21,9 @@ locals {
   sources   = "${path.module}/../../../deploy"
   first     = data.aws_subnet.node[keys(var.nodes)[0]]
   node_tags = { for number, _ in var.nodes : number => merge(var.tags, { Name = "${var.name}-${number}", "duramen:node" = "${var.name}-${number}" }) }
+
+  # The provider doesn't add its default tags to Auto Scaling groups, or to the instances and root volumes that they launch.
+  default_tags = data.aws_default_tags.current.tags
 
   # Cluster members need addresses that are known before their instances start and that outlive them. A single node doesn't.
   members = length(var.nodes) > 1 ? var.nodes : {}
@@ -65,11 +69,25 @@ locals {
     },
   ] : statement if var.kms_key_arn != null]
 
-  # Settings are passed as environment variables, which override duramen.toml.
+  # duramenctl finds the local node's certificate and bootstrap token through these settings, so they go into duramen.toml.
+  file_settings = {
+    for key, value in local.settings : key => value
+    if contains(["listen.certificate", "listen.key", "access.admin_token_file"], key) && value != ""
+  }
+  file_sections = { for key, value in local.file_settings : split(".", key)[0] => format("%s = %s\n", split(".", key)[1], jsonencode(value))... }
+  config = join("\n", concat(
+    [file("${local.sources}/duramen.toml")],
+    [for section, lines in local.file_sections : format("[%s]\n%s", section, join("", lines))],
+  ))
+
+  # The other settings are environment variables, because `settings` may hold secrets and doesn't say which TOML type a value has.
   variables = { for number, _ in var.nodes : number => merge(
-    { for key, value in merge(local.cluster[number], local.settings, { "node.id" = number }) : "DURAMEN_${upper(replace(key, ".", "__"))}" => value },
-    # duramen-restore reads these variables instead of the node's settings. The node ignores DURAMEN_BRANCH.
-    { DURAMEN_ARCHIVE = var.archive_url, DURAMEN_BRANCH = var.restore_branch, AWS_REGION = data.aws_region.current.region },
+    {
+      for key, value in merge(local.cluster[number], local.settings, { "node.id" = number }) : "DURAMEN_${upper(replace(key, ".", "__"))}" => value
+      if key != "archive.url" && !contains(keys(local.file_settings), key)
+    },
+    # The node and duramen-restore both read DURAMEN_ARCHIVE, so they can't disagree. The node ignores DURAMEN_BRANCH.
+    { DURAMEN_ARCHIVE = local.settings["archive.url"], DURAMEN_BRANCH = var.restore_branch, AWS_REGION = data.aws_region.current.region },
   ) }
   # systemd and shells parse a value alike if it is double-quoted and its four special characters are escaped. The pattern is defined
   # outside the template, because checkov can't parse escaped quotes inside ${}.
@@ -94,13 +112,15 @@ locals {
     }
   }) }
   shipping = { for number, _ in var.nodes : number => local.ships ? {
-    "/etc/systemd/system/duramen-journal.service" = { content = file("${path.module}/templates/duramen-journal.service"), mode = "0644" }
-    "/usr/local/sbin/duramen-journal"             = { content = file("${path.module}/templates/journal.sh"), mode = "0755" }
-    "/etc/duramen/cloudwatch-agent.json"          = { content = local.agent[number], mode = "0644" }
+    "/etc/systemd/system/duramen-journal.service"    = { content = file("${path.module}/templates/duramen-journal.service"), mode = "0644" }
+    "/etc/systemd/system/duramen-cloudwatch.service" = { content = file("${path.module}/templates/duramen-cloudwatch.service"), mode = "0644" }
+    "/usr/local/sbin/duramen-journal"                = { content = file("${path.module}/templates/journal.sh"), mode = "0755" }
+    "/etc/duramen/cloudwatch-agent.json"             = { content = local.agent[number], mode = "0644" }
   } : {} }
 
   files = { for number, _ in var.nodes : number => merge(local.shipping[number], local.access_files, {
     "/etc/systemd/system/duramen.service"             = { content = file("${local.sources}/systemd/duramen.service"), mode = "0644" }
+    "/etc/systemd/system/duramen-retry.service"       = { content = file("${local.sources}/systemd/duramen-retry.service"), mode = "0644" }
     "/etc/systemd/system/duramen-boot.service"        = { content = file("${path.module}/templates/duramen-boot.service"), mode = "0644" }
     "/etc/systemd/system/duramen-verify.service"      = { content = file("${local.sources}/systemd/duramen-verify.service"), mode = "0644" }
     "/etc/systemd/system/duramen-verify.timer"        = { content = file("${local.sources}/systemd/duramen-verify.timer"), mode = "0644" }
@@ -108,17 +128,18 @@ locals {
     "/etc/systemd/system/duramen-verify-all.timer"    = { content = file("${local.sources}/systemd/duramen-verify-all.timer"), mode = "0644" }
     "/etc/systemd/system/duramen.service.d/stop.conf" = { content = "[Service]\nTimeoutStopSec=${local.stop_seconds}s\n", mode = "0644" }
     "/etc/sysusers.d/duramen.conf"                    = { content = file("${local.sources}/sysusers/duramen.conf"), mode = "0644" }
-    "/etc/duramen/duramen.toml"                       = { content = file("${local.sources}/duramen.toml"), mode = "0644" }
+    "/etc/duramen/duramen.toml"                       = { content = local.config, mode = "0644" }
     "/etc/duramen/duramen.env"                        = { content = local.environment[number], mode = "0600" }
     "/usr/local/sbin/duramen-boot" = {
       mode = "0755"
       content = templatefile("${path.module}/templates/boot.sh.tftpl", {
-        package   = var.package
-        volume_id = var.storage == "ebs" ? aws_ebs_volume.data[number].id : ""
-        interface = length(var.nodes) > 1 ? { id = aws_network_interface.node[number].id, mac = aws_network_interface.node[number].mac_address } : { id = "", mac = "" }
-        timers    = number == local.verifier ? " duramen-verify.timer duramen-verify-all.timer" : ""
-        ships     = local.ships
-        secure    = local.secure
+        package      = var.package
+        architecture = var.architecture
+        volume_id    = var.storage == "ebs" ? aws_ebs_volume.data[number].id : ""
+        interface    = length(var.nodes) > 1 ? { id = aws_network_interface.node[number].id, mac = aws_network_interface.node[number].mac_address } : { id = "", mac = "" }
+        timers       = number == local.verifier ? " duramen-verify.timer duramen-verify-all.timer" : ""
+        ships        = local.ships
+        secure       = local.secure
       })
     }
   }) }
@@ -308,8 +329,8 @@ resource "aws_launch_template" "node" {
   for_each = var.nodes
 
   name                   = "${var.name}-${each.key}"
-  image_id               = data.aws_ssm_parameter.image.value
-  instance_type          = var.instance_type
+  image_id               = coalesce(var.image_id, data.aws_ssm_parameter.image.insecure_value)
+  instance_type          = coalesce(var.instance_type, var.architecture == "arm64" ? "m7g.large" : "m7i.large")
   user_data              = local.user_data[each.key]
   update_default_version = true
   tags                   = local.node_tags[each.key]
@@ -317,7 +338,7 @@ resource "aws_launch_template" "node" {
   lifecycle {
     precondition {
       condition     = length(local.user_data[each.key]) / 4 * 3 <= 16384
-      error_message = "The compressed user data exceeds the EC2 limit of 16,384 bytes. Shorten the settings, or move some of them into your own AMI."
+      error_message = "The compressed user data exceeds the EC2 limit of 16,384 bytes. Shorten the settings, or move some of them into a systemd drop-in on your own AMI (image_id)."
     }
   }
 
@@ -349,13 +370,13 @@ resource "aws_launch_template" "node" {
 
   tag_specifications {
     resource_type = "instance"
-    tags          = local.node_tags[each.key]
+    tags          = merge(local.default_tags, local.node_tags[each.key])
   }
 
   # Tags of the root volume. EC2 rejects an empty tag list, and "duramen:node" would allow an instance to attach this volume.
   tag_specifications {
     resource_type = "volume"
-    tags          = merge(var.tags, { Name = "${var.name}-${each.key}-root" })
+    tags          = merge(local.default_tags, var.tags, { Name = "${var.name}-${each.key}-root" })
   }
 }
 
@@ -378,7 +399,7 @@ resource "aws_autoscaling_group" "node" {
   }
 
   dynamic "tag" {
-    for_each = local.node_tags[each.key]
+    for_each = merge(local.default_tags, local.node_tags[each.key])
 
     content {
       key                 = tag.key

@@ -30,7 +30,7 @@ variable "nodes" {
 }
 
 variable "package" {
-  description = "S3 location and SHA-256 of a .tar.gz file with the binaries duramen, duramen-archiver, duramen-restore and duramenctl at its top level. Build them for the AMI's C library and for `architecture`. A change restarts no node, and applies only to instances that start later."
+  description = "S3 location and SHA-256 of the tarball that deploy/package makes, or of a .tar.gz file with duramen, duramen-archiver, duramen-restore and duramenctl at its top level. Build the binaries for the AMI's C library and for `architecture`. A change restarts no node, and applies only to instances that start later."
   type = object({
     bucket = string
     key    = string
@@ -131,13 +131,24 @@ variable "architecture" {
 }
 
 variable "instance_type" {
-  description = "EC2 instance type. It must match `architecture`, and it needs an instance store if `storage` is \"nvme\"."
+  description = "EC2 instance type. It must match `architecture`, and it needs an instance store if `storage` is \"nvme\". If unset, it is m7g.large for arm64 and m7i.large for x86_64."
   type        = string
-  default     = "m7g.large"
+  default     = null
 
   validation {
-    condition     = can(regex("^[a-z][a-z0-9-]*[.][a-z0-9-]+$", var.instance_type))
+    condition     = var.instance_type == null || can(regex("^[a-z][a-z0-9-]*[.][a-z0-9-]+$", var.instance_type))
     error_message = "The value must be an EC2 instance type, like m7g.large."
+  }
+}
+
+variable "image_id" {
+  description = "ID of an AMI that is based on Amazon Linux 2023 and matches `architecture`. If unset, each plan selects the latest Amazon Linux 2023. A change applies only to instances that start later."
+  type        = string
+  default     = null
+
+  validation {
+    condition     = var.image_id == null || can(regex("^ami-[0-9a-f]+$", var.image_id))
+    error_message = "The value must be null or an AMI ID, like ami-0123456789abcdef0."
   }
 }
 

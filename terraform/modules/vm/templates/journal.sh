@@ -1,15 +1,26 @@
 #!/bin/bash
-# Copies what the node's units write to the journal into a file, which the CloudWatch agent reads. Nothing is lost: the journal keeps it, and
-# the cursor says how far the file is. After a crash some lines may be there twice.
+# Copies the journal of the node's units to a file for the CloudWatch agent. A cursor records the progress, so a restart continues where
+# the copy stopped. After a crash, some lines may appear twice.
 set -euo pipefail
 
 directory=${LOGS_DIRECTORY:?is set by the unit}
 file=$directory/node.log
+
+entries() {
+  journalctl --quiet --no-pager --output=cat --unit=duramen.service --unit=duramen-verify.service --unit=duramen-verify-all.service "$@"
+}
+
+copy() {
+  # With a cursor file, journalctl fails if the units have no entries yet.
+  [ -z "$(entries --lines=1)" ] || entries --cursor-file="$directory/cursor" >>"$file"
+}
+
+# Copy the node's last lines at shutdown, because a terminated instance never boots again.
+trap 'copy; exit' TERM
 touch "$file"
 while true; do
-  journalctl --quiet --no-pager --output=cat --unit=duramen.service --unit=duramen-verify.service --unit=duramen-verify-all.service \
-    --cursor-file="$directory/cursor" >>"$file"
-  # The agent reads a file that was moved to its end.
+  copy
+  # The agent finishes reading a file that has been renamed.
   if [ "$(stat -c %s "$file")" -gt $((64 << 20)) ]; then
     mv "$file" "$file.1"
     touch "$file"

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use duramen_tests::{Tool, text};
 use serde_json::{Value, json};
 
-use super::templates::validate_settings;
+use super::templates::validate_config;
 use super::user_data::{source_env_file, user_data_files};
 use super::{Terraform, indexed};
 
@@ -48,7 +48,7 @@ fn nodes_with_a_secret_do_not_set_allow_insecure() -> Result<()> {
             source_env_file(&files["/etc/duramen/duramen.env"])?
         };
         ensure!(!environment.contains_key("DURAMEN_LISTEN__ALLOW_INSECURE"), "{environment:#?}");
-        validate_settings(&environment)?;
+        validate_config(files.get("/etc/duramen/duramen.toml").map_or("", String::as_str), &environment)?;
     }
     Ok(())
 }

@@ -14,13 +14,14 @@ use super::user_data::user_data_files;
 use super::{Terraform, workspace};
 
 /// Tools that the scripts run without a stub.
-const REAL_TOOLS: [&str; 16] = [
+const REAL_TOOLS: [&str; 17] = [
     "bash",
     "cat",
     "find",
     "grep",
     "gzip",
     "head",
+    "install",
     "ln",
     "mkdir",
     "mktemp",
@@ -50,6 +51,7 @@ const STUBBED_TOOLS: [&str; 12] = [
 const REDIRECTED_PATHS: [&str; 7] =
     ["/dev/disk/", "/etc/", "/opt/aws/", "/run/", "/sys/class/net/", "/usr/bin", "/var/lib/duramen"];
 const PROGRAMS: [&str; 4] = ["duramen", "duramen-archiver", "duramen-restore", "duramenctl"];
+const BINARY: &str = "#!/bin/sh\n";
 const VOLUME: &str = "nvme-Amazon_Elastic_Block_Store_vol0123456789abcdef0";
 
 /// Files that an earlier node left on the volume.
@@ -59,6 +61,8 @@ const PREVIOUS_NODE_FILES: [&str; 2] = ["/var/lib/duramen/LOCK", "/var/lib/duram
 pub(crate) struct Machine {
     root: TempDir,
     script: String,
+    /// The checksum that the script expects of the package.
+    checksum: String,
 }
 
 impl Machine {
@@ -94,17 +98,17 @@ impl Machine {
         symlink(at("dev/disk/by-id"), at("state/by-id"))?;
         std::fs::write(at("sys/class/net/ens5/address"), "02:00:00:00:00:01\n")?;
         symlink(at("sys/class/net"), at("state/net"))?;
-        let machine = Self { script: String::new(), root };
+        let machine = Self { script: String::new(), checksum: String::new(), root };
         machine.set("volume", volume)?;
         machine.set("attached-after", "1")?;
         machine.set("interface-after", "1")?;
-        let sum = machine.package("1")?;
+        let checksum = machine.package("", BINARY)?;
 
-        let mut script = script.replace(&"a".repeat(64), &sum);
+        let mut script = script.to_owned();
         for place in REDIRECTED_PATHS {
             script = script.replace(place, &format!("{}{place}", machine.root.path().display()));
         }
-        Ok(Self { script, ..machine })
+        Ok(Self { script, checksum, ..machine })
     }
 
     fn at(&self, path: &str) -> PathBuf {
@@ -115,15 +119,17 @@ impl Machine {
         Ok(std::fs::write(self.at("state").join(name), value)?)
     }
 
-    /// Builds the package that the stubbed download returns, with binaries of this version. Returns its SHA-256 checksum.
-    fn package(&self, version: &str) -> Result<String> {
+    /// Builds the package that the stubbed download returns, in which each binary has this path prefix and content.
+    /// Returns its SHA-256 checksum.
+    fn package(&self, prefix: &str, content: &str) -> Result<String> {
         let folder = self.at("tmp/package");
-        std::fs::create_dir_all(&folder)?;
-        for program in PROGRAMS {
-            std::fs::write(folder.join(program), version)?;
+        std::fs::create_dir_all(folder.join(prefix))?;
+        let paths = PROGRAMS.map(|program| format!("{prefix}{program}"));
+        for path in &paths {
+            std::fs::write(folder.join(path), content)?;
         }
         let file = self.at("state/package");
-        run(Command::new("tar").arg("-czf").arg(&file).arg("-C").arg(&folder).args(PROGRAMS))?;
+        run(Command::new("tar").arg("-czf").arg(&file).arg("-C").arg(&folder).args(paths))?;
         let sum = run(Command::new("sha256sum").arg(&file))?;
         Ok(sum.split(' ').next().unwrap_or_default().to_owned())
     }
@@ -133,7 +139,7 @@ impl Machine {
         let calls = self.at("state/calls");
         std::fs::write(&calls, "")?;
         let output = Command::new(self.at("bin/bash"))
-            .args(["-c", &self.script])
+            .args(["-c", &self.script.replace(&"a".repeat(64), &self.checksum)])
             .env_clear()
             .env("PATH", self.at("bin"))
             .env("TMPDIR", self.at("tmp"))
@@ -214,9 +220,23 @@ fn ensure_no_changes(calls: &[String]) -> Result<()> {
     Ok(())
 }
 
-/// Returns the boot script in a launch template's user data.
+/// Returns the boot script in a launch template's user data, with the stub's constants in place of the random IDs and MAC address.
 pub(crate) fn rendered_boot(resources: &[Value], name: &str) -> Result<String> {
-    user_data_files(resources, name)?.remove("/usr/local/sbin/duramen-boot").context("there is a boot script")
+    let mut script = user_data_files(resources, name)?
+        .remove("/usr/local/sbin/duramen-boot")
+        .context("there is a boot script")?;
+    for (kind, attribute, constant) in [
+        ("aws_ebs_volume", "id", "vol-0123456789abcdef0"),
+        ("aws_network_interface", "id", "eni-0123456789abcdef0"),
+        ("aws_network_interface", "mac_address", "02:00:00:00:00:0a"),
+    ] {
+        for resource in resources.iter().filter(|resource| resource["type"] == kind) {
+            let value = resource["values"][attribute].as_str().with_context(|| format!("no {attribute}"))?;
+            script =
+                script.replace(value, constant).replace(&value.replace('-', ""), &constant.replace('-', ""));
+        }
+    }
+    Ok(script)
 }
 
 #[test]
@@ -237,9 +257,7 @@ fn vm_formats_a_blank_volume_once_and_keeps_existing_data() -> Result<()> {
             "systemd-sysusers",
             "chown -R duramen:duramen /var/lib/duramen",
             "systemctl daemon-reload",
-            "systemctl enable --now duramen-journal.service",
-            "dnf -q -y install amazon-cloudwatch-agent",
-            "amazon-cloudwatch-agent-ctl -a fetch-config -m ec2 -s -c file:/etc/duramen/cloudwatch-agent.json",
+            "systemctl enable --now --no-block duramen-journal.service duramen-cloudwatch.service",
             "systemctl enable duramen.service duramen-verify.timer duramen-verify-all.timer",
             "systemctl start --no-block duramen.service duramen-verify.timer duramen-verify-all.timer",
             // A reboot must not start the node again: an operator may have stopped it to rebuild its data directory.
@@ -250,7 +268,7 @@ fn vm_formats_a_blank_volume_once_and_keeps_existing_data() -> Result<()> {
     let table = first.file("etc/fstab")?;
     ensure!(table.lines().count() == 1 && table.starts_with("LABEL=duramen "), "{table}");
     for program in PROGRAMS {
-        ensure!(first.file(&format!("usr/bin/{program}"))? == "1", "{program} is not installed");
+        ensure!(first.file(&format!("usr/bin/{program}"))? == BINARY, "{program} is not installed");
     }
     ensure!(std::fs::read_dir(first.at("tmp"))?.count() == 1, "the package's copy stays");
 
@@ -297,20 +315,39 @@ fn vm_boot_fails_without_a_usable_volume_or_package() -> Result<()> {
     }
 
     let altered = Machine::new(&script, "xfs")?;
-    altered.package("2")?;
+    altered.package("", "altered")?;
     let calls = altered.boot_failing(&["FAILED"])?;
     ensure!(count(&calls, "systemctl") == 0, "{calls:#?}");
     ensure!(!altered.at("usr/bin/duramen").exists(), "it is installed all the same");
+    Ok(())
+}
 
-    // The node starts even if its server log can't be shipped to CloudWatch.
-    let silent = Machine::new(&script, "xfs")?;
-    silent.set("install", "1")?;
-    let (succeeded, output, calls) = silent.boot()?;
-    ensure!(succeeded && output.contains("cannot set up the CloudWatch agent"), "{output}");
-    in_order(
-        &calls,
-        &["dnf -q -y install amazon-cloudwatch-agent", "systemctl start --no-block duramen.service"],
-    )
+#[test]
+fn vm_installs_the_release_tarball() -> Result<()> {
+    let Some(terraform) = Terraform::find()? else { return Ok(()) };
+    let script = rendered_boot(&terraform.apply("single-vm", "acme-duramen")?, "node")?;
+    let mut machine = Machine::new(&script, "xfs")?;
+    machine.checksum = machine.package("duramen-1.2.3-aarch64-linux/bin/", BINARY)?;
+    machine.boot_ok()?;
+    for program in PROGRAMS {
+        ensure!(machine.file(&format!("usr/bin/{program}"))? == BINARY, "{program} is not installed");
+    }
+    Ok(())
+}
+
+#[test]
+fn vm_boot_rejects_missing_or_foreign_binaries() -> Result<()> {
+    let Some(terraform) = Terraform::find()? else { return Ok(()) };
+    let script = rendered_boot(&terraform.apply("single-vm", "acme-duramen")?, "node")?;
+    // The kernel rejects this header with the same error as a binary for another CPU.
+    let foreign = "\x7fELF\0\0\0\0";
+    for (prefix, content, hint) in [("", foreign, "arm64"), ("target/release/", BINARY, "deploy/package")] {
+        let mut machine = Machine::new(&script, "xfs")?;
+        machine.checksum = machine.package(prefix, content)?;
+        let calls = machine.boot_failing(&[hint])?;
+        ensure!(count(&calls, "systemctl") == 0, "{calls:#?}");
+    }
+    Ok(())
 }
 
 #[test]

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::boot::{Machine, count, in_order, rendered_boot};
 use super::templates::validate_settings;
 use super::user_data::{source_env_file, user_data_files};
-use super::{Terraform, indexed, only, variables};
+use super::{Terraform, indexed, only};
 
 const NODE_IDS: [&str; 3] = ["1", "2", "3"];
 
@@ -16,6 +16,16 @@ const NODE_IDS: [&str; 3] = ["1", "2", "3"];
 fn node_resources(resources: &[Value], number: &str) -> Vec<Value> {
     let is_of_it = |resource: &&Value| resource["index"].as_str().is_none_or(|index| index == number);
     resources.iter().filter(is_of_it).cloned().collect()
+}
+
+/// Returns the nodes' addresses with this port, separated by commas.
+fn addresses(resources: &[Value], port: u16) -> Result<String> {
+    let mut addresses = Vec::new();
+    for number in NODE_IDS {
+        let interface = indexed(resources, "aws_network_interface", "node", number)?;
+        addresses.push(format!("{}:{port}", interface["private_ip"].as_str().context("no address")?));
+    }
+    Ok(addresses.join(","))
 }
 
 /// Returns the security group rules that cover the peer port.
@@ -50,10 +60,7 @@ fn three_vms_share_settings_and_join_by_stable_addresses() -> Result<()> {
         ensure!(setting("DURAMEN_LISTEN__ADVERTISE_PEERS")? == format!("{address}:7701"), "node {number}");
         ensure!(setting("DURAMEN_NODE__ID")? == number, "node {number}");
         ensure!(volume["availability_zone"] == setting("DURAMEN_NODE__ZONE")?.as_str(), "node {number}");
-        ensure!(
-            setting("DURAMEN_CLUSTER__JOIN")? == "10.0.0.1:7701,10.0.0.2:7701,10.0.0.3:7701",
-            "node {number}"
-        );
+        ensure!(setting("DURAMEN_CLUSTER__JOIN")? == addresses(&resources, 7701)?, "node {number}");
         machines.insert(environment);
         // The nodes share one archive, so only one of them verifies it.
         let boot = files.remove("/usr/local/sbin/duramen-boot").context("it has a boot script")?;
@@ -64,7 +71,7 @@ fn three_vms_share_settings_and_join_by_stable_addresses() -> Result<()> {
     ensure!(machines.len() == 1, "their other settings differ: {machines:#?}");
 
     let output = terraform.run("three-vms", &["output", "-raw", "endpoints"])?;
-    ensure!(output == "10.0.0.1:7700,10.0.0.2:7700,10.0.0.3:7700", "{output}");
+    ensure!(output == addresses(&resources, 7700)?, "{output}");
     Ok(())
 }
 
@@ -92,7 +99,7 @@ fn only_nodes_can_reach_the_peer_port() -> Result<()> {
 #[test]
 fn single_vm_grows_into_a_cluster_without_destroying_resources() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
-    let resources = terraform.apply("single-vm", "acme-duramen")?;
+    let resources = terraform.deploy("single-vm", "acme-duramen")?;
     ensure!(peer_port_rules(&resources, "ingress").is_empty(), "somebody reaches its port for other nodes");
     ensure!(!resources.iter().any(|resource| resource["type"] == "aws_network_interface"), "{resources:#?}");
     let files = user_data_files(&resources, "node")?;
@@ -102,7 +109,8 @@ fn single_vm_grows_into_a_cluster_without_destroying_resources() -> Result<()> {
     let file = terraform.example("single-vm").join("main.tf");
     let text = std::fs::read_to_string(&file)?;
     let one = "\"1\" = { subnet_id = var.subnet_id }";
-    let more = ["2", "3"].map(|number| format!("\"{number}\" = {{ subnet_id = \"subnet-{number}\" }}"));
+    let more = ["2", "3"]
+        .map(|number| format!("\"{number}\" = {{ subnet_id = \"subnet-0123456789abcdef{number}\" }}"));
     std::fs::write(&file, text.replace(one, &format!("{one}, {}", more.join(", "))))?;
     let output = terraform.apply_with("single-vm", "acme-duramen", &[])?;
     let end = output.lines().rfind(|line| line.starts_with("Apply complete!")).unwrap_or_default();
@@ -136,35 +144,25 @@ fn replacement_vm_attaches_the_nodes_network_interface() -> Result<()> {
 #[test]
 fn new_package_restarts_no_node_and_reaches_replacements() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
-    let before = terraform.apply("three-vms", "acme-duramen")?;
+    terraform.deploy("three-vms", "acme-duramen")?;
     let checksum = "b".repeat(64);
     let package = format!("{{ bucket = \"acme\", key = \"next.tar.gz\", sha256 = \"{checksum}\" }}");
-    let values = variables("three-vms", "acme-duramen").into_iter().chain([("package", package)]);
-    let options: Vec<_> = values.map(|(name, value)| format!("-var={name}={value}")).collect();
-    let mut arguments = vec!["plan", "-input=false", "-out=plan"];
-    arguments.extend(options.iter().map(String::as_str));
-    terraform.run("three-vms", &arguments)?;
+    terraform.plan("three-vms", &["-out=plan", &format!("-var=package={package}")])?;
     let plan: Value = serde_json::from_str(&terraform.run("three-vms", &["show", "-json", "plan"])?)?;
+    let mut changed = BTreeSet::new();
     for resource in plan["resource_changes"].as_array().context("the plan has changes")? {
         let actions = &resource["change"]["actions"];
-        ensure!(*actions == json!(["no-op"]) || *actions == json!(["update"]), "{resource:#}");
-    }
-
-    // The mock provider plans spurious updates, so compare the strings in the two states to find the real ones.
-    terraform.run("three-vms", &["apply", "-input=false", "plan"])?;
-    let after = terraform.resources("three-vms")?;
-    let mut changed = BTreeSet::new();
-    for (old, new) in before.iter().zip(&after) {
-        for (name, value) in old["values"].as_object().context("a resource has values")? {
-            if value.is_string() && *value != new["values"][name] {
-                changed.insert(format!("{}.{name}", old["type"].as_str().unwrap_or_default()));
-            }
+        if *actions != json!(["no-op"]) {
+            ensure!(*actions == json!(["update"]), "{resource:#}");
+            changed.extend(resource["type"].as_str());
         }
     }
     ensure!(
-        changed.iter().eq(["aws_iam_role_policy.policy", "aws_launch_template.user_data"]),
+        changed == ["aws_autoscaling_group", "aws_iam_role_policy", "aws_launch_template"].into(),
         "{changed:?}"
     );
+    terraform.run("three-vms", &["apply", "-input=false", "plan"])?;
+    let after = terraform.resources("three-vms")?;
 
     // A group replaces its instance for a new template version only if it has `instance_refresh`.
     let module = &plan["configuration"]["root_module"]["module_calls"]["node"]["module"];

@@ -22,8 +22,15 @@ fn shellcheck(directory: &Path, name: &str, script: &str) -> Result<()> {
 
 /// Checks that a node accepts these variables, and that each of them sets a setting.
 pub(crate) fn validate_settings(environment: &BTreeMap<String, String>) -> Result<()> {
+    validate_config(&duramen_tests::text("deploy/duramen.toml"), environment)
+}
+
+/// Like [`validate_settings`], with `config` in place of the packaged `duramen.toml`.
+pub(crate) fn validate_config(config: &str, environment: &BTreeMap<String, String>) -> Result<()> {
+    let file = tempfile::NamedTempFile::new()?;
+    std::fs::write(&file, config)?;
     let mut command = Command::new(&programs()?.duramen);
-    command.args(["serve", "--validate", "--config"]).arg(workspace().join("deploy/duramen.toml"));
+    command.args(["serve", "--validate", "--config"]).arg(file.path());
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("DURAMEN_") {
             command.env_remove(name);
@@ -85,15 +92,8 @@ fn vm_journal_is_shipped_to_the_log_group() -> Result<()> {
     ensure!(collected["file_path"] == "/var/log/duramen/node.log", "{collected:#}");
     let group = only(&resources, "aws_cloudwatch_log_group", "node")?;
     ensure!(collected["log_group_name"] == group["name"], "{collected:#}");
-    let boot = file("/usr/local/sbin/duramen-boot")?;
-    ensure!(boot.contains("-c file:/etc/duramen/cloudwatch-agent.json"), "the agent reads nothing:\n{boot}");
-    // Shipping starts first, so that the node's startup errors reach the log group. A failing agent doesn't stop the node.
-    let shipping = boot.find("\nship || ").context("a failing agent would end the script")?;
-    let node = boot.find("start --no-block duramen.service").context("the node is started")?;
-    ensure!(
-        shipping < node && boot.contains("timeout 300 dnf "),
-        "a failing first boot is not logged:\n{boot}"
-    );
+    let installation = file("/etc/systemd/system/duramen-cloudwatch.service")?;
+    ensure!(installation.contains("-c file:/etc/duramen/cloudwatch-agent.json"), "{installation}");
 
     let policy =
         only(&resources, "aws_iam_role_policy", "logs")?["policy"].as_str().context("a policy is text")?;
@@ -115,10 +115,11 @@ fn journal_copy_has_each_line_once_and_rotates_by_size() -> Result<()> {
     // The `journalctl` stub prints one new line per call. Its cursor is the number of lines printed so far.
     let stub = r#"#!/bin/bash
 for word in "$@"; do case $word in --cursor-file=*) cursor=${word#*=};; esac; done
+[ -n "${cursor:-}" ] || exec echo "the newest line"
 count=$(($(cat "$cursor" 2>/dev/null || echo 0) + 1))
 echo "line $count"
 echo "$count" >"$cursor"
-[ "$count" -lt 5 ] || kill "$PPID"
+[ "$count" -ne 4 ] || kill "$PPID"
 "#;
     let script = std::fs::read_to_string(workspace().join("terraform/modules/vm/templates/journal.sh"))?;
     // Remove the sleep, and rotate after a few lines.
@@ -131,9 +132,9 @@ echo "$count" >"$cursor"
     }
     let path = format!("{}:{}", directory.path().display(), std::env::var("PATH").unwrap_or_default());
     let mut copy = Command::new(directory.path().join("copy"));
-    // The stub kills the script.
+    // The stub sends SIGTERM at line 4, and the script then copies once more.
     let ended = copy.env("PATH", path).env("LOGS_DIRECTORY", &logs).status()?;
-    ensure!(!ended.success(), "the script was not killed");
+    ensure!(ended.success(), "{ended}");
     let read = |name: &str| std::fs::read_to_string(logs.join(name));
     let (moved, rest) = (read("node.log.1")?, read("node.log")?);
     ensure!(moved == "line 1\nline 2\nline 3\n" && rest == "line 4\nline 5\n", "{moved:?} and {rest:?}");
@@ -287,6 +288,7 @@ fn cloud_config_is_valid_and_vms_get_the_packaged_units() -> Result<()> {
         ("/etc/systemd/system/duramen-verify.timer", "deploy/systemd/duramen-verify.timer"),
         ("/etc/systemd/system/duramen-verify-all.service", "deploy/systemd/duramen-verify-all.service"),
         ("/etc/systemd/system/duramen-verify-all.timer", "deploy/systemd/duramen-verify-all.timer"),
+        ("/etc/systemd/system/duramen-retry.service", "deploy/systemd/duramen-retry.service"),
         ("/etc/sysusers.d/duramen.conf", "deploy/sysusers/duramen.conf"),
         ("/etc/duramen/duramen.toml", "deploy/duramen.toml"),
     ] {
@@ -298,7 +300,8 @@ fn cloud_config_is_valid_and_vms_get_the_packaged_units() -> Result<()> {
         let started = boot.lines().any(|line| line.starts_with("systemctl enable ") && line.contains(timer));
         ensure!(started || !timer.ends_with(".timer"), "nobody enables {timer}:\n{boot}");
     }
-    ensure!(boot.contains("vol-0123456789abcdef0"), "the script doesn't know its volume:\n{boot}");
+    let volume = only(&resources, "aws_ebs_volume", "data")?["id"].as_str().context("no volume ID")?;
+    ensure!(boot.contains(volume), "the script doesn't know its volume:\n{boot}");
     validate_settings(&source_env_file(
         files.get("/etc/duramen/duramen.env").context("it has an environment")?,
     )?)

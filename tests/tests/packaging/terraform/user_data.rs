@@ -116,7 +116,7 @@ fn shell_and_systemd_read_special_characters_unchanged() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let file = directory.path().join("duramen.env");
     std::fs::write(&file, environment)?;
-    let of_node = [("node.id", "1"), ("archive.url", "s3://acme-duramen/duramen")];
+    let of_node = [("node.id", "1"), ("listen.clients", "0.0.0.0:7700")];
     for (key, value) in SPECIAL_VALUES.into_iter().chain(of_node) {
         let name = format!("DURAMEN_{}", key.replace('.', "__").to_uppercase());
         ensure!(
