@@ -1,0 +1,234 @@
+"""Installs the Debian package on a minimal machine as the runbook says, and checks its units under real systemd."""
+
+import json
+import re
+import uuid
+from collections.abc import Iterator
+from contextlib import closing
+
+import pytest
+from host import package, wait_until
+from machine import Disk, Machine
+from manual import code_blocks
+from network import BUCKET, STORE_ENVIRONMENT, Network
+
+RUNBOOK = code_blocks("docs/operations/RUNBOOK.md")
+CONFIG, ENVIRONMENT = "/etc/duramen/duramen.toml", "/etc/duramen/duramen.env"
+INSTALL = "dpkg -i --force-confold --force-unsafe-io /srv/duramen.deb"
+RECORDS = [str(number) for number in range(1, 101)]
+INVALID_SETTING = "[wal]\nnonsense = 1\n"
+
+
+@pytest.fixture(scope="module")
+def disk(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Disk]:
+    with closing(Disk(tmp_path_factory.mktemp("disk") / "image")) as disk:
+        yield disk
+
+
+@pytest.fixture(scope="module")
+def installed(tmp_path_factory: pytest.TempPathFactory, network: Network, disk: Disk) -> Iterator[Machine]:
+    binds = [f"--bind-ro={package('duramen_*.deb')}:/srv/duramen.deb", f"--bind={disk.device}"]
+    with closing(Machine(tmp_path_factory.mktemp("package"), network, binds, {})) as machine:
+        machine.boot()
+        # The package doesn't depend on procps, so the units must work without it.
+        machine.run(f"dpkg --purge procps; test ! -e /bin/kill; {INSTALL}; cp -a /etc/duramen /srv/packaged")
+        assert (machine.show("UnitFileState"), machine.show("ActiveState")) == ("disabled", "inactive")
+        yield machine
+
+
+@pytest.fixture
+def machine(installed: Machine) -> Machine:
+    """The machine with no data, and with the packaged configuration plus a new archive."""
+    installed.run("""
+        systemctl stop 'duramen*'
+        ! mountpoint -q /var/lib/duramen || umount /var/lib/duramen
+        rm -rf /etc/duramen /var/lib/duramen /etc/systemd/system/duramen.service.d /etc/fstab /srv/disk
+        cp -a /srv/packaged /etc/duramen
+        systemctl daemon-reload
+        systemctl reset-failed
+        journalctl --rotate --vacuum-time=1us
+    """)
+    variables = {"DURAMEN_ARCHIVE": f"s3://{BUCKET}/{uuid.uuid4()}", "AWS_REGION": "us-east-1", **STORE_ENVIRONMENT}
+    for file in (ENVIRONMENT, "/etc/duramen/expiry.env"):
+        installed.append(file, "".join(f"{name}={value}\n" for name, value in variables.items()))
+    return installed
+
+
+@pytest.fixture
+def node(machine: Machine) -> Machine:
+    """The machine after the runbook's installation, with `RECORDS` in the stream `orders`."""
+    machine.run(RUNBOOK["Install"][0])
+    machine.run(f"seq {len(RECORDS)} | duramenctl append orders")
+    return machine
+
+
+def records(node: Machine) -> list[str]:
+    return node.run("duramenctl read orders --format value").splitlines()
+
+
+def wait_for_restart(node: Machine, old_pid: str) -> None:
+    wait_until("the node has a new process", lambda: node.show("MainPID") not in (old_pid, "0"))
+    node.wait_for("ActiveState", "active")
+
+
+def test_node_serves_inside_the_sandbox(node: Machine) -> None:
+    assert node.show("StatusText") == "serving"
+    process = f"/proc/{node.show('MainPID')}"
+    status = dict(re.findall(r"(\w+):\t(\S+)", node.run(f"cat {process}/status")))
+    assert (status["Seccomp"], status["NoNewPrivs"], int(status["CapBnd"], 16)) == ("2", "1", 0)
+    assert status["Uid"] == node.run("id -u duramen")
+    assert node.run(f"readlink {process}/ns/user") != node.run("readlink /proc/1/ns/user")
+    writable = [path for path in ("/etc", "/usr", "/var/lib", "/var/lib/duramen") if node.succeeds(f"test -w {process}/root{path}")]
+    assert writable == ["/var/lib/duramen"]
+    assert re.search(r"^duramen_process_resident_memory_bytes [1-9]", node.run("duramenctl metrics"), re.MULTILINE)
+
+
+def test_packaged_files_ask_for_the_archive_url_once(installed: Machine) -> None:
+    assert installed.run("cd /srv/packaged; grep -l s3:// duramen.toml duramen.env") == "duramen.env"
+
+
+def test_installation_with_the_url_in_duramen_toml_archives(machine: Machine) -> None:
+    machine.run(f"""
+        set -a; . {ENVIRONMENT}
+        printf '[archive]\\nurl = "%s"\\n' "$DURAMEN_ARCHIVE" >>{CONFIG}
+        sed -i /^DURAMEN_ARCHIVE=/d {ENVIRONMENT}
+        systemctl start duramen
+        echo one | duramenctl append orders
+        duramenctl archive flush
+        duramen-restore verify --full
+    """)
+
+
+def test_timers_verify_and_expire_the_nodes_archive(node: Machine) -> None:
+    node.run("duramenctl archive flush")
+    node.run("set -a; . /etc/duramen/expiry.env; duramen-archiver expire --window 30d --delete --yes")
+    node.run("systemctl enable --now duramen-expire.timer")
+    timers = json.loads(node.run("systemctl list-timers --output=json 'duramen-*'"))
+    services = sorted(timer["activates"] for timer in timers if timer["next"])
+    assert services == ["duramen-expire.service", "duramen-verify-all.service", "duramen-verify.service"]
+    for service, report in zip(services, ["horizon", "no corruption", "no corruption"], strict=True):
+        node.run(f"systemctl start {service}")
+        assert report in node.journal(service)
+
+
+def test_reload_applies_settings_in_the_same_process(node: Machine) -> None:
+    pid = node.show("MainPID")
+    node.append(CONFIG, "[limits]\nstreams = 1234\n")
+    node.run("systemctl reload duramen")
+    wait_until("the node has applied the limit", lambda: '"changed":"limits.streams"' in node.journal("duramen"))
+    node.wait_for("ActiveState", "active")
+    assert node.show("MainPID") == pid
+
+
+def test_reload_of_an_invalid_file_fails_and_keeps_serving(node: Machine) -> None:
+    pid = node.show("MainPID")
+    node.append(CONFIG, INVALID_SETTING)
+    assert not node.succeeds("systemctl reload duramen")
+    # The node gets the signal all the same, so that it renews its certificates.
+    wait_until("the node has rejected the file", lambda: re.search(r'"problems":.*wal\.nonsense', node.journal("duramen")))
+    node.wait_for("ActiveState", "active")
+    assert (node.show("MainPID"), records(node)) == (pid, RECORDS)
+    node.run(f"sed -i /^nonsense/d {CONFIG}; systemctl reload duramen")
+
+
+def test_killed_node_restarts_with_its_records(node: Machine) -> None:
+    pid = node.show("MainPID")
+    node.run(f"kill -KILL {pid}")
+    wait_for_restart(node, pid)
+    assert records(node) == RECORDS
+
+
+def test_watchdog_restarts_only_a_frozen_node(node: Machine) -> None:
+    assert node.show("WatchdogUSec") == "1min"
+    seconds = 15
+    node.write("/etc/systemd/system/duramen.service.d/watchdog.conf", f"[Service]\nWatchdogSec={seconds}\nLimitCORE=0\n")
+    node.run("systemctl daemon-reload; systemctl restart duramen")
+    pid, first_expiry = node.show("MainPID"), int(node.show("ActiveEnterTimestampMonotonic")) + seconds * 1_000_000
+    wait_until("the node has outlived one timeout", lambda: int(node.show("WatchdogTimestampMonotonic")) > first_expiry)
+    assert node.show("MainPID") == pid
+    node.run(f"kill -STOP {pid}")
+    wait_for_restart(node, pid)
+    assert "Watchdog timeout" in node.journal("duramen")
+
+
+def test_stop_is_clean(node: Machine) -> None:
+    node.run("systemctl stop duramen")
+    assert (node.show("Result"), node.show("ExecMainStatus"), node.show("ActiveState")) == ("success", "0", "inactive")
+    assert "the node has stopped" in node.journal("duramen")
+
+
+def test_invalid_configuration_is_not_retried(machine: Machine) -> None:
+    machine.append(CONFIG, INVALID_SETTING)
+    assert not machine.succeeds("systemctl start duramen")
+    wait_until("no retry is queued", lambda: not machine.run("systemctl list-jobs --no-legend 'duramen*'"))
+    assert machine.show("ActiveState", "duramen-retry") == "inactive"
+    assert (machine.show("ExecMainStatus"), machine.show("ActiveState"), machine.show("NRestarts")) == ("2", "failed", "0")
+
+
+def boot_without_the_data_disk(node: Machine, disk: Disk) -> None:
+    """Moves the data to the disk and reboots. The disk appears when /srv/disk links to it."""
+    node.run(f"systemctl stop duramen; mkfs.xfs -f {disk.device}; mount {disk.device} /mnt; mv /var/lib/duramen/* /mnt; umount /mnt")
+    # In a container, systemd ignores entries that name a path in /dev.
+    node.write("/etc/fstab", "/srv/disk /var/lib/duramen xfs defaults,nofail 0 0\n")
+    node.reboot()
+    wait_until("the start has failed", lambda: "Dependency failed" in node.journal("duramen"))
+    assert node.run("ls -A /var/lib/duramen") == ""
+
+
+def test_node_starts_when_its_disk_appears_late(node: Machine, disk: Disk) -> None:
+    boot_without_the_data_disk(node, disk)
+    node.wait_for("SubState", "auto-restart", "duramen-retry")
+    node.run(f"ln -s {disk.device} /srv/disk")
+    node.wait_for("ActiveState", "active")
+    assert records(node) == RECORDS
+    node.wait_for("ActiveState", "inactive", "duramen-retry")
+
+
+def test_stopped_node_stays_down_when_its_disk_is_mounted(node: Machine, disk: Disk) -> None:
+    boot_without_the_data_disk(node, disk)
+    node.wait_for("SubState", "auto-restart", "duramen-retry")
+    node.run(f"systemctl stop duramen; ln -s {disk.device} /srv/disk; systemctl start var-lib-duramen.mount")
+    wait_until("the retries have ended", lambda: node.show("ActiveState", "duramen-retry") in ("inactive", "failed"))
+    assert (node.show("ActiveState"), node.show("Job")) == ("inactive", "")
+
+
+def test_duramenctl_finds_tls_settings_in_duramen_env(node: Machine) -> None:
+    node.run(code_blocks("docs/operations/security.md")["Create test certificates"][0])
+    node.run(RUNBOOK["TLS and tokens"][0])
+    # These shells haven't sourced duramen.env.
+    node.run("duramenctl health; duramenctl archive flush")
+    assert not node.succeeds("runuser -u nobody -- duramenctl archive flush")
+
+
+def test_status_says_why_a_node_waits_to_join(node: Machine) -> None:
+    # The archive already has an owner, so the emptied node must wait for the other two.
+    node.run("systemctl stop duramen; rm -r /var/lib/duramen")
+    node.append(ENVIRONMENT, "DURAMEN_LISTEN__PEERS=127.0.0.1:7701\nDURAMEN_CLUSTER__JOIN=127.0.0.1:7701,127.0.0.2:7701,127.0.0.3:7701\n")
+    node.run("systemctl start --no-block duramen")
+    wait_until("the status has a reason", lambda: "join" in node.show("StatusText"))
+    assert node.show("ActiveState") == "activating"
+
+
+def test_installing_a_package_keeps_a_member_running(machine: Machine) -> None:
+    machine.append(ENVIRONMENT, "DURAMEN_LISTEN__PEERS=127.0.0.1:7701\nDURAMEN_CLUSTER__JOIN=127.0.0.1:7701\n")
+    machine.run("systemctl enable --now duramen; duramenctl cluster wait-healthy --wait 5m")
+    pid = machine.show("MainPID")
+    machine.run(INSTALL)
+    assert (machine.show("MainPID"), machine.show("ActiveState"), machine.show("Job")) == (pid, "active", "")
+    assert machine.run(f"readlink /proc/{pid}/exe") != "/usr/bin/duramen", "the binary was not replaced"
+
+
+@pytest.mark.slow
+def test_installing_a_package_restarts_a_single_node(node: Machine) -> None:
+    pid = node.show("MainPID")
+    node.run(INSTALL)
+    wait_for_restart(node, pid)
+    assert records(node) == RECORDS
+
+
+@pytest.mark.slow
+def test_removal_stops_the_units_and_keeps_the_records(node: Machine) -> None:
+    node.run("dpkg --remove duramen")
+    running = node.run("systemctl list-units --no-legend --state=active,activating 'duramen*'")
+    node.run(f"{INSTALL}; systemctl start duramen")
+    assert (running, records(node)) == ("", RECORDS)
