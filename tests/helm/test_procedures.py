@@ -82,9 +82,18 @@ def test_release_grows_to_five_nodes_and_shrinks(release: Release) -> None:
     assert sorted(release.pod(index).spec["nodeName"][0] for index in range(1, 6)) == list("aabbc")
     with pytest.raises(CommandError, match="confirmScaleDown"):
         release.apply("replicas=3")
-    for node in release.healthy_nodes():
-        if node["address"].startswith(("duramen-4.", "duramen-5.")):
-            release.ctl(f"cluster remove {node['node']}")
+    assert len(release.healthy_nodes()) == 5
+
+    def remove_listed_nodes() -> bool:
+        nodes = json.loads(release.ctl("cluster status --json"))["nodes"]
+        leaving = [node["node"] for node in nodes if node["address"].startswith(("duramen-4.", "duramen-5."))]
+        for number in leaving:
+            release.ctl(f"cluster remove {number}")
+        return not leaving
+
+    # An election leaves a removal's outcome unknown. The manual says to repeat the command while the node is listed.
+    wait_for("the removal of two nodes", remove_listed_nodes)
+    assert len(release.healthy_nodes()) == 3
     release.apply("replicas=3", "confirmScaleDown=true")
     release.kubectl("delete pvc data-duramen-4 data-duramen-5")
     release.wait_until_ready(3)
