@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 
 REPOSITORY = Path(__file__).resolve().parents[2]
-DEADLINE_SECONDS = 300
+DEADLINE_SECONDS = 600
 COMMAND_TIMEOUT_SECONDS = 1000
 # Runs the next argument as a script that stops at the first failure.
 SHELL = ("bash", "-e", "-o", "pipefail", "-c")

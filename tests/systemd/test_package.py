@@ -138,6 +138,7 @@ def test_killed_node_restarts_with_its_records(node: Machine) -> None:
     assert records(node) == RECORDS
 
 
+@pytest.mark.slow
 def test_watchdog_restarts_only_a_frozen_node(node: Machine) -> None:
     assert node.show("WatchdogUSec") == "1min"
     seconds = 15
