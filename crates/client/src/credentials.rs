@@ -4,20 +4,21 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use duramen_text::encoding::{read_small, read_small_bytes};
+use duramen_tls::{CertificateFile, Pinning};
 use duramen_types::access::{Secret, redacted};
-use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::ClientConfig;
+use rustls::pki_types::CertificateDer;
 use tonic::transport::Uri;
 
-use crate::{Error, text};
+use crate::Error;
 
 /// A token and the certificates to trust. The default has no token and trusts the system's certificate authorities.
 #[derive(Debug, Clone, Default)]
 pub struct Credentials {
     token: Option<Secret>,
+    /// The file that `token` came from, if it can be read again.
+    pub(crate) token_file: Option<PathBuf>,
     trusted: Vec<CertificateDer<'static>>,
 }
 
@@ -30,7 +31,12 @@ impl Credentials {
 
     /// Like [`from_environment`](Self::from_environment), but the given files take precedence.
     pub fn from_files_or_environment(token: Option<&Path>, ca: Option<&Path>) -> Result<Self, Error> {
-        let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
+        let variable = |name| {
+            std::env::var(name)
+                .ok()
+                .map(|value| value.trim_end_matches(['\r', '\n']).to_owned())
+                .filter(|value| !value.is_empty())
+        };
         let file = |named: Option<&Path>, name| {
             named.map(PathBuf::from).or_else(|| variable(name).map(PathBuf::from))
         };
@@ -46,22 +52,28 @@ impl Credentials {
 
     #[must_use]
     pub fn with_token(self, token: Secret) -> Self {
-        Self { token: Some(token), ..self }
+        Self { token: Some(token), token_file: None, ..self }
     }
 
+    /// Loads the token from a file. If a node later rejects the token, the client reads the file again, so the token can be rotated without
+    /// a restart.
     pub fn with_token_file(self, file: &Path) -> Result<Self, Error> {
-        let text = text::read(file).map_err(|error| unusable(file, &error))?;
-        Ok(self.with_token(Secret::parse(&text).map_err(|error| unusable(file, &error))?))
+        let text = read_small(file).map_err(|error| unusable(file, &error))?;
+        let token = Secret::parse(&text).map_err(|error| unusable(file, &error))?;
+        // A second read of a pipe could block. Symbolic links are not resolved, because Kubernetes rotates a secret by changing one.
+        let token_file = std::path::absolute(file).ok().filter(|file| file.is_file());
+        Ok(Self { token: Some(token), token_file, ..self })
     }
 
     /// Trusts the certificate authorities in a PEM file instead of the system's. If the file contains a node's own certificate, that
     /// certificate is pinned: its names and validity period are not checked.
     pub fn trusting(mut self, file: &Path) -> Result<Self, Error> {
-        let text = text::read(file).map_err(|error| unusable(file, &error))?;
-        let found = CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<_>, _>>();
-        let found = found.ok().filter(|found| !found.is_empty());
-        self.trusted
-            .extend(found.ok_or_else(|| unusable(file, &"it does not contain valid PEM certificates"))?);
+        let bytes = read_small_bytes(file).map_err(|error| unusable(file, &error))?;
+        let parsed = CertificateFile::parse(&bytes).map_err(|error| unusable(file, &error))?;
+        for label in parsed.unused {
+            tracing::warn!(file = %file.display(), label, "ignoring a PEM block that is not a certificate");
+        }
+        self.trusted.extend(parsed.certificates);
         Ok(self)
     }
 
@@ -81,27 +93,22 @@ impl Credentials {
 
     /// Builds the TLS configuration for connections to a node.
     pub fn tls(&self) -> Result<ClientConfig, Error> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let failed = |error: &dyn std::error::Error| Error::Invalid(format!("failed to set up TLS: {error}"));
-        let builder =
-            ClientConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions();
-        let verifier: Arc<dyn ServerCertVerifier> = if self.trusted.is_empty() {
-            Arc::new(rustls_platform_verifier::Verifier::new(provider).map_err(|error| failed(&error))?)
+        let config = if self.trusted.is_empty() {
+            system_config()
         } else {
-            let mut roots = RootCertStore::empty();
-            roots.add_parsable_certificates(self.trusted.clone());
-            let signed = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build();
-            Arc::new(PinningVerifier {
-                pinned: self.trusted.clone(),
-                signed: signed.map_err(|error| failed(&error))?,
-            })
+            duramen_tls::client_config(self.trusted.clone(), Pinning::KeyOnly)
         };
-        Ok(builder
-            .map_err(|error| failed(&error))?
-            .dangerous()
-            .with_custom_certificate_verifier(verifier)
-            .with_no_client_auth())
+        config.map_err(|error| Error::Invalid(format!("failed to set up TLS: {error}")))
     }
+}
+
+/// Builds a configuration that trusts the system's certificate authorities.
+fn system_config() -> Result<ClientConfig, rustls::Error> {
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let builder =
+        ClientConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions()?;
+    let verifier = Arc::new(rustls_platform_verifier::Verifier::new(provider)?);
+    Ok(builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth())
 }
 
 fn unusable(file: &Path, reason: &dyn std::fmt::Display) -> Error {
@@ -115,53 +122,6 @@ pub fn is_on_this_machine(url: &str) -> bool {
             || host.trim_matches(['[', ']']).parse().is_ok_and(|host: IpAddr| host.is_loopback())
     };
     url.parse::<Uri>().is_ok_and(|url| url.host().is_some_and(is_here))
-}
-
-/// Accepts the pinned certificates themselves, and the certificates that they have signed.
-#[derive(Debug)]
-struct PinningVerifier {
-    pinned: Vec<CertificateDer<'static>>,
-    signed: Arc<WebPkiServerVerifier>,
-}
-
-type SignatureResult = Result<HandshakeSignatureValid, rustls::Error>;
-
-impl ServerCertVerifier for PinningVerifier {
-    fn verify_server_cert(
-        &self,
-        own: &CertificateDer<'_>,
-        chain: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        if self.pinned.contains(own) {
-            return Ok(ServerCertVerified::assertion());
-        }
-        self.signed.verify_server_cert(own, chain, name, ocsp, now)
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        text: &[u8],
-        of: &CertificateDer<'_>,
-        by: &DigitallySignedStruct,
-    ) -> SignatureResult {
-        self.signed.verify_tls12_signature(text, of, by)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        text: &[u8],
-        of: &CertificateDer<'_>,
-        by: &DigitallySignedStruct,
-    ) -> SignatureResult {
-        self.signed.verify_tls13_signature(text, of, by)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.signed.supported_verify_schemes()
-    }
 }
 
 #[cfg(test)]

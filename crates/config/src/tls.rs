@@ -3,24 +3,26 @@
 //! Changes are detected by comparing the files' contents, so it does not matter how the files were replaced. Each change builds new rustls
 //! configurations, so a session that was verified against an old CA is never resumed.
 
+mod identity;
+
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use duramen_tls::{CertificateFile, KeyFile};
 use rustls::client::danger::ServerCertVerifier as _;
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::{Acceptor, WebPkiClientVerifier};
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector, TlsStream};
 use tokio_util::either::Either;
-use x509_cert::der::Decode as _;
 
+use self::identity::{Identity, Validity};
 use crate::{Listen, Peers};
 
 /// A plaintext or TLS connection.
@@ -49,8 +51,8 @@ struct TlsConfigs {
     bytes: [Vec<u8>; 3],
     server: Arc<ServerConfig>,
     client: Option<Arc<ClientConfig>>,
-    /// The validity period, in seconds since the Unix epoch.
-    valid: std::ops::Range<u64>,
+    validity: Validity,
+    warnings: Vec<String>,
 }
 
 impl std::fmt::Debug for Certificate {
@@ -103,7 +105,17 @@ impl Certificate {
 
     /// Seconds until the certificate in use expires; negative if it has expired.
     pub fn seconds_left(&self) -> f64 {
-        self.loaded.load().valid.end as f64 - UnixTime::now().as_secs() as f64
+        self.loaded.load().validity.seconds_left()
+    }
+
+    /// Describes the problem if the certificate in use has expired or is not valid yet.
+    pub fn validity_problem(&self) -> Option<String> {
+        self.files.validity_problem(&self.loaded.load())
+    }
+
+    /// Flaws in the files that don't stop the node from using them, including a [`validity_problem`](Self::validity_problem).
+    pub fn warnings(&self) -> Vec<String> {
+        self.validity_problem().into_iter().chain(self.loaded.load().warnings.clone()).collect()
     }
 
     /// Rereads the files, which blocks, and switches to them if they have changed. After an error the old certificate stays in use.
@@ -111,8 +123,8 @@ impl Certificate {
         let (bytes, file) = (self.files.read()?, self.files.certificate.display());
         if bytes != self.loaded.load().bytes {
             let loaded = self.files.parse(bytes)?;
-            if !loaded.valid.contains(&UnixTime::now().as_secs()) {
-                return Err(format!("the certificate in {file} has expired or is not valid yet"));
+            if let Some(problem) = self.files.validity_problem(&loaded) {
+                return Err(problem);
             }
             self.loaded.store(Arc::new(loaded));
             tracing::info!(%file, "loaded a new TLS certificate");
@@ -160,9 +172,10 @@ impl Certificate {
 
 impl CertificateFiles {
     fn read(&self) -> Result<[Vec<u8>; 3], String> {
-        let read = |setting, file: &PathBuf| match std::fs::read(file) {
-            Ok(bytes) => Ok(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).to_vec()),
-            Err(error) => Err(format!("{}.{setting}: cannot read {}: {error}", self.section, file.display())),
+        let read = |setting, file: &PathBuf| {
+            duramen_text::encoding::read_small_bytes(file).map_err(|error| {
+                format!("{}.{setting}: cannot read {}: {error}", self.section, file.display())
+            })
         };
         let authorities = self.mutual.as_ref().map(|(ca, _)| read("ca", ca)).transpose()?;
         Ok([
@@ -172,28 +185,63 @@ impl CertificateFiles {
         ])
     }
 
+    fn validity_problem(&self, loaded: &TlsConfigs) -> Option<String> {
+        let problem = loaded.validity.problem()?;
+        Some(format!(
+            "{}.certificate: the certificate in {} {problem}",
+            self.section,
+            self.certificate.display()
+        ))
+    }
+
+    fn unusable(&self, setting: &str, file: &Path, reason: impl std::fmt::Display) -> String {
+        format!("{}.{setting}: cannot use {}: {reason}", self.section, file.display())
+    }
+
+    fn certificates(
+        &self,
+        setting: &str,
+        file: &Path,
+        bytes: &[u8],
+        warnings: &mut Vec<String>,
+    ) -> Result<Vec<CertificateDer<'static>>, String> {
+        let parsed = CertificateFile::parse(bytes).map_err(|error| self.unusable(setting, file, error))?;
+        for label in parsed.unused {
+            warnings.push(format!(
+                "{}.{setting}: the PEM block {label} in {} has no effect",
+                self.section,
+                file.display()
+            ));
+        }
+        Ok(parsed.certificates)
+    }
+
+    fn identity(&self, chain: &[u8], key: &[u8], warnings: &mut Vec<String>) -> Result<Identity, String> {
+        let (section, file, key_file) = (self.section, self.certificate.display(), self.key.display());
+        let chain = self.certificates("certificate", &self.certificate, chain, warnings)?;
+        let key = KeyFile::parse(key).map_err(|error| self.unusable("key", &self.key, error))?;
+        if key.has_further_keys {
+            warnings.push(format!(
+                "{section}.key: {key_file} contains several private keys, and only the first is used"
+            ));
+        }
+        let identity = Identity::new(chain, &key.key).map_err(|error| match error {
+            identity::Error::WrongKey => {
+                format!("{section}.key: {key_file} does not match any certificate in {file}")
+            }
+            error => self.unusable("certificate", &self.certificate, error),
+        })?;
+        warnings.extend(
+            identity.warnings.iter().map(|warning| format!("{section}.certificate: in {file}, {warning}")),
+        );
+        Ok(identity)
+    }
+
     /// Builds the rustls configurations. Errors never quote a file's contents, which could be the private key.
     fn parse(&self, bytes: [Vec<u8>; 3]) -> Result<TlsConfigs, String> {
-        let (section, file, key_file) = (self.section, self.certificate.display(), self.key.display());
-        let no_certificate =
-            || format!("{section}.certificate: {file} does not contain a complete PEM certificate");
-        let chain = certificates(&bytes[0]).ok_or_else(no_certificate)?;
-        let own = x509_cert::Certificate::from_der(&chain[0]).map_err(|_| no_certificate())?;
-        let validity = own.tbs_certificate().validity();
-        let valid =
-            validity.not_before.to_unix_duration().as_secs()..validity.not_after.to_unix_duration().as_secs();
-        let key = PrivateKeyDer::from_pem_slice(&bytes[1]).map_err(|_| {
-            format!("{section}.key: {key_file} does not contain an unencrypted PEM private key")
-        })?;
-        let unusable = |error| match error {
-            rustls::Error::InconsistentKeys(_) => {
-                format!("{section}.key: {key_file} does not match the certificate in {file}")
-            }
-            error => format!(
-                "{section}.certificate: cannot use {file} and its key ({error}). Use an X.509 version 3 \
-                 certificate with an RSA (2048 to 4096 bits), P-256, P-384 or Ed25519 key"
-            ),
-        };
+        let mut warnings = Vec::new();
+        let Identity { chain, key, validity, .. } = self.identity(&bytes[0], &bytes[1], &mut warnings)?;
+        let unusable = |error: rustls::Error| self.unusable("certificate", &self.certificate, error);
         let provider = || Arc::new(rustls::crypto::ring::default_provider());
         let server = ServerConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
@@ -201,26 +249,24 @@ impl CertificateFiles {
         let Some((ca, name)) = &self.mutual else {
             let mut server = server.with_no_client_auth().with_single_cert(chain, key).map_err(unusable)?;
             server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-            return Ok(TlsConfigs { bytes, server: Arc::new(server), client: None, valid });
+            return Ok(TlsConfigs { bytes, server: Arc::new(server), client: None, validity, warnings });
         };
-        let no_authority =
-            || format!("peers.ca: {} does not contain complete PEM certificates", ca.display());
         let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(certificates(&bytes[2]).ok_or_else(no_authority)?);
+        roots.add_parsable_certificates(self.certificates("ca", ca, &bytes[2], &mut warnings)?);
         let roots = Arc::new(roots);
         let server_verifier =
             WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), provider()).build();
         let client_verifier = WebPkiClientVerifier::builder_with_provider(roots, provider()).build();
-        let (server_verifier, client_verifier) =
-            server_verifier.ok().zip(client_verifier.ok()).ok_or_else(no_authority)?;
+        let server_verifier = server_verifier.map_err(|error| self.unusable("ca", ca, error))?;
+        let client_verifier = client_verifier.map_err(|error| self.unusable("ca", ca, error))?;
         server_verifier
             .verify_server_cert(&chain[0], &chain[1..], name, &[], UnixTime::now())
             .and_then(|_| client_verifier.verify_client_cert(&chain[0], &chain[1..], UnixTime::now()))
             .map_err(|error| {
+                let reason = validity.problem().unwrap_or_else(|| peer_rejection(&error, name));
                 format!(
-                    "peers.certificate: other nodes would reject {file} ({error}). It must be signed by \
-                     peers.ca, have the DNS name {}, and allow both serverAuth and clientAuth",
-                    name.to_str()
+                    "peers.certificate: other nodes would reject {}, because it {reason}",
+                    self.certificate.display()
                 )
             })?;
         let server = server
@@ -231,11 +277,27 @@ impl CertificateFiles {
         let client = client
             .and_then(|client| client.with_webpki_verifier(server_verifier).with_client_auth_cert(chain, key))
             .map_err(unusable)?;
-        Ok(TlsConfigs { bytes, server: Arc::new(server), client: Some(Arc::new(client)), valid })
+        Ok(TlsConfigs { bytes, server: Arc::new(server), client: Some(Arc::new(client)), validity, warnings })
     }
 }
 
-/// Parses a PEM certificate chain. Returns `None` if it is malformed or empty.
-fn certificates(pem: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
-    CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>().ok().filter(|all| !all.is_empty())
+/// Explains why a peer certificate fails verification. The text completes "it …".
+fn peer_rejection(error: &rustls::Error, name: &ServerName<'_>) -> String {
+    use CertificateError as Reason;
+    let name = name.to_str();
+    match error {
+        rustls::Error::InvalidCertificate(Reason::UnknownIssuer | Reason::BadSignature) => {
+            "is not signed by a certificate in peers.ca; if an intermediate CA issued it, append that CA's certificate to the file".to_owned()
+        }
+        rustls::Error::InvalidCertificate(Reason::NotValidForName | Reason::NotValidForNameContext { .. }) => {
+            format!("lacks the subject alternative name DNS:{name}; add that name, or set peers.name to one that all nodes have")
+        }
+        rustls::Error::InvalidCertificate(Reason::InvalidPurpose | Reason::InvalidPurposeContext { .. }) => {
+            "doesn't allow both serverAuth and clientAuth; issue it with both extended key usages".to_owned()
+        }
+        error => format!(
+            "fails verification ({error}); it must be signed by peers.ca with SHA-256 or stronger, have basicConstraints=CA:FALSE and the \
+             DNS name {name}, and allow both serverAuth and clientAuth"
+        ),
+    }
 }

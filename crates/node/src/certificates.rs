@@ -17,7 +17,7 @@ pub(crate) async fn watch(
     local: Arc<LocalNode>,
     mut reloads: watch::Receiver<()>,
 ) {
-    let (mut logged, mut failures) = (None, 0);
+    let (mut logged, mut logged_warnings, mut failures) = (None, Vec::new(), 0);
     while !local.closing.is_cancelled() {
         let renewing = Arc::clone(&certificate);
         let error = local.blocking.run(move || renewing.renew().err()).await.ok().flatten();
@@ -26,6 +26,11 @@ pub(crate) async fn watch(
         }
         failures += u32::from(error.is_some());
         logged = error;
+        let warnings = certificate.warnings();
+        for reason in warnings.iter().filter(|warning| !logged_warnings.contains(*warning)) {
+            tracing::warn!(reason, "there is a problem with the TLS certificate in use");
+        }
+        logged_warnings = warnings;
         for port in certificate.ports() {
             local.metrics.access().certificate(port, certificate.seconds_left(), failures);
         }

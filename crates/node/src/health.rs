@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_api::status::{Check, Condition, DiskStatus, Health, ShardStatus, Status};
+use duramen_config::tls::Certificate;
 use duramen_types::Index;
+use parking_lot::Mutex;
 
 use self::probe::Probe;
 use crate::access_control::Access;
@@ -26,6 +28,7 @@ pub(crate) struct Monitor {
     corruption: Arc<Corruption>,
     access: Arc<Access>,
     probe: Probe,
+    certificates: Mutex<Vec<Arc<Certificate>>>,
 }
 
 impl Monitor {
@@ -35,7 +38,12 @@ impl Monitor {
         corruption: Arc<Corruption>,
         access: Arc<Access>,
     ) -> Self {
-        Self { local, cluster, corruption, access, probe: Probe::default() }
+        Self { local, cluster, corruption, access, probe: Probe::default(), certificates: Mutex::default() }
+    }
+
+    /// Adds a certificate whose validity period the health checks cover.
+    pub(crate) fn add_certificate(&self, certificate: Arc<Certificate>) {
+        self.certificates.lock().push(certificate);
     }
 
     pub(crate) async fn health(&self) -> Health {
@@ -90,6 +98,16 @@ impl Monitor {
         }
         if let Some(detail) = self.access.problem() {
             checks.push(self.check("access", || (Condition::Degraded, detail.to_owned())));
+        }
+        let invalid: Vec<_> = self
+            .certificates
+            .lock()
+            .iter()
+            .filter_map(|certificate| certificate.validity_problem())
+            .collect();
+        if !invalid.is_empty() {
+            // Only degraded, because a restart wouldn't help, and would close the connections that still work.
+            checks.push(self.check("certificate", || (Condition::Degraded, invalid.join(". "))));
         }
         let jump = || self.local.clock.jump().map(duramen_replication::time::describe_jump);
         if let Some(detail) = self.cluster.clock_disagreement().or_else(jump) {

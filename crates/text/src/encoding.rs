@@ -1,7 +1,10 @@
 //! Byte order marks, and the decoding of small text files and request bodies in UTF-8 or UTF-16.
 
-use std::io;
+use std::io::{self, Read as _};
 use std::path::Path;
+
+/// The size limit of settings, tokens, keys and certificates. A system's whole CA bundle is far smaller.
+const MAX_SMALL_FILE_BYTES: u64 = 8 << 20;
 
 /// The encoding that a byte order mark announces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,6 +50,27 @@ impl ByteOrder {
 /// error that says what to do. A file without a byte order mark is always treated as UTF-8.
 pub fn read(path: &Path) -> io::Result<String> {
     decode(std::fs::read(path)?).map_err(|what| io::Error::new(io::ErrorKind::InvalidData, what))
+}
+
+/// Like [`read`], but rejects a file that is too large to hold settings or credentials.
+pub fn read_small(path: &Path) -> io::Result<String> {
+    decode(read_small_bytes(path)?).map_err(|what| io::Error::new(io::ErrorKind::InvalidData, what))
+}
+
+/// Like [`read_small`], but doesn't decode the file.
+pub fn read_small_bytes(path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    // The file may be a pipe or a device, whose size is not known in advance.
+    let mut file = std::fs::File::open(path)?.take(MAX_SMALL_FILE_BYTES + 1);
+    file.read_to_end(&mut bytes)?;
+    if file.limit() == 0 {
+        let what = format!(
+            "the file is larger than {} MiB; check that this is the right file",
+            MAX_SMALL_FILE_BYTES >> 20
+        );
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, what));
+    }
+    Ok(bytes)
 }
 
 /// Decodes UTF-16 whose byte order mark has been removed. `unit` converts two bytes to a code unit. Returns `None` for invalid UTF-16.

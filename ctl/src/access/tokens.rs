@@ -167,7 +167,7 @@ fn load_or_store_secret(file: &Path, new: Secret) -> io::Result<Secret> {
     match std::fs::File::options().write(true).create_new(true).mode(0o600).open(file) {
         Ok(mut file) => writeln!(file, "{}", new.expose()).and_then(|()| file.sync_all()).map(|()| new),
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-            Secret::parse(&duramen_client::text::read(file)?).map_err(io::Error::other)
+            Secret::parse(&duramen_client::text::read_small(file)?).map_err(io::Error::other)
         }
         Err(error) => Err(error),
     }

@@ -56,7 +56,7 @@ impl ContextFile {
             let what = format!("can't load the contexts from {}: {reason}", path.display());
             CommandError::usage(what, "fix or delete that file")
         };
-        let text = duramen_client::text::read(path).map_err(|error| invalid(error.to_string()))?;
+        let text = duramen_client::text::read_small(path).map_err(|error| invalid(error.to_string()))?;
         // The parser's full message quotes the line, which could contain a secret.
         let saved: Contexts = toml::from_str(&text).map_err(|error| {
             let start = error.span().map_or(0, |span| span.start);

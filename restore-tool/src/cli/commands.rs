@@ -285,7 +285,7 @@ fn optional_target(args: &TargetArgs, now: HybridTime) -> Result<Option<Target>>
     }
     if let Some(text) = &args.target_position {
         let read = text.strip_prefix('@').map(|file| {
-            duramen_text::encoding::read(Path::new(file)).map_err(|error| {
+            duramen_text::encoding::read_small(Path::new(file)).map_err(|error| {
                 CommandError::usage(format!("--target-position: cannot read {file}: {error}"))
             })
         });
