@@ -80,7 +80,8 @@ pub enum Error {
         counted(.attempts, "attempt")
     )]
     Unavailable { at: At, attempts: u32, reason: String },
-    #[error("{at}: the object store rejected the request: {reason}{}", rejected_hint(.reason))]
+    /// The store rejected the request, or its TLS certificate is not trusted.
+    #[error("{at}: {}", rejection(.reason))]
     Refused { at: At, reason: String },
     #[error(
         "{at}: the object store does not support this request: {reason}; an archive needs create-only PUT (`If-None-Match: *`), which \
@@ -277,6 +278,16 @@ fn denied_hint(operation: Operation, reason: &str) -> &'static str {
     } else {
         permission_hint(operation)
     }
+}
+
+/// The start of the reason in an [`Error::Refused`] for a failed TLS handshake. The enum is released, so it can't get a new variant.
+pub(crate) const UNTRUSTED_CERTIFICATE: &str = "the object store's TLS certificate is not trusted";
+
+fn rejection(reason: &str) -> String {
+    if reason.starts_with(UNTRUSTED_CERTIFICATE) {
+        return reason.to_owned();
+    }
+    format!("the object store rejected the request: {reason}{}", rejected_hint(reason))
 }
 
 /// Returns the hint to append to the message of a rejected request, or an empty string.

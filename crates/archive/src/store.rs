@@ -8,9 +8,11 @@
 
 mod check;
 mod classify;
+mod connector;
 mod counters;
 mod credentials;
 mod directory;
+mod environment;
 mod location;
 mod open;
 mod options;
@@ -252,6 +254,16 @@ impl Store {
             .ok()
             .filter(|micros| *micros > 0)
             .map(duramen_types::HybridTime::from_micros))
+    }
+
+    /// Returns whether the bucket had versioning enabled when the object was written. Deleting such an object frees no space.
+    ///
+    /// Returns `None` for Google Cloud Storage, which gives every object a version.
+    pub async fn is_versioned(&self, key: &ObjectKey) -> Result<Option<bool>> {
+        if self.url().starts_with("gs:") {
+            return Ok(None);
+        }
+        Ok(Some(requests::head(self, key).await?.version.is_some_and(|version| version != "null")))
     }
 
     /// Lists the objects in `folder` whose paths sort after `after`, in path order.

@@ -5,9 +5,11 @@ use std::io::ErrorKind;
 
 use object_store::Error as StoreError;
 use object_store::client::{HttpError, HttpErrorKind};
+use rustls::CertificateError;
 
 use super::credentials::{NoCredentials, causes};
 use super::response::{ErrorClass, ErrorResponse};
+use crate::error::UNTRUSTED_CERTIFICATE;
 use crate::{At, Error, Operation};
 
 /// Converts an `object_store` error. `attempts` is set to 1 here, and corrected after the last attempt has failed.
@@ -74,6 +76,13 @@ fn classify_by_causes(at: At, error: &StoreError, response: ErrorResponse) -> Er
             };
         }
         if let Some(http) = found.downcast_ref::<HttpError>() {
+            if let Some(rustls::Error::InvalidCertificate(problem)) = tls_error(http) {
+                let reason =
+                    format!("{UNTRUSTED_CERTIFICATE} ({problem}); {}", certificate_hint(&at, problem));
+                return Error::Refused { at, reason };
+            }
+            // hyper-util keeps this error's type private.
+            let reason = reason.replace("tunnel error", "the proxy in HTTPS_PROXY or ALL_PROXY did not open a tunnel (check its address and password, and NO_PROXY)");
             return match http.kind() {
                 HttpErrorKind::Decode => Error::Refused { at, reason },
                 _ => Error::Unavailable { at, attempts: 1, reason },
@@ -99,5 +108,33 @@ fn classify_by_causes(at: At, error: &StoreError, response: ErrorResponse) -> Er
         Some(501) => Error::Unsupported { at, reason },
         Some(408 | 409 | 500..=599) => Error::Unavailable { at, attempts: 1, reason },
         _ => Error::Refused { at, reason },
+    }
+}
+
+/// Finds a TLS error among the causes of `error`.
+fn tls_error<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a rustls::Error> {
+    match error.downcast_ref::<std::io::Error>() {
+        // The `source` of an I/O error skips the error that it wraps.
+        Some(io) => tls_error(io.get_ref()?),
+        None => error.downcast_ref().or_else(|| tls_error(error.source()?)),
+    }
+}
+
+fn certificate_hint(at: &At, problem: &CertificateError) -> &'static str {
+    use CertificateError as Problem;
+    match problem {
+        Problem::Expired
+        | Problem::ExpiredContext { .. }
+        | Problem::NotValidYet
+        | Problem::NotValidYetContext { .. } => "renew the certificate, or correct this machine's clock",
+        Problem::NotValidForName | Problem::NotValidForNameContext { .. } => {
+            "use an endpoint whose host is among the certificate's subject alternative names"
+        }
+        _ if at.url.starts_with("s3:") => {
+            "set AWS_CA_BUNDLE to a PEM file with its CA, or with the certificate itself if it is self-signed"
+        }
+        _ => {
+            "set SSL_CERT_FILE to a PEM file with its CA, or with the certificate itself if it is self-signed"
+        }
     }
 }

@@ -82,8 +82,8 @@ impl CredentialChain {
         let mut found = false;
         if let Some(provider) = (self.build_provider)().await
             && let Ok(fresh) = provider.provide_credentials().await
+            && let Ok(fresh) = CachedCredential::of(&fresh)
         {
-            let fresh = CachedCredential::of(&fresh);
             found = state.cached.as_ref().is_none_or(|before| !before.is_same(&fresh));
             if found {
                 tracing::info!("the object store rejected the credentials; switching to newly loaded ones");
@@ -102,19 +102,31 @@ impl fmt::Debug for CredentialChain {
 }
 
 impl CachedCredential {
-    fn of(fresh: &Credentials) -> Self {
+    /// Removes line breaks around the values, and rejects a value that can't be sent in a header.
+    fn of(fresh: &Credentials) -> Result<Self, NoCredentials> {
+        let cleaned = |value: &str, what: &str| {
+            let value = value.trim_matches(['\r', '\n']);
+            if value.contains(char::is_control) {
+                let reason = format!("{what} contains a line break or another control character");
+                return Err(NoCredentials { reason, is_transient: false });
+            }
+            Ok(value.to_owned())
+        };
         let credential = Arc::new(AwsCredential {
-            key_id: fresh.access_key_id().to_owned(),
-            secret_key: fresh.secret_access_key().to_owned(),
-            token: fresh.session_token().map(str::to_owned),
+            key_id: cleaned(fresh.access_key_id(), "the access key (AWS_ACCESS_KEY_ID)")?,
+            secret_key: cleaned(fresh.secret_access_key(), "the secret key (AWS_SECRET_ACCESS_KEY)")?,
+            token: fresh
+                .session_token()
+                .map(|token| cleaned(token, "the session token (AWS_SESSION_TOKEN)"))
+                .transpose()?,
         });
-        match fresh.expiry().and_then(|at| at.duration_since(UNIX_EPOCH).ok()) {
+        Ok(match fresh.expiry().and_then(|at| at.duration_since(UNIX_EPOCH).ok()) {
             Some(since_1970) => {
                 let expires_at = HybridTime::ZERO.after(since_1970);
                 Self { credential, refresh_at: expires_at.before(REFRESH_MARGIN), expires_at }
             }
             None => Self { credential, refresh_at: HybridTime::MAX, expires_at: HybridTime::MAX },
-        }
+        })
     }
 
     fn is_same(&self, other: &Self) -> bool {
@@ -138,11 +150,11 @@ impl CredentialProvider for CredentialChain {
         {
             return Ok(Arc::clone(&found.credential));
         }
-        let asked = provider.provide_credentials().await;
+        let asked =
+            provider.provide_credentials().await.map_err(|error| NoCredentials::from_provider_error(&error));
         let now = self.clock.now();
-        let error = match asked {
-            Ok(fresh) => {
-                let mut fresh = CachedCredential::of(&fresh);
+        let error = match asked.and_then(|fresh| CachedCredential::of(&fresh)) {
+            Ok(mut fresh) => {
                 // If instance metadata is unreachable, its provider returns the old credentials. Back off, so that not every request waits
                 // for it.
                 if now < fresh.expires_at && cached.as_ref().is_some_and(|before| before.is_same(&fresh)) {
@@ -151,7 +163,7 @@ impl CredentialProvider for CredentialChain {
                 }
                 return Ok(Arc::clone(&cached.insert(fresh).credential));
             }
-            Err(error) => NoCredentials::from_provider_error(&error),
+            Err(error) => error,
         };
         match cached.as_mut() {
             // The provider may be down only briefly, and the cached credentials are still valid.

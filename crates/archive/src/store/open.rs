@@ -18,10 +18,12 @@ use object_store::path::Path;
 use object_store::{BackoffConfig, ClientOptions, ObjectStore, RetryConfig};
 use url::Url;
 
+use super::connector::Connector;
 use super::credentials::{CredentialChain, ProviderFactory, causes};
 use super::directory::Directory;
+use super::environment::trim_settings;
 use super::options::{Checksum, Scheme, StoreOptions, StoreUrl, is_loopback_url, with_bucket};
-use super::tls;
+use super::tls::{self, CaBundle};
 use crate::{Error, Result};
 
 /// An opened object store, and the archive's prefix in it.
@@ -60,26 +62,67 @@ pub(super) fn open<'a>(
                 objects
             }
             Scheme::Gcs => Arc::new(
-                GoogleCloudStorageBuilder::from_env()
-                    .with_bucket_name(&location.bucket)
-                    .with_client_options(client_options(location))
-                    .with_retry(no_retries())
-                    .build()
-                    .map_err(|error| config_error(location, &error))?,
+                trim_settings(
+                    GoogleCloudStorageBuilder::from_env(),
+                    "GOOGLE_",
+                    GoogleCloudStorageBuilder::with_config,
+                )
+                .with_http_connector(connector(location, &CaBundle::default(), None)?)
+                .with_bucket_name(&location.bucket)
+                .with_client_options(client_options(location))
+                .with_retry(no_retries())
+                .build()
+                .map_err(|error| config_error(location, &error))?,
             ),
             Scheme::Azure => Arc::new(
-                MicrosoftAzureBuilder::from_env()
-                    .with_container_name(&location.bucket)
-                    .with_client_options(
-                        client_options(location).with_allow_http(location.options.allow_http),
-                    )
-                    .with_retry(no_retries())
-                    .build()
-                    .map_err(|error| config_error(location, &error))?,
+                trim_settings(
+                    MicrosoftAzureBuilder::from_env(),
+                    "AZURE_",
+                    MicrosoftAzureBuilder::with_config,
+                )
+                .with_http_connector(connector(location, &CaBundle::default(), None)?)
+                .with_container_name(&location.bucket)
+                .with_client_options(client_options(location).with_allow_http(location.options.allow_http))
+                .with_retry(no_retries())
+                .build()
+                .map_err(|error| config_error(location, &error))?,
             ),
         };
         Ok(OpenedStore { objects, prefix, credentials })
     })
+}
+
+fn connector(location: &StoreUrl, bundle: &CaBundle, endpoint: Option<&Url>) -> Result<Connector> {
+    Ok(Connector::new(bundle.client_config().map_err(|error| config_error(location, &error))?, endpoint))
+}
+
+/// A setting that `object_store` would panic on. The endpoint is not quoted, because it may contain a password.
+#[derive(Debug, thiserror::Error)]
+enum InvalidSetting {
+    #[error(
+        "the region {0:?} contains invalid characters; correct `region`, AWS_REGION, AWS_DEFAULT_REGION or the AWS profile"
+    )]
+    Region(String),
+    #[error(
+        "the endpoint is not an https:// or http:// URL; correct `endpoint`, AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL or the AWS profile"
+    )]
+    Endpoint,
+}
+
+/// Checks the region, and returns the parsed endpoint.
+fn check_address(region: &str, endpoint: Option<&str>) -> Result<Option<Url>, InvalidSetting> {
+    // Without an endpoint, the region becomes part of the host name.
+    let is_valid =
+        |c: char| c.is_ascii_alphanumeric() || "-._".contains(c) || (endpoint.is_some() && !c.is_control());
+    if !region.chars().all(is_valid) {
+        return Err(InvalidSetting::Region(region.to_owned()));
+    }
+    let parse = |text: &str| {
+        // `Url` ignores line breaks, but requests are built from the original text.
+        let url = Url::parse(text).ok().filter(|_| text.parse::<http::Uri>().is_ok());
+        url.filter(|url| matches!(url.scheme(), "http" | "https")).ok_or(InvalidSetting::Endpoint)
+    };
+    endpoint.map(parse).transpose()
 }
 
 fn config_error(location: &StoreUrl, error: &dyn std::error::Error) -> Error {
@@ -105,8 +148,8 @@ fn advice(scheme: Scheme, problem: &str) -> Option<&'static str> {
 }
 
 /// Loads the region, endpoint and credential provider from the current environment and profile files.
-async fn environment(options: &StoreOptions) -> SdkConfig {
-    let mut loader = tls::for_aws(aws_config::defaults(BehaviorVersion::v2026_01_12()));
+async fn environment(options: &StoreOptions, bundle: &CaBundle) -> SdkConfig {
+    let mut loader = bundle.configure(aws_config::defaults(BehaviorVersion::v2026_01_12()));
     // The environment comes first in both the region chain and the credential chain. If it has a value, skip building the other providers,
     // whose HTTPS clients would add two megabytes to an idle node.
     let region = match &options.region {
@@ -114,7 +157,7 @@ async fn environment(options: &StoreOptions) -> SdkConfig {
         None => EnvironmentVariableRegionProvider::new().region().await,
     };
     if let Some(region) = region {
-        loader = loader.region(region);
+        loader = loader.region(Region::new(region.as_ref().trim().to_owned()));
     }
     let keys = EnvironmentVariableCredentialsProvider::new();
     if options.anonymous {
@@ -130,11 +173,14 @@ async fn s3(
     clock: &Arc<dyn Clock>,
 ) -> Result<(Arc<dyn ObjectStore>, Option<Arc<CredentialChain>>)> {
     let options = &location.options;
-    let environment = environment(options).await;
+    let bundle = CaBundle::for_aws().await.map_err(|error| config_error(location, &error))?;
+    let environment = environment(options, &bundle).await;
     let endpoint = options.endpoint.clone().or_else(|| configured_endpoint(&environment));
-    let local =
-        endpoint.as_deref().and_then(|url| Url::parse(url).ok()).is_some_and(|url| is_loopback_url(&url));
+    let endpoint = endpoint.map(|endpoint| endpoint.trim().to_owned());
     let region = environment.region().map_or("us-east-1", Region::as_ref);
+    let endpoint_url =
+        check_address(region, endpoint.as_deref()).map_err(|error| config_error(location, &error))?;
+    let local = endpoint_url.as_ref().is_some_and(is_loopback_url);
     let path_style = options.path_style.unwrap_or(endpoint.is_some());
     // `object_store` assumes one domain for all regions, but the Chinese regions use a different domain.
     let endpoint = endpoint
@@ -142,6 +188,7 @@ async fn s3(
     let mut builder = AmazonS3Builder::new()
         .with_bucket_name(&location.bucket)
         .with_region(region)
+        .with_http_connector(connector(location, &bundle, endpoint_url.as_ref())?)
         .with_virtual_hosted_style_request(!path_style)
         .with_skip_signature(options.anonymous)
         // One request per object reports a denied delete directly. A bulk request would hide it in the response body.
@@ -167,8 +214,8 @@ async fn s3(
     let chain = environment.credentials_provider().filter(|_| !options.anonymous).map(|provider| {
         let options = options.clone();
         let build_provider: ProviderFactory = Box::new(move || {
-            let options = options.clone();
-            Box::pin(async move { self::environment(&options).await.credentials_provider() })
+            let (options, bundle) = (options.clone(), bundle.clone());
+            Box::pin(async move { self::environment(&options, &bundle).await.credentials_provider() })
         });
         Arc::new(CredentialChain::new(provider, build_provider, Arc::clone(clock)))
     });
@@ -186,10 +233,9 @@ fn configured_endpoint(environment: &SdkConfig) -> Option<String> {
     of_s3.or_else(|| environment.endpoint_url().map(str::to_owned))
 }
 
-/// Disables the client's request timeout. [`super::Store`] sets each deadline, because it knows the size of the request.
 fn client_options(location: &StoreUrl) -> ClientOptions {
     let connect = location.options.request_timeout.min(Duration::from_secs(5));
-    ClientOptions::new().with_timeout_disabled().with_connect_timeout(connect)
+    ClientOptions::new().with_connect_timeout(connect)
 }
 
 /// Disables the library's retries. [`super::Store`] retries for every kind of store, and two nested loops would multiply the attempts.

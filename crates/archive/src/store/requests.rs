@@ -245,7 +245,13 @@ async fn create_once(store: &Store, at: &At, path: &Path, object: &PutPayload) -
     if !matches!(error, Error::Exists(_) | Error::Unavailable { .. }) {
         return Err(error);
     }
-    match compare_existing(store, at, path, object).await {
+    let mut existing = compare_existing(store, at, path, object).await;
+    // Some stores reset the connection after they reject a create. Repeating the create would only provoke another reset.
+    if matches!((&error, &existing), (Error::Exists(_), Err(Error::Unavailable { .. }))) {
+        store.inner.requests.record_retry(at.operation);
+        existing = compare_existing(store, at, path, object).await;
+    }
+    match existing {
         Ok(ExistingObject::Identical) => Ok(()),
         Ok(ExistingObject::Different) => Err(Error::Exists(at.clone())),
         Ok(ExistingObject::Truncated) => {

@@ -4,6 +4,8 @@ use std::path::Path;
 
 use aws_credential_types::provider::error::CredentialsError;
 
+use crate::store::environment::with_line_break;
+
 /// A failure of the credential chain. Error classification finds it again by downcasting.
 #[derive(Debug, thiserror::Error)]
 #[error("{reason}")]
@@ -20,7 +22,11 @@ const TRANSIENT_MARKERS: [&str; 5] =
 
 impl NoCredentials {
     pub(super) fn from_provider_error(error: &CredentialsError) -> Self {
-        let message = in_one_line(&causes(error));
+        let mut message = in_one_line(&causes(error));
+        // `aws-config` reads these variables itself, so they can't be trimmed.
+        for (name, _) in with_line_break("AWS_") {
+            message.push_str(&format!("; note that {name} ends with a line break"));
+        }
         match error {
             // This message already lists the sources that were tried.
             CredentialsError::CredentialsNotLoaded(_) => {
