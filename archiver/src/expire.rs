@@ -7,6 +7,7 @@ use duramen_text::when;
 use duramen_tiering::expiry::{Error, Options, expire};
 
 use crate::cli::Expire;
+use crate::versioning;
 
 pub async fn run(store: &Store, arguments: &Expire, json: bool) -> anyhow::Result<()> {
     let options = Options {
@@ -19,8 +20,15 @@ pub async fn run(store: &Store, arguments: &Expire, json: bool) -> anyhow::Resul
         confirm(store, &options).await?;
     }
     let report = expire(store, &options).await?;
+    let versioned = versioning::is_enabled(store).await;
+    if json {
+        let mut document = serde_json::to_value(&report)?;
+        document["versioned"] = versioned.into();
+        return crate::print_line(&document.to_string());
+    }
+    let note = versioning::note(versioned).map(|note| format!("\n{note}")).unwrap_or_default();
     let end = if report.dry_run { "\nnothing was changed (dry run); add --delete to apply" } else { "" };
-    crate::print_line(&if json { serde_json::to_string(&report)? } else { format!("{report}{end}") })
+    crate::print_line(&format!("{report}{note}{end}"))
 }
 
 async fn confirm(store: &Store, options: &Options<'_>) -> anyhow::Result<()> {

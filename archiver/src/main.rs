@@ -3,6 +3,7 @@
 mod cli;
 mod expire;
 mod run;
+mod versioning;
 
 use std::io::IsTerminal as _;
 use std::process::ExitCode;
@@ -90,11 +91,12 @@ async fn orphans(store: &Store, branch: &BranchName, delete: bool, json: bool) -
             return Err(error.into());
         }
     }
+    let versioned = versioning::is_enabled(store).await;
     for shard in view.shard_ids() {
         let found = collect_orphans(&view, shard, !delete).await?;
         if json {
             let report = serde_json::json!({
-                "shard": shard, "deleted": delete, "bytes": found.bytes, "keys": found.keys,
+                "shard": shard, "deleted": delete, "bytes": found.bytes, "keys": found.keys, "versioned": versioned,
             });
             print_line(&report.to_string())?;
         } else {
@@ -106,7 +108,7 @@ async fn orphans(store: &Store, branch: &BranchName, delete: bool, json: bool) -
             }
         }
     }
-    Ok(())
+    versioning::note(versioned).filter(|_| !json).map_or(Ok(()), |note| print_line(&note))
 }
 
 /// Prints a line to stdout. A broken pipe is not an error, because it means that the reader needs no more output.
