@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use duramen_archive::{BranchView, EntryRow, Expired, ShardView, StoreSource, ViewRow};
+use duramen_archive::{BranchView, EntryRow, Expired, History, ShardView, StoreSource, ViewRow};
 use duramen_state::ShardState;
-use duramen_types::{HybridTime, Index};
+use duramen_types::{HybridTime, Index, Offset};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use serde::Serialize;
 
@@ -15,6 +15,9 @@ use crate::{Plan, Result, plan};
 const SHARD_CONCURRENCY: usize = 8;
 /// The limit on segments that a listing replays after a shard's snapshot. A busy node has hundreds.
 const MAX_REPLAYED_SEGMENTS: usize = 32;
+/// How many of a shard's trimmed streams are measured, largest first, and over how many segments each.
+const MAX_MEASURED_STREAMS: usize = 4;
+const MAX_MEASURED_SEGMENTS: usize = 8;
 /// The number of segments after which counting of later changes stops.
 const MAX_COUNTED_SEGMENTS: u64 = 10_000;
 
@@ -24,20 +27,33 @@ pub struct Content {
     pub streams: u64,
     /// The number of records, excluding trimmed ones.
     pub records: u64,
-    /// The bytes ever appended to these streams, including trimmed records.
+    /// The size of those records. For a trimmed stream that would take long to measure, it is estimated from the average record size.
     pub bytes: u64,
     /// The time at which the totals apply, if it is earlier than the end of the history.
     pub as_of: Option<HybridTime>,
 }
 
 impl Content {
-    fn of(state: &ShardState) -> Self {
-        state.streams().fold(Self::default(), |sum, (_, stream)| Self {
-            streams: sum.streams.saturating_add(1),
-            records: sum.records.saturating_add(stream.next.since(stream.trimmed)),
-            bytes: sum.bytes.saturating_add(stream.appended_bytes),
-            as_of: None,
-        })
+    async fn of(state: &ShardState, history: &History, rows: &ShardView) -> Self {
+        let (mut content, mut trimmed) = (Self::default(), Vec::new());
+        for (id, stream) in state.streams() {
+            let records = stream.next.since(stream.trimmed);
+            let estimate = u128::from(stream.appended_bytes) * u128::from(records)
+                / u128::from(stream.next.get().max(1));
+            let bytes = u64::try_from(estimate).unwrap_or(u64::MAX);
+            content = content.plus(Self { streams: 1, records, bytes, as_of: None });
+            if stream.trimmed > Offset::ZERO && records > 0 {
+                trimmed.push((stream.appended_bytes, id, stream.trimmed..stream.next, bytes));
+            }
+        }
+        trimmed.sort_by_key(|(appended, ..)| *appended);
+        for (_, id, range, estimate) in trimmed.into_iter().rev().take(MAX_MEASURED_STREAMS) {
+            // An unreadable segment leaves the estimate in place. Plans and verification report such segments.
+            if let Ok(Some(bytes)) = history.bytes_in(rows, id, range, MAX_MEASURED_SEGMENTS).await {
+                content.bytes = content.bytes.saturating_sub(estimate).saturating_add(bytes);
+            }
+        }
+        content
     }
 
     fn plus(self, other: Self) -> Self {
@@ -56,7 +72,8 @@ impl Content {
 pub async fn content(view: &BranchView, plan: &Plan) -> Result<Content> {
     let shards = stream::iter(&plan.shards).map(async |planned| {
         let rows = view.readable(planned.shard).await?;
-        Ok(Content::of(&plan::history(view).state_at(&rows, planned.cut.end).await?))
+        let history = plan::history(view);
+        Ok(Content::of(&history.state_at(&rows, planned.cut.end).await?, &history, &rows).await)
     });
     shards
         .buffered(SHARD_CONCURRENCY)
@@ -71,10 +88,10 @@ pub(crate) async fn at_end(view: &BranchView) -> Result<Content> {
         let (history, end) = (plan::history(view), rows.tip().end);
         let mut state = history.nearest_state(&rows, end).await?;
         if state.end() > Index::ZERO && exceeds_replay_limit(&rows, state.end()).await? {
-            return Ok(Content { as_of: Some(state.time()), ..Content::of(&state) });
+            return Ok(Content { as_of: Some(state.time()), ..Content::of(&state, &history, &rows).await });
         }
         history.advance(&rows, &mut state, end).await?;
-        Ok(Content::of(&state))
+        Ok(Content::of(&state, &history, &rows).await)
     });
     shards
         .buffered(SHARD_CONCURRENCY)

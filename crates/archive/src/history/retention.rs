@@ -141,6 +141,33 @@ impl History {
         Ok(at)
     }
 
+    /// Returns the size of the stream's records in `range`, or `None` if they are spread over more than `max_segments` segments.
+    ///
+    /// A batch that is partly in the range counts in proportion. Reads entry tables, but no batches. `range` must not be trimmed.
+    pub async fn bytes_in(
+        &self,
+        view: &ShardView,
+        stream: StreamId,
+        range: Range<Offset>,
+        max_segments: usize,
+    ) -> Result<Option<u64>> {
+        let mut cursor = view.cursor(self.position_of(view, stream, range.start).await?, Some(stream));
+        let mut bytes = 0_u64;
+        for _ in 0..max_segments {
+            let Some(row) = cursor.next().await? else { break };
+            for extent in self.batch_extents(view, &row, stream).await? {
+                let records = extent.end.min(range.end).since(extent.base.max(range.start));
+                bytes = bytes.saturating_add(
+                    extent.bytes.saturating_mul(records) / extent.end.since(extent.base).max(1),
+                );
+                if extent.end >= range.end {
+                    return Ok(Some(bytes));
+                }
+            }
+        }
+        Ok(None)
+    }
+
     /// Returns the extents of the stream's batches in one segment, in order.
     async fn batch_extents(
         &self,
