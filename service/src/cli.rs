@@ -196,10 +196,15 @@ fn serve(args: &ServeArgs) -> ExitCode {
                 unread.instead().map_or_else(String::new, |instead| format!("; did you mean {instead}?"));
             eprintln!("warning: {} is not a setting and is ignored{instead}", unread.name);
         }
+        loaded.warnings().iter().for_each(|warning| eprintln!("warning: {warning}"));
         let config = &loaded.config;
         for loaded in [Certificate::of_listeners(&config.listen), Certificate::of_peers(&config.peers)] {
             // Only a warning, because the files may be meant for another machine or user.
-            loaded.err().iter().for_each(|reason| eprintln!("warning: {reason}"));
+            let warnings = match loaded {
+                Ok(certificate) => certificate.map(|certificate| certificate.warnings()).unwrap_or_default(),
+                Err(reason) => vec![reason],
+            };
+            warnings.iter().for_each(|reason| eprintln!("warning: {reason}"));
         }
         return print(loaded.show().as_bytes());
     }
@@ -276,7 +281,7 @@ fn layers(
         Some(path) => Some(path.as_path()),
         None => Some(Path::new(DEFAULT_CONFIG_FILE)).filter(|path| path.exists()),
     };
-    let file = match file.map(|path| (path, duramen_text::encoding::read(path))) {
+    let file = match file.map(|path| (path, duramen_text::encoding::read_small(path))) {
         None => None,
         Some((path, Ok(text))) => Some((path.to_owned(), text)),
         Some((path, Err(error))) => {
@@ -364,6 +369,7 @@ async fn run_node(
         );
     }
     warn_about_ignored_variables(&loaded);
+    loaded.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
     let mut terminate = signal(SignalKind::terminate()).context("cannot install the SIGTERM handler")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("cannot install the SIGINT handler")?;
     let mut hang_up = signal(SignalKind::hangup()).context("cannot install the SIGHUP handler")?;
@@ -372,6 +378,7 @@ async fn run_node(
     let startup = StartupStatus::default();
     let node = tokio::select! {
         node = Node::start_with_status(&config, &startup) => node?,
+        never = service_manager::report_startup(&startup) => match never {},
         Err(error) = listeners.report_startup(&config, &startup) => return Err(error).context("the admin port failed"),
         _ = terminate.recv() => return Ok(ExitReason::Stopped),
         _ = interrupt.recv() => return Ok(ExitReason::Stopped),

@@ -37,6 +37,7 @@ impl Reloader {
                 return false;
             }
         };
+        newer.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
         let differing = self.running.differences(&newer);
         let (changed, waiting): (Vec<_>, Vec<_>) =
             differing.into_iter().partition(|key| RELOADABLE.iter().any(|start| key.starts_with(start)));

@@ -2,15 +2,26 @@
 //!
 //! The functions do nothing if no service manager started the process, that is, if `NOTIFY_SOCKET` is not set.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use sd_notify::NotifyState;
 
-use crate::Node;
 use crate::status::{Check, Condition};
+use crate::{Node, StartupStatus};
 
 /// How many keep-alive notifications are sent per watchdog timeout.
 const KEEPALIVES_PER_TIMEOUT: u32 = 3;
+
+/// Keeps the service's status text up to date with what a starting node is waiting for.
+pub(crate) async fn report_startup(startup: &StartupStatus) -> Infallible {
+    let mut reported = String::new();
+    loop {
+        reported = startup.next_reason(&reported).await;
+        // The protocol has one assignment per line.
+        notify(&[NotifyState::Status(&reported.replace('\n', " "))]);
+    }
+}
 
 /// Reports that the node is accepting requests.
 pub fn ready() {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use duramen_types::access::redacted_archive;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
@@ -86,9 +87,15 @@ pub struct Loaded {
     /// Environment variables that look like settings but are ignored, sorted by name.
     pub unread: Vec<Unread>,
     sources: BTreeMap<String, Source>,
+    warnings: Vec<Problem>,
 }
 
 impl Loaded {
+    /// Settings that are valid, but probably not what the operator intended.
+    pub fn warnings(&self) -> &[Problem] {
+        &self.warnings
+    }
+
     /// Where the setting's value came from.
     pub fn source(&self, key: &str) -> &Source {
         self.sources.get(key).unwrap_or(&Source::Default)
@@ -96,7 +103,12 @@ impl Loaded {
 
     /// Merges the layers and validates the result. Reports the errors of all layers at once.
     pub fn from_layers(layers: &Layers) -> Result<Self, Problems> {
-        let mut loader = Loader { config: Config::default(), sources: BTreeMap::new(), problems: Vec::new() };
+        let mut loader = Loader {
+            config: Config::default(),
+            sources: BTreeMap::new(),
+            problems: Vec::new(),
+            warnings: Vec::new(),
+        };
         if let Some((path, text)) = &layers.file {
             loader.file(path, text);
         }
@@ -107,7 +119,7 @@ impl Loaded {
         // Apply the aliases first, so that the full `DURAMEN_SECTION__KEY` name takes precedence.
         for (name, value) in short.into_iter().chain(long) {
             match key_of_variable(name) {
-                Some(key) => loader.set(Source::Environment(name.clone()), &key, value),
+                Some(key) => loader.variable(name, &key, value),
                 None => loader.report_missing_underscore(name),
             }
         }
@@ -140,6 +152,7 @@ struct Loader {
     config: Config,
     sources: BTreeMap<String, Source>,
     problems: Vec<Problem>,
+    warnings: Vec<Problem>,
 }
 
 impl Loader {
@@ -159,6 +172,30 @@ impl Loader {
             let message = format!("unknown variable; use {meant}, with two underscores");
             self.report(Source::Environment(name.to_owned()), key, message);
         }
+    }
+
+    /// Sets a setting from an environment variable, without the line break that `echo` or a file from Windows leaves at its end.
+    fn variable(&mut self, name: &str, key: &str, value: &str) {
+        let at = Source::Environment(name.to_owned());
+        let mut warn = |message| self.warnings.push(Problem { at: at.clone(), key: key.to_owned(), message });
+        let mut text = value.trim_end_matches(['\r', '\n']);
+        // Earlier releases kept the line break, so a node's records may be in a directory of that name.
+        if text != value && Path::new(value).exists() {
+            warn(format!(
+                "using the existing path {value:?}, whose name ends with a line break; stop the node and rename it"
+            ));
+            text = value;
+        }
+        if key == "archive.url"
+            && let (Some(before), Some(source)) = (&self.config.archive.url, self.sources.get(key))
+            && archive_location(before) != archive_location(text)
+        {
+            let (before, after) = (redacted_archive(before), redacted_archive(text));
+            warn(format!(
+                "{after:?} overrides {before:?} from {source}; set the archive URL in only one place"
+            ));
+        }
+        self.set(at, key, text);
     }
 
     /// Sets a setting from its text form.
@@ -259,11 +296,22 @@ impl Loader {
             self.report(at, key, message);
         }
         if self.problems.is_empty() {
-            return Ok(Loaded { config: self.config, unread: Vec::new(), sources: self.sources });
+            return Ok(Loaded {
+                config: self.config,
+                unread: Vec::new(),
+                sources: self.sources,
+                warnings: self.warnings,
+            });
         }
         self.problems.sort();
         Err(Problems(self.problems))
     }
+}
+
+/// An archive URL without its connection parameters, which the configuration file has separate settings for.
+fn archive_location(url: &str) -> String {
+    let url = duramen_archive::without_secrets(url);
+    url.split('?').next().unwrap_or_default().trim_end_matches('/').to_owned()
 }
 
 /// The 1-based lines that a syntax error on line `broken` invalidates: that line and, if it is a section header, the rest of its section.

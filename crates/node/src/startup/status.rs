@@ -18,6 +18,16 @@ impl StartupStatus {
         let _ = self.0.subscribe().wait_for(Option::is_some).await;
     }
 
+    /// Waits until there is a reason other than `previous`, and returns it.
+    pub async fn next_reason(&self, previous: &str) -> String {
+        let _ = self
+            .0
+            .subscribe()
+            .wait_for(|reason| reason.as_deref().is_some_and(|reason| reason != previous))
+            .await;
+        self.reason().unwrap_or_default()
+    }
+
     /// Sets the reason; returns whether it is a new one.
     pub(super) fn report(&self, reason: &str) -> bool {
         self.0.send_replace(Some(reason.to_owned())).as_deref() != Some(reason)
