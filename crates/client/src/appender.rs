@@ -5,8 +5,10 @@
 //!    ▲ capacity in bytes                                  ◀─────────── responses, by request number
 //! ```
 //!
-//! The pipeline implements the retry rules and does no I/O. One task per appender moves the batches through these stages.
+//! The pipeline implements the retry rules and does no I/O. One task per appender moves the batches through these stages. Behind a proxy that
+//! limits the size of requests, it uses unary calls instead of a session.
 
+mod batch;
 mod buffer;
 mod pipeline;
 mod task;

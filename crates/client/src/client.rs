@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use backon::Retryable as _;
+use backon::BackoffBuilder as _;
 use duramen_proto::v1::log_client::LogClient;
-use duramen_proto::{ErrorCode, SEEN_HEADER, TIME_HEADER};
+use duramen_proto::{ErrorCode, SEEN_HEADER, THROTTLE_NOTICES_HEADER, TIME_HEADER};
 use duramen_types::{Clock, HybridTime, StreamName, SystemClock, TenantName};
+use parking_lot::{Mutex, MutexGuard};
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Request, Response, Status};
@@ -18,7 +19,10 @@ use crate::error::{Error, chain};
 use crate::leaders::Leaders;
 use crate::nodes::Nodes;
 use crate::producers::Producers;
+use crate::proxy::Proxy;
 use crate::retry::{self, Effect};
+use crate::throttling::Throttling;
+use crate::token::TokenSource;
 
 /// The HTTP/2 flow-control windows, which are large enough that a fast reader doesn't wait for window updates.
 const STREAM_WINDOW: u32 = 8 << 20;
@@ -34,9 +38,10 @@ pub struct ConnectOptions {
     /// a second, to accept a connection or respond to a ping.
     pub connect_timeout: Duration,
     /// How long a unary call, or an appender's oldest batch, waits for its response. The default is 30 s. After a timeout, the outcome is
-    /// unknown.
+    /// unknown. The time during which the node throttles an appender doesn't count.
     pub request_timeout: Duration,
     /// How long to keep retrying a call that is safe to retry, measured from its first attempt. The default is 60 s. Zero disables retries.
+    /// If a quota rejects the call, the time is measured from the last success of any of the client's calls.
     pub retry_for: Duration,
     /// The source of time.
     pub clock: Arc<dyn Clock>,
@@ -65,7 +70,9 @@ pub struct Client {
 #[derive(Debug)]
 struct Shared {
     endpoint: String,
-    authorization: Option<AsciiMetadataValue>,
+    token: TokenSource,
+    throttling: Throttling,
+    proxy: Mutex<Proxy>,
     connections: Arc<Connections>,
     leaders: Leaders,
     producers: Producers,
@@ -98,10 +105,6 @@ impl Client {
             url.split(',').map(|url| address(url.trim(), credentials)).collect::<Result<Vec<_>, _>>()?;
         let first = endpoint(urls.first().expect("split returns at least one item"), &options);
         let nodes = Nodes::new(first, &urls, credentials, options.connect_timeout)?;
-        let mut authorization = credentials
-            .token()
-            .and_then(|token| AsciiMetadataValue::try_from(format!("Bearer {}", token.expose())).ok());
-        authorization.iter_mut().for_each(|value| value.set_sensitive(true));
         let channel = nodes.connect().await.map_err(|error| Error::Unreachable {
             endpoint: url.to_owned(),
             reason: match std::error::Error::source(&error) {
@@ -113,7 +116,9 @@ impl Client {
         let connections = Connections::new(nodes, channel);
         let shared = Shared {
             endpoint: url.to_owned(),
-            authorization,
+            token: TokenSource::new(credentials),
+            throttling: Throttling::new(Arc::clone(&options.clock)),
+            proxy: Mutex::default(),
             connections,
             leaders,
             producers: Producers::default(),
@@ -149,6 +154,24 @@ impl Client {
     /// Advances [`seen`](Self::seen) to a hybrid time that was obtained elsewhere, such as from another process.
     pub fn note_seen(&self, time: HybridTime) {
         self.shared.seen.fetch_max(time.as_micros(), Ordering::AcqRel);
+    }
+
+    /// Whether one of the tenant's quotas has delayed a call of this client or its clones within the last few seconds. An application with
+    /// its own timeouts can use this to tell throttling from an outage.
+    pub fn is_throttled(&self) -> bool {
+        self.throttling().is_throttled()
+    }
+
+    pub(crate) fn throttling(&self) -> &Throttling {
+        &self.shared.throttling
+    }
+
+    pub(crate) fn token(&self) -> &TokenSource {
+        &self.shared.token
+    }
+
+    pub(crate) fn proxy(&self) -> MutexGuard<'_, Proxy> {
+        self.shared.proxy.lock()
     }
 
     pub(crate) fn options(&self) -> &ConnectOptions {
@@ -212,8 +235,8 @@ impl Client {
         if let Some(timeout) = timeout {
             request.set_timeout(timeout);
         }
-        if let Some(authorization) = &self.shared.authorization {
-            request.metadata_mut().insert("authorization", authorization.clone());
+        if let Some(authorization) = self.shared.token.header() {
+            request.metadata_mut().insert("authorization", authorization);
         }
         let seen = self.shared.seen.load(Ordering::Acquire);
         if seen > 0 {
@@ -222,7 +245,20 @@ impl Client {
         request
     }
 
+    /// Builds the request of a streaming call, which asks for throttle notices.
+    pub(crate) fn streaming_request<T>(&self, message: T) -> Request<T> {
+        let mut request = self.request(message, None);
+        request.metadata_mut().insert(THROTTLE_NOTICES_HEADER, AsciiMetadataValue::from_static("true"));
+        request
+    }
+
+    /// Processes the headers of a successful response.
     pub(crate) fn note_metadata(&self, metadata: &MetadataMap) {
+        self.proxy().note_response(metadata);
+        self.note_time(metadata);
+    }
+
+    fn note_time(&self, metadata: &MetadataMap) {
         let time = metadata.get(TIME_HEADER).and_then(|value| value.to_str().ok()?.parse().ok());
         if let Some(time) = time {
             self.note_seen(HybridTime::from_micros(time));
@@ -230,7 +266,7 @@ impl Client {
     }
 
     pub(crate) fn error(&self, call: &'static str, effect: Effect, status: &Status) -> Error {
-        self.note_metadata(status.metadata());
+        self.note_time(status.metadata());
         Error::from_status(call, effect, &self.shared.endpoint, status)
     }
 
@@ -262,29 +298,51 @@ impl Client {
         Req: Clone,
         Fut: Future<Output = Result<Response<Res>, Status>>,
     {
-        let options = self.options();
-        let started = self.clock().monotonic();
-        let attempt = || async {
-            let request = self.request(message.clone(), Some(options.request_timeout));
+        let (mut since, mut backoff) = (self.clock().monotonic(), retry::backoff(self.clock()).build());
+        loop {
             let (failovers, leader) = (self.failovers(), stream.and_then(|stream| self.leader_of(stream)));
-            let response = send(self.connections(leader).log(), request)
-                .await
-                .map_err(|status| self.error(name, effect, &status));
-            let response = response.inspect_err(|error| {
-                self.fail_over_from_leader_after(error, failovers, stream.zip(leader))
-            })?;
-            self.note_metadata(response.metadata());
-            Ok(response.into_inner())
+            let error = match self.attempt(leader, name, effect, message.clone(), &send).await {
+                Ok(response) => return Ok(response),
+                Err(error) => error,
+            };
+            self.fail_over_from_leader_after(&error, failovers, stream.zip(leader));
+            if !error.may_retry(effect)
+                || self.throttling().time_spent(&mut since, &error) >= self.options().retry_for
+            {
+                return Err(error);
+            }
+            tracing::debug!(call = name, %error, "retrying the call");
+            self.throttling().wait(&error, backoff.next().unwrap_or_default()).await;
+        }
+    }
+
+    /// Makes a unary call once, to the node with this index or to any node.
+    pub(crate) async fn attempt<Req, Res, Fut>(
+        &self,
+        node: Option<usize>,
+        name: &'static str,
+        effect: Effect,
+        message: Req,
+        send: impl FnOnce(LogClient<Channel>, Request<Req>) -> Fut,
+    ) -> Result<Res, Error>
+    where
+        Fut: Future<Output = Result<Response<Res>, Status>>,
+    {
+        let rotations = self.token().rotations();
+        let request = self.request(message, Some(self.options().request_timeout));
+        let result = match send(self.connections(node).log(), request).await {
+            Ok(response) => {
+                self.note_metadata(response.metadata());
+                Ok(response.into_inner())
+            }
+            Err(status) => Err(self.token().reload_after(self.error(name, effect, &status), rotations)),
         };
-        attempt
-            .retry(retry::backoff(self.clock()))
-            .when(|error: &Error| {
-                let elapsed = self.clock().monotonic().saturating_sub(started);
-                error.may_retry(effect) && elapsed < options.retry_for
-            })
-            .adjust(|error, delay| delay.map(|delay| delay.max(error.retry_after().unwrap_or_default())))
-            .notify(|error, delay| tracing::debug!(call = name, %error, ?delay, "retrying the call"))
-            .await
+        // A final error, such as `stream_exists`, has had its turn too.
+        if !result.as_ref().is_err_and(Error::is_retryable) {
+            self.throttling().note_progress();
+            self.throttling().note_call_ended();
+        }
+        result
     }
 }
 

@@ -8,12 +8,18 @@ use tonic::{Code, Status};
 
 use crate::retry::Effect;
 
+/// The message of the error for HTTP status 413. [`Error`] is released, so it can't get a variant for this.
+const PROXY_LIMIT: &str = "a proxy in front of the node rejected the request as too large (HTTP status 413; in nginx, the limit is client_max_body_size)";
+/// The likely cause if a server doesn't speak gRPC.
+const PROXY_HINT: &str =
+    "a proxy must accept HTTP/2 and forward gRPC (in nginx, with grpc_pass instead of proxy_pass)";
+
 /// The reason why a call failed.
 ///
 /// It is cheap to clone, because one failure may be reported to many appends.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// The node responded with an error.
+    /// The node responded with an error, or a proxy [rejected the request's size](Error::is_proxy_limit).
     #[error("{}", .0.message)]
     Node(Box<NodeError>),
     /// No connection could be established, so nothing was sent.
@@ -137,6 +143,15 @@ impl Error {
         self.node().and_then(|error| error.first_readable)
     }
 
+    /// Whether a proxy rejected the request as too large. The code is then `batch_too_large`, and the request had no effect.
+    pub fn is_proxy_limit(&self) -> bool {
+        self.node().is_some_and(|error| error.message == PROXY_LIMIT)
+    }
+
+    pub(crate) fn proxy_limit() -> Self {
+        Self::from_node(v1::Error::from_code(ErrorCode::BatchTooLarge, PROXY_LIMIT))
+    }
+
     /// Whether retrying a call with this effect is both safe and useful.
     pub(crate) fn may_retry(&self, effect: Effect) -> bool {
         self.is_retryable() && (effect != Effect::Once || !self.may_have_had_effect())
@@ -172,23 +187,35 @@ impl Error {
         }
         let reason = reason_of(status);
         match PlainHttpResponse::of(&reason) {
-            // The admin port rejects every gRPC call with a JSON error, so the call had no effect.
+            // The admin port rejects every gRPC call with a JSON error, and so does the client port over HTTP/1. The call had no effect.
             Some(PlainHttpResponse { is_json: true, status: 400..=405 }) => {
                 let endpoint = duramen_types::access::redacted(endpoint);
                 return Self::Invalid(format!(
-                    "{endpoint} looks like the admin port; use the client port (default 7700)"
+                    "{endpoint} looks like the admin port; use the client port (default 7700). Note that {PROXY_HINT}"
                 ));
             }
-            // A proxy may have sent this after it forwarded the call.
+            Some(PlainHttpResponse { status: 413, .. }) => return Self::proxy_limit(),
+            // A proxy may have sent the remaining statuses after it forwarded the call.
+            Some(PlainHttpResponse { status: status @ (408 | 429 | 500 | 502..=504), .. }) => {
+                return Self::lost(
+                    call,
+                    effect,
+                    format!("a proxy responded with HTTP status {status}; check that it can reach the node"),
+                );
+            }
             Some(PlainHttpResponse { status, .. }) => {
                 let reason = format!(
                     "expected gRPC, but received plain HTTP with status {status}; check that the endpoint is \
-                     the client port (default 7700) and not the admin port"
+                     the client port (default 7700) and not the admin port; {PROXY_HINT}"
                 );
                 return Self::protocol(call, effect, reason);
             }
             None => {}
         }
+        // An HTTP/1 response looks like an oversized HTTP/2 frame.
+        let is_http1 =
+            http2_error(status).is_some_and(|error| error.reason() == Some(h2::Reason::FRAME_SIZE_ERROR));
+        let reason = if is_http1 { format!("{reason}; {PROXY_HINT}") } else { reason };
         if never_sent(status) {
             return Self::Unreachable { endpoint: endpoint.to_owned(), reason };
         }
@@ -251,21 +278,35 @@ impl PlainHttpResponse {
         fn number_after(text: &str, label: &str) -> Option<u16> {
             text.split_once(label)?.1.split(' ').next()?.parse().ok()
         }
+        // This is the message for a response without a body.
+        if let Some(status) = number_after(reason, "mapped from HTTP status code ") {
+            return Some(Self { status, is_json: false });
+        }
         let first_byte = number_after(reason, "invalid compression flag: ")?;
         Some(Self { status: number_after(reason, "with status: ")?, is_json: first_byte == u16::from(b'{') })
     }
 }
 
-/// Whether the request can't have left this machine, because connecting failed or the connection closed while the request was queued.
+/// Whether the request can't have been processed: connecting failed, the connection closed while the request was queued, or the server
+/// refused the HTTP/2 stream.
 fn never_sent(status: &Status) -> bool {
-    let mut source = std::error::Error::source(status);
-    while let Some(error) = source {
-        if error.is::<tonic::ConnectError>() || error.downcast_ref().is_some_and(hyper::Error::is_canceled) {
-            return true;
-        }
-        source = error.source();
-    }
-    false
+    causes(status).any(|error| {
+        error.is::<tonic::ConnectError>() || error.downcast_ref().is_some_and(hyper::Error::is_canceled)
+    }) || http2_error(status).is_some_and(|error| error.reason() == Some(h2::Reason::REFUSED_STREAM))
+}
+
+/// Whether a streaming call ended in the way that nginx ends a call that exceeds its size limit after the response has begun.
+pub(crate) fn is_proxy_reset(status: &Status) -> bool {
+    http2_error(status)
+        .is_some_and(|error| error.is_reset() && error.reason() == Some(h2::Reason::INTERNAL_ERROR))
+}
+
+fn http2_error(status: &Status) -> Option<&h2::Error> {
+    causes(status).find_map(|error| error.downcast_ref())
+}
+
+fn causes(status: &Status) -> impl Iterator<Item = &(dyn std::error::Error + 'static)> {
+    std::iter::successors(std::error::Error::source(status), |error| error.source())
 }
 
 fn reason_of(status: &Status) -> String {
@@ -349,9 +390,9 @@ mod tests {
 
     #[tokio::test]
     async fn proxy_error_page_may_have_had_an_effect() {
-        for (status, body) in [(502, "<html></html>"), (504, r#"{"message":"timeout"}"#)] {
+        for (status, body) in [(502, "<html></html>"), (503, ""), (504, r#"{"message":"timeout"}"#)] {
             let error = error_for_http_response(status, body).await;
-            assert!(matches!(error, Error::Protocol { may_have_had_effect: true, .. }), "{error}");
+            assert!(error.may_have_had_effect() && error.is_retryable(), "{error}");
         }
     }
 }

@@ -21,10 +21,13 @@ mod model;
 mod nodes;
 mod past;
 mod producers;
+mod proxy;
 mod reader;
 mod retry;
 mod streams;
 mod tenants;
+mod throttling;
+mod token;
 
 pub use append::{AppendOptions, Appended};
 pub use appender::{AckFuture, Appender, AppenderOptions};

@@ -243,7 +243,15 @@ impl Reader {
         }
         let began = self.client.clock().monotonic();
         match self.receive().await {
+            Ok(Some(response)) if !self.is_fresh && response == v1::ReadResponse::default() => {
+                self.client.throttling().note_notice();
+                self.retry_state = None;
+                Ok(true)
+            }
             Ok(Some(response)) => {
+                if !response.batches.is_empty() {
+                    self.client.throttling().note_progress();
+                }
                 // The first response of a call doesn't reset the backoff, because a failing node may accept reads and end them immediately.
                 if !std::mem::take(&mut self.is_fresh) {
                     self.retry_state = None;
@@ -268,7 +276,9 @@ impl Reader {
 
     fn finish(&mut self) {
         self.finished = true;
-        self.call = None;
+        if self.call.take().is_some() {
+            self.client.throttling().note_call_ended();
+        }
     }
 
     fn is_complete(&self) -> bool {
@@ -284,11 +294,14 @@ impl Reader {
 
     async fn receive(&mut self) -> Result<Option<v1::ReadResponse>, Error> {
         if self.call.is_none() {
-            let request = self.client.request(self.request(), None);
+            let rotations = self.client.token().rotations();
+            let request = self.client.streaming_request(self.request());
             self.failovers = self.client.failovers();
             let (mut log, slot) = self.client.reserve_slot();
             let opened = within(self.client.options().request_timeout, log.read(request)).await?;
-            let response = opened.map_err(|status| self.client.error(CALL, Effect::None, &status))?;
+            let response = opened.map_err(|status| {
+                self.client.token().reload_after(self.client.error(CALL, Effect::None, &status), rotations)
+            })?;
             self.client.note_metadata(response.metadata());
             self.call = Some((response.into_inner(), slot));
             self.is_fresh = true;
@@ -378,21 +391,18 @@ impl Reader {
     /// Backs off before the next attempt, or returns the error if it can't be retried. `began` is the start time of the failed attempt.
     async fn try_again(&mut self, error: Error, began: Duration) -> Result<bool, Error> {
         self.call = None;
-        let now = self.client.clock().monotonic();
         self.client.fail_over_after(&error, self.failovers);
-        let since = self.retry_state.as_ref().map_or(began, |retry_state| retry_state.since);
-        if !error.is_retryable() || now.saturating_sub(since) >= self.client.options().retry_for {
+        let RetryState { since, backoff } = self.retry_state.get_or_insert_with(|| RetryState {
+            since: began,
+            backoff: retry::backoff(self.client.clock()).build(),
+        });
+        let throttling = self.client.throttling();
+        if !error.is_retryable() || throttling.time_spent(since, &error) >= self.client.options().retry_for {
             self.finish();
             return Err(error);
         }
-        let retry_state = self.retry_state.get_or_insert_with(|| RetryState {
-            since,
-            backoff: retry::backoff(self.client.clock()).build(),
-        });
-        let delay =
-            retry_state.backoff.next().unwrap_or_default().max(error.retry_after().unwrap_or_default());
-        tracing::debug!(stream = %self.stream, %error, ?delay, "retrying the read");
-        tokio::time::sleep(delay).await;
+        tracing::debug!(stream = %self.stream, %error, "retrying the read");
+        throttling.wait(&error, backoff.next().unwrap_or_default()).await;
         Ok(true)
     }
 }

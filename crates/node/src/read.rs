@@ -102,6 +102,12 @@ pub struct ReadSession {
 }
 
 impl ReadSession {
+    /// If the tenant's read rate delays the next batch, returns a function that tells whether it still does.
+    pub fn throttle_probe(&self) -> Option<impl Fn() -> bool + Send + Sync + use<>> {
+        let throttle = self.throttle.as_ref().filter(|throttle| throttle.is_due())?.clone();
+        Some(move || throttle.is_due())
+    }
+
     /// The next batch; `None` at the end. Cancel-safe: a batch is taken only when it is returned.
     ///
     /// Fails with [`Code::OutOfRange`] when a trim overtakes the read, and with [`Code::UnknownStream`] when the

@@ -25,6 +25,9 @@ pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("generated/duramen.v1.bin"
 /// Request header with the highest hybrid time that the client has seen, in decimal digits.
 pub const SEEN_HEADER: &str = "duramen-seen";
 
+/// Request header with which a streaming call asks for an empty message every second while a rate limit delays it.
+pub const THROTTLE_NOTICES_HEADER: &str = "duramen-throttle-notices";
+
 /// Response header with the node's latest hybrid time, in decimal digits. With an error, it is a trailer.
 pub const TIME_HEADER: &str = "duramen-time";
 

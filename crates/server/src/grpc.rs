@@ -9,6 +9,7 @@ mod service;
 mod session;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
 use axum::routing::post;
@@ -30,6 +31,8 @@ use crate::edge::{Edge, retry_after};
 /// A batch that only exceeds this node's configured limits is therefore rejected with a specific error. A message that exceeds this size
 /// ends the call, and in a session that affects every append in flight.
 const MAX_MESSAGE_BYTES: usize = MAX_BATCH_BYTES + (1 << 20);
+/// How often a throttled call gets an empty message, if it has asked for such notices.
+const THROTTLE_NOTICE_INTERVAL: Duration = Duration::from_secs(1);
 /// The service name with which a health request asks about the whole server.
 const WHOLE_SERVER: &str = "";
 

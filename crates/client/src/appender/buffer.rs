@@ -42,6 +42,11 @@ impl Waiter {
         self.first.saturating_add(self.count)
     }
 
+    /// Adjusts the range to a batch that lacks the first `count` records.
+    pub(super) const fn shift(&mut self, count: u32) {
+        self.first -= count;
+    }
+
     pub(super) fn notify(self, result: &Result<Appended, Error>) {
         let result = result.clone().map(|appended| {
             let first: Offset = appended.offsets.start.plus(self.first.into());

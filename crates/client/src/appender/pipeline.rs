@@ -13,14 +13,17 @@
 //!   before that one are resent as a smaller batch.
 //! - **Not idempotent.** A batch that was rejected without effect is retried only if no later batch is in flight, which preserves the
 //!   order. Batches that are in flight when the session breaks have an unknown outcome and are not resent.
+//!
+//! A batch that is too large for a proxy is split. Each of its parts is sent alone, while no other batch is in flight.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use duramen_types::batch::{self, Batch, BatchBuilder, Codec, Limits};
+use duramen_types::batch::Codec;
 use duramen_types::{Producer, ProducerId};
 
+use super::batch::{CompletedBatch, Content, PendingBatch, Position, SEQUENCE_MASK, copy_records};
 use super::buffer::{SealedBatch, Waiter};
 use crate::append::APPEND;
 use crate::retry::Effect;
@@ -29,70 +32,8 @@ use crate::{Appended, Error, ErrorCode};
 /// The number of batches that a stream remembers per producer, as in Kafka. With more batches in flight, a retry would not be safe.
 pub(super) const REMEMBERED_BATCHES: usize = 5;
 
-/// Sequence numbers have 31 bits and wrap around (KIP-98). Epochs have 15 bits.
-const SEQUENCE_MASK: u32 = 0x7fff_ffff;
+/// Epochs have 15 bits.
 const MAX_EPOCH: u16 = 0x7fff;
-
-/// A batch that has left the buffer and whose outcome is not known yet.
-#[derive(Debug)]
-struct PendingBatch {
-    content: Content,
-    number: u64,
-    count: u32,
-    waiters: Vec<Waiter>,
-    permit: Option<tokio::sync::OwnedSemaphorePermit>,
-    /// The monotonic time of the last send.
-    sent: Duration,
-    /// The monotonic time of the first rejection.
-    first_rejected: Option<Duration>,
-    /// Whether an unacknowledged copy of this batch may have been appended, or may still be.
-    may_have_copies: bool,
-    /// Whether the batch must be resent with its current stamp, to learn its outcome, before a new epoch can begin.
-    is_in_doubt: bool,
-}
-
-#[derive(Debug)]
-enum Content {
-    Plain(Box<BatchBuilder>),
-    Encoded(Batch),
-}
-
-/// A batch whose outcome is known. Dropping it releases its buffer capacity.
-#[derive(Debug)]
-pub(super) struct CompletedBatch {
-    waiters: Vec<Waiter>,
-    result: Result<Appended, Error>,
-    _permit: Option<tokio::sync::OwnedSemaphorePermit>,
-}
-
-impl CompletedBatch {
-    pub(super) fn notify(self) {
-        for waiter in self.waiters {
-            waiter.notify(&self.result);
-        }
-    }
-}
-
-impl PendingBatch {
-    fn done(self, result: Result<Appended, Error>) -> CompletedBatch {
-        CompletedBatch { waiters: self.waiters, result, _permit: self.permit }
-    }
-
-    /// Fails the batch with the error of its last attempt. If an earlier attempt may have had an effect, the outcome is reported as
-    /// unknown.
-    fn fail(self, error: Error) -> CompletedBatch {
-        let error = if self.may_have_copies && !error.may_have_had_effect() {
-            Error::lost(
-                APPEND,
-                Effect::Once,
-                format!("an earlier attempt got no response, and the last attempt failed: {error}"),
-            )
-        } else {
-            error
-        };
-        self.done(Err(error))
-    }
-}
 
 /// Whether later records are still appended after a record fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -152,8 +93,8 @@ pub(super) struct Pipeline {
     to_resend: VecDeque<PendingBatch>,
     drain: Option<Drain>,
     after_failure: AfterFailure,
-    /// In halting mode, the number of the first batch that failed. No later batch may be appended.
-    halted_at: Option<u64>,
+    /// In halting mode, the position of the first batch that failed. No later batch may be appended.
+    halted_at: Option<Position>,
 }
 
 impl Pipeline {
@@ -231,18 +172,28 @@ impl Pipeline {
     }
 
     pub(super) fn push(&mut self, sealed: SealedBatch) {
-        let SealedBatch { number, records, waiters, permit } = sealed;
-        self.queue.push_back(PendingBatch {
-            count: records.count(),
-            content: Content::Plain(Box::new(records)),
-            number,
-            waiters,
-            permit,
-            sent: Duration::ZERO,
-            first_rejected: None,
-            may_have_copies: false,
-            is_in_doubt: false,
-        });
+        self.queue.push_back(PendingBatch::new(sealed));
+    }
+
+    pub(super) const fn is_idempotent(&self) -> bool {
+        self.idempotent
+    }
+
+    /// The batch that is next in line to be sent.
+    pub(super) fn front(&self) -> Option<&PendingBatch> {
+        self.queue.front()
+    }
+
+    /// Replaces the only batch in flight, which has not reached the node, with its two halves. Returns `false` if it can't be split.
+    pub(super) fn split_in_flight(&mut self) -> bool {
+        let Some(second) = self.in_flight.back_mut().and_then(|batch| batch.split_off(self.compression))
+        else {
+            return false;
+        };
+        let mut halves = std::mem::take(&mut self.in_flight);
+        halves.push_back(second);
+        self.requeue(halves);
+        true
     }
 
     /// Returns the next batch to send, with its number, and marks it as in flight. `Err` is a batch that fails without being sent, because
@@ -253,16 +204,21 @@ impl Pipeline {
             return None;
         }
         let mut batch = self.queue.pop_front_if(|batch| {
+            if self.in_flight.front().is_some_and(|other| other.part.or(batch.part).is_some()) {
+                return false;
+            }
             // The stream must still remember the oldest unacknowledged batch if that batch is resent.
             let unacknowledged = [self.in_flight.front(), self.to_resend.front()].into_iter().flatten();
             let oldest = unacknowledged.map(|other| other.number).min().unwrap_or(batch.number);
             !self.idempotent || batch.number.saturating_sub(oldest) < REMEMBERED_BATCHES as u64
         })?;
-        if self.halted_at.is_some_and(|at| batch.number > at) && !batch.is_in_doubt {
+        if self.halted_at.is_some_and(|at| batch.position() > at) && !batch.is_in_doubt {
             return Some(Err(batch.fail(Error::Closed)));
         }
-        if let Err(error) = batch.content.encode(self.producer_state, self.compression) {
-            self.halt(batch.number);
+        if let Err(error) =
+            batch.content.encode(self.producer_state.map(ProducerState::stamp), self.compression)
+        {
+            self.halt(batch.position());
             return Some(Err(batch.done(Err(error.into()))));
         }
         let Content::Encoded(encoded) = &batch.content else { return None };
@@ -295,7 +251,7 @@ impl Pipeline {
             Ok(appended) => {
                 let found = appended.offsets.end.since(appended.offsets.start);
                 let reason = format!("the node acknowledged {found} records, but {} were sent", batch.count);
-                self.halt(number);
+                self.halt(batch.position());
                 return Ok(vec![batch.done(Err(Error::protocol(APPEND, Effect::Once, reason)))]);
             }
             Err(error) => error,
@@ -311,8 +267,10 @@ impl Pipeline {
             self.keep_for_resend(batch);
             return Ok(Vec::new());
         }
+        // A part is also out of order if a copy of the whole batch was appended, so that rejection proves nothing.
         if let Some(drain) = self.drain
             && error.code() == ErrorCode::OutOfOrderSequence
+            && !(batch.part.is_some() && batch.may_have_copies)
         {
             // The cause of this rejection is an earlier gap, not the batch itself. The batch has not been appended so far.
             if drain.gap_may_close && batch.may_have_copies {
@@ -337,8 +295,8 @@ impl Pipeline {
         if error.code() == ErrorCode::ProducerFenced {
             self.producer_state = None;
         }
-        let is_first = self.halted_at.is_none_or(|at| number <= at);
-        self.halt(number);
+        let is_first = self.halted_at.is_none_or(|at| batch.position() <= at);
+        self.halt(batch.position());
         if self.has_halted() && is_first && !batch.may_have_copies && !error.may_have_had_effect() {
             return Ok(self.split_at_rejected_record(batch, error));
         }
@@ -351,7 +309,7 @@ impl Pipeline {
         let kept_waiters = batch.waiters.partition_point(|waiter| waiter.end() <= rejected_record);
         let count = batch.waiters.get(kept_waiters).map_or(0, Waiter::first);
         let Content::Encoded(encoded) = &batch.content else { return vec![batch.fail(error)] };
-        let Some(Ok(kept)) = (count > 0).then(|| first_records(encoded, count)) else {
+        let Some(Ok(kept)) = (count > 0).then(|| copy_records(encoded, 0..count)) else {
             return vec![batch.fail(error)];
         };
         batch.content = Content::Plain(Box::new(kept));
@@ -360,14 +318,13 @@ impl Pipeline {
         batch.count = count;
         batch.first_rejected = None;
         self.keep_for_resend(batch);
-        let done = |waiters, error| CompletedBatch { waiters, result: Err(error), _permit: None };
-        vec![done(rest, error), done(later, Error::Closed)]
+        vec![CompletedBatch::failed(rest, error), CompletedBatch::failed(later, Error::Closed)]
     }
 
     /// In halting mode, prevents any batch after this failed one from being appended.
-    fn halt(&mut self, number: u64) {
+    fn halt(&mut self, position: Position) {
         if self.after_failure == AfterFailure::Halt {
-            self.halted_at = Some(self.halted_at.map_or(number, |at| at.min(number)));
+            self.halted_at = Some(self.halted_at.map_or(position, |at| at.min(position)));
         }
     }
 
@@ -423,7 +380,7 @@ impl Pipeline {
         let mut batches = std::mem::take(&mut self.to_resend);
         batches.append(&mut self.in_flight);
         batches.append(&mut self.queue);
-        self.halt(0);
+        self.halt(Position::default());
         self.drain = None;
         self.producer_state = self.producer_state.and_then(ProducerState::next_epoch);
         batches.into_iter().map(|batch| batch.fail(error.clone())).collect()
@@ -436,9 +393,9 @@ impl Pipeline {
         drain
     }
 
-    /// Keeps a batch to be resent after the drain, sorted by batch number.
+    /// Keeps a batch to be resent after the drain, sorted by position.
     fn keep_for_resend(&mut self, batch: PendingBatch) {
-        let index = self.to_resend.partition_point(|other| other.number < batch.number);
+        let index = self.to_resend.partition_point(|other| other.position() < batch.position());
         self.to_resend.insert(index, batch);
     }
 
@@ -446,10 +403,10 @@ impl Pipeline {
         self.queue.front().is_some_and(|batch| batch.is_in_doubt)
     }
 
-    /// Returns batches to the queue, which stays sorted by batch number.
+    /// Returns batches to the queue, which stays sorted by position.
     fn requeue(&mut self, mut batches: VecDeque<PendingBatch>) {
         batches.append(&mut self.queue);
-        batches.make_contiguous().sort_by_key(|batch| batch.number);
+        batches.make_contiguous().sort_by_key(PendingBatch::position);
         self.queue = batches;
     }
 
@@ -467,49 +424,4 @@ impl Pipeline {
         }
         failed
     }
-}
-
-impl Content {
-    /// Encodes the batch with the next stamp, unless it is already encoded.
-    fn encode(
-        &mut self,
-        producer_state: Option<ProducerState>,
-        compression: Codec,
-    ) -> Result<(), batch::Error> {
-        if let Self::Plain(records) = self {
-            let empty = BatchBuilder::new(Limits::default());
-            let options = batch::Options {
-                compression,
-                producer: producer_state.map(ProducerState::stamp),
-                arrival: None,
-            };
-            *self = Self::Encoded(std::mem::replace(&mut **records, empty).finish(options)?);
-        }
-        Ok(())
-    }
-
-    /// Decodes the batch to plain records, so that it can be encoded with another stamp.
-    fn remove_stamp(&mut self) -> Result<(), batch::Error> {
-        if let Self::Encoded(encoded) = self {
-            *self = Self::Plain(Box::new(first_records(encoded, u32::MAX)?));
-        }
-        Ok(())
-    }
-}
-
-/// Copies the first `count` records of a batch into a builder, to be encoded again.
-fn first_records(encoded: &Batch, count: u32) -> Result<BatchBuilder, batch::Error> {
-    let limits = Limits {
-        max_batch_bytes: usize::MAX,
-        max_record_bytes: usize::MAX,
-        max_records: u32::MAX,
-        max_uncompressed_bytes: usize::MAX,
-    };
-    let mut records = BatchBuilder::new(limits);
-    let all = encoded.records(duramen_types::Offset::ZERO)?;
-    for record in all.iter().take(usize::try_from(count).unwrap_or(usize::MAX)) {
-        let record = record?;
-        records.push(record.timestamp, record.key, record.value, record.headers())?;
-    }
-    Ok(records)
 }

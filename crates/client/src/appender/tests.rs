@@ -9,8 +9,9 @@ use duramen_types::batch::{self, BatchBuilder, Codec, Limits, Record};
 use proptest::prelude::*;
 use tokio::sync::oneshot;
 
+use super::batch::CompletedBatch;
 use super::buffer::{SealedBatch, Waiter};
-use super::pipeline::{AfterFailure, CompletedBatch, Pipeline};
+use super::pipeline::{AfterFailure, Pipeline};
 use crate::tests::fake::FakeLog;
 use crate::{Appended, Error, ErrorCode};
 
@@ -34,6 +35,8 @@ enum Event {
     },
     /// The oldest delayed copy arrives.
     Late,
+    /// A proxy rejects a batch that was sent alone. An earlier copy of the batch may have passed another proxy.
+    TooLarge,
 }
 
 fn event() -> impl Strategy<Value = Event> {
@@ -44,6 +47,7 @@ fn event() -> impl Strategy<Value = Event> {
         1 => any::<bool>().prop_map(|appended| Event::TimedOut { appended }),
         2 => (0_usize..5).prop_map(|appended| Event::Broken { appended }),
         2 => Just(Event::Late),
+        4 => Just(Event::TooLarge),
     ]
 }
 
@@ -58,7 +62,7 @@ struct Model {
 type AckReceiver = oneshot::Receiver<Result<Appended, Error>>;
 
 impl Model {
-    /// Queues `count` records, in batches of one, or of three in halting mode.
+    /// Queues `count` records, in batches of three.
     fn new(
         idempotent: bool,
         after: AfterFailure,
@@ -69,8 +73,7 @@ impl Model {
         let mut pipeline = Pipeline::new(idempotent, Codec::None, max_in_flight, retry_for, after);
         let mut outcomes = Vec::new();
         let values: Vec<u64> = (0..count).collect();
-        let together = if after == AfterFailure::Halt { 3 } else { 1 };
-        for (batch, number) in values.chunks(together).zip(1..) {
+        for (batch, number) in values.chunks(3).zip(1..) {
             let mut records = BatchBuilder::new(Limits::default());
             let mut waiters = Vec::new();
             for value in batch {
@@ -116,7 +119,10 @@ impl Model {
         if let Some((_, failed)) = self.pipeline.resume() {
             Self::notify(failed);
         }
-        while let Some(sent) = self.pipeline.send(Duration::ZERO) {
+        let is_unary = matches!(event, Event::TooLarge);
+        while (!is_unary || self.wire.is_empty())
+            && let Some(sent) = self.pipeline.send(Duration::ZERO)
+        {
             match sent {
                 Ok(sent) => self.wire.push_back(sent),
                 Err(failed) => Self::notify([failed]),
@@ -143,6 +149,12 @@ impl Model {
         }
         let Some((number, batch)) = self.wire.pop_front() else { return };
         let result = match event {
+            Event::TooLarge if self.wire.is_empty() => {
+                if self.pipeline.split_in_flight() {
+                    return;
+                }
+                Err(Error::proxy_limit())
+            }
             Event::Busy => code(ErrorCode::ResourceExhausted),
             Event::Rejected { record } => {
                 let error = v1::Error::from_code(ErrorCode::RecordTooLarge, "by the test");
@@ -156,7 +168,7 @@ impl Model {
                 }
                 code(ErrorCode::UnknownOutcome)
             }
-            Event::Respond | Event::Broken { .. } | Event::Late => self.apply(batch),
+            Event::Respond | Event::Broken { .. } | Event::Late | Event::TooLarge => self.apply(batch),
         };
         self.respond(number, result);
     }
@@ -169,7 +181,7 @@ fn run(
     max: usize,
     events: &[Event],
 ) -> (Vec<u64>, Vec<Result<Appended, Error>>) {
-    const COUNT: u64 = 20;
+    const COUNT: u64 = 60;
     let (mut model, outcomes) = Model::new(idempotent, after, max, COUNT);
     for event in events {
         model.step(*event);
@@ -258,20 +270,21 @@ fn idempotent_batches_survive_all_transient_faults() {
     ];
     let (values, outcomes) = run(true, AfterFailure::Continue, 5, &events.repeat(5));
     assert!(outcomes.iter().all(Result::is_ok), "{outcomes:?}");
-    assert_eq!(values, (0..20).collect::<Vec<u64>>());
+    assert_eq!(values, (0..60).collect::<Vec<u64>>());
 }
 
 #[test]
 fn give_up_reports_unknown_outcome_only_for_sent_batches() {
-    let (mut model, mut outcomes) = Model::new(true, AfterFailure::Continue, 2, 4);
+    let (mut model, mut outcomes) = Model::new(true, AfterFailure::Continue, 2, 12);
     model.step(Event::Broken { appended: 1 });
     let error = Error::Unreachable { endpoint: "http://x".into(), reason: "refused".into() };
     Model::notify(model.pipeline.give_up(&error));
     let had_effect: Vec<bool> = outcomes
         .iter_mut()
+        .step_by(3)
         .map(|outcome| outcome.try_recv().unwrap().unwrap_err().may_have_had_effect())
         .collect();
     assert_eq!(had_effect, [true, true, false, false]);
     assert!(model.pipeline.is_empty());
-    assert_eq!(model.log.tail, 1);
+    assert_eq!(model.log.tail, 3);
 }

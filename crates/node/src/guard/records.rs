@@ -87,6 +87,17 @@ impl Session {
         }
     }
 
+    /// Counts the session as a call of the stream's tenant, unless it already has a tenant. If the tenant has too many open calls, this
+    /// fails, whereas [`admit`](Self::admit) would wait. A missing permission is left for `admit` to report.
+    pub fn assign(&mut self, stream: &StreamRef) -> Result<()> {
+        if self.throttle.is_none() && self.guard.may_append(stream).is_ok() {
+            self.guard.count_call(&stream.tenant)?;
+            self.throttle =
+                Some(self.guard.node().access().quotas.throttle(&stream.tenant, Limit::AppendRate));
+        }
+        Ok(())
+    }
+
     /// Admits an append, which fixes its order in the stream. The returned future waits for the acknowledgement.
     pub async fn admit(
         &mut self,

@@ -14,8 +14,8 @@ use prost::Message as _;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use tonic::Status;
 
-use super::error_status;
 use super::framing::{Outgoing, ZERO_COPY_MIN_BYTES};
+use super::{THROTTLE_NOTICE_INTERVAL, error_status};
 use crate::edge::{Edge, RecordChunks};
 
 /// How often a read without new records sends a heartbeat.
@@ -30,6 +30,7 @@ pub(super) fn messages(
     mut session: ReadSession,
     format: ReadFormat,
     follow: bool,
+    wants_notices: bool,
 ) -> impl Stream<Item = std::result::Result<v1::ReadResponse, Status>> + Send {
     let edge_for_errors = Arc::clone(&edge);
     let messages = async_stream::try_stream! {
@@ -44,21 +45,24 @@ pub(super) fn messages(
         yield start;
         loop {
             let at = session.position();
+            let probe = session.throttle_probe().filter(|_| wants_notices);
+            let is_throttled = || probe.as_ref().is_some_and(|probe| probe());
             let found = {
                 // Keep one future across heartbeats, so that its timeouts count from its start.
                 let mut next = std::pin::pin!(session.next_together(together));
                 loop {
+                    let interval = if is_throttled() { THROTTLE_NOTICE_INTERVAL } else { HEARTBEAT_INTERVAL };
                     let news = tokio::select! {
                         () = edge.stopping.cancelled(), if follow => {
                             let what = "the node is stopping; resume the read from the last next_offset";
                             Ok(Some(Err(Error::new(Code::Unavailable, what))))
                         }
-                        news = tokio::time::timeout(HEARTBEAT_INTERVAL, next.as_mut()) => news,
+                        news = tokio::time::timeout(interval, next.as_mut()) => news,
                     };
                     if let Ok(news) = news {
                         break news;
                     }
-                    let alive = position(&edge, &extent, at)?;
+                    let alive = if is_throttled() { v1::ReadResponse::default() } else { position(&edge, &extent, at)? };
                     yield alive;
                 }
             };

@@ -9,7 +9,7 @@ use std::time::Duration;
 use duramen_api::Result;
 use duramen_node::access::Guard;
 use duramen_proto::v1::log_server::Log;
-use duramen_proto::{LEADS_HEADER, TIME_HEADER, v1};
+use duramen_proto::{LEADS_HEADER, THROTTLE_NOTICES_HEADER, TIME_HEADER, v1};
 use futures::future::BoxFuture;
 use futures::{Stream, TryFutureExt as _};
 use tonic::metadata::{MetadataMap, MetadataValue};
@@ -117,8 +117,16 @@ impl LogService {
             .and_then(|()| guard.session())
             .map_err(|error| error_status(&self.edge, &guard, error))?;
         let reservation = request.extensions().get().cloned().unwrap_or_default();
+        let wants_notices = request.metadata().contains_key(THROTTLE_NOTICES_HEADER);
         let responses = span.in_scope(|| {
-            session::responses(Arc::clone(&self.edge), guard, session, request.into_inner(), reservation)
+            session::responses(
+                Arc::clone(&self.edge),
+                guard,
+                session,
+                request.into_inner(),
+                reservation,
+                wants_notices,
+            )
         });
         let mut response = Response::new(responses);
         stamp(&self.edge, response.metadata_mut());
@@ -131,6 +139,7 @@ impl LogService {
         request: Request<v1::ReadRequest>,
     ) -> CallResult<impl Stream<Item = std::result::Result<v1::ReadResponse, Status>> + Send + use<>> {
         let edge = Arc::clone(&self.edge);
+        let wants_notices = request.metadata().contains_key(THROTTLE_NOTICES_HEADER);
         let follow = request.get_ref().follow;
         let seen = seen(request.metadata().as_ref())
             .map_err(|error| error_status(&self.edge, &guard_of(&request), error))?;
@@ -138,7 +147,7 @@ impl LogService {
             calls::traced_stream(&message.tenant, &message.stream)?;
             let (read, format) = convert::read(message, seen)?;
             let session = guard.read(read).await?;
-            Ok(read::messages(edge, guard, session, format, follow))
+            Ok(read::messages(edge, guard, session, format, follow, wants_notices))
         })
         .await
     }

@@ -7,14 +7,14 @@ use std::sync::Arc;
 use duramen_api::{Appended, Code, Error, Result};
 use duramen_node::access::{Guard, Session};
 use duramen_proto::v1;
-use futures::{FutureExt as _, Stream};
+use futures::Stream;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tonic::Status;
 use tracing::Instrument as _;
 
 use super::framing::Incoming;
-use super::{convert, error_status, wire_error};
+use super::{THROTTLE_NOTICE_INTERVAL, convert, error_status, wire_error};
 use crate::edge::Edge;
 use crate::listener::Reservation;
 
@@ -26,6 +26,8 @@ enum Pending {
     Response(u64, PendingAck),
     /// The end of the call, with the status of a client error or of the node's shutdown.
     End(Status),
+    /// A notice that the tenant's rate limit is delaying the next append.
+    Throttled,
 }
 
 /// The response stream of a session.
@@ -39,17 +41,20 @@ pub(super) fn responses(
     session: Session,
     requests: Incoming<v1::AppendSessionRequest>,
     reservation: Reservation,
+    wants_notices: bool,
 ) -> impl Stream<Item = std::result::Result<v1::AppendSessionResponse, Status>> + Send {
     let (queue, mut pending) = mpsc::channel(edge.config.listen.session_appends);
     // Aborts its task when it is dropped.
     let mut admitting = JoinSet::new();
     admitting.spawn(
-        admit(Arc::clone(&edge), guard.clone(), session, requests, reservation, queue).in_current_span(),
+        admit(Arc::clone(&edge), guard.clone(), session, requests, reservation, queue, wants_notices)
+            .in_current_span(),
     );
     async_stream::stream! {
         while let Some(next) = pending.recv().await {
             match next {
                 Pending::Response(request, result) => yield Ok(respond(&edge, request, result.await.map_err(|error| guard.disclose(error)))),
+                Pending::Throttled => yield Ok(v1::AppendSessionResponse::default()),
                 Pending::End(status) => {
                     yield Err(status);
                     break;
@@ -80,8 +85,24 @@ async fn admit(
     mut requests: Incoming<v1::AppendSessionRequest>,
     reservation: Reservation,
     queue: mpsc::Sender<Pending>,
+    wants_notices: bool,
 ) {
+    let (notices, mut is_first) = (wants_notices.then_some(&queue), true);
     loop {
+        let next = async {
+            wait_for_quota(&mut session, notices).await;
+            let message = requests.next().await?;
+            // Unless its token names a tenant, the session gets one from its first append.
+            if std::mem::take(&mut is_first)
+                && wants_notices
+                && let Some(append) = message.as_ref().and_then(|message| message.append.as_ref())
+                && let Ok(stream) = convert::stream_ref(&append.tenant, &append.stream)
+            {
+                session.assign(&stream).map_err(|error| error_status(&edge, &guard, error))?;
+                wait_for_quota(&mut session, notices).await;
+            }
+            Ok(message)
+        };
         let message = tokio::select! {
             () = edge.stopping.cancelled() => {
                 let error = Error::new(Code::Unavailable, "the node is stopping; open a new session to continue");
@@ -89,7 +110,7 @@ async fn admit(
                 let _ = queue.send(Pending::End(error_status(&edge, &guard, error))).await;
                 return;
             }
-            message = session.ready().then(|()| requests.next()) => message,
+            message = next => message,
         };
         let pending = match message {
             Ok(None) => return,
@@ -105,6 +126,16 @@ async fn admit(
         if queue.send(pending).await.is_err() || last {
             return;
         }
+    }
+}
+
+/// Waits until the tenant's rate allows the next append, and sends throttle notices meanwhile.
+async fn wait_for_quota(session: &mut Session, notices: Option<&mpsc::Sender<Pending>>) {
+    let mut ready = std::pin::pin!(session.ready());
+    let Some(queue) = notices else { return ready.await };
+    while tokio::time::timeout(THROTTLE_NOTICE_INTERVAL, ready.as_mut()).await.is_err() {
+        // If the queue is full, the client has other messages to read.
+        let _ = queue.try_send(Pending::Throttled);
     }
 }
 

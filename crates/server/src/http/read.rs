@@ -143,9 +143,9 @@ pub(super) async fn read_records(
     let session = guard.read(request).await.map_err(|error| add_timestamp_hint(&from, error))?;
     if query.follow {
         let heartbeat = KeepAlive::new().interval(HEARTBEAT_INTERVAL).text("");
-        return Ok(Sse::new(events(edge, guard, session, query.encoding))
-            .keep_alive(heartbeat)
-            .into_response());
+        let events = Sse::new(events(edge, guard, session, query.encoding)).keep_alive(heartbeat);
+        // Without this header, nginx holds the events back until its buffer is full.
+        return Ok(([("x-accel-buffering", "no")], events).into_response());
     }
     let bytes = query.max_bytes.unwrap_or(DEFAULT_PAGE_BYTES).min(MAX_PAGE_BYTES);
     Ok(page::respond(edge, session, query.encoding, bytes).await?)
