@@ -101,7 +101,7 @@ pub async fn run(
         targets: Targets::default(),
         in_flight: VecDeque::new(),
         in_flight_bytes: 0,
-        waiter,
+        waiter: waiter.allowing_throttling(client),
         silence: SilenceTimer::start(),
         progress: Progress::new(input.size, as_json),
         outcomes: LineOutcomes::default(),

@@ -160,7 +160,10 @@ pub async fn cursor(client: &Client, command: &CursorCommand, as_json: bool) -> 
                     json!({ "stream": stream.as_str(), "cursor": cursor.as_str(), "deleted": true });
                 return output::json(&with_time(deleted, time));
             }
-            return output::line(&format!("deleted cursor {cursor} of stream {stream}"));
+            return output::line(&format!(
+                "deleted cursor {} of stream {stream}",
+                output::escaped(cursor.as_str())
+            ));
         }
     };
     if as_json {

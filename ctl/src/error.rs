@@ -239,9 +239,22 @@ impl From<Error> for CommandError {
 /// Returns advice if `reason` describes a known TLS handshake failure.
 pub fn tls_advice(reason: &str) -> Option<&'static str> {
     let known = [
-        ("not valid for name", "use a host name that is listed in the node's certificate"),
+        ("not valid for name", "use a host name that is a subjectAltName of the node's certificate"),
         ("certificate expired", "renew the node's certificate"),
-        ("peer certificate", "pass the CA that signed the node's certificate with --ca or DURAMEN_CA"),
+        ("not valid yet", "check this machine's clock"),
+        (
+            "UnsupportedSignatureAlgorithm",
+            "have the node's certificate signed with SHA-256 or SHA-384 by an RSA, P-256 or P-384 key",
+        ),
+        ("extended key usage", "issue the node's certificate with the extended key usage serverAuth"),
+        (
+            "CaUsedAsEndEntity",
+            "pass the node's own certificate with --ca or DURAMEN_CA, or issue it with basicConstraints=CA:FALSE",
+        ),
+        (
+            "peer certificate",
+            "pass the CA that signed the node's certificate with --ca or DURAMEN_CA, and check that listen.certificate includes the intermediate certificates",
+        ),
         ("corrupt message", "this port does not use TLS; use http://, or set listen.certificate on the node"),
     ];
     known.into_iter().find(|(sign, _)| reason.contains(sign)).map(|(_, advice)| advice)
@@ -266,6 +279,9 @@ fn advice(error: &Error) -> String {
     }
     let advice = match error.code() {
         _ if error.is_appended() => "run `duramenctl archive status` to see why archiving is delayed",
+        _ if error.is_proxy_limit() => {
+            "raise the proxy's limit on request bodies, or connect to the node directly"
+        }
         _ if error.may_have_had_effect() => UNKNOWN_OUTCOME_ADVICE,
         ErrorCode::InvalidArgument => "correct the command; see --help",
         ErrorCode::RecordTooLarge => "split the record, or raise log.record_limit on the node",

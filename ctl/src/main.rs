@@ -62,9 +62,12 @@ fn main() -> ExitCode {
     }
 }
 
-/// Returns the value of an environment variable, unless it is unset or empty.
+/// Returns the value of an environment variable without a final line break, unless it is unset or empty.
 fn environment(name: &str) -> Option<String> {
-    std::env::var(name).ok().filter(|value| !value.is_empty())
+    std::env::var(name)
+        .ok()
+        .map(|value| value.trim_end_matches(['\r', '\n']).to_owned())
+        .filter(|value| !value.is_empty())
 }
 
 fn execute(cli: &Cli) -> Result<(), CommandError> {

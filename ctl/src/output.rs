@@ -198,23 +198,29 @@ pub fn text(value: &Value) -> String {
     }
 }
 
-/// Escapes control characters, so that the text can't move a terminal's cursor or change its colours.
+/// Escapes control characters, so that the text can't move a terminal's cursor, change its colours or reorder the line.
 pub fn visible(text: &str) -> String {
     escaped(text).into_owned()
 }
 
 /// Like [`visible`], but borrows the text if it has no control characters.
 pub fn escaped(text: &str) -> Cow<'_, str> {
-    // This is a fast pre-check. In UTF-8, all non-ASCII control characters start with 0xC2, but so do some printable ones.
-    let may_control = |byte: u8| byte < b' ' || byte == 0x7f || byte == 0xc2;
-    if !text.bytes().any(may_control) || !text.contains(char::is_control) {
+    // This is a fast pre-check. In UTF-8, all non-ASCII control characters start with one of three bytes, as do some printable ones.
+    let may_control = |byte: u8| byte < b' ' || matches!(byte, 0x7f | 0xc2 | 0xd8 | 0xe2);
+    if !text.bytes().any(may_control) || !text.contains(is_control) {
         return Cow::Borrowed(text);
     }
     let mut escaped = String::with_capacity(text.len() + 16);
     for c in text.chars() {
-        if c.is_control() { escaped.extend(c.escape_default()) } else { escaped.push(c) }
+        if is_control(c) { escaped.extend(c.escape_default()) } else { escaped.push(c) }
     }
     Cow::Owned(escaped)
+}
+
+/// Whether a character is a control code, a bidirectional control, or a line or paragraph separator.
+fn is_control(c: char) -> bool {
+    c.is_control()
+        || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 /// Builds a JSON object from its members.

@@ -143,7 +143,7 @@ pub async fn run(
         None => "check the name with `duramenctl stream list`; to read a deleted stream, add --as-of TIME",
         Some(_) => "check the name and the time with `duramenctl stream list --as-of TIME`",
     };
-    let printed = print(client, stream, request, waiter).await;
+    let printed = print(client, stream, request, waiter.allowing_throttling(client)).await;
     printed.map_err(|error| error.with_advice_for(ErrorCode::UnknownStream, advice))
 }
 
@@ -192,7 +192,11 @@ async fn print(
 /// Writes a value and a newline. A null value is an empty line. The bytes are unchanged, unless they could control a terminal.
 fn write_value(out: &mut impl io::Write, value: Option<&[u8]>, is_terminal: bool) -> io::Result<()> {
     let value = value.unwrap_or_default();
-    if is_terminal { write_bytes(out, Some(value)) } else { out.write_all(value) }?;
+    if is_terminal {
+        out.write_all(output::escaped(&String::from_utf8_lossy(value)).as_bytes())
+    } else {
+        out.write_all(value)
+    }?;
     out.write_all(b"\n")
 }
 
@@ -204,15 +208,22 @@ fn write_line(out: &mut impl io::Write, record: &RecordRef<'_>) -> io::Result<()
     out.write_all(b"\t")?;
     write_bytes(out, record.value)?;
     for (name, value) in record.headers() {
-        write!(out, "\t{}=", output::escaped(name))?;
+        write!(out, "\t{}=", output::escaped(&name.replace('\\', r"\\")).replace('=', r"\="))?;
         write_bytes(out, value)?;
     }
     out.write_all(b"\n")
 }
 
+/// Writes `-` for null, and otherwise escapes the bytes so that no two values look the same.
 fn write_bytes(out: &mut impl io::Write, bytes: Option<&[u8]>) -> io::Result<()> {
-    let text = bytes.map_or("-".into(), String::from_utf8_lossy);
-    out.write_all(output::escaped(&text).as_bytes())
+    match bytes {
+        None => out.write_all(b"-"),
+        Some(b"-") => out.write_all(br"\-"),
+        Some(bytes) => bytes.utf8_chunks().try_for_each(|chunk| {
+            out.write_all(output::escaped(&chunk.valid().replace('\\', r"\\")).as_bytes())?;
+            write!(out, "{}", chunk.invalid().escape_ascii())
+        }),
+    }
 }
 
 #[cfg(test)]
@@ -241,6 +252,23 @@ mod tests {
         assert_eq!(Start::parse("-250", now).unwrap(), Start::Last(250));
         for text in ["", "cursor:", "head", "-1.5", "--1", "1.5"] {
             assert_eq!(Start::parse(text, now).unwrap_err().exit, crate::error::USAGE, "{text}");
+        }
+    }
+
+    #[test]
+    fn different_values_are_printed_differently() {
+        for (value, expected) in [
+            (None, "-"),
+            (Some(&b"-"[..]), r"\-"),
+            (Some(b"-1"), "-1"),
+            (Some(b"a\nb"), r"a\nb"),
+            (Some(br"a\nb"), r"a\\nb"),
+            (Some(b"\xff\xc3\xa9"), r"\xffé"),
+            (Some("\u{202e}gpj.exe".as_bytes()), r"\u{202e}gpj.exe"),
+        ] {
+            let mut out = Vec::new();
+            write_bytes(&mut out, value).unwrap();
+            assert_eq!(String::from_utf8(out).unwrap(), expected);
         }
     }
 

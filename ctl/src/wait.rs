@@ -1,22 +1,28 @@
 //! Waiting for a node's response, with a notice if it is slow and a timeout.
 
 use std::io::IsTerminal as _;
+use std::sync::Once;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use duramen_client::when;
+use duramen_client::{Client, when};
 
 use crate::error::CommandError;
 
 /// How long to wait before printing a notice.
 const NOTICE_DELAY: Duration = Duration::from_secs(3);
 
+/// A command mentions throttling only once.
+static THROTTLING_NOTICE: Once = Once::new();
+
 /// Waits for responses up to a timeout, and prints a notice if one is slow.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub struct ResponseWaiter {
     pub timeout: Duration,
     is_quiet: bool,
+    /// The timeout starts again while a quota is throttling this client.
+    client: Option<Client>,
 }
 
 /// Measures how long the node has been silent. [`SilenceTimer::restart`] restarts it.
@@ -51,7 +57,12 @@ pub struct AwaitedResponse<'a> {
 impl ResponseWaiter {
     /// Creates a waiter. It prints no notices if the output is JSON and standard error is not a terminal.
     pub fn new(timeout: Duration, as_json: bool) -> Self {
-        Self { timeout, is_quiet: as_json && !std::io::stderr().is_terminal() }
+        Self { timeout, is_quiet: as_json && !std::io::stderr().is_terminal(), client: None }
+    }
+
+    /// Keeps waiting beyond the timeout for as long as a quota is throttling `client`.
+    pub fn allowing_throttling(self, client: &Client) -> Self {
+        Self { client: Some(client.clone()), ..self }
     }
 
     /// Returns the future's output, or an error if it takes longer than the timeout.
@@ -81,6 +92,13 @@ impl ResponseWaiter {
                 response = &mut response => return Ok(response),
                 () = tokio::time::sleep_until(until) => {}
             }
+            if self.client.as_ref().is_some_and(Client::is_throttled) {
+                if !self.is_quiet {
+                    THROTTLING_NOTICE.call_once(|| eprintln!("note: a quota is slowing this command down; `duramenctl tenant limit TENANT` shows the limits"));
+                }
+                silence.restart();
+                continue;
+            }
             if is_last {
                 return Err(CommandError::timeout(&awaited, self.timeout));
             }
@@ -98,7 +116,7 @@ mod tests {
     use super::*;
 
     fn waiter(seconds: u64) -> ResponseWaiter {
-        ResponseWaiter { timeout: Duration::from_secs(seconds), is_quiet: true }
+        ResponseWaiter { timeout: Duration::from_secs(seconds), is_quiet: true, client: None }
     }
 
     fn awaited(is_change: bool) -> AwaitedResponse<'static> {

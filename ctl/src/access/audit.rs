@@ -69,6 +69,15 @@ fn line(entry: &Value) -> String {
     let [time, actor, act, outcome] = ["time", "actor", "act", "outcome"].map(|name| text(&entry[name]));
     let more =
         ["tenant", "stream", "cursor", "restore_point", "token", "to", "count", "detail", "from", "node"];
-    let more = more.into_iter().filter_map(|name| Some(format!(" {name}={}", text(entry.get(name)?))));
+    let more = more.into_iter().filter_map(|name| Some(format!(" {name}={}", field(entry.get(name)?))));
     format!("{time:27}  {actor:12}  {act:16}  {outcome} {}", more.collect::<String>())
+}
+
+/// Formats the value of a `name=value` pair. It is quoted if it could be mistaken for further pairs.
+fn field(value: &Value) -> String {
+    let plain = text(value);
+    if plain.is_empty() || plain.contains(|c: char| c.is_whitespace() || matches!(c, '=' | '"' | '\\')) {
+        return value.as_str().map_or(plain, |original| format!("{original:?}"));
+    }
+    plain
 }
