@@ -11,6 +11,7 @@
 //! - [`Load`] appends numbered records until it is stopped, and tracks which of them must be in the log.
 //! - [`OtherHost`] is a network namespace, from which connections can be left half open.
 //! - [`Authority`] signs certificates.
+//! - [`Proxy`] is a running nginx or HAProxy.
 //! - [`SmallDisk`] is a small separate file system that a test can fill.
 //! - [`setting()`] reads a test parameter from the environment.
 //! - [`tool()`] finds an external tool, and [`run()`] runs it. [`pass_over()`] reports a test that this machine has to skip.
@@ -31,6 +32,7 @@ mod other_host;
 mod ports;
 mod process;
 mod programs;
+mod proxy;
 mod repository;
 mod s3;
 mod session;
@@ -50,6 +52,7 @@ pub use other_host::OtherHost;
 pub use ports::free_addresses;
 pub use process::{Process, Signal};
 pub use programs::{Programs, example, programs, released_programs};
+pub use proxy::Proxy;
 pub use repository::{text, workspace};
 pub use s3::{Bucket, S3Server, ServerKind, minio_program, object_store_used, s3_server};
 pub use session::Session;

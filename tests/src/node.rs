@@ -33,6 +33,8 @@ impl NodeSettings {
             .set("node.data", &data.display().to_string())
             .set("listen.clients", "127.0.0.1:0")
             .set("listen.admin", "127.0.0.1:0")
+            // With the default schedule, a test would behave differently at the full hour.
+            .set("archive.snapshot_schedule", "0 0 0 29 2 *")
             // The bound ports are parsed from the JSON log.
             .set("telemetry.log_format", "json")
     }

@@ -150,6 +150,11 @@ impl S3Server {
         }
     }
 
+    /// Starts the MinIO release of January 2025. Returns `None` if it is not installed (see [`crate::tool`]).
+    pub fn older_minio() -> Result<Option<Self>> {
+        crate::tool("../older-minio/bin/minio")?.map(|program| Self::start_minio(&program)).transpose()
+    }
+
     /// Starts a dedicated in-process server.
     pub fn in_process() -> Result<Self> {
         Self::start_in_process(true)
@@ -373,17 +378,28 @@ impl Bucket {
             .flatten()
             .collect();
         let policy = serde_json::json!({ "Version": "2012-10-17", "Statement": statements });
+        self.configure("policy", policy.to_string()).map(|()| true)
+    }
+
+    pub fn enable_versioning(&self) -> Result<()> {
+        self.configure(
+            "versioning",
+            "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>".to_owned(),
+        )
+    }
+
+    /// Replaces one of the bucket's subresources.
+    fn configure(&self, subresource: &str, body: String) -> Result<()> {
         let Credentials { access_key, secret_key } = self.server.credentials.clone();
         let credential = AwsCredential { key_id: access_key, secret_key, token: None };
-        let body = policy.to_string();
-        let uri = format!("{}/{}/?policy=", self.server.endpoint, self.name);
+        let uri = format!("{}/{}/?{subresource}=", self.server.endpoint, self.name);
         let mut request = hyper::Request::put(uri).body(HttpRequestBody::from(body.clone()))?;
         AwsAuthorizer::new(&credential, "s3", REGION).try_authorize(&mut request, None)?;
         let (status, answer) = send_request(request.map(|_| body))?;
         if status != 204 && status != 200 {
-            bail!("{} rejected the policy for {}: {status} {answer}", self.server.endpoint, self.name);
+            bail!("{} rejected the {subresource} of {}: {status} {answer}", self.server.endpoint, self.name);
         }
-        Ok(true)
+        Ok(())
     }
 
     /// Returns a client for the bucket, with which a test can inspect or corrupt objects.

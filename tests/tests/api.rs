@@ -3,4 +3,5 @@
 mod cold_read;
 mod export_import;
 mod fuzz_targets;
+mod proxies;
 mod retention;

@@ -9,6 +9,7 @@ pub mod expiry;
 mod minio_outages;
 mod object_store;
 mod orphans;
+mod self_hosted;
 mod store_outages;
 mod two_archivers;
 mod unresponsive_store;

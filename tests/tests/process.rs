@@ -3,3 +3,4 @@
 mod node;
 mod service_manager;
 mod test_support;
+mod variables;

@@ -10,3 +10,4 @@ mod point_in_time;
 mod producer_ids;
 mod repair;
 mod salvage;
+mod trimmed;

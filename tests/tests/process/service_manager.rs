@@ -49,6 +49,7 @@ fn start(directory: &Path, config: &str) -> Result<(NodeProcess, NotifySocket)> 
     let node = NodeSettings::in_directory(&directory.join("data"))
         .archive_in_directory(&directory.join("archive"))
         .set("archive.segment_age", "1s")
+        .unset("archive.snapshot_schedule")
         .variable("NOTIFY_SOCKET", &socket.display().to_string())
         .variable("WATCHDOG_USEC", &WATCHDOG_TIMEOUT.as_micros().to_string())
         .argument("--config")

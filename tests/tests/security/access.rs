@@ -2,6 +2,8 @@
 
 #![expect(clippy::disallowed_methods, reason = "a test's own files")]
 
+mod certificate_files;
+mod clients;
 mod cluster;
 mod limits;
 mod permissions;
