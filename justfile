@@ -50,6 +50,15 @@ sim-cluster seed:
 sim-clusters first="1" count="5000":
     DURAMEN_SIM_FIRST={{ first }} DURAMEN_SIM_CLUSTERS={{ count }} cargo test --release -p duramen-simulation --test clusters
 
+# Run all deployment tests, including the slow ones: Terraform against moto, systemd, ECS tasks and Helm (needs root)
+deployments:
+    tests/tools/install
+    DURAMEN_REQUIRE_TOOLS=1 cargo test --workspace --test system packaging:: -- --include-ignored
+    tests/packages/check debug
+    tests/systemd/check
+    tests/ecs/run target/debug
+    tests/helm/check target/debug
+
 # Run the demo: append records, delete a stream, lose the disk and restore both
 demo *arguments:
     cargo run --profile quick -- demo {{ arguments }}
