@@ -121,7 +121,8 @@ async fn run_documented_configuration(name: &str) -> Result<()> {
     let (url, stream) = (format!("https://{address}"), "s".parse()?);
     let credentials = Credentials::default().trusting(&authority.file())?;
     let client = Client::connect_as(&url, &credentials, ConnectOptions::default()).await?;
-    let appender = client.appender(&stream, AppenderOptions { batch_bytes: 256 << 10, ..AppenderOptions::default() });
+    let appender =
+        client.appender(&stream, AppenderOptions { batch_bytes: 256 << 10, ..AppenderOptions::default() });
     appender.append(&record("the first record".into())).await?.await?;
     let mut reader = client.reader(&stream, ReadOptions { follow: true, ..ReadOptions::default() });
     reader.next().await?;
