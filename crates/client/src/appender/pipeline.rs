@@ -347,9 +347,7 @@ impl Pipeline {
             self.requeue(doubtful);
             return Some((drain.delay, Vec::new()));
         }
-        self.drain = None;
-        let to_resend = std::mem::take(&mut self.to_resend);
-        self.requeue(to_resend);
+        self.end_drain();
         let failed = if drain.new_epoch { self.begin_epoch() } else { Vec::new() };
         Some((drain.delay, failed))
     }
@@ -367,10 +365,7 @@ impl Pipeline {
         }
         self.requeue(in_flight);
         if self.drain.is_some_and(|drain| !drain.new_epoch) {
-            // Resend all batches in their original order.
-            self.drain = None;
-            let to_resend = std::mem::take(&mut self.to_resend);
-            self.requeue(to_resend);
+            self.end_drain();
         }
         Vec::new()
     }
@@ -391,6 +386,15 @@ impl Pipeline {
         let drain = self.drain.get_or_insert_default();
         drain.delay = drain.delay.max(delay.unwrap_or_default());
         drain
+    }
+
+    /// Queues the rejected batches to be resent in their original order.
+    fn end_drain(&mut self) {
+        self.drain = None;
+        let mut to_resend = std::mem::take(&mut self.to_resend);
+        // Unless a new epoch begins, resending closes the sequence gap, and delayed copies can be appended again.
+        to_resend.iter_mut().for_each(|batch| batch.is_in_doubt |= batch.may_have_copies);
+        self.requeue(to_resend);
     }
 
     /// Keeps a batch to be resent after the drain, sorted by position.

@@ -288,3 +288,20 @@ fn give_up_reports_unknown_outcome_only_for_sent_batches() {
     assert!(model.pipeline.is_empty());
     assert_eq!(model.log.tail, 3);
 }
+
+#[test]
+fn queued_batch_with_a_delayed_copy_stays_in_doubt() {
+    use Event::{Broken, Busy, Respond, TimedOut, TooLarge};
+    let events = [
+        Broken { appended: 2 },
+        Respond,
+        Busy,
+        Respond,
+        TimedOut { appended: false },
+        Respond,
+        Broken { appended: 0 },
+        TooLarge,
+    ];
+    let (values, outcomes) = run(true, AfterFailure::Halt, 5, &events);
+    check(&values, &outcomes).unwrap();
+}
