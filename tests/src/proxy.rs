@@ -20,7 +20,7 @@ pub struct Proxy {
 impl Proxy {
     /// Starts `nginx` or `haproxy`, and waits until it listens on `address`. For nginx, `config` is the inside of the `http` block.
     ///
-    /// Returns `None` if the program is missing (see [`tool`]).
+    /// Returns `None` if the program is missing (see [`tool()`]).
     pub fn start(name: &str, config: &str, address: SocketAddr) -> Result<Option<Self>> {
         let Some(program) = tool(name)? else { return Ok(None) };
         let directory = tempfile::tempdir()?;

@@ -150,7 +150,7 @@ impl S3Server {
         }
     }
 
-    /// Starts the MinIO release of January 2025. Returns `None` if it is not installed (see [`crate::tool`]).
+    /// Starts the MinIO release of January 2025. Returns `None` if it is not installed (see [`crate::tool()`]).
     pub fn older_minio() -> Result<Option<Self>> {
         crate::tool("../older-minio/bin/minio")?.map(|program| Self::start_minio(&program)).transpose()
     }

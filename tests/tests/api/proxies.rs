@@ -1,7 +1,5 @@
 //! Clients behind nginx and HAProxy, with default settings and with the configurations in the manual.
 
-#![expect(clippy::disallowed_methods, reason = "a test's own files")]
-
 use std::io::{BufRead as _, BufReader};
 use std::process::Command;
 
