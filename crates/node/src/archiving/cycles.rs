@@ -2,8 +2,8 @@
 //!
 //! A cycle starts `archive.segment_age` after the first unarchived user entry. Every shard commits a tick, the shards with user entries are
 //! uploaded through that tick, and one object records the closed timestamps of all shards. There are no cycles without user entries, so an
-//! idle node writes one such object after its last change and then nothing. A shard that can't be archived triggers no cycles either: its
-//! upload task keeps retrying, and requests a cycle once it succeeds.
+//! idle node writes one such object after its last change, one after its next snapshots, and then nothing. A shard that can't be archived
+//! triggers no cycles either: its upload task keeps retrying, and requests a cycle once it succeeds.
 //!
 //! In a cluster, each node does this for the shards that it leads, after user entries in any shard. A restore can only reach the earliest
 //! closed timestamp of all shards.
@@ -57,6 +57,8 @@ struct ClosedState {
     last: Option<HybridTime>,
     /// Each shard's position when a cycle of this node last covered it. That includes shards which another node led at the time.
     ends: BTreeMap<ShardId, ShardPosition>,
+    /// Each shard's position at the last scheduled snapshots.
+    ends_at_snapshots: BTreeMap<ShardId, ShardPosition>,
     /// The closed timestamps that other nodes report. They are only displayed, because this node doesn't know the matching indexes.
     reported: BTreeMap<ShardId, HybridTime>,
 }
@@ -184,6 +186,18 @@ impl Shared {
         }
         if self.led().next().is_none() {
             self.errors.clear(Activity::Closing);
+        }
+    }
+
+    /// Runs one more cycle after the scheduled snapshots, unless the cluster has been idle since the previous ones.
+    ///
+    /// A snapshot includes its shard's last tick, but the recovery point is the earliest tick of all shards. Until every leader has run
+    /// another cycle, a restore therefore ends just before the snapshot, and can't use it.
+    pub(super) async fn close_past_snapshots(&self) {
+        let ends = self.user_ends();
+        let has_changed = self.closing.known.lock().ends_at_snapshots != ends;
+        if has_changed && self.run_cycle(self.settings.archive.segment_age, CycleScope::Working).await {
+            self.closing.known.lock().ends_at_snapshots = ends;
         }
     }
 

@@ -115,6 +115,7 @@ async fn run_once(shared: Arc<Shared>, opened: Arc<OpenArchive>, running: Arc<to
         while !shared.take_snapshots(&opened).await {
             tokio::time::sleep(RETRY_DELAY).await;
         }
+        shared.close_past_snapshots().await;
     };
     tokio::select! {
         () = taken => shared.refresh_reports().await,

@@ -17,6 +17,8 @@ use super::{Cluster, Member, STATUS_TIMEOUT};
 
 /// How long another node may take to archive the shards that it leads.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(70);
+/// How long a snapshot request waits for the recovery point to advance.
+const SNAPSHOT_FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Cluster {
     /// Waits until everything of `shard` before `end` is in the archive, and requests an upload.
@@ -98,6 +100,10 @@ impl Cluster {
                 .filter_map(|response| serde_json::from_slice::<SnapshotReport>(response).ok());
             all.snapshots.extend(others.flat_map(|report| report.snapshots));
             all.snapshots.sort_by_key(|snapshot| snapshot.shard);
+            if !all.snapshots.is_empty() {
+                // A restore can use the snapshots only once the recovery point has passed them. If this fails, a later cycle does it.
+                let _ = tokio::time::timeout(SNAPSHOT_FLUSH_TIMEOUT, self.flush_everywhere()).await;
+            }
             Ok(all)
         })
     }
