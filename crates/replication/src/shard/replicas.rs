@@ -255,7 +255,11 @@ impl Shard {
     /// Changes the voters. A former voter is removed from the group, and doesn't become a learner.
     pub async fn change_voters(&self, voters: BTreeSet<ReplicaId>) -> io::Result<()> {
         let _closed = if voters.contains(&self.own_id()) { None } else { self.close_window().await };
-        self.raft.change_membership(raw_ids(voters), false).await.map(drop).map_err(io_error)
+        let changed = self.raft.change_membership(raw_ids(voters), false).await;
+        changed.map(drop).map_err(|error| match error.forward_to_leader() {
+            Some(_) => io::Error::other("this node has lost the leadership, or can't reach a majority"),
+            None => io_error(error),
+        })
     }
 
     /// Removes learners from the group.
