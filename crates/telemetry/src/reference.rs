@@ -13,7 +13,7 @@ see [Monitoring](../operations/monitoring.md).
 
 - Values are in base units: seconds and bytes. Timestamps are in seconds since the Unix epoch.
 - Counters start at 0 when the process starts.
-- A histogram `x` has the series `x_bucket`, `x_sum` and `x_count`. They appear after the first observation.
+- A histogram `x` has the series `x_bucket`, `x_sum` and `x_count`.
 - A single node has none of the metrics that start with `duramen_cluster_`.
 
 This page is generated from the declarations in `crates/telemetry`. To update it, run
