@@ -3,6 +3,7 @@
 mod args;
 mod branch_selection;
 mod commands;
+mod export;
 mod help;
 mod print;
 mod progress;

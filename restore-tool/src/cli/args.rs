@@ -8,8 +8,9 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, FromArgMatches, Parser, Subcommand, ValueEnum};
 use duramen_archive::{Checksum, StoreOptions};
 use duramen_restore::MAX_PARALLELISM;
-use duramen_types::{BranchName, NodeId, RestorePointName, StreamName, TenantName};
+use duramen_types::{BranchName, NodeId, RestorePointName};
 
+use super::export::ExportArgs;
 use super::help;
 use super::salvage::SalvageArgs;
 
@@ -251,32 +252,7 @@ pub(crate) enum Command {
         #[arg(long)]
         dry_run: bool,
     },
-    /// Export records as JSON lines, as they were at a point in time
-    #[command(after_help = help::EXPORT)]
-    Export {
-        #[command(flatten)]
-        on: BranchArg,
-        /// Stream to export
-        #[arg(required_unless_present = "all", conflicts_with = "all")]
-        stream: Option<StreamName>,
-        /// Export all streams of all tenants, or of --tenant
-        #[arg(long)]
-        all: bool,
-        /// Tenant to export from [default: the tenant `default`, or all tenants with --all]
-        #[arg(long, value_name = "NAME")]
-        tenant: Option<TenantName>,
-        /// Maximum number of records
-        #[arg(long, value_name = "N")]
-        limit: Option<u64>,
-        /// Output format [default: jsonl.gz if the file name ends in .gz, otherwise jsonl]
-        #[arg(long, value_enum)]
-        format: Option<FormatArg>,
-        /// Output file, which must not exist yet [default: standard output]
-        #[arg(long, short, value_name = "FILE")]
-        output: Option<PathBuf>,
-        #[command(flatten)]
-        target: TargetArgs,
-    },
+    Export(ExportArgs),
     /// Print an archive object as JSON
     #[command(after_help = help::SHOW)]
     Show {
@@ -342,7 +318,7 @@ impl Command {
             Self::Branch { .. }
                 | Self::Hydrate { .. }
                 | Self::Verify { .. }
-                | Self::Export { .. }
+                | Self::Export(_)
                 | Self::Repair { .. }
                 | Self::Salvage(_)
         )
@@ -368,13 +344,6 @@ pub(crate) enum HoldCommand {
         /// ID of the hold, as shown by `hold list`
         id: String,
     },
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum FormatArg {
-    Jsonl,
-    #[value(name = "jsonl.gz")]
-    JsonlGz,
 }
 
 /// The parser for `--parallelism`.

@@ -1,23 +1,21 @@
 //! Runs the commands.
 
-use std::fs::File;
-use std::io::{BufWriter, Write};
 use std::path::Path;
 use std::sync::Arc;
 
 use clap::CommandFactory as _;
 use duramen_archive::{BranchView, Depth, Random, Store};
 use duramen_restore::{
-    BranchOptions, Error, ExportFormat, ExportOptions, HydrateOptions, Later, Plan, Position, RepairOptions,
-    Streams, Target, VerifyOptions, VerifyReport,
+    BranchOptions, Error, HydrateOptions, Later, Plan, Position, RepairOptions, Target, VerifyOptions,
+    VerifyReport,
 };
 use duramen_text::when;
-use duramen_types::{BranchName, Clock, HybridTime, SystemClock, TenantName, counted};
+use duramen_types::{BranchName, Clock, HybridTime, SystemClock};
 
-use super::args::{Cli, Command, CommonArgs, FormatArg, HoldCommand, TargetArgs, Verbosity, is_list_word};
+use super::args::{Cli, Command, CommonArgs, HoldCommand, TargetArgs, Verbosity, is_list_word};
 use super::print::PlanDetails;
 use super::progress::Progress;
-use super::{CommandError, CommandOutcome, EXIT_FAILED, branch_selection, print, salvage};
+use super::{CommandError, CommandOutcome, EXIT_FAILED, branch_selection, export, print, salvage};
 
 type Result<T = CommandOutcome> = std::result::Result<T, CommandError>;
 
@@ -164,28 +162,7 @@ async fn on_archive(store: Store, common: CommonArgs, command: Command, now: Hyb
             print::verified(&common, &reports)?;
             Ok(if is_clean { CommandOutcome::Done } else { CommandOutcome::Corrupt })
         }
-        Command::Export { on, stream, all: _, tenant, limit, format, output, target } => {
-            let target = optional_target(&target, now)?.unwrap_or(Target::Latest);
-            let streams = match (stream, tenant) {
-                (Some(stream), tenant) => {
-                    Streams::One { tenant: tenant.unwrap_or_else(default_tenant), stream }
-                }
-                (None, Some(tenant)) => Streams::Tenant(tenant),
-                (None, None) => Streams::All,
-            };
-            // Standard error carries the JSON report in this case, and the report names the branch.
-            let is_quiet = common.json && output.is_none();
-            let branch = branch_selection::for_read(&store, &on, "exporting", is_quiet).await?;
-            let asked = Export {
-                branch: &branch,
-                target: &target,
-                streams: &streams,
-                limit,
-                format,
-                output: output.as_deref(),
-            };
-            export(&store, asked, common.json).await
-        }
+        Command::Export(args) => export::run(&store, args, now, common.json).await,
         Command::Show { key } => {
             let value = duramen_restore::show(&store, &key).await?;
             print::json(&value)?;
@@ -251,9 +228,6 @@ pub(crate) fn archive(common: &CommonArgs, plan: &Plan) -> String {
 }
 
 /// The tenant that every archive has.
-fn default_tenant() -> TenantName {
-    TenantName::parse("default").expect("`default` is a valid tenant name")
-}
 
 /// The error for `branch` without a target. A name that was probably meant as a subcommand gets no advice to add a target, because that
 /// would create a branch of this name, and a branch can't be deleted.
@@ -277,7 +251,7 @@ fn missing_branch_target(name: Option<&BranchName>) -> CommandError {
     ))
 }
 
-fn optional_target(args: &TargetArgs, now: HybridTime) -> Result<Option<Target>> {
+pub(super) fn optional_target(args: &TargetArgs, now: HybridTime) -> Result<Option<Target>> {
     if let Some(text) = &args.target_time {
         let time =
             when::parse(text, now).map_err(|error| CommandError::usage(format!("--target-time: {error}")))?;
@@ -299,67 +273,4 @@ fn optional_target(args: &TargetArgs, now: HybridTime) -> Result<Option<Target>>
         (None, false, true) => Some(Target::LatestPerShard),
         (None, false, false) => None,
     })
-}
-
-/// The arguments of an export.
-struct Export<'a> {
-    branch: &'a BranchName,
-    target: &'a Target,
-    streams: &'a Streams,
-    limit: Option<u64>,
-    format: Option<FormatArg>,
-    output: Option<&'a Path>,
-}
-
-async fn export(store: &Store, export: Export<'_>, as_json: bool) -> Result {
-    let Export { branch, target, streams, limit, format, output } = export;
-    let is_named_gz = output.is_some_and(|path| path.extension().is_some_and(|extension| extension == "gz"));
-    let format = match format {
-        Some(FormatArg::JsonlGz) => ExportFormat::JsonlGz,
-        None if is_named_gz => ExportFormat::JsonlGz,
-        Some(FormatArg::Jsonl) | None => ExportFormat::Jsonl,
-    };
-    let progress = Progress::new("exporting");
-    let mut out: Box<dyn Write + Send> = match output {
-        Some(path) => {
-            let path = path.to_owned();
-            let created = File::create_new(&path).map_err(|source| match source.kind() {
-                std::io::ErrorKind::AlreadyExists => Error::OutputExists { path },
-                _ => Error::OutputFile { path, source },
-            });
-            Box::new(BufWriter::new(created?))
-        }
-        None => Box::new(BufWriter::new(std::io::stdout())),
-    };
-    let options = ExportOptions { format, limit, observer: progress.observer.clone() };
-    let done = duramen_restore::export_with(store, branch, target, streams, &options, &mut *out);
-    let report = match done.await {
-        // The reader of the pipe has closed it and needs no more records.
-        Err(Error::Output(error)) if error.kind() == std::io::ErrorKind::BrokenPipe => {
-            return Ok(CommandOutcome::Done);
-        }
-        Ok(report) => report,
-        Err(error) => {
-            // Remove the file, because a partial export looks like a complete one. If removal fails, still report the original error.
-            if let Some(path) = output {
-                let _ = std::fs::remove_file(path);
-            }
-            return Err(error.into());
-        }
-    };
-    drop(progress);
-    let (records, streams, at) = (report.records, report.streams, when::format(report.time));
-    match (as_json, output) {
-        (true, Some(_)) => print::json(&report)?,
-        // Standard output carries the records.
-        (true, None) => eprintln!("{}", serde_json::json!(report)),
-        (false, _) => {
-            eprintln!(
-                "exported {} from {} as of {at}",
-                counted(records, "record"),
-                counted(streams, "stream")
-            );
-        }
-    }
-    Ok(CommandOutcome::Done)
 }

@@ -66,13 +66,6 @@ Examples:
   # Read every byte that was archived since the last clean full verification
   duramen-restore verify --full --since";
 
-pub(super) const EXPORT: &str = "\
-Without a restore target, the export uses --latest.
-
-Examples:
-  duramen-restore export orders --target-time -15m --output orders.jsonl
-  duramen-restore export --all --tenant acme --output acme.jsonl.gz";
-
 pub(super) const SHOW: &str = "\
 Examples:
   duramen-restore show branches/main.json
