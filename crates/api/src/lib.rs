@@ -3,6 +3,7 @@
 mod encoder;
 mod error;
 mod requests;
+mod restores;
 pub mod status;
 
 pub use encoder::{Encoder, NO_TIMESTAMP};
@@ -10,4 +11,8 @@ pub use error::{Code, Error, More, Result, invalid_batch};
 pub use requests::{
     AppendPayload, AppendRequest, Appended, CursorInfo, ReadBatch, ReadFrom, ReadRequest, RestorePointInfo,
     StreamConfigPatch, StreamInfo, StreamPage, StreamRef, TenantInfo,
+};
+pub use restores::{
+    CursorChange, RestorePlan, RestoreRequest, StreamEvent, StreamEvents, StreamRestore, TenantRestorePage,
+    TenantRestoreRequest,
 };

@@ -25,7 +25,7 @@ use tracing::{Instrument as _, Span, field};
 
 use crate::catalog::{Catalog, producer_id};
 use crate::cluster::Cluster;
-use crate::errors::{not_proposed, reject_system_stream, rejected, unknown_stream};
+use crate::errors::{not_proposed, reject_system_stream, rejected, restoring, unknown_stream};
 use crate::local::LocalNode;
 
 /// The maximum overhead of a batch in the WAL: an entry with its header and its fencing token.
@@ -255,15 +255,19 @@ impl Appends {
         let shard = self.local.shards.of_stream(stream);
         let find = || {
             let state = shard.view.state.read();
-            let id = state.stream_id(&stream.tenant, &stream.name)?;
-            Some((Arc::clone(shard), id, state.stream(id)?.config.clone()))
+            // The state machine would reject the batch too, but only after the WAL and the archive have stored it.
+            if state.restores().of_name(&stream.tenant, &stream.name).is_some() {
+                return Err(restoring(stream));
+            }
+            let id = state.stream_id(&stream.tenant, &stream.name);
+            Ok(id.and_then(|id| Some((Arc::clone(shard), id, state.stream(id)?.config.clone()))))
         };
-        if let Some(found) = find() {
+        if let Ok(Some(found)) = find() {
             return Ok(Some(found));
         }
-        // Another node may have created it just now.
+        // Another node may have created or restored it just now.
         self.cluster.read_barrier(shard).await?;
-        Ok(find())
+        find()
     }
 
     /// Creates the stream for an append, if that is allowed. Also reserves disk space for the batch.

@@ -22,7 +22,9 @@ use tokio::sync::oneshot;
 
 use self::producer_id::Allocation;
 use crate::cluster::Cluster;
-use crate::errors::{not_proposed, reject_system_stream, rejected, rejected_in_meta, unknown_stream};
+use crate::errors::{
+    not_proposed, reject_system_stream, rejected, rejected_in_meta, restoring, unknown_stream,
+};
 use crate::local::LocalNode;
 
 /// The number of attempts for a configuration change that conflicts with concurrent changes.
@@ -108,7 +110,7 @@ impl Catalog {
             Some(info) => Ok(info),
             None => {
                 self.check_tenant(&stream.tenant).await?;
-                Err(unknown_stream(stream))
+                Err(self.missing(stream))
             }
         }
     }
@@ -199,6 +201,15 @@ impl Catalog {
         Ok(self.restore_point(name, time))
     }
 
+    pub(crate) async fn delete_restore_point(&self, name: &RestorePointName) -> Result<HybridTime> {
+        Ok(self
+            .meta(ControlOp::DeleteRestorePoint { name: name.clone() }, name.as_str())
+            .await?
+            .0
+            .applied
+            .time)
+    }
+
     /// Whether [`Self::replace_restore_point`] stays within the limit of restore points. There is no read barrier.
     pub(crate) fn can_set_restore_point(&self, name: &RestorePointName) -> bool {
         let state = self.local.shards.meta().view.state.read();
@@ -212,7 +223,7 @@ impl Catalog {
         time: HybridTime,
     ) -> Result<()> {
         if self.local.shards.meta().view.state.read().restore_point(name).is_some() {
-            self.meta(ControlOp::DeleteRestorePoint { name: name.clone() }, name.as_str()).await?;
+            self.delete_restore_point(name).await?;
         }
         self.meta(ControlOp::CreateRestorePoint { name: name.clone(), time }, name.as_str()).await.map(drop)
     }
@@ -316,8 +327,17 @@ impl Catalog {
             Some((id, seen)) => Ok((Arc::clone(shard), id, seen)),
             None => {
                 self.check_tenant(&stream.tenant).await?;
-                Err(unknown_stream(stream))
+                Err(self.missing(stream))
             }
+        }
+    }
+
+    /// The error for a stream that was not found. If a restore is bringing it back, the client should retry.
+    fn missing(&self, stream: &StreamRef) -> Error {
+        let state = self.local.shards.of_stream(stream).view.state.read();
+        match state.restores().of_name(&stream.tenant, &stream.name) {
+            Some(_) => restoring(stream),
+            None => unknown_stream(stream),
         }
     }
 

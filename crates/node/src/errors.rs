@@ -1,8 +1,15 @@
 //! Turns rejections and failures of the lower layers into the errors of the API.
 
+use std::time::Duration;
+
 use duramen_api::{Code, Error, More, Result, StreamRef};
 use duramen_replication::shard::NotProposed;
+use duramen_replication::time::rfc3339;
 use duramen_state::Rejection;
+use duramen_types::HybridTime;
+
+/// How long a client should wait before it retries a request to a stream that is being restored.
+const RESTORE_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Converts the state machine's rejection to an API error.
 pub fn rejected(stream: &StreamRef, rejection: &Rejection) -> Error {
@@ -81,6 +88,7 @@ pub fn rejected(stream: &StreamRef, rejection: &Rejection) -> Error {
             error(Code::LimitReached, format!("stream {stream}: {rejection}"))
                 .with_more(More { limit: u64::try_from(*limit).ok(), ..More::default() })
         }
+        Rejection::Restoring(_) => restoring(stream),
         Rejection::WrongShard(_) => error(Code::Internal, format!("stream {stream}: {rejection}")),
     }
 }
@@ -184,4 +192,19 @@ pub fn unknown_stream(stream: &StreamRef) -> Error {
         Code::UnknownStream,
         format!("stream {stream} does not exist; create it, or list the streams to check the name"),
     )
+}
+
+pub fn missing_at(stream: &StreamRef, time: HybridTime) -> Error {
+    Error::new(
+        Code::UnknownStream,
+        format!("stream {stream} did not exist at {}; check the name and the time", rfc3339(time)),
+    )
+}
+
+pub fn restoring(stream: &StreamRef) -> Error {
+    Error::new(
+        Code::Unavailable,
+        format!("stream {stream} is being restored; try again when the restore has finished"),
+    )
+    .with_more(More { retry_after: Some(RESTORE_RETRY_DELAY), ..More::default() })
 }

@@ -3,6 +3,7 @@
 mod admin;
 mod catalog;
 mod records;
+mod restores;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -100,6 +101,8 @@ impl Guard {
     pub fn disclose(&self, mut error: Error) -> Error {
         let what = match error.code {
             _ if self.is(Token::is_full_admin) => return error,
+            // Only a running restore sets a delay on this code, and its message names nothing but the stream.
+            Code::Unavailable if error.more().retry_after.is_some() => return error,
             Code::Unavailable => "the node is temporarily unable to serve this request; try again",
             Code::DiskFull => "the node's disk is full; try again later",
             Code::Corruption => "stored data is corrupt; contact an operator",
@@ -162,6 +165,12 @@ impl Guard {
         })
     }
 
+    /// Requires one of these rights in the tenant, for any of its streams.
+    fn check_tenant(&self, rights: &[Right], tenant: &TenantName) -> Result<()> {
+        let needed = || format!("{} in tenant {tenant}", named(rights));
+        self.check(Some(tenant), |token| token.has_any(rights) && token.has_tenant(tenant), needed)
+    }
+
     /// Requires one of these rights on the stream, which must not be a reserved stream.
     fn check_stream(&self, rights: &[Right], stream: &StreamRef) -> Result<()> {
         if is_reserved(&stream.tenant, &stream.name) {
@@ -212,13 +221,20 @@ impl Guard {
         allowed: Result<()>,
         run: impl Future<Output = Result<T>>,
     ) -> Result<T> {
+        self.act_with_detail(entry, tenant, allowed, run, |_| None).await
+    }
+
+    /// Like [`Self::act`], for an action whose details are known only from its result.
+    async fn act_with_detail<T>(
+        &self,
+        entry: Entry,
+        tenant: Option<&TenantName>,
+        allowed: Result<()>,
+        run: impl Future<Output = Result<T>>,
+        detail: impl FnOnce(&T) -> Option<String>,
+    ) -> Result<T> {
         let allowed = self.count_operation(tenant.filter(|_| allowed.is_ok())).and(allowed);
-        let entry = Entry {
-            actor: self.token().map(|token| token.name.to_string()),
-            from: Some(self.0.caller.from.to_string()),
-            request_id: Some(self.request_id().to_owned()),
-            ..entry
-        };
+        let entry = self.attributed(entry);
         // If the request is cancelled, the action may still take effect.
         let mut act = Action { node: self.node(), entry, failure: Some(Code::UnknownOutcome) };
         let result = match allowed {
@@ -226,7 +242,18 @@ impl Guard {
             Err(rejection) => Err(rejection),
         };
         act.failure = result.as_ref().err().map(|error| error.code);
+        act.entry.detail = result.as_ref().ok().and_then(detail).or(act.entry.detail.take());
         result
+    }
+
+    /// Adds the caller to an audit entry.
+    fn attributed(&self, entry: Entry) -> Entry {
+        Entry {
+            actor: self.token().map(|token| token.name.to_string()),
+            from: Some(self.0.caller.from.to_string()),
+            request_id: Some(self.request_id().to_owned()),
+            ..entry
+        }
     }
 
     /// Runs an action that needs a full administrator.

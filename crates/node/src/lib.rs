@@ -6,6 +6,7 @@
 //! | --- | --- |
 //! | `shutdown`, `startup`, `guard` | the node's life cycle, and authorisation of each request |
 //! | `node` | the facade |
+//! | `stream_restore`, `stream_history` | restores of single streams, and the events that show which time to restore |
 //! | `finalize`, `health`, `gauges`, `retention`, `cursors`, `reserved_streams`, `certificates` | jobs on top of the data path |
 //! | `append`, `read` | the data path |
 //! | `access_control` | authentication, quotas and the audit trail |
@@ -43,6 +44,8 @@ mod shard_map;
 pub mod shell;
 mod shutdown;
 mod startup;
+mod stream_history;
+mod stream_restore;
 mod tasks;
 
 #[doc(hidden)]

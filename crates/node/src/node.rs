@@ -2,6 +2,7 @@
 
 mod admin;
 mod catalog;
+mod restores;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,6 +26,7 @@ use crate::finalize::Finalizer;
 use crate::health::Monitor;
 use crate::local::LocalNode;
 use crate::read::{ReadSession, Reads};
+use crate::stream_restore::StreamRestores;
 use crate::tasks::Tasks;
 
 /// A running node. Cheap to clone; all clones are the same node.
@@ -41,6 +43,7 @@ pub(crate) struct Components {
     pub(crate) reads: Arc<Reads>,
     pub(crate) cursors: Cursors,
     pub(crate) access: Arc<Access>,
+    pub(crate) restores: Arc<StreamRestores>,
     pub(crate) monitor: Monitor,
     pub(crate) finalizer: Finalizer,
     pub(crate) tasks: Tasks,

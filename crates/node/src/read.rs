@@ -13,16 +13,17 @@ use duramen_api::{Code, Error, ReadBatch, Result, StreamRef};
 use duramen_archive::Blocking;
 use duramen_replication::index::Row;
 use duramen_replication::shard::Shard;
+use duramen_state::{Change, Event, ShardState};
 use duramen_telemetry::ReadSource;
 use duramen_types::batch::Batch;
-use duramen_types::{Entry, HybridTime, Index, Offset, StreamId};
+use duramen_types::{Entry, HybridTime, Index, Offset, RestoreMode, StreamId};
 use futures::future::BoxFuture;
 use tokio::sync::Notify;
 
 use crate::access_control::Throttle;
 use crate::archiving::ColdReader;
 use crate::call::{Call, attended};
-use crate::errors::{corrupt, not_proposed};
+use crate::errors::{corrupt, not_proposed, restoring};
 
 pub(crate) use as_of::PastStream;
 pub(crate) use open::Reads;
@@ -55,13 +56,27 @@ impl Extent {
             Scope::Past { first, tail } => Ok((*first, *tail)),
             Scope::Live(_) => {
                 let state = self.shard.view.state.read();
-                let stream = state.stream(self.stream).ok_or_else(|| self.deleted())?;
+                let stream = state.stream(self.stream).ok_or_else(|| self.gone(&state))?;
                 Ok((stream.trimmed, stream.next))
             }
         }
     }
 
-    fn deleted(&self) -> Error {
+    /// The error for a stream that was deleted or replaced during the read.
+    fn gone(&self, state: &ShardState) -> Error {
+        if let Some(successor) = state.restores().successor(self.stream) {
+            let is_untrim = |event: &Event| matches!(&event.change, Change::Restored(job) if job.spec.mode == RestoreMode::Untrim && job.spec.live == Some(self.stream));
+            // After an untrim the reader's position is still valid, so clients may resume by themselves.
+            return if state.journal().events().any(|event| event.stream == successor && is_untrim(event)) {
+                restoring(&self.name)
+            } else {
+                let message = format!(
+                    "stream {} was rolled back by a restore, so offsets may have been reused; read again from a cursor",
+                    self.name
+                );
+                Error::new(Code::UnknownStream, message)
+            };
+        }
         Error::new(
             Code::UnknownStream,
             format!(

@@ -13,7 +13,7 @@ use duramen_archive::BytesBefore;
 use duramen_replication::index::{Kept, Limit};
 use duramen_replication::shard::Shard;
 use duramen_replication::time::Age;
-use duramen_types::{ControlOp, HybridTime, Offset, RetentionPolicy, ShardId, StreamId};
+use duramen_types::{ControlOp, FeatureLevel, HybridTime, Offset, RetentionPolicy, ShardId, StreamId};
 
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
@@ -65,8 +65,11 @@ impl Retention {
         let limited: Vec<LimitedStream> = {
             let state = shard.view.state.read();
             found.retain(|stream, _| state.stream(*stream).is_some());
-            let limited = state.streams().filter(|(_, stream)| {
-                stream.trimmed < stream.next && stream.config.retention != RetentionPolicy::default()
+            let limited = state.streams().filter(|(id, stream)| {
+                stream.trimmed < stream.next
+                    && stream.config.retention != RetentionPolicy::default()
+                    && !stream.name.is_restoring()
+                    && state.restores().of_live(*id).is_none()
             });
             limited
                 .map(|(id, stream)| LimitedStream {
@@ -108,9 +111,12 @@ impl Retention {
         }
         if to > stream.trimmed {
             tracing::debug!(shard = %shard.id, stream = %stream.name, %to, "trimming the stream to enforce its retention");
-            self.catalog
-                .control(shard, ControlOp::TrimStream { stream: stream.id, to }, &stream.name)
-                .await?;
+            let op = if shard.view.level() >= FeatureLevel::STREAM_RESTORE {
+                ControlOp::RetentionTrim { stream: stream.id, to }
+            } else {
+                ControlOp::TrimStream { stream: stream.id, to }
+            };
+            self.catalog.control(shard, op, &stream.name).await?;
         }
         Ok(())
     }

@@ -78,6 +78,7 @@ impl Node {
 
     fn stop(&self, timeout: Duration) -> BoxFuture<'_, Result<(), StartError>> {
         Box::pin(async move {
+            self.0.restores.stopping.cancel();
             self.0.access.trail.finish().await;
             self.0.cluster.begin_to_stop().await;
             if let Some(archive) = &self.0.local.archive {

@@ -431,7 +431,6 @@ mod tests {
         purged.unwrap();
     }
 
-    /// `SetLevel` is the one operation of level 2, so it stands for a feature here.
     #[tokio::test(flavor = "multi_thread")]
     async fn operation_above_the_active_level_is_rejected() {
         use duramen_replication::shard::{Job, NotProposed, Waiter};

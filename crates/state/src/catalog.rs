@@ -1,10 +1,10 @@
 //! Control operations on a shard's catalog.
 
-use duramen_types::{ControlOp, EntryId, HybridTime, Offset, ProducerId, ShardId, StreamId};
+use duramen_types::{ControlOp, EntryId, FeatureLevel, HybridTime, Offset, ProducerId, ShardId, StreamId};
 
 use crate::{
-    ControlResult, Cursor, MAX_CURSORS_PER_STREAM, MAX_RESTORE_POINTS, MAX_STREAMS_PER_SHARD, MAX_TENANTS,
-    Rejection, ShardState, Stream,
+    Change, ControlResult, Cursor, MAX_CURSORS_PER_STREAM, MAX_RESTORE_POINTS, MAX_STREAMS_PER_SHARD,
+    MAX_TENANTS, Rejection, ShardState, Stream, restore,
 };
 
 type Result = std::result::Result<ControlResult, Rejection>;
@@ -17,26 +17,41 @@ impl ShardState {
                 if let Some(existing) = self.stream_id(tenant, name) {
                     return Err(Rejection::StreamExists(existing));
                 }
+                if let Some(copy) = self.restores.of_name(tenant, name) {
+                    return Err(Rejection::Restoring(copy));
+                }
                 check_limit(self.streams.len(), "streams in the shard", MAX_STREAMS_PER_SHARD)?;
                 let stream = StreamId::new(id.index.get());
                 self.insert_stream(stream, Stream::new(tenant.clone(), name.clone(), config.clone(), time));
+                self.record(time, stream, Change::Created(config.clone()));
                 Ok(ControlResult::Created(stream))
             }
-            ControlOp::ConfigureStream { stream, expected, config } => {
-                let stream = self.stream_mut(*stream)?;
+            ControlOp::ConfigureStream { stream: id, expected, config } => {
+                let stream = self.unblocked_stream(*id)?;
                 if stream.config != *expected {
                     return Err(Rejection::ConfigChanged(Box::new(stream.config.clone())));
                 }
                 stream.config = config.clone();
+                if config != expected {
+                    self.record(time, *id, Change::Configured(config.clone()));
+                }
                 Ok(ControlResult::Done)
             }
-            ControlOp::TrimStream { stream, to } => {
-                let stream = self.stream_mut(*stream)?;
+            ControlOp::TrimStream { stream: id, to } | ControlOp::RetentionTrim { stream: id, to } => {
+                let stream = self.unblocked_stream(*id)?;
                 check_within_tail(stream, *to)?;
-                stream.trimmed = stream.trimmed.max(*to);
-                Ok(ControlResult::Trimmed(stream.trimmed))
+                let from = stream.trimmed;
+                stream.trimmed = from.max(*to);
+                if *to > from && matches!(op, ControlOp::TrimStream { .. }) {
+                    self.record(time, *id, Change::Trimmed { since: time, from });
+                }
+                Ok(ControlResult::Trimmed(from.max(*to)))
             }
-            ControlOp::DeleteStream { stream } => self.delete_stream(*stream),
+            ControlOp::DeleteStream { stream } => self.delete_stream(time, *stream),
+            ControlOp::Restore(op) => {
+                self.require_data_shard()?;
+                restore::apply(self, StreamId::new(id.index.get()), time, op)
+            }
             ControlOp::CommitCursor { stream, cursor, offset } => {
                 let stream = self.stream_mut(*stream)?;
                 check_within_tail(stream, *offset)?;
@@ -64,6 +79,9 @@ impl ShardState {
             }
             ControlOp::SetLevel(level) => {
                 self.level = self.level.max(*level);
+                if self.level >= FeatureLevel::STREAM_RESTORE {
+                    self.journal.opened.get_or_insert(time);
+                }
                 Ok(ControlResult::Done)
             }
             ControlOp::AllocateProducer => {
@@ -96,10 +114,14 @@ impl ShardState {
         }
     }
 
-    fn delete_stream(&mut self, id: StreamId) -> Result {
+    fn delete_stream(&mut self, time: HybridTime, id: StreamId) -> Result {
+        self.unblocked_stream(id)?;
+        self.record(time, id, Change::Deleted);
         let stream = self.streams.remove(&id).ok_or(Rejection::UnknownStream(id))?;
         // The rescue records are no longer needed, because a rescue into a deleted stream is rejected anyway.
-        self.forget_rescues(id);
+        for origin in self.restores.forget_predecessors(id).into_iter().chain([id]) {
+            self.forget_rescues(origin);
+        }
         if let Some(names) = self.names.get_mut(&stream.tenant) {
             names.remove(&stream.name);
             if names.is_empty() {
@@ -114,8 +136,24 @@ impl ShardState {
         self.streams.insert(id, stream);
     }
 
+    /// Adds an event of an existing stream to the journal.
+    pub(crate) fn record(&mut self, time: HybridTime, id: StreamId, change: Change) {
+        if let Some(stream) = self.streams.get(&id) {
+            self.journal.record(time, id, stream, change);
+        }
+    }
+
+    /// A stream that clients can see.
     fn stream_mut(&mut self, id: StreamId) -> std::result::Result<&mut Stream, Rejection> {
-        self.streams.get_mut(&id).ok_or(Rejection::UnknownStream(id))
+        let missing =
+            || self.restores.successor(id).map_or(Rejection::UnknownStream(id), Rejection::Restoring);
+        self.streams.get_mut(&id).filter(|stream| !stream.name.is_restoring()).ok_or_else(missing)
+    }
+
+    /// Like [`Self::stream_mut`], for a change that a running restore would undo.
+    fn unblocked_stream(&mut self, id: StreamId) -> std::result::Result<&mut Stream, Rejection> {
+        self.restores.check_writable(id)?;
+        self.stream_mut(id)
     }
 
     fn require_meta_shard(&self) -> std::result::Result<(), Rejection> {
@@ -131,6 +169,10 @@ fn check_within_tail(stream: &Stream, offset: Offset) -> std::result::Result<(),
     if offset > stream.next { Err(Rejection::BeyondTail { offset, tail: stream.next }) } else { Ok(()) }
 }
 
-const fn check_limit(count: usize, what: &'static str, limit: usize) -> std::result::Result<(), Rejection> {
+pub(crate) const fn check_limit(
+    count: usize,
+    what: &'static str,
+    limit: usize,
+) -> std::result::Result<(), Rejection> {
     if count >= limit { Err(Rejection::TooMany { what, limit }) } else { Ok(()) }
 }

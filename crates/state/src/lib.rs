@@ -9,19 +9,24 @@
 
 mod append;
 mod catalog;
+mod journal;
 mod limits;
 mod outcome;
 mod rescue;
+mod restore;
 mod shard;
 mod snapshot;
 mod stream;
 mod window;
 
+pub use journal::{Change, Event, Journal};
 pub use limits::{
-    MAX_CURSORS_PER_STREAM, MAX_PAST_WINDOWS, MAX_PRODUCERS_PER_STREAM, MAX_RESTORE_POINTS,
-    MAX_STREAMS_PER_SHARD, MAX_TENANTS, PRODUCER_EXPIRY, PRODUCERS_FORGOTTEN_AT_ONCE, REMEMBERED_BATCHES,
+    MAX_CURSORS_PER_STREAM, MAX_JOURNAL_EVENTS, MAX_PAST_WINDOWS, MAX_PRODUCERS_PER_STREAM,
+    MAX_RESTORE_POINTS, MAX_STREAMS_PER_SHARD, MAX_TENANTS, PRODUCER_EXPIRY, PRODUCERS_FORGOTTEN_AT_ONCE,
+    REMEMBERED_BATCHES,
 };
 pub use outcome::{Applied, ApplyError, BatchOutcome, ControlResult, Rejection};
+pub use restore::{Restore, Restores};
 pub use shard::ShardState;
 pub use stream::{Cursor, ProducerState, RememberedBatch, Stream};
 pub use window::{Rescued, Window, WindowState};

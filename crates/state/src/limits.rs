@@ -20,3 +20,5 @@ pub const MAX_TENANTS: usize = 10_000;
 pub const MAX_RESTORE_POINTS: usize = 10_000;
 /// How many settled or abandoned provisional windows a shard remembers.
 pub const MAX_PAST_WINDOWS: usize = 100;
+/// How many stream events a shard's journal holds.
+pub const MAX_JOURNAL_EVENTS: usize = 1_000;

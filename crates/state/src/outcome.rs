@@ -88,6 +88,9 @@ pub enum Rejection {
     TooMany { what: &'static str, limit: usize },
     #[error("the operation is only valid on the {0} shard")]
     WrongShard(&'static str),
+    /// The restore with this id is about to replace the stream, or has just replaced it.
+    #[error("the stream is being restored")]
+    Restoring(StreamId),
 }
 
 /// An entry doesn't continue this shard's log. This indicates corruption or a bug in the caller.

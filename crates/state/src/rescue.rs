@@ -4,6 +4,7 @@
 //! shard, or to the origin itself if its rescue policy says so. The rules are:
 //!
 //! - If the origin no longer exists, the batches are rejected, because deleting a stream deletes its records.
+//! - If a restore is replacing the origin or has replaced it, the batches go to `~rescued`, whatever the policy.
 //! - An entry that is in the Raft log or was already rescued is not appended again. Rescues are remembered for as long as the origin
 //!   exists, even if `~rescued` is deleted.
 //! - `~rescued` is created by the first entry that needs it, and that entry's index becomes its id. It copies the origin's current
@@ -15,7 +16,7 @@ use duramen_types::{
     BatchHeader, EntryId, HybridTime, Index, RescueOrigin, RescuePolicy, StreamConfig, StreamId, Term,
 };
 
-use crate::{BatchOutcome, Rejection, ShardState, Stream};
+use crate::{BatchOutcome, Change, Rejection, ShardState, Stream};
 
 impl ShardState {
     /// Applies the batches of one rescue in order, and returns the outcome of each.
@@ -28,9 +29,10 @@ impl ShardState {
     ) -> Vec<BatchOutcome> {
         let Some(origin_stream) = batches.first().map(|batch| batch.stream) else { return Vec::new() };
         let all = |outcome: BatchOutcome| vec![outcome; batches.len()];
+        let current = self.restores.successor(origin_stream).unwrap_or(origin_stream);
         let Some(tail) = self
             .streams
-            .get(&origin_stream)
+            .get(&current)
             .filter(|_| self.precedes(origin_stream, origin))
             .map(|stream| stream.next)
         else {
@@ -40,7 +42,8 @@ impl ShardState {
         if self.term_at(origin.index) == Some(origin.term) || self.rescued.contains(&key) {
             return all(BatchOutcome::Duplicate { base: tail, time });
         }
-        let target = self.rescue_target(id, time, origin_stream);
+        let may_append = self.restores.check_writable(origin_stream).is_ok();
+        let target = self.rescue_target(id, time, current, may_append);
         let Some(stream) = self.streams.get_mut(&target) else {
             return all(BatchOutcome::Rejected(Rejection::UnknownStream(target)));
         };
@@ -66,11 +69,17 @@ impl ShardState {
     }
 
     /// Returns the stream that receives the rescued batches of stream `origin_stream`, and creates it if necessary.
-    fn rescue_target(&mut self, id: EntryId, time: HybridTime, origin_stream: StreamId) -> StreamId {
+    fn rescue_target(
+        &mut self,
+        id: EntryId,
+        time: HybridTime,
+        origin_stream: StreamId,
+        may_append: bool,
+    ) -> StreamId {
         let Some(origin) = self.streams.get(&origin_stream) else { return origin_stream };
         // Batches that were already rescued and are displaced again stay in their `~rescued` stream.
         let Some(name) = origin.name.rescued() else { return origin_stream };
-        if origin.config.rescue_policy() == RescuePolicy::Append {
+        if may_append && origin.config.rescue_policy() == RescuePolicy::Append {
             return origin_stream;
         }
         if let Some(existing) = self.stream_id(&origin.tenant, &name) {
@@ -81,9 +90,10 @@ impl ShardState {
             compression: origin.config.compression,
             ..StreamConfig::default()
         };
-        let created = Stream::new(origin.tenant.clone(), name, config, time);
+        let created = Stream::new(origin.tenant.clone(), name, config.clone(), time);
         let target = StreamId::new(id.index.get());
         self.insert_stream(target, created);
+        self.record(time, target, Change::Created(config));
         target
     }
 

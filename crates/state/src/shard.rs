@@ -7,7 +7,7 @@ use duramen_types::{
     RestorePointName, ShardId, StreamId, StreamName, TenantName, Term, genesis, leaf,
 };
 
-use crate::{Applied, ApplyError, BatchOutcome, Rejection, Stream, Window};
+use crate::{Applied, ApplyError, BatchOutcome, Journal, Rejection, Restores, Stream, Window};
 
 /// A shard's state after a prefix of its log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,6 +27,8 @@ pub struct ShardState {
     pub(crate) tenants: BTreeMap<TenantName, HybridTime>,
     pub(crate) restore_points: BTreeMap<RestorePointName, HybridTime>,
     pub(crate) windows: BTreeMap<Term, Window>,
+    pub(crate) restores: Restores,
+    pub(crate) journal: Journal,
 }
 
 impl ShardState {
@@ -46,6 +48,8 @@ impl ShardState {
             tenants: BTreeMap::new(),
             restore_points: BTreeMap::new(),
             windows: BTreeMap::new(),
+            restores: Restores::default(),
+            journal: Journal::default(),
         }
     }
 
@@ -99,6 +103,9 @@ impl ShardState {
     }
 
     fn append(&mut self, time: HybridTime, batch: &BatchHeader) -> BatchOutcome {
+        if let Err(rejection) = self.restores.check_writable(batch.stream) {
+            return BatchOutcome::Rejected(rejection);
+        }
         match self.streams.get_mut(&batch.stream) {
             Some(stream) => stream.append(time, batch),
             None => BatchOutcome::Rejected(Rejection::UnknownStream(batch.stream)),
@@ -162,7 +169,20 @@ impl ShardState {
         self.names.get(tenant)?.get(name).copied()
     }
 
-    /// Every stream, ordered by id.
+    pub const fn restores(&self) -> &Restores {
+        &self.restores
+    }
+
+    pub const fn journal(&self) -> &Journal {
+        &self.journal
+    }
+
+    /// The number of streams that clients can see.
+    pub fn count_visible_streams(&self) -> usize {
+        self.streams.len().saturating_sub(self.restores.jobs.len())
+    }
+
+    /// Every stream, ordered by id. That includes the hidden copies of restores ([`StreamName::is_restoring`]).
     pub fn streams(&self) -> impl ExactSizeIterator<Item = (StreamId, &Stream)> {
         self.streams.iter().map(|(id, stream)| (*id, stream))
     }
@@ -192,9 +212,9 @@ impl ShardState {
             .filter_map(|(_, id)| self.streams.get(id).map(|stream| (*id, stream)))
     }
 
-    /// How many streams the tenant has in this shard.
+    /// How many streams the tenant has in this shard, including those that running restores will add.
     pub fn count_streams(&self, tenant: &TenantName) -> usize {
-        self.names.get(tenant).map_or(0, |names| names.len())
+        self.names.get(tenant).map_or(0, |names| names.len()) + self.restores.count_new_streams(tenant)
     }
 
     /// The tenants of a meta shard and when they were created.

@@ -5,7 +5,7 @@
 //! body = shard u16 | feature level u16 | applied option (index u64, term u64) | time u64 | chain 32 | user end u64
 //!      | terms: count, (term u64, first u64)…  | rescued: count, (stream u64, term u64, index u64)…
 //!      | tenants: count, (text, created u64)… | restore points: count, (text, time u64)…
-//!      | streams: count, stream… | windows: count, window…
+//!      | streams: count, stream… | windows: count, window… | restores and journal
 //! window = term u64 | scope | state u8 | ended option u64 | refused u64
 //!        | rescued: count, (stream u64, tenant text, name text, first u64, records u64)…
 //! stream = id u64 | tenant text | name text | config | created u64 | last append u64 | next u64 | trimmed u64
@@ -13,12 +13,14 @@
 //!        | producers: count, (id u64, epoch u16, last seen u64, batches: u8, (sequence u32, records u32, base u64, time u64)…)…
 //! ```
 //!
-//! That is version 4. A state at the base feature level is written as version 3, which has no level, or as version 2, which has no window
-//! list either, if it has no windows. Version 1 has no times for remembered batches. It can still be read, and each batch then gets the
-//! time at which its producer was last seen.
+//! That is version 4. A state at the base feature level is written as version 3, which has no level, restores or journal. If it has no
+//! windows, it is written as version 2, which has no window list either. Version 1 has no times for remembered batches. It can still be
+//! read, and each batch then gets the time at which its producer was last seen.
 //!
 //! Integers are little-endian. Every list is sorted by key and has no duplicates, so equal states encode to equal bytes. Any input that
 //! decodes is re-encoded to the same bytes, except that version 1 is re-encoded as version 2.
+
+mod restores;
 
 use std::collections::VecDeque;
 
@@ -88,6 +90,9 @@ impl ShardState {
                 encode_window(window, out.u64(term.get()));
             }
         }
+        if version > VERSION_WITHOUT_LEVEL {
+            restores::encode(self, &mut out);
+        }
         let mut bytes = out.into_bytes();
         let crc = crc32fast::hash(&bytes);
         bytes.extend_from_slice(&crc.to_le_bytes());
@@ -148,7 +153,7 @@ fn decode_body(reader: &mut Reader<'_>, version: u32) -> Result<ShardState, Deco
     let streams = decode_sorted(reader, MIN_STREAM_LEN, |reader| {
         Ok((StreamId::new(reader.u64()?), decode_stream(reader, version)?))
     })?;
-    for (id, stream) in &streams {
+    for (id, stream) in streams.iter().filter(|(_, stream)| !stream.name.is_restoring()) {
         let names = state.names.entry(stream.tenant.clone()).or_default();
         if names.insert(stream.name.clone(), *id).is_some() {
             return reader
@@ -163,6 +168,9 @@ fn decode_body(reader: &mut Reader<'_>, version: u32) -> Result<ShardState, Deco
             return reader.invalid("version 3 requires at least one provisional window");
         }
         state.windows = windows.into_iter().collect();
+    }
+    if version > VERSION_WITHOUT_LEVEL {
+        restores::decode(reader, &mut state)?;
     }
     Ok(state)
 }

@@ -1,9 +1,11 @@
 mod appends;
 mod apply;
 mod history;
+mod journal;
 mod model;
 mod properties;
 mod rescues;
+mod restores;
 mod snapshots;
 mod windows;
 
@@ -52,6 +54,12 @@ impl Driver {
     fn new() -> Self {
         let mut driver = Self { state: ShardState::new(ShardId::new(1)), term: Term::new(1) };
         driver.apply_at(HybridTime::ZERO, EntryBody::Membership(Vec::new().into()));
+        driver
+    }
+
+    fn with_journal() -> Self {
+        let mut driver = Self::new();
+        driver.control(ControlOp::SetLevel(duramen_types::FeatureLevel::STREAM_RESTORE)).unwrap();
         driver
     }
 

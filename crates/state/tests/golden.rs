@@ -230,3 +230,61 @@ fn feature_level_matches_golden_files() {
     assert_eq!(assert_resists_damage(&bytes, ShardState::decode), driver.state);
     assert_total_behind_checksums(&bytes, seal, ShardState::decode);
 }
+
+/// Covers control operations 17 and 18, and the restores and the journal of a snapshot.
+#[test]
+fn stream_restores_match_golden_files() {
+    use duramen_types::{FeatureLevel, RestoreMode, RestoreOp, RestoreSpec};
+
+    let mut driver = Driver { state: ShardState::new(ShardId::new(1)), term: 1 };
+    driver.control(ControlOp::SetLevel(FeatureLevel::STREAM_RESTORE));
+    let [stream, other] = ["s", "t"].map(|name| driver.create("default", name, StreamConfig::default()));
+    driver.apply(EntryBody::Append(vec![header(stream, 5, None)]));
+    let config = StreamConfig { compression: Some(Compression::None), ..StreamConfig::default() };
+    let begin = |live| {
+        let spec = RestoreSpec {
+            tenant: "default".parse().unwrap(),
+            name: "s".parse().unwrap(),
+            mode: RestoreMode::Replace,
+            live: Some(live),
+            continues_live: false,
+            source_name: "s".parse().unwrap(),
+            source: stream,
+            as_of: HybridTime::from_micros(7),
+            base: Offset::new(3),
+            first: Offset::new(3),
+            end: Offset::new(3),
+            bytes: 9,
+            config: config.clone(),
+            was_fenced: true,
+            rate: std::num::NonZeroU64::new(1 << 20),
+            hold: Some((Default::default(), "00000000-0000-0000-0000-000000000007".parse().unwrap())),
+        };
+        ControlOp::Restore(RestoreOp::Begin {
+            spec: Box::new(spec),
+            cursors: [("c".parse().unwrap(), Offset::new(2))].into(),
+        })
+    };
+    let mut heads = Vec::new();
+    for op in [
+        ControlOp::RetentionTrim { stream, to: Offset::new(1) },
+        ControlOp::TrimStream { stream, to: Offset::new(2) },
+        ControlOp::ConfigureStream { stream, expected: StreamConfig::default(), config: config.clone() },
+        ControlOp::DeleteStream { stream: other },
+        begin(stream),
+        ControlOp::Restore(RestoreOp::Cancel(StreamId::new(8))),
+        begin(stream),
+        ControlOp::Restore(RestoreOp::Finish(StreamId::new(10))),
+        begin(StreamId::new(10)),
+        ControlOp::Restore(RestoreOp::Report { copy: StreamId::new(12), error: Some("stalled".to_owned()) }),
+    ] {
+        let head = EntryHead { time: HybridTime::from_micros(7), body: EntryBody::Control(op.clone()) };
+        assert_eq!(EntryHead::decode(&head.encode()).as_ref(), Ok(&head));
+        heads.extend_from_slice(&head.encode());
+        driver.control(op);
+    }
+    GOLDEN.assert_golden("restore-heads.bin", &heads);
+    let bytes = GOLDEN.assert_golden("state-restores.bin", &driver.state.encode());
+    assert_eq!(assert_resists_damage(&bytes, ShardState::decode), driver.state);
+    assert_total_behind_checksums(&bytes, seal, ShardState::decode);
+}

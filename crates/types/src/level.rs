@@ -14,6 +14,8 @@ pub struct FeatureLevel(u16);
 impl FeatureLevel {
     /// The level of release 0.2.0 and earlier, which don't know about levels.
     pub const BASE: Self = Self(1);
+    /// The level from which shards record the history of their streams, and can restore a stream.
+    pub const STREAM_RESTORE: Self = Self(2);
     /// The highest level that this release supports.
     pub const NEWEST: Self = Self(2);
 

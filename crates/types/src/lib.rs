@@ -13,6 +13,7 @@ mod level;
 mod names;
 mod op;
 mod plural;
+mod restore;
 mod time;
 
 pub mod access;
@@ -37,4 +38,5 @@ pub use op::{
     WindowOp, WindowScope,
 };
 pub use plural::counted;
+pub use restore::{RestoreMode, RestoreOp, RestoreSpec, RestoreState, StreamEventKind};
 pub use time::{Clock, HybridTime, SystemClock};

@@ -105,7 +105,7 @@ name!(
     /// A stream name. User streams follow Kafka's rule for topics: 1 to 249 of `[A-Za-z0-9._-]`, not `.` or `..`.
     ///
     /// System streams add a suffix to such a name. `{name}~{n}` is a partition of a topic, where `n` is a decimal number below 2^32. Either
-    /// form may be followed by `~rescued`; see [`StreamName::rescued`].
+    /// form may be followed by `~rescued`; see [`StreamName::rescued`]. A final `~restoring` marks the hidden copy of a restore.
     StreamName,
     check_stream
 );
@@ -180,15 +180,21 @@ fn check_text(kind: &'static str, name: &str, max_len: usize) -> Result<(), Name
 }
 
 const RESCUED_SUFFIX: &str = "~rescued";
+const RESTORING_SUFFIX: &str = "~restoring";
 
-/// Checks for a user stream name, followed by an optional `~` and partition number, and then an optional `~rescued`.
+/// Checks for a user stream name, followed by an optional `~` and partition number, and then the optional suffixes.
 fn check_stream(name: &str) -> Result<(), NameError> {
-    let origin = name.strip_suffix(RESCUED_SUFFIX).unwrap_or(name);
+    let origin = without_suffixes(name);
     let base = match origin.rsplit_once('~') {
         Some((base, number)) if is_partition(number) => base,
         _ => origin,
     };
     check_kafka_like("stream", base)
+}
+
+fn without_suffixes(name: &str) -> &str {
+    let name = name.strip_suffix(RESTORING_SUFFIX).unwrap_or(name);
+    name.strip_suffix(RESCUED_SUFFIX).unwrap_or(name)
 }
 
 /// Whether the text is a `u32` in canonical form, without a sign or leading zeros.
@@ -209,16 +215,27 @@ impl StreamName {
         is_origin.then(|| Self(format!("{self}{RESCUED_SUFFIX}").into()))
     }
 
-    /// The name without its `~rescued` suffix: the stream that the records were first written to.
+    /// The name of the hidden copy into which this stream is restored.
+    #[must_use]
+    pub fn restoring(&self) -> Self {
+        if self.is_restoring() { self.clone() } else { Self(format!("{self}{RESTORING_SUFFIX}").into()) }
+    }
+
+    /// Whether this is the hidden copy of a restore, which clients can't see.
+    pub fn is_restoring(&self) -> bool {
+        self.as_str().ends_with(RESTORING_SUFFIX)
+    }
+
+    /// The name without its suffixes: the stream that the records were first written to.
     fn origin(&self) -> &str {
-        self.as_str().strip_suffix(RESCUED_SUFFIX).unwrap_or(self.as_str())
+        without_suffixes(self.as_str())
     }
 }
 
 /// The shard of a stream among `shards` data shards: `1 + u64le(BLAKE3(tenant ‖ 0x00 ‖ name)) mod shards`.
 ///
-/// A `~rescued` suffix is ignored, so a rescued stream is in the same shard as its origin. `shards` is at least 1 and is fixed when the
-/// cluster is created.
+/// The suffixes `~rescued` and `~restoring` are ignored, so such a stream is in the same shard as its origin. `shards` is at least 1 and
+/// is fixed when the cluster is created.
 pub fn shard_of(tenant: &TenantName, stream: &StreamName, shards: u16) -> ShardId {
     let mut hasher = blake3::Hasher::new();
     hasher.update(tenant.as_str().as_bytes()).update(&[0]).update(stream.origin().as_bytes());

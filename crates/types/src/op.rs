@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::choice::choice;
 use crate::{
     ClusterId, CursorName, DecodeError, FeatureLevel, FencingToken, HybridTime, NameError, NodeId, Offset,
-    Reader, RestorePointName, StreamId, StreamName, TenantName, Term, Writer,
+    Reader, RestoreOp, RestorePointName, StreamId, StreamName, TenantName, Term, Writer,
 };
 
 choice! {
@@ -134,6 +134,12 @@ pub enum ControlOp {
     Window(WindowOp),
     /// Raises the shard's feature level. It never lowers it.
     SetLevel(FeatureLevel),
+    Restore(RestoreOp),
+    /// Like [`Self::TrimStream`], but proposed by stream retention. It is too frequent for the stream's history.
+    RetentionTrim {
+        stream: StreamId,
+        to: Offset,
+    },
 }
 
 /// A state change of a provisional window: a term in which the leader acknowledges `local` appends before they are committed.
@@ -195,6 +201,8 @@ impl ControlOp {
             Self::DeleteRestorePoint { .. } => "delete_restore_point",
             Self::Window(_) => "window",
             Self::SetLevel(_) => "set_level",
+            Self::Restore(_) => "restore",
+            Self::RetentionTrim { .. } => "retention_trim",
         }
     }
 
@@ -214,6 +222,7 @@ impl ControlOp {
             | Self::DeleteRestorePoint { .. }
             | Self::Window(_) => FeatureLevel::BASE,
             Self::SetLevel(level) => *level,
+            Self::Restore(_) | Self::RetentionTrim { .. } => FeatureLevel::STREAM_RESTORE,
         }
     }
 
@@ -273,6 +282,10 @@ impl ControlOp {
             Self::SetLevel(level) => {
                 out.u8(16).u16(level.get());
             }
+            Self::Restore(op) => op.encode(out.u8(17)),
+            Self::RetentionTrim { stream, to } => {
+                out.u8(18).u64(stream.get()).u64(to.get());
+            }
         }
     }
 
@@ -317,12 +330,19 @@ impl ControlOp {
             14 => Self::Window(WindowOp::Settle(Term::new(reader.u64()?))),
             15 => Self::Window(WindowOp::GiveUp(Term::new(reader.u64()?))),
             16 => Self::SetLevel(FeatureLevel::stored("control operation", reader.u16()?.into())?),
+            17 => Self::Restore(RestoreOp::decode(reader)?),
+            18 => {
+                Self::RetentionTrim { stream: StreamId::new(reader.u64()?), to: Offset::new(reader.u64()?) }
+            }
             other => return reader.invalid(format!("unknown control operation {other}")),
         })
     }
 }
 
-fn name<T>(reader: &mut Reader<'_>, parse: fn(&str) -> Result<T, NameError>) -> Result<T, DecodeError> {
+pub(crate) fn name<T>(
+    reader: &mut Reader<'_>,
+    parse: fn(&str) -> Result<T, NameError>,
+) -> Result<T, DecodeError> {
     let text = reader.short_text()?;
     parse(text).map_err(|error| DecodeError::invalid("control operation", error.to_string()))
 }

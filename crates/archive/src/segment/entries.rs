@@ -64,7 +64,7 @@ pub struct Location {
 }
 
 impl RejectionCode {
-    const MAX_CODE: u8 = 15;
+    const MAX_CODE: u8 = 16;
 
     pub const fn get(self) -> u8 {
         self.0
@@ -87,6 +87,7 @@ impl RejectionCode {
             Rejection::UnknownRestorePoint => 13,
             Rejection::TooMany { .. } => 14,
             Rejection::WrongShard(_) => 15,
+            Rejection::Restoring(_) => 16,
         })
     }
 }

@@ -59,8 +59,7 @@ impl Guard {
         limit: usize,
         as_of: Option<HybridTime>,
     ) -> Result<StreamPage> {
-        let needed = || format!("{} in tenant {tenant}", named(&[Read, Admin]));
-        self.check(Some(tenant), |token| token.has_any(&[Read, Admin]) && token.has_tenant(tenant), needed)?;
+        self.check_tenant(&[Read, Admin], tenant)?;
         if as_of.is_some() {
             self.count_operation(Some(tenant))?
         } else {
@@ -194,6 +193,11 @@ impl Guard {
     pub async fn create_restore_point(&self, name: RestorePointName) -> Result<RestorePointInfo> {
         let entry = Entry { restore_point: Some(name.to_string()), ..Entry::of("create_restore_point") };
         self.administer(entry, self.node().create_restore_point(name)).await
+    }
+
+    pub async fn delete_restore_point(&self, name: &RestorePointName) -> Result<HybridTime> {
+        let entry = Entry { restore_point: Some(name.to_string()), ..Entry::of("delete_restore_point") };
+        self.administer(entry, self.node().delete_restore_point(name)).await
     }
 
     pub async fn restore_points(&self) -> Result<Vec<RestorePointInfo>> {

@@ -119,6 +119,11 @@ impl Node {
         self.0.cursors.delete_cursor(stream, cursor).await
     }
 
+    /// Deletes a restore point, and returns the time of the deletion. Its point in time stays restorable.
+    pub async fn delete_restore_point(&self, name: &RestorePointName) -> Result<HybridTime> {
+        self.0.catalog.delete_restore_point(name).await
+    }
+
     /// [`cursor`](Self::cursor) at a point in time.
     pub async fn cursor_as_of(
         &self,

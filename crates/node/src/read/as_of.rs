@@ -11,6 +11,7 @@ use futures::future::{BoxFuture, try_join_all};
 
 use crate::catalog::{Catalog, page};
 use crate::corruption::Corruption;
+use crate::errors::missing_at;
 use crate::local::LocalNode;
 
 /// Bytes of entries that a replay of the local log reads at once.
@@ -50,12 +51,7 @@ impl AsOf {
     pub(crate) async fn stream_at(&self, name: &StreamRef, time: HybridTime) -> Result<PastStream> {
         let state = self.state_as_of(self.local.shards.of_stream(name), time).await?;
         let found = state.stream_id(&name.tenant, &name.name).filter(|id| state.stream(*id).is_some());
-        let id = found.ok_or_else(|| {
-            Error::new(
-                Code::UnknownStream,
-                format!("stream {name} did not exist at {}; check the name and the time", rfc3339(time)),
-            )
-        })?;
+        let id = found.ok_or_else(|| missing_at(name, time))?;
         Ok(PastStream { state, id, time })
     }
 
@@ -91,7 +87,7 @@ impl AsOf {
     ///
     /// The time must be in the past and inside the recovery window. The shard first commits an entry later than `time`, so that no entry
     /// can be added before it any more.
-    fn state_as_of<'a>(
+    pub(crate) fn state_as_of<'a>(
         &'a self,
         shard: &'a Arc<Shard>,
         time: HybridTime,
@@ -110,7 +106,20 @@ impl AsOf {
                 )
                 .with_more(More { time: Some(now), ..More::default() }));
             }
-            let begin = now.before(self.local.settings.recovery_window);
+            let state = self.state_at_log_time(shard, time).await?;
+            self.check_before_jump(time, state.time()).await?;
+            Ok(state)
+        })
+    }
+
+    /// Like [`Self::state_as_of`], for a time that comes from the shard's own log. Such a time is exact even if it is ahead of the clock.
+    pub(crate) fn state_at_log_time<'a>(
+        &'a self,
+        shard: &'a Arc<Shard>,
+        time: HybridTime,
+    ) -> BoxFuture<'a, Result<Arc<ShardState>>> {
+        Box::pin(async move {
+            let begin = self.local.clock.cluster_time().before(self.local.settings.recovery_window);
             if time < begin {
                 return Err(Error::new(
                     Code::NotCovered,
@@ -139,9 +148,7 @@ impl AsOf {
                 _ => error,
             })?;
             }
-            let state = self.state_at(shard, time).await?;
-            self.check_before_jump(time, state.time()).await?;
-            Ok(state)
+            self.state_at(shard, time).await
         })
     }
 

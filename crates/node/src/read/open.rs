@@ -1,6 +1,7 @@
 //! Opens a read: finds the stream, and the offset at which the read starts.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 
 use duramen_api::{Code, Error, ReadFrom, ReadRequest, Result, StreamRef};
@@ -112,6 +113,17 @@ impl Reads {
         let mut session = self.session_of_past(name, &past_stream, first);
         session.start(from, first, tail, cursor).await?;
         Ok(session)
+    }
+
+    /// Opens a read of these offsets of the stream with this id, even if they have been trimmed or deleted.
+    pub(crate) fn range(
+        self: &Arc<Self>,
+        name: &StreamRef,
+        stream: StreamId,
+        offsets: Range<Offset>,
+    ) -> ReadSession {
+        let scope = Scope::Past { first: offsets.start, tail: offsets.end };
+        self.session(Arc::clone(self.local.shards.of_stream(name)), name, stream, scope, offsets.start)
     }
 
     fn session_of_past(

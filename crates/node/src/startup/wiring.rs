@@ -28,6 +28,7 @@ use crate::pin::LevelPin;
 use crate::read::Reads;
 use crate::reserved_streams::ReservedStreams;
 use crate::retention::Retention;
+use crate::stream_restore::{Scheduler, StreamRestores};
 use crate::tasks::Tasks;
 
 /// How long a start waits for the archive, to check that it is not ahead of the WAL.
@@ -63,6 +64,13 @@ pub(super) fn assemble(
     Node(Arc::new(Components {
         cursors: Cursors::new(local.clone(), catalog.clone(), reads.clone()),
         monitor: Monitor::new(local.clone(), cluster.clone(), corruption, access.clone()),
+        restores: Arc::new(StreamRestores::new(
+            local.clone(),
+            cluster.clone(),
+            catalog.clone(),
+            reads.clone(),
+            access.clone(),
+        )),
         finalizer: Finalizer::new(local.clone(), pin, cluster.clone(), catalog.clone()),
         local,
         cluster,
@@ -123,6 +131,9 @@ pub(super) async fn activate(
     }
     tasks.spawn("stream retention", Retention::new(local.clone(), cluster.clone(), catalog.clone()).run(age));
     tasks.spawn("access control", access.clone().run());
+    for shard in local.shards.data() {
+        tasks.spawn_finite("stream restores", Scheduler::new(node.0.restores.clone(), shard.clone()).run());
+    }
     let patterns = Patterns::parse(&config.telemetry.cursors).unwrap_or_default();
     let cursors = ShownCursors::new(config.telemetry.cursor_series, patterns);
     tasks.spawn("gauges", Gauges::new(local.clone(), cluster.clone(), appends.clone()).run(cursors));

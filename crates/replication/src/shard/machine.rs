@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use duramen_state::{Applied, ShardState};
 use duramen_telemetry::Metrics;
-use duramen_types::{Entry, EntryBody, EntryId, FeatureLevel, HybridTime, Index, StreamId, Term};
+use duramen_types::{ControlOp, Entry, EntryBody, EntryId, FeatureLevel, HybridTime, Index, StreamId, Term};
 use futures::{Stream, TryStreamExt};
 use openraft::alias::{SnapshotMetaOf, SnapshotOf};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine, Snapshot, SnapshotMeta};
@@ -55,6 +55,7 @@ pub struct View {
     pub index: HotIndex,
     progress: watch::Sender<Progress>,
     followers: Mutex<HashMap<StreamId, Arc<Notify>>>,
+    restores: Notify,
     /// The outcomes of entries that other nodes proposed.
     pub outcomes: Outcomes,
     pub marks: Marks,
@@ -68,6 +69,7 @@ impl View {
             index,
             progress: watch::Sender::new(progress),
             followers: Mutex::new(HashMap::new()),
+            restores: Notify::new(),
             outcomes: Outcomes::default(),
             marks: Marks::default(),
         }
@@ -111,6 +113,11 @@ impl View {
         Arc::clone(followers.entry(stream).or_default())
     }
 
+    /// Waits until the shard's stream restores may have changed since the last call returned. Only one task may call this.
+    pub async fn restores_changed(&self) {
+        self.restores.notified().await;
+    }
+
     fn wake(&self, streams: impl Iterator<Item = StreamId>) {
         let followers = self.followers.lock();
         if followers.is_empty() {
@@ -135,6 +142,7 @@ impl View {
             *progress = Progress { bytes: progress.bytes, ..Progress::of(&state) };
         });
         *self.state.write() = state;
+        self.restores.notify_one();
         self.wake_all();
         Ok(())
     }
@@ -158,6 +166,9 @@ impl View {
                 progress.user_end = id.index.next();
             }
         });
+        if let EntryBody::Control(ControlOp::Restore(_)) = entry.body() {
+            self.restores.notify_one();
+        }
         if applied.control.is_some() {
             self.wake_all();
         } else {

@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use duramen_types::batch::MAX_BATCH_BYTES;
 use duramen_types::{
-    AppendItem, ControlOp, Entry, EntryBody, EntryHead, FeatureLevel, HybridTime, RescueOrigin, ShardId, Term,
+    AppendItem, ControlOp, Entry, EntryBody, EntryHead, FeatureLevel, HybridTime, RescueOrigin, RestoreOp,
+    ShardId, Term,
 };
 use duramen_wal::{Keep, MAX_PAYLOAD_BYTES, Reservation, Wal};
 use openraft::Instant as _;
@@ -91,9 +92,10 @@ impl Job {
 /// rejected next. That leaves space for operations that free space, fence a writer or create a restore point.
 const fn kept(op: &ControlOp) -> Keep {
     match op {
-        ControlOp::CreateStream { .. } | ControlOp::CreateTenant { .. } | ControlOp::AllocateProducer => {
-            Keep::All
-        }
+        ControlOp::CreateStream { .. }
+        | ControlOp::CreateTenant { .. }
+        | ControlOp::AllocateProducer
+        | ControlOp::Restore(RestoreOp::Begin { .. }) => Keep::All,
         ControlOp::CommitCursor { .. } => Keep::Half,
         ControlOp::ConfigureStream { .. }
         | ControlOp::TrimStream { .. }
@@ -103,6 +105,8 @@ const fn kept(op: &ControlOp) -> Keep {
         | ControlOp::CreateRestorePoint { .. }
         | ControlOp::DeleteRestorePoint { .. }
         | ControlOp::Window(_)
+        | ControlOp::Restore(_)
+        | ControlOp::RetentionTrim { .. }
         | ControlOp::SetLevel(_) => Keep::Quarter,
     }
 }

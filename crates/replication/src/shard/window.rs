@@ -7,7 +7,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_types::{ControlOp, Entry, EntryBody, EntryId, Offset, StreamId, Term, WindowOp, WindowScope};
+use duramen_types::{
+    ControlOp, Entry, EntryBody, EntryId, Offset, RestoreOp, StreamId, Term, WindowOp, WindowScope,
+};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -69,6 +71,9 @@ fn effects(body: &EntryBody) -> Vec<(Effect, u64)> {
         EntryBody::Control(
             ControlOp::DeleteStream { stream } | ControlOp::SetFencingToken { stream, .. },
         ) => vec![(Effect::Obscures(*stream), 1)],
+        EntryBody::Control(ControlOp::Restore(RestoreOp::Begin { spec, .. })) => {
+            spec.live.iter().map(|live| (Effect::Obscures(*live), 1)).collect()
+        }
         EntryBody::Control(ControlOp::Window(WindowOp::Close)) => vec![(Effect::Closes, 1)],
         _ => {
             let effects = body.batches().iter().map(|batch| match body {
@@ -122,7 +127,9 @@ impl Window {
         let (effects, mut bases) = (effects(entry.body()), Vec::new());
         for &(effect, amount) in &effects {
             let stream = match effect {
-                Effect::Adds(stream) if tail.sum(Effect::Obscures(stream)) == 0 => state.stream(stream),
+                Effect::Adds(stream) if tail.sum(Effect::Obscures(stream)) == 0 => {
+                    state.stream(stream).filter(|_| state.restores().of_live(stream).is_none())
+                }
                 _ => None,
             };
             let unfenced = stream.filter(|stream| stream.fencing_token.is_none());

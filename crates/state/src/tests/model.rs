@@ -324,6 +324,9 @@ impl Model {
                     Ok(ControlResult::Done)
                 }
             },
+            ControlOp::Restore(_) | ControlOp::RetentionTrim { .. } => {
+                unreachable!("the histories stay at feature level 1")
+            }
             ControlOp::Window(_) | ControlOp::SetLevel(_) => Ok(ControlResult::Done),
             ControlOp::DeleteRestorePoint { name } => match self.restore_points.remove(name) {
                 Some(_) => Ok(ControlResult::Done),

@@ -1,0 +1,153 @@
+//! The requests and responses of stream restores and stream histories. `log.proto` documents the fields of the same names.
+
+use std::num::NonZeroU64;
+use std::ops::Range;
+
+use duramen_types::{
+    CursorName, FencingToken, HybridTime, Offset, RestoreMode, RestoreState, StreamConfig, StreamEventKind,
+    StreamId, StreamName, TenantName,
+};
+
+use crate::{Error, StreamRef};
+
+/// A request to restore a stream.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct RestoreRequest {
+    pub stream: StreamRef,
+    pub as_of: Option<HybridTime>,
+    pub mode: Option<RestoreMode>,
+    pub new_name: Option<StreamName>,
+    pub from_offset: Option<Offset>,
+    /// Bytes per second. `None` selects the default, and 0 means no limit.
+    pub rate: Option<u64>,
+    pub dry_run: bool,
+}
+
+impl RestoreRequest {
+    /// A request to undelete a stream as it was just before its last deletion.
+    pub const fn new(stream: StreamRef) -> Self {
+        Self {
+            stream,
+            as_of: None,
+            mode: None,
+            new_name: None,
+            from_offset: None,
+            rate: None,
+            dry_run: false,
+        }
+    }
+
+    pub fn effective_mode(&self) -> RestoreMode {
+        self.mode.unwrap_or(if self.new_name.is_some() { RestoreMode::Copy } else { RestoreMode::Undelete })
+    }
+
+    /// The stream that the restore creates or replaces.
+    pub fn target(&self) -> StreamRef {
+        let name = self.new_name.as_ref().unwrap_or(&self.stream.name).clone();
+        StreamRef { tenant: self.stream.tenant.clone(), name }
+    }
+}
+
+/// A request to undelete one page of a tenant's missing streams.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct TenantRestoreRequest {
+    pub tenant: TenantName,
+    pub prefix: String,
+    pub as_of: Option<HybridTime>,
+    pub deleted_since: Option<HybridTime>,
+    pub rate: Option<u64>,
+    pub dry_run: bool,
+    /// The `next` of the previous page.
+    pub after: Option<StreamName>,
+}
+
+impl TenantRestoreRequest {
+    /// A request to undelete every stream that was deleted within the recovery window.
+    pub const fn new(tenant: TenantName) -> Self {
+        Self {
+            tenant,
+            prefix: String::new(),
+            as_of: None,
+            deleted_since: None,
+            rate: None,
+            dry_run: false,
+            after: None,
+        }
+    }
+}
+
+/// A restore of one stream.
+#[derive(Debug, Clone)]
+pub struct StreamRestore {
+    pub stream: StreamRef,
+    pub source: StreamName,
+    pub id: Option<StreamId>,
+    pub mode: RestoreMode,
+    pub state: RestoreState,
+    pub as_of: HybridTime,
+    /// The readable offsets of the restored stream.
+    pub offsets: Range<Offset>,
+    pub position: Offset,
+    pub bytes: u64,
+    /// The offsets of the replaced stream that are discarded.
+    pub discarded: Range<Offset>,
+    pub rate: Option<NonZeroU64>,
+    pub config: StreamConfig,
+    pub started: Option<HybridTime>,
+    pub ended: Option<HybridTime>,
+    pub error: Option<String>,
+    pub fencing_token: Option<FencingToken>,
+}
+
+/// A cursor that a restore creates, moves or removes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CursorChange {
+    pub cursor: CursorName,
+    pub before: Option<Offset>,
+    pub after: Option<Offset>,
+}
+
+/// The effects of a restore.
+#[derive(Debug, Clone)]
+pub struct RestorePlan {
+    pub restore: StreamRestore,
+    pub rescued: Option<StreamRestore>,
+    pub cursors: Vec<CursorChange>,
+    pub warnings: Vec<String>,
+}
+
+/// One page of a tenant restore.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct TenantRestorePage {
+    pub restores: Vec<StreamRestore>,
+    pub skipped: Vec<(StreamName, Error)>,
+    pub next: Option<StreamName>,
+}
+
+/// An event in a stream's history.
+#[derive(Debug, Clone)]
+pub struct StreamEvent {
+    pub stream: StreamName,
+    pub id: StreamId,
+    pub kind: StreamEventKind,
+    pub time: HybridTime,
+    pub just_before: HybridTime,
+    /// The readable offsets after the event, or before a deletion.
+    pub offsets: Range<Offset>,
+    pub trimmed_from: Option<Offset>,
+    pub config: Option<StreamConfig>,
+    pub restore: Option<StreamRestore>,
+}
+
+/// A page of events.
+#[derive(Debug, Clone)]
+pub struct StreamEvents {
+    pub events: Vec<StreamEvent>,
+    /// Earlier events are not listed. It is set only on the last page.
+    pub complete_since: Option<HybridTime>,
+    /// The token of the next page.
+    pub next: Option<String>,
+}

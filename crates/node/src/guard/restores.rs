@@ -1,0 +1,161 @@
+//! Stream restores and stream histories.
+
+use duramen_api::{
+    RestorePlan, RestoreRequest, Result, StreamEvents, StreamRef, StreamRestore, TenantRestorePage,
+    TenantRestoreRequest,
+};
+use duramen_types::access::is_reserved;
+use duramen_types::{StreamId, StreamName, TenantName};
+use futures::future::BoxFuture;
+
+use super::Right::{Admin, Append, Read};
+use super::{Entry, Guard, Token};
+use crate::stream_restore::{audit_detail, restore_tenant};
+
+impl Guard {
+    /// A restore exposes old records and replaces current ones, so it needs both `read` and `admin`, on both names.
+    pub async fn restore_stream(&self, request: &RestoreRequest) -> Result<RestorePlan> {
+        let target = request.target();
+        let allowed = [&request.stream, &target].into_iter().try_for_each(|stream| {
+            self.check_stream(&[Read], stream).and_then(|()| self.check_stream(&[Admin], stream))
+        });
+        let restore = self.node().restore_stream(request);
+        let mut plan = if request.dry_run && allowed.is_ok() {
+            self.count_operation(Some(&target.tenant))?;
+            restore.await?
+        } else {
+            let detail = |plan: &RestorePlan| Some(audit_detail(&plan.restore));
+            self.act_with_detail(
+                Entry::on("restore_stream", &target),
+                Some(&target.tenant),
+                allowed,
+                restore,
+                detail,
+            )
+            .await?
+        };
+        plan.rescued.iter_mut().chain([&mut plan.restore]).for_each(|restore| self.redact(restore));
+        Ok(plan)
+    }
+
+    /// Restores only the streams that the token covers.
+    pub fn restore_tenant<'a>(
+        &'a self,
+        request: &'a TenantRestoreRequest,
+    ) -> BoxFuture<'a, Result<TenantRestorePage>> {
+        Box::pin(async move {
+            let tenant = &request.tenant;
+            let allowed =
+                self.check_tenant(&[Read], tenant).and_then(|()| self.check_tenant(&[Admin], tenant));
+            let names = |name: &StreamName| self.may_list(tenant, name);
+            let audit = |restore: &StreamRestore| {
+                let entry = Entry {
+                    outcome: "ok",
+                    detail: Some(audit_detail(restore)),
+                    ..Entry::on("restore_stream", &restore.stream)
+                };
+                self.node().access().trail.record(&self.attributed(entry));
+            };
+            let restore = restore_tenant(&self.node().0.restores, request, &names, &audit);
+            let mut page = if request.dry_run && allowed.is_ok() {
+                self.count_operation(Some(tenant))?;
+                restore.await?
+            } else {
+                self.act(
+                    Entry { tenant: Some(tenant.to_string()), ..Entry::of("restore_tenant") },
+                    Some(tenant),
+                    allowed,
+                    restore,
+                )
+                .await?
+            };
+            page.restores.iter_mut().for_each(|restore| self.redact(restore));
+            page.skipped.iter_mut().for_each(|(_, error)| *error = self.disclose(error.clone()));
+            Ok(page)
+        })
+    }
+
+    pub async fn stream_restore(&self, stream: &StreamRef, id: Option<StreamId>) -> Result<StreamRestore> {
+        self.check_read(&[Read, Admin], stream, Some(()))?;
+        let mut restore = self.node().stream_restore(stream, id).await?;
+        self.redact(&mut restore);
+        Ok(restore)
+    }
+
+    pub async fn cancel_stream_restore(
+        &self,
+        stream: &StreamRef,
+        id: Option<StreamId>,
+    ) -> Result<StreamRestore> {
+        let (entry, allowed) = (Entry::on("cancel_restore", stream), self.check_stream(&[Admin], stream));
+        let cancel = self.node().cancel_stream_restore(stream, id);
+        self.act_with_detail(entry, Some(&stream.tenant), allowed, cancel, |restore| {
+            Some(audit_detail(restore))
+        })
+        .await
+    }
+
+    /// One page of the running restores whose names sort after `after`, and the value of `after` for the next page.
+    pub async fn stream_restores(
+        &self,
+        tenant: &TenantName,
+        after: &str,
+        limit: usize,
+    ) -> Result<(Vec<StreamRestore>, Option<String>)> {
+        self.check_tenant(&[Read, Admin], tenant)?;
+        self.count_call(tenant)?;
+        let names = |name: &StreamName| name.as_str() > after && self.may_list(tenant, name);
+        let mut restores = self.node().0.restores.list(tenant, &names, limit.saturating_add(1)).await?;
+        let has_more = restores.len() > limit;
+        restores.truncate(limit);
+        restores.iter_mut().for_each(|restore| self.redact(restore));
+        let next = restores.last().filter(|_| has_more).map(|last| last.stream.name.to_string());
+        Ok((restores, next))
+    }
+
+    pub async fn stream_history(
+        &self,
+        stream: &StreamRef,
+        page: Option<&str>,
+        limit: usize,
+    ) -> Result<StreamEvents> {
+        self.check_read(&[Read, Admin], stream, Some(()))?;
+        let mut page = self.node().stream_history(stream, page, limit).await?;
+        page.events
+            .iter_mut()
+            .filter_map(|event| event.restore.as_mut())
+            .for_each(|restore| self.redact(restore));
+        Ok(page)
+    }
+
+    /// One page of the deleted streams whose names start with `prefix` and sort after `after`.
+    pub fn deleted_streams<'a>(
+        &'a self,
+        tenant: &'a TenantName,
+        prefix: &'a str,
+        after: &'a str,
+        limit: usize,
+    ) -> BoxFuture<'a, Result<StreamEvents>> {
+        Box::pin(async move {
+            self.check_tenant(&[Read, Admin], tenant)?;
+            self.count_operation(Some(tenant))?;
+            let names = |name: &StreamName| {
+                name.as_str().starts_with(prefix) && name.as_str() > after && self.may_list(tenant, name)
+            };
+            self.node().0.restores.history.deleted(tenant, &names, limit).await
+        })
+    }
+
+    fn may_list(&self, tenant: &TenantName, name: &StreamName) -> bool {
+        !is_reserved(tenant, name)
+            && self.is(|token| token.streams.as_ref().is_none_or(|streams| streams.contains(name)))
+    }
+
+    /// Hides an error's paths and URLs like [`Guard::disclose`], and hides the fencing token from readers.
+    fn redact(&self, restore: &mut StreamRestore) {
+        if let Some(error) = restore.error.as_mut().filter(|_| !self.is(Token::is_full_admin)) {
+            "the node can't copy the records; a full administrator can see the details".clone_into(error);
+        }
+        restore.fencing_token.take_if(|_| !self.is(|token| token.has_any(&[Append, Admin])));
+    }
+}

@@ -1,0 +1,222 @@
+//! The history of streams within the recovery window, from the shards' journals.
+//!
+//! The current state has a shard's latest events. Each further thousand events costs one past state, so the cost depends on the number of
+//! events and not on the size of the archive.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use duramen_api::{Code, Error, Result, StreamEvent, StreamEvents, StreamRef, StreamRestore};
+use duramen_replication::shard::Shard;
+use duramen_state::{Change, Event, Restore};
+use duramen_types::{
+    FeatureLevel, HybridTime, Offset, RestoreSpec, RestoreState, StreamId, StreamName, TenantName,
+};
+use futures::future::try_join_all;
+
+use crate::catalog::Catalog;
+use crate::cluster::Cluster;
+use crate::local::LocalNode;
+use crate::read::Reads;
+
+/// The maximum number of past states that one request loads for a shard.
+const MAX_PAST_STATES: usize = 32;
+
+/// Selects streams of a tenant by name.
+pub(crate) type NameFilter<'a> = &'a (dyn Fn(&StreamName) -> bool + Sync);
+
+/// Answers queries about stream events.
+#[derive(Debug)]
+pub(crate) struct StreamHistory {
+    local: Arc<LocalNode>,
+    cluster: Arc<Cluster>,
+    catalog: Arc<Catalog>,
+    reads: Arc<Reads>,
+}
+
+impl StreamHistory {
+    pub(crate) const fn new(
+        local: Arc<LocalNode>,
+        cluster: Arc<Cluster>,
+        catalog: Arc<Catalog>,
+        reads: Arc<Reads>,
+    ) -> Self {
+        Self { local, cluster, catalog, reads }
+    }
+
+    /// One page of the events of a name, newest first.
+    pub(crate) async fn events(
+        &self,
+        stream: &StreamRef,
+        page: Option<&str>,
+        limit: usize,
+    ) -> Result<StreamEvents> {
+        let before = page.map_or(Ok(u64::MAX), str::parse).map(HybridTime::from_micros);
+        let before = before.map_err(|_| {
+            Error::new(Code::InvalidArgument, "invalid page token; use the token of the previous page")
+        })?;
+        let (mut events, mut seen) = (Vec::new(), BTreeSet::new());
+        let visit = |event: &Event| {
+            // An older state has an earlier version of a merged trim.
+            if event.name == stream.name && seen.insert(event.began()) && event.time < before {
+                events.push(describe_event(event));
+            }
+            if events.len() > limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        };
+        let since = self.walk(self.local.shards.of_stream(stream), &stream.tenant, visit).await?;
+        Ok(first_page(events, limit, since, |last| last.time.as_micros().to_string()))
+    }
+
+    /// The newest event of a name for which `select` returns a value.
+    pub(crate) async fn find<T>(
+        &self,
+        stream: &StreamRef,
+        select: impl Fn(StreamEvent) -> Option<T>,
+    ) -> Result<Option<T>> {
+        let mut found = None;
+        let visit = |event: &Event| {
+            found = (event.name == stream.name).then(|| describe_event(event)).and_then(&select);
+            if found.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        };
+        self.walk(self.local.shards.of_stream(stream), &stream.tenant, visit).await?;
+        Ok(found)
+    }
+
+    /// The last deletion of each name, unless a restore has followed it. The page is sorted by name.
+    pub(crate) async fn deleted(
+        &self,
+        tenant: &TenantName,
+        names: NameFilter<'_>,
+        limit: usize,
+    ) -> Result<StreamEvents> {
+        let shards =
+            try_join_all(self.local.shards.data().iter().map(|shard| self.deleted_in(shard, tenant, names)))
+                .await?;
+        let since = shards.iter().map(|(_, since)| *since).max().unwrap_or_default();
+        let mut events: Vec<_> = shards.into_iter().flat_map(|(events, _)| events).collect();
+        events.sort_unstable_by(|one, other| one.stream.cmp(&other.stream));
+        Ok(first_page(events, limit, since, |last| last.stream.to_string()))
+    }
+
+    async fn deleted_in(
+        &self,
+        shard: &Arc<Shard>,
+        tenant: &TenantName,
+        names: NameFilter<'_>,
+    ) -> Result<(Vec<StreamEvent>, HybridTime)> {
+        let mut last = BTreeMap::new();
+        let visit = |event: &Event| {
+            if matches!(event.change, Change::Deleted | Change::Restored(_)) && names(&event.name) {
+                last.entry(event.name.clone())
+                    .or_insert_with(|| (event.change == Change::Deleted).then(|| describe_event(event)));
+            }
+            ControlFlow::Continue(())
+        };
+        let since = self.walk(shard, tenant, visit).await?;
+        Ok((last.into_values().flatten().collect(), since))
+    }
+
+    /// Visits a tenant's events in a shard, newest first. Unless `visit` breaks, all events after the returned time were visited.
+    async fn walk(
+        &self,
+        shard: &Arc<Shard>,
+        tenant: &TenantName,
+        mut visit: impl FnMut(&Event) -> ControlFlow<()>,
+    ) -> Result<HybridTime> {
+        self.catalog.check_tenant(tenant).await?;
+        self.cluster.require_level(shard, FeatureLevel::STREAM_RESTORE).await?;
+        self.cluster.read_barrier(shard).await?;
+        let window_start = self.local.clock.cluster_time().before(self.local.settings.recovery_window);
+        let (mut journal, mut past_states) = (shard.view.state.read().journal().clone(), 0);
+        loop {
+            let is_done = journal
+                .events()
+                .any(|event| event.time > window_start && event.tenant == *tenant && visit(event).is_break());
+            let Some(evicted) = journal.evicted().filter(|evicted| *evicted > window_start) else {
+                return Ok(journal.opened().unwrap_or_default().max(window_start));
+            };
+            if is_done || past_states == MAX_PAST_STATES {
+                return Ok(evicted);
+            }
+            past_states += 1;
+            journal = match self.reads.as_of.state_at_log_time(shard, evicted).await {
+                Err(error) if error.code == Code::NotCovered => return Ok(evicted),
+                state => state?.journal().clone(),
+            };
+        }
+    }
+}
+
+fn first_page(
+    mut events: Vec<StreamEvent>,
+    limit: usize,
+    since: HybridTime,
+    token: impl Fn(&StreamEvent) -> String,
+) -> StreamEvents {
+    let has_more = events.len() > limit;
+    events.truncate(limit);
+    let next = events.last().filter(|_| has_more).map(token);
+    StreamEvents { events, complete_since: (!has_more).then_some(since), next }
+}
+
+fn describe_event(event: &Event) -> StreamEvent {
+    let ended = |job, state| {
+        Some(StreamRestore { state, ended: Some(event.time), ..describe_job(event.stream, job, event.tail) })
+    };
+    let (trimmed_from, config, restore) = match &event.change {
+        Change::Created(config) | Change::Configured(config) => (None, Some(config.clone()), None),
+        Change::Trimmed { from, .. } => (Some(*from), None, None),
+        Change::Deleted => (None, None, None),
+        Change::Restored(job) => (None, None, ended(job, RestoreState::Finished)),
+        Change::RestoreCancelled(job) => (None, None, ended(job, RestoreState::Cancelled)),
+    };
+    StreamEvent {
+        stream: event.name.clone(),
+        id: event.stream,
+        kind: event.kind(),
+        time: event.time,
+        just_before: event.began().before(Duration::from_micros(1)),
+        offsets: event.first..event.tail,
+        trimmed_from,
+        config,
+        restore,
+    }
+}
+
+/// Describes a running job whose copy ends at `position`.
+pub(crate) fn describe_job(id: StreamId, job: &Restore, position: Offset) -> StreamRestore {
+    StreamRestore {
+        id: Some(id),
+        state: if job.error.is_some() { RestoreState::Stalled } else { RestoreState::Running },
+        position: position.max(job.spec.first),
+        started: Some(job.started),
+        error: job.error.clone(),
+        fencing_token: job.new_token.clone(),
+        ..describe_spec(&job.spec, job.live_first, job.live_tail)
+    }
+}
+
+/// Describes a restore that has not begun, given the offsets of the stream that it would replace.
+pub(crate) fn describe_spec(spec: &RestoreSpec, live_first: Offset, live_tail: Offset) -> StreamRestore {
+    let kept_until = if spec.continues_live { spec.end.max(live_first).min(live_tail) } else { live_first };
+    StreamRestore {
+        stream: StreamRef { tenant: spec.tenant.clone(), name: spec.name.clone() },
+        source: spec.source_name.clone(),
+        id: None,
+        mode: spec.mode,
+        state: RestoreState::Planned,
+        as_of: spec.as_of,
+        offsets: spec.first..spec.end,
+        position: spec.first,
+        bytes: spec.bytes,
+        discarded: kept_until..live_tail,
+        rate: spec.rate,
+        config: spec.config.clone(),
+        started: None,
+        ended: None,
+        error: None,
+        fencing_token: None,
+    }
+}

@@ -1,0 +1,242 @@
+//! The rules that turn a request into a restore job, and that predict its effects. There is no I/O here.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU64;
+use std::sync::Arc;
+
+use duramen_api::{Code, CursorChange, Error, ReadBatch, RestorePlan, RestoreRequest, Result, StreamRef};
+use duramen_replication::time::rfc3339;
+use duramen_state::{Change, ShardState, Stream};
+use duramen_types::access::RESERVED_TENANT;
+use duramen_types::{
+    CursorName, HybridTime, Offset, RestoreMode, RestoreOp, RestoreSpec, StreamId, TenantName, counted,
+};
+
+use crate::errors::{missing_at, reject_system_stream};
+use crate::stream_history::describe_spec;
+
+/// The default limit of a restore, in bytes per second.
+const DEFAULT_RATE: u64 = 100 << 20;
+
+/// The state of the source's shard at the time that is restored.
+#[derive(Debug, Clone)]
+pub(super) struct Source {
+    pub(super) time: HybridTime,
+    pub(super) state: Arc<ShardState>,
+}
+
+/// A restore that has not begun.
+#[derive(Debug)]
+pub(super) struct Plan {
+    pub(super) spec: RestoreSpec,
+    /// The cursors that the restored stream would have if the restore finished now.
+    cursors: BTreeMap<CursorName, Offset>,
+    /// The stream that the restore replaces.
+    live: Option<Stream>,
+}
+
+fn invalid<T>(message: impl Into<String>) -> Result<T> {
+    Err(Error::new(Code::InvalidArgument, message))
+}
+
+pub(super) fn name_taken(stream: &StreamRef) -> Error {
+    Error::new(
+        Code::StreamExists,
+        format!("stream {stream} exists, so a restore must replace it or use another name"),
+    )
+}
+
+pub(super) fn check_tenant(tenant: &TenantName) -> Result<()> {
+    if tenant.as_str() != RESERVED_TENANT {
+        return Ok(());
+    }
+    let message = format!(
+        "the streams of tenant {tenant} can't be restored, because that could make revoked tokens valid again"
+    );
+    Err(Error::new(Code::PermissionDenied, message))
+}
+
+pub(super) fn check_request(request: &RestoreRequest) -> Result<()> {
+    check_tenant(&request.stream.tenant)?;
+    match (request.effective_mode(), &request.new_name) {
+        (RestoreMode::Copy, Some(_)) => reject_system_stream(&request.target()),
+        (RestoreMode::Copy, None) => invalid("the mode `copy` requires `new_name`"),
+        (mode, Some(_)) => invalid(format!("`new_name` can't be combined with the mode `{mode}`")),
+        (RestoreMode::Replace, None) if request.as_of.is_none() => {
+            invalid("the mode `replace` requires `as_of`")
+        }
+        (_, None) => Ok(()),
+    }
+}
+
+impl Plan {
+    /// `now` is the current state of the target's shard.
+    pub(super) fn new(request: &RestoreRequest, source: &Source, now: &ShardState) -> Result<Self> {
+        let (mode, target, time) = (request.effective_mode(), request.target(), rfc3339(source.time));
+        let live = find(now, &target);
+        if live.is_some() && matches!(mode, RestoreMode::Undelete | RestoreMode::Copy) {
+            return Err(name_taken(&target));
+        }
+        let (id, past) =
+            find(&source.state, &request.stream).ok_or_else(|| missing_at(&request.stream, source.time))?;
+        let first = request.from_offset.unwrap_or(past.trimmed);
+        // The version of the source whose tail the restored stream gets.
+        let latest = match live {
+            _ if mode != RestoreMode::Untrim => past,
+            Some((live_id, live)) if live_id == id && first < live.trimmed => live,
+            Some((live_id, _)) if live_id == id => {
+                return invalid(format!(
+                    "stream {target} is readable from offset {first}, so there is nothing to untrim as of {time}"
+                ));
+            }
+            _ => {
+                return invalid(format!(
+                    "stream {target} was deleted or restored after {time}, so it can't be untrimmed; restore it under another name"
+                ));
+            }
+        };
+        let end = latest.next;
+        if !(past.trimmed..=end).contains(&first) {
+            let message = format!("stream {}: offset {first} was not readable at {time}", request.stream);
+            return Err(Error::new(Code::OutOfRange, message)
+                .with_first_readable(past.trimmed)
+                .with_tail(end));
+        }
+        let continued =
+            live.filter(|(live_id, _)| has_same_records(now, *live_id, id, end)).map(|(_, live)| live);
+        let cursors = continued
+            .unwrap_or(past)
+            .cursors
+            .iter()
+            .map(|(name, cursor)| (name.clone(), cursor.offset.min(end)));
+        let spec = RestoreSpec {
+            tenant: target.tenant,
+            name: target.name,
+            mode,
+            live: live.map(|(id, _)| id),
+            continues_live: continued.is_some(),
+            source_name: request.stream.name.clone(),
+            source: id,
+            as_of: source.time,
+            base: first,
+            first,
+            end,
+            bytes: if first < end { latest.appended_bytes } else { 0 },
+            config: past.config.clone(),
+            was_fenced: past.fencing_token.is_some(),
+            rate: NonZeroU64::new(request.rate.unwrap_or(DEFAULT_RATE)),
+            hold: None,
+        };
+        Ok(Self { spec, cursors: cursors.collect(), live: live.map(|(_, live)| live.clone()) })
+    }
+
+    /// Starts the copy with the whole batch that holds the first record. If that omits batches, its size gives the estimate.
+    pub(super) fn align_with(&mut self, first: &ReadBatch) {
+        self.spec.base = first.base;
+        if first.base > Offset::ZERO {
+            let record_bytes = (first.batch.len() as u64).div_ceil(first.records.max(1).into());
+            self.spec.bytes =
+                self.spec.bytes.min(record_bytes.saturating_mul(self.spec.end.since(first.base)));
+        }
+    }
+
+    pub(super) fn into_op(self) -> RestoreOp {
+        let cursors = if self.spec.continues_live { BTreeMap::new() } else { self.cursors };
+        RestoreOp::Begin { spec: Box::new(self.spec), cursors }
+    }
+
+    /// `now` is the current state of the source's shard.
+    pub(super) fn effects(&self, source: &Source, now: &ShardState) -> RestorePlan {
+        let (live_first, live_tail) =
+            self.live.as_ref().map(|live| (live.trimmed, live.next)).unwrap_or_default();
+        let names: BTreeSet<_> =
+            self.live.iter().flat_map(|live| live.cursors.keys()).chain(self.cursors.keys()).collect();
+        let cursors = names.into_iter().map(|name| CursorChange {
+            cursor: name.clone(),
+            before: self.live.as_ref().and_then(|live| Some(live.cursors.get(name)?.offset)),
+            after: self.cursors.get(name).copied(),
+        });
+        RestorePlan {
+            restore: describe_spec(&self.spec, live_first, live_tail),
+            rescued: None,
+            cursors: cursors.filter(|change| change.before != change.after).collect(),
+            warnings: self.warnings(source, now),
+        }
+    }
+
+    fn warnings(&self, source: &Source, now: &ShardState) -> Vec<String> {
+        let (spec, mut warnings) = (&self.spec, Vec::new());
+        let deletion = now
+            .journal()
+            .events()
+            .find(|event| event.stream == spec.source && event.change == Change::Deleted);
+        let omitted = deletion.map_or(0, |deletion| deletion.tail.since(spec.end));
+        if omitted > 0 {
+            warnings.push(format!(
+                "The restore omits {} appended between that time and the deletion.",
+                counted(omitted, "record")
+            ));
+        }
+        if spec.mode == RestoreMode::Replace || (spec.mode == RestoreMode::Undelete && omitted > 0) {
+            warnings.push(format!(
+                "Offsets from {} on will be reused. Stop the stream's consumers first, reset any offsets that they keep themselves, and restart idempotent producers.",
+                spec.end
+            ));
+        }
+        if let Some(live) = &self.live {
+            if !spec.continues_live && live.trimmed < live.next {
+                warnings.push("The stream was recreated or rolled back after that time, so all of its current records are replaced. To keep them, copy the stream to another name first.".to_owned());
+            } else if live.trimmed < spec.first.min(live.next) {
+                warnings.push(format!("The records before offset {} will be trimmed.", spec.first));
+            }
+            if live.config != spec.config {
+                warnings.push("The stream's settings go back to those of that time.".to_owned());
+            }
+        }
+        if spec.config.retention.age_seconds.is_some() {
+            warnings.push("Retention by age starts again for the restored records.".to_owned());
+        }
+        if spec.config.retention.bytes.is_some_and(|limit| limit < spec.bytes) {
+            warnings.push("The records exceed the stream's retention by size, so the oldest ones will be trimmed again.".to_owned());
+        }
+        if spec.was_fenced
+            && !spec.continues_live
+            && self.live.as_ref().is_none_or(|live| live.fencing_token.is_none())
+        {
+            warnings.push(
+                "The stream gets a new fencing token, which the status of the finished restore shows."
+                    .to_owned(),
+            );
+        }
+        let rescued = spec.source_name.rescued().map(|name| StreamRef { tenant: spec.tenant.clone(), name });
+        if let Some(rescued) = rescued
+            .filter(|rescued| find(now, rescued).is_some_and(|(_, stream)| stream.last_append > source.time))
+        {
+            warnings.push(format!(
+                "Records that were rescued after that time are not restored. They are in {}.",
+                rescued.name
+            ));
+        }
+        warnings
+    }
+}
+
+fn find<'a>(state: &'a ShardState, stream: &StreamRef) -> Option<(StreamId, &'a Stream)> {
+    let id = state.stream_id(&stream.tenant, &stream.name)?;
+    Some((id, state.stream(id)?))
+}
+
+/// Whether the offsets below `end` are known to mean the same in both streams: `live` is `source`, or descends from it through restores.
+fn has_same_records(state: &ShardState, mut live: StreamId, source: StreamId, end: Offset) -> bool {
+    for event in state.journal().events() {
+        if let Change::Restored(job) = &event.change
+            && event.stream == live
+            && live != source
+            && job.spec.source_name == job.spec.name
+            && job.spec.end >= end
+        {
+            live = job.spec.source;
+        }
+    }
+    live == source
+}

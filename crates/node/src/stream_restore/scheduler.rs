@@ -1,0 +1,201 @@
+//! Runs a shard's restore jobs while this node leads the shard.
+//!
+//! One job copies at a time. The jobs take turns, so that a large or stalled restore doesn't block the writers of a small one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use duramen_api::{Code, Error, Result, StreamRef};
+use duramen_replication::shard::Shard;
+use duramen_types::{ControlOp, RestoreOp, StreamId};
+use tokio::time::{Instant, sleep};
+
+use super::copier::{Copier, Pace, Turn};
+use super::{StreamRestores, audit_detail, describe_running};
+use crate::access_control::{Entry, Limit};
+
+/// How often the leadership and the jobs are checked, while the shard has jobs.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const HOLD_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// The range of the delay before a failed job is retried. In between, the delay is the time since its first failure.
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(100);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(10);
+/// A transient error is reported once the job has made no progress for this long.
+const STALLED_AFTER: Duration = Duration::from_secs(10);
+const MAX_ERROR_CHARS: usize = 1000;
+
+/// What this leader remembers about a job between its turns.
+#[derive(Debug)]
+struct JobState {
+    pace: Pace,
+    failing_since: Option<Instant>,
+    /// The code of the error that this leader has reported. Messages vary, and each report is an entry in the Raft log.
+    reported: Option<Code>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Scheduler {
+    restores: Arc<StreamRestores>,
+    shard: Arc<Shard>,
+    copier: Copier,
+    jobs: BTreeMap<StreamId, JobState>,
+    /// The job that had the last turn.
+    last: StreamId,
+}
+
+impl Scheduler {
+    pub(crate) fn new(restores: Arc<StreamRestores>, shard: Arc<Shard>) -> Self {
+        let copier = Copier::new(restores.clone(), shard.clone());
+        Self { restores, shard, copier, jobs: BTreeMap::new(), last: StreamId::ZERO }
+    }
+
+    /// Runs until the node begins to shut down.
+    pub(crate) async fn run(mut self) {
+        let (restores, shard) = (self.restores.clone(), self.shard.clone());
+        let work = async {
+            loop {
+                tokio::select! {
+                    biased;
+                    () = Box::pin(self.run_jobs()) => {}
+                    () = Box::pin(renew_holds(&restores, &shard)) => {}
+                }
+                self.jobs.clear();
+                shard.view.restores_changed().await;
+            }
+        };
+        restores.stopping.run_until_cancelled(work).await;
+    }
+
+    /// Returns when the shard has no job.
+    async fn run_jobs(&mut self) {
+        while !self.shard.view.state.read().restores().jobs().is_empty() {
+            let Some(copy) = self.next_job() else {
+                sleep(POLL_INTERVAL).await;
+                continue;
+            };
+            self.last = copy;
+            let shard = self.shard.clone();
+            let turn = tokio::select! {
+                biased;
+                turn = self.take_turn(copy) => turn,
+                () = interrupted(&shard, copy) => continue,
+            };
+            let result = match turn {
+                Ok(Turn::Complete) => self.finish(copy).await,
+                Ok(Turn::Paused) => Ok(()),
+                Err(error) => Err(error),
+            };
+            if let Err(error) = result {
+                self.note_failure(copy, &error).await;
+            }
+        }
+    }
+
+    /// The next job in round-robin order that is not waiting.
+    fn next_job(&mut self) -> Option<StreamId> {
+        if !self.shard.is_leader() {
+            self.jobs.clear();
+            return None;
+        }
+        let (state, now) = (self.shard.view.state.read(), Instant::now());
+        let jobs = state.restores().jobs();
+        self.jobs.retain(|copy, _| jobs.contains_key(copy));
+        let mut order = jobs.range(self.last.next()..).chain(jobs.range(..=self.last)).map(|(copy, _)| *copy);
+        order.find(|copy| self.jobs.get(copy).is_none_or(|job| job.pace.resume_at <= now))
+    }
+
+    async fn take_turn(&mut self, copy: StreamId) -> Result<Turn> {
+        let spec = self.shard.view.state.read().restores().jobs().get(&copy).map(|job| job.spec.clone());
+        let Some(spec) = spec else { return Ok(Turn::Paused) };
+        let job = self.jobs.entry(copy).or_insert_with(|| JobState {
+            pace: Pace::new(spec.rate, self.restores.access.quotas.throttle(&spec.tenant, Limit::AppendRate)),
+            failing_since: None,
+            reported: None,
+        });
+        let (before, started) = (self.copier.position(copy), Instant::now());
+        let turn = self.copier.copy(copy, &spec, &mut job.pace).await;
+        if self.copier.position(copy) != before {
+            (job.failing_since, job.reported) = (None, None);
+        } else if turn.is_err() {
+            job.failing_since.get_or_insert(started);
+        }
+        turn
+    }
+
+    async fn finish(&self, copy: StreamId) -> Result<()> {
+        let Some(restore) = describe_running(&self.shard.view.state.read(), copy) else { return Ok(()) };
+        let stream = &restore.stream;
+        let result = self.commit(RestoreOp::Finish(copy), stream).await;
+        let failure = result.as_ref().err().map(|error| error.code);
+        if failure.is_none_or(Code::may_have_had_effect) {
+            let (outcome, detail) = (failure.map_or("ok", Code::as_str), Some(audit_detail(&restore)));
+            self.restores.access.trail.record(&Entry {
+                outcome,
+                detail,
+                ..Entry::on("finish_restore", stream)
+            });
+        }
+        if failure == Some(Code::StreamExists) {
+            let message = format!(
+                "records were rescued into stream {stream} during its restore; cancel the restore, and use another name"
+            );
+            return Err(Error::new(Code::StreamExists, message));
+        }
+        result
+    }
+
+    /// Delays the job's next turn, and reports an error that won't go away by itself.
+    async fn note_failure(&mut self, copy: StreamId, error: &Error) {
+        let restore = describe_running(&self.shard.view.state.read(), copy);
+        let Some((job, restore)) = self.jobs.get_mut(&copy).zip(restore) else { return };
+        let failing_for = job.failing_since.get_or_insert_with(Instant::now).elapsed();
+        job.pace.resume_at = Instant::now() + failing_for.clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
+        // An offset mismatch means that batches of an earlier turn or leader were committed late.
+        let is_transient = error.code.is_retryable() || error.code == Code::OffsetMismatch;
+        if (is_transient && failing_for < STALLED_AFTER)
+            || (job.reported == Some(error.code) && restore.error.is_some())
+        {
+            return tracing::debug!(stream = %restore.stream, %error, "retrying a stream restore");
+        }
+        job.reported = Some(error.code);
+        tracing::error!(stream = %restore.stream, %error, "a stream restore has stalled; retrying");
+        let error = Some(error.message.chars().take(MAX_ERROR_CHARS).collect());
+        // If this fails, the next failure of the job is reported.
+        let _ = self.commit(RestoreOp::Report { copy, error }, &restore.stream).await;
+    }
+
+    async fn commit(&self, op: RestoreOp, stream: &StreamRef) -> Result<()> {
+        self.restores.catalog.control(&self.shard, ControlOp::Restore(op), stream).await.map(drop)
+    }
+}
+
+/// Waits until the job has ended, or another node leads the shard.
+async fn interrupted(shard: &Shard, copy: StreamId) {
+    while shard.is_leader() && shard.view.state.read().restores().jobs().contains_key(&copy) {
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Keeps the holds of the shard's jobs from lapsing. It never returns.
+async fn renew_holds(restores: &StreamRestores, shard: &Shard) {
+    loop {
+        sleep(HOLD_CHECK_INTERVAL).await;
+        let holds: BTreeSet<_> = shard
+            .view
+            .state
+            .read()
+            .restores()
+            .jobs()
+            .values()
+            .filter_map(|job| job.spec.hold.clone())
+            .collect();
+        for (branch, id) in holds {
+            if shard.is_leader()
+                && let Err(error) = restores.holds.renew(branch, id).await
+            {
+                tracing::warn!(%error, hold = %id, "failed to renew the hold of a stream restore; retrying");
+            }
+        }
+    }
+}

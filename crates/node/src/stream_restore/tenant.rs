@@ -1,0 +1,111 @@
+//! Undeletes a tenant's missing streams, one page at a time.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use duramen_api::{
+    Code, Error, RestoreRequest, Result, StreamRef, StreamRestore, TenantRestorePage, TenantRestoreRequest,
+};
+use duramen_types::{HybridTime, StreamName};
+use tokio::time::Instant;
+
+use super::StreamRestores;
+use super::plan::{Source, check_tenant, name_taken};
+use crate::stream_history::NameFilter;
+
+/// A page ends after this many streams, or after this time.
+const PAGE_STREAMS: usize = 500;
+const PAGE_DURATION: Duration = Duration::from_secs(10);
+
+/// Where a missing stream comes from.
+enum Origin {
+    Loaded(Source),
+    /// The state at this log time, just before the stream's deletion.
+    BeforeDeletion(HybridTime),
+}
+
+/// Starts the restores of one page. `on_start` is called for each job at once, because the caller may be cancelled later.
+pub(crate) async fn restore_tenant(
+    restores: &StreamRestores,
+    request: &TenantRestoreRequest,
+    allowed: NameFilter<'_>,
+    on_start: &(dyn Fn(&StreamRestore) + Sync),
+) -> Result<TenantRestorePage> {
+    check_tenant(&request.tenant)?;
+    let names = |name: &StreamName| {
+        name.as_str().starts_with(&request.prefix) && Some(name) > request.after.as_ref() && allowed(name)
+    };
+    let (missing, started) = (find_missing(restores, request, &names).await?, Instant::now());
+    let mut page = TenantRestorePage::default();
+    for (done, (name, origin)) in missing.into_iter().enumerate() {
+        if done == PAGE_STREAMS || (done > 0 && started.elapsed() > PAGE_DURATION) {
+            return Ok(page);
+        }
+        let mut one = RestoreRequest::new(StreamRef { tenant: request.tenant.clone(), name: name.clone() });
+        (one.as_of, one.rate, one.dry_run) = (request.as_of, request.rate, request.dry_run);
+        match restore_one(restores, &one, origin, on_start).await {
+            Ok(restore) => page.restores.push(restore),
+            Err(error) => page.skipped.push((name.clone(), error)),
+        }
+        page.next = Some(name);
+    }
+    page.next = None;
+    Ok(page)
+}
+
+async fn restore_one(
+    restores: &StreamRestores,
+    request: &RestoreRequest,
+    origin: Origin,
+    on_start: &(dyn Fn(&StreamRestore) + Sync),
+) -> Result<StreamRestore> {
+    if let Some(running) = restores.find_same_restore(request).await? {
+        return Ok(running);
+    }
+    let source = match origin {
+        _ if restores.exists(&request.stream) => return Err(name_taken(&request.stream)),
+        Origin::Loaded(source) => source,
+        Origin::BeforeDeletion(time) => restores.source_at_log_time(&request.stream, time).await?,
+    };
+    let restore = restores.start(request, &source).await?.restore;
+    if !request.dry_run {
+        on_start(&restore);
+    }
+    Ok(restore)
+}
+
+/// The deleted streams. That includes names which a producer has created again, so that the caller learns about them.
+async fn find_missing(
+    restores: &StreamRestores,
+    request: &TenantRestoreRequest,
+    names: NameFilter<'_>,
+) -> Result<BTreeMap<StreamName, Origin>> {
+    if request.as_of.is_some() && request.deleted_since.is_some() {
+        return Err(Error::new(
+            Code::InvalidArgument,
+            "`as_of` can't be combined with `deleted_since`; omit one of them",
+        ));
+    }
+    let (tenant, since) = (&request.tenant, request.as_of.or(request.deleted_since).unwrap_or_default());
+    let deletions = restores.history.deleted(tenant, names, usize::MAX).await?.events.into_iter();
+    let deleted: BTreeMap<_, _> = deletions
+        .filter(|event| event.time >= since)
+        .map(|event| (event.stream, Origin::BeforeDeletion(event.just_before)))
+        .collect();
+    let Some(time) = request.as_of else { return Ok(deleted) };
+    let mut missing = BTreeMap::new();
+    for shard in restores.local.shards.data() {
+        let source = Source { time, state: restores.reads.as_of.state_as_of(shard, time).await? };
+        let is_missing = |name: &StreamName| {
+            deleted.contains_key(name) || shard.view.state.read().stream_id(tenant, name).is_none()
+        };
+        let past = source
+            .state
+            .list(tenant, &request.prefix, request.after.as_ref())
+            .map(|(_, stream)| &stream.name);
+        // One extra name shows whether there is a further page.
+        let found = past.filter(|name| names(name) && is_missing(name)).take(PAGE_STREAMS + 1);
+        missing.extend(found.map(|name| (name.clone(), Origin::Loaded(source.clone()))));
+    }
+    Ok(missing)
+}

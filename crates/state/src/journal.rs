@@ -1,0 +1,124 @@
+//! The journal of a shard's latest stream events, such as deletions.
+//!
+//! The journal is part of the state, so it is bounded. An evicted event is still in the journal of the state at that event's time, and
+//! a reader gets the older history by loading that state from the archive.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use duramen_types::{HybridTime, Offset, StreamConfig, StreamEventKind, StreamId, StreamName, TenantName};
+
+use crate::{MAX_JOURNAL_EVENTS, Restore, Stream};
+
+/// Further trims of a stream are merged once the journal has this many, so that a client which trims constantly can't flood it.
+const SEPARATE_TRIMS: usize = 8;
+/// The longest time between the first and the last trim of one event.
+const MERGED_TRIMS_SPAN: Duration = Duration::from_secs(3600);
+
+/// One change to a stream.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Event {
+    pub time: HybridTime,
+    pub stream: StreamId,
+    pub tenant: TenantName,
+    pub name: StreamName,
+    /// The stream's first readable offset and tail after the change, or before a deletion.
+    pub first: Offset,
+    pub tail: Offset,
+    pub change: Change,
+}
+
+/// What an event changed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Change {
+    Created(StreamConfig),
+    Configured(StreamConfig),
+    /// One or more trims, of which the first happened at `since`, when the first readable offset was `from`.
+    Trimmed {
+        since: HybridTime,
+        from: Offset,
+    },
+    Deleted,
+    Restored(Box<Restore>),
+    RestoreCancelled(Box<Restore>),
+}
+
+impl Event {
+    /// The time of the event's first entry. Unlike `time`, it is the same in every state that has the event.
+    pub const fn began(&self) -> HybridTime {
+        match self.change {
+            Change::Trimmed { since, .. } => since,
+            _ => self.time,
+        }
+    }
+
+    pub const fn kind(&self) -> StreamEventKind {
+        match self.change {
+            Change::Created(_) => StreamEventKind::Created,
+            Change::Configured(_) => StreamEventKind::Configured,
+            Change::Trimmed { .. } => StreamEventKind::Trimmed,
+            Change::Deleted => StreamEventKind::Deleted,
+            Change::Restored(_) => StreamEventKind::Restored,
+            Change::RestoreCancelled(_) => StreamEventKind::RestoreCancelled,
+        }
+    }
+}
+
+/// A shard's latest events.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Journal {
+    pub(crate) opened: Option<HybridTime>,
+    pub(crate) evicted: Option<HybridTime>,
+    pub(crate) events: VecDeque<Event>,
+}
+
+impl Journal {
+    /// When the shard began to record events, or `None` if its feature level is too low.
+    pub const fn opened(&self) -> Option<HybridTime> {
+        self.opened
+    }
+
+    /// The time of the latest event that was evicted.
+    pub const fn evicted(&self) -> Option<HybridTime> {
+        self.evicted
+    }
+
+    /// The events, newest first.
+    pub fn events(&self) -> impl Iterator<Item = &Event> {
+        self.events.iter().rev()
+    }
+
+    pub(crate) fn record(&mut self, time: HybridTime, id: StreamId, stream: &Stream, mut change: Change) {
+        if self.opened.is_none() {
+            return;
+        }
+        if let Change::Trimmed { .. } = change
+            && let Some(earlier) = self.take_mergeable_trim(time, id)
+        {
+            change = earlier.change;
+        }
+        if self.events.len() >= MAX_JOURNAL_EVENTS {
+            self.evicted = self.events.pop_front().map(|event| event.time);
+        }
+        let (tenant, name) = (stream.tenant.clone(), stream.name.clone());
+        self.events.push_back(Event {
+            time,
+            stream: id,
+            tenant,
+            name,
+            first: stream.trimmed,
+            tail: stream.next,
+            change,
+        });
+    }
+
+    /// Removes the stream's last event, if a trim at `time` continues it.
+    fn take_mergeable_trim(&mut self, time: HybridTime, id: StreamId) -> Option<Event> {
+        let own = self.events.iter().enumerate().rev().filter(|(_, event)| event.stream == id);
+        let mut trims = own.take_while(|(_, event)| event.kind() == StreamEventKind::Trimmed);
+        let (position, _) = trims.next().filter(|(_, last)| time.since(last.began()) <= MERGED_TRIMS_SPAN)?;
+        trims.nth(SEPARATE_TRIMS - 2)?;
+        self.events.remove(position)
+    }
+}

@@ -1,0 +1,218 @@
+//! Stream restores: a job fills a hidden copy, and one entry swaps the copy in (ADR 28).
+//!
+//! The copy is an ordinary stream, except that it can't be found by name. While the job runs, its target name can't be created, and the
+//! live stream of that name can't be appended to, configured, trimmed or deleted. So the swap discards nothing that was committed after
+//! the job began.
+
+use std::collections::BTreeMap;
+
+use duramen_types::{
+    CursorName, FencingToken, HybridTime, Offset, RestoreMode, RestoreOp, RestoreSpec, StreamId, StreamName,
+    TenantName,
+};
+
+use crate::catalog::check_limit;
+use crate::{Change, ControlResult, Cursor, MAX_STREAMS_PER_SHARD, Rejection, ShardState, Stream};
+
+/// A restore job.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Restore {
+    pub spec: RestoreSpec,
+    pub started: HybridTime,
+    /// The live stream's first readable offset and tail when the job began. Both are zero if there is no live stream.
+    pub live_first: Offset,
+    pub live_tail: Offset,
+    /// The cursors that the copy gets in the swap. It is empty once the job has ended.
+    pub cursors: BTreeMap<CursorName, Offset>,
+    /// The error that has stalled the job.
+    pub error: Option<String>,
+    /// The fencing token that the swap has created, if any.
+    pub new_token: Option<FencingToken>,
+}
+
+/// A shard's running restores, and the streams that finished restores have replaced.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Restores {
+    /// The jobs, by the id of their copy.
+    pub(crate) jobs: BTreeMap<StreamId, Restore>,
+    by_name: BTreeMap<TenantName, BTreeMap<StreamName, StreamId>>,
+    by_live: BTreeMap<StreamId, StreamId>,
+    /// For each replaced stream, the stream that has its name now. Late rescues and appends still carry the old id.
+    pub(crate) successors: BTreeMap<StreamId, StreamId>,
+}
+
+impl Restores {
+    /// The running jobs by the id of their copy, which is also the order in which they began.
+    pub const fn jobs(&self) -> &BTreeMap<StreamId, Restore> {
+        &self.jobs
+    }
+
+    /// The id of the job whose target is this name.
+    pub fn of_name(&self, tenant: &TenantName, name: &StreamName) -> Option<StreamId> {
+        self.by_name.get(tenant)?.get(name).copied()
+    }
+
+    /// The id of the job that is about to replace this stream.
+    pub fn of_live(&self, stream: StreamId) -> Option<StreamId> {
+        self.by_live.get(&stream).copied()
+    }
+
+    /// The stream that has replaced this one.
+    pub fn successor(&self, stream: StreamId) -> Option<StreamId> {
+        self.successors.get(&stream).copied()
+    }
+
+    /// The number of streams that the running jobs will add to the tenant.
+    pub(crate) fn count_new_streams(&self, tenant: &TenantName) -> usize {
+        let copies = self.by_name.get(tenant).into_iter().flat_map(BTreeMap::values);
+        copies.filter(|copy| self.jobs.get(copy).is_some_and(|job| job.spec.live.is_none())).count()
+    }
+
+    /// Rejects a write to a stream that is being replaced, or has been replaced.
+    pub(crate) fn check_writable(&self, stream: StreamId) -> Result<(), Rejection> {
+        self.of_live(stream)
+            .or_else(|| self.successor(stream))
+            .map_or(Ok(()), |copy| Err(Rejection::Restoring(copy)))
+    }
+
+    pub(crate) fn insert(&mut self, copy: StreamId, job: Restore) {
+        self.by_name.entry(job.spec.tenant.clone()).or_default().insert(job.spec.name.clone(), copy);
+        self.by_live.extend(job.spec.live.map(|live| (live, copy)));
+        self.jobs.insert(copy, job);
+    }
+
+    fn remove(&mut self, copy: StreamId) -> Option<Restore> {
+        let job = self.jobs.remove(&copy)?;
+        if let Some(live) = job.spec.live {
+            self.by_live.remove(&live);
+        }
+        if let Some(names) = self.by_name.get_mut(&job.spec.tenant) {
+            names.remove(&job.spec.name);
+            if names.is_empty() {
+                self.by_name.remove(&job.spec.tenant);
+            }
+        }
+        Some(job)
+    }
+
+    fn note_replaced(&mut self, old: StreamId, new: StreamId) {
+        self.successors
+            .values_mut()
+            .filter(|successor| **successor == old)
+            .for_each(|successor| *successor = new);
+        self.successors.insert(old, new);
+    }
+
+    /// Forgets the streams that a deleted stream had replaced, and returns them.
+    pub(crate) fn forget_predecessors(&mut self, deleted: StreamId) -> Vec<StreamId> {
+        self.successors.extract_if(.., |_, successor| *successor == deleted).map(|(old, _)| old).collect()
+    }
+}
+
+/// Applies one step. `entry` is the entry's index as a stream id.
+pub(crate) fn apply(
+    state: &mut ShardState,
+    entry: StreamId,
+    time: HybridTime,
+    op: &RestoreOp,
+) -> Result<ControlResult, Rejection> {
+    match op {
+        RestoreOp::Begin { spec, cursors } => {
+            begin(state, entry, time, spec, cursors)?;
+            return Ok(ControlResult::Created(entry));
+        }
+        RestoreOp::Finish(copy) => finish(state, *copy, time)?,
+        RestoreOp::Cancel(copy) => {
+            let (mut job, stream) = take(state, *copy)?;
+            job.cursors.clear();
+            state.journal.record(time, *copy, &stream, Change::RestoreCancelled(Box::new(job)));
+        }
+        RestoreOp::Report { copy, error } => {
+            state.restores.jobs.get_mut(copy).ok_or(Rejection::UnknownStream(*copy))?.error.clone_from(error);
+        }
+    }
+    Ok(ControlResult::Done)
+}
+
+fn begin(
+    state: &mut ShardState,
+    copy: StreamId,
+    time: HybridTime,
+    spec: &RestoreSpec,
+    cursors: &BTreeMap<CursorName, Offset>,
+) -> Result<(), Rejection> {
+    if let Some(other) = state.restores.of_name(&spec.tenant, &spec.name) {
+        return Err(Rejection::Restoring(other));
+    }
+    let (live_first, live_tail) =
+        expected_live(state, spec)?.map(|live| (live.trimmed, live.next)).unwrap_or_default();
+    check_limit(state.streams.len(), "streams in the shard", MAX_STREAMS_PER_SHARD)?;
+    let mut spec = spec.clone();
+    if spec.mode == RestoreMode::Untrim {
+        spec.end = spec.end.max(live_tail);
+    }
+    let empty = Stream::new(spec.tenant.clone(), spec.name.restoring(), spec.config.clone(), time);
+    state.streams.insert(copy, Stream { next: spec.base, trimmed: spec.base, ..empty });
+    let cursors = cursors.clone();
+    state.restores.insert(
+        copy,
+        Restore { spec, started: time, live_first, live_tail, cursors, error: None, new_token: None },
+    );
+    Ok(())
+}
+
+/// The stream that has the target name. Fails unless the restore was planned for that very stream, or for a free name.
+fn expected_live<'a>(state: &'a ShardState, spec: &RestoreSpec) -> Result<Option<&'a Stream>, Rejection> {
+    match (state.stream_id(&spec.tenant, &spec.name), spec.live) {
+        (Some(found), expected) if expected != Some(found) => Err(Rejection::StreamExists(found)),
+        (None, Some(expected)) => Err(Rejection::UnknownStream(expected)),
+        (found, _) => Ok(found.and_then(|id| state.stream(id))),
+    }
+}
+
+fn finish(state: &mut ShardState, copy: StreamId, time: HybridTime) -> Result<(), Rejection> {
+    let (job, stream) =
+        state.restores.jobs.get(&copy).zip(state.stream(copy)).ok_or(Rejection::UnknownStream(copy))?;
+    if stream.next != job.spec.end {
+        return Err(Rejection::OffsetMismatch { expected: job.spec.end, tail: stream.next });
+    }
+    // Nothing blocks a rescue, so one may have created or extended a `~rescued` target. Its records must not be discarded.
+    if let Some((id, live)) = job.spec.live.zip(expected_live(state, &job.spec)?)
+        && live.next != job.live_tail
+    {
+        return Err(Rejection::StreamExists(id));
+    }
+    let (mut job, mut stream) = take(state, copy)?;
+    let RestoreSpec { first, end, continues_live, was_fenced, .. } = job.spec;
+    stream.trimmed = first;
+    let cursors = std::mem::take(&mut job.cursors).into_iter();
+    stream.cursors = cursors.map(|(name, offset)| (name, Cursor { offset, committed: time })).collect();
+    if let Some((id, live)) = job.spec.live.and_then(|id| state.streams.remove_entry(&id)) {
+        state.restores.note_replaced(id, copy);
+        stream.fencing_token = live.fencing_token;
+        if continues_live {
+            (stream.cursors, stream.producers) = (live.cursors, live.producers);
+            // The retry of a discarded batch must not be acknowledged as a duplicate.
+            stream.producers.retain(|_, producer| producer.batches.iter().all(|batch| batch.base < end));
+        }
+    }
+    stream.cursors.values_mut().for_each(|cursor| cursor.offset = cursor.offset.min(end));
+    if was_fenced && !continues_live && stream.fencing_token.is_none() {
+        // The writer that had the source's token may have been deposed since.
+        job.new_token = FencingToken::parse(&format!("restored-{}", time.as_micros())).ok();
+        stream.fencing_token.clone_from(&job.new_token);
+    }
+    job.spec.bytes = stream.appended_bytes;
+    state.journal.record(time, copy, &stream, Change::Restored(Box::new(job)));
+    state.insert_stream(copy, stream);
+    Ok(())
+}
+
+/// Removes a job and its copy from the state. The returned copy has the target name.
+fn take(state: &mut ShardState, copy: StreamId) -> Result<(Restore, Stream), Rejection> {
+    let job = state.restores.remove(copy).ok_or(Rejection::UnknownStream(copy))?;
+    let stream = state.streams.remove(&copy).ok_or(Rejection::UnknownStream(copy))?;
+    let stream = Stream { name: job.spec.name.clone(), ..stream };
+    Ok((Restore { error: None, ..job }, stream))
+}

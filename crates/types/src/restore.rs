@@ -1,0 +1,220 @@
+//! Stream restores: the control operations of a restore job, and the names that every interface shares (ADR 28).
+
+use std::collections::BTreeMap;
+use std::num::NonZeroU64;
+
+use uuid::Uuid;
+
+use crate::choice::choice;
+use crate::op::name;
+use crate::{
+    BranchName, CursorName, DecodeError, HybridTime, Offset, Reader, StreamConfig, StreamId, StreamName,
+    TenantName, Writer,
+};
+
+choice! {
+    /// The purpose of a stream restore.
+    #[non_exhaustive]
+    pub enum RestoreMode {
+        /// Brings back a deleted stream.
+        Undelete = "undelete",
+        /// Rolls a stream back, and discards its later records.
+        Replace = "replace",
+        /// Brings back trimmed records, and keeps the later ones.
+        Untrim = "untrim",
+        /// Copies a stream to a new name.
+        Copy = "copy",
+    }
+}
+
+choice! {
+    /// The progress of a stream restore.
+    #[non_exhaustive]
+    pub enum RestoreState {
+        /// A dry run has planned the restore, and nothing has changed.
+        Planned = "planned",
+        /// The records are being copied.
+        Running = "running",
+        /// An error has stopped the copying, and the node keeps retrying.
+        Stalled = "stalled",
+        /// The stream is restored.
+        Finished = "finished",
+        /// The restore was cancelled, and the stream is unchanged.
+        Cancelled = "cancelled",
+    }
+}
+
+choice! {
+    /// The kind of an event in a stream's history.
+    #[non_exhaustive]
+    pub enum StreamEventKind {
+        /// The stream was created.
+        Created = "created",
+        /// The stream's settings were changed.
+        Configured = "configured",
+        /// A client trimmed the stream.
+        Trimmed = "trimmed",
+        /// The stream was deleted.
+        Deleted = "deleted",
+        /// A restore finished.
+        Restored = "restored",
+        /// A restore was cancelled.
+        RestoreCancelled = "restore_cancelled",
+    }
+}
+
+/// Everything that any leader needs to carry out a restore.
+///
+/// Invariant: `base <= first <= end`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RestoreSpec {
+    pub tenant: TenantName,
+    /// The name that the restored stream gets.
+    pub name: StreamName,
+    pub mode: RestoreMode,
+    /// The stream that has that name now, and that the restore replaces.
+    pub live: Option<StreamId>,
+    /// Whether the live stream's offsets below `end` refer to the source's records, so that its cursors and producers remain valid.
+    pub continues_live: bool,
+    pub source_name: StreamName,
+    /// The source's id, in the shard of `source_name`.
+    pub source: StreamId,
+    pub as_of: HybridTime,
+    /// The offset of the first batch to copy.
+    pub base: Offset,
+    /// The first readable offset of the restored stream.
+    pub first: Offset,
+    /// The tail of the restored stream. For an untrim, the state machine sets it to the live stream's tail.
+    pub end: Offset,
+    /// The estimated size of the batches to copy.
+    pub bytes: u64,
+    pub config: StreamConfig,
+    /// Whether the source had a fencing token.
+    pub was_fenced: bool,
+    /// The maximum number of bytes to copy per second.
+    pub rate: Option<NonZeroU64>,
+    /// The branch and id of the hold that protects the source from archive expiry.
+    pub hold: Option<(BranchName, Uuid)>,
+}
+
+/// A step of a stream restore. A job is identified by the id of its hidden copy, so a late step can't affect a later job.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RestoreOp {
+    /// Creates the copy, whose id is the index of this entry, and blocks writes to the target name.
+    Begin {
+        spec: Box<RestoreSpec>,
+        /// The restored stream's cursors, unless it continues the live stream.
+        cursors: BTreeMap<CursorName, Offset>,
+    },
+    /// Gives the target name to the complete copy.
+    Finish(StreamId),
+    /// Deletes the copy.
+    Cancel(StreamId),
+    /// Records or clears the error that has stalled the job, so that every node can report it.
+    Report { copy: StreamId, error: Option<String> },
+}
+
+impl RestoreSpec {
+    /// Encodes the fields in the order of their declaration.
+    pub fn encode(&self, out: &mut Writer) {
+        out.short_bytes(self.tenant.as_str().as_bytes()).short_bytes(self.name.as_str().as_bytes());
+        out.u8(match self.mode {
+            RestoreMode::Undelete => 1,
+            RestoreMode::Replace => 2,
+            RestoreMode::Untrim => 3,
+            RestoreMode::Copy => 4,
+        });
+        out.option(self.live.as_ref(), |out, live| {
+            out.u64(live.get());
+        });
+        out.bool(self.continues_live).short_bytes(self.source_name.as_str().as_bytes());
+        out.u64(self.source.get()).u64(self.as_of.as_micros());
+        out.u64(self.base.get()).u64(self.first.get()).u64(self.end.get()).u64(self.bytes);
+        self.config.encode(out);
+        out.bool(self.was_fenced).u64(self.rate.map_or(0, NonZeroU64::get));
+        out.option(self.hold.as_ref(), |out, (branch, id)| {
+            out.short_bytes(branch.as_str().as_bytes()).put(id.as_bytes());
+        });
+    }
+
+    /// Reads what [`RestoreSpec::encode`] wrote.
+    pub fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let spec = Self {
+            tenant: name(reader, TenantName::parse)?,
+            name: name(reader, StreamName::parse)?,
+            mode: match reader.u8()? {
+                1 => RestoreMode::Undelete,
+                2 => RestoreMode::Replace,
+                3 => RestoreMode::Untrim,
+                4 => RestoreMode::Copy,
+                other => return reader.invalid(format!("unknown restore mode {other}")),
+            },
+            live: reader.option(Reader::u64)?.map(StreamId::new),
+            continues_live: reader.bool()?,
+            source_name: name(reader, StreamName::parse)?,
+            source: StreamId::new(reader.u64()?),
+            as_of: HybridTime::from_micros(reader.u64()?),
+            base: Offset::new(reader.u64()?),
+            first: Offset::new(reader.u64()?),
+            end: Offset::new(reader.u64()?),
+            bytes: reader.u64()?,
+            config: StreamConfig::decode(reader)?,
+            was_fenced: reader.bool()?,
+            rate: NonZeroU64::new(reader.u64()?),
+            hold: reader
+                .option(|reader| Ok((name(reader, BranchName::parse)?, Uuid::from_bytes(reader.array()?))))?,
+        };
+        if !(spec.base..=spec.end).contains(&spec.first) {
+            return reader.invalid("the offsets of a stream restore are out of order");
+        }
+        Ok(spec)
+    }
+}
+
+impl RestoreOp {
+    pub(crate) fn encode(&self, out: &mut Writer) {
+        match self {
+            Self::Begin { spec, cursors } => {
+                spec.encode(out.u8(1));
+                out.count(cursors.len());
+                for (cursor, offset) in cursors {
+                    out.short_bytes(cursor.as_str().as_bytes()).u64(offset.get());
+                }
+            }
+            Self::Finish(copy) => {
+                out.u8(2).u64(copy.get());
+            }
+            Self::Cancel(copy) => {
+                out.u8(3).u64(copy.get());
+            }
+            Self::Report { copy, error } => {
+                out.u8(4).u64(copy.get()).option(error.as_ref(), |out, error| {
+                    out.short_bytes(error.as_bytes());
+                });
+            }
+        }
+    }
+
+    pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(match reader.u8()? {
+            1 => {
+                let (spec, mut cursors) = (Box::new(RestoreSpec::decode(reader)?), BTreeMap::new());
+                for _ in 0..reader.count(11)? {
+                    let cursor = name(reader, CursorName::parse)?;
+                    if cursors.last_key_value().is_some_and(|(last, _)| *last >= cursor) {
+                        return reader.invalid("the cursors of a stream restore are not sorted by name");
+                    }
+                    cursors.insert(cursor, Offset::new(reader.u64()?));
+                }
+                Self::Begin { spec, cursors }
+            }
+            2 => Self::Finish(StreamId::new(reader.u64()?)),
+            3 => Self::Cancel(StreamId::new(reader.u64()?)),
+            4 => Self::Report {
+                copy: StreamId::new(reader.u64()?),
+                error: reader.option(|reader| Ok(reader.short_text()?.to_owned()))?,
+            },
+            other => return reader.invalid(format!("unknown restore step {other}")),
+        })
+    }
+}
