@@ -2,7 +2,8 @@
 //!
 //! [`Client`] connects to a node or a cluster and is cheap to clone. [`Client::append`] appends a single batch. [`Client::appender`]
 //! appends many records, with batching, pipelining, backpressure and idempotent retries. [`Client::reader`] reads a stream and resumes
-//! after a broken connection. The client also manages streams, cursors, tenants and restore points.
+//! after a broken connection. The client also manages streams, cursors, tenants and restore points. [`Client::restore_stream`] undoes a
+//! deletion, a trim or bad appends.
 //!
 //! A call is never retried if it could then take effect twice: see [`Error::may_have_had_effect`]. The client remembers the highest hybrid
 //! time in any response and sends it with each request, so that its operations are ordered across shards.
@@ -16,6 +17,7 @@ mod connections;
 mod credentials;
 mod cursors;
 mod error;
+mod history;
 mod leaders;
 mod model;
 mod nodes;
@@ -23,6 +25,7 @@ mod past;
 mod producers;
 mod proxy;
 mod reader;
+mod restores;
 mod retry;
 mod streams;
 mod tenants;
@@ -39,9 +42,14 @@ pub use duramen_text::{encoding as text, jsonl, when};
 /// The types in this crate's signatures, such as names, offsets, records and times.
 pub use duramen_types as types;
 pub use error::{Error, NodeError};
+pub use history::{StreamEvent, StreamEvents};
 pub use model::{ConfigChange, CursorInfo, Page, RestorePoint, StreamInfo, TenantInfo};
 pub use past::Past;
 pub use reader::{ReadBatch, ReadFrom, ReadOptions, ReadRecord, Reader};
+pub use restores::{
+    CursorChange, RestoreOptions, RestorePlan, SkippedStream, StreamRestore, TenantRestore,
+    TenantRestoreOptions,
+};
 
 // The check of the released API names this crate as an external crate would.
 #[cfg(test)]

@@ -68,6 +68,17 @@ impl Client {
         Ok(Page::new(list.restore_points.into_iter().map(Into::into).collect(), list.next_page_token))
     }
 
+    /// Deletes a restore point, and returns the time of the deletion. Its point in time stays restorable.
+    pub async fn delete_restore_point(&self, name: &RestorePointName) -> Result<HybridTime, Error> {
+        let request = v1::DeleteRestorePointRequest { name: name.to_string() };
+        let deleted = self
+            .call("deleting a restore point", Effect::Once, request, |mut log, request| async move {
+                log.delete_restore_point(request).await
+            })
+            .await?;
+        Ok(HybridTime::from_micros(deleted.time))
+    }
+
     /// Allocates an id for an idempotent producer, whose epoch starts at 0.
     pub async fn allocate_producer(&self) -> Result<ProducerId, Error> {
         // A retry may leave an allocated id unused, which is harmless.

@@ -1,4 +1,4 @@
-//! Conversions between a stream's configuration and its protobuf messages.
+//! Conversions between Duramen's settings and enums and their protobuf forms.
 
 use duramen_types::{RetentionPolicy, StreamConfig};
 
@@ -10,8 +10,8 @@ macro_rules! choice {
         impl From<Option<duramen_types::$type>> for v1::$type {
             fn from(choice: Option<duramen_types::$type>) -> Self {
                 match choice {
-                    None => Self::Unspecified,
                     $(Some(duramen_types::$type::$value) => Self::$value,)+
+                    _ => Self::Unspecified,
                 }
             }
         }
@@ -31,6 +31,9 @@ choice!(Acknowledgement: Local, Quorum, Archived);
 choice!(Compression: Zstd, None);
 choice!(TimestampPolicy: ClientPreferred, Arrival);
 choice!(RescuePolicy: Separate, Append);
+choice!(RestoreMode: Undelete, Replace, Untrim, Copy);
+choice!(RestoreState: Planned, Running, Stalled, Finished, Cancelled);
+choice!(StreamEventKind: Created, Configured, Trimmed, Deleted, Restored, RestoreCancelled);
 
 impl From<&StreamConfig> for v1::StreamConfig {
     fn from(config: &StreamConfig) -> Self {

@@ -126,7 +126,7 @@ pub(crate) fn unknown_outcome(limit: Duration) -> Error {
 /// How long a client should wait before it retries. `None` if a retry is pointless or needs no delay.
 pub(crate) fn retry_after(error: &Error) -> Option<Duration> {
     match error.code {
-        Code::RateLimited => error.more().retry_after,
+        Code::RateLimited | Code::Unavailable => error.more().retry_after,
         // The byte budget is released as soon as the appends in flight are acknowledged.
         Code::ResourceExhausted => Some(Duration::from_millis(100)),
         Code::DiskFull => Some(Duration::from_secs(1)),
@@ -149,7 +149,6 @@ pub(crate) fn retry_after(error: &Error) -> Option<Duration> {
         | Code::ConfigChanged
         | Code::OutOfRange
         | Code::LimitReached
-        | Code::Unavailable
         | Code::UnknownOutcome
         | Code::NotCovered
         | Code::FutureTime

@@ -5,6 +5,7 @@ mod convert;
 mod framing;
 mod page;
 mod read;
+mod restores;
 mod service;
 mod session;
 
@@ -37,24 +38,32 @@ const THROTTLE_NOTICE_INTERVAL: Duration = Duration::from_secs(1);
 const WHOLE_SERVER: &str = "";
 
 /// Every method that a client can call, sorted. These are the values of the endpoint label in metrics.
-const CALLS: [&str; 23] = [
+const CALLS: [&str; 31] = [
     "duramen.v1.Log/AllocateProducer",
     "duramen.v1.Log/Append",
     "duramen.v1.Log/AppendSession",
+    "duramen.v1.Log/CancelStreamRestore",
     "duramen.v1.Log/CommitCursor",
     "duramen.v1.Log/ConfigureStream",
     "duramen.v1.Log/CreateRestorePoint",
     "duramen.v1.Log/CreateStream",
     "duramen.v1.Log/CreateTenant",
     "duramen.v1.Log/DeleteCursor",
+    "duramen.v1.Log/DeleteRestorePoint",
     "duramen.v1.Log/DeleteStream",
     "duramen.v1.Log/DescribeStream",
     "duramen.v1.Log/GetCursor",
+    "duramen.v1.Log/GetStreamHistory",
+    "duramen.v1.Log/GetStreamRestore",
     "duramen.v1.Log/ListCursors",
+    "duramen.v1.Log/ListDeletedStreams",
     "duramen.v1.Log/ListRestorePoints",
+    "duramen.v1.Log/ListStreamRestores",
     "duramen.v1.Log/ListStreams",
     "duramen.v1.Log/ListTenants",
     "duramen.v1.Log/Read",
+    "duramen.v1.Log/RestoreStream",
+    "duramen.v1.Log/RestoreTenant",
     "duramen.v1.Log/SetFencingToken",
     "duramen.v1.Log/TrimStream",
     "grpc.health.v1.Health/Check",

@@ -6,6 +6,7 @@ mod coding;
 mod cursors;
 mod enum_schemas;
 mod error;
+mod history;
 mod json;
 mod json_errors;
 mod layer;
@@ -14,6 +15,7 @@ mod query;
 mod read;
 mod request_body;
 mod restore_points;
+mod restores;
 mod streams;
 mod tenants;
 mod text;
@@ -66,6 +68,7 @@ pub(crate) use validation::{RouteParameters, validate_request};
         (name = "cursors", description = "Committed consumer offsets"),
         (name = "tenants", description = "Namespaces for streams"),
         (name = "producers", description = "Idempotent producers"),
+        (name = "restores", description = "Undo a deletion, a trim or bad appends in the running cluster"),
         (name = "restore points", description = "Named points in time that you can restore to"),
     )
 )]
@@ -91,6 +94,15 @@ fn parts() -> (Router<Arc<Edge>>, utoipa::openapi::OpenApi) {
         .routes(routes!(tenants::create_tenant, tenants::list_tenants))
         .routes(routes!(producers::allocate_producer))
         .routes(routes!(restore_points::create_restore_point, restore_points::list_restore_points))
+        .routes(routes!(restore_points::delete_restore_point))
+        .routes(routes!(
+            restores::restore_stream,
+            restores::get_stream_restore,
+            restores::cancel_stream_restore
+        ))
+        .routes(routes!(restores::restore_tenant, restores::list_stream_restores))
+        .routes(routes!(history::get_stream_history))
+        .routes(routes!(history::list_deleted_streams))
         .split_for_parts()
 }
 

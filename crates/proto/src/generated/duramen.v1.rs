@@ -902,6 +902,303 @@ pub struct ListRestorePointsResponse {
     #[prost(string, tag = "2")]
     pub next_page_token: ::prost::alloc::string::String,
 }
+/// A request to delete a restore point.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteRestorePointRequest {
+    /// The restore point's name.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+}
+/// The result of deleting a restore point.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteRestorePointResponse {
+    /// The hybrid time of the deletion.
+    #[prost(uint64, tag = "1")]
+    pub time: u64,
+}
+/// A request to restore a stream.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreStreamRequest {
+    /// The tenant's name. Empty means `default`.
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    /// The name that the stream had at `as_of`.
+    #[prost(string, tag = "2")]
+    pub stream: ::prost::alloc::string::String,
+    /// The hybrid time to restore. The default is just before the stream's last deletion, or just before its last trim for UNTRIM.
+    /// REPLACE has no default.
+    #[prost(uint64, optional, tag = "3")]
+    pub as_of: ::core::option::Option<u64>,
+    /// The purpose of the restore.
+    #[prost(enumeration = "RestoreMode", tag = "4")]
+    pub mode: i32,
+    /// The name of the copy. Only for COPY.
+    #[prost(string, optional, tag = "5")]
+    pub new_name: ::core::option::Option<::prost::alloc::string::String>,
+    /// The first offset to restore. The default is the first readable offset at `as_of`.
+    #[prost(uint64, optional, tag = "6")]
+    pub from_offset: ::core::option::Option<u64>,
+    /// The maximum number of bytes to copy per second, or 0 for no limit. The default is 100 MiB.
+    #[prost(uint64, optional, tag = "7")]
+    pub rate: ::core::option::Option<u64>,
+    /// Only return the plan.
+    #[prost(bool, tag = "8")]
+    pub dry_run: bool,
+}
+/// A restore of one stream.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StreamRestore {
+    /// The name of the restored stream.
+    #[prost(string, tag = "1")]
+    pub stream: ::prost::alloc::string::String,
+    /// The name of the source. It differs only for COPY.
+    #[prost(string, tag = "2")]
+    pub source: ::prost::alloc::string::String,
+    /// The id of the restore, which becomes the id of the stream. Absent in a dry run.
+    #[prost(uint64, optional, tag = "3")]
+    pub id: ::core::option::Option<u64>,
+    /// The purpose of the restore.
+    #[prost(enumeration = "RestoreMode", tag = "4")]
+    pub mode: i32,
+    /// The progress of the restore.
+    #[prost(enumeration = "RestoreState", tag = "5")]
+    pub state: i32,
+    /// The hybrid time that is restored.
+    #[prost(uint64, tag = "6")]
+    pub as_of: u64,
+    /// The first readable offset of the restored stream.
+    #[prost(uint64, tag = "7")]
+    pub first_readable: u64,
+    /// The tail of the restored stream.
+    #[prost(uint64, tag = "8")]
+    pub tail: u64,
+    /// The records before this offset have been copied.
+    #[prost(uint64, tag = "9")]
+    pub position: u64,
+    /// The size of the batches. It is an estimate until the restore has finished.
+    #[prost(uint64, tag = "10")]
+    pub bytes: u64,
+    /// The first offset of the replaced stream that is discarded.
+    #[prost(uint64, tag = "11")]
+    pub discarded_from: u64,
+    /// The number of records that are discarded from there on.
+    #[prost(uint64, tag = "12")]
+    pub discarded_records: u64,
+    /// The maximum number of bytes copied per second. Absent without a limit.
+    #[prost(uint64, optional, tag = "13")]
+    pub rate: ::core::option::Option<u64>,
+    /// The configuration of the restored stream.
+    #[prost(message, optional, tag = "14")]
+    pub config: ::core::option::Option<StreamConfig>,
+    /// The hybrid time at which the restore began. Absent in a dry run.
+    #[prost(uint64, optional, tag = "15")]
+    pub started: ::core::option::Option<u64>,
+    /// The hybrid time at which the restore finished or was cancelled.
+    #[prost(uint64, optional, tag = "16")]
+    pub ended: ::core::option::Option<u64>,
+    /// The error that has stalled the restore.
+    #[prost(string, optional, tag = "17")]
+    pub error: ::core::option::Option<::prost::alloc::string::String>,
+    /// The new fencing token, if the restore has created one.
+    #[prost(string, optional, tag = "18")]
+    pub fencing_token: ::core::option::Option<::prost::alloc::string::String>,
+}
+/// A cursor that a restore creates, moves or removes.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CursorChange {
+    /// The cursor's name.
+    #[prost(string, tag = "1")]
+    pub cursor: ::prost::alloc::string::String,
+    /// Its offset now. Absent if it does not exist.
+    #[prost(uint64, optional, tag = "2")]
+    pub before: ::core::option::Option<u64>,
+    /// Its offset in the restored stream. Absent if it is removed.
+    #[prost(uint64, optional, tag = "3")]
+    pub after: ::core::option::Option<u64>,
+}
+/// The effects of a restore.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RestorePlan {
+    /// The restore of the requested stream.
+    #[prost(message, optional, tag = "1")]
+    pub restore: ::core::option::Option<StreamRestore>,
+    /// The restore of its `~rescued` stream, if that is missing too.
+    #[prost(message, optional, tag = "2")]
+    pub rescued: ::core::option::Option<StreamRestore>,
+    /// The cursors that change, sorted by name.
+    #[prost(message, repeated, tag = "3")]
+    pub cursors: ::prost::alloc::vec::Vec<CursorChange>,
+    /// Consequences that a person should know about.
+    #[prost(string, repeated, tag = "4")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// A request to undelete a tenant's missing streams.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreTenantRequest {
+    /// The tenant's name. Empty means `default`.
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    /// Restore only the streams whose names start with this prefix.
+    #[prost(string, tag = "2")]
+    pub prefix: ::prost::alloc::string::String,
+    /// Restore the streams that existed at this hybrid time, as they were then. By default, each deleted stream is restored as it was
+    /// just before its deletion.
+    #[prost(uint64, optional, tag = "3")]
+    pub as_of: ::core::option::Option<u64>,
+    /// Restore only the streams that were deleted at or after this hybrid time. Can't be combined with `as_of`.
+    #[prost(uint64, optional, tag = "4")]
+    pub deleted_since: ::core::option::Option<u64>,
+    /// The rate of each restore, as in RestoreStreamRequest.
+    #[prost(uint64, optional, tag = "5")]
+    pub rate: ::core::option::Option<u64>,
+    /// Only return the plans.
+    #[prost(bool, tag = "6")]
+    pub dry_run: bool,
+    /// The `next_page_token` of the previous page. Leave it empty for the first page.
+    #[prost(string, tag = "7")]
+    pub page_token: ::prost::alloc::string::String,
+}
+/// A stream that a tenant restore could not start to restore.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SkippedStream {
+    /// The stream's name.
+    #[prost(string, tag = "1")]
+    pub stream: ::prost::alloc::string::String,
+    /// The error code, as in Error. It is `stream_exists` if the stream was deleted and then created again.
+    #[prost(string, tag = "2")]
+    pub code: ::prost::alloc::string::String,
+    /// The reason, for people.
+    #[prost(string, tag = "3")]
+    pub message: ::prost::alloc::string::String,
+}
+/// One page of a tenant restore.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RestoreTenantResponse {
+    /// The restores, sorted by stream name.
+    #[prost(message, repeated, tag = "1")]
+    pub restores: ::prost::alloc::vec::Vec<StreamRestore>,
+    /// The streams that were skipped.
+    #[prost(message, repeated, tag = "2")]
+    pub skipped: ::prost::alloc::vec::Vec<SkippedStream>,
+    /// The `page_token` for the next page. Empty on the last page.
+    #[prost(string, tag = "3")]
+    pub next_page_token: ::prost::alloc::string::String,
+}
+/// Selects a restore.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StreamRestoreRequest {
+    /// The tenant's name. Empty means `default`.
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    /// The name of the restored stream.
+    #[prost(string, tag = "2")]
+    pub stream: ::prost::alloc::string::String,
+    /// The id of the restore. The default is the stream's latest restore.
+    #[prost(uint64, optional, tag = "3")]
+    pub id: ::core::option::Option<u64>,
+}
+/// A request to list running restores.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListStreamRestoresRequest {
+    /// The tenant's name. Empty means `default`.
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    /// The maximum number of results. The default (0) is 100. Values above 1,000 are treated as 1,000.
+    #[prost(uint32, tag = "2")]
+    pub page_size: u32,
+    /// The `next_page_token` of the previous page. Leave it empty for the first page.
+    #[prost(string, tag = "3")]
+    pub page_token: ::prost::alloc::string::String,
+}
+/// A page of running restores.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListStreamRestoresResponse {
+    /// The restores, sorted by stream name.
+    #[prost(message, repeated, tag = "1")]
+    pub restores: ::prost::alloc::vec::Vec<StreamRestore>,
+    /// The `page_token` for the next page. Empty on the last page.
+    #[prost(string, tag = "2")]
+    pub next_page_token: ::prost::alloc::string::String,
+}
+/// A request for the history of a stream name.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetStreamHistoryRequest {
+    /// The tenant's name. Empty means `default`.
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    /// The stream's name.
+    #[prost(string, tag = "2")]
+    pub stream: ::prost::alloc::string::String,
+    /// The maximum number of results. The default (0) is 100. Values above 1,000 are treated as 1,000.
+    #[prost(uint32, tag = "3")]
+    pub page_size: u32,
+    /// The `next_page_token` of the previous page. Leave it empty for the first page.
+    #[prost(string, tag = "4")]
+    pub page_token: ::prost::alloc::string::String,
+}
+/// A request to list deleted streams.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListDeletedStreamsRequest {
+    /// The tenant's name. Empty means `default`.
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    /// List only the streams whose names start with this prefix.
+    #[prost(string, tag = "2")]
+    pub prefix: ::prost::alloc::string::String,
+    /// The maximum number of results. The default (0) is 100. Values above 1,000 are treated as 1,000.
+    #[prost(uint32, tag = "3")]
+    pub page_size: u32,
+    /// The `next_page_token` of the previous page. Leave it empty for the first page.
+    #[prost(string, tag = "4")]
+    pub page_token: ::prost::alloc::string::String,
+}
+/// An event in a stream's history.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StreamEvent {
+    /// The stream's name.
+    #[prost(string, tag = "1")]
+    pub stream: ::prost::alloc::string::String,
+    /// The stream's id.
+    #[prost(uint64, tag = "2")]
+    pub id: u64,
+    /// What happened.
+    #[prost(enumeration = "StreamEventKind", tag = "3")]
+    pub kind: i32,
+    /// The hybrid time of the event.
+    #[prost(uint64, tag = "4")]
+    pub time: u64,
+    /// The last hybrid time before the event. Use it as `as_of` to undo the event.
+    #[prost(uint64, tag = "5")]
+    pub just_before: u64,
+    /// The first readable offset after the event, or before a deletion.
+    #[prost(uint64, tag = "6")]
+    pub first_readable: u64,
+    /// The tail at the time of the event.
+    #[prost(uint64, tag = "7")]
+    pub tail: u64,
+    /// For TRIMMED, the previous first readable offset.
+    #[prost(uint64, optional, tag = "8")]
+    pub trimmed_from: ::core::option::Option<u64>,
+    /// For CREATED and CONFIGURED, the new configuration.
+    #[prost(message, optional, tag = "9")]
+    pub config: ::core::option::Option<StreamConfig>,
+    /// For RESTORED and RESTORE_CANCELLED, the restore.
+    #[prost(message, optional, tag = "10")]
+    pub restore: ::core::option::Option<StreamRestore>,
+}
+/// A page of events.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StreamEvents {
+    /// The events.
+    #[prost(message, repeated, tag = "1")]
+    pub events: ::prost::alloc::vec::Vec<StreamEvent>,
+    /// Events before this hybrid time are not listed on any page. Set only on the last page.
+    #[prost(uint64, optional, tag = "2")]
+    pub complete_since: ::core::option::Option<u64>,
+    /// The `page_token` for the next page. Empty on the last page.
+    #[prost(string, tag = "3")]
+    pub next_page_token: ::prost::alloc::string::String,
+}
 /// The format in which a read returns records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -932,6 +1229,141 @@ impl ReadFormat {
         }
     }
 }
+/// The purpose of a stream restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum RestoreMode {
+    /// COPY if the request has a `new_name`, and otherwise UNDELETE.
+    Unspecified = 0,
+    /// Brings back a deleted stream. Its name must be free.
+    Undelete = 1,
+    /// Rolls a stream back. Its later records are discarded, and their offsets are reused.
+    Replace = 2,
+    /// Brings back trimmed records, and keeps the later ones.
+    Untrim = 3,
+    /// Copies a stream to `new_name`, and leaves the stream unchanged.
+    Copy = 4,
+}
+impl RestoreMode {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "RESTORE_MODE_UNSPECIFIED",
+            Self::Undelete => "RESTORE_MODE_UNDELETE",
+            Self::Replace => "RESTORE_MODE_REPLACE",
+            Self::Untrim => "RESTORE_MODE_UNTRIM",
+            Self::Copy => "RESTORE_MODE_COPY",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "RESTORE_MODE_UNSPECIFIED" => Some(Self::Unspecified),
+            "RESTORE_MODE_UNDELETE" => Some(Self::Undelete),
+            "RESTORE_MODE_REPLACE" => Some(Self::Replace),
+            "RESTORE_MODE_UNTRIM" => Some(Self::Untrim),
+            "RESTORE_MODE_COPY" => Some(Self::Copy),
+            _ => None,
+        }
+    }
+}
+/// The progress of a stream restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum RestoreState {
+    /// Never sent.
+    Unspecified = 0,
+    /// A dry run has planned the restore, and nothing has changed.
+    Planned = 1,
+    /// The records are being copied.
+    Running = 2,
+    /// An error has stopped the copying, and the node keeps retrying.
+    Stalled = 3,
+    /// The stream is restored.
+    Finished = 4,
+    /// The restore was cancelled, and the stream is unchanged.
+    Cancelled = 5,
+}
+impl RestoreState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "RESTORE_STATE_UNSPECIFIED",
+            Self::Planned => "RESTORE_STATE_PLANNED",
+            Self::Running => "RESTORE_STATE_RUNNING",
+            Self::Stalled => "RESTORE_STATE_STALLED",
+            Self::Finished => "RESTORE_STATE_FINISHED",
+            Self::Cancelled => "RESTORE_STATE_CANCELLED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "RESTORE_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "RESTORE_STATE_PLANNED" => Some(Self::Planned),
+            "RESTORE_STATE_RUNNING" => Some(Self::Running),
+            "RESTORE_STATE_STALLED" => Some(Self::Stalled),
+            "RESTORE_STATE_FINISHED" => Some(Self::Finished),
+            "RESTORE_STATE_CANCELLED" => Some(Self::Cancelled),
+            _ => None,
+        }
+    }
+}
+/// The kind of an event in a stream's history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum StreamEventKind {
+    /// Never sent.
+    Unspecified = 0,
+    /// The stream was created.
+    Created = 1,
+    /// The stream's settings were changed.
+    Configured = 2,
+    /// A client trimmed the stream. Frequent trims are merged, and trims by stream retention are not recorded.
+    Trimmed = 3,
+    /// The stream was deleted.
+    Deleted = 4,
+    /// A restore finished.
+    Restored = 5,
+    /// A restore was cancelled.
+    RestoreCancelled = 6,
+}
+impl StreamEventKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "STREAM_EVENT_KIND_UNSPECIFIED",
+            Self::Created => "STREAM_EVENT_KIND_CREATED",
+            Self::Configured => "STREAM_EVENT_KIND_CONFIGURED",
+            Self::Trimmed => "STREAM_EVENT_KIND_TRIMMED",
+            Self::Deleted => "STREAM_EVENT_KIND_DELETED",
+            Self::Restored => "STREAM_EVENT_KIND_RESTORED",
+            Self::RestoreCancelled => "STREAM_EVENT_KIND_RESTORE_CANCELLED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "STREAM_EVENT_KIND_UNSPECIFIED" => Some(Self::Unspecified),
+            "STREAM_EVENT_KIND_CREATED" => Some(Self::Created),
+            "STREAM_EVENT_KIND_CONFIGURED" => Some(Self::Configured),
+            "STREAM_EVENT_KIND_TRIMMED" => Some(Self::Trimmed),
+            "STREAM_EVENT_KIND_DELETED" => Some(Self::Deleted),
+            "STREAM_EVENT_KIND_RESTORED" => Some(Self::Restored),
+            "STREAM_EVENT_KIND_RESTORE_CANCELLED" => Some(Self::RestoreCancelled),
+            _ => None,
+        }
+    }
+}
 /// Generated client implementations.
 pub mod log_client {
     #![allow(
@@ -954,6 +1386,10 @@ pub mod log_client {
     /// Causality: to order operations across shards, send the highest hybrid time that you have seen in the request header
     /// `duramen-seen`, as a decimal number. An append session sends its headers only once, so each append also has the field `seen`. A
     /// time that is too far ahead of the node's clock is rejected with `future_time`.
+    ///
+    /// Throttling: a tenant's rate limit delays append sessions and reads. With the request header `duramen-throttle-notices`, such a
+    /// call gets a message without any fields every second while it is delayed. With that header, an append session also fails with
+    /// `rate_limited` before its first append if the tenant has too many open calls, instead of waiting.
     ///
     /// Errors: see Error. If a call times out or its connection breaks, it may still have taken effect. An append is safe to retry
     /// with the same producer id, epoch and sequence (see Producer), or with the same `match_offset`.
@@ -1506,6 +1942,196 @@ pub mod log_client {
                 .insert(GrpcMethod::new("duramen.v1.Log", "ListRestorePoints"));
             self.inner.unary(req, path, codec).await
         }
+        /// Deletes a restore point. That only removes the name, and the point in time stays restorable.
+        pub async fn delete_restore_point(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DeleteRestorePointRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteRestorePointResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.Log/DeleteRestorePoint",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.Log", "DeleteRestorePoint"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Starts to restore a stream to an earlier time, with its offsets, cursors and settings, and returns the plan.
+        ///
+        /// The cluster copies the records in the background, and continues after a restart or a change of leader. Until it has finished,
+        /// appends to the stream fail with `unavailable`. If the same restore is already running, the call returns that restore. If a
+        /// different one is running, or the name is taken, it fails with `stream_exists`. Requires feature level 2.
+        pub async fn restore_stream(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RestoreStreamRequest>,
+        ) -> std::result::Result<tonic::Response<super::RestorePlan>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.Log/RestoreStream",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.Log", "RestoreStream"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Starts to undelete a tenant's missing streams. Each call starts one page of restores.
+        pub async fn restore_tenant(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RestoreTenantRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RestoreTenantResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.Log/RestoreTenant",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.Log", "RestoreTenant"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns a restore of a stream. Fails with `unknown_stream` if the recovery window has none.
+        pub async fn get_stream_restore(
+            &mut self,
+            request: impl tonic::IntoRequest<super::StreamRestoreRequest>,
+        ) -> std::result::Result<tonic::Response<super::StreamRestore>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.Log/GetStreamRestore",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.Log", "GetStreamRestore"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Cancels a running restore, which leaves the stream as it was. Fails with `unknown_stream` if none is running.
+        pub async fn cancel_stream_restore(
+            &mut self,
+            request: impl tonic::IntoRequest<super::StreamRestoreRequest>,
+        ) -> std::result::Result<tonic::Response<super::StreamRestore>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.Log/CancelStreamRestore",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.Log", "CancelStreamRestore"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists a tenant's running restores, sorted bytewise by stream name. The result is paginated.
+        pub async fn list_stream_restores(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListStreamRestoresRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListStreamRestoresResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.Log/ListStreamRestores",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.Log", "ListStreamRestores"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the events of a stream name within the recovery window, newest first. Requires feature level 2.
+        pub async fn get_stream_history(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetStreamHistoryRequest>,
+        ) -> std::result::Result<tonic::Response<super::StreamEvents>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.Log/GetStreamHistory",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.Log", "GetStreamHistory"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the deletions within the recovery window that no restore has undone, sorted bytewise by stream name. Only the last
+        /// deletion of each name is listed. Requires feature level 2.
+        pub async fn list_deleted_streams(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListDeletedStreamsRequest>,
+        ) -> std::result::Result<tonic::Response<super::StreamEvents>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.Log/ListDeletedStreams",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.Log", "ListDeletedStreams"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -1713,6 +2339,76 @@ pub mod log_server {
         > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
+        /// Deletes a restore point. That only removes the name, and the point in time stays restorable.
+        async fn delete_restore_point(
+            &self,
+            request: tonic::Request<super::DeleteRestorePointRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteRestorePointResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Starts to restore a stream to an earlier time, with its offsets, cursors and settings, and returns the plan.
+        ///
+        /// The cluster copies the records in the background, and continues after a restart or a change of leader. Until it has finished,
+        /// appends to the stream fail with `unavailable`. If the same restore is already running, the call returns that restore. If a
+        /// different one is running, or the name is taken, it fails with `stream_exists`. Requires feature level 2.
+        async fn restore_stream(
+            &self,
+            request: tonic::Request<super::RestoreStreamRequest>,
+        ) -> std::result::Result<tonic::Response<super::RestorePlan>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Starts to undelete a tenant's missing streams. Each call starts one page of restores.
+        async fn restore_tenant(
+            &self,
+            request: tonic::Request<super::RestoreTenantRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RestoreTenantResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Returns a restore of a stream. Fails with `unknown_stream` if the recovery window has none.
+        async fn get_stream_restore(
+            &self,
+            request: tonic::Request<super::StreamRestoreRequest>,
+        ) -> std::result::Result<tonic::Response<super::StreamRestore>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Cancels a running restore, which leaves the stream as it was. Fails with `unknown_stream` if none is running.
+        async fn cancel_stream_restore(
+            &self,
+            request: tonic::Request<super::StreamRestoreRequest>,
+        ) -> std::result::Result<tonic::Response<super::StreamRestore>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Lists a tenant's running restores, sorted bytewise by stream name. The result is paginated.
+        async fn list_stream_restores(
+            &self,
+            request: tonic::Request<super::ListStreamRestoresRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListStreamRestoresResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Lists the events of a stream name within the recovery window, newest first. Requires feature level 2.
+        async fn get_stream_history(
+            &self,
+            request: tonic::Request<super::GetStreamHistoryRequest>,
+        ) -> std::result::Result<tonic::Response<super::StreamEvents>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Lists the deletions within the recovery window that no restore has undone, sorted bytewise by stream name. Only the last
+        /// deletion of each name is listed. Requires feature level 2.
+        async fn list_deleted_streams(
+            &self,
+            request: tonic::Request<super::ListDeletedStreamsRequest>,
+        ) -> std::result::Result<tonic::Response<super::StreamEvents>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
     }
     /// The client API of a node. It appends to streams, reads them, and manages streams, cursors, tenants and restore points.
     ///
@@ -1725,6 +2421,10 @@ pub mod log_server {
     /// Causality: to order operations across shards, send the highest hybrid time that you have seen in the request header
     /// `duramen-seen`, as a decimal number. An append session sends its headers only once, so each append also has the field `seen`. A
     /// time that is too far ahead of the node's clock is rejected with `future_time`.
+    ///
+    /// Throttling: a tenant's rate limit delays append sessions and reads. With the request header `duramen-throttle-notices`, such a
+    /// call gets a message without any fields every second while it is delayed. With that header, an append session also fails with
+    /// `rate_limited` before its first append if the tenant has too many open calls, instead of waiting.
     ///
     /// Errors: see Error. If a call times out or its connection breaks, it may still have taken effect. An append is safe to retry
     /// with the same producer id, epoch and sequence (see Producer), or with the same `match_offset`.
@@ -2626,6 +3326,358 @@ pub mod log_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListRestorePointsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/duramen.v1.Log/DeleteRestorePoint" => {
+                    #[allow(non_camel_case_types)]
+                    struct DeleteRestorePointSvc<T: Log>(pub Arc<T>);
+                    impl<
+                        T: Log,
+                    > tonic::server::UnaryService<super::DeleteRestorePointRequest>
+                    for DeleteRestorePointSvc<T> {
+                        type Response = super::DeleteRestorePointResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DeleteRestorePointRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Log>::delete_restore_point(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DeleteRestorePointSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/duramen.v1.Log/RestoreStream" => {
+                    #[allow(non_camel_case_types)]
+                    struct RestoreStreamSvc<T: Log>(pub Arc<T>);
+                    impl<T: Log> tonic::server::UnaryService<super::RestoreStreamRequest>
+                    for RestoreStreamSvc<T> {
+                        type Response = super::RestorePlan;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RestoreStreamRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Log>::restore_stream(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RestoreStreamSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/duramen.v1.Log/RestoreTenant" => {
+                    #[allow(non_camel_case_types)]
+                    struct RestoreTenantSvc<T: Log>(pub Arc<T>);
+                    impl<T: Log> tonic::server::UnaryService<super::RestoreTenantRequest>
+                    for RestoreTenantSvc<T> {
+                        type Response = super::RestoreTenantResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RestoreTenantRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Log>::restore_tenant(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RestoreTenantSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/duramen.v1.Log/GetStreamRestore" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetStreamRestoreSvc<T: Log>(pub Arc<T>);
+                    impl<T: Log> tonic::server::UnaryService<super::StreamRestoreRequest>
+                    for GetStreamRestoreSvc<T> {
+                        type Response = super::StreamRestore;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::StreamRestoreRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Log>::get_stream_restore(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetStreamRestoreSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/duramen.v1.Log/CancelStreamRestore" => {
+                    #[allow(non_camel_case_types)]
+                    struct CancelStreamRestoreSvc<T: Log>(pub Arc<T>);
+                    impl<T: Log> tonic::server::UnaryService<super::StreamRestoreRequest>
+                    for CancelStreamRestoreSvc<T> {
+                        type Response = super::StreamRestore;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::StreamRestoreRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Log>::cancel_stream_restore(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CancelStreamRestoreSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/duramen.v1.Log/ListStreamRestores" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListStreamRestoresSvc<T: Log>(pub Arc<T>);
+                    impl<
+                        T: Log,
+                    > tonic::server::UnaryService<super::ListStreamRestoresRequest>
+                    for ListStreamRestoresSvc<T> {
+                        type Response = super::ListStreamRestoresResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListStreamRestoresRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Log>::list_stream_restores(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListStreamRestoresSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/duramen.v1.Log/GetStreamHistory" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetStreamHistorySvc<T: Log>(pub Arc<T>);
+                    impl<
+                        T: Log,
+                    > tonic::server::UnaryService<super::GetStreamHistoryRequest>
+                    for GetStreamHistorySvc<T> {
+                        type Response = super::StreamEvents;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetStreamHistoryRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Log>::get_stream_history(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetStreamHistorySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/duramen.v1.Log/ListDeletedStreams" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListDeletedStreamsSvc<T: Log>(pub Arc<T>);
+                    impl<
+                        T: Log,
+                    > tonic::server::UnaryService<super::ListDeletedStreamsRequest>
+                    for ListDeletedStreamsSvc<T> {
+                        type Response = super::StreamEvents;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListDeletedStreamsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Log>::list_deleted_streams(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListDeletedStreamsSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

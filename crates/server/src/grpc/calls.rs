@@ -6,6 +6,10 @@ use duramen_proto::v1;
 use duramen_types::{CursorName, HybridTime, Offset, RestorePointName, StreamName, TenantName};
 use tracing::Span;
 
+pub(super) use super::restores::{
+    cancel_stream_restore, get_stream_history, get_stream_restore, list_deleted_streams,
+    list_stream_restores, restore_stream, restore_tenant,
+};
 use super::{convert, page};
 
 /// Parses the stream name of a call and records it in the current span.
@@ -174,4 +178,12 @@ pub(super) async fn list_restore_points(
         page::page(all, |info| info.name.as_str(), message.page_size, &message.page_token)?;
     let restore_points = points.iter().map(convert::restore_point).collect();
     Ok(v1::ListRestorePointsResponse { restore_points, next_page_token })
+}
+
+pub(super) async fn delete_restore_point(
+    guard: Guard,
+    message: v1::DeleteRestorePointRequest,
+) -> Result<v1::DeleteRestorePointResponse> {
+    let name = convert::name(RestorePointName::parse(&message.name))?;
+    Ok(v1::DeleteRestorePointResponse { time: guard.delete_restore_point(&name).await?.as_micros() })
 }

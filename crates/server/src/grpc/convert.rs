@@ -41,7 +41,7 @@ pub(super) fn token(text: Option<&String>) -> Result<Option<FencingToken>> {
 }
 
 /// Converts a protobuf enum value. Returns `None` if it is unspecified.
-fn optional_enum<M: TryFrom<i32>, T>(number: i32, of: &str) -> Result<Option<T>>
+pub(super) fn optional_enum<M: TryFrom<i32>, T>(number: i32, of: &str) -> Result<Option<T>>
 where
     Option<T>: From<M>,
 {

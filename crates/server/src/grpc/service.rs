@@ -209,6 +209,14 @@ calls! {
     ListTenants: list_tenants(v1::ListTenantsRequest) -> v1::ListTenantsResponse, ReadOnly;
     CreateRestorePoint: create_restore_point(v1::CreateRestorePointRequest) -> v1::RestorePoint, Mutation;
     ListRestorePoints: list_restore_points(v1::ListRestorePointsRequest) -> v1::ListRestorePointsResponse, ReadOnly;
+    DeleteRestorePoint: delete_restore_point(v1::DeleteRestorePointRequest) -> v1::DeleteRestorePointResponse, Mutation;
+    RestoreStream: restore_stream(v1::RestoreStreamRequest) -> v1::RestorePlan, Mutation;
+    RestoreTenant: restore_tenant(v1::RestoreTenantRequest) -> v1::RestoreTenantResponse, Mutation;
+    GetStreamRestore: get_stream_restore(v1::StreamRestoreRequest) -> v1::StreamRestore, ReadOnly;
+    CancelStreamRestore: cancel_stream_restore(v1::StreamRestoreRequest) -> v1::StreamRestore, Mutation;
+    ListStreamRestores: list_stream_restores(v1::ListStreamRestoresRequest) -> v1::ListStreamRestoresResponse, ReadOnly;
+    GetStreamHistory: get_stream_history(v1::GetStreamHistoryRequest) -> v1::StreamEvents, ReadOnly;
+    ListDeletedStreams: list_deleted_streams(v1::ListDeletedStreamsRequest) -> v1::StreamEvents, ReadOnly;
 }
 
 #[cfg(test)]

@@ -1,6 +1,9 @@
 //! OpenAPI schemas of the enums whose values clients choose by name.
 
-use duramen_types::{Acknowledgement, Choice, Compression, RescuePolicy, TimestampPolicy};
+use duramen_types::{
+    Acknowledgement, Choice, Compression, RescuePolicy, RestoreMode, RestoreState, StreamEventKind,
+    TimestampPolicy,
+};
 use utoipa::openapi::RefOr;
 use utoipa::openapi::schema::{ObjectBuilder, Schema, SchemaType, Type};
 use utoipa::{PartialSchema, ToSchema};
@@ -27,3 +30,6 @@ schema!(Ack: Acknowledgement, "How durable an append must be before it is acknow
 schema!(CompressionJson: Compression, "The compression of a stream's blocks in the archive.");
 schema!(TimestampsJson: TimestampPolicy, "The source of a record's timestamp.");
 schema!(RescueJson: RescuePolicy, "Where to append `local` records that were displaced by a leader change and then rescued.");
+schema!(RestoreModeJson: RestoreMode, "The purpose of a stream restore.");
+schema!(RestoreStateJson: RestoreState, "The progress of a stream restore.");
+schema!(EventKindJson: StreamEventKind, "The kind of an event in a stream's history.");

@@ -1,4 +1,4 @@
-//! Creating and listing named restore points.
+//! Creating, listing and deleting named restore points.
 
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
@@ -9,7 +9,8 @@ use duramen_types::RestorePointName;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::error::{ErrorBody, HttpError, JsonBody};
+use super::Committed;
+use super::error::{ErrorBody, HttpError, JsonBody, Path};
 use super::json_errors::{Example, example};
 
 /// A restore point to create.
@@ -85,4 +86,23 @@ pub(super) async fn list_restore_points(
 ) -> Result<Json<RestorePointsJson>, HttpError> {
     let points = guard.restore_points().await?;
     Ok(Json(RestorePointsJson { restore_points: points.into_iter().map(Into::into).collect() }))
+}
+
+/// Deletes a restore point.
+///
+/// That only removes the name, and the point in time stays restorable.
+#[utoipa::path(
+    delete, path = "/v1/restore-points/{name}", tag = "restore points",
+    params(("name" = String, Path)),
+    responses(
+        (status = 204, description = "The restore point was deleted", headers(("duramen-committed" = u64, description = "The commit time, in microseconds since 1970"))),
+        (status = 404, description = "`unknown_restore_point`", body = ErrorBody),
+        (status = "default", description = "Any other error", body = ErrorBody),
+    )
+)]
+pub(super) async fn delete_restore_point(
+    Extension(guard): Extension<Guard>,
+    Path(name): Path<String>,
+) -> Result<Committed, HttpError> {
+    Ok(Committed(guard.delete_restore_point(&RestorePointName::parse(&name)?).await?))
 }

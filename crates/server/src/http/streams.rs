@@ -29,6 +29,14 @@ pub(super) fn stream_ref(tenant: &str, stream: &str) -> Result<StreamRef, HttpEr
     Ok(StreamRef { tenant: TenantName::parse(tenant)?, name: StreamName::parse(stream)? })
 }
 
+/// The effective page size for a `limit` parameter.
+pub(super) fn page_size(limit: Option<usize>) -> Result<usize, HttpError> {
+    match limit {
+        Some(0) => Err(HttpError::invalid("limit must be at least 1")),
+        limit => Ok(limit.unwrap_or(DEFAULT_PAGE_SIZE).min(MAX_PAGE_SIZE)),
+    }
+}
+
 /// The point in time of a query.
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -82,6 +90,19 @@ impl From<ConfigJson> for StreamConfig {
                 age_seconds: config.retention_age_seconds,
                 bytes: config.retention_bytes,
             },
+            compression: config.compression,
+            timestamps: config.timestamps,
+            rescue: config.rescue,
+        }
+    }
+}
+
+impl From<&StreamConfig> for ConfigJson {
+    fn from(config: &StreamConfig) -> Self {
+        Self {
+            acknowledgement: config.acknowledgement,
+            retention_age_seconds: config.retention.age_seconds,
+            retention_bytes: config.retention.bytes,
             compression: config.compression,
             timestamps: config.timestamps,
             rescue: config.rescue,
@@ -168,14 +189,7 @@ pub(crate) struct StreamJson {
 
 impl From<StreamInfo> for StreamJson {
     fn from(info: StreamInfo) -> Self {
-        let set = ConfigJson {
-            acknowledgement: info.config.acknowledgement,
-            retention_age_seconds: info.config.retention.age_seconds,
-            retention_bytes: info.config.retention.bytes,
-            compression: info.config.compression,
-            timestamps: info.config.timestamps,
-            rescue: info.config.rescue,
-        };
+        let set = ConfigJson::from(&info.config);
         let effective = ConfigJson {
             acknowledgement: Some(info.acknowledgement),
             compression: Some(info.compression),
@@ -325,10 +339,7 @@ pub(super) async fn list_streams(
 ) -> Result<Json<StreamsJson>, HttpError> {
     let tenant = TenantName::parse(&tenant)?;
     let after = query.page.as_deref().map(StreamName::parse).transpose()?;
-    let limit = match query.limit {
-        Some(0) => return Err(HttpError::invalid("limit must be at least 1")),
-        limit => limit.unwrap_or(DEFAULT_PAGE_SIZE).min(MAX_PAGE_SIZE),
-    };
+    let limit = page_size(query.limit)?;
     let (prefix, after) = (&*query.prefix, after.as_ref());
     let page = guard
         .list_streams(&tenant, prefix, after, limit, parse_as_of(&edge, query.as_of.as_deref())?)

@@ -1,0 +1,111 @@
+//! The history of a stream, and the list of deleted streams.
+
+use std::ops::Range;
+
+use duramen_proto::v1;
+use duramen_types::{HybridTime, Offset, StreamConfig, StreamEventKind, StreamId, StreamName};
+
+use crate::retry::Effect;
+use crate::{Client, Error, Page, StreamRestore};
+
+/// An event in a stream's history.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StreamEvent {
+    pub stream: String,
+    pub id: StreamId,
+    /// It is `None` for a kind that only a newer client knows.
+    pub kind: Option<StreamEventKind>,
+    pub time: HybridTime,
+    /// The last time before the event. Restore to it to undo the event.
+    pub just_before: HybridTime,
+    /// The readable offsets after the event, or before a deletion.
+    pub offsets: Range<Offset>,
+    /// The first readable offset before a trim.
+    pub trimmed_from: Option<Offset>,
+    /// The new settings, if the stream was created or configured.
+    pub config: Option<StreamConfig>,
+    /// The restore that finished or was cancelled.
+    pub restore: Option<StreamRestore>,
+}
+
+/// A page of events.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct StreamEvents {
+    pub page: Page<StreamEvent>,
+    /// Earlier events are not listed on any page. It is set only on the last page.
+    pub complete_since: Option<HybridTime>,
+}
+
+impl Client {
+    /// Lists one page of the events of a stream name within the recovery window, newest first. With a `page_size` of 0, the node chooses it.
+    pub async fn stream_history(
+        &self,
+        stream: &StreamName,
+        page_size: u32,
+        page: Option<&str>,
+    ) -> Result<StreamEvents, Error> {
+        let (call, page_token) = ("reading a stream's history", page.unwrap_or_default().to_owned());
+        let request = v1::GetStreamHistoryRequest {
+            tenant: self.tenant().to_string(),
+            stream: stream.to_string(),
+            page_size,
+            page_token,
+        };
+        let page = self
+            .call(call, Effect::None, request, |mut log, request| async move {
+                log.get_stream_history(request).await
+            })
+            .await?;
+        StreamEvents::from_proto(call, page)
+    }
+
+    /// Lists one page of the deletions within the recovery window that no restore has undone, sorted by stream name.
+    pub async fn list_deleted_streams(
+        &self,
+        prefix: &str,
+        page_size: u32,
+        page: Option<&str>,
+    ) -> Result<StreamEvents, Error> {
+        let (call, page_token) = ("listing deleted streams", page.unwrap_or_default().to_owned());
+        let request = v1::ListDeletedStreamsRequest {
+            tenant: self.tenant().to_string(),
+            prefix: prefix.to_owned(),
+            page_size,
+            page_token,
+        };
+        let page = self
+            .call(call, Effect::None, request, |mut log, request| async move {
+                log.list_deleted_streams(request).await
+            })
+            .await?;
+        StreamEvents::from_proto(call, page)
+    }
+}
+
+impl StreamEvents {
+    fn from_proto(call: &'static str, page: v1::StreamEvents) -> Result<Self, Error> {
+        let event = |event: v1::StreamEvent| {
+            Ok(StreamEvent {
+                kind: event.kind().into(),
+                stream: event.stream,
+                id: StreamId::new(event.id),
+                time: HybridTime::from_micros(event.time),
+                just_before: HybridTime::from_micros(event.just_before),
+                offsets: Offset::new(event.first_readable)..Offset::new(event.tail),
+                trimmed_from: event.trimmed_from.map(Offset::new),
+                config: event.config.map(Into::into),
+                restore: event
+                    .restore
+                    .map(|restore| StreamRestore::from_proto(call, Effect::None, restore))
+                    .transpose()?,
+            })
+        };
+        let events = page.events.into_iter().map(event).collect::<Result<_, Error>>()?;
+        Ok(Self {
+            page: Page::new(events, page.next_page_token),
+            complete_since: page.complete_since.map(HybridTime::from_micros),
+        })
+    }
+}

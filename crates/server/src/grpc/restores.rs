@@ -1,0 +1,157 @@
+//! The gRPC methods for stream restores and stream histories.
+
+use std::num::NonZeroU64;
+
+use duramen_api::{
+    CursorChange, RestoreRequest, Result, StreamEvent, StreamEvents, StreamRestore, TenantRestoreRequest,
+};
+use duramen_node::access::Guard;
+use duramen_proto::v1;
+use duramen_types::{HybridTime, Offset, StreamId, StreamName};
+
+use super::calls::traced_stream;
+use super::{convert, page};
+
+pub(super) async fn restore_stream(
+    guard: Guard,
+    message: v1::RestoreStreamRequest,
+) -> Result<v1::RestorePlan> {
+    let mut request = RestoreRequest::new(traced_stream(&message.tenant, &message.stream)?);
+    request.as_of = message.as_of.map(HybridTime::from_micros);
+    request.mode = convert::optional_enum::<v1::RestoreMode, _>(message.mode, "restore mode")?;
+    request.new_name = convert::name(message.new_name.as_deref().map(StreamName::parse).transpose())?;
+    request.from_offset = message.from_offset.map(Offset::new);
+    (request.rate, request.dry_run) = (message.rate, message.dry_run);
+    let plan = guard.restore_stream(&request).await?;
+    let cursor = |change: CursorChange| v1::CursorChange {
+        cursor: change.cursor.into(),
+        before: change.before.map(Offset::get),
+        after: change.after.map(Offset::get),
+    };
+    Ok(v1::RestorePlan {
+        restore: Some(restore(plan.restore)),
+        rescued: plan.rescued.map(restore),
+        cursors: plan.cursors.into_iter().map(cursor).collect(),
+        warnings: plan.warnings,
+    })
+}
+
+pub(super) async fn restore_tenant(
+    guard: Guard,
+    message: v1::RestoreTenantRequest,
+) -> Result<v1::RestoreTenantResponse> {
+    let mut request = TenantRestoreRequest::new(convert::tenant(&message.tenant)?);
+    request.as_of = message.as_of.map(HybridTime::from_micros);
+    request.deleted_since = message.deleted_since.map(HybridTime::from_micros);
+    request.after = convert::name(non_empty(&message.page_token).map(StreamName::parse).transpose())?;
+    (request.prefix, request.rate, request.dry_run) = (message.prefix, message.rate, message.dry_run);
+    let page = guard.restore_tenant(&request).await?;
+    let skipped = page.skipped.into_iter().map(|(stream, error)| v1::SkippedStream {
+        stream: stream.into(),
+        code: error.code.as_str().to_owned(),
+        message: error.message,
+    });
+    Ok(v1::RestoreTenantResponse {
+        restores: page.restores.into_iter().map(restore).collect(),
+        skipped: skipped.collect(),
+        next_page_token: page.next.map(Into::into).unwrap_or_default(),
+    })
+}
+
+pub(super) async fn get_stream_restore(
+    guard: Guard,
+    message: v1::StreamRestoreRequest,
+) -> Result<v1::StreamRestore> {
+    let stream = traced_stream(&message.tenant, &message.stream)?;
+    guard.stream_restore(&stream, message.id.map(StreamId::new)).await.map(restore)
+}
+
+pub(super) async fn cancel_stream_restore(
+    guard: Guard,
+    message: v1::StreamRestoreRequest,
+) -> Result<v1::StreamRestore> {
+    let stream = traced_stream(&message.tenant, &message.stream)?;
+    guard.cancel_stream_restore(&stream, message.id.map(StreamId::new)).await.map(restore)
+}
+
+pub(super) async fn list_stream_restores(
+    guard: Guard,
+    message: v1::ListStreamRestoresRequest,
+) -> Result<v1::ListStreamRestoresResponse> {
+    let tenant = convert::tenant(&message.tenant)?;
+    let (restores, next) =
+        guard.stream_restores(&tenant, &message.page_token, page::size(message.page_size)).await?;
+    Ok(v1::ListStreamRestoresResponse {
+        restores: restores.into_iter().map(restore).collect(),
+        next_page_token: next.unwrap_or_default(),
+    })
+}
+
+pub(super) async fn get_stream_history(
+    guard: Guard,
+    message: v1::GetStreamHistoryRequest,
+) -> Result<v1::StreamEvents> {
+    let stream = traced_stream(&message.tenant, &message.stream)?;
+    guard
+        .stream_history(&stream, non_empty(&message.page_token), page::size(message.page_size))
+        .await
+        .map(events)
+}
+
+pub(super) async fn list_deleted_streams(
+    guard: Guard,
+    message: v1::ListDeletedStreamsRequest,
+) -> Result<v1::StreamEvents> {
+    let tenant = convert::tenant(&message.tenant)?;
+    guard
+        .deleted_streams(&tenant, &message.prefix, &message.page_token, page::size(message.page_size))
+        .await
+        .map(events)
+}
+
+fn non_empty(text: &str) -> Option<&str> {
+    (!text.is_empty()).then_some(text)
+}
+
+fn restore(restore: StreamRestore) -> v1::StreamRestore {
+    v1::StreamRestore {
+        stream: restore.stream.name.into(),
+        source: restore.source.into(),
+        id: restore.id.map(StreamId::get),
+        mode: v1::RestoreMode::from(Some(restore.mode)).into(),
+        state: v1::RestoreState::from(Some(restore.state)).into(),
+        as_of: restore.as_of.as_micros(),
+        first_readable: restore.offsets.start.get(),
+        tail: restore.offsets.end.get(),
+        position: restore.position.get(),
+        bytes: restore.bytes,
+        discarded_from: restore.discarded.start.get(),
+        discarded_records: restore.discarded.end.since(restore.discarded.start),
+        rate: restore.rate.map(NonZeroU64::get),
+        config: Some((&restore.config).into()),
+        started: restore.started.map(HybridTime::as_micros),
+        ended: restore.ended.map(HybridTime::as_micros),
+        error: restore.error,
+        fencing_token: restore.fencing_token.map(Into::into),
+    }
+}
+
+fn events(page: StreamEvents) -> v1::StreamEvents {
+    let event = |event: StreamEvent| v1::StreamEvent {
+        stream: event.stream.into(),
+        id: event.id.get(),
+        kind: v1::StreamEventKind::from(Some(event.kind)).into(),
+        time: event.time.as_micros(),
+        just_before: event.just_before.as_micros(),
+        first_readable: event.offsets.start.get(),
+        tail: event.offsets.end.get(),
+        trimmed_from: event.trimmed_from.map(Offset::get),
+        config: event.config.as_ref().map(Into::into),
+        restore: event.restore.map(restore),
+    };
+    v1::StreamEvents {
+        events: page.events.into_iter().map(event).collect(),
+        complete_since: page.complete_since.map(HybridTime::as_micros),
+        next_page_token: page.next.unwrap_or_default(),
+    }
+}
