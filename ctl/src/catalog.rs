@@ -12,9 +12,9 @@ use serde_json::{Value, json};
 use crate::cli::{AsOfArg, CursorCommand, RestorePointCommand, StreamCommand};
 use crate::connection::Connection;
 use crate::error::CommandError;
-use crate::{output, read};
+use crate::{history, output, read, restore};
 
-const PAGE_SIZE: u32 = 1000;
+pub const PAGE_SIZE: u32 = 1000;
 /// The timeout of the request that finds out what a trim or delete will remove. That only improves the message, so it must not delay them.
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -34,7 +34,8 @@ pub async fn stream(client: &Client, command: &StreamCommand, to: &Connection) -
         StreamCommand::Set { stream, change } => {
             show_stream(&client.configure_stream(stream, change.change()).await?, as_json)
         }
-        StreamCommand::List { prefix, past } => {
+        StreamCommand::List { prefix, deleted: true, .. } => history::list_deleted(client, prefix, to).await,
+        StreamCommand::List { prefix, past, .. } => {
             let time = past.time()?;
             let streams = all_pages(async |page: Option<String>| match time {
                 Some(time) => client.as_of(time).list_streams(prefix, PAGE_SIZE, page.as_deref()).await,
@@ -60,6 +61,8 @@ pub async fn stream(client: &Client, command: &StreamCommand, to: &Connection) -
         }
         StreamCommand::Trim { stream, to: offset } => trim(client, stream, *offset, to).await,
         StreamCommand::Delete { stream } => delete(client, stream, to).await,
+        StreamCommand::History { stream } => history::show(client, stream, to).await,
+        StreamCommand::Restore(args) => restore::stream(client, args, to).await,
     }
 }
 
@@ -85,8 +88,10 @@ async fn trim(
     let limit = count.map(|count| format!(" --limit {count}")).unwrap_or_default();
     output::line(&format!(
         "trimmed stream {stream}: deleted {records} before offset {first}\n\
-         Within the recovery window, you can still read the deleted records:\n  {}",
+         Within the recovery window, you can still read the deleted records:\n  {}\n\
+         To bring them back:\n  {}",
         suggested("read", stream, &format!("{}{limit}", as_of_just_before(time)), to),
+        suggested("stream restore", stream, &format!("{} --untrim", as_of_just_before(time)), to),
     ))
 }
 
@@ -104,11 +109,10 @@ async fn delete(client: &Client, stream: &StreamName, to: &Connection) -> Result
     output::line(&format!(
         "deleted stream {stream}{}\n\
          Within the recovery window, you can still read it:\n  {}\n\
-         To restore its records into a new stream, with offsets from 0 and no cursors:\n  {} | {}",
+         To bring it back with its offsets, cursors and settings:\n  {}",
         contents.unwrap_or_default(),
         suggested("read", stream, &as_of, to),
-        suggested("read", stream, &format!("{as_of} --json"), to),
-        suggested("append", stream, "--import", to),
+        suggested("stream restore", stream, &as_of, to),
     ))
 }
 
@@ -123,12 +127,12 @@ async fn describe_before_change(client: &Client, stream: &StreamName, to: &Conne
 }
 
 /// Returns the option that reads the state immediately before the change at `time`.
-fn as_of_just_before(time: HybridTime) -> String {
+pub fn as_of_just_before(time: HybridTime) -> String {
     format!("--as-of {}", when::format(time.before(Duration::from_micros(1))))
 }
 
 /// Formats a command on `stream` that the user can paste.
-fn suggested(command: &str, stream: &StreamName, options: &str, to: &Connection) -> String {
+pub fn suggested(command: &str, stream: &StreamName, options: &str, to: &Connection) -> String {
     let flags = &to.repeated_flags;
     match stream.as_str().starts_with('-') {
         true => format!("duramenctl {command} {options}{flags} -- {stream}"),
@@ -214,6 +218,13 @@ pub async fn restore_point(
             let (point, kept_until) = client.create_restore_point_with_expiry(name).await?;
             (vec![point], kept_until)
         }
+        RestorePointCommand::Delete { name } => {
+            let time = client.delete_restore_point(name).await?;
+            if as_json {
+                return output::json(&with_time(json!({ "name": name, "deleted": true }), time));
+            }
+            return output::line(&format!("deleted restore point {name}"));
+        }
         RestorePointCommand::List => (
             all_pages(async |page: Option<String>| {
                 client.list_restore_points(PAGE_SIZE, page.as_deref()).await
@@ -268,7 +279,9 @@ pub async fn ensure_tenant(client: &Client, tenant: &duramen_types::TenantName) 
     }
 }
 
-async fn all_pages<T>(list: impl AsyncFn(Option<String>) -> Result<Page<T>, Error>) -> Result<Vec<T>, Error> {
+pub async fn all_pages<T>(
+    list: impl AsyncFn(Option<String>) -> Result<Page<T>, Error>,
+) -> Result<Vec<T>, Error> {
     let (mut items, mut next) = (Vec::new(), None);
     loop {
         let page = list(next).await?;
@@ -350,7 +363,7 @@ fn cursor_json(cursor: &CursorInfo) -> Value {
     })
 }
 
-fn time_json(time: HybridTime) -> Value {
+pub fn time_json(time: HybridTime) -> Value {
     if time == HybridTime::ZERO { Value::Null } else { when::format(time).into() }
 }
 

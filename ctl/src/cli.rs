@@ -5,6 +5,7 @@ mod catalog;
 mod config;
 mod context;
 mod records;
+mod restore;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -15,6 +16,7 @@ pub use self::admin::{ArchiveCommand, ClusterCommand, NodeCommand, RescuedArgs};
 pub use self::catalog::{AsOfArg, CursorCommand, RestorePointCommand, StreamCommand, TenantCommand};
 pub use self::context::{AddContextArgs, ContextCommand};
 pub use self::records::{AppendArgs, ReadArgs, ReadFormat};
+pub use self::restore::{RestoreArgs, StreamRestoreArgs, TenantRestoreArgs};
 use crate::access::{AuditArgs, TokenCommand};
 use crate::connection::{AdminArg, BeforeArgs, COMMON_OPTIONS_HEADING, EndpointArg, TenantArg, timeout};
 use crate::context::ContextName;
@@ -81,7 +83,7 @@ impl Cli {
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Create, list, configure, trim and delete streams.
+    /// Create, list, configure, trim, delete and restore streams.
     #[command(alias = "topic", after_help = examples![
         "duramenctl stream create orders --retention-age 30d",
         "duramenctl stream ls",
@@ -149,7 +151,7 @@ pub enum Command {
         #[command(subcommand)]
         command: CursorCommand,
     },
-    /// Create and list tenants, and set their limits.
+    /// Create, list and restore tenants, and set their limits.
     #[command(after_help = examples![
         "duramenctl tenant create acme",
         "duramenctl tenant limit acme --append-rate 10MiB",
@@ -188,7 +190,7 @@ pub enum Command {
         #[command(flatten)]
         args: AuditArgs,
     },
-    /// Create and list restore points, which are named points in time.
+    /// Create, list and delete restore points, which are named points in time.
     #[command(after_help = examples![
         "duramenctl restore-point create before-migration",
         "duramenctl restore-point ls",

@@ -127,6 +127,11 @@ impl CommandError {
         &self.what
     }
 
+    /// Replaces the advice.
+    pub fn with_advice(self, advice: String) -> Self {
+        Self { advice, ..self }
+    }
+
     /// Replaces the advice if the error has the given code.
     pub fn with_advice_for(self, code: ErrorCode, advice: &str) -> Self {
         if self.code == code.as_str() { Self { advice: advice.to_owned(), ..self } } else { self }
@@ -320,7 +325,7 @@ fn advice(error: &Error) -> String {
         }
         ErrorCode::FutureTime => "choose an earlier time, or check the clocks of this machine and the node",
         ErrorCode::LimitReached => {
-            "delete unused streams or cursors; tenants and restore points can't be deleted"
+            "delete unused streams, cursors or restore points; tenants can't be deleted"
         }
         ErrorCode::ResourceExhausted => "retry with fewer concurrent requests or smaller batches",
         ErrorCode::DiskFull => "free space on the node's disk, or shorten its local retention",

@@ -14,6 +14,7 @@ mod diagnostics;
 mod error;
 mod finalize;
 mod health;
+mod history;
 mod input;
 mod local_node;
 mod output;
@@ -21,6 +22,7 @@ mod read;
 #[cfg(test)]
 mod released_client_api;
 mod rescued;
+mod restore;
 mod status;
 mod wait;
 
@@ -31,7 +33,7 @@ use clap::{CommandFactory as _, Parser as _};
 use duramen_client::{Client, ConnectOptions};
 use duramen_types::access::redacted;
 
-use crate::cli::{ArchiveCommand, Cli, ClusterCommand, Command, NodeCommand, TenantCommand};
+use crate::cli::{ArchiveCommand, Cli, ClusterCommand, Command, NodeCommand, StreamCommand, TenantCommand};
 use crate::connection::Connection;
 use crate::error::CommandError;
 use crate::wait::{AwaitedResponse, ResponseWaiter};
@@ -103,7 +105,13 @@ async fn run(cli: &Cli, to: &Connection) -> Result<(), CommandError> {
         }
         Command::Stream { command, .. } => {
             let (client, is_change) = (connect(to).await?, command.is_change());
-            wait_for_response(waiter, is_change, catalog::stream(&client, command, to)).await
+            let work = catalog::stream(&client, command, to);
+            // A restore can take hours, so only its individual requests have a timeout.
+            if let StreamCommand::Restore(_) = command {
+                work.await
+            } else {
+                wait_for_response(waiter, is_change, work).await
+            }
         }
         Command::Cursor { command, .. } => {
             let (client, is_change) = (connect(to).await?, command.is_change());
@@ -113,6 +121,7 @@ async fn run(cli: &Cli, to: &Connection) -> Result<(), CommandError> {
             let new = match command {
                 TenantCommand::Create { name } => Some(name),
                 TenantCommand::List => None,
+                TenantCommand::Restore(args) => return restore::tenant(&connect(to).await?, args, to).await,
                 TenantCommand::Limit { args, .. } => return access::limit(to, args).await,
             };
             wait_for_response(waiter, new.is_some(), catalog::tenant(&connect(to).await?, new, json)).await
@@ -169,11 +178,11 @@ async fn run(cli: &Cli, to: &Connection) -> Result<(), CommandError> {
     }
 }
 
-async fn wait_for_response(
+async fn wait_for_response<T>(
     waiter: ResponseWaiter,
     is_change: bool,
-    command: impl Future<Output = Result<(), CommandError>>,
-) -> Result<(), CommandError> {
+    command: impl Future<Output = Result<T, CommandError>>,
+) -> Result<T, CommandError> {
     let why = "a change needs a majority of the cluster's nodes";
     let why = if is_change { why } else { "the node may be busy or unreachable" };
     let (what, why) = (|| "the node's response".to_owned(), || why.to_owned());

@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 use duramen_types::{CursorName, Offset, RestorePointName, StreamName, TenantName};
 
 use super::config::{ChangeArgs, ConfigArgs};
-use super::examples;
+use super::{StreamRestoreArgs, TenantRestoreArgs, examples};
 use crate::access::LimitArgs;
 use crate::connection::AdminArg;
 
@@ -31,11 +31,16 @@ pub enum StreamCommand {
         "duramenctl stream list orders. -t acme",
         "# List the streams that existed an hour ago",
         "duramenctl stream list --as-of -1h",
+        "# List the streams that can be undeleted",
+        "duramenctl stream list --deleted",
     ])]
     List {
         /// Prefix of the names to list [default: all streams].
         #[arg(default_value = "", hide_default_value = true)]
         prefix: String,
+        /// List the streams that were deleted within the recovery window and not restored.
+        #[arg(long, conflicts_with = "as_of")]
+        deleted: bool,
         #[command(flatten)]
         past: AsOfArg,
     },
@@ -68,7 +73,7 @@ pub enum StreamCommand {
     },
     /// Delete the records before an offset.
     ///
-    /// There is no confirmation prompt. Within the recovery window, `duramenctl read --as-of` can still read the deleted records.
+    /// There is no confirmation prompt. Within the recovery window, `duramenctl stream restore --untrim` brings the records back.
     #[command(after_help = examples!["# Delete offsets 0 to 999", "duramenctl stream trim orders 1000"])]
     Trim {
         /// Name of the stream.
@@ -79,7 +84,7 @@ pub enum StreamCommand {
     },
     /// Delete a stream with its records and cursors.
     ///
-    /// There is no confirmation prompt. Within the recovery window, `duramenctl read --as-of` can still read the deleted stream.
+    /// There is no confirmation prompt. Within the recovery window, `duramenctl stream restore` brings the stream back.
     #[command(visible_alias = "rm", after_help = examples![
         "duramenctl stream delete orders",
         "# Read the stream as it was 5 minutes ago, before it was deleted",
@@ -90,6 +95,30 @@ pub enum StreamCommand {
         #[arg(value_parser = StreamName::parse)]
         stream: StreamName,
     },
+    /// Show when a stream was created, configured, trimmed, deleted and restored.
+    ///
+    /// The history covers the recovery window. It omits appends, and trims by the stream's retention.
+    #[command(after_help = examples!["duramenctl stream history orders"])]
+    History {
+        /// Name of the stream.
+        #[arg(value_parser = StreamName::parse)]
+        stream: StreamName,
+    },
+    /// Restore a stream to an earlier time, with its offsets, cursors and settings.
+    ///
+    /// Without a time, this undoes the stream's last deletion, or its last trim with --untrim. The cluster copies the records, so the
+    /// restore continues if you interrupt this command. Appends to the stream are rejected until the restore has finished.
+    #[command(alias = "undelete", after_help = examples![
+        "# Undelete a stream",
+        "duramenctl stream restore orders",
+        "# Discard everything that was appended in the last 15 minutes",
+        "duramenctl stream restore orders --as-of -15m --replace",
+        "# Undo the last trim",
+        "duramenctl stream restore orders --untrim",
+        "# Copy yesterday's version, and leave the stream unchanged",
+        "duramenctl stream restore orders --as-of -1d --as orders-yesterday",
+    ])]
+    Restore(Box<StreamRestoreArgs>),
 }
 
 #[derive(Debug, Args)]
@@ -166,6 +195,17 @@ pub enum TenantCommand {
     /// List tenants.
     #[command(visible_alias = "ls", after_help = examples!["duramenctl tenant list"])]
     List,
+    /// Undelete a tenant's missing streams, with their offsets, cursors and settings.
+    ///
+    /// Without --as-of, each stream comes back as it was just before its deletion. Streams that exist are never changed. The exit code is 1
+    /// if a stream was skipped, for example because a producer has created it again.
+    #[command(after_help = examples![
+        "# Undo the deletions of the last hour",
+        "duramenctl tenant restore acme --deleted-since -1h",
+        "# List the streams that existed yesterday and are missing now",
+        "duramenctl tenant restore acme --as-of -1d --dry-run",
+    ])]
+    Restore(Box<TenantRestoreArgs>),
     /// Show or change a tenant's limits.
     ///
     /// Each limit takes a number, `none` for no limit, or `default` for the value in the node's configuration. A change takes effect
@@ -200,11 +240,20 @@ pub enum RestorePointCommand {
     /// List restore points.
     #[command(visible_alias = "ls", after_help = examples!["duramenctl restore-point list"])]
     List,
+    /// Delete a restore point.
+    ///
+    /// That only removes the name. The point in time stays restorable, and no storage is freed.
+    #[command(visible_alias = "rm", after_help = examples!["duramenctl restore-point delete before-migration"])]
+    Delete {
+        /// Name of the restore point.
+        #[arg(value_parser = RestorePointName::parse)]
+        name: RestorePointName,
+    },
 }
 
 impl StreamCommand {
     pub const fn is_change(&self) -> bool {
-        !matches!(self, Self::List { .. } | Self::Describe { .. })
+        !matches!(self, Self::List { .. } | Self::Describe { .. } | Self::History { .. })
     }
 }
 

@@ -9,10 +9,13 @@ use std::sync::Arc;
 use anyhow::Context as _;
 use bytes::Bytes;
 use duramen_archive::{Depth, Random, Store, StoreOptions};
-use duramen_client::{AppendOptions, when};
+use duramen_client::{AppendOptions, RestoreOptions, when};
 use duramen_restore::{BranchOptions, HydrateOptions, Reach, Target, VerifyOptions};
 use duramen_types::batch::Record;
-use duramen_types::{BranchName, Clock, CursorName, NodeId, Offset, StreamName, SystemClock, counted};
+use duramen_types::{
+    BranchName, Clock, CursorName, NodeId, Offset, RestoreMode, RestoreState, StreamName, SystemClock,
+    counted,
+};
 
 use super::content::Content;
 use super::input::Input;
@@ -257,6 +260,37 @@ pub async fn play(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
         )
         .await?;
 
+    // With a single stream, the bad records have created it again.
+    let undeleted = (deleted != polluted).then_some(&deleted);
+    let undelete = undeleted.map(|stream| format!("duramenctl stream restore {}", shell::operand(stream)));
+    let roll_back = format!(
+        "duramenctl stream restore --as-of {restore_time_text} --replace --yes {}",
+        shell::operand(&polluted)
+    );
+    narrator
+        .step(
+            "Undo the incident on the running node: undelete one stream, and roll the other back",
+            undelete.into_iter().chain([roll_back]).collect(),
+            async {
+                let mut options = RestoreOptions::default();
+                if let Some(stream) = undeleted {
+                    restore_stream(&node, stream, &options).await?;
+                }
+                (options.mode, options.as_of) = (Some(RestoreMode::Replace), Some(restore_time));
+                restore_stream(&node, &polluted, &options).await?;
+                let content = Content::of(&node.client).await?;
+                content.must_equal(&original, "the restored streams")?;
+                Ok((
+                    (),
+                    format!(
+                        "{} at their original offsets, identical to the original",
+                        counted(content.records, "record")
+                    ),
+                ))
+            },
+        )
+        .await?;
+
     let present = Content::of(&node.client).await?;
     node.stop().await?;
     narrator
@@ -351,8 +385,7 @@ pub async fn play(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
     say(&match args.keep {
         Some(_) => format!(
             "The demo's files are in {}, and you can run the commands above unchanged. First start the node as in step 1. Steps 6 and 8 \
-             give the same checksums again. Step 2 appends the records a second time; run it before step 4, because the stream that \
-             step 4 deletes no longer exists.",
+             give the same checksums again. Step 2 appends the records a second time.",
             directory.display()
         ),
         None => {
@@ -404,4 +437,20 @@ async fn cause_incident(
     let wrong: Vec<Record> = wrong.iter().map(|text| record(text)).collect();
     let appended = node.client.append(polluted, &wrong, &AppendOptions::default()).await?;
     Ok(((), format!("deleted {deleted}; {polluted} has bad records from offset {}", appended.offsets.start)))
+}
+
+async fn restore_stream(
+    node: &DemoNode,
+    stream: &StreamName,
+    options: &RestoreOptions,
+) -> anyhow::Result<()> {
+    let plan = node.client.restore_stream(stream, options).await?;
+    let restore = node.client.wait_for_restore(&plan.restore, |_| ()).await?;
+    anyhow::ensure!(
+        restore.state == RestoreState::Finished,
+        "the restore of {stream} is {}: {}",
+        restore.state,
+        restore.error.unwrap_or_default()
+    );
+    Ok(())
 }

@@ -1,0 +1,246 @@
+//! `stream restore` and `tenant restore`.
+
+mod print;
+mod progress;
+
+use std::io::IsTerminal as _;
+
+use duramen_client::{
+    Client, Error, ErrorCode, RestoreOptions, StreamRestore, TenantRestore, TenantRestoreOptions, when,
+};
+use duramen_types::{HybridTime, RestoreMode, RestoreState, StreamName, counted};
+
+pub use self::print::{records, restore_json, settings};
+use self::progress::Progress;
+use crate::catalog::{PAGE_SIZE, all_pages, suggested};
+use crate::cli::{RestoreArgs, StreamRestoreArgs, TenantRestoreArgs};
+use crate::connection::Connection;
+use crate::error::CommandError;
+use crate::{CLIENT_TIMEOUT, output, read, wait_for_response};
+
+type Result<T = ()> = std::result::Result<T, CommandError>;
+
+pub async fn stream(client: &Client, args: &StreamRestoreArgs, to: &Connection) -> Result {
+    let Some(stream) = &args.stream else {
+        let list = all_pages(async |page: Option<String>| {
+            client.list_stream_restores(PAGE_SIZE, page.as_deref()).await
+        });
+        return print::list(&request(to, false, list).await?, to.as_json);
+    };
+    let restore = match (args.status, args.cancel) {
+        (true, _) => request(to, false, client.stream_restore(stream, None)).await,
+        (_, true) => request(to, true, client.cancel_stream_restore(stream, None)).await,
+        _ => return start(client, stream, args, to).await,
+    };
+    let advice = "list the running restores with `duramenctl stream restore --status`; a copy is listed under its new name";
+    print::status(
+        &restore.map_err(|error| error.with_advice_for(ErrorCode::UnknownStream, advice))?,
+        to.as_json,
+    )
+}
+
+async fn start(client: &Client, stream: &StreamName, args: &StreamRestoreArgs, to: &Connection) -> Result {
+    let mut options = RestoreOptions::default();
+    options.as_of = target_time(client, &args.common, to).await?;
+    options.mode =
+        args.replace.then_some(RestoreMode::Replace).or(args.untrim.then_some(RestoreMode::Untrim));
+    (options.new_name, options.from_offset, options.rate) =
+        (args.new_name.clone(), args.from, args.common.rate);
+    let must_confirm = args.replace && !args.common.yes;
+    options.dry_run = args.common.dry_run || must_confirm;
+    let send = async |options: &RestoreOptions| {
+        request(to, !options.dry_run, client.restore_stream(stream, options))
+            .await
+            .map_err(|error| advise(error, args))
+    };
+    let mut plan = send(&options).await?;
+    if !to.as_json {
+        print::plan(&plan)?;
+    }
+    if !args.common.dry_run {
+        if plan.restore.state == RestoreState::Planned {
+            confirm(&format!("Roll stream {stream} back and discard {}?", records(&plan.restore.discarded)))?;
+            options.dry_run = false;
+            plan = send(&options).await?;
+        }
+        if !args.common.no_wait {
+            wait(client, [&mut plan.restore].into_iter().chain(&mut plan.rescued).collect(), to).await?;
+        }
+    }
+    print::outcome(&plan, &args.common, to)?;
+    [&plan.restore].into_iter().chain(&plan.rescued).try_for_each(|restore| check_state(restore, to))
+}
+
+fn advise(error: CommandError, args: &StreamRestoreArgs) -> CommandError {
+    let taken = match args.new_name {
+        Some(_) => "choose another name with --as",
+        None if args.replace || args.untrim => {
+            "check the running restore with --status, or end it with --cancel"
+        }
+        None => {
+            "restore a copy with --as NEW, or roll the stream back with --replace --as-of TIME; `duramenctl stream history` shows the times"
+        }
+    };
+    let unknown = "look for the stream with `duramenctl stream list --deleted` or `duramenctl stream list --as-of TIME`";
+    error
+        .with_advice_for(ErrorCode::StreamExists, taken)
+        .with_advice_for(ErrorCode::UnknownStream, unknown)
+        .with_advice_for(
+            ErrorCode::UnknownOutcome,
+            "the restore may have begun, so check with --status before you retry",
+        )
+}
+
+pub async fn tenant(client: &Client, args: &TenantRestoreArgs, to: &Connection) -> Result {
+    let client = &client.with_tenant(args.name.clone());
+    let mut options = TenantRestoreOptions::default();
+    options.as_of = target_time(client, &args.common, to).await?;
+    options.deleted_since = args.deleted_since.as_deref().map(read::parse_as_of).transpose()?;
+    (options.prefix, options.rate) = (args.prefix.clone(), args.common.rate);
+    // Without a time, this also brings back streams that were deleted on purpose weeks ago.
+    let must_confirm = options.as_of.or(options.deleted_since).is_none() && !args.common.yes;
+    options.dry_run = args.common.dry_run || must_confirm;
+    let mut all = restore_all_pages(client, &options, to).await?;
+    if !args.common.dry_run && !all.restores.is_empty() {
+        if must_confirm {
+            if !to.as_json {
+                print::list(&all.restores, false)?;
+            }
+            confirm(&format!("Undelete {}?", counted(all.restores.len() as u64, "stream")))?;
+            options.dry_run = false;
+            all = restore_all_pages(client, &options, to).await?;
+        }
+        if !args.common.no_wait {
+            wait(client, all.restores.iter_mut().collect(), to).await?;
+        }
+    }
+    print::tenant(&all, to.as_json)?;
+    if args.common.dry_run && !to.as_json {
+        output::line(print::DRY_RUN_NOTICE)?;
+    }
+    let has_failed =
+        |restore: &&StreamRestore| matches!(restore.state, RestoreState::Stalled | RestoreState::Cancelled);
+    match all.skipped.len() + all.restores.iter().filter(has_failed).count() {
+        0 => Ok(()),
+        failed => Err(CommandError::failed(
+            "incomplete",
+            format!("{} could not be restored", counted(failed as u64, "stream")),
+            format!("handle each one with `duramenctl stream restore NAME --tenant {}`", args.name),
+        )),
+    }
+}
+
+async fn restore_all_pages(
+    client: &Client,
+    options: &TenantRestoreOptions,
+    to: &Connection,
+) -> Result<TenantRestore> {
+    let mut all = TenantRestore::default();
+    loop {
+        let page =
+            match request(to, !options.dry_run, client.restore_tenant(options, all.next.as_deref())).await {
+                Err(error) if !options.dry_run && !all.restores.is_empty() => {
+                    return Err(error.with_unknown_outcome().with_advice(
+                        "some restores have begun; run the command again to start the others".to_owned(),
+                    ));
+                }
+                page => page?,
+            };
+        all.restores.extend(page.restores);
+        all.skipped.extend(page.skipped);
+        all.next = page.next;
+        if all.next.is_none() {
+            return Ok(all);
+        }
+    }
+}
+
+async fn request<T>(
+    to: &Connection,
+    is_change: bool,
+    call: impl Future<Output = std::result::Result<T, Error>>,
+) -> Result<T> {
+    wait_for_response(to.waiter(CLIENT_TIMEOUT), is_change, async { Ok(call.await?) }).await
+}
+
+async fn target_time(client: &Client, args: &RestoreArgs, to: &Connection) -> Result<Option<HybridTime>> {
+    let Some(name) = &args.restore_point else {
+        return args.as_of.as_deref().map(read::parse_as_of).transpose();
+    };
+    let list =
+        all_pages(async |page: Option<String>| client.list_restore_points(PAGE_SIZE, page.as_deref()).await);
+    match request(to, false, list).await?.into_iter().find(|point| point.name == name.as_str()) {
+        Some(point) => Ok(Some(point.time)),
+        None => Err(CommandError::failed(
+            ErrorCode::UnknownRestorePoint.as_str(),
+            format!("restore point {name} does not exist"),
+            "check the name with `duramenctl restore-point list`",
+        )),
+    }
+}
+
+fn confirm(question: &str) -> Result {
+    if !std::io::stdin().is_terminal() {
+        return Err(CommandError::usage(
+            "this restore needs confirmation, but standard input is not a terminal",
+            "check the plan, and add --yes",
+        ));
+    }
+    eprint!("{question} [y/N] ");
+    let mut response = String::new();
+    match std::io::stdin().read_line(&mut response) {
+        Ok(_) if matches!(response.trim().to_lowercase().as_str(), "y" | "yes") => Ok(()),
+        _ => Err(CommandError::failed(
+            "not_confirmed",
+            "the restore was not confirmed; nothing was changed",
+            "type y to confirm, or add --yes",
+        )),
+    }
+}
+
+/// Shows the progress until no restore is running, and updates each restore.
+async fn wait(client: &Client, restores: Vec<&mut StreamRestore>, to: &Connection) -> Result {
+    let mut progress = Progress::new(
+        restores.iter().map(|restore| restore.offsets.end.since(restore.offsets.start)).sum(),
+        to.as_json,
+    );
+    let advice = format!(
+        "the cluster continues the restore; check it with `duramenctl stream restore --status --tenant {}`, or end it with --cancel",
+        client.tenant()
+    );
+    let watch = async {
+        for restore in restores {
+            *restore = client.wait_for_restore(restore, |restore| progress.show(restore)).await?;
+            progress.complete(restore);
+        }
+        Ok(())
+    };
+    let result: Result = tokio::select! {
+        result = watch => result,
+        Ok(()) = tokio::signal::ctrl_c() => Err(CommandError::failed("interrupted", "stopped waiting for the restore", "")),
+    };
+    result.map_err(|error| error.with_unknown_outcome().with_advice(advice))
+}
+
+/// Fails if the restore has stalled or was cancelled.
+fn check_state(restore: &StreamRestore, to: &Connection) -> Result {
+    let stream = &restore.stream;
+    match (restore.state, &restore.error) {
+        (RestoreState::Cancelled, _) => {
+            let what = format!(
+                "the restore of stream {stream} was cancelled at {}",
+                when::format(restore.ended.unwrap_or_default())
+            );
+            Err(CommandError::failed("cancelled", what, "see `duramenctl audit` for who cancelled it"))
+        }
+        (_, Some(error)) => {
+            let advice = format!(
+                "fix the cause, and the restore resumes by itself; until then appends are rejected, unless you run `{}`",
+                suggested("stream restore", stream, "--cancel", to)
+            );
+            let what = format!("the restore of stream {stream} has stalled: {}", output::escaped(error));
+            Err(CommandError::failed("stalled", what, "").with_unknown_outcome().with_advice(advice))
+        }
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,228 @@
+//! The plans and results of restores, as text and as JSON.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use bytesize::ByteSize;
+use duramen_client::{CursorChange, RestorePlan, StreamRestore, TenantRestore, when};
+use duramen_types::{Offset, RestoreMode, RestoreState, StreamConfig, counted};
+use serde_json::{Value, json};
+
+use super::Result;
+use crate::catalog::{as_of_just_before, suggested, time_json};
+use crate::cli::RestoreArgs;
+use crate::connection::Connection;
+use crate::output;
+
+pub const DRY_RUN_NOTICE: &str = "This was a dry run, and nothing was changed.";
+/// A plan lists this many cursors. `--json` lists all of them.
+const MAX_LISTED_CURSORS: usize = 20;
+
+/// Describes a range of offsets, as in "60 records (offsets 40 to 99)".
+pub fn records(offsets: &Range<Offset>) -> String {
+    match offsets.end.since(offsets.start) {
+        0 => "no records".to_owned(),
+        1 => format!("1 record (offset {})", offsets.start),
+        count => {
+            format!("{} (offsets {} to {})", counted(count, "record"), offsets.start, offsets.end.get() - 1)
+        }
+    }
+}
+
+/// Describes the settings that were set explicitly.
+pub fn settings(config: &StreamConfig) -> String {
+    let set = [
+        config.acknowledgement.map(|level| format!("acknowledgement {level}")),
+        config
+            .retention
+            .age_seconds
+            .map(|age| format!("retention by age {}", when::format_duration(Duration::from_secs(age)))),
+        config.retention.bytes.map(|bytes| format!("retention by size {}", ByteSize(bytes))),
+        config.compression.map(|codec| format!("archive compression {codec}")),
+        config.timestamps.map(|policy| format!("timestamps {policy}")),
+        config.rescue.map(|policy| format!("rescue {policy}")),
+    ];
+    let set: Vec<_> = set.into_iter().flatten().collect();
+    if set.is_empty() { "default settings".to_owned() } else { set.join(", ") }
+}
+
+fn summary(restore: &StreamRestore) -> Vec<(&'static str, String)> {
+    let mode = match restore.mode {
+        RestoreMode::Copy => format!("copy of {}", restore.source),
+        mode => mode.to_string(),
+    };
+    let mut fields = vec![
+        ("stream", format!("{} ({mode})", restore.stream)),
+        ("as of", when::format(restore.as_of)),
+        ("restores", format!("{}, about {}", records(&restore.offsets), ByteSize(restore.bytes))),
+    ];
+    if restore.mode == RestoreMode::Replace {
+        fields.push(("discards", records(&restore.discarded)));
+    }
+    fields.push(("settings", settings(&restore.config)));
+    fields
+}
+
+pub fn plan(plan: &RestorePlan) -> Result {
+    let (restore, mut fields) = (&plan.restore, summary(&plan.restore));
+    fields
+        .extend(plan.cursors.iter().take(MAX_LISTED_CURSORS).map(|change| ("cursor", cursor_change(change))));
+    if plan.cursors.len() > MAX_LISTED_CURSORS {
+        fields.push((
+            "cursor",
+            format!("and {} more, which --json lists", plan.cursors.len() - MAX_LISTED_CURSORS),
+        ));
+    }
+    fields.extend(
+        plan.rescued
+            .iter()
+            .map(|rescued| ("also restores", format!("{}: {}", rescued.stream, records(&rescued.offsets)))),
+    );
+    output::fields(fields)?;
+    let duration = restore.rate.and_then(|rate| {
+        let seconds = restore.bytes.checked_div(rate).filter(|seconds| *seconds > 0)?;
+        Some(format!(
+            ", which takes at least {} at {}/s",
+            when::format_duration(Duration::from_secs(seconds)),
+            ByteSize(rate)
+        ))
+    });
+    output::line(&format!(
+        "Appends to {} are rejected during the copy{}. The archive stores the records again.",
+        restore.stream,
+        duration.unwrap_or_default()
+    ))?;
+    plan.warnings.iter().try_for_each(|warning| output::line(warning))
+}
+
+fn cursor_change(change: &CursorChange) -> String {
+    let name = output::visible(&change.cursor);
+    match (change.before, change.after) {
+        (Some(before), Some(after)) => format!("{name} moves from {before} to {after}"),
+        (None, Some(after)) => format!("{name} at {after}"),
+        (_, None) => format!("{name} is removed"),
+    }
+}
+
+/// Prints what has become of a plan.
+pub fn outcome(plan: &RestorePlan, args: &RestoreArgs, to: &Connection) -> Result {
+    let (restore, stream) = (&plan.restore, &plan.restore.stream);
+    if to.as_json {
+        let cursors = plan
+            .cursors
+            .iter()
+            .map(|change| json!({ "cursor": change.cursor, "before": change.before, "after": change.after }));
+        let mut document = restore_json(restore);
+        document["cursors"] = cursors.collect();
+        document["warnings"] = json!(plan.warnings);
+        document["rescued"] = plan.rescued.as_ref().map(restore_json).into();
+        return output::json(&document);
+    }
+    match (restore.state, restore.ended) {
+        _ if args.dry_run => output::line(DRY_RUN_NOTICE),
+        (RestoreState::Running, _) => output::line(&format!(
+            "The restore is running. To see its progress:\n  {}",
+            suggested("stream restore", stream, "--status", to)
+        )),
+        (RestoreState::Finished, Some(ended)) => {
+            output::line(&format!("restored stream {stream}: {}", records(&restore.offsets)))?;
+            if let Some(token) = &restore.fencing_token {
+                output::line(&format!("Its new fencing token is {token}"))?;
+            }
+            if restore.discarded.is_empty() {
+                return Ok(());
+            }
+            let as_of = as_of_just_before(ended);
+            output::line(&format!(
+                "Discarded {}. Within the recovery window, you can read them, or undo this restore:\n  {}\n  {}",
+                records(&restore.discarded),
+                suggested("read", stream, &format!("{as_of} --from {}", restore.discarded.start), to),
+                suggested("stream restore", stream, &format!("{as_of} --replace"), to),
+            ))
+        }
+        _ => Ok(()),
+    }
+}
+
+pub fn status(restore: &StreamRestore, as_json: bool) -> Result {
+    if as_json {
+        return output::json(&restore_json(restore));
+    }
+    let mut fields = summary(restore);
+    fields.extend([("state", restore.state.to_string()), ("copied", percent_copied(restore))]);
+    fields.extend(restore.started.map(|time| ("started", when::format(time))));
+    fields.extend(restore.ended.map(|time| ("ended", when::format(time))));
+    fields.extend(restore.error.as_ref().map(|error| ("error", output::escaped(error).into_owned())));
+    fields.extend(restore.fencing_token.clone().map(|token| ("new fencing token", token)));
+    output::fields(fields)
+}
+
+pub fn list(restores: &[StreamRestore], as_json: bool) -> Result {
+    if as_json {
+        return restores.iter().try_for_each(|restore| output::json(&restore_json(restore)));
+    }
+    let row = |restore: &StreamRestore| {
+        vec![
+            restore.stream.to_string(),
+            when::format(restore.as_of),
+            restore.offsets.start.to_string(),
+            restore.offsets.end.to_string(),
+            ByteSize(restore.bytes).to_string(),
+            restore.state.to_string(),
+            percent_copied(restore),
+        ]
+    };
+    output::table(
+        &["stream", "as of", "first", "tail", "size", "state", "copied"],
+        restores.iter().map(row).collect(),
+    )?;
+    for restore in restores {
+        if let Some(error) = &restore.error {
+            output::line(&format!("{} has stalled: {}", restore.stream, output::escaped(error)))?;
+        }
+        if let Some(token) = &restore.fencing_token {
+            output::line(&format!("{} has the new fencing token {token}", restore.stream))?;
+        }
+    }
+    Ok(())
+}
+
+pub fn tenant(all: &TenantRestore, as_json: bool) -> Result {
+    if !as_json && all.restores.is_empty() && all.skipped.is_empty() {
+        return output::line("no deleted streams were found");
+    }
+    list(&all.restores, as_json)?;
+    all.skipped.iter().try_for_each(|skipped| match as_json {
+        true => output::json(&json!({ "stream": skipped.stream, "state": "skipped", "code": skipped.code, "error": skipped.message })),
+        false => output::line(&format!("skipped {}: {}", skipped.stream, output::escaped(&skipped.message))),
+    })
+}
+
+fn percent_copied(restore: &StreamRestore) -> String {
+    let [copied, total] =
+        [restore.position, restore.offsets.end].map(|offset| u128::from(offset.since(restore.offsets.start)));
+    format!("{}%", (100 * copied).checked_div(total).unwrap_or(if restore.id.is_some() { 100 } else { 0 }))
+}
+
+pub fn restore_json(restore: &StreamRestore) -> Value {
+    json!({
+        "stream": restore.stream,
+        "source": restore.source,
+        "id": restore.id,
+        "mode": restore.mode,
+        "state": restore.state,
+        "as_of": time_json(restore.as_of),
+        "first_readable": restore.offsets.start,
+        "tail": restore.offsets.end,
+        "position": restore.position,
+        "bytes": restore.bytes,
+        "discarded_from": restore.discarded.start,
+        "discarded_records": restore.discarded.end.since(restore.discarded.start),
+        "rate": restore.rate,
+        "config": restore.config,
+        "started": restore.started.map(time_json),
+        "ended": restore.ended.map(time_json),
+        "error": restore.error,
+        "fencing_token": restore.fencing_token,
+    })
+}
