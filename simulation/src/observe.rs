@@ -81,7 +81,7 @@ pub(crate) async fn with_retries<T, F: Future<Output = duramen_api::Result<T>>>(
     ask().await
 }
 
-/// Reads the values of each stream that existed at `time`. An `as_of` read can't show any other past state.
+/// Reads the values of each stream that existed at `time`.
 pub async fn as_of(
     node: &Node,
     time: HybridTime,
@@ -96,6 +96,23 @@ pub async fn as_of(
         }
     }
     Ok(found)
+}
+
+/// Reads one stream as it was at `time`, without its fencing token. Returns `None` if it didn't exist.
+pub async fn stream_as_of(node: &Node, name: &str, time: HybridTime) -> Result<Option<Seen>> {
+    let info = match node.describe_stream_as_of(&stream_ref(name), time).await {
+        Err(error) if error.code == Code::UnknownStream => return Ok(None),
+        info => info?,
+    };
+    let cursors = node.cursors_as_of(&info.stream, "", usize::MAX, time).await?;
+    Ok(Some(Seen {
+        first: info.first.get(),
+        next: info.next.get(),
+        values: read(node, name, Some(time)).await?,
+        retention_bytes: info.config.retention.bytes,
+        cursors: cursors.into_iter().map(|cursor| (cursor.cursor.into(), cursor.offset.get())).collect(),
+        token: None,
+    }))
 }
 
 fn is_unknown_stream(error: &anyhow::Error) -> bool {

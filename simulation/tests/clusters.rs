@@ -28,6 +28,8 @@ mod restores;
 mod runner;
 #[path = "support/seeds.rs"]
 mod seeds;
+#[path = "clusters/stream_restores.rs"]
+mod stream_restores;
 mod support;
 #[path = "clusters/upgrades.rs"]
 mod upgrades;
@@ -45,8 +47,15 @@ fn main() -> Result<()> {
         println!("seed {seed}: {report}");
         return Ok(());
     }
-    let cases =
-        [cases::ALL.as_slice(), &local::ALL, &corrupt_disks::ALL, &health::ALL, &upgrades::ALL].concat();
+    let cases = [
+        cases::ALL.as_slice(),
+        &local::ALL,
+        &corrupt_disks::ALL,
+        &health::ALL,
+        &upgrades::ALL,
+        &stream_restores::ALL,
+    ]
+    .concat();
     if let Some(number) = support::setting::<usize>("DURAMEN_SIM_CLUSTER_CASE") {
         let (name, case) = cases.get(number).context("there is no such case")?;
         println!("{name}: {}", support::seeded(1, || case()?.finish()).context(*name)?);

@@ -10,4 +10,5 @@ mod point_in_time;
 mod producer_ids;
 mod repair;
 mod salvage;
+mod stream_restore;
 mod trimmed;

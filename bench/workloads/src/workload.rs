@@ -67,6 +67,8 @@ pub enum Workload {
     SteadyArchive,
     /// One reader of a stream that is only in the archive
     Cold,
+    /// Undelete of a stream of --archive-bytes (at most 2 GiB) that is only in the archive, compared with a cold read of it
+    Undelete,
     /// Time to branch an archive of --archive-bytes and start a node on the branch, three times
     Branch,
     /// Time to rebuild a node from an archive of --archive-bytes, and to branch that archive
@@ -184,6 +186,7 @@ impl Workload {
             Self::Sustained
                 | Self::SteadyArchive
                 | Self::Cold
+                | Self::Undelete
                 | Self::Branch
                 | Self::Hydrate
                 | Self::HydrateTrimmed
@@ -222,6 +225,7 @@ impl Workload {
             Self::Sustained => archive::sustained(bench, self).await,
             Self::SteadyArchive => archive::steady(bench, self).await,
             Self::Cold => archive::cold(bench, self).await,
+            Self::Undelete => archive::undelete(bench, self).await,
             Self::Branch => archive::branch(bench, self).await,
             Self::Hydrate => archive::hydrate(bench, self).await,
             Self::HydrateTrimmed => archive::hydrate_trimmed(bench, self).await,

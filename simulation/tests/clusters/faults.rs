@@ -13,6 +13,7 @@ use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 
 use crate::harness::{Harness, closed};
+use crate::stream_restores::Restorer;
 use crate::{clocks, disks, operator, restores, support, upgrades};
 
 /// The length and the load of a history.
@@ -30,7 +31,7 @@ const SHORT: Pace = Pace { duration: Duration::from_secs(10), max_pause_millis: 
 const LONG: Pace = Pace { duration: Duration::from_secs(25), max_pause_millis: 2000, think_time: 40 };
 /// How far the clocks of a minority may move the log's time ahead of the true time.
 const MAX_TIME_AHEAD: Duration = Duration::from_secs(1);
-const FAULT_CLASSES: [&str; 4] = ["disks", "clocks", "restores", "upgrades"];
+const FAULT_CLASSES: [&str; 5] = ["disks", "clocks", "restores", "upgrades", "stream-restores"];
 
 /// The optional fault classes of one history. Each history has only some, so that one class doesn't mask another.
 #[derive(Debug)]
@@ -42,6 +43,7 @@ struct Profile {
     has_restores: bool,
     /// The cluster starts at the old feature level, and is finalized at the end at the latest.
     has_upgrades: bool,
+    has_stream_restores: bool,
 }
 
 impl Profile {
@@ -54,15 +56,16 @@ impl Profile {
                 "DURAMEN_SIM_FAULTS has {class:?}: choose from {FAULT_CLASSES:?}"
             );
         }
-        let [has_disks, has_clocks, has_restores, has_upgrades] = FAULT_CLASSES.map(|class| {
-            let is_drawn = random.random();
-            chosen.as_ref().map_or(is_drawn, |chosen| chosen.contains(&class))
-        });
+        let [has_disks, has_clocks, has_restores, has_upgrades, has_stream_restores] =
+            FAULT_CLASSES.map(|class| {
+                let is_drawn = random.random();
+                chosen.as_ref().map_or(is_drawn, |chosen| chosen.contains(&class))
+            });
         let [bad_disks, bad_clocks] = [has_disks, has_clocks].map(|is_active| {
             let minority = rand::seq::index::sample(random, size, size / 2);
             if is_active { minority.into_vec() } else { Vec::new() }
         });
-        Ok(Self { bad_disks, bad_clocks, has_restores, has_upgrades })
+        Ok(Self { bad_disks, bad_clocks, has_restores, has_upgrades, has_stream_restores })
     }
 }
 
@@ -81,6 +84,7 @@ pub fn play(seed: u64) -> Result<String> {
     if profile.has_restores {
         harness.clients.push(Client::with_producers(harness.clients.len(), "orders", 16));
     }
+    harness.restorer = profile.has_stream_restores.then(|| Restorer::new(seed));
     let mut faults: BTreeMap<&str, u32> = BTreeMap::new();
     let pace = if seed % 32 == 3 { LONG } else { SHORT };
     harness.think_time = pace.think_time;

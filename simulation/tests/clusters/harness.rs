@@ -18,6 +18,8 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 
+use crate::stream_restores::Restorer;
+
 const STREAMS: [&str; 2] = ["orders", "late-books"];
 const CLIENTS: [Manner; 6] =
     [Manner::Plain, Manner::Idempotent, Manner::Idempotent, Manner::Local, Manner::Local, Manner::Local];
@@ -31,6 +33,7 @@ pub struct Harness {
     pub cluster: Cluster,
     pub random: StdRng,
     pub clients: Vec<Client>,
+    pub restorer: Option<Restorer>,
     /// The mean pause between a client's requests while it works, in milliseconds.
     pub think_time: u32,
 }
@@ -50,6 +53,7 @@ impl Harness {
             cluster,
             random,
             clients: (0..CLIENTS.len()).map(client).collect(),
+            restorer: None,
             think_time: THINK_TIME,
         })
     }
@@ -67,11 +71,12 @@ impl Harness {
         longest: Duration,
         holds: impl Fn(&Cluster) -> bool,
     ) -> Result<()> {
-        let Self { cluster, clients, random, think_time } = self;
+        let Self { cluster, clients, random, think_time, restorer } = self;
         cluster.until(what, longest, |cluster| {
             let is_done = holds(cluster);
             if !is_done {
                 turn(cluster, clients, random, *think_time, |_| true)?;
+                restorer.iter_mut().for_each(|restorer| restorer.turn(cluster));
             }
             Ok(is_done)
         })
@@ -99,11 +104,12 @@ impl Harness {
         let size = self.cluster.machines.len();
         let start_all = |cluster: &mut Cluster| (0..size).for_each(|machine| cluster.start(machine));
         self.append_while(start_all)?;
-        let Self { mut cluster, clients, .. } = self;
+        let Self { mut cluster, clients, restorer, .. } = self;
         cluster.until("it is whole again", RECOVERY_TIMEOUT, |cluster| {
             start_all(cluster);
             Ok(cluster.is_whole() && has_rescued(cluster) && !cluster.wires.is_missing_any())
         })?;
+        let restored = restorer.map_or(Ok(0), |mut restorer| restorer.check(&mut cluster))?;
         let mut displaced = [0; 2];
         for machine in 0..size {
             displaced = check(&mut cluster, machine, &clients).with_context(|| cluster.describe())?;
@@ -118,7 +124,7 @@ impl Harness {
         };
         Ok(format!(
             "{size} nodes, {} records, {} provisional ({} rescued, {} reported), {} rejected, {} unknown, \
-             chain {:.8} after {:?}",
+             {restored} streams restored, chain {:.8} after {:?}",
             count_outcomes(|outcome| matches!(outcome, Told::At(_))),
             count_outcomes(|outcome| matches!(outcome, Told::Provisional(..))),
             displaced[0],

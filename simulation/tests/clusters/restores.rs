@@ -10,6 +10,7 @@ use duramen_types::{FeatureLevel, HybridTime, shard_of};
 use rand::Rng as _;
 
 use crate::harness::{Harness, closed};
+use crate::stream_restores;
 
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -45,11 +46,18 @@ pub fn restore_to(harness: &mut Harness, target: &Target, method: RestoreMethod)
     harness.cluster.machines.iter_mut().for_each(|machine| machine.release = FeatureLevel::NEWEST);
     let plan = harness.cluster.restore(target, method).context("the restore")?;
     let shards = harness.cluster.machines[0].config.cluster.shards.context("the shard count is set")?;
-    for client in &mut harness.clients {
-        let stream = stream_ref(&client.stream);
+    let cut = |name: &str| {
+        let stream = stream_ref(name);
         let shard = usize::from(shard_of(&stream.tenant, &stream.name, shards).get());
-        client.roll_back(if plan.consistent { plan.time } else { plan.shards[shard].cut.time })?;
+        if plan.consistent { plan.time } else { plan.shards[shard].cut.time }
+    };
+    for client in &mut harness.clients {
+        client.roll_back(cut(&client.stream))?;
     }
+    harness
+        .restorer
+        .iter()
+        .for_each(|restorer| restorer.roll_back(cut(stream_restores::STREAM), plan.consistent));
     (0..size).for_each(|at| harness.cluster.start(at));
     harness.work_until("the restored cluster is healthy", BOOTSTRAP_TIMEOUT, |cluster| {
         cluster.now().subsec_millis().is_multiple_of(50) && cluster.is_healthy()

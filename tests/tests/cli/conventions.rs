@@ -167,10 +167,12 @@ fn trim_and_delete_suggest_commands_that_recover_the_records() -> Result<()> {
     let values = |table: String| table.lines().filter_map(|line| line.split('\t').nth(3)).collect::<String>();
 
     let trimmed = fixture.text("stream trim orders 2 -t acme")?;
-    let [read] = suggestions(&trimmed)[..] else { bail!("{trimmed}") };
+    let [read, untrim] = suggestions(&trimmed)[..] else { bail!("{trimmed}") };
     ensure!(trimmed.contains("2 records") && values(fixture.paste(read)?) == "ab", "{trimmed}");
     let repeated = fixture.text("stream trim orders 1 -t acme")?;
     ensure!(suggestions(&repeated).is_empty() && repeated.contains('2'), "{repeated}");
+    fixture.paste(untrim)?;
+    ensure!(fixture.values("orders -t acme")? == "a b c d e");
     let document = fixture.json("stream trim orders 2 -t acme")?;
     ensure!(
         document == json!({ "stream": "orders", "first_readable": 2, "time": document["time"] }),

@@ -42,6 +42,13 @@ fn quick_start_prints_the_shown_output() -> Result<()> {
     session.check(&session.run(shell)?)
 }
 
+#[test]
+fn stream_restore_page_prints_the_shown_output() -> Result<()> {
+    let session = Session::parse(&text("docs/operations/stream-restore.md"))?;
+    let directory = tempfile::tempdir()?;
+    session.check(&session.run(shell_in(directory.path())?.0)?)
+}
+
 /// Runs the tutorial with a temporary directory and free ports. Returns the output of each command.
 fn run_tutorial(session: &mut Session, shell: Shell) -> Result<Vec<String>> {
     ensure!(session.command_count() >= 40, "the tutorial has only {} commands", session.command_count());

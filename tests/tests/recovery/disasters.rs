@@ -176,7 +176,7 @@ fn branch_recovers_from_wrong_records() -> Result<()> {
 
 #[test]
 fn deleted_stream_is_recovered_by_an_as_of_read() -> Result<()> {
-    let commands = commands(RESTORE, "Bring a deleted stream back")?;
+    let commands = commands(RESTORE, "Import the old records")?;
     let [read_past, _, append] = &commands[..] else { anyhow::bail!("other commands: {commands:?}") };
     let mut machine = Machine::new()?;
     let node = machine.node()?;

@@ -10,6 +10,7 @@ mod permissions;
 mod restore;
 mod scope;
 mod secrets;
+mod stream_restore;
 mod tls;
 mod tokens;
 

@@ -4,14 +4,15 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use duramen_types::{Clock as _, Offset, SystemClock};
+use duramen_client::RestoreOptions;
+use duramen_types::{Clock as _, Offset, RestoreState, SystemClock};
 
 use super::{Bench, Workload, local};
 use crate::content::Content;
 use crate::node::{Archive, ManagedNode, Target};
 use crate::produce::{self, Batches};
 use crate::report::{Measurement, Meter, Totals};
-use crate::restore;
+use crate::{restore, usage};
 
 const MIB: f64 = 1_048_576.0;
 /// How often the archive lag is polled.
@@ -74,6 +75,41 @@ pub async fn cold(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>>
         rate,
         bench.ceilings.store.map(|store| store.get_mib_per_second),
     )])
+}
+
+pub async fn undelete(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> {
+    let (name, bytes) = (workload.name(), bench.archive_bytes.min(2 << 30));
+    bench.factory.ensure_free_space(4 * bytes)?;
+    let (mut node, archive) = bench.archived(&NO_LOCAL_RETENTION)?;
+    local::fill(&node.target()?, &name, bench, bench.batch_records, bytes).await?;
+    until_archived(&node.target()?).await?;
+    node.stop()?;
+    restore::branch(&archive, "cold")?;
+    let mut node = node_on_branch(bench, &archive, "cold")?;
+    node.start()?;
+    let stream = produce::stream(&name, 0)?;
+    let read = local::read_all(&node.target()?, "cold", &stream, bench.batch_records).await?;
+    node.target()?.connect().await?.delete_stream(&stream).await?;
+    // A restart empties the caches, so that the baseline is the memory of an idle node.
+    node.stop()?;
+    node.start()?;
+    let target = node.target()?;
+    let (client, pid) = (target.connect().await?, target.pid.context("the node's process is unknown")?);
+    let mut options = RestoreOptions::default();
+    options.rate = Some(0);
+    let (idle, running) = (usage::memory(pid)?.resident, Meter::begin(Some(&target)));
+    let restore =
+        client.wait_for_restore(&client.restore_stream(&stream, &options).await?.restore, |_| ()).await?;
+    anyhow::ensure!(restore.state == RestoreState::Finished, "the restore did not finish: {restore:?}");
+    let counted = Totals { records: restore.offsets.end.get(), bytes: read.bytes, latency: None };
+    let measured = running.end(&name, format!("{} MiB, without a rate limit", read.bytes >> 20), counted);
+    let (rate, extra) = (measured.mib_per_second, usage::memory(pid)?.peak.saturating_sub(idle));
+    let measured = measured.with("extra memory mib", extra as f64 / MIB).share(
+        "of a cold read",
+        rate,
+        Some(read.mib_per_second),
+    );
+    Ok(vec![read, measured])
 }
 
 /// Prepares a node with an empty directory for a branch of the archive, without starting it.

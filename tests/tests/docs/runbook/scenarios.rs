@@ -52,7 +52,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario::linked(
         "Wrong delete",
         "restore.md",
-        &["Read a deleted stream", "Bring a deleted stream back", "Restore to 15 minutes ago"],
+        &["Read a deleted stream", "Import the old records", "Restore to 15 minutes ago"],
     ),
     Scenario::linked("Node lost", "disaster-recovery.md", &["Rebuild a node after disk loss"]),
     Scenario::linked("After a restore", "restore.md", &["After a restore"]),

@@ -18,7 +18,11 @@ fn allowed(call: &str) -> Result<&'static str> {
         "configurestream" | "trimstream" | "deletestream" | "deletecursor" => "admin",
         // The request names the token's own tenant, and only reveals that this tenant exists.
         "createtenant" => "append",
-        "createrestorepoint" | "listrestorepoints" => "",
+        "createrestorepoint" | "listrestorepoints" | "deleterestorepoint" => "",
+        // These need both `read` and `admin`.
+        "restorestream" | "restoretenant" => "",
+        "cancelstreamrestore" => "admin",
+        "getstreamrestore" | "liststreamrestores" | "getstreamhistory" | "listdeletedstreams" => "read admin",
         _ => anyhow::bail!("{call} is new: give it a right in the guard, and name that here"),
     })
 }
