@@ -227,8 +227,6 @@ pub(crate) fn archive(common: &CommonArgs, plan: &Plan) -> String {
     }
 }
 
-/// The tenant that every archive has.
-
 /// The error for `branch` without a target. A name that was probably meant as a subcommand gets no advice to add a target, because that
 /// would create a branch of this name, and a branch can't be deleted.
 fn missing_branch_target(name: Option<&BranchName>) -> CommandError {
