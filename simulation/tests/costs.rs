@@ -186,7 +186,7 @@ async fn read(node: &Node, stream: &str) -> u64 {
 }
 
 #[test]
-fn sparse_stream_read_takes_two_requests_per_segment() {
+fn sparse_stream_read_takes_one_request_per_segment() {
     let (world, store) = world();
     let mut config = defaults();
     config.cluster.shards = Some(1);
@@ -231,7 +231,7 @@ fn sparse_stream_read_takes_two_requests_per_segment() {
             let bill = store.bill().since(before);
             println!("{stream}: {bill:?}");
             assert!(
-                bill.get <= most.min(2_100) && bill.put == 0 && bill.list == 0,
+                bill.get <= most.min(1_050) && bill.put == 0 && bill.list == 0,
                 "{stream}: {bill:?}, at most {most}"
             );
         }

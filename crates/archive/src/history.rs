@@ -7,6 +7,7 @@ mod entries;
 mod error;
 mod pages;
 mod pipeline;
+mod read_ahead;
 mod replay;
 mod required_segments;
 mod retention;
@@ -17,13 +18,18 @@ mod stream;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use duramen_types::ArchiveId;
+use duramen_types::{ArchiveId, Index};
+use futures::TryStreamExt as _;
+use futures::stream::BoxStream;
 use tokio::sync::Semaphore;
 
-use crate::{Blocking, Expired, SegmentCache, SegmentIdentity, SegmentIndex, SegmentReader, Store, ViewRow};
+use crate::{
+    Blocking, Expired, SegmentCache, SegmentIdentity, SegmentIndex, SegmentReader, Store, ViewCursor, ViewRow,
+};
 
 pub use entries::Entries;
 pub use error::HistoryError;
+pub use read_ahead::ReadAhead;
 pub use required_segments::{Need, Needs};
 pub use retention::BytesBefore;
 pub use stream::StreamReader;
@@ -36,10 +42,10 @@ type Result<T, E = HistoryError> = std::result::Result<T, E>;
 pub struct HistoryOptions {
     /// A directory with local copies of archive objects, stored under their keys. A local copy is used instead of the remote object.
     pub mirror: Option<PathBuf>,
-    /// How many read-ahead requests a reader keeps in flight.
+    /// How many requests for blocks or pages a reader keeps in flight. It also opens segments ahead; see [`ReadAhead`].
     pub read_ahead: usize,
-    /// The read-ahead budget in blocks, shared by all stream readers. Each reader may always hold one more block of its own, so a reader
-    /// can pause indefinitely without blocking the others.
+    /// The read-ahead budget in blocks, shared by all readers. Sixteen opened segments count as one block. Each reader may always hold one
+    /// more block and segment of its own, so a reader can pause indefinitely without blocking the others.
     pub blocks_ahead: usize,
     /// The maximum size, in stored bytes, of one request for adjacent blocks or pages.
     pub request_bytes: u64,
@@ -97,6 +103,20 @@ impl History {
     pub async fn has_expired(&self, error: &HistoryError) -> Result<bool> {
         let Some(key) = error.missing() else { return Ok(false) };
         Ok(Expired::has(self.store(), &key).await?)
+    }
+
+    /// Opens the cursor's segments that start before `end`, in order and with read-ahead.
+    fn open_all(
+        &self,
+        cursor: ViewCursor,
+        end: Index,
+    ) -> BoxStream<'static, Result<(ViewRow, SegmentReader)>> {
+        let history = self.clone();
+        let requests = cursor.until(end).err_into().map_ok(move |row| {
+            let history = history.clone();
+            async move { history.open(&row).await.map(|reader| (row, reader)) }
+        });
+        ReadAhead::within(Arc::clone(&self.inner.ahead)).run(requests)
     }
 
     /// Opens the row's segment, after checking that its trailer matches the manifest.

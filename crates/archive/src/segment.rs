@@ -23,6 +23,7 @@ pub use error::SegmentError;
 pub(crate) use error::local_advice;
 pub use format::SegmentIdentity;
 pub use index::SegmentIndex;
+pub(crate) use index::TAIL_READ_BYTES;
 pub use reader::SegmentReader;
 pub use source::{BytesSource, FileSource, RangeSource, StoreSource};
 pub use streams::StreamRow;

@@ -78,6 +78,22 @@ impl BranchView {
         Ok(views)
     }
 
+    /// Opens a branch that was forked from this view, without reading their common manifests again.
+    ///
+    /// This view must already reach the child's restore position, as it does if that position was planned with it.
+    pub async fn open_child(&self, branch: &BranchName) -> Result<Self> {
+        let child = Self::open_with(self.store(), branch, self.inner.options).await?;
+        let mut inner = Arc::into_inner(child.inner).expect("it was not cloned");
+        for (member, logs) in inner.line.iter().zip(&mut inner.logs) {
+            if let Some((_, known)) =
+                self.line().zip(&self.inner.logs).find(|(own, _)| own.name == member.name)
+            {
+                *logs = Arc::clone(known);
+            }
+        }
+        Ok(Self { inner: Arc::new(inner) })
+    }
+
     pub fn store(&self) -> &Store {
         &self.inner.store
     }

@@ -103,7 +103,7 @@ impl LoadedBlocks {
         let read = |run: Range<u32>| {
             let reader = reader.clone();
             async move {
-                let stored = reader.source().read(reader.index().block_range(run.clone())).await?;
+                let stored = reader.read_blocks(run.clone()).await?;
                 compute(blocking, move || Ok(reader.index().decode_blocks(run, &stored)?)).await
             }
         };

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use duramen_types::Index;
+use futures::TryStreamExt as _;
 
 use super::History;
 use super::pipeline::{Pipeline, compute};
@@ -21,17 +22,13 @@ pub(super) struct Pages {
 impl History {
     /// Returns the entry-table rows for `range` of `view`.
     pub(super) fn pages(&self, view: &ShardView, range: Range<Index>) -> Pipeline<Pages> {
-        let mut cursor = view.cursor(range.start, None);
+        let mut segments = self.open_all(view.cursor(range.start, None), range.end);
         let history = self.clone();
         let ahead = self.inner.options.read_ahead;
         Pipeline::spawn(ahead, move |feeder| async move {
-            while let Some(row) = cursor.next().await? {
-                if row.visible.start >= range.end {
-                    break;
-                }
+            while let Some((row, reader)) = segments.try_next().await? {
                 let wanted = row.visible.start.max(range.start)..row.visible.end.min(range.end);
                 let Some(last) = wanted.end.previous() else { break };
-                let reader = history.open(&row).await?;
                 let index = reader.index();
                 let pages = index.entry_page_of(wanted.start)..index.entry_page_of(last) + 1;
                 for run in index.entry_page_runs(pages, history.inner.options.request_bytes) {

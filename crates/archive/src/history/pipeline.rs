@@ -25,9 +25,9 @@ pub(super) struct Feeder<T> {
 
 /// A running task that is aborted when this handle is dropped.
 #[derive(Debug)]
-struct AbortOnDrop<T>(JoinHandle<Result<T>>);
+pub(super) struct AbortOnDrop<T, E = HistoryError>(pub JoinHandle<Result<T, E>>);
 
-impl<T> Drop for AbortOnDrop<T> {
+impl<T, E> Drop for AbortOnDrop<T, E> {
     fn drop(&mut self) {
         self.0.abort();
     }
@@ -88,12 +88,15 @@ pub(super) async fn compute<T: Send + 'static>(
     flatten(blocking.run(work).await)
 }
 
-fn flatten<T>(result: std::result::Result<Result<T>, tokio::task::JoinError>) -> Result<T> {
+/// Returns a task's result, and propagates its panic.
+pub(super) fn flatten<T, E: From<HistoryError>>(
+    result: Result<Result<T, E>, tokio::task::JoinError>,
+) -> Result<T, E> {
     match result {
         Ok(result) => result,
         Err(error) => match error.try_into_panic() {
             Ok(panic) => std::panic::resume_unwind(panic),
-            Err(_cancelled) => Err(HistoryError::Interrupted),
+            Err(_cancelled) => Err(HistoryError::Interrupted.into()),
         },
     }
 }

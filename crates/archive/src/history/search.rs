@@ -11,6 +11,9 @@ use super::stream::{batches_of, creation_index};
 use super::{History, HistoryError, Result};
 use crate::{BlockBatch, ShardView, ViewRow};
 
+/// How many corrupt segments a read looks past for its first offset. Each one costs another search.
+const MAX_SKIPPED_SEGMENTS: usize = 4;
+
 /// The result of a search for an offset.
 #[derive(Debug)]
 pub(super) struct SearchResult {
@@ -25,21 +28,35 @@ pub(super) type SegmentErrors = Mutex<BTreeMap<SegmentId, HistoryError>>;
 
 impl History {
     /// Returns a log index from which to read `offset` of `stream`. The index is at or before the segment that holds the offset, and not
-    /// before the stream's previous segment.
+    /// before the stream's previous readable segment.
     pub(super) async fn position_of(
         &self,
         view: &ShardView,
         stream: StreamId,
         offset: Offset,
     ) -> Result<Index> {
-        let errors = SegmentErrors::default();
-        let SearchResult { position, unreadable } =
-            self.search(view, stream, offset, view.tip().end, &errors).await?;
-        match unreadable.and_then(|row| Some((errors.into_inner().remove(&row.row.id)?, row))) {
-            Some((error, row)) if self.has_expired(&error).await? => Ok(row.visible.end),
-            Some((error, _)) => Err(error),
-            None => Ok(position),
+        let (errors, mut to, mut skipped) = (SegmentErrors::default(), view.tip().end, 0);
+        loop {
+            let SearchResult { position, unreadable } =
+                self.search(view, stream, offset, to, &errors).await?;
+            let unreadable = unreadable.and_then(|row| Some((errors.lock().remove(&row.row.id)?, row)));
+            match unreadable {
+                Some((error, row)) if self.has_expired(&error).await? => return Ok(row.visible.end),
+                Some((error, _)) if skipped == MAX_SKIPPED_SEGMENTS => return Err(error),
+                // An earlier segment may hold the offset. If none does, the caller reaches the corrupt segment and fails there.
+                Some((_, row)) => (to, skipped) = (row.visible.start, skipped + 1),
+                None => return Ok(position),
+            }
         }
+    }
+
+    /// Returns the offset of the stream's first record ever, which is above 0 if the stream was restored without its trimmed records.
+    ///
+    /// Returns `None` if no record is archived, or if the first segment is corrupt or has expired. Costs about one request.
+    pub async fn first_offset(&self, view: &ShardView, stream: StreamId) -> Result<Option<Offset>> {
+        let range = creation_index(stream)..view.tip().end;
+        let found = self.first_segment_with(view, stream, range, &SegmentErrors::default()).await?;
+        Ok(found.and_then(|(_, first)| first))
     }
 
     /// Runs a binary search over the segments before `to` that may hold the stream. Each step costs about one request, or none if the

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use duramen_types::{Index, Offset, StreamId};
+use futures::TryStreamExt as _;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::pipeline::{Pipeline, compute};
@@ -35,7 +36,7 @@ impl History {
     /// the range and the last may end after it.
     ///
     /// Read-ahead starts immediately and stops when the reader is dropped. It starts small and grows as the read continues, within the
-    /// budget that all readers share.
+    /// budget that all readers share. A corrupt segment after the range is not reported.
     pub fn stream(&self, view: &ShardView, stream: StreamId, range: Range<Offset>) -> StreamReader {
         let (history, view, wanted) = (self.clone(), view.clone(), range.clone());
         let ahead = self.inner.options.read_ahead;
@@ -44,10 +45,9 @@ impl History {
                 return Ok(());
             }
             let start = history.position_of(&view, stream, wanted.start).await?;
-            let mut cursor = view.cursor(start, Some(stream));
+            let mut segments = history.open_all(view.cursor(start, Some(stream)), view.tip().end);
             let (mut step, own) = (1, Arc::new(Semaphore::new(1)));
-            while let Some(row) = cursor.next().await? {
-                let reader = history.open(&row).await?;
+            while let Some((row, reader)) = segments.try_next().await? {
                 let rows = history.stream_rows(&row, &reader, stream, wanted.start).await?;
                 let beyond = rows.last().is_some_and(|row| row.end >= wanted.end) && !row.is_clipped();
                 let mut rows = rows.as_slice();
@@ -149,7 +149,7 @@ impl History {
         let missing = held.iter().filter(|(_, block)| block.is_none()).map(|(number, _)| *number);
         let mut read = VecDeque::new();
         for run in reader.index().block_runs(missing, self.inner.options.request_bytes) {
-            let stored = reader.source().read(reader.index().block_range(run.clone())).await?;
+            let stored = reader.read_blocks(run.clone()).await?;
             let index = Arc::clone(reader.index());
             let decode = move || Ok(index.decode_blocks(run, &stored)?);
             for (number, block) in compute(self.inner.options.blocking, decode).await? {

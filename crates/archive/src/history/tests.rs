@@ -18,6 +18,7 @@ use crate::{
 
 mod branches;
 mod corruption;
+mod first_offset;
 mod mirror;
 mod requests;
 mod retention;

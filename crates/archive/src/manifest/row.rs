@@ -12,6 +12,7 @@ use serde::Serialize;
 use super::filter::StreamFilter;
 use crate::ObjectKey;
 use crate::frame::{FormatError, array};
+use crate::segment::TAIL_READ_BYTES;
 
 /// The description of one archived segment, with everything that a reader needs to decide whether to open it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -43,6 +44,11 @@ pub struct SegmentRow {
 }
 
 impl SegmentRow {
+    /// Whether opening the segment fetches all of it, so that reading it costs one request.
+    pub const fn is_small(&self) -> bool {
+        self.bytes <= TAIL_READ_BYTES
+    }
+
     /// The key of the segment's object, in the branch that wrote it.
     pub fn key(&self, branch: &BranchName, shard: ShardId) -> ObjectKey {
         ObjectKey::Segment { branch: branch.clone(), shard, first: self.first, end: self.end, id: self.id }

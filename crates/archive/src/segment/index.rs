@@ -20,7 +20,7 @@ use super::streams::StreamRow;
 use super::trailer::{Extent, Trailer};
 
 /// The size of the first read, from the object's end. It covers the trailer, usually all directories, and the last pages.
-const TAIL_READ_BYTES: u64 = 64 << 10;
+pub(crate) const TAIL_READ_BYTES: u64 = 64 << 10;
 
 /// The validated trailer and directories of a segment, which locate all of its parts.
 #[derive(Debug)]

@@ -66,8 +66,18 @@ impl SegmentReader {
 
     /// Reads block `number`.
     pub async fn block(&self, number: u32) -> Result<Block, SegmentError> {
-        let stored = self.source.read(self.index.block_range(number..number.saturating_add(1))).await?;
+        let stored = self.read_blocks(number..number.saturating_add(1)).await?;
         self.index.decode_block(number, stored)
+    }
+
+    /// Reads the stored bytes of adjacent blocks.
+    pub(crate) async fn read_blocks(&self, numbers: Range<u32>) -> Result<Bytes, SegmentError> {
+        let range = self.index.block_range(numbers);
+        match self.index.in_tail(&range) {
+            // Without the copy, a tiny uncompressed block would keep the whole tail in the cache.
+            Some(bytes) => Ok(Bytes::copy_from_slice(&bytes)),
+            None => self.source.read(range).await,
+        }
     }
 
     /// The rows of a stream's batches that end after `from`, in order.

@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use duramen_types::{BranchName, HybridTime, Index, ShardId, StreamId};
+use futures::stream::{self, BoxStream, StreamExt as _};
 
 use crate::{Error, HistoryPoint, ObjectKey, Result, RowCursor, Rows, SegmentRow, SnapshotRow};
 
@@ -196,6 +197,17 @@ impl ViewCursor {
     /// stream.
     pub const fn position(&self) -> Index {
         self.position
+    }
+
+    /// Returns the remaining segments that start before `end`.
+    pub fn until(self, end: Index) -> BoxStream<'static, Result<ViewRow>> {
+        let rows = stream::try_unfold(self, move |mut cursor| async move {
+            if cursor.position >= end {
+                return Ok(None);
+            }
+            Ok(cursor.next().await?.filter(|row| row.visible.start < end).map(|row| (row, cursor)))
+        });
+        rows.boxed()
     }
 
     /// The next segment; `None` at the end. Cancel-safe; after an error it may be called again.

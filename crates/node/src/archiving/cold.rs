@@ -18,8 +18,9 @@ use super::restored::Readable;
 /// How long one step of a read waits for the store.
 pub(super) const STORE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How many segments are replayed in one step.
-const SEGMENTS_PER_STEP: usize = 16;
+/// How many segments are replayed in one step, and how many of them may be large. Read-ahead starts again with each step.
+const SEGMENTS_PER_STEP: usize = 64;
+const LARGE_SEGMENTS_PER_STEP: usize = 16;
 
 impl ArchiveTask {
     /// The shard's state at `time`. `None` if the archive doesn't reach beyond that time, so that the local Raft log must be replayed.
@@ -37,10 +38,14 @@ impl ArchiveTask {
         let mut segments = view.cursor(state.end(), None);
         while state.end() < cut {
             let step = async {
-                let mut end = state.end();
+                let (mut end, mut large) = (state.end(), 0);
                 for _ in 0..SEGMENTS_PER_STEP {
                     let Some(row) = segments.next().await? else { break };
                     end = row.visible.end;
+                    large += usize::from(!row.row.is_small());
+                    if end >= cut || large == LARGE_SEGMENTS_PER_STEP {
+                        break;
+                    }
                 }
                 // If the archive has no further segment, request the rest anyway, so that the error names what is missing.
                 let end = if end > state.end() { end.min(cut) } else { cut };
