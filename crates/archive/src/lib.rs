@@ -56,7 +56,9 @@ mod segment;
 mod snapshot;
 
 pub use cache::SegmentCache;
-pub use history::{BytesBefore, Entries, History, HistoryError, HistoryOptions, Need, Needs, StreamReader};
+pub use history::{
+    BytesBefore, Entries, History, HistoryError, HistoryOptions, Need, Needs, ReadAhead, StreamReader,
+};
 pub use segment::{
     Block, BlockBatch, BytesSource, EntryRow, Fate, FileSource, Location, RangeSource, RejectionCode,
     SegmentError, SegmentFacts, SegmentIdentity, SegmentIndex, SegmentObject, SegmentOptions, SegmentReader,
