@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use duramen_archive::{Blocking, BranchView, ObjectKey, Outline, Store, ViewRow, ViewSnapshot};
+use duramen_archive::{Blocking, BranchView, ObjectKey, Outline, ReadAhead, Store, ViewRow, ViewSnapshot};
 use duramen_failpoint::Point;
 use duramen_types::{ArchiveId, Hash, Index, ShardId, counted};
 use duramen_wal::datadir::DataDir;
@@ -25,6 +25,10 @@ const DOWNLOAD_CHUNK_BYTES: u64 = 8 << 20;
 /// The bytes written by one system call. Writing a whole download chunk at once makes the kernel allocate and zero large blocks of memory,
 /// which on a virtual machine took longer than the rest of the restore.
 const WRITE_CHUNK_BYTES: usize = 128 << 10;
+/// The size limit for an object that is downloaded into memory before its turn.
+const MAX_PREFETCHED_BYTES: u64 = 256 << 10;
+/// How many objects are prefetched for each unit of [`HydrateOptions::parallelism`].
+const PREFETCHES_PER_DOWNLOAD: usize = 8;
 /// The size limit for a metadata object that is copied into the outline.
 const MAX_METADATA_BYTES: u64 = 64 << 20;
 /// How often the progress in `restore.json` is updated.
@@ -67,6 +71,15 @@ impl NeededObject {
     }
 }
 
+/// The nearest copy of a needed object.
+enum Location {
+    /// An earlier run has downloaded and verified it.
+    Disk,
+    /// It is prefetched, but not verified.
+    Memory(Bytes),
+    Archive,
+}
+
 /// Downloads every object that the restore position needs into `hydrated/`.
 pub(super) async fn fetch(
     view: &BranchView,
@@ -89,7 +102,27 @@ pub(super) async fn fetch(
     };
     let wanted = wanted(view, &details.plan).await?;
     let parallelism = options.parallelism.clamp(1, MAX_PARALLELISM);
-    wanted.try_for_each_concurrent(parallelism, |wanted| downloader.ensure_present(wanted)).await?;
+    let (store, disk, hydrated, on) =
+        (view.store().clone(), Arc::clone(dir.disk()), dir.hydrated(), options.blocking);
+    let requests = wanted.map_ok(move |wanted| {
+        let (store, disk, path) = (store.clone(), Arc::clone(&disk), hydrated.join(wanted.key().to_string()));
+        async move {
+            let location = if is_present(on, &disk, &path, wanted.bytes()).await? {
+                Location::Disk
+            } else if wanted.bytes() <= MAX_PREFETCHED_BYTES {
+                Location::Memory(store.get_range(&wanted.key(), 0..wanted.bytes()).await?)
+            } else {
+                Location::Archive
+            };
+            Ok((wanted, location))
+        }
+    });
+    ReadAhead::up_to(parallelism * PREFETCHES_PER_DOWNLOAD)
+        .run(requests)
+        .try_for_each_concurrent(parallelism, |(wanted, location)| {
+            downloader.ensure_present(wanted, location)
+        })
+        .await?;
     let (fetched, _) = downloader.progress.into_inner();
     Ok(fetched)
 }
@@ -130,7 +163,7 @@ pub(super) async fn count(
     plan: &Plan,
 ) -> Result<FetchTotals> {
     let mut counted = FetchTotals::default();
-    let mut wanted = std::pin::pin!(wanted(view, plan).await?);
+    let mut wanted = wanted(view, plan).await?;
     while let Some(wanted) = wanted.try_next().await? {
         let path = hydrated.join(wanted.key().to_string());
         let there = is_present(options.blocking, &options.disk, &path, wanted.bytes()).await?;
@@ -141,11 +174,11 @@ pub(super) async fn count(
 }
 
 /// The objects that the plan needs, shard by shard.
-async fn wanted(view: &BranchView, plan: &Plan) -> Result<impl futures::Stream<Item = Result<NeededObject>>> {
+async fn wanted(view: &BranchView, plan: &Plan) -> Result<BoxStream<'static, Result<NeededObject>>> {
     let shards =
         stream::iter(plan.shards.clone()).map(|planned| objects(view, planned.shard, planned.cut.end));
     let shards: Vec<_> = shards.buffered(plan::SHARD_CONCURRENCY).try_collect().await?;
-    Ok(stream::iter(shards).flatten())
+    Ok(stream::iter(shards).flatten().boxed())
 }
 
 /// The objects that one shard needs, in order. Keeps one manifest page in memory.
@@ -159,9 +192,7 @@ async fn objects(
     // Replay starts at this snapshot. Any later snapshot before `end` is corrupt.
     let snapshot =
         rows.snapshot_at(needs.replayed).await?.map(|snapshot| Ok(NeededObject::Snapshot(snapshot)));
-    let segments = stream::try_unfold(rows.cursor(needs.start(), None), move |mut cursor| async move {
-        Ok(cursor.next().await?.filter(|row| row.visible.start < end).map(|row| (row, cursor)))
-    });
+    let segments = rows.cursor(needs.start(), None).until(end).err_into();
     let needed = segments.try_filter(move |row| std::future::ready(needs.has(row)));
     Ok(stream::iter(snapshot).chain(needed.map_ok(NeededObject::Segment)).boxed())
 }
@@ -181,17 +212,17 @@ struct Downloader<'a> {
 
 impl Downloader<'_> {
     /// Downloads the object unless it is already present. A file gets its final name only once it is complete and verified.
-    async fn ensure_present(&self, wanted: NeededObject) -> Result<()> {
+    async fn ensure_present(&self, wanted: NeededObject, location: Location) -> Result<()> {
         let wanted = &wanted;
         let path = self.hydrated.join(wanted.key().to_string());
-        if is_present(self.options.blocking, &self.disk, &path, wanted.bytes()).await? {
+        if matches!(location, Location::Disk) {
             self.sync_ancestors(&path).await?;
             self.options.observer.tell(Step::Done { objects: 1, bytes: wanted.bytes() });
             let was_fetched = false;
             return self.count(wanted, was_fetched).await;
         }
         let staged = self.stage(&path).await?;
-        if let Err(error) = self.download_and_verify(wanted, staged.file()).await {
+        if let Err(error) = self.download_and_verify(wanted, &location, staged.file()).await {
             if error.is_damage() {
                 self.blocking(&path, "remove", move || staged.discard()).await?;
             }
@@ -206,16 +237,21 @@ impl Downloader<'_> {
     }
 
     /// Downloads the object into `file` and verifies it against its manifest.
-    async fn download_and_verify(&self, wanted: &NeededObject, file: &File) -> Result<()> {
+    async fn download_and_verify(
+        &self,
+        wanted: &NeededObject,
+        location: &Location,
+        file: &File,
+    ) -> Result<()> {
         match wanted {
             // The part checksums and the history chain cover every byte, so a hash of the whole segment would be redundant.
             NeededObject::Segment(row) => {
-                self.download(wanted, file, |_| {}).await?;
+                self.download(wanted, location, file, |_| {}).await?;
                 self.verify(row, file).await
             }
             NeededObject::Snapshot(snapshot) => {
                 let mut hasher = blake3::Hasher::new();
-                self.download(wanted, file, |piece| {
+                self.download(wanted, location, file, |piece| {
                     hasher.update(piece);
                 })
                 .await?;
@@ -255,12 +291,22 @@ impl Downloader<'_> {
     }
 
     /// Downloads the object into `file` in chunks, and passes the bytes to `seen` before writing them.
-    async fn download(&self, wanted: &NeededObject, file: &File, mut seen: impl FnMut(&[u8])) -> Result<()> {
+    async fn download(
+        &self,
+        wanted: &NeededObject,
+        location: &Location,
+        file: &File,
+        mut seen: impl FnMut(&[u8]),
+    ) -> Result<()> {
         let key = wanted.key();
         let mut at = 0_u64;
         while at < wanted.bytes() {
             let end = wanted.bytes().min(at.saturating_add(DOWNLOAD_CHUNK_BYTES));
-            let pieces = self.store.get_pieces(&key, at..end).await?;
+            let pieces = match location {
+                // A prefetched object is smaller than one chunk.
+                Location::Memory(object) => vec![object.clone()],
+                Location::Disk | Location::Archive => self.store.get_pieces(&key, at..end).await?,
+            };
             pieces.iter().for_each(|piece| seen(piece));
             let (file, length) = (Arc::clone(file), end.saturating_sub(at));
             self.blocking(&self.hydrated.join(key.to_string()), "write", move || {

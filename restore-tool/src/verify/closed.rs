@@ -15,7 +15,7 @@ use crate::Result;
 /// How many of the newest objects a quick verification reads. Also how many recent keys are searched for a predecessor before querying the
 /// store.
 const RECENT_OBJECTS: usize = 256;
-const READ_CONCURRENCY: usize = 8;
+const READ_CONCURRENCY: usize = 32;
 
 pub(super) async fn verify(context: &mut VerifyContext, view: &BranchView) -> Result<()> {
     let mut walk = ClosedWalk { claims: ClosedClaims::new(context, view).await?, recent: VecDeque::new() };

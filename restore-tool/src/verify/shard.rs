@@ -4,6 +4,7 @@ mod checkpoints;
 mod expired;
 mod missing;
 mod objects;
+mod prefetch;
 mod rows;
 
 use std::sync::Arc;
@@ -25,6 +26,7 @@ use super::{VerifyContext, identity};
 use crate::expiry::ExpiryRecords;
 use crate::{Result, plan, point};
 use checkpoints::Checkpoints;
+use prefetch::SegmentPrefetch;
 
 /// The size limit for a manifest, page or checkpoint.
 const MAX_METADATA_BYTES: u64 = 64 << 20;
@@ -58,6 +60,7 @@ pub(super) async fn verify_shard(
         reader_cursor: rows
             .clone()
             .map(|rows| rows.cursor(since.map_or(Index::ZERO, |since| since.end), None)),
+        prefetch: SegmentPrefetch::new(context.store.clone(), rows.clone(), context.is_full()),
         rows,
         tip: HistoryPoint::genesis(shard),
         whole: true,
@@ -104,6 +107,7 @@ struct ShardWalk<'a> {
     rows: Option<ShardView>,
     /// The cursor over `rows`, which advances with the manifests.
     reader_cursor: Option<ViewCursor>,
+    prefetch: SegmentPrefetch,
     tip: HistoryPoint,
     /// Whether the history has no gap before the tip.
     whole: bool,
@@ -129,14 +133,17 @@ impl ShardWalk<'_> {
         }
         let folder = ShardFolder::Manifest.prefix(&branch.name, self.shard);
         let after = verified.map(|last| self.manifest_key(branch, last).to_string());
-        let mut listed = context.store.list(&folder, after.as_deref());
+        let mut listed = prefetch::manifests(&context.store, &folder, after.as_deref());
         let mut next = verified.map_or(ManifestNumber::ZERO, ManifestNumber::next);
-        while let Some(object) = listed.try_next().await? {
+        while let Some((object, prefetched)) = listed.try_next().await? {
             let Some(key @ ObjectKey::Manifest { number, .. }) = object.key else {
                 context.add_finding(&object.path, "unexpected object that is not part of an archive");
                 continue;
             };
-            let manifest = self.read(&key, Manifest::decode).await?;
+            let manifest = match prefetched {
+                Some(bytes) => self.decode(&key, &bytes, Manifest::decode)?,
+                None => self.read(&key, Manifest::decode).await?,
+            };
             if number > next {
                 if let Some(problem) = self.stray(next, number, manifest.as_ref()) {
                     context.add_finding(&key, problem);
@@ -352,7 +359,10 @@ impl ShardWalk<'_> {
             return Ok(());
         }
         let key = row.key();
-        if self.has_expired(&row).await? || !self.segment(&key, &row, manifest).await? {
+        if self.has_expired(&row).await? {
+            self.prefetch.reset();
+            self.replay.lose();
+        } else if !self.segment(&key, &row, manifest).await? {
             self.replay.lose();
         }
         Ok(())
@@ -365,7 +375,16 @@ impl ShardWalk<'_> {
     ) -> Result<Option<T>> {
         let bytes = self.context.store.get(key, MAX_METADATA_BYTES).await;
         let Some(bytes) = self.context.absorb(key, bytes)? else { return Ok(None) };
+        self.decode(key, &bytes, decode)
+    }
+
+    fn decode<T>(
+        &self,
+        key: &ObjectKey,
+        bytes: &Bytes,
+        decode: impl Fn(&Bytes) -> Result<T, duramen_archive::FormatError>,
+    ) -> Result<Option<T>> {
         self.context.count_object(u64::try_from(bytes.len()).unwrap_or(u64::MAX));
-        self.context.decoded(key, decode(&bytes))
+        self.context.decoded(key, decode(bytes))
     }
 }

@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use duramen_archive::{Branch, BytesSource, ObjectKey, Snapshot, SnapshotRow, StoreSource, ViewRow};
+use bytes::Bytes;
+use duramen_archive::{
+    Branch, BytesSource, ObjectKey, RangeSource, Snapshot, SnapshotRow, StoreSource, ViewRow,
+};
 use duramen_types::Hash;
 
 use super::ShardWalk;
@@ -22,10 +25,18 @@ impl ShardWalk<'_> {
         manifest: &ObjectKey,
     ) -> Result<bool> {
         let context = self.context;
+        let prefetched = self.prefetch.take(row).await?;
         if !context.is_full() {
-            let source = Arc::new(StoreSource::new(&context.store, key.clone()));
             let checked = async {
-                let length = context.store.size(key).await?;
+                let (length, source): (_, Arc<dyn RangeSource>) = match prefetched {
+                    Some(object) => {
+                        (object.len() as u64, Arc::new(BytesSource::new(key.to_string(), object)))
+                    }
+                    None => (
+                        context.store.size(key).await?,
+                        Arc::new(StoreSource::new(&context.store, key.clone())),
+                    ),
+                };
                 if length != row.row.bytes {
                     return Ok(Some(length));
                 }
@@ -46,7 +57,7 @@ impl ShardWalk<'_> {
                 }
             };
         }
-        let Some((source, hash)) = self.load(key, row.row.bytes).await? else { return Ok(false) };
+        let Some((source, hash)) = self.load(key, row.row.bytes, prefetched).await? else { return Ok(false) };
         context.count_object(row.row.bytes);
         if hash != row.row.hash {
             context
@@ -76,10 +87,14 @@ impl ShardWalk<'_> {
         &self,
         key: &ObjectKey,
         bytes: u64,
-    ) -> Result<Option<(Arc<dyn duramen_archive::RangeSource>, Hash)>> {
+        prefetched: Option<Bytes>,
+    ) -> Result<Option<(Arc<dyn RangeSource>, Hash)>> {
         let context = self.context;
         if bytes <= MAX_IN_MEMORY_BYTES {
-            let object = context.store.get(key, MAX_IN_MEMORY_BYTES).await;
+            let object = match prefetched {
+                Some(object) => Ok(object),
+                None => context.store.get(key, MAX_IN_MEMORY_BYTES).await,
+            };
             let Some(object) = context.absorb(key, object)? else { return Ok(None) };
             if u64::try_from(object.len()).ok() != Some(bytes) {
                 context.add_finding(key, format!("wrong size: {} bytes instead of {bytes}", object.len()));
