@@ -1,10 +1,12 @@
 //! Counts the streams and records of a history, which is how users see it, as opposed to shards and entries.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 use duramen_archive::{BranchView, EntryRow, Expired, History, ShardView, StoreSource, ViewRow};
-use duramen_state::ShardState;
+use duramen_state::{ShardState, Stream};
 use duramen_types::{HybridTime, Index, Offset};
+use futures::future::join_all;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use serde::Serialize;
 
@@ -18,6 +20,8 @@ const MAX_REPLAYED_SEGMENTS: usize = 32;
 /// How many of a shard's trimmed streams are measured, largest first, and over how many segments each.
 const MAX_MEASURED_STREAMS: usize = 4;
 const MAX_MEASURED_SEGMENTS: usize = 8;
+/// For how many of a shard's trimmed streams, largest first, the first offset is looked up. The others are assumed to begin at 0.
+const MAX_INSPECTED_STREAMS: usize = 16;
 /// The number of segments after which counting of later changes stops.
 const MAX_COUNTED_SEGMENTS: u64 = 10_000;
 
@@ -38,20 +42,28 @@ impl Content {
         let (mut content, mut trimmed) = (Self::default(), Vec::new());
         for (id, stream) in state.streams() {
             let records = stream.next.since(stream.trimmed);
-            let estimate = u128::from(stream.appended_bytes) * u128::from(records)
-                / u128::from(stream.next.get().max(1));
-            let bytes = u64::try_from(estimate).unwrap_or(u64::MAX);
+            let bytes = estimated_bytes(stream, Offset::ZERO);
             content = content.plus(Self { streams: 1, records, bytes, as_of: None });
             if stream.trimmed > Offset::ZERO && records > 0 {
-                trimmed.push((stream.appended_bytes, id, stream.trimmed..stream.next, bytes));
+                trimmed.push((id, stream, bytes));
             }
         }
-        trimmed.sort_by_key(|(appended, ..)| *appended);
-        for (_, id, range, estimate) in trimmed.into_iter().rev().take(MAX_MEASURED_STREAMS) {
+        trimmed.sort_by_key(|(_, stream, _)| Reverse(stream.appended_bytes));
+        let mut corrections = Vec::new();
+        for (rank, (id, stream, estimate)) in trimmed.into_iter().take(MAX_INSPECTED_STREAMS).enumerate() {
             // An unreadable segment leaves the estimate in place. Plans and verification report such segments.
-            if let Ok(Some(bytes)) = history.bytes_in(rows, id, range, MAX_MEASURED_SEGMENTS).await {
-                content.bytes = content.bytes.saturating_sub(estimate).saturating_add(bytes);
-            }
+            corrections.push(async move {
+                let range = stream.trimmed..stream.next;
+                if rank < MAX_MEASURED_STREAMS
+                    && let Ok(Some(bytes)) = history.bytes_in(rows, id, range, MAX_MEASURED_SEGMENTS).await
+                {
+                    return Some((estimate, bytes));
+                }
+                Some((estimate, estimated_bytes(stream, history.first_offset(rows, id).await.ok()??)))
+            });
+        }
+        for (estimate, bytes) in join_all(corrections).await.into_iter().flatten() {
+            content.bytes = content.bytes.saturating_sub(estimate).saturating_add(bytes);
         }
         content
     }
@@ -64,6 +76,13 @@ impl Content {
             as_of: self.as_of.into_iter().chain(other.as_of).min(),
         }
     }
+}
+
+/// Estimates the size of the untrimmed records from the average size of all records, which begin at `first`.
+fn estimated_bytes(stream: &Stream, first: Offset) -> u64 {
+    let (kept, appended) = (stream.next.since(stream.trimmed), stream.next.since(first));
+    let bytes = u128::from(stream.appended_bytes) * u128::from(kept) / u128::from(appended.max(1));
+    u64::try_from(bytes).unwrap_or(u64::MAX)
 }
 
 /// Counts what a restore by `plan` would contain. `view` must be of the plan's branch.
