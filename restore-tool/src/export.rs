@@ -1,21 +1,25 @@
-//! Exports records as JSON lines, as of a point in time.
+//! Exports records as JSON lines or Parquet, as of a point in time.
+
+mod json_lines;
+mod parquet;
 
 use std::io::{self, Write};
 use std::ops::Range;
 
-use duramen_archive::{BranchView, History, ShardView, Store};
+use duramen_archive::{BlockBatch, BranchView, History, ShardView, Store};
 use duramen_state::{ShardState, Stream};
-use duramen_text::jsonl;
 use duramen_types::access::{ACCESS_STREAM, is_reserved};
 use duramen_types::batch::{Batch, RecordRef};
 use duramen_types::{
     BranchName, HybridTime, Index, Offset, ShardId, StreamId, StreamName, TenantName, shard_of,
 };
-use flate2::Compression;
-use flate2::write::GzEncoder;
 use serde::Serialize;
 
+use self::json_lines::JsonLinesWriter;
+use self::parquet::ParquetWriter;
 use crate::{Error, Observer, Result, Step, Target, expiry, plan};
+
+const HOLD_REASON: &str = "being exported";
 
 /// The streams to export.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,7 +34,7 @@ pub enum Streams {
     },
 }
 
-/// The output format of an export.
+/// The output format of [`export_with`]. For Parquet, see [`export_parquet`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExportFormat {
     /// One JSON object per line, as described in [`duramen_text::jsonl`].
@@ -43,6 +47,18 @@ pub enum ExportFormat {
 #[derive(Debug, Clone)]
 pub struct ExportOptions {
     pub format: ExportFormat,
+    /// The maximum number of records to write.
+    pub limit: Option<u64>,
+    pub observer: Observer,
+}
+
+/// Options for [`export_parquet`].
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct ParquetOptions {
+    /// Whether keys and values are strings instead of binary. Invalid UTF-8 then fails the export with [`Error::Output`], of the kind
+    /// [`io::ErrorKind::InvalidData`].
+    pub text: bool,
     /// The maximum number of records to write.
     pub limit: Option<u64>,
     pub observer: Observer,
@@ -85,8 +101,45 @@ pub async fn export_with(
     options: &ExportOptions,
     out: &mut (dyn Write + Send),
 ) -> Result<ExportReport> {
-    let export = Box::pin(write(store, branch, target, streams, options, out));
-    expiry::read_under_hold(store, branch, "being exported", export).await
+    let settings = Settings {
+        encoding: Encoding::JsonLines(options.format),
+        limit: options.limit,
+        observer: &options.observer,
+    };
+    let export = Box::pin(write(store, branch, target, streams, settings, out));
+    expiry::read_under_hold(store, branch, HOLD_REASON, export).await
+}
+
+/// Like [`export_with`], but writes one Parquet file.
+///
+/// Buffers a row group of 64 MiB in memory. After an error, `out` lacks the file's footer and is unreadable.
+pub async fn export_parquet(
+    store: &Store,
+    branch: &BranchName,
+    target: &Target,
+    streams: &Streams,
+    options: &ParquetOptions,
+    out: &mut (dyn Write + Send),
+) -> Result<ExportReport> {
+    let settings = Settings {
+        encoding: Encoding::Parquet { text: options.text },
+        limit: options.limit,
+        observer: &options.observer,
+    };
+    let export = Box::pin(write(store, branch, target, streams, settings, out));
+    expiry::read_under_hold(store, branch, HOLD_REASON, export).await
+}
+
+/// The options of an export in any format.
+struct Settings<'a> {
+    encoding: Encoding,
+    limit: Option<u64>,
+    observer: &'a Observer,
+}
+
+enum Encoding {
+    JsonLines(ExportFormat),
+    Parquet { text: bool },
 }
 
 async fn write(
@@ -94,7 +147,7 @@ async fn write(
     branch: &BranchName,
     target: &Target,
     streams: &Streams,
-    options: &ExportOptions,
+    settings: Settings<'_>,
     out: &mut (dyn Write + Send),
 ) -> Result<ExportReport> {
     let view = BranchView::open(store, branch).await?;
@@ -106,15 +159,22 @@ async fn write(
     let mut export = Export {
         history: plan::history(&view),
         view: &view,
-        with_names: !matches!(streams, Streams::One { .. }),
-        observer: &options.observer,
-        remaining: options.limit.unwrap_or(u64::MAX),
+        observer: settings.observer,
+        remaining: settings.limit.unwrap_or(u64::MAX),
         report: ExportReport { branch: branch.clone(), time: plan.time, streams: 0, records: 0 },
     };
     if let (Streams::Tenant(tenant), Some(meta)) = (streams, plan.shards.first()) {
         export.check_tenant(tenant, meta.cut.end).await?;
     }
-    let mut out = Output::new(out, options.format);
+    let mut out = match settings.encoding {
+        Encoding::JsonLines(format) => {
+            let with_names = !matches!(streams, Streams::One { .. });
+            Output::JsonLines(Box::new(JsonLinesWriter::new(out, format, with_names)))
+        }
+        Encoding::Parquet { text } => {
+            Output::Parquet(Box::new(ParquetWriter::new(out, &plan, text).map_err(Error::Output)?))
+        }
+    };
     for planned in plan.shards.iter().filter(|planned| only.is_none_or(|only| only == planned.shard)) {
         if let Err(error) = export.shard(planned.shard, planned.cut.end, streams, &mut out).await {
             return Err(plan::with_fallback(&view, error, "The export is incomplete").await);
@@ -124,31 +184,32 @@ async fn write(
     Ok(export.report)
 }
 
-/// The destination of the exported lines.
+/// The destination of the exported records.
 enum Output<'a> {
-    Plain(&'a mut (dyn Write + Send)),
-    Gzip(GzEncoder<&'a mut (dyn Write + Send)>),
+    JsonLines(Box<JsonLinesWriter<'a>>),
+    Parquet(Box<ParquetWriter<'a>>),
 }
 
-impl<'a> Output<'a> {
-    fn new(out: &'a mut (dyn Write + Send), format: ExportFormat) -> Self {
-        match format {
-            ExportFormat::Jsonl => Self::Plain(out),
-            ExportFormat::JsonlGz => Self::Gzip(GzEncoder::new(out, Compression::default())),
+impl Output<'_> {
+    /// Writes a record that was appended to `stream` at `time`.
+    fn write(&mut self, stream: &Stream, time: HybridTime, record: &RecordRef<'_>) -> io::Result<()> {
+        match self {
+            Self::JsonLines(writer) => writer.push(stream, record),
+            Self::Parquet(writer) => writer.push(stream, time, record),
         }
     }
 
-    fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+    fn end_batch(&mut self) -> io::Result<()> {
         match self {
-            Self::Plain(out) => out.write_all(bytes),
-            Self::Gzip(out) => out.write_all(bytes),
+            Self::JsonLines(writer) => writer.write_lines(),
+            Self::Parquet(_) => Ok(()),
         }
     }
 
     fn finish(self) -> io::Result<()> {
         match self {
-            Self::Plain(out) => out.flush(),
-            Self::Gzip(out) => out.finish()?.flush(),
+            Self::JsonLines(writer) => writer.finish(),
+            Self::Parquet(writer) => writer.finish(),
         }
     }
 }
@@ -156,7 +217,6 @@ impl<'a> Output<'a> {
 struct Export<'a> {
     view: &'a BranchView,
     history: History,
-    with_names: bool,
     observer: &'a Observer,
     /// How many records may still be written.
     remaining: u64,
@@ -240,21 +300,12 @@ impl Export<'_> {
         if self.remaining == 0 {
             return Ok(());
         }
-        let prefix = if self.with_names {
-            format!(
-                "{{\"tenant\":{},\"stream\":{},",
-                json_string(stream.tenant.as_str()),
-                json_string(stream.name.as_str())
-            )
-        } else {
-            "{".to_owned()
-        };
         let range = stream.trimmed..stream.next;
         let mut reader = self.history.stream(rows, id, range.clone());
         while self.remaining > 0
             && let Some(found) = reader.next().await?
         {
-            self.batch(&prefix, stream, found.base, &found.batch, &range, out)?;
+            self.batch(stream, &found, &range, out)?;
         }
         if self.remaining > 0 && reader.position() < range.end {
             return Err(Error::Batch {
@@ -272,13 +323,12 @@ impl Export<'_> {
 
     fn batch(
         &mut self,
-        prefix: &str,
         stream: &Stream,
-        base: Offset,
-        bytes: &bytes::Bytes,
+        found: &BlockBatch,
         range: &Range<Offset>,
         out: &mut Output<'_>,
     ) -> Result<()> {
+        let (base, bytes) = (found.base, &found.batch);
         let broken = |error: duramen_types::batch::Error| Error::Batch {
             stream: stream.name.to_string(),
             offset: base.get(),
@@ -286,7 +336,6 @@ impl Export<'_> {
         };
         let records =
             Batch::from_trusted(bytes.clone()).and_then(|batch| batch.records(base)).map_err(broken)?;
-        let mut lines = Vec::new();
         let mut count = 0_u64;
         for record in &records {
             let record: RecordRef<'_> = record.map_err(broken)?;
@@ -296,22 +345,14 @@ impl Export<'_> {
             if count == self.remaining {
                 break;
             }
-            lines.extend_from_slice(prefix.as_bytes());
-            let brace = lines.len();
-            jsonl::write_ref(&mut lines, &record).map_err(Error::Output)?;
-            // Drop the record's opening brace, because the prefix already has one.
-            lines.remove(brace);
+            out.write(stream, found.time, &record).map_err(Error::Output)?;
             count = count.saturating_add(1);
         }
-        out.write(&lines).map_err(Error::Output)?;
+        out.end_batch().map_err(Error::Output)?;
         self.report.records = self.report.records.saturating_add(count);
         self.remaining = self.remaining.saturating_sub(count);
         let bytes = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
         self.observer.tell(Step::Done { objects: 0, bytes });
         Ok(())
     }
-}
-
-fn json_string(name: &str) -> String {
-    serde_json::to_string(name).expect("a text serialises to JSON without fail")
 }

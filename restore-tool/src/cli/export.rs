@@ -1,15 +1,17 @@
 //! The `export` command.
 
-use std::fs::File;
-use std::io::{BufWriter, Write};
-use std::path::PathBuf;
+mod output_file;
+
+use std::io::{BufWriter, IsTerminal as _, Write};
+use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
 use duramen_archive::Store;
-use duramen_restore::{Error, ExportFormat, ExportOptions, Streams, Target};
+use duramen_restore::{Error, ExportFormat, ExportOptions, ParquetOptions, Streams, Target};
 use duramen_text::when;
 use duramen_types::{HybridTime, StreamName, TenantName, counted};
 
+use self::output_file::OutputFile;
 use super::args::{BranchArg, TargetArgs};
 use super::commands::optional_target;
 use super::progress::Progress;
@@ -20,9 +22,10 @@ Without a restore target, the export uses --latest.
 
 Examples:
   duramen-restore export orders --target-time -15m --output orders.jsonl
-  duramen-restore export --all --tenant acme --output acme.jsonl.gz";
+  duramen-restore export --all --tenant acme --output acme.jsonl.gz
+  duramen-restore export orders --text --output orders.parquet";
 
-/// Export records as JSON lines, as they were at a point in time
+/// Export records as JSON lines or Parquet, as they were at a point in time
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
 pub(crate) struct ExportArgs {
@@ -40,9 +43,12 @@ pub(crate) struct ExportArgs {
     /// Maximum number of records
     #[arg(long, value_name = "N")]
     limit: Option<u64>,
-    /// Output format [default: jsonl.gz if the file name ends in .gz, otherwise jsonl]
+    /// Output format [default: jsonl.gz for a .gz file, parquet for a .parquet file, otherwise jsonl]
     #[arg(long, value_enum)]
     format: Option<FormatArg>,
+    /// Write Parquet keys and values as strings instead of binary, and fail on invalid UTF-8
+    #[arg(long)]
+    text: bool,
     /// Output file, which must not exist yet [default: standard output]
     #[arg(long, short, value_name = "FILE")]
     output: Option<PathBuf>,
@@ -55,6 +61,17 @@ enum FormatArg {
     Jsonl,
     #[value(name = "jsonl.gz")]
     JsonlGz,
+    Parquet,
+}
+
+impl FormatArg {
+    fn of_file(path: Option<&Path>) -> Self {
+        match path.and_then(|path| path.extension()?.to_str()) {
+            Some("gz") => Self::JsonlGz,
+            Some("parquet") => Self::Parquet,
+            _ => Self::Jsonl,
+        }
+    }
 }
 
 pub(super) async fn run(
@@ -63,8 +80,15 @@ pub(super) async fn run(
     now: HybridTime,
     as_json: bool,
 ) -> Result<CommandOutcome, CommandError> {
-    let ExportArgs { on, stream, all: _, tenant, limit, format, output, target } = args;
+    let ExportArgs { on, stream, all: _, tenant, limit, format, text, output, target } = args;
     let output = output.as_deref();
+    let format = format.unwrap_or_else(|| FormatArg::of_file(output));
+    if text && format != FormatArg::Parquet {
+        return Err(CommandError::usage("--text applies only to Parquet; add --format parquet"));
+    }
+    if format == FormatArg::Parquet && output.is_none() && std::io::stdout().is_terminal() {
+        return Err(CommandError::usage("cannot write Parquet to a terminal; add --output FILE"));
+    }
     let target = optional_target(&target, now)?.unwrap_or(Target::Latest);
     let streams = match (stream, tenant) {
         (Some(stream), tenant) => Streams::One { tenant: tenant.unwrap_or_else(default_tenant), stream },
@@ -74,40 +98,31 @@ pub(super) async fn run(
     // Standard error carries the JSON report in this case, and the report names the branch.
     let is_quiet = as_json && output.is_none();
     let branch = branch_selection::for_read(store, &on, "exporting", is_quiet).await?;
-    let is_named_gz = output.is_some_and(|path| path.extension().is_some_and(|extension| extension == "gz"));
-    let format = match format {
-        Some(FormatArg::JsonlGz) => ExportFormat::JsonlGz,
-        None if is_named_gz => ExportFormat::JsonlGz,
-        Some(FormatArg::Jsonl) | None => ExportFormat::Jsonl,
-    };
     let progress = Progress::new("exporting");
-    let mut out: Box<dyn Write + Send> = match output {
-        Some(path) => {
-            let path = path.to_owned();
-            let created = File::create_new(&path).map_err(|source| match source.kind() {
-                std::io::ErrorKind::AlreadyExists => Error::OutputExists { path },
-                _ => Error::OutputFile { path, source },
-            });
-            Box::new(BufWriter::new(created?))
-        }
+    let file = output.map(|path| OutputFile::create(path, store.random())).transpose()?;
+    let mut out: Box<dyn Write + Send> = match &file {
+        Some(file) => Box::new(BufWriter::new(file.file())),
         None => Box::new(BufWriter::new(std::io::stdout())),
     };
-    let options = ExportOptions { format, limit, observer: progress.observer.clone() };
-    let done = duramen_restore::export_with(store, &branch, &target, &streams, &options, &mut *out);
-    let report = match done.await {
+    let observer = progress.observer.clone();
+    let done = if format == FormatArg::Parquet {
+        let mut options = ParquetOptions::default();
+        (options.text, options.limit, options.observer) = (text, limit, observer);
+        duramen_restore::export_parquet(store, &branch, &target, &streams, &options, &mut *out).await
+    } else {
+        let format = if format == FormatArg::JsonlGz { ExportFormat::JsonlGz } else { ExportFormat::Jsonl };
+        let options = ExportOptions { format, limit, observer };
+        duramen_restore::export_with(store, &branch, &target, &streams, &options, &mut *out).await
+    };
+    drop(out);
+    let report = match done {
         // The reader of the pipe has closed it and needs no more records.
         Err(Error::Output(error)) if error.kind() == std::io::ErrorKind::BrokenPipe => {
             return Ok(CommandOutcome::Done);
         }
-        Ok(report) => report,
-        Err(error) => {
-            // Remove the file, because a partial export looks like a complete one. If removal fails, still report the original error.
-            if let Some(path) = output {
-                let _ = std::fs::remove_file(path);
-            }
-            return Err(error.into());
-        }
+        done => done?,
     };
+    file.map(OutputFile::publish).transpose()?;
     drop(progress);
     let (records, streams, at) = (report.records, report.streams, when::format(report.time));
     match (as_json, output) {

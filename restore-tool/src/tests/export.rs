@@ -1,10 +1,12 @@
 use std::io::Read;
 
 use duramen_types::{ControlOp, HybridTime, Offset, StreamName};
+use parquet::file::reader::{FileReader as _, SerializedFileReader};
+use parquet::record::RowAccessor as _;
 use serde_json::Value;
 
 use super::world::*;
-use crate::{Error, ExportFormat, Observer, Streams, Target, export};
+use crate::{Error, ExportFormat, Observer, ParquetOptions, Streams, Target, export, export_parquet};
 
 fn one(stream: &str) -> Streams {
     Streams::One { tenant: tenant(), stream: StreamName::parse(stream).unwrap() }
@@ -84,4 +86,40 @@ async fn gzip_export_matches_plain_export() {
     let mut unpacked = Vec::new();
     flate2::read::GzDecoder::new(&packed[..]).read_to_end(&mut unpacked).unwrap();
     assert!(unpacked == plain && !plain.is_empty());
+}
+
+#[tokio::test]
+async fn parquet_export_closes_row_groups_at_64_mib() {
+    let mut world = World::new().await;
+    let (shard, _) = world.create("a");
+    for number in 0..130 {
+        world.append("a", &[&format!("{number:04}").repeat(128 << 10)]);
+        world.archive(shard.get(), false).await;
+    }
+    let (options, mut out) = (ParquetOptions::default(), Vec::new());
+    export_parquet(&world.store, &name("main"), &Target::LatestPerShard, &one("a"), &options, &mut out)
+        .await
+        .unwrap();
+    let file = SerializedFileReader::new(bytes::Bytes::from(out)).unwrap();
+    let sizes: Vec<_> = file.metadata().row_groups().iter().map(|group| group.num_rows()).collect();
+    assert_eq!(sizes, [128, 2]);
+    for (row, record) in file.get_row_iter(None).unwrap().map(Result::unwrap).zip(&world.records) {
+        assert_eq!(row.get_long(2).unwrap().cast_unsigned(), record.offset.get());
+        assert_eq!(row.get_timestamp_micros(4).unwrap().cast_unsigned(), record.time.as_micros());
+        assert!(row.get_bytes(6).unwrap().data() == record.value.as_bytes(), "offset {}", record.offset);
+    }
+}
+
+#[tokio::test]
+async fn parquet_export_reports_the_error_of_its_output() {
+    let (world, _) = World::filled().await;
+    let (options, mut full) = (ParquetOptions::default(), &mut [0_u8; 100][..]);
+    let error =
+        export_parquet(&world.store, &name("main"), &Target::Latest, &Streams::All, &options, &mut full)
+            .await
+            .unwrap_err();
+    assert!(
+        matches!(&error, Error::Output(cause) if cause.kind() == std::io::ErrorKind::WriteZero),
+        "{error:?}"
+    );
 }

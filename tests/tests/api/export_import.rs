@@ -1,5 +1,7 @@
 //! `duramenctl append --import` reproduces the output of `duramen-restore export` and `duramenctl read --json` byte for byte.
 
+mod parquet;
+
 use std::collections::BTreeMap;
 use std::path::Path;
 

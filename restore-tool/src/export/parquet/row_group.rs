@@ -1,0 +1,154 @@
+//! Buffers records column by column, because Parquet stores the columns of a row group one after another.
+
+use std::io::Write;
+
+use duramen_state::Stream;
+use duramen_types::HybridTime;
+use duramen_types::batch::RecordRef;
+use parquet::column::writer::ColumnWriterImpl;
+use parquet::data_type::{ByteArray, ByteArrayType, Int64Type};
+use parquet::errors::Result;
+use parquet::file::writer::{SerializedColumnWriter, SerializedRowGroupWriter};
+use parquet::schema::parser::parse_message_type;
+use parquet::schema::types::Type;
+
+/// Roughly how much memory the values of one call to a column writer take.
+const WRITE_BYTES: usize = 256 << 10;
+
+#[derive(Default)]
+pub(super) struct RowGroup {
+    /// `tenant` and `stream`.
+    names: [BinaryColumn; 2],
+    /// `offset`, `timestamp` and `time`.
+    numbers: [Vec<i64>; 3],
+    /// `key`, `value`, and the names and values of `headers`.
+    contents: [BinaryColumn; 4],
+}
+
+impl RowGroup {
+    /// The columns, in the order of the fields. With `text`, keys and values are strings.
+    pub(super) fn schema(text: bool) -> Type {
+        let annotation = if text { "(STRING)" } else { "" };
+        let schema = format!(
+            "message record {{
+                required binary tenant (STRING);
+                required binary stream (STRING);
+                required int64 offset;
+                required int64 timestamp (TIMESTAMP(MILLIS, true));
+                required int64 time (TIMESTAMP(MICROS, true));
+                optional binary key {annotation};
+                optional binary value {annotation};
+                required group headers (LIST) {{
+                    repeated group list {{
+                        required group element {{
+                            required binary name (STRING);
+                            optional binary value;
+                        }}
+                    }}
+                }}
+            }}"
+        );
+        parse_message_type(&schema).expect("both variants of the schema are valid")
+    }
+
+    pub(super) fn push(&mut self, stream: &Stream, time: HybridTime, record: &RecordRef<'_>) {
+        for (column, name) in self.names.iter_mut().zip([stream.tenant.as_str(), stream.name.as_str()]) {
+            column.push(Some(name.as_bytes()), 0, 0);
+        }
+        let numbers = [record.offset.get().cast_signed(), record.timestamp, time.as_micros().cast_signed()];
+        for (column, number) in self.numbers.iter_mut().zip(numbers) {
+            column.push(number);
+        }
+        let [keys, values, header_names, header_values] = &mut self.contents;
+        keys.push(record.key, record.key.is_some().into(), 0);
+        values.push(record.value, record.value.is_some().into(), 0);
+        if record.headers().count_left() == 0 {
+            header_names.push(None, 0, 0);
+            header_values.push(None, 0, 0);
+        }
+        for (at, (name, value)) in record.headers().enumerate() {
+            let repetition = u8::from(at > 0);
+            header_names.push(Some(name.as_bytes()), 1, repetition);
+            header_values.push(value, 1 + u8::from(value.is_some()), repetition);
+        }
+    }
+
+    /// The size of the buffered data. Nulls count too, so that this bounds the memory for any records.
+    pub(super) fn bytes(&self) -> usize {
+        let binary = self.names.iter().chain(&self.contents).map(BinaryColumn::bytes);
+        binary.chain(self.numbers.iter().map(|column| size_of_val(column.as_slice()))).sum()
+    }
+
+    pub(super) fn write(self, mut writer: SerializedRowGroupWriter<'_, impl Write + Send>) -> Result<()> {
+        let mut write_column = |write: &dyn Fn(&mut SerializedColumnWriter<'_>) -> Result<()>| {
+            let mut column = writer.next_column()?.expect("the schema has a column for each buffer");
+            write(&mut column)?;
+            column.close()
+        };
+        for column in self.names {
+            write_column(&|out| column.write(out.typed()))?;
+        }
+        for column in self.numbers {
+            write_column(&|out| out.typed::<Int64Type>().write_batch(&column, None, None).map(drop))?;
+        }
+        for column in self.contents {
+            write_column(&|out| column.write(out.typed()))?;
+        }
+        writer.close().map(drop)
+    }
+}
+
+#[derive(Default)]
+struct BinaryColumn {
+    /// The concatenated values.
+    data: Vec<u8>,
+    cells: Vec<Cell>,
+}
+
+/// A value, a null or an empty list, with its Parquet levels.
+struct Cell {
+    length: u32,
+    /// How many optional or repeated fields on the column's path are present. The cell has a value if all of them are.
+    definition: u8,
+    /// 0 at the start of a row, and 1 for the further items of its list.
+    repetition: u8,
+}
+
+impl BinaryColumn {
+    fn push(&mut self, value: Option<&[u8]>, definition: u8, repetition: u8) {
+        let value = value.unwrap_or_default();
+        let length = u32::try_from(value.len()).expect("lengths in a batch have 32 bits");
+        self.data.extend_from_slice(value);
+        self.cells.push(Cell { length, definition, repetition });
+    }
+
+    fn bytes(&self) -> usize {
+        self.data.len() + size_of_val(self.cells.as_slice())
+    }
+
+    fn write(&self, writer: &mut ColumnWriterImpl<'_, ByteArrayType>) -> Result<()> {
+        let defined = writer.get_descriptor().max_def_level();
+        let mut data = self.data.as_slice();
+        // Each call must begin with a new row.
+        let mut rows = self.cells.chunk_by(|_, next| next.repetition > 0).peekable();
+        while rows.peek().is_some() {
+            let (mut values, mut definitions, mut repetitions, mut bytes) =
+                (Vec::new(), Vec::new(), Vec::new(), 0);
+            while let Some(row) = rows.next_if(|_| bytes < WRITE_BYTES) {
+                for cell in row {
+                    let value;
+                    (value, data) = data.split_at(cell.length as usize);
+                    if i16::from(cell.definition) == defined {
+                        // A copy, because the statistics would keep a shared buffer in memory until the end of the file.
+                        values.push(ByteArray::from(value));
+                    }
+                    definitions.push(i16::from(cell.definition));
+                    repetitions.push(i16::from(cell.repetition));
+                    bytes += value.len() + size_of::<ByteArray>();
+                }
+            }
+            writer.write_batch(&values, Some(&definitions), Some(&repetitions))?;
+        }
+        Ok(())
+    }
+}
