@@ -45,7 +45,7 @@ pub struct HydrateOptions {
     /// Whether the restore is a copy for inspection or a drill. The default name of a copy starts with `copy-`, and
     /// [`meant`](crate::meant()) never treats a copy as a successor.
     pub copy: bool,
-    /// How many objects are downloaded at once, 1 to [`MAX_PARALLELISM`].
+    /// How many objects are downloaded at once, 1 to [`MAX_PARALLELISM`]. Eight times as many small objects are prefetched, up to 32.
     pub parallelism: usize,
     /// A human-readable description of the branch's creator.
     pub creator: String,
@@ -125,18 +125,31 @@ pub async fn hydrate(
     to: &Path,
     options: &HydrateOptions,
 ) -> Result<HydrateReport> {
+    hydrate_and_parent(store, parent, target, to, options).await.map(|(report, _)| report)
+}
+
+/// Like [`hydrate`], but also returns the view of the parent, so that the caller doesn't have to read it again. A dry run or a resumed
+/// restore returns no view.
+pub async fn hydrate_and_parent(
+    store: &Store,
+    parent: &BranchName,
+    target: &Target,
+    to: &Path,
+    options: &HydrateOptions,
+) -> Result<(HydrateReport, Option<BranchView>)> {
     if !check_empty(&options.disk, to)? {
         if options.dry_run {
-            return dry_run::new_restore(store, parent, target, to, options).await;
+            return Ok((dry_run::new_restore(store, parent, target, to, options).await?, None));
         }
+        let mut parent_view = None;
         // Nothing is created in the directory before `restore.json` can be written, so an earlier failure leaves it empty.
         let restore = async {
             let (view, mut details) = choose(store, parent, target, options).await?;
             let dir = begin(&view, &mut details, to, options).await?;
             let resumed = false;
-            finish(store, &dir, details, resumed, options).await
+            finish(store, Some(parent_view.insert(view)), &dir, details, resumed, options).await
         };
-        return restore_under_hold(store, parent, to, restore).await;
+        return Ok((restore_under_hold(store, parent, to, restore).await?, parent_view));
     }
     let dir = open(&options.disk, to)?;
     if let Some(restore) = dir.restore()? {
@@ -157,7 +170,7 @@ pub async fn hydrate(
             );
             return Err(Error::OtherRestore { dir: to.to_owned(), started });
         }
-        return resume_from(store, &dir, details, options).await;
+        return Ok((resume_from(store, &dir, details, options).await?, None));
     }
     let found = match dir.node()? {
         Some(node) => format!("node.json of node {}", node.node),
@@ -203,7 +216,8 @@ async fn resume_from(
             // Once the retention horizon has passed the restore position, only the new branch retains it.
             let held = if details.looked { &details.branch } else { &details.parent }.clone();
             let resumed = true;
-            restore_under_hold(store, &held, dir.root(), finish(store, dir, details, resumed, options)).await
+            restore_under_hold(store, &held, dir.root(), finish(store, None, dir, details, resumed, options))
+                .await
         }
     }
 }
@@ -397,6 +411,7 @@ async fn check_reusable(store: &Store, found: &Branch, parent: &Branch, details:
 /// Runs every step after the first. Each step skips the work that an earlier run completed.
 fn finish<'a>(
     store: &'a Store,
+    parent: Option<&'a BranchView>,
     dir: &'a DataDir,
     mut details: Details,
     resumed: bool,
@@ -404,7 +419,7 @@ fn finish<'a>(
 ) -> BoxFuture<'a, Result<HydrateReport>> {
     Box::pin(async move {
         let Downloaded { node, level, fetched, note } =
-            download(store, dir, &mut details, resumed, options).await?;
+            download(store, parent, dir, &mut details, resumed, options).await?;
         dir.bind_at(&node, level)?;
         duramen_failpoint::reached(Point::HydrateBound);
         dir.activate(store.clock().now())?;
@@ -423,9 +438,10 @@ pub(crate) struct Downloaded {
     fetched: fetch::FetchTotals,
 }
 
-/// Steps 2 to 4.
+/// Steps 2 to 4. The manifests that `parent` has read are not read again.
 pub(crate) fn download<'a>(
     store: &'a Store,
+    parent: Option<&'a BranchView>,
     dir: &'a DataDir,
     details: &'a mut Details,
     resumed: bool,
@@ -436,7 +452,10 @@ pub(crate) fn download<'a>(
         if resumed {
             ensure_branch(store, details, options).await?;
         }
-        let view = BranchView::open(store, &details.branch).await?;
+        let view = match parent {
+            Some(parent) => parent.open_child(&details.branch).await?,
+            None => BranchView::open(store, &details.branch).await?,
+        };
         // Expiry never deletes a branch's own restore position, unless the branch is a copy.
         let parent = view.line().find(|branch| branch.name == details.parent && !details.looked);
         let floor = expiry::check_plan(store, parent.unwrap_or(view.branch()), &details.plan).await?;

@@ -31,8 +31,12 @@ pub use content::{Content, Later, content, left_out};
 pub use continuation::name::default_name;
 pub use continuation::{Candidate, Meant, Unused, meant};
 pub use error::{Error, Result};
-pub use export::{ExportFormat, ExportOptions, ExportReport, Streams, export, export_with};
-pub use hydrate::{HydrateOptions, HydrateReport, MAX_PARALLELISM, begun, hydrate, resume};
+pub use export::{
+    ExportFormat, ExportOptions, ExportReport, ParquetOptions, Streams, export, export_parquet, export_with,
+};
+pub use hydrate::{
+    HydrateOptions, HydrateReport, MAX_PARALLELISM, begun, hydrate, hydrate_and_parent, resume,
+};
 pub use listing::{BranchListing, Listing, NamedPoint, ShardWindow, list};
 pub use manage::{CheckedStore, check, holds, release_hold, show};
 pub use plan::{Plan, PlannedShard, Reach, plan};

@@ -170,7 +170,9 @@ impl Salvage<'_> {
                 Some(dir) => dir.clone(),
                 None => hydrate::begin(&archive.view, &mut details, self.to, options).await?,
             };
-            let downloaded = hydrate::download(store, &dir, &mut details, report.resumed, options).await?;
+            let downloaded =
+                hydrate::download(store, Some(&archive.view), &dir, &mut details, report.resumed, options)
+                    .await?;
             report.notes.extend(downloaded.note);
             let prefix = Some((&archive.view, &details.plan));
             let level = copy::write(&dir, details.node, prefix, &tails, &survivors, self.options).await?;

@@ -10,5 +10,6 @@ mod forgeries;
 mod hydrate;
 mod missing_objects;
 mod plan;
+mod read_ahead;
 mod repair;
 mod world;

@@ -129,14 +129,19 @@ async fn on_archive(store: Store, common: CommonArgs, command: Command, now: Hyb
             };
             let progress = Progress::new("downloading");
             options.observer = progress.observer.clone();
-            let report = match from {
+            let (report, parent) = match from {
                 Some((parent, target)) => {
-                    duramen_restore::hydrate(&store, &parent, &target, &to, &options).await?
+                    duramen_restore::hydrate_and_parent(&store, &parent, &target, &to, &options).await?
                 }
-                None => duramen_restore::resume(&store, &to, &options).await?,
+                None => (duramen_restore::resume(&store, &to, &options).await?, None),
             };
             drop(progress);
-            let details = match BranchView::open(&store, &report.plan.branch).await {
+            let parent = match parent {
+                // Changes that were archived during the download count as left out.
+                Some(view) if common.json || view.refresh().await.is_ok() => Ok(view),
+                _ => BranchView::open(&store, &report.plan.branch).await,
+            };
+            let details = match parent {
                 Ok(view) => details(&view, &common, &report.plan, verbosity).await,
                 Err(_) => PlanDetails { verbosity, ..PlanDetails::default() },
             };
