@@ -12,8 +12,12 @@ use parquet::file::writer::{SerializedColumnWriter, SerializedRowGroupWriter};
 use parquet::schema::parser::parse_message_type;
 use parquet::schema::types::Type;
 
+use super::ROW_GROUP_BYTES;
+
 /// Roughly how much memory the values of one call to a column writer take.
 const WRITE_BYTES: usize = 256 << 10;
+/// The size from which a column reserves space for a whole row group.
+const LARGE_COLUMN_BYTES: usize = 1 << 20;
 
 #[derive(Default)]
 pub(super) struct RowGroup {
@@ -118,6 +122,10 @@ impl BinaryColumn {
     fn push(&mut self, value: Option<&[u8]>, definition: u8, repetition: u8) {
         let value = value.unwrap_or_default();
         let length = u32::try_from(value.len()).expect("lengths in a batch have 32 bits");
+        if self.data.len() >= LARGE_COLUMN_BYTES {
+            // Growing step by step would fragment the heap, whereas reserved pages take no memory until they are written.
+            self.data.reserve_exact(ROW_GROUP_BYTES.saturating_sub(self.data.len()));
+        }
         self.data.extend_from_slice(value);
         self.cells.push(Cell { length, definition, repetition });
     }
