@@ -122,6 +122,9 @@ struct ServeArgs {
     /// Validate the configuration and print each value with its source, without starting the node
     #[arg(long)]
     validate: bool,
+    /// Exit immediately when standard input is closed, so that the node can't outlive a killed `duramen-restore drill`
+    #[arg(long, hide = true)]
+    exit_with_stdin: bool,
 }
 
 /// Runs the binary. The exit code is 0 for success, 1 for a failure, 2 for an invalid configuration or command line, and 3 if `doctor`
@@ -207,6 +210,13 @@ fn serve(args: &ServeArgs) -> ExitCode {
             warnings.iter().for_each(|reason| eprintln!("warning: {reason}"));
         }
         return print(loaded.show().as_bytes());
+    }
+    if args.exit_with_stdin {
+        std::thread::spawn(|| {
+            // An error also means that the parent is gone.
+            let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
+            std::process::exit(1);
+        });
     }
     // SIGHUP calls this. Only the file can have changed, because the flags and the environment are fixed at startup.
     let reread = || layers(args, std::env::vars_os()).and_then(|layers| Loaded::from_layers(&layers));

@@ -85,6 +85,11 @@ impl LocalNode {
         self.clock.wall().monotonic().saturating_sub(self.started)
     }
 
+    /// Whether a restore drill is comparing this node's streams with the archive. No background job may change them then.
+    pub(crate) fn is_drill(&self) -> bool {
+        self.disk.open_read(&self.root.join(duramen_wal::datadir::DRILL)).is_ok()
+    }
+
     /// The WAL's directory, which may be on a disk of its own.
     pub(crate) fn log_directory(&self) -> PathBuf {
         self.directory.lock().as_ref().map_or_else(|| self.root.clone(), DataDir::wal)

@@ -57,6 +57,8 @@ const PEERS: &str = "peers.json";
 pub const ADMIN_TOKEN: &str = "admin.token";
 /// The node's copy of the table of tokens and limits.
 pub const ACCESS: &str = "access.json";
+/// An empty file in the directory of a restore drill. A node on that directory runs no background job that changes streams.
+pub const DRILL: &str = "drill";
 const ARCHIVED: &str = "archived.json";
 const SINGLE_NODE: &str = "single-node";
 const REJOIN: &str = "rejoin.json";

@@ -121,7 +121,14 @@ pub(super) async fn activate(
             return Err(StartError::Other(reason));
         }
     }
-    tasks.spawn("stream retention", Retention::new(local.clone(), cluster.clone(), catalog.clone()).run(age));
+    if local.is_drill() {
+        tracing::warn!("the data directory belongs to a restore drill, so stream retention is off");
+    } else {
+        tasks.spawn(
+            "stream retention",
+            Retention::new(local.clone(), cluster.clone(), catalog.clone()).run(age),
+        );
+    }
     tasks.spawn("access control", access.clone().run());
     let patterns = Patterns::parse(&config.telemetry.cursors).unwrap_or_default();
     let cursors = ShownCursors::new(config.telemetry.cursor_series, patterns);
