@@ -4,9 +4,10 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 
 use crate::manifest::{Checkpoint, Page};
+use crate::paths::DocumentKey;
 use crate::{
-    Branch, Closed, Expired, Floor, FormatError, Hold, Identity, Manifest, ObjectKey, Owner, Snapshot,
-    Trailer, Verdict,
+    Branch, Closed, DeletionMarker, DrillReport, Expired, Floor, FormatError, Hold, Identity, MAX_PUT_BYTES,
+    Manifest, ObjectKey, Owner, Snapshot, Store, Trailer, Verdict,
 };
 
 /// Decodes an object and returns its contents as JSON. Hashes and ids are strings, and times are microseconds since 1970.
@@ -28,6 +29,19 @@ pub fn describe(key: &ObjectKey, bytes: &Bytes) -> Result<Value, FormatError> {
         ObjectKey::Snapshot { .. } => snapshot(&Snapshot::decode(bytes)?),
     };
     Ok(value)
+}
+
+/// Reads an object and returns its contents like [`describe`]; `None` if it does not exist.
+pub async fn describe_document(store: &Store, key: &DocumentKey) -> crate::Result<Option<Value>> {
+    let decode = |bytes: &[u8]| match key {
+        DocumentKey::DeletionMarker(_) => DeletionMarker::decode(bytes).map(|mut marker| {
+            // No tool prints token tables.
+            marker.tokens = marker.tokens.map(|_| "***".to_owned());
+            to_json(&marker)
+        }),
+        DocumentKey::DrillReport { .. } => DrillReport::decode(bytes).map(|report| to_json(&report)),
+    };
+    store.read_document(key, MAX_PUT_BYTES, decode).await
 }
 
 /// Describes a segment's trailer, without decoding the entries.
@@ -100,7 +114,7 @@ mod tests {
     use crate::golden::assert_rejects_corruption;
     use crate::manifest::tests::{committer, row_after, rows};
     use crate::store::tests::memory;
-    use crate::{BranchView, ClosedShard, Cut, Depth, HistoryPoint, LogOptions, Store};
+    use crate::{BranchView, ClosedShard, Cut, Depth, HistoryPoint, LogOptions};
 
     /// Builds a small archive with objects of most kinds.
     async fn archive() -> Store {

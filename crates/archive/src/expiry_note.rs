@@ -40,6 +40,18 @@ impl Expired {
         let Some(key) = store.last(&ShardFolder::Expired.prefix(branch, shard)).await? else {
             return Ok(Self { branch: branch.clone(), shard, number: 0, ranges: Vec::new() });
         };
+        Self::read(store, key).await
+    }
+
+    /// Reads the note that this one replaced; `None` if there is none.
+    pub async fn predecessor(&self, store: &Store) -> Result<Option<Self>> {
+        let Some(number) = self.number.checked_sub(1).filter(|number| *number > 0) else { return Ok(None) };
+        Self::read(store, ObjectKey::Expired { branch: self.branch.clone(), shard: self.shard, number })
+            .await
+            .map(Some)
+    }
+
+    async fn read(store: &Store, key: ObjectKey) -> Result<Self> {
         let note = Self::decode(&store.get(&key, MAX_PUT_BYTES).await?);
         match note.map_err(|error| store.unreadable(&key, error))? {
             note if note.key() == key => Ok(note),

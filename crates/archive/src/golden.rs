@@ -143,6 +143,45 @@ fn branches_match_golden_files() {
 }
 
 #[test]
+fn deletion_marker_and_drill_report_match_golden_files() {
+    let marker = crate::DeletionMarker {
+        branch: name("before"),
+        nonce: Uuid::from_u128(13),
+        deleted: CREATED,
+        manifests: vec![ManifestNumber::new(1), ManifestNumber::new(7)],
+        notes: [(name("before"), vec![0, 0]), (name("main"), vec![0, 2])].into(),
+        tokens: Some(r#"{"tokens":[]}"#.to_owned()),
+    };
+    assert_golden_round_trip(
+        "deleted.json",
+        &marker,
+        &marker.encode(),
+        |bytes| fix_document_checksum(bytes),
+        |bytes| crate::DeletionMarker::decode(bytes),
+    );
+    let report = crate::DrillReport {
+        branch: name("main"),
+        time: CREATED.next(),
+        target_time: Some(CREATED),
+        latest: true,
+        restore_ms: 56,
+        took_ms: 78,
+        bytes: 3456,
+        streams: 2,
+        records: 12,
+        cursors: 1,
+        failure: Some("it differs".to_owned()),
+    };
+    assert_golden_round_trip(
+        "drill.json",
+        &report,
+        &report.encode(),
+        |bytes| fix_document_checksum(bytes),
+        |bytes| crate::DrillReport::decode(bytes),
+    );
+}
+
+#[test]
 fn hold_matches_golden_file() {
     let hold = Hold {
         id: Uuid::from_u128(10),

@@ -7,8 +7,10 @@
 mod blocking;
 mod branch;
 mod closed_timestamp;
+mod deletion_marker;
 mod describe;
 mod document;
+mod drill_report;
 mod error;
 mod expiry_note;
 mod frame;
@@ -21,13 +23,16 @@ mod random;
 mod retention_horizon;
 mod segment_presence;
 mod store;
+mod token_table;
 mod verification_report;
 mod view;
 
 pub use blocking::{Blocking, Work};
 pub use branch::{Ancestor, Branch, Cut};
 pub use closed_timestamp::{Closed, ClosedShard, ClosedTimes};
-pub use describe::describe;
+pub use deletion_marker::DeletionMarker;
+pub use describe::{describe, describe_document};
+pub use drill_report::{DrillReport, DrillStatus};
 pub use error::{At, Error, Operation, Result};
 pub use expiry_note::{Expired, Noted};
 pub use frame::FormatError;
@@ -46,6 +51,7 @@ pub use store::{
     CheckReport, Checksum, LOCATION_HINT, LOG_DIRECTIVES, Limits, Listed, LocationError, MAX_PUT_BYTES,
     Probe, ProbeOutcome, RequestCount, Store, StoreOptions, parse_location, without_secrets,
 };
+pub use token_table::last_token_table;
 pub use verification_report::{Depth, Finding, Standing, Verdict, VerifiedShard};
 pub use view::{BranchView, Outline, ShardView, ViewCursor, ViewRow, ViewSnapshot};
 

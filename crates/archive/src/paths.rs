@@ -4,6 +4,7 @@
 //! archive.json
 //! branches/{branch}.json
 //! {branch}/owner.json
+//! {branch}/deleted.json
 //! {branch}/closed/{time:020}-{node}
 //! {branch}/shard-{shard:04}/manifest/{number:020}
 //! {branch}/shard-{shard:04}/checkpoint/{number:020}
@@ -14,6 +15,7 @@
 //! _floors/{number:020}
 //! holds/{id}-{deadline:020}.json
 //! verdicts/{time:020}-{id}.json
+//! verdicts/drills/{branch}/{number:020}.json
 //! checks/{id}
 //! ```
 //!
@@ -80,6 +82,42 @@ impl fmt::Display for ObjectKey {
             }
         }
     }
+}
+
+/// The key of an object that release 0.2.0 does not know. [`ObjectKey`] is exhaustive, so it can't get further variants.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum DocumentKey {
+    DeletionMarker(BranchName),
+    DrillReport { branch: BranchName, number: u64 },
+}
+
+impl DocumentKey {
+    /// Parses a key; `None` if it is not the exact spelling of one.
+    pub fn parse(key: &str) -> Option<Self> {
+        let parsed = match key.strip_suffix(".json")?.split('/').collect::<Vec<_>>().as_slice() {
+            [branch, "deleted"] => Self::DeletionMarker(BranchName::parse(branch).ok()?),
+            ["verdicts", "drills", branch, number] => {
+                Self::DrillReport { branch: BranchName::parse(branch).ok()?, number: number.parse().ok()? }
+            }
+            _ => return None,
+        };
+        (parsed.to_string() == key).then_some(parsed)
+    }
+}
+
+impl fmt::Display for DocumentKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::DeletionMarker(branch) => write!(f, "{branch}/deleted.json"),
+            Self::DrillReport { branch, number } => write!(f, "{}{number:020}.json", drills_prefix(branch)),
+        }
+    }
+}
+
+/// Returns the prefix of a branch's drill reports.
+pub(crate) fn drills_prefix(branch: &BranchName) -> String {
+    format!("{VERDICTS}drills/{branch}/")
 }
 
 /// The prefix of all branch files.

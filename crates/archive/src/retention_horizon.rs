@@ -30,7 +30,7 @@ pub struct Floor {
     pub window_seconds: u64,
     /// The time from which an active branch is retained.
     pub time: HybridTime,
-    /// The earliest retained position of each branch; `None` for a copy that has lapsed.
+    /// The earliest retained position of each branch; `None` for a copy or a deleted branch that has lapsed.
     pub branches: BTreeMap<BranchName, Option<Kept>>,
     /// See [`Floor::of_hold`].
     pub holds: BTreeMap<Uuid, u64>,
@@ -78,7 +78,7 @@ impl Floor {
         Duration::from_secs(self.window_seconds)
     }
 
-    /// Returns the earliest retained position of `branch`; `None` for a copy that has lapsed.
+    /// Returns the earliest retained position of `branch`; `None` for a copy or a deleted branch that has lapsed.
     ///
     /// A branch created after this horizon shares its ancestor's retained position if that lies in the inherited history. Otherwise it is
     /// retained from its own start.

@@ -16,6 +16,7 @@ mod environment;
 mod location;
 mod open;
 mod options;
+mod overlay;
 mod requests;
 mod response;
 mod tls;
@@ -40,6 +41,7 @@ pub use credentials::LOG_DIRECTIVES;
 pub use location::{LOCATION_HINT, LocationError, parse_location};
 pub use options::{Checksum, StoreOptions, without_secrets};
 
+use crate::paths::DocumentKey;
 use crate::{At, Error, FormatError, ObjectKey, Operation, Random, Result};
 
 /// The size limit of a single PUT. No unmerged archive object is larger.
@@ -176,6 +178,13 @@ impl Store {
         self.inner.ignores_floor
     }
 
+    /// The same store, except that new objects stay in memory and the archive is never changed. Reads find those objects, but listings
+    /// show only the archive.
+    #[must_use]
+    pub fn with_writes_in_memory(&self) -> Self {
+        self.wrapped(|archive| Arc::new(overlay::Overlay::new(archive)))
+    }
+
     /// The same store with its object access wrapped, for fault injection or measuring.
     #[must_use]
     pub fn wrapped(&self, wrap: impl FnOnce(Arc<dyn ObjectStore>) -> Arc<dyn ObjectStore>) -> Self {
@@ -297,6 +306,30 @@ impl Store {
         requests::delete(self, key).await
     }
 
+    /// Like [`Store::create`].
+    pub(crate) async fn create_document(&self, key: &DocumentKey, bytes: Bytes) -> Result<()> {
+        requests::create(self, key, &bytes.into()).await
+    }
+
+    /// Reads and decodes an object of at most `limit` bytes; `None` if it does not exist.
+    pub(crate) async fn read_document<T>(
+        &self,
+        key: &DocumentKey,
+        limit: u64,
+        decode: impl FnOnce(&[u8]) -> Result<T, FormatError>,
+    ) -> Result<Option<T>> {
+        match requests::get(self, key, limit).await {
+            Ok(bytes) => decode(&bytes).map(Some).map_err(|error| self.undecodable(key.to_string(), error)),
+            Err(error) if error.is_missing() => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Like [`Store::delete`].
+    pub(crate) async fn delete_document(&self, key: &DocumentKey) -> Result<()> {
+        requests::delete(self, key).await
+    }
+
     /// Checks that the store supports what an archive needs: create-only PUT, reads, range reads and listings.
     ///
     /// Writes one small object under `checks/`, and deletes it again if the credentials allow that. See [`CheckReport`].
@@ -310,8 +343,12 @@ impl Store {
 
     /// Builds the error for an object at `key` that could not be decoded.
     pub fn unreadable(&self, key: &ObjectKey, error: impl Into<FormatError>) -> Error {
-        let (key, url) = (key.to_string().into(), Arc::clone(&self.inner.url));
-        match error.into() {
+        self.undecodable(key.to_string(), error.into())
+    }
+
+    fn undecodable(&self, key: String, error: FormatError) -> Error {
+        let (key, url) = (key.into(), Arc::clone(&self.inner.url));
+        match error {
             FormatError::Damaged(reason @ duramen_types::DecodeError::Version { .. }) => {
                 Error::Newer { key, url, reason }
             }

@@ -23,6 +23,9 @@ use crate::{At, Error, ObjectKey, Operation, Result};
 /// The interval between warnings while requests wait for an unavailable store.
 const OUTAGE_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
+/// An [`ObjectKey`] or a [`DocumentKey`](crate::paths::DocumentKey).
+type Key<'a> = &'a (dyn std::fmt::Display + Sync);
+
 /// The retry state of one request.
 struct RetryState {
     backoff: ExponentialBackoff,
@@ -188,7 +191,7 @@ const READ_BACK_BYTES: u64 = 4096;
 
 pub(super) fn create<'a>(
     store: &'a Store,
-    key: &'a ObjectKey,
+    key: Key<'a>,
     object: &'a PutPayload,
 ) -> BoxFuture<'a, Result<()>> {
     Box::pin(async move {
@@ -204,7 +207,7 @@ pub(super) fn create<'a>(
                 Err(Error::Exists(at)) if attempt > 0 => return Err(Error::AlteredInStore(at)),
                 created => created?,
             }
-            if matches!(key, ObjectKey::Segment { .. }) {
+            if matches!(ObjectKey::parse(&at.key), Some(ObjectKey::Segment { .. })) {
                 duramen_failpoint::reached(Point::UploadCreated);
             }
             let stored = is_stored(store, key, object).await.map_err(|error| {
@@ -225,7 +228,7 @@ pub(super) fn create<'a>(
 }
 
 /// Reads back the object's size and last bytes, because an acknowledgement alone does not prove that it was stored.
-async fn is_stored(store: &Store, key: &ObjectKey, object: &PutPayload) -> Result<bool> {
+async fn is_stored(store: &Store, key: Key<'_>, object: &PutPayload) -> Result<bool> {
     let expected = size_of(object);
     let from = expected.saturating_sub(READ_BACK_BYTES);
     match read_range(store, key, from..expected).await {
@@ -320,7 +323,7 @@ fn contains_at(object: &PutPayload, position: u64, mut bytes: &[u8]) -> bool {
     bytes.is_empty()
 }
 
-pub(super) fn get<'a>(store: &'a Store, key: &'a ObjectKey, limit: u64) -> BoxFuture<'a, Result<Bytes>> {
+pub(super) fn get<'a>(store: &'a Store, key: Key<'a>, limit: u64) -> BoxFuture<'a, Result<Bytes>> {
     Box::pin(async move {
         let at = store.at(Operation::Read, &key.to_string());
         let path = store.path(&at, &at.key)?;
@@ -346,7 +349,7 @@ pub(super) fn get<'a>(store: &'a Store, key: &'a ObjectKey, limit: u64) -> BoxFu
 
 pub(super) fn get_range<'a>(
     store: &'a Store,
-    key: &'a ObjectKey,
+    key: Key<'a>,
     range: Range<u64>,
 ) -> BoxFuture<'a, Result<Vec<Bytes>>> {
     Box::pin(async move { read_range(store, key, range).await.map(|(pieces, _)| pieces) })
@@ -368,12 +371,12 @@ async fn pieces(found: GetResult) -> object_store::Result<Vec<Bytes>> {
 }
 
 /// Reads a range, and returns its chunks and the size of the whole object.
-async fn read_range(store: &Store, key: &ObjectKey, range: Range<u64>) -> Result<(Vec<Bytes>, u64)> {
+async fn read_range(store: &Store, key: Key<'_>, range: Range<u64>) -> Result<(Vec<Bytes>, u64)> {
     let at = store.at(Operation::Read, &key.to_string());
     let path = store.path(&at, &at.key)?;
     if range.is_empty() {
         // No store supports empty ranges, but the object must still exist.
-        return store.size(key).await.map(|size| (Vec::new(), size));
+        return head(store, key).await.map(|found| (Vec::new(), found.size));
     }
     let expected = range.end.saturating_sub(range.start);
     let read = || async {
@@ -396,7 +399,7 @@ async fn read_range(store: &Store, key: &ObjectKey, range: Range<u64>) -> Result
     };
     match store.retry(at.operation, || read().boxed()).await {
         // Each store reports a range past the end differently, so check the object's size.
-        Err(error @ Error::Refused { .. }) => match store.size(key).await {
+        Err(error @ Error::Refused { .. }) => match head(store, key).await.map(|found| found.size) {
             Ok(found) if found < range.end => Err(Error::WrongSize { at, expected: range.end, found }),
             _ => Err(error),
         },
@@ -404,10 +407,7 @@ async fn read_range(store: &Store, key: &ObjectKey, range: Range<u64>) -> Result
     }
 }
 
-pub(super) fn head<'a>(
-    store: &'a Store,
-    key: &'a ObjectKey,
-) -> BoxFuture<'a, Result<object_store::ObjectMeta>> {
+pub(super) fn head<'a>(store: &'a Store, key: Key<'a>) -> BoxFuture<'a, Result<object_store::ObjectMeta>> {
     Box::pin(async move {
         let at = store.at(Operation::Stat, &key.to_string());
         let path = store.path(&at, &at.key)?;
@@ -415,7 +415,7 @@ pub(super) fn head<'a>(
     })
 }
 
-pub(super) fn delete<'a>(store: &'a Store, key: &'a ObjectKey) -> BoxFuture<'a, Result<()>> {
+pub(super) fn delete<'a>(store: &'a Store, key: Key<'a>) -> BoxFuture<'a, Result<()>> {
     Box::pin(async move {
         let at = store.at(Operation::Delete, &key.to_string());
         let path = store.path(&at, &at.key)?;

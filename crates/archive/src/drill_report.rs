@@ -1,0 +1,119 @@
+//! `verdicts/drills/{branch}/{number}.json`: the results of restore drills.
+//!
+//! They are kept apart from verification reports. A drill reads only the objects that one restore needs, so it must not clear the findings
+//! of a full verification. They are numbered, so that a report from a clock that was ahead can't hide later ones.
+
+use bytes::Bytes;
+use duramen_types::{BranchName, DecodeError, HybridTime};
+use futures::TryStreamExt as _;
+use serde::{Deserialize, Serialize};
+
+use crate::document::{Document, MAX_DOCUMENT_BYTES};
+use crate::paths::{DocumentKey, drills_prefix};
+use crate::{Error, FormatError, Result, Store};
+
+const DOCUMENT: Document = Document { format: "duramen-drill", oldest: 1, version: 1 };
+
+/// The result of one restore drill. Times are microseconds since 1970.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct DrillReport {
+    /// The source branch.
+    pub branch: BranchName,
+    /// When the drill ended.
+    pub time: HybridTime,
+    /// The point in time that the drill tried to restore; `None` if it failed before that was known.
+    pub target_time: Option<HybridTime>,
+    /// Whether the target was the branch's recovery point.
+    pub latest: bool,
+    /// The milliseconds until the restored node was serving, or 0 if it never was. `took_ms` includes the comparison.
+    pub restore_ms: u64,
+    pub took_ms: u64,
+    /// The size of the objects that the restore needs.
+    pub bytes: u64,
+    /// The streams, records and cursors that were found equal.
+    pub streams: u64,
+    pub records: u64,
+    pub cursors: u64,
+    /// Why the drill failed; `None` if it passed.
+    pub failure: Option<String>,
+}
+
+/// The most recent drills of a branch.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DrillStatus {
+    pub last: Option<DrillReport>,
+    pub last_passed: Option<DrillReport>,
+}
+
+impl DrillReport {
+    /// Returns an empty report.
+    pub fn new(branch: BranchName) -> Self {
+        Self { branch, ..Self::default() }
+    }
+
+    pub const fn passed(&self) -> bool {
+        self.failure.is_none()
+    }
+
+    /// Writes the report under the branch's next free number, and returns its key.
+    pub async fn write(&self, store: &Store) -> Result<DocumentKey> {
+        let mut number = numbers(store, &self.branch).await?.pop().unwrap_or(0);
+        loop {
+            number = number.saturating_add(1);
+            let key = DocumentKey::DrillReport { branch: self.branch.clone(), number };
+            match store.create_document(&key, self.encode()).await {
+                Err(Error::Exists(_)) if number < u64::MAX => {}
+                written => return written.map(|()| key),
+            }
+        }
+    }
+
+    pub(crate) fn encode(&self) -> Bytes {
+        DOCUMENT.encode(self)
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
+        Ok(DOCUMENT.decode(bytes)?)
+    }
+}
+
+impl DrillStatus {
+    /// Reads the status, with one listing and one read for each report back to the last drill that passed.
+    ///
+    /// A corrupt report counts as a failed drill, because it may have been one.
+    pub async fn read(store: &Store, branch: &BranchName) -> Result<Self> {
+        let decode = |bytes: &[u8]| match DrillReport::decode(bytes)? {
+            report if report.branch == *branch => Ok(report),
+            _ => Err(DecodeError::invalid(DOCUMENT.format, "its branch doesn't match its key").into()),
+        };
+        let (mut status, mut numbers) = (Self::default(), numbers(store, branch).await?);
+        while status.last_passed.is_none()
+            && let Some(number) = numbers.pop()
+        {
+            let key = DocumentKey::DrillReport { branch: branch.clone(), number };
+            let report = match store.read_document(&key, MAX_DOCUMENT_BYTES, decode).await {
+                Err(error) if error.is_damage() => {
+                    Some(DrillReport { failure: Some(error.to_string()), ..DrillReport::new(branch.clone()) })
+                }
+                read => read?,
+            };
+            status.last_passed = report.clone().filter(DrillReport::passed);
+            status.last = status.last.or(report);
+        }
+        Ok(status)
+    }
+}
+
+/// The numbers of the branch's reports, in order.
+async fn numbers(store: &Store, branch: &BranchName) -> Result<Vec<u64>> {
+    let numbers = store.list(&drills_prefix(branch), None).try_filter_map(async |object| {
+        Ok(match DocumentKey::parse(&object.path) {
+            Some(DocumentKey::DrillReport { number, .. }) => Some(number),
+            _ => None,
+        })
+    });
+    numbers.try_collect().await
+}
