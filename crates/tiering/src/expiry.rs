@@ -94,7 +94,8 @@ pub async fn expire(store: &Store, options: &Options<'_>) -> Result<Report> {
     }
     if options.delete && last.is_some() {
         if inventory.has_grown(store).await? {
-            survey = Survey::of(&Inventory::take(store, Some(&floor), inventory.lost).await?, &floor).await?;
+            let inventory = Inventory::take(store, Some(&floor), inventory.lost).await?;
+            survey = survey.repeat(&inventory, &floor).await?;
         }
         for note in &survey.notes {
             note.write(store).await?;

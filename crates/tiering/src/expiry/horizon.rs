@@ -62,12 +62,18 @@ pub(super) async fn next(
     };
     let holds = inventory.holds.iter().filter(|hold| is_hold_active(hold, &floor));
     floor.holds = holds.map(|hold| (hold.id, last.map_or(0, |last| last.of_hold(hold.id)))).collect();
-    // A horizon that was set explicitly under a wrong clock stays in place, but expires nothing further within the retention window.
-    let from = time.min(now.before(window));
+    let from = effective_time(&floor);
     for (name, summary) in &inventory.branches {
         floor.branches.insert(name.clone(), kept(inventory, summary, last, from).await?);
     }
     Ok(floor)
+}
+
+/// Returns the time from which this run retains active branches.
+///
+/// A horizon that was set explicitly under a wrong clock stays in place, but expires nothing further within the retention window.
+pub(super) fn effective_time(floor: &Floor) -> HybridTime {
+    floor.time.min(floor.written.before(floor.window()))
 }
 
 fn advance_witness(last: Option<Witness>, observed: HybridTime) -> Witness {
@@ -101,7 +107,7 @@ fn validate_requested(
     }))
 }
 
-/// Returns the earliest retained position of a branch; `None` for a copy that has lapsed.
+/// Returns the earliest retained position of a branch; `None` for a copy or a deleted branch that has lapsed.
 ///
 /// The position is at `time`, or at the branch's recovery point if that is earlier. It never precedes the position in the last horizon.
 async fn kept(
@@ -111,10 +117,10 @@ async fn kept(
     time: HybridTime,
 ) -> Result<Option<Kept>> {
     let branch = summary.view.branch();
-    if branch.lapses() && summary.written.max(branch.created) < time {
+    if summary.has_lapsed(time) {
         return Ok(None);
     }
-    // The fallback covers a lapsed copy that has been written to again.
+    // The fallback covers a lapsed branch that has been written to again.
     let before =
         last.map_or_else(Kept::default, |last| last.kept(branch).unwrap_or_else(|| Kept::from_start(branch)));
     let mut kept = Kept { time: time.min(summary.latest), ends: Vec::new() };

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use duramen_archive::{
-    Branch, BranchView, ClosedTimes, Floor, History, HistoryError, HistoryOptions, Hold, Identity, ObjectKey,
-    SegmentCache, Store, Verdict, paths, uncommitted,
+    Branch, BranchView, ClosedTimes, DeletionMarker, Floor, History, HistoryError, HistoryOptions, Hold,
+    Identity, ObjectKey, SegmentCache, Store, Verdict, paths, uncommitted,
 };
 use duramen_types::{BranchName, HybridTime};
 
@@ -28,6 +28,13 @@ pub(super) struct BranchSummary {
     /// The time of the last write to any shard. Before the first write, it is the time of the branch's restore position, or a root's
     /// creation time.
     pub written: HybridTime,
+    /// Set if the branch is deleted, unless a later manifest has suspended the deletion.
+    deletion: Option<Deletion>,
+}
+
+struct Deletion {
+    marker: DeletionMarker,
+    was_owned: bool,
 }
 
 impl Inventory {
@@ -79,14 +86,35 @@ impl Inventory {
             || self.history.has_expired(error).await?)
     }
 
-    /// Returns whether the archive now has holds or branches that this inventory lacks.
+    /// Returns whether the archive now has holds or branches that this inventory lacks, including branches that were undeleted.
     pub(super) async fn has_grown(&self, store: &Store) -> Result<bool> {
-        Ok(Hold::list(store).await?.iter().any(|hold| !self.holds.contains(hold))
-            || Branch::list(store).await?.iter().any(|name| !self.branches.contains_key(name)))
+        if Hold::list(store).await?.iter().any(|hold| !self.holds.contains(hold))
+            || Branch::list(store).await?.iter().any(|name| !self.branches.contains_key(name))
+        {
+            return Ok(true);
+        }
+        // After the holds, because `undelete` removes the marker and then releases its hold.
+        for (name, summary) in &self.branches {
+            if let Some(deletion) = &summary.deletion
+                && DeletionMarker::read(store, name).await?.as_ref() != Some(&deletion.marker)
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 }
 
 impl BranchSummary {
+    /// Returns whether the branch retains nothing any more, if active branches are retained from `horizon`.
+    pub(super) fn has_lapsed(&self, horizon: HybridTime) -> bool {
+        let branch = self.view.branch();
+        let is_idle = self.written.max(branch.created) < horizon;
+        let is_deleted =
+            |deletion: &Deletion| !deletion.was_owned || is_idle && deletion.marker.deleted < horizon;
+        branch.lapses() && is_idle || self.deletion.as_ref().is_some_and(is_deleted)
+    }
+
     async fn of(view: BranchView) -> Result<Self> {
         let closed = ClosedTimes::of(&view).await?;
         for (&shard, later) in &closed.beyond {
@@ -98,7 +126,13 @@ impl BranchSummary {
         }
         let begun = view.branch().cut.as_ref().map_or(view.branch().created, |cut| cut.time);
         let written = closed.shards.values().copied().fold(begun, Ord::max);
-        Ok(Self { view, latest: closed.latest(), written })
+        let deletion = match DeletionMarker::read(view.store(), &view.branch().name).await? {
+            Some(marker) if !marker.is_suspended(&view).await? => {
+                Some(Deletion { was_owned: marker.was_owned(view.store()).await?, marker })
+            }
+            _ => None,
+        };
+        Ok(Self { view, latest: closed.latest(), written, deletion })
     }
 }
 

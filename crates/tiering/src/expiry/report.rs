@@ -6,7 +6,7 @@ use std::fmt;
 use std::time::Duration;
 
 use bytesize::ByteSize;
-use duramen_archive::{Floor, SegmentRow};
+use duramen_archive::{Branch, Floor, SegmentRow};
 use duramen_text::when;
 use duramen_types::{BranchName, HybridTime, counted};
 use serde::Serialize;
@@ -32,9 +32,9 @@ pub struct Report {
     pub later_clock: Option<HybridTime>,
     /// When a node last wrote, if that is more than two days before this machine's time.
     pub idle_since: Option<HybridTime>,
-    /// The time from which each branch is retained; `None` for a copy that has lapsed.
+    /// The time from which each branch is retained; `None` for a copy or a deleted branch that has lapsed.
     pub branches: BTreeMap<BranchName, Option<HybridTime>>,
-    /// The copies that lapse with this horizon.
+    /// The copies and deleted branches that lapse with this horizon.
     pub lapsing: Vec<BranchName>,
     pub deleted: Amount,
     /// Unneeded segments that are not due yet. With daily runs, their deletion starts at `waiting_until`.
@@ -164,7 +164,8 @@ impl fmt::Display for Report {
             )?;
         }
         for name in &self.lapsing {
-            write!(f, "\n  branch {name} is a copy, and has now expired")?;
+            let cause = if Branch::is_copy(name) { "is a copy" } else { "was deleted" };
+            write!(f, "\n  branch {name} {cause}, and has now expired")?;
         }
         let (now, later) = if self.dry_run {
             ("would delete now:", "would delete later:")

@@ -22,7 +22,12 @@ impl RetentionRoot {
     pub(super) async fn all(inventory: &Inventory, floor: &Floor, shard: ShardId) -> Result<Vec<Self>> {
         let mut wanted = Vec::new();
         for (name, summary) in &inventory.branches {
-            let Some(kept) = floor.kept(summary.view.branch()) else { continue };
+            let kept = match floor.kept(summary.view.branch()) {
+                Some(kept) => kept,
+                None if summary.has_lapsed(horizon::effective_time(floor)) => continue,
+                // The branch was undeleted or written to after this run computed its horizon.
+                None => Kept::from_start(summary.view.branch()),
+            };
             let reason =
                 (kept.time < floor.time).then(|| Reason::Branch { branch: name.clone(), from: kept.time });
             wanted.push((reason, name, kept.end(shard)));

@@ -1,6 +1,6 @@
 //! Checks, for every segment of an archive, whether it exists and what retains it. Writes nothing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 
 use duramen_archive::paths::ShardFolder;
 use duramen_archive::{Expired, Floor, ManifestLog, ObjectKey, Present, ViewRow};
@@ -30,20 +30,33 @@ pub(super) struct Survey {
     pub stays: BTreeMap<Reason, Amount>,
     pub within: Amount,
     problems: Vec<String>,
+    /// In a repeated survey, the segments that were due in the first one.
+    deletable: Option<HashSet<ObjectKey>>,
 }
 
 impl Survey {
     pub(super) async fn of(inventory: &Inventory, floor: &Floor) -> Result<Self> {
-        let mut survey = Self::default();
+        Self::default().walk(inventory, floor).await
+    }
+
+    /// Surveys a newer inventory. No further segment becomes due, because `branch undelete` may have missed a note that was written after
+    /// this run listed the holds.
+    pub(super) async fn repeat(self, inventory: &Inventory, floor: &Floor) -> Result<Self> {
+        Self { deletable: Some(self.due.into_iter().collect()), ..Self::default() }
+            .walk(inventory, floor)
+            .await
+    }
+
+    async fn walk(mut self, inventory: &Inventory, floor: &Floor) -> Result<Self> {
         for shard in inventory.identity.shard_ids() {
             let roots = RetentionRoot::all(inventory, floor, shard).await?;
             for summary in inventory.branches.values() {
                 let log = summary.view.log(shard).await?;
-                survey.segments(log, &roots, floor, &inventory.lost).await?;
-                survey.snapshots(log, &roots, &inventory.lost).await?;
+                self.segments(log, &roots, floor, &inventory.lost).await?;
+                self.snapshots(log, &roots, &inventory.lost).await?;
             }
         }
-        if survey.problems.is_empty() { Ok(survey) } else { Err(Error::NotWhole(survey.problems.join(", "))) }
+        if self.problems.is_empty() { Ok(self) } else { Err(Error::NotWhole(self.problems.join(", "))) }
     }
 
     /// Surveys the segments that one branch wrote to one shard.
@@ -86,8 +99,12 @@ impl Survey {
                 Some(Some(_)) if row.last_time > floor.time => self.within.add(row),
                 Some(Some(reason)) => self.stays.entry(reason).or_default().add(row),
                 Some(None) if due == Some(0) => {
-                    self.to_delete.add(row);
-                    self.due.push(seen.key());
+                    if self.deletable.as_ref().is_none_or(|deletable| deletable.contains(&seen.key())) {
+                        self.to_delete.add(row);
+                        self.due.push(seen.key());
+                    } else {
+                        self.waiting.add(row);
+                    }
                 }
                 Some(None) => {
                     due = due.filter(|due| *due != NEVER_DUE);
