@@ -2,6 +2,7 @@
 
 mod cold;
 mod cycles;
+mod deleted_branch;
 mod errors;
 mod lag;
 mod log_throttle;

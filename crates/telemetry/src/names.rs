@@ -120,6 +120,10 @@ metrics! {
         "Resident memory of the process.";
     STREAMS = "duramen_streams", MetricType::Gauge, "", [],
         "Streams in all shards. Every node of a cluster counts all of them.";
+    STREAM_RESTORES = "duramen_stream_restores", MetricType::Gauge, "", [],
+        "Stream restore jobs in the shards that this node leads.";
+    STREAM_RESTORES_STALLED = "duramen_stream_restores_stalled", MetricType::Gauge, "", [],
+        "Stream restore jobs in the shards that this node leads that are stopped by an error.";
     BUDGET_USED = "duramen_byte_budget_used_bytes", MetricType::Gauge, "bytes", [],
         "Size of the appends that are received but not yet acknowledged. At `log.byte_budget`, further \
          appends are rejected or wait.";
@@ -217,6 +221,13 @@ metrics! {
         "Archive objects that a verification of the branch found altered or missing. They count until an \
          equally thorough verification finds them intact, so a quick verification doesn't clear the \
          findings of `verify --full`.";
+    ARCHIVE_DRILL = "duramen_archive_drill_timestamp_seconds", MetricType::Gauge, "seconds", [],
+        "Time of the branch's last restore drill that passed, as a Unix timestamp. It is 0 if there was \
+         none, and is refreshed on `archive.snapshot_schedule`.";
+    ARCHIVE_DRILL_DURATION = "duramen_archive_drill_duration_seconds", MetricType::Gauge, "seconds", [],
+        "Duration of the branch's last restore drill that passed, including the comparison. It is 0 if there was none.";
+    ARCHIVE_DRILL_FAILED = "duramen_archive_drill_failed", MetricType::Gauge, "", [],
+        "1 if the branch's last restore drill failed, otherwise 0.";
 
     CLUSTER_LEADERLESS = "duramen_cluster_shard_leaderless", MetricType::Gauge, "", [("shard", "the shard number")],
         "1 while this node knows of no leader for the shard that is supported by a majority, otherwise 0.";

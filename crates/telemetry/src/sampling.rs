@@ -86,6 +86,11 @@ pub struct Observed {
     floor: Gauge,
     expired: Gauge,
     findings: Gauge,
+    drill: Gauge,
+    drill_duration: Gauge,
+    drill_failed: Gauge,
+    stream_restores: Gauge,
+    stream_restores_stalled: Gauge,
     cache: [Counter; 2],
     tenants: Mutex<BTreeMap<String, TenantGauges>>,
     all_cursors: Gauge,
@@ -129,6 +134,11 @@ impl Observed {
             floor: registry.gauge(names::ARCHIVE_FLOOR, &[]),
             expired: registry.gauge(names::ARCHIVE_EXPIRED, &[]),
             findings: registry.gauge(names::ARCHIVE_FINDINGS, &[]),
+            drill: registry.gauge(names::ARCHIVE_DRILL, &[]),
+            drill_duration: registry.gauge(names::ARCHIVE_DRILL_DURATION, &[]),
+            drill_failed: registry.gauge(names::ARCHIVE_DRILL_FAILED, &[]),
+            stream_restores: registry.gauge(names::STREAM_RESTORES, &[]),
+            stream_restores_stalled: registry.gauge(names::STREAM_RESTORES_STALLED, &[]),
             cache: ["hit", "miss"].map(|result| registry.counter(names::ARCHIVE_CACHE, &[result])),
             tenants: Mutex::default(),
             all_cursors: registry.gauge(names::CURSORS, &[]),
@@ -231,6 +241,19 @@ impl Observed {
         self.level_active.set(active);
         self.level_available.set(available);
         self.level_pinned.set(pinned);
+    }
+
+    /// Sets the Unix time and the duration in seconds of the last restore drill that passed, and whether a later drill has failed.
+    pub fn drill(&self, time: f64, seconds: f64, has_failed: bool) {
+        self.drill.set(time);
+        self.drill_duration.set(seconds);
+        self.drill_failed.set(u8::from(has_failed));
+    }
+
+    /// Sets the number of stream restore jobs in the shards that this node leads, and how many of them are stopped by an error.
+    pub fn stream_restores(&self, jobs: u64, stalled: u64) {
+        self.stream_restores.set(float(jobs));
+        self.stream_restores_stalled.set(float(stalled));
     }
 
     /// Sets the size of the data directory's file system.

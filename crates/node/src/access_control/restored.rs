@@ -4,15 +4,15 @@
 //! After a salvage, the old cluster's newest tokens are in this cluster's own log, which continues the survivors' logs.
 
 use duramen_api::{Code, Error, Result};
-use duramen_archive::{Branch, BranchView, History, HistoryError};
+use duramen_archive::{Branch, BranchView, DeletionMarker, History, last_token_table};
 use duramen_config::Tokens;
 use duramen_types::access::ACCESS_STREAM;
-use duramen_types::{BranchName, HybridTime, Offset, shard_of};
+use duramen_types::{BranchName, HybridTime};
 use futures::future::BoxFuture;
 
 use super::Access;
 use super::audit::Entry;
-use super::log::{first_value, reserved};
+use super::log::reserved;
 use super::table::{Restrictions, Table};
 use super::trimmed::TrimmedReader;
 use crate::archiving::archive_error;
@@ -147,25 +147,22 @@ impl Access {
     }
 }
 
-/// The last table that was written on the branch itself.
+/// The last table that was written on the branch itself. A deleted branch's marker has a copy, which outlives the segments.
 async fn newest(history: &History, branch: &BranchName) -> Result<Option<Table>> {
-    let stream = reserved(ACCESS_STREAM);
     let find = async {
         let view = BranchView::open(history.store(), branch).await?;
-        let shard = shard_of(&stream.tenant, &stream.name, view.identity().shards);
-        let rows = view.shard(shard).await?;
-        let state = history.state_at(&rows, rows.tip().end).await?;
-        let id = state.stream_id(&stream.tenant, &stream.name);
-        let Some((id, next)) = id.and_then(|id| Some((id, state.stream(id)?.next))) else { return Ok(None) };
-        let last = history.stream(&rows, id, Offset::new(next.get().saturating_sub(1))..next).next().await?;
-        Ok::<_, HistoryError>(
-            last.filter(|last| view.branch().start(shard).is_some_and(|start| start.end <= last.index)),
-        )
+        match last_token_table(history, &view).await {
+            Err(error) if error.is_damage() => match DeletionMarker::read(history.store(), branch).await? {
+                Some(marker) if history.has_expired(&error).await? || !marker.is_suspended(&view).await? => {
+                    Ok(marker.tokens)
+                }
+                // A copy that has lapsed.
+                None if history.has_expired(&error).await? => Ok(None),
+                _ => Err(error),
+            },
+            found => found,
+        }
     };
-    let found = match find.await {
-        // A copy that has lapsed.
-        Err(error) if matches!(history.has_expired(&error).await, Ok(true)) => None,
-        found => found.map_err(|error| archive_error(&error))?,
-    };
-    found.map(|found| Table::decode(&first_value(&stream, found.batch)?)).transpose()
+    let found = find.await.map_err(|error| archive_error(&error))?;
+    found.map(|table| Table::decode(table.as_bytes())).transpose()
 }

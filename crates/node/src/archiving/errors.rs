@@ -25,6 +25,8 @@ pub(super) enum Activity {
     Opening,
     /// Reading the archive's identity.
     Store,
+    /// Checking that the branch is not deleted.
+    Branch,
     /// Segments and manifests.
     Shard(ShardId),
     /// Writing closed timestamps.
@@ -40,7 +42,7 @@ impl Activity {
     pub(super) const fn shard(self) -> Option<ShardId> {
         match self {
             Self::Shard(shard) | Self::Snapshots(shard) | Self::Retention(shard) => Some(shard),
-            Self::Opening | Self::Store | Self::Closing | Self::Schedule => None,
+            Self::Opening | Self::Store | Self::Branch | Self::Closing | Self::Schedule => None,
         }
     }
 }
@@ -50,6 +52,7 @@ impl fmt::Display for Activity {
         match self {
             Self::Opening => f.write_str("opening"),
             Self::Store => f.write_str("store"),
+            Self::Branch => f.write_str("branch"),
             Self::Shard(shard) => write!(f, "shard {shard}"),
             Self::Closing => f.write_str("closing"),
             Self::Snapshots(shard) => write!(f, "snapshot of shard {shard}"),
@@ -179,6 +182,10 @@ impl Shared {
     }
 
     async fn identify(&self) -> Result<(), ClaimError> {
+        if self.errors.holds(Activity::Branch) {
+            // Notice an undelete without waiting for the schedule.
+            self.is_branch_deleted().await?;
+        }
         match self.settings.id {
             Some(expected) => identify(&self.store, expected).await,
             // The error of opening the archive covers this case.

@@ -124,10 +124,14 @@ impl Shared {
 
     /// Purges the entries in `segments`. Returns false if a retry is needed.
     ///
-    /// No entry is purged before the manifest that covers it has been read back from the store.
+    /// No entry is purged before the manifest that covers it has been read back from the store, or while the branch is deleted.
     async fn purge(&self, opened: &OpenArchive, segments: &[SegmentInfo]) -> bool {
         let mut done = true;
         let disposable = ends(segments);
+        let is_deleted = if disposable.is_empty() { Ok(false) } else { self.is_branch_deleted().await };
+        if matches!(is_deleted, Ok(true)) {
+            return false;
+        }
         for handle in self.shards.all() {
             let (shard, part) = (handle.id, Activity::Retention(handle.id));
             let Some(end) = disposable.get(&shard).copied() else {
@@ -136,6 +140,7 @@ impl Shared {
             };
             // This doesn't lock the archiver, which may be busy for a long time.
             let confirm = async {
+                is_deleted.as_ref().map_err(ToString::to_string)?;
                 let log = opened.view.log(shard).await.map_err(|error| error.to_string())?;
                 if handle.has_peers() {
                     // Another node may have archived it.

@@ -1,4 +1,4 @@
-//! The archive's retention horizon, as the node knows it. The node writes no holds: objects stay for a week after the horizon passes them,
+//! The archive's retention horizon, as the node knows it. Reads need no holds: objects stay for a week after the horizon passes them,
 //! and the node reads the horizon much more often.
 
 use std::time::Duration;
@@ -42,8 +42,9 @@ impl Shared {
         match tokio::time::timeout(STORE_TIMEOUT, Floor::look(&self.store)).await {
             Ok(Ok(Some(floor))) => {
                 let kept = floor.kept(opened.view.branch());
-                let has_lapsed =
-                    kept.is_none() || self.schedule.outcome().expiry.is_some_and(|known| known.has_lapsed);
+                let had_lapsed = self.schedule.outcome().expiry.is_some_and(|known| known.has_lapsed);
+                // A deleted branch has an error of its own, which an undelete clears.
+                let has_lapsed = had_lapsed || kept.is_none() && opened.view.branch().lapses();
                 let earliest = kept.map_or(floor.time, |kept| kept.time);
                 self.schedule.outcome.lock().expiry = Some(Expiry {
                     floor: floor.time,

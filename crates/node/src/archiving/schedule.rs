@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_archive::Verdict;
+use duramen_archive::{DrillStatus, Verdict};
 use duramen_config::Cron;
 use duramen_types::HybridTime;
 use futures::future::BoxFuture;
@@ -64,6 +64,7 @@ pub(super) struct Outcome {
     pub(super) verified: Option<HybridTime>,
     /// The number of objects that were found altered or missing, and that no equally deep verification has cleared since.
     pub(super) findings: u64,
+    pub(super) drills: DrillStatus,
     pub(super) expiry: Option<super::retention_horizon::Expiry>,
     pub(super) horizon_read_at: Option<HybridTime>,
 }
@@ -155,11 +156,18 @@ impl Shared {
         complete
     }
 
-    /// Reads the retention horizon and the verification reports, which other binaries write to the archive.
+    /// Reads the retention horizon, the deletion marker and the reports of verifications and drills, which other binaries write.
     pub(super) fn refresh_reports(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.refresh_horizon(Duration::ZERO).await;
             self.refresh_verification().await;
+            if let Err(error) = self.is_branch_deleted().await {
+                tracing::warn!(%error, "failed to check whether the branch is deleted");
+            }
+            match DrillStatus::read(&self.store, &self.settings.branch).await {
+                Ok(drills) => self.schedule.outcome.lock().drills = drills,
+                Err(error) => tracing::warn!(%error, "failed to read the last drill report"),
+            }
         })
     }
 

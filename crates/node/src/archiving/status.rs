@@ -53,6 +53,12 @@ impl ArchiveTask {
             cache_hits,
             cache_misses,
         });
+        let passed = schedule.drills.last_passed.as_ref();
+        observed.drill(
+            seconds(passed.map(|drill| drill.time)),
+            passed.map_or(0.0, |drill| Duration::from_millis(drill.took_ms).as_secs_f64()),
+            schedule.drills.last.is_some_and(|drill| !drill.passed()),
+        );
         for (operation, count) in shared.store.requests() {
             observed.archive_requests(operation.name(), count.answered, count.failed, count.retried);
         }

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use duramen_archive::{Branch, BranchView, History, Identity, Owner, ProbeOutcome, Random, Store};
+use duramen_archive::{
+    Branch, BranchView, DeletionMarker, History, Identity, Owner, ProbeOutcome, Random, Store,
+};
 use duramen_config::{self as config, Config};
 use duramen_failpoint::Point;
 use duramen_replication::shard::{Checkpoint, ShardContext, seed};
@@ -89,7 +91,16 @@ pub(super) async fn bind(
         let description = directory.bind(&wanted)?;
         let mut away = None;
         match archiving::claim(&store, archive, &branch, description.cluster).await {
-            Ok(()) => note_url(directory, url),
+            Ok(()) => {
+                // A restored directory that has never served is a new node too. A failing store must not stop it, as below.
+                if is_empty
+                    && member.is_none()
+                    && matches!(DeletionMarker::read(&store, &branch).await, Ok(Some(_)))
+                {
+                    return Err(deleted_branch(&branch));
+                }
+                note_url(directory, url);
+            }
             // A node with a healthy disk must start despite an unreachable store, or a wrong key, permission or clock.
             Err(error) if !error.is_proof() && has_claimed(directory)? => {
                 tracing::warn!(%error, "starting without the archive; appends are accepted, and will be \
@@ -144,6 +155,9 @@ pub(super) async fn bind(
             (wanted.cut, level) = (Some(cut.time), FeatureLevel::BASE);
         }
     }
+    if DeletionMarker::read(&store, &branch).await?.is_some() {
+        return Err(deleted_branch(&branch));
+    }
     wanted.archive = Some(identity.archive);
     wanted.branch = Some(branch.to_string());
     if Owner::read(&store, &branch).await?.is_some() {
@@ -157,6 +171,13 @@ pub(super) async fn bind(
     duramen_failpoint::reached(Point::ClaimOwned);
     note_url(directory, url);
     Ok((description.clone(), Some(Binding { store, description, branch, away: None })))
+}
+
+fn deleted_branch(branch: &BranchName) -> StartError {
+    StartError::Other(format!(
+        "cannot start a new node on branch {branch}, because the branch is deleted; choose another one with --branch, or run \
+         `duramen-restore branch undelete {branch}`"
+    ))
 }
 
 /// Stores the archive's URL, for the error message of a later start without `archive.url`.

@@ -114,6 +114,12 @@ metrics! {
     "verification_findings", "Count", Source::Now(prometheus::ARCHIVE_FINDINGS), Scope::Archive,
         "Archive objects that a verification found altered or missing. They count until an equally \
          thorough verification finds them intact.";
+    "drill_age", "Seconds", Source::Age(prometheus::ARCHIVE_DRILL), Scope::Archive,
+        "Time since the branch's last restore drill that passed. Omitted if there was none.";
+    "drill_failed", "None", Source::Now(prometheus::ARCHIVE_DRILL_FAILED), Scope::Archive,
+        "1 if the branch's last restore drill failed, otherwise 0.";
+    "stream_restores_stalled", "None", Source::Now(prometheus::STREAM_RESTORES_STALLED), Scope::Archive,
+        "Stream restore jobs in the shards that this node leads that are stopped by an error.";
     "shards_without_leader", "None", Source::Now(prometheus::CLUSTER_LEADERLESS), Scope::Cluster,
         "Shards for which this node knows of no leader that is supported by a majority.";
     "peer_silence", "Seconds", Source::Max(prometheus::CLUSTER_SILENT), Scope::Cluster,
