@@ -1,6 +1,6 @@
 //! Creates a branch at a restore position of another branch. This takes a few requests per shard and one PUT, and copies no data.
 
-use duramen_archive::{Branch, BranchView, Cut, Store};
+use duramen_archive::{Branch, BranchView, Cut, DeletionMarker, Store};
 use duramen_failpoint::Point;
 use duramen_types::BranchName;
 use futures::future::BoxFuture;
@@ -98,7 +98,7 @@ pub(crate) fn create<'a>(
             }
             Err(error @ duramen_archive::Error::BranchExists { .. }) => {
                 let found = Branch::open(store, &name).await?;
-                if is_same_fork(&found, view.branch(), &plan.cut()) {
+                if is_reusable(store, &found, view.branch(), &plan.cut()).await? {
                     Ok((found, false))
                 } else {
                     Err(error.into())
@@ -109,9 +109,11 @@ pub(crate) fn create<'a>(
     })
 }
 
-/// Whether `found` is the result of branching `parent` at `cut`.
-pub(crate) fn is_same_fork(found: &Branch, parent: &Branch, cut: &Cut) -> bool {
-    found.cut.as_ref() == Some(cut) && found.ancestry.last().is_some_and(|last| last.branch == parent.name)
+/// Whether `found` is the result of branching `parent` at `cut`, and has not been deleted since.
+pub(crate) async fn is_reusable(store: &Store, found: &Branch, parent: &Branch, cut: &Cut) -> Result<bool> {
+    Ok(found.cut.as_ref() == Some(cut)
+        && found.ancestry.last().is_some_and(|last| last.branch == parent.name)
+        && DeletionMarker::read(store, &found.name).await?.is_none())
 }
 
 /// Returns the given name, or else the first default name that no different branch uses.
@@ -129,7 +131,7 @@ async fn choose_name(
         let is_copy = false;
         let name = name::numbered(&parent.branch().name, plan.time, is_copy, number);
         match Branch::open_if_present(store, &name).await? {
-            Some(other) if !is_same_fork(&other, parent.branch(), &plan.cut()) => {
+            Some(other) if !is_reusable(store, &other, parent.branch(), &plan.cut()).await? => {
                 number = number.saturating_add(1)
             }
             _ => return Ok(name),

@@ -1,8 +1,10 @@
 //! The command line of `duramen-restore`.
 
 mod args;
+mod branch;
 mod branch_selection;
 mod commands;
+mod drill;
 mod export;
 mod help;
 mod print;
@@ -12,7 +14,6 @@ mod salvage;
 use std::io::IsTerminal as _;
 use std::process::ExitCode;
 
-use clap::Parser as _;
 use duramen_archive::LOG_DIRECTIVES;
 use duramen_restore::{ClockJump, Error, Meant};
 use duramen_types::HybridTime;
@@ -59,7 +60,7 @@ impl<E: Into<Error>> From<E> for CommandError {
 
 /// Parses the arguments, runs the command and returns the exit code.
 pub(crate) fn run() -> ExitCode {
-    let cli = match Cli::try_parse() {
+    let cli = match Cli::from_words(std::env::args_os().collect()) {
         Ok(cli) => cli,
         // clap's error message would repeat a secret that was given as an argument.
         Err(error) if error.use_stderr() && redacted(&error.to_string()) != error.to_string() => {

@@ -24,7 +24,7 @@ pub struct Meant {
     pub branch: BranchName,
     /// The time of the last user write to `branch` itself. Only looked up if `branch` differs from `from`.
     pub last_record: Option<HybridTime>,
-    /// The candidates, with `branch` first. Empty if the successor is unambiguous.
+    /// The candidates, with `branch` first unless it is deleted. Empty if the successor is unambiguous.
     pub open: Vec<Candidate>,
     /// Branches that were forked from an earlier point of `branch` and have not been written to yet.
     pub unused: Vec<Unused>,
@@ -57,7 +57,8 @@ pub struct Unused {
 /// Finds the latest successor of `from`. Read-only.
 ///
 /// Costs one listing if `from` was never forked, and otherwise a few requests per shard of each descendant. Corruption is not an error: an
-/// unreadable branch becomes a candidate. If `from` doesn't exist, it is returned unchanged.
+/// unreadable branch becomes a candidate. If `from` doesn't exist, it is returned unchanged. So is a deleted `from` that has no
+/// successor, which [`deleted_branch`](crate::deleted_branch()) detects.
 pub async fn meant(store: &Store, from: &BranchName) -> Result<Meant> {
     let branches = read::after(store, from).await?;
     let resolution = branches.rule(from);

@@ -74,7 +74,7 @@ pub enum Error {
         when::format(*.asked), when::format(*.first)
     )]
     BeforeWindow { url: Arc<str>, branch: BranchName, asked: HybridTime, first: HybridTime },
-    /// The target is before the retention horizon. `earliest` is `None` for a copy that has lapsed.
+    /// The target is before the retention horizon. `earliest` is `None` for a copy or a deleted branch that has lapsed.
     #[error(
         "the target has expired on branch {branch} of {url}: {}. Expired segments are kept for a week, so --ignore-floor may still be \
          able to restore it",
@@ -276,7 +276,7 @@ fn suggest_target(whole: Option<HybridTime>) -> String {
 fn describe_retention(earliest: Option<HybridTime>) -> String {
     match earliest.map(when::format) {
         Some(earliest) => format!("the earliest restorable time is {earliest}"),
-        None => "the branch is a copy that is no longer retained".to_owned(),
+        None => "the branch is a copy or was deleted, and is no longer retained".to_owned(),
     }
 }
 

@@ -96,6 +96,10 @@ impl HoldGuard {
         Ok(guard)
     }
 
+    pub(crate) const fn id(&self) -> Uuid {
+        self.id
+    }
+
     /// Releases the hold. If that fails, returns a note for the user.
     pub(crate) async fn release(mut self) -> Option<String> {
         self.renewing.shutdown().await;

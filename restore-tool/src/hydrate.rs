@@ -387,7 +387,7 @@ async fn claim_branch(store: &Store, details: &Details) -> Result<()> {
 async fn check_reusable(store: &Store, found: &Branch, parent: &Branch, details: &Details) -> Result<()> {
     let owner = Owner::read(store, &details.branch).await?;
     let ours = owner.is_none_or(|owner| owner.cluster == details.cluster);
-    if ours && branch::is_same_fork(found, parent, &details.plan.cut()) {
+    if ours && branch::is_reusable(store, found, parent, &details.plan.cut()).await? {
         return Ok(());
     }
     let (url, branch) = (Arc::clone(store.url()), details.branch.clone());

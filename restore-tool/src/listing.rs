@@ -43,7 +43,7 @@ pub struct BranchListing {
     pub is_copy: bool,
     /// For a copy in an archive with expiry: the time until which it is retained, unless more is written to it.
     pub kept_until: Option<HybridTime>,
-    /// Whether the branch is a copy whose data is no longer retained.
+    /// Whether the branch is a copy or a deleted branch whose data is no longer retained.
     pub has_lapsed: bool,
     /// The latest successor: the branch that a command uses if it starts at this one.
     pub went_on_as: Option<BranchName>,
@@ -174,7 +174,7 @@ async fn list_branch(
             Err(error.to_string())
         }
     };
-    let known = BranchFacts::new(&branch, archived);
+    let known = BranchFacts::read(store, &branch, archived).await?;
     listing.begins = branch.cut.map(|cut| cut.time);
     (listing.ancestry, listing.creator, listing.created) = (branch.ancestry, branch.creator, branch.created);
     Ok((listing, Some(known)))

@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 
+use duramen_archive::paths::DocumentKey;
 use duramen_archive::{
-    CheckReport, Hold, Identity, ObjectKey, SegmentIdentity, SegmentReader, Store, StoreSource, describe,
+    At, CheckReport, Hold, Identity, ObjectKey, Operation, SegmentIdentity, SegmentReader, Store,
+    StoreSource, describe, describe_document,
 };
 use duramen_types::SegmentId;
 use serde::Serialize;
@@ -17,6 +19,10 @@ const MAX_SHOWN_BYTES: u64 = 256 << 20;
 
 /// Decodes the object at `key` as JSON. For a segment, returns its trailer.
 pub async fn show(store: &Store, key: &str) -> Result<Value> {
+    if let Some(parsed) = DocumentKey::parse(key) {
+        let at = At { operation: Operation::Read, key: key.into(), url: Arc::clone(store.url()) };
+        return Ok(describe_document(store, &parsed).await?.ok_or(duramen_archive::Error::Missing(at))?);
+    }
     let Some(parsed) = ObjectKey::parse(key) else {
         return Err(Error::NotAKey { text: key.chars().take(200).collect() });
     };

@@ -299,7 +299,7 @@ async fn run_pass(
     let view = open(&context).await?;
     if let Some(view) = &view {
         if context.floor.as_ref().is_some_and(|floor| floor.kept(view.branch()).is_none()) {
-            tracing::warn!(%branch, "this copy has expired and can't be restored; verifying only its remaining objects");
+            tracing::warn!(%branch, "this branch has expired and can't be restored; verifying only its remaining objects");
         }
         let key = ObjectKey::Owner(branch.clone());
         context.owner = context.absorb(&key, Owner::read(store, branch).await)?.flatten();

@@ -5,6 +5,8 @@
 
 #![expect(clippy::panic, reason = "a wrong setting ends the test")]
 
+#[path = "expiry/deletion.rs"]
+mod deletion;
 #[path = "expiry/deployment.rs"]
 mod deployment;
 #[path = "expiry/model.rs"]
@@ -42,7 +44,7 @@ fn main() -> Result<()> {
         world.live(Box::pin(async {
             let mut deployment = Deployment::new(&world, seed);
             let scenario = Box::pin(scenarios::play(&mut deployment, seed)).await?;
-            Box::pin(random::play(&mut deployment)).await?;
+            Box::pin(random::play(&mut deployment, seed % 2 == 1)).await?;
             deployment.verify().await.context("at the end")?;
             println!("seed {seed}: {scenario}; {} segments deleted", deployment.deleted());
             Ok(())

@@ -1,11 +1,14 @@
 //! Archiving and expiry, and object stores that fail.
 
 mod archiver_run;
+mod branch_deletion;
 mod branch_requests;
 mod bucket_replacement;
 mod credentials;
+mod drill;
 mod durability;
 pub mod expiry;
+mod fixture;
 mod minio_outages;
 mod object_store;
 mod orphans;

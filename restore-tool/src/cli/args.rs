@@ -1,5 +1,6 @@
 //! Command-line arguments.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -10,6 +11,8 @@ use duramen_archive::{Checksum, StoreOptions};
 use duramen_restore::MAX_PARALLELISM;
 use duramen_types::{BranchName, NodeId, RestorePointName};
 
+use super::branch::{BranchArgs, BranchCommand};
+use super::drill::DrillArgs;
 use super::export::ExportArgs;
 use super::help;
 use super::salvage::SalvageArgs;
@@ -22,6 +25,23 @@ pub(crate) struct Cli {
     pub common: CommonArgs,
     #[command(subcommand)]
     pub command: Command,
+}
+
+impl Cli {
+    /// Parses a command line. `branch list` with a restore target creates a branch of that name, as scripts for release 0.2.0 expect.
+    pub(crate) fn from_words(mut words: Vec<OsString>) -> Result<Self, clap::Error> {
+        Self::try_parse_from(&words).or_else(|error| {
+            let is_list = |pair: &[OsString]| pair[0] == "branch" && (pair[1] == "list" || pair[1] == "ls");
+            match words.windows(2).position(is_list) {
+                Some(at) if error.use_stderr() => {
+                    // After `--`, the word is a name and not a subcommand.
+                    let name = words.remove(at + 1);
+                    Self::try_parse_from(words.into_iter().chain(["--".into(), name])).map_err(|_| error)
+                }
+                _ => Err(error),
+            }
+        })
+    }
 }
 
 /// Help headings, which are listed after the command's own options.
@@ -64,7 +84,7 @@ pub(crate) struct CommonArgs {
     /// Timeout of each object store request, plus one second per MiB transferred [default: 30]
     #[arg(long, global = true, help_heading = ARCHIVE_HEADING, value_name = "SECONDS")]
     pub request_timeout: Option<u64>,
-    /// Maximum attempts per request [default: 6; branch, hydrate, verify, export, repair and salvage retry for 10 minutes]
+    /// Maximum attempts per request [default: 6; branch, hydrate, verify, drill, export, repair and salvage retry for 10 minutes]
     #[arg(long, global = true, help_heading = ARCHIVE_HEADING, value_name = "N")]
     pub attempts: Option<u32>,
     /// Allow a target before the retention horizon; the restore works only if the expired segments still exist or were put back
@@ -188,21 +208,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         verbosity: Verbosity,
     },
-    /// Create a branch at a point in time, without copying data (point-in-time recovery)
-    #[command(after_help = help::BRANCH)]
-    Branch {
-        #[command(flatten)]
-        on: BranchArg,
-        /// Name of the new branch [default: the source branch's name and the restore time]
-        name: Option<BranchName>,
-        #[command(flatten)]
-        target: TargetArgs,
-        /// Print the plan without writing anything
-        #[arg(long)]
-        dry_run: bool,
-        #[command(flatten)]
-        verbosity: Verbosity,
-    },
+    Branch(BranchArgs),
     /// Restore into a data directory, by creating a branch and downloading its history
     #[command(after_help = help::HYDRATE)]
     Hydrate {
@@ -219,7 +225,7 @@ pub(crate) enum Command {
         /// Name of the new branch [default: the source branch's name and the restore time]
         #[arg(long, value_name = "NAME")]
         new_branch: Option<BranchName>,
-        /// Create a `copy-` branch, which later restores never select as a successor; for drills and inspection
+        /// Create a `copy-` branch, which later restores never select as a successor; for inspection
         #[arg(long, conflicts_with = "new_branch")]
         copy: bool,
         /// Number of concurrent downloads, 1 to 16
@@ -252,6 +258,7 @@ pub(crate) enum Command {
         #[arg(long)]
         dry_run: bool,
     },
+    Drill(DrillArgs),
     Export(ExportArgs),
     /// Print an archive object as JSON
     #[command(after_help = help::SHOW)]
@@ -299,13 +306,13 @@ pub(crate) fn is_list_word(name: &BranchName) -> bool {
 }
 
 impl Command {
-    /// Turns `branch list` without a target into `list`. With a target it creates a branch of that name, as existing scripts expect.
+    /// Turns `branch --json list` into `list`. After an option, clap takes the word for the name of a branch.
     pub(crate) fn resolve_branch_list(self) -> Self {
         match self {
-            Self::Branch { name: Some(name), target, verbosity, .. }
-                if is_list_word(&name) && !target.is_given() =>
+            Self::Branch(BranchArgs { command: None, create })
+                if create.name.as_ref().is_some_and(is_list_word) && !create.target.is_given() =>
             {
-                Self::List { verbosity }
+                Self::List { verbosity: create.verbosity }
             }
             command => command,
         }
@@ -315,7 +322,8 @@ impl Command {
     const fn is_long_running(&self) -> bool {
         matches!(
             self,
-            Self::Branch { .. }
+            Self::Branch(BranchArgs { command: None | Some(BranchCommand::Create(_)), .. })
+                | Self::Drill(_)
                 | Self::Hydrate { .. }
                 | Self::Verify { .. }
                 | Self::Export(_)
@@ -391,7 +399,7 @@ mod tests {
 
     fn parse(line: &str) -> Command {
         let words = std::iter::once("duramen-restore").chain(line.split(' '));
-        Cli::try_parse_from(words).unwrap().command.resolve_branch_list()
+        Cli::from_words(words.map(Into::into).collect()).unwrap().command.resolve_branch_list()
     }
 
     #[test]
@@ -401,7 +409,11 @@ mod tests {
 
     #[test]
     fn branch_list_lists_only_without_a_target() {
-        for line in ["list", "ls", "branch list", "branch ls", "branch list --json --verbose"] {
+        for line in ["branch list", "branch ls", "branch list --json --verbose"] {
+            let Command::Branch(BranchArgs { command, .. }) = parse(line) else { panic!("{line}") };
+            assert!(matches!(command, Some(BranchCommand::List { .. })), "{line}");
+        }
+        for line in ["list", "ls", "branch --json list", "branch list --branch main"] {
             assert!(matches!(parse(line), Command::List { .. }), "{line}");
         }
         for line in [
@@ -413,7 +425,7 @@ mod tests {
             "branch list --target-name point",
             "branch list --target-position 0:1",
         ] {
-            assert!(matches!(parse(line), Command::Branch { .. }), "{line}");
+            assert!(matches!(parse(line), Command::Branch(BranchArgs { command: None, .. })), "{line}");
         }
     }
 

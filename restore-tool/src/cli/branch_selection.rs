@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use duramen_archive::Store;
-use duramen_restore::{Candidate, HydrateOptions, Meant, meant};
+use duramen_restore::{Candidate, HydrateOptions, Meant, deleted_branch, meant};
 use duramen_text::when;
 use duramen_types::{BranchName, HybridTime};
 
@@ -20,7 +20,7 @@ pub(crate) async fn for_write(
     if on.source == BranchSource::Flag {
         return Ok(on.branch.clone());
     }
-    let meant = meant(store, &on.branch).await?;
+    let meant = resolve(store, &on.branch).await?;
     ensure_readable_candidate(&meant)?;
     if !meant.open.is_empty() {
         return Err(CommandError::AmbiguousBranch(Box::new(meant), on.source));
@@ -56,8 +56,12 @@ pub(crate) async fn for_read(
     if on.source == BranchSource::Flag {
         return Ok(on.branch.clone());
     }
-    let meant = meant(store, &on.branch).await?;
+    let meant = resolve(store, &on.branch).await?;
     ensure_readable_candidate(&meant)?;
+    if meant.open.first().is_some_and(|first| first.branch != meant.branch) {
+        // The candidates' common ancestor is deleted.
+        return Err(CommandError::AmbiguousBranch(Box::new(meant), on.source));
+    }
     match meant.open.is_empty() {
         _ if is_quiet => {}
         true => print_notes(&meant, action),
@@ -80,12 +84,28 @@ pub(crate) async fn candidates(
     if on.source == BranchSource::Flag {
         return Ok(vec![on.branch.clone()]);
     }
-    let meant = meant(store, &on.branch).await?;
+    let meant = resolve(store, &on.branch).await?;
     if meant.open.is_empty() {
         print_notes(&meant, action);
         return Ok(vec![meant.branch]);
     }
     Ok(meant.open.into_iter().map(|candidate| candidate.branch).collect())
+}
+
+/// Follows the successors of `from`. Fails if `from` is deleted and has none.
+async fn resolve(store: &Store, from: &BranchName) -> Result<Meant, CommandError> {
+    let meant = meant(store, from).await?;
+    if !meant.open.is_empty() || meant.branch != *from {
+        return Ok(meant);
+    }
+    match deleted_branch(store, from).await {
+        Ok(Some(deleted)) if !deleted.suspended => Err(CommandError::usage(format!(
+            "branch {from} is deleted and has no successor; choose a branch with --branch, or run `duramen-restore branch undelete {from}`"
+        ))),
+        Err(error) if error.is_retryable() => Err(error.into()),
+        // A corrupt marker must not stop a restore.
+        _ => Ok(meant),
+    }
 }
 
 /// Fails if no candidate is readable. Asking the user to choose would be pointless, so the corruption is reported instead.

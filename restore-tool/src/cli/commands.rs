@@ -6,20 +6,21 @@ use std::sync::Arc;
 use clap::CommandFactory as _;
 use duramen_archive::{BranchView, Depth, Random, Store};
 use duramen_restore::{
-    BranchOptions, Error, HydrateOptions, Later, Plan, Position, RepairOptions, Target, VerifyOptions,
-    VerifyReport,
+    Error, HydrateOptions, Later, Plan, Position, RepairOptions, Target, VerifyOptions, VerifyReport,
 };
 use duramen_text::when;
-use duramen_types::{BranchName, Clock, HybridTime, SystemClock};
+use duramen_types::{Clock, HybridTime, SystemClock};
 
-use super::args::{Cli, Command, CommonArgs, HoldCommand, TargetArgs, Verbosity, is_list_word};
+use super::args::{Cli, Command, CommonArgs, HoldCommand, TargetArgs, Verbosity};
 use super::print::PlanDetails;
 use super::progress::Progress;
-use super::{CommandError, CommandOutcome, EXIT_FAILED, branch_selection, export, print, salvage};
+use super::{
+    CommandError, CommandOutcome, EXIT_FAILED, branch, branch_selection, drill, export, print, salvage,
+};
 
 type Result<T = CommandOutcome> = std::result::Result<T, CommandError>;
 
-const TARGET_OPTIONS: &str =
+pub(super) const TARGET_OPTIONS: &str =
     "--target-time, --target-position, --target-name, --latest or --latest-per-shard";
 
 pub(crate) async fn run(cli: Cli) -> Result {
@@ -70,11 +71,7 @@ async fn explain_clock_jump(store: &Store, error: Error) -> CommandError {
 /// Runs a command that needs an archive.
 async fn on_archive(store: Store, common: CommonArgs, command: Command, now: HybridTime) -> Result {
     match command {
-        Command::List { verbosity } => {
-            let listing = duramen_restore::list(&store).await?;
-            print::show(&common, &listing, || print::listing(&listing, verbosity))?;
-            Ok(CommandOutcome::Done)
-        }
+        Command::List { verbosity } => branch::list(&store, &common, verbosity).await,
         Command::Plan { on, target, verbosity } => {
             let target = optional_target(&target, now)?.ok_or_else(|| {
                 CommandError::usage(format!("no restore target was given; use {TARGET_OPTIONS}"))
@@ -87,34 +84,8 @@ async fn on_archive(store: Store, common: CommonArgs, command: Command, now: Hyb
             print::show(&common, &plan, || print::plan(&plan, &details))?;
             Ok(CommandOutcome::Done)
         }
-        Command::Branch { on, name, target, dry_run, verbosity } => {
-            let target =
-                optional_target(&target, now)?.ok_or_else(|| missing_branch_target(name.as_ref()))?;
-            if let Some(name) = name.as_ref().filter(|name| is_list_word(name)) {
-                eprintln!(
-                    "warning: `{name}` is used as the name of a new branch, because a restore target was given. To list the branches, \
-                     run `duramen-restore branch {name}` without a target"
-                );
-            }
-            let options = BranchOptions { dry_run, ..BranchOptions::default() };
-            let parent = branch_selection::for_write(&store, &on, "branching").await?;
-            let name = name.as_ref();
-            let (report, view) =
-                duramen_restore::branch_and_parent(&store, &parent, name, &target, &options).await?;
-            let mut details = PlanDetails {
-                verbosity,
-                left_out: left_out(&view, &common, &report.plan).await,
-                content: None,
-            };
-            // Branching is fast regardless of the data size. Counting the content is not, so do it only on request.
-            if verbosity.verbose {
-                details.content = duramen_restore::content(&view, &report.plan).await.ok();
-            }
-            print::show(&common, &report, || {
-                print::branch(&report, &details, &archive(&common, &report.plan), dry_run)
-            })?;
-            Ok(CommandOutcome::Done)
-        }
+        Command::Branch(args) => branch::run(&store, &common, args, now).await,
+        Command::Drill(args) => drill::run(&store, &common, args, now).await,
         Command::Hydrate { on, to, target, node_id, new_branch, copy, parallelism, dry_run, verbosity } => {
             let mut options = HydrateOptions::new(node_id);
             options.branch = new_branch;
@@ -210,7 +181,7 @@ async fn details(view: &BranchView, common: &CommonArgs, plan: &Plan, verbosity:
 }
 
 /// The archived changes that a `--latest` plan leaves out, if there are any.
-async fn left_out(view: &BranchView, common: &CommonArgs, plan: &Plan) -> Option<Later> {
+pub(super) async fn left_out(view: &BranchView, common: &CommonArgs, plan: &Plan) -> Option<Later> {
     if common.json || !matches!(plan.target, Target::Latest) {
         return None;
     }
@@ -225,30 +196,6 @@ pub(crate) fn archive(common: &CommonArgs, plan: &Plan) -> String {
         Some(url) if url.contains('?') && !url.contains(['@', '\'']) => format!("'{url}'"),
         _ => plan.url.clone(),
     }
-}
-
-/// The tenant that every archive has.
-
-/// The error for `branch` without a target. A name that was probably meant as a subcommand gets no advice to add a target, because that
-/// would create a branch of this name, and a branch can't be deleted.
-fn missing_branch_target(name: Option<&BranchName>) -> CommandError {
-    let advice = match name.map(BranchName::as_str) {
-        Some("delete" | "remove" | "rm" | "drop") => Some("branches can't be deleted"),
-        Some("show" | "describe" | "info" | "status") => {
-            Some("to see the branches, run `duramen-restore list`")
-        }
-        Some("create" | "add" | "new") => {
-            Some("to create a branch, run `duramen-restore branch NAME --target-time TIME`")
-        }
-        _ => None,
-    };
-    if let Some((name, advice)) = name.zip(advice) {
-        return CommandError::usage(format!("`branch` has no subcommand `{name}`; {advice}"));
-    }
-    let branch = name.map_or_else(|| "a branch".to_owned(), |name| format!("a branch named `{name}`"));
-    CommandError::usage(format!(
-        "creating {branch} needs a restore target; use {TARGET_OPTIONS}. To see the existing branches, run `duramen-restore list`"
-    ))
 }
 
 pub(super) fn optional_target(args: &TargetArgs, now: HybridTime) -> Result<Option<Target>> {

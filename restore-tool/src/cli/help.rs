@@ -38,14 +38,53 @@ Examples:
   duramen-restore branch planned --target-position @plan.json";
 
 pub(super) const BRANCH: &str = "\
-A node that starts on the new branch with an empty data directory reads older records from the archive. Branches can't be deleted.
-
-With the name list or ls and no restore target, this command lists the branches instead.
+Without a subcommand, this command creates a branch, like `branch create`.
 
 Examples:
   duramen-restore branch before-the-incident --target-time 2026-11-21T14:29:59Z
-  duramen-restore branch rollback --target-name before-deploy --dry-run
-  duramen-restore branch list";
+  duramen-restore branch list
+  duramen-restore branch delete wrong-time";
+
+pub(super) const BRANCH_CREATE: &str = "\
+A node that starts on the new branch with an empty data directory reads older records from the archive.
+
+Examples:
+  duramen-restore branch create before-the-incident --target-time 2026-11-21T14:29:59Z
+  duramen-restore branch create rollback --target-name before-deploy --dry-run";
+
+pub(super) const BRANCH_LIST: &str = "\
+Examples:
+  duramen-restore branch list --archive s3://bucket/prefix";
+
+pub(super) const BRANCH_DELETE: &str = "\
+This command only marks the branch. Archive expiry later deletes the segments that no other branch needs: after a week if no cluster ever \
+owned the branch, and otherwise after the retention window and a week. The name can't be used again.
+
+Stop the branch's nodes first. The branch that restores use by default can't be deleted. Use the credentials of archive expiry.
+
+Examples:
+  duramen-restore branch delete wrong-time --dry-run
+  # Delete a branch that a cluster has owned, without a prompt
+  duramen-restore branch delete staging --confirm staging";
+
+pub(super) const BRANCH_UNDELETE: &str = "\
+The exit code is 4 if a segment that the branch needs has expired. Use the credentials of archive expiry.
+
+Examples:
+  duramen-restore branch undelete staging";
+
+pub(super) const DRILL: &str = "\
+A drill restores into a private subdirectory of --scratch, starts an isolated node on it, and compares every stream and cursor with the \
+archive. It then stores its report in the archive and removes the scratch data. It creates no branch.
+
+Without a target, drills alternate between the recovery point and a random earlier time. After a failure, the same target is tried again.
+
+The exit code is 3 if an object is corrupt or missing, or if the restored node differs from the archive.
+
+Examples:
+  duramen-restore drill --scratch /var/tmp
+  # Check that the restore would fit the disk
+  duramen-restore drill --scratch /mnt/spare --latest --dry-run";
 
 pub(super) const HYDRATE: &str = "\
 If the restore is interrupted, run the same command again to resume it.
@@ -55,8 +94,8 @@ Examples:
   duramen-restore hydrate --to /var/lib/duramen --latest
   # Restore to 15 minutes ago
   duramen-restore hydrate --to /var/lib/duramen --target-time -15m
-  # Run a restore drill that doesn't affect later restores
-  duramen-restore hydrate --to /var/tmp/drill --latest --copy";
+  # Make a copy that doesn't affect later restores
+  duramen-restore hydrate --to /var/tmp/copy --latest --copy";
 
 pub(super) const VERIFY: &str = "\
 The exit code is 3 if an object is corrupt or missing.

@@ -6,8 +6,8 @@ use std::path::Path;
 
 use duramen_archive::{Hold, ProbeOutcome};
 use duramen_restore::{
-    BranchListing, BranchReport, CheckedStore, ClockJump, Content, HydrateReport, Later, Listing, Plan,
-    Position, Reach, RepairReport, VerifyReport,
+    BranchListing, BranchReport, CheckedStore, ClockJump, Content, DeletedBranch, HydrateReport, Later,
+    Listing, Plan, Position, Reach, RepairReport, VerifyReport,
 };
 use duramen_text::when;
 use duramen_types::access::redacted_archive;
@@ -57,12 +57,17 @@ fn timestamp(time: Option<HybridTime>) -> String {
     time.filter(|time| *time > HybridTime::ZERO).map_or_else(|| "-".to_owned(), when::format)
 }
 
-pub(crate) fn listing(listing: &Listing, verbosity: Verbosity) -> String {
+pub(crate) fn listing(listing: &Listing, deleted: &[DeletedBranch], verbosity: Verbosity) -> String {
     let mut text = String::new();
     let shards = counted(listing.archive.shards, "data shard");
     line!(text, "archive {} at {}, {shards}", listing.archive.archive, listing.url);
     for branch in &listing.branches {
         line!(text, "\nbranch {}", branch.name);
+        if let Some(deleted) = deleted.iter().find(|deleted| deleted.branch == branch.name) {
+            let effect =
+                if branch.has_lapsed { String::new() } else { format!("; {}", deletion_effect(deleted)) };
+            line!(text, "  deleted    {}{effect}", when::format(deleted.deleted));
+        }
         one_branch(&mut text, branch);
         if verbosity.verbose {
             branch_internals(&mut text, branch);
@@ -74,6 +79,19 @@ pub(crate) fn listing(listing: &Listing, verbosity: Verbosity) -> String {
     text
 }
 
+pub(super) fn deletion_effect(deleted: &DeletedBranch) -> String {
+    match deleted.expires.map(when::format) {
+        _ if deleted.suspended => "suspended, because a node has written to the branch since".to_owned(),
+        None => "no space is freed until you set up archive expiry".to_owned(),
+        Some(time) if deleted.was_owned => {
+            format!("it expires after {time:.10}, and its segments are deleted a week later")
+        }
+        Some(_) => {
+            "it expires with the next expiry run, and its segments are deleted a week later".to_owned()
+        }
+    }
+}
+
 fn one_branch(text: &mut String, branch: &BranchListing) {
     if let Some(parent) = branch.ancestry.last() {
         line!(text, "  parent     {} at {}", parent.branch, timestamp(branch.begins));
@@ -82,7 +100,8 @@ fn one_branch(text: &mut String, branch: &BranchListing) {
         line!(text, "  copy       never selected as a successor");
     }
     if branch.has_lapsed {
-        return line!(text, "  expired    this copy is no longer retained");
+        let kind = if branch.is_copy { "copy" } else { "branch" };
+        return line!(text, "  expired    this {kind} is no longer retained");
     }
     if branch.kept_until.is_some() {
         line!(text, "  kept       until {}, or longer if a node writes to it", timestamp(branch.kept_until));

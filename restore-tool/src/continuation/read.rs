@@ -11,8 +11,8 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 
 use super::name;
 use super::rule::{ArchiveProgress, BranchFacts, BranchGraph, Fork};
-use crate::Result;
 use crate::content::each_entry;
+use crate::{Result, deleted_branch};
 
 /// How many branches, or shards of one branch, are read concurrently.
 const READ_CONCURRENCY: usize = 8;
@@ -21,7 +21,7 @@ const LOOKBACK_INTERVALS: [Duration; 3] =
     [Duration::from_secs(600), Duration::from_secs(24 * 3600), Duration::from_secs(32 * 24 * 3600)];
 
 /// Reads every descendant of `from` except copies. Also reads `from` itself if a descendant could be its successor.
-pub(super) async fn after(store: &Store, from: &BranchName) -> Result<BranchGraph> {
+pub(crate) async fn after(store: &Store, from: &BranchName) -> Result<BranchGraph> {
     let names = Branch::list(store).await?;
     let mut branches = BranchGraph { unreadable: lost(store, &names).await?, ..BranchGraph::default() };
     let others: Vec<_> = names.into_iter().filter(|name| name != from && !Branch::is_copy(name)).collect();
@@ -75,7 +75,7 @@ async fn known(store: &Store, branch: Branch) -> Result<(BranchName, BranchFacts
         Err(error) if error.is_retryable() => return Err(error),
         archived => archived.map_err(|error| error.to_string()),
     };
-    Ok((branch.name.clone(), BranchFacts::new(&branch, archived)))
+    Ok((branch.name.clone(), BranchFacts::read(store, &branch, archived).await?))
 }
 
 /// Finds the branches whose description objects are missing, each with an error message.
@@ -111,13 +111,22 @@ async fn archived(store: &Store, branch: &BranchName) -> Result<ArchiveProgress>
 }
 
 impl BranchFacts {
-    pub(crate) fn new(branch: &Branch, archived: Result<ArchiveProgress, String>) -> Self {
+    pub(crate) async fn read(
+        store: &Store,
+        branch: &Branch,
+        archived: Result<ArchiveProgress, String>,
+    ) -> Result<Self> {
+        let is_deleted = match Box::pin(deleted_branch(store, &branch.name)).await {
+            Err(error) if error.is_retryable() => return Err(error),
+            // A corrupt marker must not hide a branch from a restore.
+            deleted => deleted.ok().flatten().is_some_and(|deleted| !deleted.suspended),
+        };
         let fork = branch.cut.as_ref().zip(branch.ancestry.last()).map(|(cut, parent)| Fork {
             parent: parent.branch.clone(),
             time: cut.time,
             ends: parent.ends.clone(),
         });
-        Self { fork, created: branch.created, archived }
+        Ok(Self { fork, created: branch.created, archived, is_deleted })
     }
 }
 

@@ -24,6 +24,8 @@ pub(crate) struct BranchFacts {
     pub created: HybridTime,
     /// The branch's archive progress, or the error from reading it.
     pub archived: Result<ArchiveProgress, String>,
+    /// Whether the branch is deleted, and no later manifest has suspended the deletion.
+    pub is_deleted: bool,
 }
 
 /// The point at which a branch forked from its parent.
@@ -60,7 +62,7 @@ impl ArchiveProgress {
 pub(crate) struct Resolution {
     /// The successor. If that is ambiguous, the last branch that certainly contains all of the starting branch's data.
     pub branch: BranchName,
-    /// The candidates, with `branch` first. Empty if the successor is unambiguous.
+    /// The candidates, with `branch` first unless it is deleted. Empty if the successor is unambiguous.
     pub open: Vec<BranchName>,
     /// The earliest point at which a candidate forked from `branch`, if known.
     pub since: Option<CommonPrefix>,
@@ -88,11 +90,14 @@ impl BranchGraph {
     /// A child is the successor of its parent if it is the only child in use and a restore after a loss created it. Such a child has a name
     /// that ends in a timestamp and contains everything up to the parent's recovery point, and the parent accepted nothing after the child
     /// was created. Copies are ignored. If any other child is in use, or may be, the result is ambiguous and the user has to choose.
+    ///
+    /// The chain passes through deleted branches, but a deleted branch is never a candidate. It is the result only if it is `from` itself,
+    /// and none of its descendants is in use.
     pub(crate) fn rule(&self, from: &BranchName) -> Resolution {
         let mut resolution = self.follow(from, from);
         let unreadable = self.unreadable.keys().filter(|name| *name != from && !Branch::is_copy(name));
         let unreadable: Vec<_> = unreadable.cloned().collect();
-        if !unreadable.is_empty() && resolution.open.is_empty() {
+        if !unreadable.is_empty() && resolution.open.is_empty() && !self.is_deleted(&resolution.branch) {
             resolution.open.push(resolution.branch.clone());
         }
         resolution.open.extend(unreadable);
@@ -108,11 +113,11 @@ impl BranchGraph {
                 self.children(root, branch).filter(|child| self.is_used(root, child)).collect();
             match used.as_slice() {
                 [] => return Resolution { branch: branch.clone(), open: Vec::new(), since: None },
-                [child] if self.is_successor(branch, child) => branch = child,
+                [child] if self.is_deleted(branch) || self.is_successor(branch, child) => branch = child,
                 _ => {
                     let forks = used.iter().filter_map(|child| self.known.get(*child)?.fork.as_ref());
                     let since = forks.fold(None, CommonPrefix::earliest);
-                    let mut open = vec![branch.clone()];
+                    let mut open = if self.is_deleted(branch) { Vec::new() } else { vec![branch.clone()] };
                     for child in used {
                         let resolution = self.follow(root, child);
                         open.extend(if resolution.open.is_empty() {
@@ -124,6 +129,26 @@ impl BranchGraph {
                     return Resolution { branch: branch.clone(), open, since };
                 }
             }
+        }
+    }
+
+    fn is_deleted(&self, name: &BranchName) -> bool {
+        self.known.get(name).is_some_and(|known| known.is_deleted)
+    }
+
+    /// Whether `name` is the only readable branch that a restore from `from` could choose, ignoring any deletion of `name` itself.
+    pub(crate) fn depends_on(mut self, from: &BranchName, name: &BranchName) -> bool {
+        if let Some(known) = self.known.get_mut(name) {
+            known.is_deleted = false;
+        }
+        let Resolution { branch, open, .. } = self.rule(from);
+        let is_alternative = |other: &BranchName| {
+            other != name && self.known.get(other).is_some_and(|known| known.archived.is_ok())
+        };
+        if open.is_empty() {
+            branch == *name
+        } else {
+            open.contains(name) && !open.iter().any(is_alternative)
         }
     }
 
@@ -139,10 +164,11 @@ impl BranchGraph {
         names.filter(move |name| *name != root && !Branch::is_copy(name))
     }
 
-    /// Whether the branch or one of its descendants has user entries. An unreadable branch counts as used.
+    /// Whether the branch or one of its descendants has user entries and is not deleted. An unreadable branch counts as used.
     fn is_used(&self, root: &BranchName, name: &BranchName) -> bool {
         let own = self.known.get(name).and_then(|known| known.archived.as_ref().ok());
-        own.is_none_or(|own| own.is_used) || self.children(root, name).any(|child| self.is_used(root, child))
+        !self.is_deleted(name) && own.is_none_or(|own| own.is_used)
+            || self.children(root, name).any(|child| self.is_used(root, child))
     }
 
     /// Whether `child` was created by a restore after a loss and contains everything that `parent` has.
@@ -168,6 +194,7 @@ impl BranchGraph {
             let is_earlier = |fork: &Fork| fork.time < own.latest && !own.ends_at(fork);
             known.fork.as_ref().is_some_and(is_earlier)
                 && own.last <= known.created
+                && !known.is_deleted
                 && !self.is_used(branch, child)
         };
         self.children(branch, branch).filter(leaves_out).cloned().collect()

@@ -4,7 +4,10 @@ use duramen_archive::ObjectKey;
 use duramen_types::{BranchName, ClusterId, HybridTime, NodeId};
 
 use super::world::*;
-use crate::{BranchOptions, Error, HydrateOptions, Meant, Target, begun, branch, hydrate, meant};
+use crate::{
+    BranchOptions, DeletionError, DeletionPlan, Error, HydrateOptions, Meant, Target, begun, branch, hydrate,
+    meant,
+};
 
 /// Starts a node on a new branch of `parent`, with the given name or a default one.
 async fn restored(parent: &World, target: Target, named: Option<&str>) -> World {
@@ -35,6 +38,14 @@ impl World {
             self.blank(shard);
         }
         self.close().await;
+    }
+
+    async fn plan_deletion(&self) -> Result<DeletionPlan, DeletionError> {
+        DeletionPlan::new(&self.store, &self.name(), &name("main")).await
+    }
+
+    async fn delete(&self) -> Result<(), DeletionError> {
+        self.plan_deletion().await?.execute(&self.store).await
     }
 
     async fn meant(&self, from: &str) -> Meant {
@@ -255,4 +266,45 @@ async fn interrupted_restore_remembers_parent_and_copy_flag() {
         assert!(report.resumed);
     }
     assert!(matches!(begun(&to, &options), Err(Error::AlreadyRestored { .. })));
+}
+
+#[tokio::test]
+async fn default_branch_passes_through_deleted_branches() {
+    let (main, _) = World::filled().await;
+    let mut first = restored(&main, Target::Latest, None).await;
+    assert!(matches!(main.delete().await, Err(DeletionError::DefaultBranch(_))));
+    first.write().await;
+    let mut second = restored(&first, Target::Latest, None).await;
+    second.write().await;
+    for ancestor in [&first, &main] {
+        ancestor.delete().await.unwrap();
+        assert_eq!(main.successor("main").await, second.name());
+        assert!(matches!(second.delete().await, Err(DeletionError::DefaultBranch(_))));
+    }
+}
+
+#[tokio::test]
+async fn deleted_branch_is_no_candidate_until_it_is_written() {
+    let (main, _) = World::filled().await;
+    let mut one = restored(&main, Target::Latest, Some("one")).await;
+    let mut two = restored(&main, Target::Latest, Some("two")).await;
+    one.write().await;
+    two.write().await;
+    main.delete().await.unwrap();
+    assert_eq!(main.candidates("main").await, [(name("one"), 1), (name("two"), 1)]);
+    one.delete().await.unwrap();
+    assert_eq!(main.successor("main").await, name("two"));
+    one.write().await;
+    assert_eq!(main.candidates("main").await, [(name("one"), 2), (name("two"), 1)]);
+}
+
+#[tokio::test]
+async fn concurrent_deletions_leave_one_candidate() {
+    let (main, _) = World::filled().await;
+    let mut other = restored(&main, Target::Latest, Some("other")).await;
+    other.write().await;
+    let planned = other.plan_deletion().await.unwrap();
+    main.delete().await.unwrap();
+    assert!(matches!(planned.execute(&main.store).await, Err(DeletionError::DefaultBranch(_))));
+    assert_eq!(main.successor("main").await, name("other"));
 }

@@ -1,6 +1,6 @@
-//! Verifies the archive-wide objects: holds, branch descriptions and verification reports.
+//! Verifies the archive-wide objects: holds, branch descriptions, deletion markers and verification reports.
 
-use duramen_archive::{Branch, Hold, ObjectKey, Verdict, paths};
+use duramen_archive::{Branch, DeletionMarker, Hold, ObjectKey, Verdict, paths};
 use futures::TryStreamExt as _;
 
 use super::VerifyContext;
@@ -31,6 +31,9 @@ pub(super) async fn branches(context: &VerifyContext) -> Result<()> {
     for key in keys {
         context.newest.see(&key);
         let ObjectKey::Branch(name) = &key else { continue };
+        if context.absorb(&key, DeletionMarker::read(&context.store, name).await)?.flatten().is_some() {
+            context.count_object(0);
+        }
         // The verified branch itself is checked later, with its ancestry.
         if *name != context.branch
             && context.absorb(&key, Branch::open(&context.store, name).await)?.is_some()

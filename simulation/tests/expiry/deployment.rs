@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use duramen_api::{AppendPayload, AppendRequest, Code};
-use duramen_archive::{Blocking, Branch, BranchView, ClosedTimes, Depth, Floor, ObjectKey, Operation, Store};
+use duramen_archive::{Blocking, BranchView, ClosedTimes, Depth, Floor, ObjectKey, Operation, Store};
 use duramen_config::Config;
 use duramen_node::Node;
 use duramen_restore::{ExportFormat, HydrateOptions, Observer, Streams, Target, VerifyOptions};
@@ -210,7 +210,11 @@ impl<'a> Deployment<'a> {
         let mut model = self.model.lock();
         let moments =
             model.lines[parent].moments.iter().filter(|moment| moment.time <= time).cloned().collect();
-        model.lines.insert(branch.clone(), BranchHistory { moments, written: self.now() });
+        let was_revived = model.lines[parent].was_revived;
+        model.lines.insert(
+            branch.clone(),
+            BranchHistory { moments, written: self.now(), deleted: None, was_revived },
+        );
     }
 
     /// Checks that the node has the model's latest state, and that it can read a random past state unless that state has expired.
@@ -240,15 +244,12 @@ impl<'a> Deployment<'a> {
         for (name, line) in lines {
             let view = BranchView::open(&self.store, &name).await?;
             let Some(kept) = floor.kept(view.branch()) else {
-                ensure!(
-                    Branch::is_copy(&name) && line.written < self.now().before(RETENTION_WINDOW),
-                    "{name} lapsed early"
-                );
+                ensure!(!line.is_promised(&name, self.now()), "{name} lapsed early");
                 continue;
             };
             let latest = ClosedTimes::of(&view).await?.latest();
             ensure!(
-                kept.time <= latest.min(self.now().before(RETENTION_WINDOW)),
+                kept.time <= latest && (line.was_revived || kept.time <= self.now().before(RETENTION_WINDOW)),
                 "{name} is kept from {} only",
                 kept.time
             );

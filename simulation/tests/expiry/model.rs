@@ -47,6 +47,19 @@ impl ModelState {
 pub struct BranchHistory {
     pub moments: Vec<ModelState>,
     pub written: HybridTime,
+    /// When the branch was deleted, or zero if it had no owner then.
+    pub deleted: Option<HybridTime>,
+    /// Whether the branch or an ancestor was undeleted after it had lapsed, which brings back only its latest state.
+    pub was_revived: bool,
+}
+
+impl BranchHistory {
+    /// Whether the branch must be retained. A copy must not lapse within a window of its last write, nor a branch of its deletion.
+    pub fn is_promised(&self, name: &BranchName, now: HybridTime) -> bool {
+        let begin = now.before(RETENTION_WINDOW);
+        (!Branch::is_copy(name) || self.written >= begin)
+            && self.deleted.is_none_or(|deleted| deleted >= begin)
+    }
 }
 
 #[derive(Debug, Default)]
@@ -60,12 +73,10 @@ pub struct Model {
 }
 
 impl Model {
-    /// Returns the states that must be restorable: those within the retention window, and the latest of each branch. A copy branch that has
-    /// not been written for a whole window is excluded.
+    /// Returns the states that must be restorable: those within the retention window, and the latest of each promised branch.
     pub fn promised(&self, now: HybridTime) -> impl Iterator<Item = (&BranchName, &ModelState)> {
         let begin = now.before(RETENTION_WINDOW);
-        let alive =
-            self.lines.iter().filter(move |(name, line)| !Branch::is_copy(name) || line.written >= begin);
+        let alive = self.lines.iter().filter(move |(name, line)| line.is_promised(name, now));
         alive.flat_map(move |(name, line)| {
             let first = line.moments.iter().rposition(|moment| moment.time <= begin).unwrap_or_default();
             line.moments[first..].iter().map(move |moment| (name, moment))

@@ -12,26 +12,27 @@ use rand::Rng as _;
 use rand::seq::{IndexedRandom as _, IteratorRandom as _};
 use tokio::time::{sleep, timeout};
 
+use crate::deletion;
 use crate::deployment::{DELETE, Deployment, stop};
 use crate::model::{DAY, RETENTION_WINDOW};
 
-pub async fn play(deployment: &mut Deployment<'_>) -> Result<()> {
+/// If `deletes` is set, branches are also deleted and undeleted.
+pub async fn play(deployment: &mut Deployment<'_>, deletes: bool) -> Result<()> {
     for day in 0..15 {
-        Box::pin(one_day(deployment, day)).await.with_context(|| format!("on day {day}"))?;
+        Box::pin(one_day(deployment, day, deletes)).await.with_context(|| format!("on day {day}"))?;
         sleep(DAY.mul_f64(deployment.random.random_range(0.5..2.0))).await;
     }
     Ok(())
 }
 
-async fn one_day(deployment: &mut Deployment<'_>, day: u32) -> Result<()> {
+async fn one_day(deployment: &mut Deployment<'_>, day: u32, deletes: bool) -> Result<()> {
     let now = deployment.now();
-    let branch = deployment
-        .model
-        .lock()
-        .promised(now)
-        .map(|(name, _)| name.clone())
-        .choose(&mut deployment.random)
-        .context("a branch")?;
+    let branch = {
+        let model = deployment.model.lock();
+        let names =
+            model.promised(now).map(|(name, _)| name).filter(|name| model.lines[*name].deleted.is_none());
+        names.choose(&mut deployment.random).context("a branch")?.clone()
+    };
     let node = deployment.start(&branch).await?;
     deployment.work(&node, &branch, 0.6).await?;
     deployment.expiry_store.set(Weather { latency: Duration::from_millis(2), ..Weather::clear() });
@@ -62,6 +63,7 @@ async fn one_day(deployment: &mut Deployment<'_>, day: u32) -> Result<()> {
             run?;
         }
         4 | 5 => Box::pin(branch_during_a_run(deployment, &branch, day, pause)).await?,
+        6..9 if deletes => Box::pin(deletion::toggle_during_a_run(deployment, &branch, pause)).await?,
         _ => _ = deployment.expire(DELETE).await?,
     }
     deployment.check_node(&node, &branch).await?;

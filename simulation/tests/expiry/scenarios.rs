@@ -17,16 +17,17 @@ use rand::seq::IndexedRandom as _;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
+use crate::deletion;
 use crate::deployment::{DELETE, Deployment, export, has_expired, main, stop};
 use crate::model::{DAY, RETENTION_WINDOW};
 
 const DRY: Options<'_> = Options { delete: false, ..DELETE };
-const SLOW: Weather = Weather { latency: Duration::from_millis(20), ..Weather::clear() };
+pub const SLOW: Weather = Weather { latency: Duration::from_millis(20), ..Weather::clear() };
 
 pub async fn play(deployment: &mut Deployment<'_>, seed: u64) -> Result<&'static str> {
     deployment.days(4).await?;
     deployment.verify().await?;
-    let (name, outcome) = match seed % 12 {
+    let (name, outcome) = match seed % 16 {
         0 => ("the deletion delay, a dry run and a second run", Box::pin(deletion_delay(deployment)).await),
         1 => ("a kill at each step", Box::pin(kills(deployment)).await),
         2 => ("a clock 60 days ahead", Box::pin(clock_ahead(deployment)).await),
@@ -41,7 +42,19 @@ pub async fn play(deployment: &mut Deployment<'_>, seed: u64) -> Result<&'static
             "a retention horizon that passes a new branch",
             Box::pin(horizon_passes_new_branch(deployment)).await,
         ),
-        _ => ("a longer retention", Box::pin(longer_retention(deployment)).await),
+        11 => ("a longer retention", Box::pin(longer_retention(deployment)).await),
+        12 => {
+            ("a deleted parent and its unowned child", Box::pin(deletion::parent_and_child(deployment)).await)
+        }
+        13 => ("a deleted branch with a live node", Box::pin(deletion::live_node(deployment)).await),
+        14 => (
+            "an undelete just before its segments are due",
+            Box::pin(deletion::undelete_in_time(deployment)).await,
+        ),
+        _ => (
+            "an undelete while a run is about to delete",
+            Box::pin(deletion::undelete_too_late(deployment)).await,
+        ),
     };
     outcome.context(name).map(|()| name)
 }
@@ -123,7 +136,7 @@ async fn clock_ahead(deployment: &mut Deployment<'_>) -> Result<()> {
     Ok(())
 }
 
-async fn keys(store: &Store, part: &str) -> Result<Vec<ObjectKey>> {
+pub async fn keys(store: &Store, part: &str) -> Result<Vec<ObjectKey>> {
     let listed: Vec<_> = store.list("", None).try_collect().await?;
     Ok(listed
         .into_iter()

@@ -1,0 +1,147 @@
+//! The `drill` command.
+
+use std::fmt::Write as _;
+use std::path::PathBuf;
+
+use bytesize::ByteSize;
+use clap::Args;
+use duramen_archive::Store;
+use duramen_restore::{DrillError, DrillOptions, DrillOutcome};
+use duramen_text::when;
+use duramen_types::{BranchName, HybridTime, counted};
+use serde_json::{Value, json};
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::args::{BranchArg, CommonArgs, TargetArgs, parallelism};
+use super::commands::optional_target;
+use super::print::{self, PlanDetails, line};
+use super::progress::Progress;
+use super::{CommandError, CommandOutcome, EXIT_CORRUPT, EXIT_FAILED, branch_selection, help};
+
+type Result<T = CommandOutcome> = std::result::Result<T, CommandError>;
+
+/// Test the backup with a real restore, and store the report
+#[derive(Debug, Args)]
+#[command(after_help = help::DRILL)]
+pub(crate) struct DrillArgs {
+    #[command(flatten)]
+    on: BranchArg,
+    /// Directory with space for the restored data
+    #[arg(long, value_name = "DIR")]
+    scratch: PathBuf,
+    #[command(flatten)]
+    target: TargetArgs,
+    /// Disk space that the restore must leave free
+    #[arg(long, value_name = "SIZE", default_value = "1GiB")]
+    keep_free: ByteSize,
+    /// Path of the duramen binary [default: next to this binary, or else on PATH]
+    #[arg(long, value_name = "FILE")]
+    duramen: Option<PathBuf>,
+    /// Number of concurrent downloads, 1 to 16
+    #[arg(long, value_name = "N", value_parser = parallelism())]
+    parallelism: Option<usize>,
+    /// Print the plan and check the disk space, without writing anything
+    #[arg(long)]
+    dry_run: bool,
+}
+
+pub(super) async fn run(store: &Store, common: &CommonArgs, args: DrillArgs, now: HybridTime) -> Result {
+    let duramen = args.duramen.or_else(find_duramen).filter(|path| path.is_file()).ok_or_else(|| {
+        CommandError::usage("cannot find the duramen binary, which a drill starts; set --duramen to its path")
+    })?;
+    let mut options = DrillOptions::new(args.scratch, duramen, args.keep_free.as_u64());
+    (options.target, options.parallelism) = (optional_target(&args.target, now)?, args.parallelism);
+    // A timer can't answer a question, so an ambiguous choice drills every candidate.
+    let branches = branch_selection::candidates(store, &args.on, "drilling").await?;
+    if args.dry_run {
+        return dry_run(store, common, &branches, &options).await;
+    }
+    let listen = |kind| {
+        signal(kind)
+            .map_err(|error| CommandError::Other(EXIT_FAILED, format!("cannot handle signals: {error}")))
+    };
+    let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+    let mut outcomes = Vec::new();
+    for branch in &branches {
+        let progress = Progress::new("restoring and comparing");
+        options.observer = progress.observer.clone();
+        let cancelled = async {
+            tokio::select! {
+                _ = interrupt.recv() => {}
+                _ = terminate.recv() => {}
+            }
+        };
+        outcomes.push(duramen_restore::drill(store, branch, &options, cancelled).await.map_err(failure)?);
+    }
+    let passed = outcomes.iter().all(|outcome| outcome.report.passed());
+    let report = json!({ "passed": passed, "drills": outcomes.iter().map(to_json).collect::<Vec<_>>() });
+    print::show(common, &report, || outcomes.iter().map(to_text).collect())?;
+    outcomes
+        .into_iter()
+        .find_map(|outcome| outcome.error)
+        .map_or(Ok(CommandOutcome::Done), |error| Err(failure(error)))
+}
+
+async fn dry_run(
+    store: &Store,
+    common: &CommonArgs,
+    branches: &[BranchName],
+    options: &DrillOptions,
+) -> Result {
+    let mut plans = Vec::new();
+    for branch in branches {
+        plans.push(duramen_restore::plan_drill(store, branch, options).await.map_err(failure)?);
+    }
+    print::show(common, &json!({ "dry_run": true, "plans": plans }), || {
+        let text: String = plans.iter().map(|plan| print::plan(plan, &PlanDetails::default())).collect();
+        format!("{text}the restore fits into {}; nothing was changed (dry run)\n", options.scratch.display())
+    })?;
+    Ok(CommandOutcome::Done)
+}
+
+fn find_duramen() -> Option<PathBuf> {
+    let beside = std::env::current_exe().ok().map(|own| own.with_file_name("duramen"));
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let on_path = std::env::split_paths(&path).filter(|dir| dir.is_absolute()).map(|dir| dir.join("duramen"));
+    beside.into_iter().chain(on_path).find(|path| path.is_file())
+}
+
+fn to_json(outcome: &DrillOutcome) -> Value {
+    let mut report = json!(outcome.report);
+    report["key"] = outcome.key.as_str().into();
+    report
+}
+
+fn to_text(DrillOutcome { report, key, .. }: &DrillOutcome) -> String {
+    let seconds = |millis| std::time::Duration::from_millis(millis).as_secs_f64();
+    let (mut text, result) = (String::new(), if report.passed() { "passed" } else { "FAILED" });
+    line!(text, "the drill of branch {} {result} after {:.1} s", report.branch, seconds(report.took_ms));
+    if let Some(time) = report.target_time {
+        line!(
+            text,
+            "  target     {}{}",
+            when::format(time),
+            if report.latest { " (the recovery point)" } else { "" }
+        );
+    }
+    if report.restore_ms > 0 {
+        line!(
+            text,
+            "  restored   {}, serving after {:.1} s",
+            ByteSize(report.bytes),
+            seconds(report.restore_ms)
+        );
+        let (streams, records) = (counted(report.streams, "stream"), counted(report.records, "record"));
+        line!(text, "  compared   {streams}, {records}, {}", counted(report.cursors, "cursor"));
+    }
+    line!(text, "  report     {key}");
+    text
+}
+
+fn failure(error: DrillError) -> CommandError {
+    match error {
+        DrillError::Restore(error) => error.into(),
+        DrillError::Mismatch { .. } => CommandError::Other(EXIT_CORRUPT, error.with_causes()),
+        _ => CommandError::Other(EXIT_FAILED, error.with_causes()),
+    }
+}

@@ -1,0 +1,193 @@
+//! Compares everything that a client can read from the restored node with a replay of the archive.
+//!
+//! The expected state is replayed from the archive itself. The expected batches are located with the archive's manifests, and read from the
+//! downloaded segments, which the restore has verified against the history chain. A second download would prove nothing more.
+
+use std::collections::BTreeSet;
+use std::fmt::Debug;
+use std::path::Path;
+
+use duramen_archive::{BranchView, DrillReport, History, HistoryOptions, SegmentCache, ShardView};
+use duramen_client::{Client, ErrorCode, Page, ReadOptions};
+use duramen_state::{ShardState, Stream};
+use duramen_types::access::is_reserved;
+use duramen_types::{Offset, ShardId, StreamId, TenantName};
+
+use super::{DrillError, Result};
+use crate::{Observer, Plan, Step, plan};
+
+const CACHE_BYTES: usize = 64 << 20;
+const PAGE_SIZE: u32 = 1000;
+/// The name suffix of the hidden stream into which a stream restore copies.
+const RESTORING_SUFFIX: &str = "~restoring";
+
+/// Fails at the first difference. Counts the equal streams, records and cursors in `report`.
+pub(super) async fn compare(
+    client: &Client,
+    view: &BranchView,
+    plan: &Plan,
+    data: &Path,
+    observer: &Observer,
+    report: &mut DrillReport,
+) -> Result<()> {
+    let options = HistoryOptions { mirror: Some(data.join("hydrated")), ..HistoryOptions::default() };
+    let downloaded =
+        History::new(view.store().clone(), plan.archive, SegmentCache::new(CACHE_BYTES), options);
+    let (mut tenants, mut expected_names) = (BTreeSet::new(), BTreeSet::new());
+    for planned in &plan.shards {
+        let rows = view.readable(planned.shard).await?;
+        let state = plan::history(view).state_at(&rows, planned.cut.end).await?;
+        if planned.shard == ShardId::META {
+            tenants = compare_catalog(client, &state).await?;
+        }
+        let streams: Vec<_> = state.streams().filter(|(_, stream)| is_compared(stream)).collect();
+        let records: u64 = streams.iter().map(|(_, stream)| stream.next.since(stream.trimmed)).sum();
+        let bytes_per_record = planned.reach.unwrap_or_default().bytes / records.max(1);
+        for (id, stream) in streams {
+            let (client, name) =
+                (client.with_tenant(stream.tenant.clone()), format!("{}/{}", stream.tenant, stream.name));
+            let comparison = StreamComparison { client, name, id, stream };
+            comparison.description().await?;
+            report.cursors += comparison.cursors().await?;
+            let count = |records: u64| {
+                report.records += records;
+                observer.tell(Step::Done { objects: 0, bytes: records * bytes_per_record });
+            };
+            comparison.records(&downloaded, &rows, count).await?;
+            report.streams += 1;
+            // A restore to explicit positions may include a stream without its tenant, which can't be listed then.
+            expected_names.extend(tenants.contains(&stream.tenant).then_some(comparison.name));
+        }
+    }
+    let mut names = BTreeSet::new();
+    for tenant in tenants {
+        let client = client.with_tenant(tenant);
+        let streams = all_pages(async |page| client.list_streams("", PAGE_SIZE, page).await).await?;
+        names.extend(streams.into_iter().map(|stream| format!("{}/{}", stream.tenant, stream.name)));
+    }
+    same_items("the list of streams", &expected_names, &names)
+}
+
+/// The node writes its own tokens and audit records to the reserved streams, and serves no hidden stream.
+fn is_compared(stream: &Stream) -> bool {
+    !is_reserved(&stream.tenant, &stream.name) && !stream.name.as_str().ends_with(RESTORING_SUFFIX)
+}
+
+/// Compares the tenants and restore points, and returns the tenants.
+async fn compare_catalog(client: &Client, meta: &ShardState) -> Result<BTreeSet<TenantName>> {
+    let points = all_pages(async |page| client.list_restore_points(PAGE_SIZE, page).await).await?;
+    same_items(
+        "the restore points",
+        &meta.restore_points().map(|(name, time)| (name.to_string(), time)).collect(),
+        &points.into_iter().map(|point| (point.name, point.time)).collect(),
+    )?;
+    // A node creates the default tenant if the restored history ends before that.
+    let tenants: BTreeSet<_> =
+        meta.tenants().map(|(name, _)| name).chain([client.tenant()]).cloned().collect();
+    let found = all_pages(async |page| client.list_tenants(PAGE_SIZE, page).await).await?;
+    same_items(
+        "the tenants",
+        &tenants.iter().map(ToString::to_string).collect(),
+        &found.into_iter().map(|tenant| tenant.name).collect(),
+    )?;
+    Ok(tenants)
+}
+
+struct StreamComparison<'a> {
+    /// A client for the stream's tenant.
+    client: Client,
+    /// `tenant/stream`.
+    name: String,
+    id: StreamId,
+    stream: &'a Stream,
+}
+
+impl StreamComparison<'_> {
+    async fn description(&self) -> Result<()> {
+        let Self { client, name, stream, .. } = self;
+        let found = match client.describe_stream(&stream.name).await {
+            Err(error) if error.code() == ErrorCode::UnknownStream => {
+                return same("the list of streams", &Some(name), &None);
+            }
+            found => found.map_err(DrillError::read)?,
+        };
+        let offsets = stream.trimmed.get()..stream.next.get();
+        same(
+            format_args!("the offsets of {name}"),
+            &offsets,
+            &(found.first_readable.get()..found.tail.get()),
+        )?;
+        same(format_args!("the settings of {name}"), &stream.config, &found.config)?;
+        same(format_args!("the fencing of {name}"), &stream.fencing_token.is_some(), &found.fenced)
+    }
+
+    /// Returns the number of cursors.
+    async fn cursors(&self) -> Result<u64> {
+        let Self { client, name, stream, .. } = self;
+        let found = all_pages(async |page| client.list_cursors(&stream.name, PAGE_SIZE, page).await).await?;
+        same_items(
+            format_args!("the cursors of {name}"),
+            &stream.cursors.iter().map(|(name, cursor)| (name.to_string(), cursor.offset.get())).collect(),
+            &found.into_iter().map(|cursor| (cursor.name, cursor.offset.get())).collect(),
+        )?;
+        Ok(stream.cursors.len() as u64)
+    }
+
+    /// Compares batch by batch, and passes each batch's number of records to `count`. An error shows hashes, and never a record.
+    async fn records(&self, history: &History, rows: &ShardView, mut count: impl FnMut(u64)) -> Result<()> {
+        let Self { client, name, id, stream } = self;
+        let mut archived = history.stream(rows, *id, stream.trimmed..stream.next);
+        let (mut served, mut next) = (client.reader(&stream.name, ReadOptions::default()), stream.trimmed);
+        loop {
+            let expected = archived
+                .next()
+                .await?
+                .map(|batch| (next..batch.end(), batch.time, blake3::hash(&batch.batch)));
+            let found = served.next_batch().await.map_err(DrillError::read)?.map(|read| {
+                // Archived batches have the base offset 0.
+                (
+                    read.wanted().clone(),
+                    read.time(),
+                    blake3::hash(&read.batch().with_base_offset(Offset::ZERO)),
+                )
+            });
+            same(format_args!("the records of {name} at offset {next}"), &expected, &found)?;
+            let Some((offsets, ..)) = expected else { break };
+            count(offsets.end.since(next));
+            next = offsets.end;
+        }
+        same(format_args!("the end of the records of {name}"), &stream.next.get(), &next.get())
+    }
+}
+
+async fn all_pages<T>(
+    list: impl AsyncFn(Option<&str>) -> std::result::Result<Page<T>, duramen_client::Error>,
+) -> Result<Vec<T>> {
+    let mut all = list(None).await.map_err(DrillError::read)?;
+    while let Some(token) = all.next {
+        let page = list(Some(&token)).await.map_err(DrillError::read)?;
+        all.items.extend(page.items);
+        all.next = page.next;
+    }
+    Ok(all.items)
+}
+
+fn same<T: PartialEq + Debug>(what: impl ToString, expected: &T, found: &T) -> Result<()> {
+    if expected == found {
+        return Ok(());
+    }
+    Err(DrillError::Mismatch {
+        what: what.to_string(),
+        expected: format!("{expected:?}"),
+        found: format!("{found:?}"),
+    })
+}
+
+/// Like [`same`], but the error shows only the first item that each set has and the other lacks.
+fn same_items<T: Ord + Debug>(
+    what: impl ToString,
+    expected: &BTreeSet<T>,
+    found: &BTreeSet<T>,
+) -> Result<()> {
+    same(what, &expected.difference(found).next(), &found.difference(expected).next())
+}

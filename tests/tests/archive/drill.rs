@@ -1,0 +1,286 @@
+//! Restore drills with the real binaries.
+
+#![expect(clippy::disallowed_methods, reason = "a test's own files")]
+
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use duramen::Node;
+use duramen_simulation::{World, stream_ref};
+use duramen_tests::{Deadline, Process, Signal, SmallDisk, Tool, programs};
+use duramen_types::{RetentionPolicy, StreamConfig};
+use duramen_wal::{Disk as _, datadir};
+use serde_json::{Value, json};
+
+use super::fixture::{Fixture, ctl, run_and_stop};
+
+/// Commands after which the latest state needs none of the earlier segments.
+const TRIMMED: [&str; 13] = [
+    "archive flush",
+    "append orders",
+    "archive flush",
+    "append orders",
+    "archive flush",
+    "stream delete orders",
+    "archive flush",
+    "snapshot",
+    "append kept",
+    "archive flush",
+    "snapshot",
+    "append kept",
+    "archive flush",
+];
+
+fn command(archive: &Fixture) -> Result<Tool> {
+    Ok(archive.restore("drill --json --keep-free 0 --scratch")?.args([archive.path("scratch")]))
+}
+
+/// Runs a drill that must exit with `code`, checks that it leaves nothing but its report, and returns the report.
+fn check(archive: &Fixture, command: &Tool, code: i32) -> Result<Value> {
+    let mut keys = archive.keys("")?;
+    let ran = command.run()?;
+    ensure!(ran.code == code, "{ran:?}");
+    let printed: Value = serde_json::from_str(&ran.stdout)?;
+    let key = printed["drills"][0]["key"].as_str().context("no report was stored")?;
+    keys.retain(|key| !key.starts_with("holds/"));
+    ensure!(keys.insert(key.to_owned()) && keys == archive.keys("")?, "{:?}", archive.keys("")?);
+    ensure!(!archive.path("scratch/duramen-drill").exists());
+    let report = archive.json(&format!("show {key}"))?;
+    ensure!(printed["passed"] == (code == 0) && report["failure"].is_null() == (code == 0), "{report}");
+    Ok(report)
+}
+
+fn drill(archive: &Fixture, options: &str, code: i32) -> Result<Value> {
+    check(archive, &command(archive)?.line(options), code)
+}
+
+/// Writes a stand-in for `duramen`. The script finds the real binary in `$duramen`, and the fixture's directory in `$here`.
+fn wrapper(archive: &Fixture, script: &str) -> Result<PathBuf> {
+    let (path, here, real) = (archive.path("wrapper"), archive.path(""), programs()?.duramen.display());
+    let text = format!("#!/bin/sh\nset -e\nduramen='{real}' here='{}'\n{script}\n", here.display());
+    // Written by another process, because a file that a forking thread still has open for writing can't be run.
+    Tool::at("/usr/bin/tee".as_ref()).args([&path]).input(text).succeed()?;
+    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755))?;
+    Ok(path)
+}
+
+/// The first segment with records of `main`'s data shard, apart from the shard's first segment.
+fn early_segment(archive: &Fixture) -> Result<String> {
+    let has_records =
+        |key: &String| archive.json(&format!("show {key}")).is_ok_and(|shown| shown["records"] != 0);
+    archive
+        .keys("main/shard-0001/segments/")?
+        .into_iter()
+        .skip(1)
+        .find(has_records)
+        .context("no such segment")
+}
+
+/// Waits until a node on `main` exports all of these lines.
+fn expect_metrics(archive: &Fixture, lines: &[String]) -> Result<()> {
+    let node = archive.node("node").start()?;
+    Deadline::after_secs(60).wait(|| {
+        let (_, page) = node.admin_get("/metrics")?;
+        ensure!(
+            lines.iter().all(|line| page.lines().any(|found| found == line)),
+            "{lines:?} are not in {page}"
+        );
+        Ok(())
+    })
+}
+
+#[test]
+fn clean_drill_compares_everything_and_leaves_only_a_report() -> Result<()> {
+    let archive = Fixture::new()?;
+    let mut node = archive.node("node").set("access.tokens", "require").start()?;
+    for line in [
+        "append orders",
+        "append orders",
+        "cursor commit orders billing 4",
+        "stream trim orders 1",
+        "stream create empty",
+        "tenant create acme",
+        "append events --tenant acme",
+        "tenant limit acme --read-rate 1",
+        "restore-point create point",
+    ] {
+        ctl(&node, line)?;
+    }
+    // Larger than any batch that the drill's node would accept.
+    let large: String = (0..25_000).map(|_| uuid::Uuid::new_v4().to_string()).collect();
+    Tool::ctl(&node)?.line("append large").input(large).succeed()?;
+    node.terminate()?;
+
+    let before = archive.keys("")?;
+    command(&archive)?.line("--dry-run").succeed()?;
+    ensure!(!archive.path("scratch").exists());
+    command(&archive)?.line("--target-name absent").fail(5, &[])?;
+    command(&archive)?.line("--branch absent").fail(5, &[])?;
+    command(&archive)?.line("--duramen /absent").fail(2, &[])?;
+    ensure!(archive.keys("")? == before);
+
+    std::fs::write(archive.path("scratch/unrelated"), "")?;
+    // The node would reject this setting if it inherited the environment.
+    let report = check(&archive, &command(&archive)?.variable("DURAMEN_NODE__ID", "9"), 0)?;
+    ensure!(json!([report["streams"], report["records"], report["cursors"]]) == json!([4, 9, 1]), "{report}");
+    ensure!(archive.path("scratch/unrelated").exists());
+    Ok(())
+}
+
+#[test]
+fn corrupt_segment_fails_drills_until_it_is_repaired() -> Result<()> {
+    let archive = Fixture::after(&["archive flush", "append orders", "archive flush"])?;
+    let (passed, key) = (drill(&archive, "", 0)?, early_segment(&archive)?);
+    archive.flip_bit(&key)?;
+    for options in ["--latest", ""] {
+        let report = drill(&archive, options, 3)?;
+        ensure!(report["failure"].to_string().contains(&key), "{report}");
+    }
+    let number = |field: &str| passed[field].as_u64().context("not a number");
+    let (time, took) = (Duration::from_micros(number("time")?), Duration::from_millis(number("took_ms")?));
+    expect_metrics(
+        &archive,
+        &[
+            "duramen_archive_drill_failed 1".to_owned(),
+            format!("duramen_archive_drill_timestamp_seconds {}", time.as_secs_f64()),
+            format!("duramen_archive_drill_duration_seconds {}", took.as_secs_f64()),
+        ],
+    )?;
+    archive.flip_bit(&key)?;
+    drill(&archive, "", 0).map(drop)
+}
+
+#[test]
+fn full_disk_fails_the_drill() -> Result<()> {
+    let Some(disk) = SmallDisk::mount(40 << 20)? else { return Ok(()) };
+    let archive = Fixture::after(&["append orders"])?;
+    std::os::unix::fs::symlink(disk.path(), archive.path("scratch"))?;
+    drill(&archive, "", 0)?;
+    let with_default_reserve = archive.restore("drill --json --scratch")?.args([disk.path()]);
+    ensure!(check(&archive, &with_default_reserve, 1)?["restore_ms"] == 0);
+    // The disk fills up after the check, and is then full from the start.
+    let filling = wrapper(&archive, r#"head -c 50M /dev/zero >../filler || true; exec "$duramen" "$@""#)?;
+    check(&archive, &command(&archive)?.line("--duramen").args([filling]), 1)?;
+    drill(&archive, "", 1).map(drop)
+}
+
+#[test]
+fn node_that_differs_from_the_archive_fails_the_drill() -> Result<()> {
+    let archive = Fixture::after(&["stream create orders"])?;
+    for (name, change, difference) in [
+        ("cursor", "cursor commit orders billing 0", "cursors of default/orders"),
+        ("extra", "stream create extra", "default/extra"),
+        ("lost", "stream delete orders", "default/orders"),
+        ("records", "append orders", "records of default/orders"),
+    ] {
+        archive.restore("hydrate --copy --latest --to")?.args([archive.path(name)]).succeed()?;
+        run_and_stop(archive.node(name), &[change])?;
+        if name == "records" {
+            // The same offsets and values, but other timestamps.
+            run_and_stop(archive.node("node"), &[change])?;
+        }
+        let swapping =
+            wrapper(&archive, &format!(r#"rm -r data; mv "$here/{name}" data; exec "$duramen" "$@""#))?;
+        let report = check(&archive, &command(&archive)?.line("--duramen").args([swapping]), 3)?;
+        ensure!(report["failure"].to_string().contains(difference), "{report}");
+    }
+    Ok(())
+}
+
+#[test]
+fn clean_drill_keeps_the_findings_of_a_full_verification() -> Result<()> {
+    let archive = Fixture::after(&TRIMMED)?;
+    archive.flip_bit(&early_segment(&archive)?)?;
+    archive.restore("verify --full")?.fail(3, &[])?;
+    drill(&archive, "", 0)?;
+    expect_metrics(&archive, &["duramen_archive_verification_findings 1".to_owned()])?;
+    archive.restore("verify --full --since")?.fail(3, &[]).map(drop)
+}
+
+/// `DURAMEN_TEST_DRILLS=52` runs a year's drills.
+#[test]
+fn drills_alternate_and_do_not_hold_up_expiry() -> Result<()> {
+    let (archive, undrilled) = (Fixture::after(&TRIMMED)?, Fixture::new()?);
+    duramen_tests::run(Command::new("cp").arg("-r").arg(archive.path("archive")).arg(undrilled.path("")))?;
+    for number in 0..duramen_tests::setting("DURAMEN_TEST_DRILLS")?.unwrap_or(6_u32) {
+        let report = drill(&archive, "", 0)?;
+        ensure!(report["latest"] == (number % 2 == 0), "drill {number}: {report}");
+    }
+    ensure!(archive.expire()? > 0 && undrilled.expire()? > 0);
+    ensure!(archive.keys("main/")? == undrilled.keys("main/")?);
+    (0..2).try_for_each(|_| drill(&archive, "", 0).map(drop))
+}
+
+#[test]
+fn killed_drill_leaves_no_node_and_is_cleaned_up() -> Result<()> {
+    let archive = Fixture::after(&["append orders"])?;
+    // The drill waits, because it doesn't see the node's log.
+    let silent = wrapper(&archive, r#"echo $$ >"$here/pid"; exec "$duramen" "$@" 3>&2 2>log"#)?;
+    let private = archive.path("scratch/duramen-drill");
+    for (signal, cleans_up) in [(Signal::Terminate, true), (Signal::Kill, false)] {
+        let mut start = Command::new(&programs()?.duramen_restore);
+        start
+            .env_clear()
+            .args(["drill", "--keep-free", "0", "--archive", &archive.url(), "--duramen"])
+            .arg(&silent);
+        let mut running = Process::start("drill", start.arg("--scratch").arg(archive.path("scratch")))?;
+        let address = running.wait_until(Deadline::after_secs(60), || {
+            let log = std::fs::read_to_string(private.join("log"))?;
+            let mut events = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+            events.find_map(|event| event["clients"].as_str().map(str::to_owned)).context("it is not serving")
+        })?;
+        let anonymous =
+            ureq::get(format!("http://{address}/v1/tenants/default/streams/orders/records")).call();
+        ensure!(address.starts_with("127.0.0.1:") && matches!(anonymous, Err(ureq::Error::StatusCode(401))));
+        ensure!(private.metadata()?.permissions().mode() & 0o777 == 0o700);
+        command(&archive)?.fail(1, &["another drill"])?;
+        ensure!(private.join("data").join(datadir::DRILL).exists() && archive.keys("holds/")?.len() == 1);
+
+        running.signal(signal)?;
+        ensure!(!running.wait(Deadline::after_secs(60))?.success());
+        let binary = format!("/proc/{}/exe", std::fs::read_to_string(archive.path("pid"))?.trim());
+        Deadline::after_secs(60)
+            .wait(|| std::fs::read_link(&binary).err().context("the node is still running"))?;
+        ensure!(private.exists() != cleans_up && archive.keys("holds/")?.is_empty() == cleans_up);
+        ensure!(archive.keys("verdicts/")?.is_empty());
+    }
+    drill(&archive, "", 0).map(drop)
+}
+
+#[test]
+fn drill_does_not_follow_a_link_in_the_scratch_directory() -> Result<()> {
+    let archive = Fixture::after(&[])?;
+    std::fs::create_dir(archive.path("scratch"))?;
+    std::os::unix::fs::symlink(archive.path("node"), archive.path("scratch/duramen-drill"))?;
+    command(&archive)?.fail(1, &["link"])?;
+    ensure!(archive.path("node/node.json").exists());
+    Ok(())
+}
+
+#[test]
+fn node_of_a_drill_does_not_enforce_retention() -> Result<()> {
+    let (world, config, stream) = (World::new(1), duramen_simulation::config(), stream_ref("brief"));
+    world.live(async {
+        let node = Node::start_in(world.environment(), &config).await?;
+        let retention = RetentionPolicy { age_seconds: Some(60), bytes: None };
+        node.create_stream(&stream, StreamConfig { retention, ..StreamConfig::default() }).await?;
+        crate::embedded::append(&node, "brief", "x").await?;
+        node.shutdown(Duration::from_secs(20)).await?;
+        let trimmed = async || {
+            let node = Node::start_in(world.environment(), &config).await?;
+            tokio::time::sleep(Duration::from_secs(120)).await;
+            let first = node.describe_stream(&stream).await?.first.get();
+            node.shutdown(Duration::from_secs(20)).await?;
+            anyhow::Ok(first)
+        };
+        let marker = config.node.data.join(datadir::DRILL);
+        world.disk.create(&marker)?;
+        ensure!(trimmed().await? == 0);
+        world.disk.remove(&marker)?;
+        ensure!(trimmed().await? == 1);
+        Ok(())
+    })
+}
