@@ -329,3 +329,36 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is failing to write its audit log"
           runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#audit-failing
+
+      - alert: DuramenDrillFailed
+        expr: max by (cluster) (duramen_archive_drill_failed) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: >-
+            The last restore drill{{ with $labels.cluster }} in cluster {{ . }}{{ end }} failed
+            (reported by{{ range printf "duramen_archive_drill_failed{cluster=%q} > 0" $labels.cluster | query | sortByLabel "instance" }} {{ .Labels.instance }}{{ end }})
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#drill-failed
+
+      - alert: DuramenDrillOld
+        # Drills are optional, so the branch's first passed drill arms this alert.
+        expr: time() - max by (cluster) (duramen_archive_drill_timestamp_seconds > 0) > 1296000
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            No restore drill{{ with $labels.cluster }} in cluster {{ . }}{{ end }} has passed for {{ $value | humanizeDuration }}
+            (reported by{{ range printf "duramen_archive_drill_timestamp_seconds{cluster=%q} > 0" $labels.cluster | query | sortByLabel "instance" }} {{ .Labels.instance }}{{ end }})
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#drill-failed
+
+      - alert: DuramenStreamRestoreStalled
+        # Summed, so that a change of leader doesn't restart the five minutes.
+        expr: sum by (cluster) (duramen_stream_restores_stalled) > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: >-
+            A stream restore{{ with $labels.cluster }} in cluster {{ . }}{{ end }} is stopped by an error, and blocks the stream's writers
+            (reported by{{ range printf "duramen_stream_restores_stalled{cluster=%q} > 0" $labels.cluster | query | sortByLabel "instance" }} {{ .Labels.instance }}{{ end }})
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#stream-restore-stalled

@@ -88,6 +88,9 @@ SCENARIOS = [
             "duramen_archive_snapshot_timestamp_seconds": "100 290",
             "duramen_archive_verification_timestamp_seconds": "50 250",
             "duramen_archive_verification_findings": "2 2",
+            "duramen_archive_drill_timestamp_seconds": "40 230",
+            "duramen_archive_drill_duration_seconds": "12 12",
+            "duramen_archive_drill_failed": "1 1",
         },
         {
             "overview/Disk full": [{N1: 1, N2: 0}],
@@ -98,6 +101,9 @@ SCENARIOS = [
             "archive/Snapshot age": [{"": 200}],
             "archive/Last verification": [{"": 50}],
             "archive/Verification result": [{"": 2}],
+            "archive/Drill result": [{"": 1}],
+            "archive/Last passed drill": [{"": 70}],
+            "archive/Drill duration": [{"": 12}],
             "log/Failed checkpoints": [{N1: 30, N2: 0}],
             "log/Log time skew": [{N1: 7, N2: 0}],
         },
@@ -112,6 +118,18 @@ SCENARIOS = [
             "duramen_archive_verification_findings": "0",
         },
         {"overview/Uptime": [{}], "log/Write amplification": [{}], "archive/Verification result": [{}]},
+    ),
+    *(
+        Scenario(
+            name,
+            {
+                "duramen_archive_drill_timestamp_seconds": "0",
+                "duramen_archive_drill_duration_seconds": "0",
+                "duramen_archive_drill_failed": failed,
+            },
+            {"archive/Drill result": [result], "archive/Last passed drill": [{}], "archive/Drill duration": [{}]},
+        )
+        for name, failed, result in [("no drill has run", "0", {}), ("the first drill has failed", "1", {"": 1})]
     ),
 ]
 

@@ -1,7 +1,9 @@
 """A known load on one cluster, and a ledger of its results."""
 
+import json
 import random
 import subprocess
+import tempfile
 import time
 from collections import defaultdict
 from functools import partial
@@ -34,7 +36,8 @@ class Workload:
         self.unread_segments = ARCHIVED[1:]
         self.appends_since_kill = self.unarchived_appends = 0
         # The times between which these events happened.
-        self.verified = self.flushed = self.first_unarchived = exactly(0)
+        self.verified = self.drilled = self.flushed = self.first_unarchived = exactly(0)
+        self.drill_seconds = exactly(0)
         # The client's latencies in the current round, by acknowledgement level and by source.
         self.appends: dict[str, list[float]] = defaultdict(list)
         self.reads: dict[str, list[float]] = defaultdict(list)
@@ -53,6 +56,12 @@ class Workload:
             start = time.time()
             subprocess.run([restore, "verify", "--full", "--archive", cluster.archive], check=True, stdout=subprocess.DEVNULL)
             self.verified = Bounds(start, time.time())
+            start = time.time()
+            with tempfile.TemporaryDirectory() as scratch:
+                drill = [restore, "drill", "--json", "--keep-free=0", "--scratch", scratch, "--archive", cluster.archive]
+                (report,) = json.loads(subprocess.check_output(drill))["drills"]
+            self.drilled = Bounds(start, time.time())
+            self.drill_seconds = Bounds(report["restore_ms"] / 1000, time.time() - start)
         cluster.start(SETTINGS)
 
         def create_tenant() -> object:

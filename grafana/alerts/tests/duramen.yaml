@@ -970,3 +970,45 @@ tests:
       - eval_time: 8m
         alertname: DuramenAuditFailing
         exp_alerts: []
+  - name: DuramenDrillFailed fires
+    interval: 1m
+    input_series:
+      - { series: 'duramen_archive_drill_failed{instance="n1"}', values: 0 1x3 }
+      - { series: 'duramen_archive_drill_failed{instance="n2"}', values: 0 1x3 }
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: DuramenDrillFailed
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations:
+              summary: "The last restore drill failed (reported by n1 n2)"
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#drill-failed
+  - name: DuramenDrillFailed is silent
+    interval: 1m
+    input_series:
+      - { series: 'duramen_archive_drill_failed{instance="n1"}', values: 1 0x3 }
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: DuramenDrillFailed
+        exp_alerts: []
+  - name: DuramenStreamRestoreStalled fires
+    interval: 1m
+    input_series:
+      - { series: 'duramen_stream_restores_stalled{instance="n1"}', values: 1x2 0x5 }
+      - { series: 'duramen_stream_restores_stalled{instance="n2"}', values: 0x2 1x5 }
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: DuramenStreamRestoreStalled
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations:
+              summary: "A stream restore is stopped by an error, and blocks the stream's writers (reported by n2)"
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#stream-restore-stalled
+  - name: DuramenStreamRestoreStalled is silent
+    interval: 1m
+    input_series:
+      - { series: 'duramen_stream_restores_stalled{instance="n1"}', values: 0 1x8 }
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: DuramenStreamRestoreStalled
+        exp_alerts: []

@@ -24,6 +24,9 @@ locals {
     verification-failed = { metric = "verification_findings", statistic = "Minimum", above = 0, minutes = 1, missing = "notBreaching", about = "reports altered or missing archive objects: RUNBOOK.md#verification-failed" }
     expiry-stalled      = { metric = "expiry_age", statistic = "Minimum", above = 259200, minutes = 3, missing = "notBreaching", about = "reports no successful archive expiry run in three days: RUNBOOK.md#nothing-expires" }
     verification-old    = { metric = "verification_age", statistic = "Minimum", above = 691200, minutes = 3, missing = "notBreaching", about = "reports no full archive verification in eight days: RUNBOOK.md#verification-failed" }
+    drill-failed        = { metric = "drill_failed", statistic = "Minimum", above = 0, minutes = 1, missing = "notBreaching", about = "reports that the last restore drill failed: RUNBOOK.md#drill-failed" }
+    drill-old           = { metric = "drill_age", statistic = "Minimum", above = 1296000, minutes = 3, missing = "notBreaching", about = "reports no passed restore drill in 15 days: RUNBOOK.md#drill-failed" }
+    restore-stalled     = { metric = "stream_restores_stalled", statistic = "Minimum", above = 0, minutes = 5, missing = "notBreaching", about = "has a stream restore that is stopped by an error: RUNBOOK.md#stream-restore-stalled" }
   }
   nodes = keys(var.autoscaling_groups)
   alarms = merge([for number in local.nodes : {
@@ -60,8 +63,8 @@ locals {
     { title = "Archive lag (RPO), seconds", metrics = ["archive_lag_age", "archive_segment_age", "recovery_point_age"], statistic = "Maximum" },
     { title = "Unarchived entries", metrics = ["archive_lag_entries"], statistic = "Maximum" },
     { title = "Unarchived bytes", metrics = ["archive_lag_bytes"], statistic = "Maximum" },
-    { title = "Health and failures (0 is healthy)", metrics = ["health", "archive_failing", "disk_full", "verification_findings"], statistic = "Maximum" },
-    { title = "Age of the last snapshot and verification, seconds", metrics = ["snapshot_age", "verification_age"], statistic = "Maximum" },
+    { title = "Health and failures (0 is healthy)", metrics = ["health", "archive_failing", "disk_full", "verification_findings", "drill_failed"], statistic = "Maximum" },
+    { title = "Age of the last snapshot, verification and drill, seconds", metrics = ["snapshot_age", "verification_age", "drill_age"], statistic = "Maximum" },
     { title = "Disk used, percent", metrics = ["disk_used"], statistic = "Maximum" },
     { title = "Memory, bytes", metrics = ["resident_memory"], statistic = "Maximum" },
   ]

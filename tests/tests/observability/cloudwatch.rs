@@ -205,6 +205,11 @@ fn every_documented_metric_is_emitted_as_valid_emf() -> Result<()> {
     let stream = format!("{url}/v1/tenants/default/streams/s/records");
     let agent = ureq::Agent::config_builder().http_status_as_error(false).build().new_agent();
     duramen_tests::Tool::archiver(&archive)?.line("expire --window 30d --delete --yes").succeed()?;
+    let drill = duramen_tests::Tool::restore(&archive)?
+        .line("drill --keep-free 0 --scratch")
+        .args([directory.path()]);
+    // It fails until the node has a recovery point.
+    Deadline::after_secs(60).wait(|| drill.succeed())?;
     let documented = documented();
     ensure!(documented.len() > 20, "{documented:?}");
 

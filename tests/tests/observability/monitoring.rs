@@ -217,7 +217,8 @@ fn alert_rules_are_valid_tested_and_linked_to_the_runbook() -> Result<()> {
     let rules = text("grafana/alerts/duramen.yaml");
     let names: Vec<_> = rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
     assert!(names.len() >= 11, "{names:?}");
-    let cases = text("grafana/alerts/tests/duramen.yaml") + &text("grafana/alerts/tests/ages.yaml");
+    let files = ["duramen.yaml", "ages.yaml", "replicas.yaml", "weeks.yaml"];
+    let cases = files.map(|file| text(&format!("grafana/alerts/tests/{file}"))).concat();
     for name in &names {
         for how in ["fires", "is silent"] {
             assert!(cases.contains(&format!("- name: {name} {how}\n")), "no test in which {name} {how}");
@@ -246,6 +247,6 @@ fn alert_rules_are_valid_tested_and_linked_to_the_runbook() -> Result<()> {
     run(Command::new(&promtool).args(["check", "rules"]).arg(alerts.join("duramen.yaml")))?;
     let mut tests = Command::new(&promtool);
     tests.current_dir(alerts.join("tests")).args(["test", "rules"]);
-    run(tests.args(["duramen.yaml", "ages.yaml", "replicas.yaml"]))?;
+    run(tests.args(files))?;
     Ok(())
 }

@@ -57,20 +57,30 @@ fn archived(node: &NodeProcess, stream: &str) -> String {
     format!("{}?ack=archived", records(node, stream))
 }
 
-/// Corrupts the segments archived so far and checks that verification detects it.
+/// Corrupts the segments archived so far and checks that a drill and a verification detect it.
 fn corrupt_archive(fixture: &Fixture) -> Result<()> {
     // With a large random value, only the checksums can reveal the change.
     let value: String = (0..1500).map(|_| uuid::Uuid::new_v4().to_string()).collect();
     ensure!(append(&archived(&fixture.faulty, "damaged"), &value)? == 200);
+    Tool::ctl(&fixture.faulty)?.line("archive flush").succeed()?;
+    let restore = Tool::restore(&fixture.bucket.archive_url("faulty"))?.bucket(&fixture.bucket);
+    let drill =
+        restore.clone().line("drill --latest --keep-free 0 --scratch").args([fixture.directory.path()]);
+    drill.succeed()?;
     corrupt_segments(&fixture.bucket, "faulty")?;
-    let verify = Tool::restore(&fixture.bucket.archive_url("faulty"))?.bucket(&fixture.bucket);
-    verify.line("verify --full").fail(3, &[]).map(drop)
+    drill.fail(3, &[])?;
+    restore.line("verify --full").fail(3, &[]).map(drop)
 }
 
 /// Causes reads of corrupt data, a full disk, a client clock that is ahead and requests in the wrong protocol.
 fn cause_client_and_disk_faults(fixture: &mut Fixture, load: &Load) -> Result<()> {
     let mut alerts = vec!["DuramenClockRefused", "DuramenCorruption", "DuramenErrors"];
-    alerts.extend(["DuramenVerificationFailed", "DuramenVerificationOld"]);
+    alerts.extend([
+        "DuramenVerificationFailed",
+        "DuramenVerificationOld",
+        "DuramenDrillFailed",
+        "DuramenDrillOld",
+    ]);
     alerts.extend(["DuramenDiskFilling", "DuramenDiskFull"]);
     fixture.wait_for_alerts(120, &alerts, |fixture| {
         load.ensure_running()?;

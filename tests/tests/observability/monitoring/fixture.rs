@@ -77,8 +77,9 @@ impl Fixture {
             .filter_map(|rule| rule["name"].as_str().map(str::to_owned))
             .collect();
         ensure!(unfired.len() >= 11, "Prometheus has the alerts {unfired:?}");
-        // No clock jumps in this test. The rule has a unit test in grafana/alerts/tests.
+        // No clock jumps in this test, and no stream is restored. These rules have unit tests in grafana/alerts/tests.
         unfired.remove("DuramenLogTimeAhead");
+        unfired.remove("DuramenStreamRestoreStalled");
         if full.is_none() {
             unfired.retain(|name| !name.starts_with("DuramenDisk"));
         }
@@ -162,6 +163,7 @@ pub fn accelerated_rules() -> String {
         ("< 14 * 86400", "< 60 * 86400"),
         ("> 86400\n", "> 10\n"),
         ("> 691200\n", "> 10\n"),
+        ("> 1296000\n", "> 10\n"),
         ("> 10000\n", "> 500\n"),
     ] {
         assert!(rules.contains(patient), "no alert has {patient:?}");

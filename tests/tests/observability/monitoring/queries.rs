@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
-use duramen_tests::{Bucket, Deadline, NodeSettings, programs, run, tool};
+use duramen_tests::{Bucket, Deadline, NodeSettings, Tool, programs, run, tool};
 
 use super::load::Load;
 use super::prometheus::Prometheus;
@@ -83,6 +83,10 @@ fn panel_and_alert_queries_return_data_under_load() -> Result<()> {
     verify.args(["verify", "--full", "--archive", &bucket.archive_url("watched")]);
     let environment = bucket.environment();
     prometheus.wait_until(Deadline::after_secs(60), || run(verify.envs(environment.iter().cloned())))?;
+    let (scratch, drill) =
+        (tempfile::tempdir()?, Tool::restore(&bucket.archive_url("watched"))?.bucket(&bucket));
+    Tool::ctl(&node)?.line("archive flush").succeed()?;
+    drill.line("drill --keep-free 0 --scratch").args([scratch.path()]).succeed()?;
 
     let mut queries: BTreeMap<String, String> = BTreeMap::new();
     for (path, dashboard) in dashboards() {
