@@ -124,7 +124,8 @@ class Pod:
                 file.chmod(secret["defaultMode"])
                 os.chown(file, 0, group)
             return directory
-        claim = self.api.get(f"{self.namespace_path}/persistentvolumeclaims/{volume['persistentVolumeClaim']['claimName']}")
+        name = f"{self.metadata['name']}-{volume['name']}" if "ephemeral" in volume else volume["persistentVolumeClaim"]["claimName"]
+        claim = self.api.get(f"{self.namespace_path}/persistentvolumeclaims/{name}")
         directory = self.disks / claim["spec"]["volumeName"]
         # As on a new ext4 file system.
         (directory / "lost+found").mkdir(mode=0o700, parents=True, exist_ok=True)

@@ -32,6 +32,7 @@ class Release:
         self.token = f"duramen_{secrets.token_hex(32)}"
         self.values = documented_values() | {"settings": SETTINGS}
         self.values["archive"] |= {"url": store.url(namespace), "caSecret": "store-ca"}
+        self.values["drill"] = {"enabled": True, "scratchSize": "2Gi"}
         self.values["expiry"] = {"enabled": True, "windowDays": 7, "credentialsSecret": "duramen-expiry"}
 
         labels = {"pod-security.kubernetes.io/enforce": "restricted"}

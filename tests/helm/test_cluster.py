@@ -32,14 +32,14 @@ def test_clients_need_tls_and_a_token(cluster: Release, tmp_path: Path) -> None:
     assert cluster.records(f"greetings --endpoint https://{cluster.service}:7700 {credentials}", index=2) == ["hello", "hello"]
 
 
-def test_cronjobs_verify_and_expire_the_archive(cluster: Release, store: Store) -> None:
+def test_cronjobs_drill_verify_and_expire_the_archive(cluster: Release, store: Store) -> None:
     cluster.ctl("append archived", stdin="one\n")
     cluster.ctl("archive flush")
     cluster.pod(1).exec("duramen-archiver", "expire", "--window", "30d")
-    pods = [cluster.run_cronjob(name) for name in ["expire", "verify", "verify-all"]]
+    pods = [cluster.run_cronjob(name) for name in ["expire", "verify", "verify-all", "drill"]]
     identities = [(pod.environment["AWS_ACCESS_KEY_ID"], pod.spec["serviceAccountName"]) for pod in pods]
-    assert identities == [("expiry", "duramen-expire"), ("node", "duramen"), ("node", "duramen")]
-    for folder in ["/verdicts/", "/_floors/"]:
+    assert identities == [("expiry", "duramen-expire"), *[("node", "duramen")] * 3]
+    for folder in ["/verdicts/0", "/verdicts/drills/", "/_floors/"]:
         assert any(folder in key for key in store.keys(cluster.namespace))
     assert cluster.pod(1).environment["DURAMEN_ARCHIVE__RECOVERY_WINDOW"] == "7d"
     assert "--window=7d" in pods[0].container["command"]

@@ -17,7 +17,7 @@ MARKED_VALUES = [
     *"clusterDomain serviceAccountAnnotations.a expiry.credentialsSecret expiry.serviceAccountAnnotations.a extraEnv[0].name".split(),
     *"podLabels.a podAnnotations.a nodeSelector.a tolerations[0].key priorityClassName settings.node.zone".split(),
 ]
-ALL_OPTIONS = ["expiry.enabled=true", *(f"{name}=marker-{index}-x" for index, name in enumerate(MARKED_VALUES))]
+ALL_OPTIONS = ["drill.enabled=true", "expiry.enabled=true", *(f"{name}=marker-{index}-x" for index, name in enumerate(MARKED_VALUES))]
 VARIANTS = {
     "single": ["replicas=1", "allowInsecure=true", "tls.serverSecret=", "bootstrapTokenSecret=", "archive.credentialsSecret="],
     "three": ["verification.enabled=false"],

@@ -99,14 +99,14 @@ def test_installation_with_the_url_in_duramen_toml_archives(machine: Machine) ->
     """)
 
 
-def test_timers_verify_and_expire_the_nodes_archive(node: Machine) -> None:
+def test_timers_drill_verify_and_expire_the_nodes_archive(node: Machine) -> None:
     node.run("duramenctl archive flush")
     node.run("set -a; . /etc/duramen/expiry.env; duramen-archiver expire --window 30d --delete --yes")
-    node.run("systemctl enable --now duramen-expire.timer")
+    node.run("systemctl enable --now duramen-drill.timer duramen-expire.timer")
     timers = json.loads(node.run("systemctl list-timers --output=json 'duramen-*'"))
     services = sorted(timer["activates"] for timer in timers if timer["next"])
-    assert services == ["duramen-expire.service", "duramen-verify-all.service", "duramen-verify.service"]
-    for service, report in zip(services, ["horizon", "no corruption", "no corruption"], strict=True):
+    assert services == ["duramen-drill.service", "duramen-expire.service", "duramen-verify-all.service", "duramen-verify.service"]
+    for service, report in zip(services, ["passed", "horizon", "no corruption", "no corruption"], strict=True):
         node.run(f"systemctl start {service}")
         assert report in node.journal(service)
 

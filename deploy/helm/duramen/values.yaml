@@ -65,7 +65,7 @@ clusterDomain: cluster.local
 # Use "[::]" if pods have IPv6 addresses.
 listenAddress: 0.0.0.0
 
-# For the service account of the nodes, verification and restores, such as eks.amazonaws.com/role-arn.
+# For the service account of the nodes, verification, drills and restores, such as eks.amazonaws.com/role-arn.
 serviceAccountAnnotations: {}
 
 # All schedules are in UTC.
@@ -75,6 +75,14 @@ verification:
   schedule: "17 2 * * 1"
   # Reads the whole archive again. The object store may charge for that.
   allSchedule: "17 4 1 * *"
+
+# Restores the archive and compares the result with it. See docs/operations/drills.md.
+drill:
+  enabled: false
+  # An alert fires if no drill has passed for 15 days.
+  schedule: "17 2 * * 3"
+  # The size of a temporary volume of storage.className. It must hold all untrimmed records, and 1 GiB more.
+  scratchSize: 50Gi
 
 # Permanently deletes archived data that no restore within the window needs. See docs/operations/retention.md.
 expiry:
@@ -93,7 +101,7 @@ restore:
   # Existing volume claims to mount read-only at /old/NAME, for `salvage`.
   oldClaims: []
 
-# For verification, expiry and restores.
+# For verification, drills, expiry and restores.
 jobResources:
   requests: { cpu: 250m, memory: 512Mi }
   limits: { memory: 2Gi }

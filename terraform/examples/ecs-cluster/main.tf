@@ -27,6 +27,7 @@ module "node" {
   rolling_restart       = var.rolling_restart
 
   access_secret_arn = var.access_secret_arn
+  drill_scratch_gib = var.drill_scratch_gib
 
   expiry = var.window_days == null ? null : { window_days = var.window_days, policy_arn = module.archive.expiry_policy_arn }
 }

@@ -26,6 +26,7 @@ module "node" {
   start_timeout_minutes = var.start_timeout_minutes
 
   access_secret_arn = var.access_secret_arn
+  drill_scratch_gib = var.drill_scratch_gib
 
   expiry = var.window_days == null ? null : { window_days = var.window_days, policy_arn = module.archive.expiry_policy_arn }
 }

@@ -163,3 +163,14 @@ variable "start_timeout_minutes" {
     error_message = "The value must be a whole number from 1 to 9999."
   }
 }
+
+variable "drill_scratch_gib" {
+  description = "Enables a weekly restore drill with this much scratch space, in GiB. It is the Fargate task's ephemeral storage, and must hold the image and all untrimmed records. See docs/operations/drills.md."
+  type        = number
+  default     = null
+
+  validation {
+    condition     = var.drill_scratch_gib == null ? true : var.drill_scratch_gib >= 21 && var.drill_scratch_gib <= 200 && floor(var.drill_scratch_gib) == var.drill_scratch_gib
+    error_message = "The scratch space must be a whole number of GiB from 21 to 200."
+  }
+}

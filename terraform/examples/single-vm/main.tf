@@ -23,6 +23,7 @@ module "node" {
   settings       = { "local_retention.bytes" = "20GiB" }
 
   access_secret_arn = var.access_secret_arn
+  drill_scratch_gib = var.drill_scratch_gib
 }
 
 module "monitoring" {

@@ -49,11 +49,19 @@ locals {
     Statement = concat(local.read_statements, [
       {
         # With If-None-Match, S3 rejects overwrites. The node can add to the history but can't change it.
+        # This includes the holds of stream restores, which are renewed by creating further objects.
         Sid       = "CreateOnly"
         Effect    = "Allow"
         Action    = "s3:PutObject"
         Resource  = local.objects
         Condition = { Null = { "s3:if-none-match" = "false" } }
+      },
+      {
+        # With a deletion marker, a node could make expiry delete a branch's history.
+        Sid      = "NeverDeleteBranches"
+        Effect   = "Deny"
+        Action   = "s3:PutObject"
+        Resource = "${local.objects}/deleted.json"
       },
     ], local.key_statements)
   }
@@ -88,7 +96,7 @@ locals {
     Version = "2012-10-17"
     Statement = concat(local.read_statements, local.hold_statements, [
       {
-        # Verification reports are stored in the archive.
+        # The reports of verifications and drills are stored in the archive.
         Sid       = "RecordVerdicts"
         Effect    = "Allow"
         Action    = "s3:PutObject"

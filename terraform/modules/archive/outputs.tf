@@ -19,7 +19,7 @@ output "node_policy_arn" {
 }
 
 output "expiry_policy_arn" {
-  description = "IAM policy for archive expiry. It is the only policy that allows deleting objects."
+  description = "IAM policy for archive expiry and for deleting branches. It is the only policy that allows deleting objects."
   value       = aws_iam_policy.expiry.arn
 }
 
@@ -29,6 +29,6 @@ output "restore_policy_arn" {
 }
 
 output "verify_policy_arn" {
-  description = "IAM policy for `duramen-restore verify`. It allows reading the archive and storing the verification report."
+  description = "IAM policy for `duramen-restore verify` and `drill`. It allows reading the archive and storing their reports."
   value       = aws_iam_policy.verify.arn
 }

@@ -84,7 +84,7 @@ locals {
     ]
   }
   # Log configuration by log stream prefix.
-  logs = { for prefix in concat([for number, _ in var.nodes : "node-${number}"], ["hydrate", "verify", "expire", "check"]) : prefix => {
+  logs = { for prefix in concat([for number, _ in var.nodes : "node-${number}"], ["hydrate", "verify", "drill", "expire", "check"]) : prefix => {
     logConfiguration = {
       logDriver = "awslogs"
       options = {

@@ -333,3 +333,25 @@ variable "tags" {
   type        = map(string)
   default     = {}
 }
+
+variable "drill_scratch_gib" {
+  description = "Enables a weekly restore drill with this much scratch space, in GiB. It is the Fargate task's ephemeral storage, and must hold the image and all untrimmed records. See docs/operations/drills.md."
+  type        = number
+  default     = null
+
+  validation {
+    condition     = var.drill_scratch_gib == null ? true : var.drill_scratch_gib >= 21 && var.drill_scratch_gib <= 200 && floor(var.drill_scratch_gib) == var.drill_scratch_gib
+    error_message = "The scratch space must be a whole number of GiB from 21 to 200."
+  }
+}
+
+variable "drill_schedule" {
+  description = "Schedule for the restore drill, as an EventBridge Scheduler expression in UTC. The task starts up to six hours later. An alarm fires if no drill has passed for 15 days."
+  type        = string
+  default     = "cron(0 2 ? * WED *)"
+
+  validation {
+    condition     = can(regex("^(cron|rate)[(].+[)]$", var.drill_schedule))
+    error_message = "The schedule must have the form cron(minute hour day month weekday year) or rate(number unit)."
+  }
+}

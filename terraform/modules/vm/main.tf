@@ -36,6 +36,9 @@ locals {
   } : {} }
   # The nodes share one archive, so only one of them verifies it.
   verifier = keys(var.nodes)[0]
+  # The same node runs the restore drills. They use its root volume, so that they can't fill the data volume.
+  drills      = { for number, _ in var.nodes : number => number == local.verifier && var.drill_scratch_gib != null }
+  drill_timer = var.drill_scratch_gib == null ? "" : " duramen-drill.timer"
 
   # Whether the journal is shipped to CloudWatch.
   ships = var.log_group != null
@@ -118,7 +121,12 @@ locals {
     "/etc/duramen/cloudwatch-agent.json"             = { content = local.agent[number], mode = "0644" }
   } : {} }
 
-  files = { for number, _ in var.nodes : number => merge(local.shipping[number], local.access_files, {
+  drill_files = { for number, drills in local.drills : number => {
+    for unit in ["duramen-drill.service", "duramen-drill.timer"] :
+    "/etc/systemd/system/${unit}" => { content = file("${local.sources}/systemd/${unit}"), mode = "0644" } if drills
+  } }
+
+  files = { for number, _ in var.nodes : number => merge(local.shipping[number], local.drill_files[number], local.access_files, {
     "/etc/systemd/system/duramen.service"             = { content = file("${local.sources}/systemd/duramen.service"), mode = "0644" }
     "/etc/systemd/system/duramen-retry.service"       = { content = file("${local.sources}/systemd/duramen-retry.service"), mode = "0644" }
     "/etc/systemd/system/duramen-boot.service"        = { content = file("${path.module}/templates/duramen-boot.service"), mode = "0644" }
@@ -137,7 +145,7 @@ locals {
         architecture = var.architecture
         volume_id    = var.storage == "ebs" ? aws_ebs_volume.data[number].id : ""
         interface    = length(var.nodes) > 1 ? { id = aws_network_interface.node[number].id, mac = aws_network_interface.node[number].mac_address } : { id = "", mac = "" }
-        timers       = number == local.verifier ? " duramen-verify.timer duramen-verify-all.timer" : ""
+        timers       = number == local.verifier ? " duramen-verify.timer duramen-verify-all.timer${local.drill_timer}" : ""
         ships        = local.ships
         secure       = local.secure
       })
@@ -362,7 +370,7 @@ resource "aws_launch_template" "node" {
 
     ebs {
       volume_type = "gp3"
-      volume_size = 10
+      volume_size = 10 + (local.drills[each.key] ? var.drill_scratch_gib : 0)
       encrypted   = true
       kms_key_id  = var.kms_key_arn
     }

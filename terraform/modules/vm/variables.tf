@@ -231,3 +231,14 @@ variable "tags" {
   type        = map(string)
   default     = {}
 }
+
+variable "drill_scratch_gib" {
+  description = "Enables a weekly restore drill with this much scratch space, in GiB. It is added to the first node's root volume, and must hold all untrimmed records. See docs/operations/drills.md."
+  type        = number
+  default     = null
+
+  validation {
+    condition     = var.drill_scratch_gib == null ? true : var.drill_scratch_gib >= 1 && var.drill_scratch_gib <= 2000 && floor(var.drill_scratch_gib) == var.drill_scratch_gib
+    error_message = "The scratch space must be a whole number of GiB from 1 to 2000."
+  }
+}

@@ -159,6 +159,12 @@ fn units_are_packaged_and_timers_are_documented() -> Result<()> {
             ensure!(text("docs/operations/retention.md").contains(&name));
             continue;
         }
+        if service == "duramen-drill" {
+            let scratch = format!("--scratch /var/cache/{}\n", directives(&unit, "CacheDirectory").concat());
+            ensure!(unit.contains(&scratch), "the drill can't write to its scratch directory");
+            ensure!(text("docs/operations/drills.md").contains(&name));
+            continue;
+        }
         let verifies = directives(&unit, "ExecStart");
         ensure!(verifies.iter().all(|command| command.contains("verify --full")), "{name}: {verifies:?}");
         for page in ["docs/operations/verify-and-repair.md", "docs/operations/RUNBOOK.md"] {

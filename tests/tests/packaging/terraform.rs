@@ -7,6 +7,7 @@ mod access;
 mod boot;
 mod cloudwatch;
 mod cluster;
+mod drill;
 mod ecs;
 mod examples;
 mod instances;

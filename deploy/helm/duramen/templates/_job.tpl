@@ -1,6 +1,6 @@
 {{/*
 The spec of a Job. Takes `root`, `component`, `command`, `account`, `credentials`, the `finalExitCodes` that a retry can't fix, and optional
-`claims`, each with a `name`, a `path` and `readOnly`.
+`claims`, each with a `name`, a `path` and `readOnly`. An optional `scratchSize` mounts a temporary volume at /scratch.
 */}}
 {{- define "duramen.jobSpec" -}}
 {{- $secrets := dict "store-ca" .root.Values.archive.caSecret -}}
@@ -10,6 +10,10 @@ podFailurePolicy:
       onPodConditions: [{ type: DisruptionTarget, status: "True" }]
     - action: FailJob
       onExitCodes: { containerName: {{ .component }}, operator: In, values: {{ toJson .finalExitCodes }} }
+{{- if .scratchSize }}
+# The volume exists, and is billed, for as long as the pod does.
+ttlSecondsAfterFinished: 86400
+{{- end }}
 template:
   metadata:
     {{- include "duramen.podMetadata" . | nindent 4 }}
@@ -24,14 +28,29 @@ template:
         resources: {{ toJson .root.Values.jobResources }}
         env:
           {{- include "duramen.sharedEnv" .root | nindent 10 }}
-    {{- if or .claims .root.Values.archive.caSecret }}
+    {{- if or .claims .scratchSize .root.Values.archive.caSecret }}
         volumeMounts:
           {{- include "duramen.secretMounts" $secrets | indent 10 }}
+          {{- if .scratchSize }}
+          - { name: scratch, mountPath: /scratch }
+          {{- end }}
           {{- range $index, $claim := .claims }}
           - { name: claim-{{ $index }}, mountPath: {{ quote $claim.path }}, readOnly: {{ $claim.readOnly }} }
           {{- end }}
     volumes:
       {{- include "duramen.secretVolumes" $secrets | indent 6 }}
+      {{- if .scratchSize }}
+      - name: scratch
+        ephemeral:
+          volumeClaimTemplate:
+            spec:
+              accessModes: [ReadWriteOnce]
+              resources:
+                requests: { storage: {{ .scratchSize }} }
+              {{- with .root.Values.storage.className }}
+              storageClassName: {{ quote . }}
+              {{- end }}
+      {{- end }}
       {{- range $index, $claim := .claims }}
       - name: claim-{{ $index }}
         persistentVolumeClaim: { claimName: {{ quote $claim.name }} }

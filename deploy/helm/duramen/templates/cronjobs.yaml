@@ -10,6 +10,18 @@
 {{- $jobs = list (merge $new $shared) (merge $all $shared) }}
 {{- end }}
 
+{{- if .Values.drill.enabled }}
+{{- $jobs = append $jobs (dict
+  "component" "drill"
+  "schedule" .Values.drill.schedule
+  "command" (list "/usr/bin/duramen-restore" "drill" "--scratch=/scratch")
+  "account" $name
+  "credentials" .Values.archive.credentialsSecret
+  "finalExitCodes" (list 1 2 3 4 5)
+  "scratchSize" .Values.drill.scratchSize
+) }}
+{{- end }}
+
 {{- if .Values.expiry.enabled }}
 {{- $jobs = append $jobs (dict
   "component" "expire"

@@ -7,7 +7,8 @@ directory=${LOGS_DIRECTORY:?is set by the unit}
 file=$directory/node.log
 
 entries() {
-  journalctl --quiet --no-pager --output=cat --unit=duramen.service --unit=duramen-verify.service --unit=duramen-verify-all.service "$@"
+  journalctl --quiet --no-pager --output=cat --unit=duramen.service --unit=duramen-verify.service --unit=duramen-verify-all.service \
+    --unit=duramen-drill.service "$@"
 }
 
 copy() {

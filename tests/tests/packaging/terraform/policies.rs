@@ -4,9 +4,12 @@
 
 use std::io::Write as _;
 use std::process::{Command, Stdio};
+use std::sync::Arc;
 
 use anyhow::{Context, Result, bail, ensure};
+use duramen_archive::{Hold, Random, Store};
 use duramen_tests::{Bucket, NodeSettings, ServerKind, programs, python, run};
+use duramen_types::{BranchName, SystemClock};
 use futures::TryStreamExt as _;
 use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::path::Path;
@@ -69,7 +72,7 @@ fn for_minio(resources: &[Value], name: &str) -> Result<Value> {
     let text = only(resources, "aws_iam_policy", name)?["policy"].as_str().context("a policy is text")?;
     let mut policy: Value = serde_json::from_str(text)?;
     for statement in policy["Statement"].as_array_mut().context("a policy has statements")? {
-        if statement["Action"] == "s3:PutObject" {
+        if statement["Action"] == "s3:PutObject" && statement["Effect"] == "Allow" {
             ensure!(
                 statement["Condition"] == serde_json::json!({ "Null": { "s3:if-none-match": "false" } }),
                 "{name} may replace objects: {statement:#}"
@@ -254,6 +257,24 @@ async fn archive_policies_allow_only_each_roles_operations() -> Result<()> {
     verifier.restore(&bucket, &["verify"])?;
     let holds = bucket.store().list(Some(&Path::from("duramen/holds"))).try_collect::<Vec<_>>().await?;
     ensure!(holds.len() == 4, "two belong to the denied branches: {holds:?}");
+
+    let scratch = tempfile::tempdir()?;
+    verifier
+        .restore(&bucket, &["drill", "--keep-free", "0", "--scratch", &scratch.path().to_string_lossy()])?;
+
+    // A node places and renews holds for stream restores, but only the expiry role deletes a branch.
+    let clock = Arc::new(SystemClock::new());
+    let archive = Store::new(Arc::new(node.store(&bucket)?), "duramen".into(), clock, Random::from_system());
+    let hour = std::time::Duration::from_secs(3600);
+    Hold::place(&archive, &BranchName::default(), "a stream restore", hour)
+        .await?
+        .renew(&archive, hour)
+        .await?;
+    node.restore(&bucket, &["branch", "create", "side", "--latest"])?;
+    for command in ["delete", "undelete"] {
+        expect_denied(command, node.restore(&bucket, &["branch", command, "side"]))?;
+        expiry.restore(&bucket, &["branch", command, "side"])?;
+    }
 
     // The expiry role can delete, but only inside the archive.
     let theirs = expiry.store(&bucket)?;
