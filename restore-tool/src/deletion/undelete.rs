@@ -4,8 +4,8 @@
 //! 2. Read the horizon, and check that no earlier run can have found a needed segment due. That the segments exist proves nothing, because
 //!    such a run may be about to delete them.
 //! 3. Remove the marker.
-//! 4. Write a horizon that retains the branch. Restores then work at once, and a run that read the marker before step 3 is overtaken. If the
-//!    command is killed before this step, the next run writes such a horizon.
+//! 4. Write a horizon that retains the branch. Restores then work at once, and a run that read the marker before step 3 is overtaken. If
+//!    the command is killed before this step, the next run writes such a horizon.
 
 use std::collections::BTreeMap;
 

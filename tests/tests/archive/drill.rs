@@ -205,9 +205,9 @@ fn clean_drill_keeps_the_findings_of_a_full_verification() -> Result<()> {
 fn drills_alternate_and_do_not_hold_up_expiry() -> Result<()> {
     let (archive, undrilled) = (Fixture::after(&TRIMMED)?, Fixture::new()?);
     duramen_tests::run(Command::new("cp").arg("-r").arg(archive.path("archive")).arg(undrilled.path("")))?;
-    for number in 0..duramen_tests::setting("DURAMEN_TEST_DRILLS")?.unwrap_or(6_u32) {
+    for number in 0..duramen_tests::setting::<u32>("DURAMEN_TEST_DRILLS")?.unwrap_or(6) {
         let report = drill(&archive, "", 0)?;
-        ensure!(report["latest"] == (number % 2 == 0), "drill {number}: {report}");
+        ensure!(report["latest"] == number.is_multiple_of(2), "drill {number}: {report}");
     }
     ensure!(archive.expire()? > 0 && undrilled.expire()? > 0);
     ensure!(archive.keys("main/")? == undrilled.keys("main/")?);

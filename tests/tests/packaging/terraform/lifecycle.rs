@@ -11,14 +11,13 @@ use super::runner::{Terraform, declares, example_names};
 /// Release 0.2.0.
 const RELEASE: &str = "2d78640ba7e6c835a7e438db3d1ef3507755add3";
 
-/// The variables that enable TLS, expiry and drills.
-const OPTIONS: [(&str, &str); 3] = [
+/// The variables that enable TLS and expiry.
+const OPTIONS: [(&str, &str); 2] = [
     (
         "access_secret_arn",
         "\"arn:aws:secretsmanager:eu-central-1:123456789012:secret:duramen-access-AbCdEf\"",
     ),
     ("window_days", "30"),
-    ("drill_scratch_gib", "30"),
 ];
 
 /// The check that failed, attached to an error as its context.
