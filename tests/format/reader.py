@@ -817,6 +817,8 @@ def everything(root):
         ("hold", "hold"),
         ("floor", "floor"),
         ("expired", "expired"),
+        ("deleted", "deleted"),
+        ("drill", "drill"),
         ("verdict-v1", "verdict"),
         ("verdict", "verdict"),
     ):

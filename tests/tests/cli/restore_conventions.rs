@@ -51,7 +51,7 @@ fn branch_list_without_a_target_lists_the_branches() -> Result<()> {
     );
     // Any other name still needs a target, and the error says how to list.
     restore.clone().line("branch other").fail(2, &["`other`", "--latest", "duramen-restore list"])?;
-    for verb in ["show", "delete", "create"] {
+    for verb in ["show", "remove", "add"] {
         let stderr = restore.clone().args(["branch", verb]).fail(2, &["no subcommand", verb])?;
         ensure!(!stderr.contains("--latest"), "{stderr}");
     }

@@ -61,6 +61,8 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario::inline("Log time ahead"),
     Scenario::inline("Wrong clock"),
     Scenario::inline("Verification failed"),
+    Scenario::inline("Drill failed"),
+    Scenario::inline("Stream restore stalled"),
     Scenario::linked(
         "Emergency export",
         "export-import.md",
