@@ -8,6 +8,8 @@ mod branch;
 mod clock_jump;
 mod content;
 mod continuation;
+mod deletion;
+mod drill;
 mod error;
 mod expiry;
 mod export;
@@ -30,6 +32,8 @@ pub use clock_jump::{ClockJump, clock_jump};
 pub use content::{Content, Later, content, left_out};
 pub use continuation::name::default_name;
 pub use continuation::{Candidate, Meant, Unused, meant};
+pub use deletion::{DeletedBranch, DeletionError, DeletionPlan, deleted_branch, undelete_branch};
+pub use drill::{DrillError, DrillOptions, DrillOutcome, drill, plan_drill};
 pub use error::{Error, Result};
 pub use export::{
     ExportFormat, ExportOptions, ExportReport, ParquetOptions, Streams, export, export_parquet, export_with,

@@ -129,7 +129,14 @@ pub(super) async fn activate(
             return Err(StartError::Other(reason));
         }
     }
-    tasks.spawn("stream retention", Retention::new(local.clone(), cluster.clone(), catalog.clone()).run(age));
+    if local.is_drill() {
+        tracing::warn!("the data directory belongs to a restore drill, so stream retention is off");
+    } else {
+        tasks.spawn(
+            "stream retention",
+            Retention::new(local.clone(), cluster.clone(), catalog.clone()).run(age),
+        );
+    }
     tasks.spawn("access control", access.clone().run());
     for shard in local.shards.data() {
         tasks.spawn_finite("stream restores", Scheduler::new(node.0.restores.clone(), shard.clone()).run());
