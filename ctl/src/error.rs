@@ -69,6 +69,7 @@ impl CommandError {
             ErrorCode::Unauthenticated => UNAUTHENTICATED_ADVICE.to_owned(),
             ErrorCode::PermissionDenied => "use a token that has the required right".to_owned(),
             ErrorCode::InvalidArgument => "correct the command; nothing was changed".to_owned(),
+            ErrorCode::UnknownTenant => "check the name with `duramenctl tenant list`".to_owned(),
             ErrorCode::UnknownOutcome => UNKNOWN_OUTCOME_ADVICE.to_owned(),
             _ => self.advice,
         };

@@ -209,6 +209,11 @@ fn serve(args: &ServeArgs) -> ExitCode {
             };
             warnings.iter().for_each(|reason| eprintln!("warning: {reason}"));
         }
+        if config.archive.url.as_ref().is_some_and(|url| url.starts_with("s3"))
+            && let Err(error) = duramen_archive::check_ca_bundle()
+        {
+            eprintln!("warning: {error}");
+        }
         return print(loaded.show().as_bytes());
     }
     if args.exit_with_stdin {

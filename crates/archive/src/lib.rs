@@ -49,7 +49,7 @@ pub use retention_horizon::{Floor, Kept, Witness};
 pub use segment_presence::{Present, uncommitted};
 pub use store::{
     CheckReport, Checksum, LOCATION_HINT, LOG_DIRECTIVES, Limits, Listed, LocationError, MAX_PUT_BYTES,
-    Probe, ProbeOutcome, RequestCount, Store, StoreOptions, parse_location, without_secrets,
+    Probe, ProbeOutcome, RequestCount, Store, StoreOptions, check_ca_bundle, parse_location, without_secrets,
 };
 pub use token_table::last_token_table;
 pub use verification_report::{Depth, Finding, Standing, Verdict, VerifiedShard};

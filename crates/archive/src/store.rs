@@ -40,6 +40,7 @@ pub use counters::RequestCount;
 pub use credentials::LOG_DIRECTIVES;
 pub use location::{LOCATION_HINT, LocationError, parse_location};
 pub use options::{Checksum, StoreOptions, without_secrets};
+pub use tls::check_ca_bundle;
 
 use crate::paths::DocumentKey;
 use crate::{At, Error, FormatError, ObjectKey, Operation, Random, Result};

@@ -45,3 +45,9 @@ fn huge_settings_and_credential_files_are_rejected() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn validate_warns_of_an_unusable_ca_bundle() -> anyhow::Result<()> {
+    let validate = duramen_tests::Tool::node()?.line("serve --validate --data unused --archive s3://bucket");
+    validate.variable("AWS_CA_BUNDLE", "/dev/null").fail(0, &["warning: AWS_CA_BUNDLE"]).map(drop)
+}

@@ -29,6 +29,11 @@ pub(super) struct BundleError {
     source: Box<dyn std::error::Error + Send + Sync>,
 }
 
+/// Checks the file that `AWS_CA_BUNDLE` names, if that variable is set. An unusable file prevents an S3 store from opening.
+pub fn check_ca_bundle() -> Result<(), impl std::error::Error> {
+    variable("AWS_CA_BUNDLE").map_or(Ok(()), |file| CaBundle::read("AWS_CA_BUNDLE", &file).map(drop))
+}
+
 /// The certificates to trust in addition to the system's.
 #[derive(Debug, Clone, Default)]
 pub(super) struct CaBundle(Vec<CertificateDer<'static>>);
