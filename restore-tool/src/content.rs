@@ -40,7 +40,7 @@ pub struct Content {
 impl Content {
     async fn of(state: &ShardState, history: &History, rows: &ShardView) -> Self {
         let (mut content, mut trimmed) = (Self::default(), Vec::new());
-        for (id, stream) in state.streams() {
+        for (id, stream) in state.streams().filter(|(_, stream)| !stream.name.is_restoring()) {
             let records = stream.next.since(stream.trimmed);
             let bytes = estimated_bytes(stream, Offset::ZERO);
             content = content.plus(Self { streams: 1, records, bytes, as_of: None });

@@ -243,7 +243,9 @@ impl Export<'_> {
                     Streams::Tenant(tenant) => stream.tenant == *tenant,
                     _ => true,
                 };
-                for (id, stream) in state.streams().filter(|(_, stream)| is_wanted(stream)) {
+                for (id, stream) in
+                    state.streams().filter(|(_, stream)| is_wanted(stream) && !stream.name.is_restoring())
+                {
                     self.stream(&rows, id, stream, out).await?;
                 }
                 Ok(())

@@ -51,7 +51,7 @@ impl Gauges {
     fn set_gauges(&self) {
         let metrics = &self.local.metrics;
         let streams: usize =
-            self.local.shards.all().iter().map(|shard| shard.view.state.read().streams().len()).sum();
+            self.local.shards.all().iter().map(|shard| shard.view.state.read().count_visible_streams()).sum();
         metrics.streams(u64::try_from(streams).unwrap_or(u64::MAX));
         let used = self.appends.budget_used();
         metrics.budget_used(u64::try_from(used).unwrap_or(u64::MAX));
@@ -64,6 +64,14 @@ impl Gauges {
         }
         let observed = metrics.observed();
         observed.process();
+        let (mut restores, mut stalled) = (0, 0);
+        for shard in self.local.shards.data().iter().filter(|shard| shard.is_leader()) {
+            for job in shard.view.state.read().restores().jobs().values() {
+                restores += 1;
+                stalled += u64::from(job.error.is_some());
+            }
+        }
+        observed.stream_restores(restores, stalled);
         if let Some(bytes) = file_system_size(&self.local.log_directory()) {
             observed.disk_size(bytes);
         }
@@ -117,7 +125,7 @@ fn sample_streams(
 ) -> Option<StreamId> {
     let state = shard.view.state.read();
     let mut sampled = 0;
-    for (id, stream) in state.streams_from(from) {
+    for (id, stream) in state.streams_from(from).filter(|(_, stream)| !stream.name.is_restoring()) {
         if sampled >= SAMPLES_PER_LOCK {
             return Some(id);
         }

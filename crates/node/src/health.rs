@@ -167,7 +167,7 @@ impl Monitor {
                     shard: shard.id.get(),
                     term: shard.term(),
                     leader: shard.is_leader(),
-                    streams: shard.view.state.read().streams().len(),
+                    streams: shard.view.state.read().count_visible_streams(),
                     flushed: log.flushed.get(),
                     committed: progress.end.get(),
                     applied: progress.end.get(),

@@ -18,8 +18,6 @@ use crate::{Observer, Plan, Step, plan};
 
 const CACHE_BYTES: usize = 64 << 20;
 const PAGE_SIZE: u32 = 1000;
-/// The name suffix of the hidden stream into which a stream restore copies.
-const RESTORING_SUFFIX: &str = "~restoring";
 
 /// Fails at the first difference. Counts the equal streams, records and cursors in `report`.
 pub(super) async fn compare(
@@ -70,7 +68,7 @@ pub(super) async fn compare(
 
 /// The node writes its own tokens and audit records to the reserved streams, and serves no hidden stream.
 fn is_compared(stream: &Stream) -> bool {
-    !is_reserved(&stream.tenant, &stream.name) && !stream.name.as_str().ends_with(RESTORING_SUFFIX)
+    !is_reserved(&stream.tenant, &stream.name) && !stream.name.is_restoring()
 }
 
 /// Compares the tenants and restore points, and returns the tenants.

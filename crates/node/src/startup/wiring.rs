@@ -130,17 +130,22 @@ pub(super) async fn activate(
         }
     }
     if local.is_drill() {
-        tracing::warn!("the data directory belongs to a restore drill, so stream retention is off");
+        tracing::warn!(
+            "the data directory belongs to a restore drill, so stream retention and stream restores are off"
+        );
     } else {
         tasks.spawn(
             "stream retention",
             Retention::new(local.clone(), cluster.clone(), catalog.clone()).run(age),
         );
+        for shard in local.shards.data() {
+            tasks.spawn_finite(
+                "stream restores",
+                Scheduler::new(node.0.restores.clone(), shard.clone()).run(),
+            );
+        }
     }
     tasks.spawn("access control", access.clone().run());
-    for shard in local.shards.data() {
-        tasks.spawn_finite("stream restores", Scheduler::new(node.0.restores.clone(), shard.clone()).run());
-    }
     let patterns = Patterns::parse(&config.telemetry.cursors).unwrap_or_default();
     let cursors = ShownCursors::new(config.telemetry.cursor_series, patterns);
     tasks.spawn("gauges", Gauges::new(local.clone(), cluster.clone(), appends.clone()).run(cursors));
