@@ -280,7 +280,7 @@ variable "kms_key_arn" {
 }
 
 variable "namespace" {
-  description = "Private DNS namespace. Each node is registered as node-NUMBER.NAMESPACE."
+  description = "Private DNS namespace, which must be unique in the VPC. Each node is registered as node-NUMBER.NAMESPACE."
   type        = string
   default     = "duramen.internal"
 
