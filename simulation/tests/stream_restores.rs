@@ -201,11 +201,13 @@ fn missing_segment_stalls_only_its_restore_until_it_is_back() -> Result<()> {
 
 #[test]
 fn nearly_full_disk_pauses_the_restore_but_not_other_writers() -> Result<()> {
-    let machine = Machine::new();
+    let mut machine = Machine::new();
     let (expected, _) = machine.delete_orders()?;
+    // The spare WAL segments are now less than the headroom that the node wants.
+    machine.config.wal.segment_size = bytesize::ByteSize::kib(128);
     let disk = &machine.world.disk;
+    disk.set_capacity(disk.used() + machine.config.wal.reserve.as_u64() + 40_000);
     machine.run(async |node| {
-        disk.set_capacity(disk.used() + machine.config.wal.reserve.as_u64() - 1);
         node.restore_stream(&undelete("other", 0)).await?;
         wait_for(node, "other", RestoreState::Stalled).await?;
         append(node, "small", 0..1).await?;
