@@ -348,7 +348,11 @@ impl Client {
 
 fn is_node_specific(error: &Error) -> bool {
     let code = error.node().filter(|_| !error.is_appended()).and_then(|error| error.code);
-    matches!(code, Some(ErrorCode::Unavailable | ErrorCode::UnknownOutcome | ErrorCode::DiskFull))
+    match code {
+        // With a delay, it means that the stream is being restored.
+        Some(ErrorCode::Unavailable) => error.retry_after().is_none(),
+        code => matches!(code, Some(ErrorCode::UnknownOutcome | ErrorCode::DiskFull)),
+    }
 }
 
 fn address(url: &str, credentials: &Credentials) -> Result<Uri, Error> {

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use backon::{BackoffBuilder as _, ExponentialBackoff};
 use bytes::Bytes;
-use duramen_proto::v1;
+use duramen_proto::{STREAM_ID_HEADER, v1};
 use duramen_types::batch::{self, Batch, Record};
 use duramen_types::{CursorName, HybridTime, Offset, StreamName};
 use futures::Stream;
 use tonic::Streaming;
+use tonic::metadata::AsciiMetadataValue;
 
 use crate::connections::CallSlot;
 use crate::retry::{self, Effect};
@@ -123,6 +124,8 @@ pub struct Reader {
     is_fresh: bool,
     /// The offset at which to resume. It is `None` until the node has reported where the read begins.
     next: Option<Offset>,
+    /// The id of the stream that `next` refers to, as the node sent it.
+    stream_id: Option<AsciiMetadataValue>,
     /// The offset at which the read ends. Without `follow`, this is the tail in the first response.
     end: Option<Offset>,
     waiting: VecDeque<ReadBatch>,
@@ -155,6 +158,7 @@ impl Client {
             call: None,
             is_fresh: false,
             next: None,
+            stream_id: None,
             end: None,
             waiting: VecDeque::new(),
             records: VecDeque::new(),
@@ -295,7 +299,10 @@ impl Reader {
     async fn receive(&mut self) -> Result<Option<v1::ReadResponse>, Error> {
         if self.call.is_none() {
             let rotations = self.client.token().rotations();
-            let request = self.client.streaming_request(self.request());
+            let mut request = self.client.streaming_request(self.request());
+            if let Some(id) = self.stream_id.clone().filter(|_| self.next.is_some()) {
+                request.metadata_mut().insert(STREAM_ID_HEADER, id);
+            }
             self.failovers = self.client.failovers();
             let (mut log, slot) = self.client.reserve_slot();
             let opened = within(self.client.options().request_timeout, log.read(request)).await?;
@@ -303,6 +310,7 @@ impl Reader {
                 self.client.token().reload_after(self.client.error(CALL, Effect::None, &status), rotations)
             })?;
             self.client.note_metadata(response.metadata());
+            self.stream_id = response.metadata().get(STREAM_ID_HEADER).cloned();
             self.call = Some((response.into_inner(), slot));
             self.is_fresh = true;
         }

@@ -13,7 +13,7 @@ use duramen_api::{Code, Error, ReadBatch, Result, StreamRef};
 use duramen_archive::Blocking;
 use duramen_replication::index::Row;
 use duramen_replication::shard::Shard;
-use duramen_state::{Change, Event, ShardState};
+use duramen_state::{Change, ShardState};
 use duramen_telemetry::ReadSource;
 use duramen_types::batch::Batch;
 use duramen_types::{Entry, HybridTime, Index, Offset, RestoreMode, StreamId};
@@ -62,20 +62,43 @@ impl Extent {
         }
     }
 
-    /// The error for a stream that was deleted or replaced during the read.
+    pub const fn stream_id(&self) -> StreamId {
+        self.stream
+    }
+
+    /// Fails if a restore has made a position in the stream `previous` meaningless in this stream.
+    pub fn check_resumes(&self, previous: StreamId) -> Result<()> {
+        self.check_continues(&self.shard.view.state.read(), previous, self.stream)
+    }
+
+    fn check_continues(&self, state: &ShardState, previous: StreamId, current: StreamId) -> Result<()> {
+        let restore = state.journal().events().find_map(|event| match &event.change {
+            Change::Restored(job) if event.stream == current => Some(&job.spec),
+            _ => None,
+        });
+        let continues = match restore {
+            Some(spec) => {
+                previous == current || (spec.mode, spec.live) == (RestoreMode::Untrim, Some(previous))
+            }
+            None => state.restores().successor(previous).is_none(),
+        };
+        if continues {
+            return Ok(());
+        }
+        let message = format!(
+            "stream {} was replaced by a restore, so offsets may have been reused; read again from a cursor",
+            self.name
+        );
+        Err(Error::new(Code::UnknownStream, message))
+    }
+
+    /// The error for a stream that was deleted or replaced during the read. It is retryable if the reader's position is still valid.
     fn gone(&self, state: &ShardState) -> Error {
         if let Some(successor) = state.restores().successor(self.stream) {
-            let is_untrim = |event: &Event| matches!(&event.change, Change::Restored(job) if job.spec.mode == RestoreMode::Untrim && job.spec.live == Some(self.stream));
-            // After an untrim the reader's position is still valid, so clients may resume by themselves.
-            return if state.journal().events().any(|event| event.stream == successor && is_untrim(event)) {
-                restoring(&self.name)
-            } else {
-                let message = format!(
-                    "stream {} was rolled back by a restore, so offsets may have been reused; read again from a cursor",
-                    self.name
-                );
-                Error::new(Code::UnknownStream, message)
-            };
+            return self
+                .check_continues(state, self.stream, successor)
+                .err()
+                .unwrap_or_else(|| restoring(&self.name));
         }
         Error::new(
             Code::UnknownStream,

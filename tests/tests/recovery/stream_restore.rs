@@ -265,3 +265,23 @@ async fn clients_continue_through_an_untrim_whose_leader_is_killed() -> Result<(
     assert_eq!(appender.append(&record("after".into())).await?.await?.offsets.start.get(), 60);
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reader_that_reconnects_after_a_rollback_skips_nothing() -> Result<()> {
+    let [address] = duramen_tests::free_addresses()?;
+    let (_directory, mut node) = start(|settings| settings.set("listen.clients", &address.to_string()))?;
+    let time = append(&node, "orders", 0..1)?;
+    append(&node, "orders", 1..3)?;
+    let client = Client::connect(&node.client_url()).await?;
+    let mut reader =
+        client.reader(&"orders".parse()?, ReadOptions { follow: true, ..ReadOptions::default() });
+    for _ in 0..3 {
+        reader.next().await?;
+    }
+    node.kill_9()?;
+    node.start_again()?;
+    ctl(&node, &format!("stream restore orders --as-of {time} --replace --yes"))?;
+    append(&node, "orders", 10..15)?;
+    assert_eq!(reader.next().await.unwrap_err().code(), ErrorCode::UnknownStream);
+    Ok(())
+}

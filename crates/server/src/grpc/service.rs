@@ -9,7 +9,7 @@ use std::time::Duration;
 use duramen_api::Result;
 use duramen_node::access::Guard;
 use duramen_proto::v1::log_server::Log;
-use duramen_proto::{LEADS_HEADER, THROTTLE_NOTICES_HEADER, TIME_HEADER, v1};
+use duramen_proto::{LEADS_HEADER, STREAM_ID_HEADER, THROTTLE_NOTICES_HEADER, TIME_HEADER, v1};
 use futures::future::BoxFuture;
 use futures::{Stream, TryFutureExt as _};
 use tonic::metadata::{MetadataMap, MetadataValue};
@@ -143,13 +143,21 @@ impl LogService {
         let follow = request.get_ref().follow;
         let seen = seen(request.metadata().as_ref())
             .map_err(|error| error_status(&self.edge, &guard_of(&request), error))?;
-        unary(Arc::clone(&self.edge), "Read", Effect::ReadOnly, request, |guard, message| async move {
-            calls::traced_stream(&message.tenant, &message.stream)?;
-            let (read, format) = convert::read(message, seen)?;
-            let session = guard.read(read).await?;
-            Ok(read::messages(edge, guard, session, format, follow, wants_notices))
-        })
-        .await
+        let previous = request.metadata().get(STREAM_ID_HEADER).and_then(|id| id.to_str().ok()?.parse().ok());
+        let opened =
+            unary(Arc::clone(&self.edge), "Read", Effect::ReadOnly, request, |guard, message| async move {
+                calls::traced_stream(&message.tenant, &message.stream)?;
+                let (read, format) = convert::read(message, seen)?;
+                let session = guard.read(read).await?;
+                previous.map(|previous| session.extent().check_resumes(previous)).transpose()?;
+                Ok((
+                    session.extent().stream_id(),
+                    read::messages(edge, guard, session, format, follow, wants_notices),
+                ))
+            });
+        let (mut metadata, (id, messages), extensions) = opened.await?.into_parts();
+        metadata.insert(STREAM_ID_HEADER, MetadataValue::from(id.get()));
+        Ok(Response::from_parts(metadata, messages, extensions))
     }
 }
 
