@@ -123,18 +123,19 @@ fn hourly_requests_match_the_documented_counts() {
         let everywhere = one_in_every_shard();
         assert_eq!(everywhere.len(), 8);
         let [idle, one, every, snapshots] = LOADS;
+        let run_of_schedule = async || {
+            let before = store.bill();
+            node.snapshot().await.unwrap();
+            store.bill().since(before)
+        };
+        // Measured first, so that no archive cycle, purge or manifest checkpoint is counted with the snapshots.
+        assert_documented(snapshots, run_of_schedule().await);
         // The cost depends on the number of archive cycles, not on the number of records.
         for (load, streams, records) in
             [(one, &everywhere[..1], 1), (every, &everywhere, 1), (every, &everywhere, 5)]
         {
             assert_documented(load, hour(&node, &store, streams, records).await);
         }
-        let run_of_schedule = async || {
-            let before = store.bill();
-            node.snapshot().await.unwrap();
-            store.bill().since(before)
-        };
-        assert_documented(snapshots, run_of_schedule().await);
         // Let the node archive and close the remaining entries.
         tokio::time::sleep(Duration::from_secs(60)).await;
         run_of_schedule().await;
