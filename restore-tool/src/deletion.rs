@@ -15,8 +15,8 @@ use crate::{Error, Result, plan};
 #[non_exhaustive]
 pub enum DeletionError {
     #[error(
-        "branch {0} can't be deleted, because restores use it by default; it can be deleted once a node has written records to a branch \
-         that was restored from it"
+        "branch {0} can't be deleted, because restores use it by default; it can be deleted once a node has written newer records to a \
+         branch that was restored from it"
     )]
     DefaultBranch(BranchName),
     #[error(

@@ -142,8 +142,11 @@ impl BranchGraph {
             known.is_deleted = false;
         }
         let Resolution { branch, open, .. } = self.rule(from);
+        let last_entry = |name: &BranchName| Some(self.known.get(name)?.archived.as_ref().ok()?.last);
+        // A descendant that stopped before its ancestor is probably a test branch, and lacks the ancestor's newest records.
         let is_alternative = |other: &BranchName| {
-            other != name && self.known.get(other).is_some_and(|known| known.archived.is_ok())
+            other != name
+                && last_entry(other).is_some_and(|last| branch != *name || Some(last) >= last_entry(name))
         };
         if open.is_empty() {
             branch == *name

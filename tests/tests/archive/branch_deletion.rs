@@ -105,3 +105,13 @@ fn last_release_ignores_markers_and_drill_reports() -> Result<()> {
     // That run has retained the deleted branch again, which must not make it look whole.
     archive.restore("branch undelete side")?.fail(4, &[]).map(drop)
 }
+
+#[test]
+fn stale_test_branch_does_not_make_main_deletable() -> Result<()> {
+    let archive = Fixture::after(&["append orders"])?;
+    archive.json("branch create staging --latest")?;
+    run_and_stop(archive.node("staging").set("archive.branch", "staging"), &["append orders"])?;
+    run_and_stop(archive.node("node"), &["append orders"])?;
+    archive.restore("branch delete main --confirm main")?.fail(1, &["default"])?;
+    archive.json("branch delete staging --confirm staging").map(drop)
+}
