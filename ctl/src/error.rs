@@ -330,6 +330,9 @@ fn advice(error: &Error) -> String {
         }
         ErrorCode::ResourceExhausted => "retry with fewer concurrent requests or smaller batches",
         ErrorCode::DiskFull => "free space on the node's disk, or shorten its local retention",
+        ErrorCode::Unavailable if error.node().is_some_and(|error| error.retry_after.is_some()) => {
+            "wait for the restore; `duramenctl stream restore --status` shows its progress"
+        }
         ErrorCode::Unavailable => "retry; if the error persists, check `duramenctl health`",
         ErrorCode::UnknownOutcome => UNKNOWN_OUTCOME_ADVICE,
         ErrorCode::Corruption => {

@@ -140,7 +140,9 @@ pub async fn run(
     waiter: ResponseWaiter,
 ) -> Result<(), CommandError> {
     let advice = match request.options.as_of {
-        None => "check the name with `duramenctl stream list`; to read a deleted stream, add --as-of TIME",
+        None => {
+            "check the name with `duramenctl stream list` or `stream history`; to read a deleted stream, add --as-of TIME"
+        }
         Some(_) => "check the name and the time with `duramenctl stream list --as-of TIME`",
     };
     let printed = print(client, stream, request, waiter.allowing_throttling(client)).await;

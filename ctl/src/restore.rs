@@ -60,6 +60,13 @@ async fn start(client: &Client, stream: &StreamName, args: &StreamRestoreArgs, t
     if !args.common.dry_run {
         if plan.restore.state == RestoreState::Planned {
             confirm(&format!("Roll stream {stream} back and discard {}?", records(&plan.restore.discarded)))?;
+            let discarded = send(&options).await?.restore.discarded;
+            if discarded != plan.restore.discarded {
+                confirm(&format!(
+                    "The stream has changed meanwhile. Discard {}, and any further ones?",
+                    records(&discarded)
+                ))?;
+            }
             options.dry_run = false;
             plan = send(&options).await?;
         }
@@ -104,7 +111,7 @@ pub async fn tenant(client: &Client, args: &TenantRestoreArgs, to: &Connection) 
     if !args.common.dry_run && !all.restores.is_empty() {
         if must_confirm {
             if !to.as_json {
-                print::list(&all.restores, false)?;
+                print::tenant(&all, false)?;
             }
             confirm(&format!("Undelete {}?", counted(all.restores.len() as u64, "stream")))?;
             options.dry_run = false;
@@ -125,7 +132,10 @@ pub async fn tenant(client: &Client, args: &TenantRestoreArgs, to: &Connection) 
         failed => Err(CommandError::failed(
             "incomplete",
             format!("{} could not be restored", counted(failed as u64, "stream")),
-            format!("handle each one with `duramenctl stream restore NAME --tenant {}`", args.name),
+            format!(
+                "find each one's time with `duramenctl stream history NAME --tenant {}`, and use `stream restore --as-of`",
+                args.name
+            ),
         )),
     }
 }

@@ -279,7 +279,8 @@ fn history_reaches_past_the_journal_without_a_scan() -> Result<()> {
     let (objects, hidden) = (&machine.world.objects, Path::from("hidden"));
     machine.world.live(objects.rename(&segment, &hidden))?;
     machine.run(async |node| {
-        let deleted = node.deleted_streams(&stream.tenant).await?.events;
+        let mut deleted = node.deleted_streams(&stream.tenant).await?.events;
+        deleted.dedup_by(|one, other| one.stream == other.stream);
         assert_eq!(
             deleted.iter().map(|event| event.stream.as_str()).collect::<Vec<_>>(),
             ["churn", "orders", "other"]

@@ -3,7 +3,7 @@
 //! The current state has a shard's latest events. Each further thousand events costs one past state, so the cost depends on the number of
 //! events and not on the size of the archive.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
@@ -84,7 +84,7 @@ impl StreamHistory {
         Ok(found)
     }
 
-    /// The last deletion of each name, unless a restore has followed it. The page is sorted by name.
+    /// The deletions that no restore has undone, by name and then by time. A page may exceed `limit` to hold all deletions of a name.
     pub(crate) async fn deleted(
         &self,
         tenant: &TenantName,
@@ -96,7 +96,9 @@ impl StreamHistory {
                 .await?;
         let since = shards.iter().map(|(_, since)| *since).max().unwrap_or_default();
         let mut events: Vec<_> = shards.into_iter().flat_map(|(events, _)| events).collect();
-        events.sort_unstable_by(|one, other| one.stream.cmp(&other.stream));
+        events.sort_unstable_by(|one, other| (&one.stream, one.time).cmp(&(&other.stream, other.time)));
+        let last = events.get(limit.saturating_sub(1));
+        let limit = last.map_or(limit, |last| events.partition_point(|event| event.stream <= last.stream));
         Ok(first_page(events, limit, since, |last| last.stream.to_string()))
     }
 
@@ -106,16 +108,21 @@ impl StreamHistory {
         tenant: &TenantName,
         names: NameFilter<'_>,
     ) -> Result<(Vec<StreamEvent>, HybridTime)> {
-        let mut last = BTreeMap::new();
+        let (mut deleted, mut restored) = (Vec::new(), BTreeSet::new());
         let visit = |event: &Event| {
-            if matches!(event.change, Change::Deleted | Change::Restored(_)) && names(&event.name) {
-                last.entry(event.name.clone())
-                    .or_insert_with(|| (event.change == Change::Deleted).then(|| describe_event(event)));
+            match &event.change {
+                Change::Restored(job) if job.spec.source_name == event.name => {
+                    restored.extend([job.spec.source])
+                }
+                Change::Deleted if names(&event.name) && !restored.contains(&event.stream) => {
+                    deleted.push(describe_event(event))
+                }
+                _ => {}
             }
             ControlFlow::Continue(())
         };
         let since = self.walk(shard, tenant, visit).await?;
-        Ok((last.into_values().flatten().collect(), since))
+        Ok((deleted, since))
     }
 
     /// Visits a tenant's events in a shard, newest first. Unless `visit` breaks, all events after the returned time were visited.

@@ -114,13 +114,14 @@ impl StreamRestores {
         let found =
             self.history.find(stream, |event| (event.kind == kind).then_some(event.just_before)).await?;
         found.ok_or_else(|| {
-            let code = match self.exists(stream) {
-                true if mode == RestoreMode::Undelete => return plan::name_taken(stream),
-                true => Code::InvalidArgument,
-                false => Code::UnknownStream,
-            };
-            let message = format!("the history of stream {stream} does not show that it was {kind} within the recovery window; check the name, or give a time");
-            Error::new(code, message)
+            let message = format!(
+                "give the time to restore, because the history of stream {stream} has no `{kind}` event"
+            );
+            match self.exists(stream) {
+                true if mode == RestoreMode::Undelete => plan::name_taken(stream),
+                true => Error::new(Code::InvalidArgument, message),
+                false => Error::new(Code::UnknownStream, format!("check the name, or {message}")),
+            }
         })
     }
 

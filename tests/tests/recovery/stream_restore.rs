@@ -285,3 +285,43 @@ async fn reader_that_reconnects_after_a_rollback_skips_nothing() -> Result<()> {
     assert_eq!(reader.next().await.unwrap_err().code(), ErrorCode::UnknownStream);
     Ok(())
 }
+
+#[test]
+fn untrim_keeps_the_settings_and_the_looser_retention() -> Result<()> {
+    let (_directory, node) = start(|settings| settings)?;
+    ctl(&node, "stream create orders --retention-bytes 20KiB")?;
+    append(&node, "orders", 0..10)?;
+    ctl(&node, "stream trim orders 5")?;
+    let expected = ctl(&node, "stream set orders --retention-bytes 1GiB --ack archived")?["config"].take();
+    ctl(&node, "stream set orders --retention-age 1h")?;
+    ctl(&node, "stream restore orders --untrim")?;
+    assert_eq!(ctl(&node, "stream describe orders")?["config"], expected);
+    Ok(())
+}
+
+#[test]
+fn second_deletion_does_not_hide_the_first() -> Result<()> {
+    let (_directory, node) = start(|settings| settings)?;
+    for records in [10, 1] {
+        append(&node, "orders", 0..records)?;
+        ctl(&node, "stream delete orders")?;
+    }
+    assert_eq!(column(&node, "stream list --deleted", "tail")?, json!([10, 1]));
+    assert_eq!(error(&node, "tenant restore default --yes", 1)?["code"], "incomplete");
+    assert_eq!(ctl(&node, "stream restore orders")?["warnings"].as_array().map(Vec::len), Some(1));
+    assert_eq!(column(&node, "stream list --deleted", "tail")?, json!([10]));
+    Ok(())
+}
+
+#[test]
+fn event_stream_cannot_resume_across_a_rollback() -> Result<()> {
+    let (_directory, node) = start(|settings| settings)?;
+    let time = append(&node, "orders", 0..1)?;
+    let url = format!("{}/v1/tenants/default/streams/orders/records?follow=true", node.client_url());
+    let mut events = agent().get(&url).call()?;
+    ctl(&node, &format!("stream restore orders --as-of {time} --replace --yes"))?;
+    let events = events.body_mut().read_to_string()?;
+    let id = events.lines().rev().find_map(|line| line.strip_prefix("id: ")).context("there is no id")?;
+    assert_eq!(agent().get(&url).header("last-event-id", id).call()?.status(), 404);
+    Ok(())
+}

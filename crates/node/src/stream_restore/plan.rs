@@ -6,10 +6,11 @@ use std::sync::Arc;
 
 use duramen_api::{Code, CursorChange, Error, ReadBatch, RestorePlan, RestoreRequest, Result, StreamRef};
 use duramen_replication::time::rfc3339;
-use duramen_state::{Change, ShardState, Stream};
+use duramen_state::{Change, Event, ShardState, Stream};
 use duramen_types::access::RESERVED_TENANT;
 use duramen_types::{
-    CursorName, HybridTime, Offset, RestoreMode, RestoreOp, RestoreSpec, StreamId, TenantName, counted,
+    CursorName, HybridTime, Offset, RestoreMode, RestoreOp, RestoreSpec, RetentionPolicy, StreamConfig,
+    StreamId, TenantName, counted,
 };
 
 use crate::errors::{missing_at, reject_system_stream};
@@ -80,7 +81,7 @@ impl Plan {
         let (id, past) =
             find(&source.state, &request.stream).ok_or_else(|| missing_at(&request.stream, source.time))?;
         let first = request.from_offset.unwrap_or(past.trimmed);
-        // The version of the source whose tail the restored stream gets.
+        // The version of the source whose tail and settings the restored stream gets.
         let latest = match live {
             _ if mode != RestoreMode::Untrim => past,
             Some((live_id, live)) if live_id == id && first < live.trimmed => live,
@@ -122,7 +123,10 @@ impl Plan {
             first,
             end,
             bytes: if first < end { latest.appended_bytes } else { 0 },
-            config: past.config.clone(),
+            config: StreamConfig {
+                retention: looser(past.config.retention, latest.config.retention),
+                ..latest.config.clone()
+            },
             was_fenced: past.fencing_token.is_some(),
             rate: NonZeroU64::new(request.rate.unwrap_or(DEFAULT_RATE)),
             hold: None,
@@ -180,7 +184,7 @@ impl Plan {
         if spec.mode == RestoreMode::Replace || (spec.mode == RestoreMode::Undelete && omitted > 0) {
             warnings.push(format!(
                 "Offsets from {} on will be reused. Stop the stream's consumers first, reset any offsets that they keep themselves, and restart idempotent producers.",
-                spec.end
+                if self.live.is_some() && !spec.continues_live { spec.first } else { spec.end }
             ));
         }
         if let Some(live) = &self.live {
@@ -190,8 +194,33 @@ impl Plan {
                 warnings.push(format!("The records before offset {} will be trimmed.", spec.first));
             }
             if live.config != spec.config {
-                warnings.push("The stream's settings go back to those of that time.".to_owned());
+                warnings.push(
+                    "The restore undoes later changes to the stream's settings, as the plan shows."
+                        .to_owned(),
+                );
             }
+        }
+        let passed = self.cursors.values().filter(|offset| **offset < spec.first).count();
+        if passed > 0 {
+            warnings.push(format!(
+                "The restored stream starts at offset {}, so the consumers of {} will skip records.",
+                spec.first,
+                counted(passed as u64, "cursor")
+            ));
+        }
+        let is_earlier_deletion = |event: &&Event| {
+            event.change == Change::Deleted
+                && event.time < source.time
+                && (&event.tenant, &event.name) == (&spec.tenant, &spec.name)
+        };
+        if let Some(earlier) =
+            now.journal().events().find(is_earlier_deletion).filter(|_| spec.mode == RestoreMode::Undelete)
+        {
+            warnings.push(format!(
+                "A stream of this name was also deleted at {}, with {}. Check the stream's history.",
+                rfc3339(earlier.time),
+                counted(earlier.tail.since(earlier.first), "record")
+            ));
         }
         if spec.config.retention.age_seconds.is_some() {
             warnings.push("Retention by age starts again for the restored records.".to_owned());
@@ -218,6 +247,15 @@ impl Plan {
             ));
         }
         warnings
+    }
+}
+
+/// The retention that keeps everything that either policy keeps. An untrim must neither repeat its trim nor cause another one.
+fn looser(one: RetentionPolicy, other: RetentionPolicy) -> RetentionPolicy {
+    let max = |one: Option<u64>, other: Option<u64>| Some(one?.max(other?));
+    RetentionPolicy {
+        age_seconds: max(one.age_seconds, other.age_seconds),
+        bytes: max(one.bytes, other.bytes),
     }
 }
 

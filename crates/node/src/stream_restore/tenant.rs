@@ -22,6 +22,8 @@ enum Origin {
     Loaded(Source),
     /// The state at this log time, just before the stream's deletion.
     BeforeDeletion(HybridTime),
+    /// The name was deleted more than once. The last stream may be just one that a producer created after the first deletion.
+    Ambiguous,
 }
 
 /// Starts the restores of one page. `on_start` is called for each job at once, because the caller may be cancelled later.
@@ -65,6 +67,13 @@ async fn restore_one(
     let source = match origin {
         _ if restores.exists(&request.stream) => return Err(name_taken(&request.stream)),
         Origin::Loaded(source) => source,
+        Origin::Ambiguous => {
+            let message = format!(
+                "stream {} was deleted more than once; choose a time from its history",
+                request.stream
+            );
+            return Err(Error::new(Code::InvalidArgument, message));
+        }
         Origin::BeforeDeletion(time) => restores.source_at_log_time(&request.stream, time).await?,
     };
     let restore = restores.start(request, &source).await?.restore;
@@ -88,10 +97,13 @@ async fn find_missing(
     }
     let (tenant, since) = (&request.tenant, request.as_of.or(request.deleted_since).unwrap_or_default());
     let deletions = restores.history.deleted(tenant, names, usize::MAX).await?.events.into_iter();
-    let deleted: BTreeMap<_, _> = deletions
-        .filter(|event| event.time >= since)
-        .map(|event| (event.stream, Origin::BeforeDeletion(event.just_before)))
-        .collect();
+    let mut deleted = BTreeMap::new();
+    for event in deletions.filter(|event| event.time >= since) {
+        deleted
+            .entry(event.stream)
+            .and_modify(|origin| *origin = Origin::Ambiguous)
+            .or_insert(Origin::BeforeDeletion(event.just_before));
+    }
     let Some(time) = request.as_of else { return Ok(deleted) };
     let mut missing = BTreeMap::new();
     for shard in restores.local.shards.data() {

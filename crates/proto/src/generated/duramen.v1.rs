@@ -1541,7 +1541,8 @@ pub mod log_client {
         ///
         /// Without `follow`, the call ends at a limit, or at the tail that the stream had when the call started. With `follow`, it waits
         /// for new records until it is cancelled or reaches a limit, and an idle call gets an empty response at least every 5 s. After a
-        /// broken connection, resume from the last `next_offset` that you received.
+        /// broken connection, resume from the last `next_offset` that you received. Also send the response header `duramen-stream-id`
+        /// back, so that the read fails with `unknown_stream` if a stream restore has reused the offsets.
         pub async fn read(
             &mut self,
             request: impl tonic::IntoRequest<super::ReadRequest>,
@@ -2109,8 +2110,8 @@ pub mod log_client {
                 .insert(GrpcMethod::new("duramen.v1.Log", "GetStreamHistory"));
             self.inner.unary(req, path, codec).await
         }
-        /// Lists the deletions within the recovery window that no restore has undone, sorted bytewise by stream name. Only the last
-        /// deletion of each name is listed. Requires feature level 2.
+        /// Lists the deletions within the recovery window that no restore has undone, sorted bytewise by stream name. A page holds
+        /// all deletions of its names, so it can exceed the page size. Requires feature level 2.
         pub async fn list_deleted_streams(
             &mut self,
             request: impl tonic::IntoRequest<super::ListDeletedStreamsRequest>,
@@ -2186,7 +2187,8 @@ pub mod log_server {
         ///
         /// Without `follow`, the call ends at a limit, or at the tail that the stream had when the call started. With `follow`, it waits
         /// for new records until it is cancelled or reaches a limit, and an idle call gets an empty response at least every 5 s. After a
-        /// broken connection, resume from the last `next_offset` that you received.
+        /// broken connection, resume from the last `next_offset` that you received. Also send the response header `duramen-stream-id`
+        /// back, so that the read fails with `unknown_stream` if a stream restore has reused the offsets.
         async fn read(
             &self,
             request: tonic::Request<super::ReadRequest>,
@@ -2401,8 +2403,8 @@ pub mod log_server {
         ) -> std::result::Result<tonic::Response<super::StreamEvents>, tonic::Status> {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
-        /// Lists the deletions within the recovery window that no restore has undone, sorted bytewise by stream name. Only the last
-        /// deletion of each name is listed. Requires feature level 2.
+        /// Lists the deletions within the recovery window that no restore has undone, sorted bytewise by stream name. A page holds
+        /// all deletions of its names, so it can exceed the page size. Requires feature level 2.
         async fn list_deleted_streams(
             &self,
             request: tonic::Request<super::ListDeletedStreamsRequest>,

@@ -103,7 +103,7 @@ pub(super) struct DeletedQuery {
 
 /// Lists the deletions within the recovery window that no restore has undone, sorted by stream name.
 ///
-/// Only the last deletion of each name is listed.
+/// A page holds all deletions of its names, so it can exceed the limit.
 #[utoipa::path(
     get, path = "/v1/tenants/{tenant}/deleted-streams", tag = "restores",
     params(("tenant" = String, Path), DeletedQuery),

@@ -198,12 +198,22 @@ fn events(
     events.map(move |event_or_error| {
         Ok(event_or_error.unwrap_or_else(|error: Error| {
             metrics.failed(&error);
-            event("error", None, &ErrorBody::of(&guard.disclose(error)))
+            let is_gone = error.code == Code::UnknownStream;
+            let event = event("error", None, &ErrorBody::of(&guard.disclose(error)));
+            if is_gone { event.id(GONE_EVENT_ID) } else { event }
         }))
     })
 }
 
+/// The id of the event that reports a deleted or replaced stream. Browsers reconnect by themselves, and would skip any reused offsets.
+const GONE_EVENT_ID: &str = "gone";
+
 fn parse_last_event(id: &[u8]) -> Result<Offset, HttpError> {
+    if id == GONE_EVENT_ID.as_bytes() {
+        let message =
+            "the stream was deleted or replaced during the last read; read again without Last-Event-ID";
+        return Err(Error::new(Code::UnknownStream, message).into());
+    }
     std::str::from_utf8(id).ok().and_then(|id| id.trim().parse().ok()).ok_or_else(|| {
         HttpError::invalid(
             "the header Last-Event-ID is not an offset; send the id of the last event that you received",
