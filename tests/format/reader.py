@@ -399,6 +399,41 @@ def stream(reader, version):
     return found
 
 
+def restore_job(reader: Reader) -> None:
+    reader.text("tenant"), reader.text("name"), reader.u8("mode"), reader.option("live", lambda: reader.u64("stream"))
+    reader.u8("continues live"), reader.text("source name")
+    for field in ("source", "as of", "base", "first", "end", "bytes"):
+        reader.u64(field)
+    config(reader, "config"), reader.u8("was fenced"), reader.u64("rate")
+    reader.option("hold", lambda: (reader.text("branch"), reader.take(16, "id")))
+    reader.u64("started"), reader.u64("live trimmed"), reader.u64("live next")
+    for _ in range(reader.count("cursors", 11)):
+        reader.text("name"), reader.u64("offset")
+    for field in ("error", "new fencing token"):
+        reader.option(field, lambda: reader.text("text"))
+
+
+def restores_and_journal(reader: Reader) -> list[int]:
+    """Returns the kinds of the journal's events."""
+    for _ in range(reader.count("restores", 100)):
+        reader.u64("copy"), restore_job(reader)
+    for _ in range(reader.count("successors", 16)):
+        reader.u64("stream"), reader.u64("successor")
+    for field in ("opened", "evicted"):
+        reader.option(field, lambda: reader.u64("time"))
+    kinds = []
+    for _ in range(reader.count("events", 39)):
+        reader.u64("time"), reader.u64("stream"), reader.text("tenant"), reader.text("name"), reader.u64("trimmed"), reader.u64("next")
+        kinds.append(reader.u8("kind"))
+        if kinds[-1] in (1, 2):
+            config(reader, "config")
+        elif kinds[-1] == 3:
+            reader.u64("since"), reader.u64("from")
+        elif kinds[-1] in (5, 6):
+            restore_job(reader)
+    return kinds
+
+
 def state(data, notes=None):
     body = sealed(data)
     reader = Reader(body, notes=notes)
@@ -424,6 +459,7 @@ def state(data, notes=None):
         reader.option("ended", lambda: reader.u64("time")), reader.u64("refused")
         for _ in range(reader.count("rescued", 30)):
             reader.u64("stream"), reader.text("tenant"), reader.text("name"), reader.u64("first"), reader.u64("records")
+    found["events"] = restores_and_journal(reader) if version >= 4 else []
     reader.finish()
     Reader(data, len(body), reader.notes).u32("CRC-32 of all before", hexadecimal)
     return found
@@ -647,7 +683,7 @@ def segment(data, notes=None):
                 outcome = page.u8("outcome")
                 place, offset = stated["stream"], 0
                 if outcome == 2:
-                    check(1 <= page.u8("reason") <= 15, "a reason is known")
+                    check(1 <= page.u8("reason") <= 16, "a reason is known")
                 else:
                     check(outcome in (0, 1, 3), "an outcome is known")
                     place = page.u64("stream") if outcome == 3 else place
@@ -781,6 +817,7 @@ def everything(root):
     for name in ("empty", "data", "meta", "windows"):
         state(read("crates/state", f"state-{name}.bin"))
     check(state(read("crates/state", "state-level-2.bin"))["level"] == 2, "a state of version 4 has its level")
+    check(state(read("crates/state", "state-restores.bin"))["events"] == [1, 1, 3, 2, 4, 6, 5], "the journal has its events")
 
     sealed_segment = wal(read("crates/wal", "segment-sealed.wal"))
     open_segment = wal(read("crates/wal", "segment-open.wal"))
