@@ -104,6 +104,8 @@ fn read_reports_corruption_and_falls_back_to_the_archive() -> Result<()> {
     ctl(&node.client_url(), &node.admin_url(), &["append", "orders", "-"], &lines)?;
     let before = ctl(&node.client_url(), &node.admin_url(), &["read", "orders", "--json"], "")?;
     ctl(&node.client_url(), &node.admin_url(), &["archive", "flush"], "")?;
+    // Without a snapshot, each start would replay the archived segment, and a small segment would stay in the cache.
+    ctl(&node.client_url(), &node.admin_url(), &["archive", "snapshot"], "")?;
     ensure!(node.terminate()?.success(), "{}", node.process().output());
 
     // A sealed segment is not read in full at startup.
