@@ -6,6 +6,7 @@
 //! the write succeeded, because every object that writers can race for contains its writer's nonce. Different bytes belong to another
 //! writer. If the object is absent, the write is retried.
 
+mod binding;
 mod check;
 mod classify;
 mod connector;
@@ -29,7 +30,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
-use duramen_types::Clock;
+use duramen_types::{ArchiveId, Clock};
 use futures::{Stream, TryStreamExt as _};
 use object_store::path::Path;
 use object_store::{ObjectStore, PutPayload};
@@ -65,6 +66,7 @@ struct Inner {
     requests: Arc<counters::RequestCounters>,
     credentials: Option<Arc<credentials::CredentialChain>>,
     outage: Arc<Outage>,
+    binding: Option<Arc<binding::Binding>>,
     ignores_floor: bool,
 }
 
@@ -157,6 +159,7 @@ impl Store {
             requests: Arc::default(),
             credentials: None,
             outage: Arc::default(),
+            binding: None,
             ignores_floor: false,
         };
         Self { inner: Arc::new(inner) }
@@ -166,6 +169,13 @@ impl Store {
     #[must_use]
     pub fn with_limits(&self, limits: Limits) -> Self {
         Self { inner: Arc::new(Inner { limits, ..Inner::clone(&self.inner) }) }
+    }
+
+    /// The same store, except that a write after an outage first checks that the store still holds `archive`.
+    #[must_use]
+    pub fn bound_to(&self, archive: ArchiveId) -> Self {
+        let binding = Some(Arc::new(binding::Binding::new(archive)));
+        Self { inner: Arc::new(Inner { binding, ..Inner::clone(&self.inner) }) }
     }
 
     /// Returns the same store, set to ignore the retention horizon. An expired point in time is then readable if all its objects still

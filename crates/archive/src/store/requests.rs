@@ -18,7 +18,8 @@ use tokio::time::timeout;
 
 use super::classify::classify;
 use super::{Limits, Listed, MAX_PUT_BYTES, Store};
-use crate::{At, Error, ObjectKey, Operation, Result};
+use crate::document::MAX_DOCUMENT_BYTES;
+use crate::{At, Error, Identity, ObjectKey, Operation, Result};
 
 /// The interval between warnings while requests wait for an unavailable store.
 const OUTAGE_WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -143,14 +144,44 @@ impl Store {
         request: impl Future<Output = object_store::Result<T>>,
     ) -> Result<T> {
         let deadline = self.deadline(bytes);
-        match timeout(deadline, request).await {
-            Ok(Ok(value)) => Ok(value),
-            Ok(Err(error)) => Err(classify(at.clone(), &error)),
+        let error = match timeout(deadline, request).await {
+            Ok(Ok(value)) => return Ok(value),
+            Ok(Err(error)) => classify(at.clone(), &error),
             Err(_) => {
                 let reason = format!("no response within {}", humantime::format_duration(deadline));
-                Err(Error::Unavailable { at: at.clone(), attempts: 1, reason })
+                Error::Unavailable { at: at.clone(), attempts: 1, reason }
             }
+        };
+        if error.is_retryable() || matches!(error, Error::NoBucket(_)) {
+            self.note_failure();
         }
+        Err(error)
+    }
+
+    fn note_failure(&self) {
+        if let Some(binding) = &self.inner.binding {
+            binding.note_failure();
+        }
+    }
+
+    /// Fails the write `at` if an outage has left the store without the archive that it is [bound to](Self::bound_to).
+    async fn check_binding(&self, at: &At) -> Result<()> {
+        let Some(binding) = &self.inner.binding else { return Ok(()) };
+        let Some(failures) = binding.due_check() else { return Ok(()) };
+        // Errors name the write, because an earlier attempt of it may have had an effect.
+        let path = self.path(at, &ObjectKey::Archive.to_string())?;
+        let bytes = match get_once(self, at, &path, MAX_DOCUMENT_BYTES).await {
+            Err(Error::Missing(_)) => return Err(Error::NoArchive { url: at.url.clone() }),
+            read => read?,
+        };
+        let found =
+            Identity::decode(&bytes).map_err(|error| self.unreadable(&ObjectKey::Archive, error))?.archive;
+        if found != binding.archive {
+            let reason = format!("archive {} was replaced by another archive, {found}", binding.archive);
+            return Err(Error::Refused { at: at.clone(), reason });
+        }
+        binding.note_checked(failures);
+        Ok(())
     }
 }
 
@@ -222,6 +253,7 @@ pub(super) fn create<'a>(
             if stored {
                 return Ok(());
             }
+            store.note_failure();
         }
         Err(Error::AlteredInStore(at))
     })
@@ -239,6 +271,7 @@ async fn is_stored(store: &Store, key: Key<'_>, object: &PutPayload) -> Result<b
 }
 
 async fn create_once(store: &Store, at: &At, path: &Path, object: &PutPayload) -> Result<()> {
+    store.check_binding(at).await?;
     let options = PutOptions { mode: PutMode::Create, ..PutOptions::default() };
     let put = store.objects().put_opts(path, object.clone(), options);
     let error = match store.counted_attempt(at, size_of(object), put).await {
@@ -323,26 +356,24 @@ fn contains_at(object: &PutPayload, position: u64, mut bytes: &[u8]) -> bool {
     bytes.is_empty()
 }
 
+async fn get_once(store: &Store, at: &At, path: &Path, limit: u64) -> Result<Bytes> {
+    let request = async {
+        let found = store.objects().get_opts(path, GetOptions::default()).await?;
+        let size = found.meta.size;
+        if size > limit { Ok((None, size)) } else { found.bytes().await.map(|bytes| (Some(bytes), size)) }
+    };
+    match store.counted_attempt(at, limit, request).await? {
+        (Some(bytes), size) if length(&bytes) == size => Ok(bytes),
+        (Some(bytes), expected) => Err(truncated_response(at, length(&bytes), expected)),
+        (None, size) => Err(Error::TooLarge { at: at.clone(), size, limit }),
+    }
+}
+
 pub(super) fn get<'a>(store: &'a Store, key: Key<'a>, limit: u64) -> BoxFuture<'a, Result<Bytes>> {
     Box::pin(async move {
         let at = store.at(Operation::Read, &key.to_string());
         let path = store.path(&at, &at.key)?;
-        let read = || async {
-            let request = async {
-                let found = store.objects().get_opts(&path, GetOptions::default()).await?;
-                let size = found.meta.size;
-                if size > limit {
-                    Ok((None, size))
-                } else {
-                    found.bytes().await.map(|bytes| (Some(bytes), size))
-                }
-            };
-            match store.counted_attempt(&at, limit, request).await? {
-                (Some(bytes), size) if length(&bytes) == size => Ok(bytes),
-                (Some(bytes), expected) => Err(truncated_response(&at, length(&bytes), expected)),
-                (None, size) => Err(Error::TooLarge { at: at.clone(), size, limit }),
-            }
-        };
+        let read = || get_once(store, &at, &path, limit);
         store.retry(at.operation, || read().boxed()).await
     })
 }

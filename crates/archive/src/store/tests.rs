@@ -17,7 +17,7 @@ use object_store::{ObjectStore, PutPayload};
 use uuid::Uuid;
 
 use super::{Limits, ProbeOutcome, Store, StoreOptions};
-use crate::{Error, ObjectKey, Operation, Random};
+use crate::{Error, Identity, ObjectKey, Operation, Random};
 use faults::{Fault, FaultyStore};
 
 /// Limits with short backoffs. The tests inject timeouts as errors instead of waiting for them.
@@ -90,6 +90,30 @@ async fn each_attempt_and_each_listing_counts_once() {
     );
     let listed: Vec<_> = store.wrapped(|objects| objects).list("checks/", None).try_collect().await.unwrap();
     assert_eq!((listed.len(), count(Operation::List)), (2, Some((1, 0, 0))), "a rebuilt store counts on");
+}
+
+#[tokio::test]
+async fn retried_write_stays_out_of_a_replaced_store() {
+    for fault in [Fault::TimesOutBefore, Fault::AcknowledgesWithoutWriting] {
+        let (store, faults) = faulty(&[]);
+        let identity = Identity::create(&store, 1).await.unwrap();
+        let bound = store.bound_to(identity.archive);
+        let write = async |time| bound.create(&closed_key(time), Bytes::from_static(b"closed")).await;
+
+        store.delete(&ObjectKey::Archive).await.unwrap();
+        faults.script.lock().push_back(fault);
+        assert!(matches!(write(1).await, Err(Error::NoArchive { .. })));
+        Identity::create(&store, 1).await.unwrap();
+        assert!(matches!(write(2).await, Err(Error::Refused { .. })));
+        assert_eq!(store.list("main/", None).count().await, 0);
+
+        store.delete(&ObjectKey::Archive).await.unwrap();
+        store.create(&ObjectKey::Archive, identity.encode()).await.unwrap();
+        write(3).await.unwrap();
+        faults.gets.store(0, Ordering::SeqCst);
+        write(4).await.unwrap();
+        assert_eq!(faults.gets.load(Ordering::SeqCst), 1, "a healthy store only costs the read-back");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -119,7 +119,10 @@ pub(super) async fn bind(
             }
             Err(error) => return Err(error.into()),
         }
-        return Ok((description.clone(), Some(Binding { store, description, branch, away })));
+        return Ok((
+            description.clone(),
+            Some(Binding { store: store.bound_to(archive), description, branch, away }),
+        ));
     }
     tracing::info!(url = %store.url(), "new node: checking that the archive is usable");
     let report = store.check().await;
@@ -170,6 +173,7 @@ pub(super) async fn bind(
     Owner::claim(&store, &branch, description.cluster).await?;
     duramen_failpoint::reached(Point::ClaimOwned);
     note_url(directory, url);
+    let store = store.bound_to(identity.archive);
     Ok((description.clone(), Some(Binding { store, description, branch, away: None })))
 }
 
