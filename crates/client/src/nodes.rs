@@ -107,7 +107,14 @@ impl Nodes {
             if self.is_simple() {
                 return self.endpoint.connect().await;
             }
-            self.endpoint.connect_with_connector(tower::service_fn(self.connector())).await
+            loop {
+                let first = self.next.load(Ordering::Relaxed);
+                match self.endpoint.connect_with_connector(tower::service_fn(self.connector())).await {
+                    // A node that is exiting can accept the connection and then reset the HTTP/2 handshake. Try the nodes after it.
+                    Err(_) if self.next.load(Ordering::Relaxed) > first => {}
+                    result => return result,
+                }
+            }
         })
     }
 

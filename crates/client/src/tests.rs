@@ -55,6 +55,24 @@ fn in_order(count: u64) -> Vec<u64> {
     (0..count).collect()
 }
 
+/// The reset races with the client's handshake, so the test repeats the connection with varying delays.
+#[tokio::test]
+async fn connect_skips_a_node_that_resets_the_handshake() {
+    let (node, exiting) = (Node::start().await, tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let urls = format!("http://{},{}", exiting.local_addr().unwrap(), node.url());
+    let exiting = exiting.into_std().unwrap();
+    exiting.set_nonblocking(false).unwrap();
+    std::thread::spawn(move || {
+        for (number, connection) in exiting.incoming().take(400).enumerate() {
+            (0..number * 20).for_each(|_| std::hint::spin_loop());
+            tokio::net::TcpSocket::from_std_stream(connection.unwrap()).set_zero_linger().unwrap();
+        }
+    });
+    for _ in 0..400 {
+        Client::connect(&urls).await.unwrap();
+    }
+}
+
 #[tokio::test]
 async fn appender_assigns_offsets_in_call_order() {
     for idempotent in [true, false] {
