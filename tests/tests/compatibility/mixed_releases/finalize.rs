@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use duramen_client::{Client, ConnectOptions, Credentials};
+use duramen_client::{Client, ConnectOptions, Credentials, ErrorCode};
 use duramen_tests::Authority;
 use duramen_types::access::Secret;
 use tokio::sync::watch;
@@ -106,7 +106,8 @@ async fn secured_cluster_upgrades_rolls_back_and_finalizes() -> Result<()> {
     restart_all(&mut cluster, old, &mut load).await?;
     let stopped = recent.task.await?.err().context("it only ends with an error")?;
     let code = stopped.downcast_ref::<duramen_client::Error>().map(duramen_client::Error::code);
-    ensure!(code == Some(duramen_client::ErrorCode::InvalidArgument), "{stopped:#}");
+    // The outcome is unknown if the restart has cut off an earlier attempt of the same append.
+    ensure!(matches!(code, Some(ErrorCode::InvalidArgument | ErrorCode::UnknownOutcome)), "{stopped:#}");
     ensure!(stopped.to_string().contains("rolled back"), "{stopped:#}");
 
     cluster.restart(0, new)?;
