@@ -6,6 +6,10 @@ use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::{Context as _, Result, ensure};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+/// The CPU time after which the kernel ends a child with `SIGXCPU`. Simulated timeouts can't end a busy loop, because it stops the clock.
+const CPU_LIMIT_SECONDS: u64 = 600;
 
 /// Calls `work` for each number, on one thread per CPU. Stops at the first failure.
 pub fn for_each(numbers: Range<u64>, work: impl Fn(u64) -> Result<()> + Sync) -> Result<()> {
@@ -31,6 +35,8 @@ pub fn for_each(numbers: Range<u64>, work: impl Fn(u64) -> Result<()> + Sync) ->
 
 /// Runs this binary in a child process with `variable` set to `value`, and returns its standard output.
 pub fn run_child(variable: &str, value: u64) -> Result<String> {
+    // Each child inherits the limit.
+    setrlimit(Resource::Cpu, Rlimit { current: Some(CPU_LIMIT_SECONDS), ..getrlimit(Resource::Cpu) })?;
     let mut program = Command::new(std::env::current_exe()?);
     let output = program.env(variable, value.to_string()).output().context("cannot run this test binary")?;
     let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
