@@ -72,6 +72,7 @@ impl Default for HistoryOptions {
 #[derive(Debug, Clone)]
 pub struct History {
     inner: Arc<Inner>,
+    caches_blocks: bool,
 }
 
 #[derive(Debug)]
@@ -88,7 +89,13 @@ impl History {
     /// Creates a reader for the archive `archive` in `store`. `cache` may be shared with other readers.
     pub fn new(store: Store, archive: ArchiveId, cache: SegmentCache, options: HistoryOptions) -> Self {
         let ahead = Arc::new(Semaphore::new(options.blocks_ahead));
-        Self { inner: Arc::new(Inner { store, archive, cache, ahead, options }) }
+        Self { inner: Arc::new(Inner { store, archive, cache, ahead, options }), caches_blocks: true }
+    }
+
+    /// The same reader, except that it adds no blocks to the cache. A bulk copy would only evict the blocks of other readers.
+    #[must_use]
+    pub fn without_block_caching(&self) -> Self {
+        Self { caches_blocks: false, ..self.clone() }
     }
 
     pub fn store(&self) -> &Store {

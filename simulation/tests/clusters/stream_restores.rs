@@ -24,11 +24,12 @@ use rand::{Rng as _, SeedableRng as _};
 use crate::cases::{Case, SECOND, WAIT_TIMEOUT, isolate, three_nodes};
 use crate::harness::Harness;
 
-pub const ALL: [Case; 2] = [
+pub const ALL: [Case; 3] = [
     ("an undelete survives a kill and a new leader at each step", || {
         fail_at_each_step(RestoreMode::Undelete)
     }),
     ("a rollback survives a kill and a new leader at each step", || fail_at_each_step(RestoreMode::Replace)),
+    ("a returning leader reads the past before it archives again", read_past_on_each_new_leader),
 ];
 
 pub const STREAM: &str = "ledger";
@@ -330,5 +331,35 @@ fn fail_at_each_step(mode: RestoreMode) -> Result<Harness> {
     }
     let finished = restorer.check(cluster)?;
     ensure!(finished == rounds.len(), "{finished} restores have finished");
+    Ok(harness)
+}
+
+/// The state that a leader has archived is outdated when it leads again, and the entries after that state may be purged by then.
+fn read_past_on_each_new_leader() -> Result<Harness> {
+    let (mut harness, mut restorer, stream) = (three_nodes()?, Restorer::new(1), stream_ref(STREAM));
+    let (cluster, shard) =
+        (&mut harness.cluster, usize::from(shard_of(&stream.tenant, &stream.name, 2).get()));
+    let position = |cluster: &Cluster, at: usize| Some(cluster.machines[at].positions()?[shard]);
+    let leads = |cluster: &Cluster, at| position(cluster, at).is_some_and(|position| position.leads);
+    for round in 1..=4 {
+        let old = (0..3).find(|at| leads(cluster, *at)).context("no leader")?;
+        let before = position(cluster, old).context("it is down")?.synced;
+        restorer.append(&cluster.machines[old], Acknowledgement::Quorum);
+        cluster.until("the append is purged everywhere", WAIT_TIMEOUT, |cluster| {
+            Ok((0..3).all(|at| position(cluster, at).is_some_and(|position| position.first > before)))
+        })?;
+        let time = cluster.true_time();
+        isolate(cluster, old);
+        let successor = |cluster: &Cluster| (0..3).find(|at| *at != old && leads(cluster, *at));
+        cluster.until("there is a new leader", WAIT_TIMEOUT, |cluster| Ok(successor(cluster).is_some()))?;
+        let new = successor(cluster).context("no leader")?;
+        let past = cluster.ask(new, "the past", |node| async move {
+            node.describe_stream_as_of(&stream_ref(STREAM), time).await
+        })??;
+        assert_eq!(past.next.get(), 2 * round);
+        cluster.wires.heal();
+        cluster
+            .until("it is whole", WAIT_TIMEOUT, |cluster| Ok(cluster.is_whole() && !leads(cluster, old)))?;
+    }
     Ok(harness)
 }

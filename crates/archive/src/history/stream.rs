@@ -154,7 +154,9 @@ impl History {
             let decode = move || Ok(index.decode_blocks(run, &stored)?);
             for (number, block) in compute(self.inner.options.blocking, decode).await? {
                 let block = Arc::new(block);
-                cache.put_block(segment, number, Arc::clone(&block));
+                if self.caches_blocks {
+                    cache.put_block(segment, number, Arc::clone(&block));
+                }
                 read.push_back(block);
             }
         }

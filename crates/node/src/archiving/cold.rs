@@ -22,6 +22,13 @@ pub(super) const STORE_TIMEOUT: Duration = Duration::from_secs(30);
 const SEGMENTS_PER_STEP: usize = 64;
 const LARGE_SEGMENTS_PER_STEP: usize = 16;
 
+/// Whether a cold read adds the blocks that it fetches to the cache.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum BlockCaching {
+    On,
+    Off,
+}
+
 impl ArchiveTask {
     /// The shard's state at `time`. `None` if the archive doesn't reach beyond that time, so that the local Raft log must be replayed.
     pub async fn state_as_of(&self, shard: ShardId, time: HybridTime) -> Result<Option<Arc<ShardState>>> {
@@ -105,9 +112,10 @@ impl ArchiveTask {
         let boundary = opened.shards.get(&shard).map(|open| &open.boundary);
         let boundary =
             boundary.ok_or_else(|| Error::new(Code::Internal, format!("shard {shard} does not exist")))?;
-        match boundary.load_full().filter(|_| self.leads(shard)) {
+        let archived = self.shared.shards.get(shard).map(|shard| *shard.archived.borrow());
+        match boundary.load_full().filter(|boundary| self.leads(shard) && Some(boundary.end()) >= archived) {
             Some(boundary) => Ok(boundary),
-            // Another node archives it.
+            // Another node archives the shard, or has archived it since this node last led it.
             None => {
                 let view = self.view(&opened.view, shard).await?;
                 self.bounded(opened.history.state_at(&view, view.tip().end)).await.map(Arc::new)
@@ -124,10 +132,25 @@ impl ArchiveTask {
         from: Offset,
         end: Offset,
     ) -> Result<ColdReader> {
+        self.open_reader(shard, name, stream, from..end, BlockCaching::On).await
+    }
+
+    pub(crate) async fn open_reader(
+        &self,
+        shard: ShardId,
+        name: &StreamRef,
+        stream: StreamId,
+        offsets: Range<Offset>,
+        caching: BlockCaching,
+    ) -> Result<ColdReader> {
         let readable = self.readable().await?;
         let view = self.view(&readable.view, shard).await?;
-        let reader = readable.history.stream(&view, stream, from..end);
-        Ok(ColdReader { reader, name: name.clone(), position: from, url: self.url(), rest: readable.rest })
+        let position = offsets.start;
+        let reader = match caching {
+            BlockCaching::On => readable.history.stream(&view, stream, offsets),
+            BlockCaching::Off => readable.history.without_block_caching().stream(&view, stream, offsets),
+        };
+        Ok(ColdReader { reader, name: name.clone(), position, url: self.url(), rest: readable.rest })
     }
 
     /// The first archived offset in `from..end` whose record has a timestamp of at least `timestamp` (milliseconds).

@@ -16,6 +16,8 @@ use crate::local::LocalNode;
 
 /// Bytes of entries that a replay of the local log reads at once.
 const REPLAY_BYTES: u64 = 4 << 20;
+/// A replay starts again if the archive has advanced meanwhile. The limit keeps an outdated view of the archive from causing a busy loop.
+const MAX_REPLAY_ATTEMPTS: usize = 16;
 
 /// A stream in a past state of its shard.
 pub(crate) struct PastStream {
@@ -185,7 +187,7 @@ impl AsOf {
 
     /// The shard's state at `time`. Its log must have a later entry.
     async fn state_at(&self, shard: &Arc<Shard>, time: HybridTime) -> Result<Arc<ShardState>> {
-        loop {
+        for _ in 0..MAX_REPLAY_ATTEMPTS {
             if let Some(state) = self.archived_state(shard, time).await? {
                 return Ok(state);
             }
@@ -205,6 +207,13 @@ impl AsOf {
                 return Ok(state);
             }
         }
+        let message = format!(
+            "shard {}: the entries before {} were purged from the WAL, but this node has not found them in the archive yet; retry \
+             the read",
+            shard.id,
+            rfc3339(time)
+        );
+        Err(Error::new(Code::Unavailable, message))
     }
 
     async fn archived_state(&self, shard: &Shard, time: HybridTime) -> Result<Option<Arc<ShardState>>> {
