@@ -15,6 +15,8 @@ class Consume {
 
     static String start = "cursor:billing", done = "", committed = "";
     static long lastCommit = System.nanoTime();
+    // With the id from the last read, the node rejects an offset that a rollback of the stream has made invalid.
+    static String streamId;
 
     static void process(String record) {
         System.out.println("billed " + record);
@@ -26,6 +28,7 @@ class Consume {
         connection.setConnectTimeout(30_000);
         // The node sends a heartbeat every 10 s, so a longer silence means that the connection is dead.
         connection.setReadTimeout(30_000);
+        if (streamId != null) connection.setRequestProperty("duramen-stream-id", streamId);
         return connection;
     }
 
@@ -53,6 +56,7 @@ class Consume {
             }
             throw new IOException(error);
         }
+        streamId = connection.getHeaderField("duramen-stream-id");
         String event = "", next = "";
         try (var lines = new BufferedReader(new InputStreamReader(connection.getInputStream(), StandardCharsets.UTF_8))) {
             for (String line; (line = lines.readLine()) != null; ) {

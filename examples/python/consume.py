@@ -18,6 +18,9 @@ ORDERS = f"{NODE}/v1/tenants/default/streams/orders"
 CURSOR = f"{ORDERS}/cursors/billing"
 # The node sends a heartbeat every 10 s, so a longer silence means that the connection is dead.
 TIMEOUT_SECONDS = 30
+# With the id from the last read, the node rejects an offset that a rollback of the stream has made invalid.
+STREAM_ID = "duramen-stream-id"
+headers = {"Content-Type": "application/json"}
 
 
 def process(record: dict[str, Any]) -> None:
@@ -27,14 +30,15 @@ def process(record: dict[str, Any]) -> None:
 def commit(offset: int) -> None:
     """Stores the offset of the next record to read."""
     body = json.dumps({"offset": offset}).encode()
-    request = urllib.request.Request(CURSOR, body, {"Content-Type": "application/json"}, method="PUT")
+    request = urllib.request.Request(CURSOR, body, headers, method="PUT")
     urllib.request.urlopen(request, timeout=TIMEOUT_SECONDS).close()
 
 
 def events(start: str) -> Iterator[tuple[str, Any]]:
     """Yields the type and data of each server-sent event, until the connection closes."""
-    url = f"{ORDERS}/records?follow=true&from={start}"
-    with urllib.request.urlopen(url, timeout=TIMEOUT_SECONDS) as response:
+    request = urllib.request.Request(f"{ORDERS}/records?follow=true&from={start}", headers=headers)
+    with urllib.request.urlopen(request, timeout=TIMEOUT_SECONDS) as response:
+        headers[STREAM_ID] = response.headers.get(STREAM_ID, "")
         kind = ""
         for line in response:
             if not line.endswith(b"\n"):

@@ -21,6 +21,7 @@ use crate::nodes::Nodes;
 use crate::producers::Producers;
 use crate::proxy::Proxy;
 use crate::retry::{self, Effect};
+use crate::stream_ids::StreamIds;
 use crate::throttling::Throttling;
 use crate::token::TokenSource;
 
@@ -76,6 +77,7 @@ struct Shared {
     connections: Arc<Connections>,
     leaders: Leaders,
     producers: Producers,
+    stream_ids: StreamIds,
     options: ConnectOptions,
     /// The highest hybrid time in any response, in microseconds.
     seen: AtomicU64,
@@ -122,6 +124,7 @@ impl Client {
             connections,
             leaders,
             producers: Producers::default(),
+            stream_ids: StreamIds::default(),
             options,
             seen: AtomicU64::new(0),
         };
@@ -193,6 +196,10 @@ impl Client {
 
     pub(crate) fn producers(&self) -> &Producers {
         &self.shared.producers
+    }
+
+    pub(crate) fn stream_ids(&self) -> &StreamIds {
+        &self.shared.stream_ids
     }
 
     /// Reserves a slot for one streaming call. Keep the slot for as long as the call is open.

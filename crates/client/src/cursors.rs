@@ -1,6 +1,6 @@
 //! Cursors: named consumer positions of a stream.
 
-use duramen_proto::v1;
+use duramen_proto::{STREAM_ID_HEADER, v1};
 use duramen_types::{CursorName, HybridTime, Offset, StreamName};
 
 use crate::retry::Effect;
@@ -10,6 +10,9 @@ impl Client {
     /// Sets a cursor to any offset from 0 through the tail, creating the cursor if necessary.
     ///
     /// The commit is retried if its response is lost, so two consumers that share a cursor must not rely on which commit is applied last.
+    ///
+    /// Fails with `unknown_stream` if a restore has discarded records before `offset` since this client or a clone last read the stream.
+    /// The consumer must then read again from its cursor, or it would skip the new records at those offsets.
     pub async fn commit_cursor(
         &self,
         stream: &StreamName,
@@ -22,8 +25,12 @@ impl Client {
             cursor: cursor.to_string(),
             offset: offset.get(),
         };
+        let stream_id = self.stream_ids().for_commit(self.tenant(), stream, cursor);
         let info = self
-            .call("committing a cursor", Effect::Idempotent, request, |mut log, request| async move {
+            .call("committing a cursor", Effect::Idempotent, request, |mut log, mut request| async move {
+                if let Some(id) = stream_id {
+                    request.metadata_mut().insert(STREAM_ID_HEADER, id.into());
+                }
                 log.commit_cursor(request).await
             })
             .await?;

@@ -27,6 +27,7 @@ mod proxy;
 mod reader;
 mod restores;
 mod retry;
+mod stream_ids;
 mod streams;
 mod tenants;
 mod throttling;

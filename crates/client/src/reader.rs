@@ -11,7 +11,6 @@ use duramen_types::batch::{self, Batch, Record};
 use duramen_types::{CursorName, HybridTime, Offset, StreamName};
 use futures::Stream;
 use tonic::Streaming;
-use tonic::metadata::AsciiMetadataValue;
 
 use crate::connections::CallSlot;
 use crate::retry::{self, Effect};
@@ -124,8 +123,8 @@ pub struct Reader {
     is_fresh: bool,
     /// The offset at which to resume. It is `None` until the node has reported where the read begins.
     next: Option<Offset>,
-    /// The id of the stream that `next` refers to, as the node sent it.
-    stream_id: Option<AsciiMetadataValue>,
+    /// The id of the stream that `next` refers to.
+    stream_id: Option<u64>,
     /// The offset at which the read ends. Without `follow`, this is the tail in the first response.
     end: Option<Offset>,
     waiting: VecDeque<ReadBatch>,
@@ -229,6 +228,20 @@ impl Reader {
         record.or_else(|| self.waiting.front().map(|batch| batch.wanted.start)).or(self.next)
     }
 
+    /// The id of the stream that [`position`](Self::position) refers to. It is `None` before the node has responded, and with nodes of
+    /// release 0.2.0. If you store the position yourself, store this id with it, and pass it to [`resuming`](Self::resuming).
+    pub const fn stream_id(&self) -> Option<u64> {
+        self.stream_id
+    }
+
+    /// Declares that the start offset comes from a reader with this [`stream_id`](Self::stream_id). The read then fails with
+    /// `unknown_stream` if a restore has since discarded records before that offset.
+    #[must_use]
+    pub const fn resuming(mut self, stream_id: u64) -> Self {
+        self.stream_id = Some(stream_id);
+        self
+    }
+
     /// The stream's tail, according to the last response.
     pub const fn tail(&self) -> Offset {
         self.tail
@@ -300,8 +313,8 @@ impl Reader {
         if self.call.is_none() {
             let rotations = self.client.token().rotations();
             let mut request = self.client.streaming_request(self.request());
-            if let Some(id) = self.stream_id.clone().filter(|_| self.next.is_some()) {
-                request.metadata_mut().insert(STREAM_ID_HEADER, id);
+            if let Some(id) = self.stream_id {
+                request.metadata_mut().insert(STREAM_ID_HEADER, id.into());
             }
             self.failovers = self.client.failovers();
             let (mut log, slot) = self.client.reserve_slot();
@@ -310,7 +323,16 @@ impl Reader {
                 self.client.token().reload_after(self.client.error(CALL, Effect::None, &status), rotations)
             })?;
             self.client.note_metadata(response.metadata());
-            self.stream_id = response.metadata().get(STREAM_ID_HEADER).cloned();
+            self.stream_id =
+                response.metadata().get(STREAM_ID_HEADER).and_then(|id| id.to_str().ok()?.parse().ok());
+            if let Some(id) = self.stream_id.filter(|_| self.options.as_of.is_none()) {
+                self.client.stream_ids().note_read(
+                    self.client.tenant(),
+                    &self.stream,
+                    &self.options.from,
+                    id,
+                );
+            }
             self.call = Some((response.into_inner(), slot));
             self.is_fresh = true;
         }

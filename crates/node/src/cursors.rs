@@ -8,13 +8,14 @@ use std::time::Duration;
 use duramen_api::{Code, CursorInfo, Error, Result, StreamRef};
 use duramen_replication::time::rfc3339;
 use duramen_state::{Cursor, Stream};
-use duramen_types::{ControlOp, CursorName, HybridTime, Offset};
+use duramen_types::{ControlOp, CursorName, HybridTime, Offset, StreamId};
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use crate::catalog::Catalog;
 use crate::local::LocalNode;
+use crate::positions;
 use crate::read::{PastStream, Reads};
 
 /// How long a cursor lookup waits for the archive to provide the age of the cursor's next record.
@@ -42,8 +43,11 @@ impl Cursors {
         stream: &StreamRef,
         cursor: &CursorName,
         offset: Offset,
+        read_from: Option<StreamId>,
     ) -> Result<CursorInfo> {
         let (shard, id, before) = self.catalog.locate(stream, bounds).await?;
+        // The operation names `id`, so it is rejected if another restore finishes after this check.
+        positions::check(&shard.view.state.read(), stream, read_from.unwrap_or(id), id, offset)?;
         let op = ControlOp::CommitCursor { stream: id, cursor: cursor.clone(), offset };
         let committed = self.catalog.control(&shard, op, stream).await?.0.applied.time;
         // The cursor is committed, so nothing may fail the request any more. That rules out a read barrier.

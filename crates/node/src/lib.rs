@@ -37,6 +37,7 @@ mod health;
 mod local;
 mod node;
 mod pin;
+mod positions;
 mod read;
 mod reserved_streams;
 mod retention;

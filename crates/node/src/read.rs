@@ -21,9 +21,10 @@ use futures::future::BoxFuture;
 use tokio::sync::Notify;
 
 use crate::access_control::Throttle;
-use crate::archiving::ColdReader;
+use crate::archiving::{BlockCaching, ColdReader};
 use crate::call::{Call, attended};
 use crate::errors::{corrupt, not_proposed, restoring};
+use crate::positions;
 
 pub(crate) use as_of::PastStream;
 pub(crate) use open::Reads;
@@ -66,39 +67,26 @@ impl Extent {
         self.stream
     }
 
-    /// Fails if a restore has made a position in the stream `previous` meaningless in this stream.
-    pub fn check_resumes(&self, previous: StreamId) -> Result<()> {
-        self.check_continues(&self.shard.view.state.read(), previous, self.stream)
-    }
-
-    fn check_continues(&self, state: &ShardState, previous: StreamId, current: StreamId) -> Result<()> {
-        let restore = state.journal().events().find_map(|event| match &event.change {
-            Change::Restored(job) if event.stream == current => Some(&job.spec),
-            _ => None,
-        });
-        let continues = match restore {
-            Some(spec) => {
-                previous == current || (spec.mode, spec.live) == (RestoreMode::Untrim, Some(previous))
-            }
-            None => state.restores().successor(previous).is_none(),
-        };
-        if continues {
-            return Ok(());
-        }
-        let message = format!(
-            "stream {} was replaced by a restore, so offsets may have been reused; read again from a cursor",
-            self.name
-        );
-        Err(Error::new(Code::UnknownStream, message))
-    }
-
-    /// The error for a stream that was deleted or replaced during the read. It is retryable if the reader's position is still valid.
+    /// The error for a stream that was deleted or replaced during the read. It is retryable after an untrim.
     fn gone(&self, state: &ShardState) -> Error {
         if let Some(successor) = state.restores().successor(self.stream) {
-            return self
-                .check_continues(state, self.stream, successor)
-                .err()
-                .unwrap_or_else(|| restoring(&self.name));
+            let old_tail = state.journal().events().find_map(|event| match &event.change {
+                Change::Restored(job)
+                    if job.spec.live == Some(self.stream) && job.spec.mode == RestoreMode::Untrim =>
+                {
+                    Some(job.live_tail)
+                }
+                _ => None,
+            });
+            return positions::check(
+                state,
+                &self.name,
+                self.stream,
+                successor,
+                old_tail.unwrap_or(Offset::MAX),
+            )
+            .err()
+            .unwrap_or_else(|| restoring(&self.name));
         }
         Error::new(
             Code::UnknownStream,
@@ -126,6 +114,7 @@ pub struct ReadSession {
     entries: VecDeque<(Index, Entry)>,
     last_entry: Option<Index>,
     cold: Option<ColdReader>,
+    caching: BlockCaching,
     is_for_client: bool,
     /// How long opening took. It is cleared when the first records are served.
     opening: Option<Duration>,
@@ -281,6 +270,12 @@ impl ReadSession {
         self.next
     }
 
+    /// Fails if this read resumes a read of the stream `previous`, and a restore has made its start position invalid.
+    pub fn check_resumes(&self, previous: StreamId) -> Result<()> {
+        let Extent { shard, name, stream, .. } = &self.extent;
+        positions::check(&shard.view.state.read(), name, previous, *stream, self.next)
+    }
+
     /// What the read may see of its stream.
     pub const fn extent(&self) -> &Extent {
         &self.extent
@@ -376,7 +371,14 @@ impl ReadSession {
             self.acquire_permit(ReadSource::Archive).await;
             let reader = self
                 .reads
-                .cold_reader(&self.extent.shard, &self.extent.name, self.extent.stream, self.next, tail)
+                .cold_reader(
+                    &self.extent.shard,
+                    &self.extent.name,
+                    self.extent.stream,
+                    self.next,
+                    tail,
+                    self.caching,
+                )
                 .await?;
             let rest = reader.rest().cloned();
             self.cold = Some(reader);

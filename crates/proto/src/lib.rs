@@ -34,7 +34,7 @@ pub const TIME_HEADER: &str = "duramen-time";
 /// Response header of `DescribeStream`, present if the responding node leads the stream's shard. Appends are fastest on that node.
 pub const LEADS_HEADER: &str = "duramen-leads";
 
-/// Response header of `Read` with the stream's id. A read that resumes sends it back, and fails if a restore has reused the offsets.
+/// Response header of reads with the stream's id. A read or cursor commit that sends it back fails if a restore has made its offset invalid.
 pub const STREAM_ID_HEADER: &str = "duramen-stream-id";
 
 /// Response header with the commit time of a change whose response has no body, in decimal digits.

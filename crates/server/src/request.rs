@@ -3,10 +3,12 @@
 use std::fmt::Display;
 
 use axum::http::HeaderMap;
-use duramen_api::{Code, Error, Result};
-use duramen_proto::{SEEN_HEADER, TIME_HEADER};
+use duramen_api::{Code, Error, ReadFrom, ReadRequest, Result};
+use duramen_node::ReadSession;
+use duramen_node::access::Guard;
+use duramen_proto::{SEEN_HEADER, STREAM_ID_HEADER, TIME_HEADER};
 use duramen_telemetry::continue_trace;
-use duramen_types::HybridTime;
+use duramen_types::{HybridTime, StreamId};
 use tracing::{Span, field};
 
 /// The page size of a list if the request doesn't set one.
@@ -36,6 +38,29 @@ pub(crate) fn seen(headers: &HeaderMap) -> Result<HybridTime> {
         );
         Error::new(Code::InvalidArgument, message)
     })
+}
+
+/// The id of the stream that the client has last read. An empty header means that it has not read yet.
+pub(crate) fn last_stream_id(headers: &HeaderMap) -> Result<Option<StreamId>> {
+    let Some(value) = headers.get(STREAM_ID_HEADER).filter(|value| !value.is_empty()) else {
+        return Ok(None);
+    };
+    value.to_str().ok().and_then(|text| text.parse().ok()).map(Some).ok_or_else(|| {
+        let message = format!("the header {STREAM_ID_HEADER} is not a stream id; use its value from the response to your last read");
+        Error::new(Code::InvalidArgument, message)
+    })
+}
+
+/// Opens a read. If it starts at an offset from the stream `previous`, checks that no restore has made the offset invalid.
+pub(crate) async fn open_read(
+    guard: &Guard,
+    read: ReadRequest,
+    previous: Option<StreamId>,
+) -> Result<ReadSession> {
+    let previous = previous.filter(|_| matches!(read.from, ReadFrom::Offset(_)) && read.as_of.is_none());
+    let session = guard.read(read).await?;
+    previous.map(|previous| session.check_resumes(previous)).transpose()?;
+    Ok(session)
 }
 
 /// Creates the span of a request, which continues the client's trace.

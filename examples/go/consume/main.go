@@ -27,6 +27,11 @@ var (
 	cursor = orders + "/cursors/billing"
 )
 
+// With the id from the last read, the node rejects an offset that a rollback of the stream has made invalid.
+const streamIDHeader = "duramen-stream-id"
+
+var streamID string
+
 type record struct {
 	Offset uint64
 	Value  string
@@ -43,6 +48,7 @@ func commit(ctx context.Context, offset uint64) error {
 		return err
 	}
 	request.Header.Set("Content-Type", "application/json")
+	request.Header.Set(streamIDHeader, streamID)
 	response, err := http.DefaultClient.Do(request)
 	if err != nil {
 		return err
@@ -70,6 +76,7 @@ func follow() error {
 	if err != nil {
 		return err
 	}
+	request.Header.Set(streamIDHeader, streamID)
 	response, err := http.DefaultClient.Do(request)
 	if err != nil {
 		return err
@@ -94,6 +101,7 @@ func follow() error {
 		}
 		return errors.Join(errors.New(response.Status+" "+failure.Error.Message), err)
 	}
+	streamID = response.Header.Get(streamIDHeader)
 	for event := ""; ; {
 		line, err := lines.ReadBytes('\n')
 		if err != nil {

@@ -1,10 +1,13 @@
 //! `duramenctl stream restore` and its relatives, on running nodes.
 
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::ops::Range;
+use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
-use duramen_client::{AppenderOptions, Client, ErrorCode, ReadOptions};
+use duramen_client::{AppenderOptions, Client, ErrorCode, ReadFrom, ReadOptions};
 use duramen_tests::{Deadline, NodeProcess, NodeSettings, Tool, agent};
+use duramen_types::Offset;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -283,6 +286,9 @@ async fn reader_that_reconnects_after_a_rollback_skips_nothing() -> Result<()> {
     ctl(&node, &format!("stream restore orders --as-of {time} --replace --yes"))?;
     append(&node, "orders", 10..15)?;
     assert_eq!(reader.next().await.unwrap_err().code(), ErrorCode::UnknownStream);
+    let stored = ReadOptions { from: ReadFrom::Offset(Offset::new(3)), ..ReadOptions::default() };
+    let mut resumed = client.reader(&"orders".parse()?, stored).resuming(reader.stream_id().unwrap());
+    assert_eq!(resumed.next().await.unwrap_err().code(), ErrorCode::UnknownStream);
     Ok(())
 }
 
@@ -323,5 +329,105 @@ fn event_stream_cannot_resume_across_a_rollback() -> Result<()> {
     let events = events.body_mut().read_to_string()?;
     let id = events.lines().rev().find_map(|line| line.strip_prefix("id: ")).context("there is no id")?;
     assert_eq!(agent().get(&url).header("last-event-id", id).call()?.status(), 404);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commit_of_a_discarded_offset_is_rejected() -> Result<()> {
+    let (_directory, node) = start(|settings| settings)?;
+    let time = append(&node, "orders", 0..2)?;
+    append(&node, "orders", 2..5)?;
+    let (client, stream) = (Client::connect(&node.client_url()).await?, "orders".parse()?);
+    let commit = async |cursor: &str, offset| {
+        client
+            .commit_cursor(&stream, &cursor.parse().unwrap(), Offset::new(offset))
+            .await
+            .map(drop)
+            .map_err(|error| error.code())
+    };
+    let resume = async |cursor: &str| {
+        let options =
+            ReadOptions { from: ReadFrom::Cursor(cursor.parse().unwrap()), ..ReadOptions::default() };
+        client.reader(&stream, options).start().await.unwrap().get()
+    };
+    for cursor in ["billing", "shipping"] {
+        assert_eq!((commit(cursor, 0).await, resume(cursor).await), (Ok(()), 0));
+    }
+    ctl(&node, &format!("stream restore orders --as-of {time} --replace --yes"))?;
+    append(&node, "orders", 10..20)?;
+
+    assert_eq!(commit("billing", 5).await, Err(ErrorCode::UnknownStream));
+    assert_eq!(commit("billing", 2).await, Ok(()));
+    assert_eq!((resume("billing").await, commit("billing", 5).await), (2, Ok(())));
+    assert_eq!(commit("shipping", 5).await, Err(ErrorCode::UnknownStream));
+    Ok(())
+}
+
+#[test]
+fn http_position_stays_valid_only_if_its_records_were_kept() -> Result<()> {
+    let (_directory, node) = start(|settings| settings)?;
+    let url = format!("{}/v1/tenants/default/streams/orders", node.client_url());
+    let get = |id: &str, from: &str| {
+        agent().get(format!("{url}/records?from={from}")).header("duramen-stream-id", id).call().unwrap()
+    };
+    let current_id = || get("", "earliest").headers()["duramen-stream-id"].to_str().unwrap().to_owned();
+    let expect = |id: &str, offset: u64, status: u16| {
+        let commit = agent().put(format!("{url}/cursors/billing")).header("duramen-stream-id", id);
+        let commit = commit.send(json!({ "offset": offset }).to_string()).unwrap();
+        assert_eq!([commit.status(), get(id, &offset.to_string()).status()], [status; 2], "{offset} in {id}");
+    };
+    let (early, good) = (append(&node, "orders", 0..2)?, append(&node, "orders", 2..4)?);
+    append(&node, "orders", 4..6)?;
+    let mut ids = Vec::new();
+    for (time, tail) in [(good, 4), (early, 2)] {
+        ids.push(current_id());
+        ctl(&node, &format!("stream restore orders --as-of {time} --replace --yes"))?;
+        append(&node, "orders", 10..20)?;
+        for id in &ids {
+            expect(id, tail, 200);
+            expect(id, tail + 1, 404);
+        }
+    }
+    let last = current_id();
+    for line in [
+        "stream trim orders 5",
+        "stream restore orders --untrim",
+        "stream delete orders",
+        "stream restore orders",
+    ] {
+        ctl(&node, line)?;
+    }
+    expect(&last, 12, 200);
+    expect(&ids[0], 3, 404);
+    assert_eq!(get(&ids[0], "cursor:billing").status(), 200);
+    expect("nonsense", 0, 400);
+    Ok(())
+}
+
+#[test]
+fn rollback_asks_again_if_records_arrive_during_the_prompt() -> Result<()> {
+    let (_directory, node) = start(|settings| settings)?;
+    let time = append(&node, "orders", 0..2)?;
+    append(&node, "orders", 2..3)?;
+    let mut terminal = Command::new("python3")
+        .args(["-c", "import pty, sys; pty.spawn(sys.argv[1:])"])
+        .arg(&duramen_tests::programs()?.duramenctl)
+        .args(["stream", "restore", "orders", "--replace", "--as-of", &time])
+        .envs([("DURAMEN_ENDPOINT", node.client_url()), ("DURAMEN_TOKEN", node.first_token())])
+        .env("XDG_CONFIG_HOME", "/dev/null")
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()?;
+    let mut keyboard = terminal.stdin.take().unwrap();
+    let screen = BufReader::new(terminal.stdout.take().unwrap());
+    let mut prompts = screen.split(b']').map(Result::unwrap).filter(|text| text.ends_with(b"[y/N"));
+    assert!(prompts.next().is_some());
+    append(&node, "orders", 3..5)?;
+    keyboard.write_all(b"y\n")?;
+    assert!(prompts.next().is_some());
+    keyboard.write_all(b"n\n")?;
+    assert_eq!(prompts.count(), 0);
+    terminal.wait()?;
+    assert_eq!(column(&node, "stream list", "tail")?, json!([5]));
     Ok(())
 }

@@ -81,7 +81,7 @@ pub async fn undelete(bench: &Bench, workload: Workload) -> Result<Vec<Measureme
     let (name, bytes) = (workload.name(), bench.archive_bytes.min(2 << 30));
     bench.factory.ensure_free_space(4 * bytes)?;
     let (mut node, archive) = bench.archived(&NO_LOCAL_RETENTION)?;
-    local::fill(&node.target()?, &name, bench, bench.batch_records, bytes).await?;
+    let appended = local::fill(&node.target()?, &name, bench, bench.batch_records, bytes).await?;
     until_archived(&node.target()?).await?;
     node.stop()?;
     restore::branch(&archive, "cold")?;
@@ -104,11 +104,10 @@ pub async fn undelete(bench: &Bench, workload: Workload) -> Result<Vec<Measureme
     let counted = Totals { records: restore.offsets.end.get(), bytes: read.bytes, latency: None };
     let measured = running.end(&name, format!("{} MiB, without a rate limit", read.bytes >> 20), counted);
     let (rate, extra) = (measured.mib_per_second, usage::memory(pid)?.peak.saturating_sub(idle));
-    let measured = measured.with("extra memory mib", extra as f64 / MIB).share(
-        "of a cold read",
-        rate,
-        Some(read.mib_per_second),
-    );
+    let measured = measured
+        .with("extra memory mib", extra as f64 / MIB)
+        .share("of a cold read", rate, Some(read.mib_per_second))
+        .share("of the original appends", rate, Some(appended.mib_per_second));
     Ok(vec![read, measured])
 }
 

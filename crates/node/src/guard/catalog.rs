@@ -6,7 +6,8 @@ use duramen_api::{
 };
 use duramen_types::access::{Streams, is_reserved};
 use duramen_types::{
-    CursorName, FencingToken, HybridTime, Offset, RestorePointName, StreamConfig, StreamName, TenantName,
+    CursorName, FencingToken, HybridTime, Offset, RestorePointName, StreamConfig, StreamId, StreamName,
+    TenantName,
 };
 
 use super::Right::{Admin, Append, Read};
@@ -134,9 +135,20 @@ impl Guard {
         cursor: &CursorName,
         offset: Offset,
     ) -> Result<CursorInfo> {
+        self.commit_cursor_checked(stream, cursor, offset, None).await
+    }
+
+    /// Commits an offset that was read from the stream with the id `read_from`. Fails if a restore has made that offset invalid.
+    pub async fn commit_cursor_checked(
+        &self,
+        stream: &StreamRef,
+        cursor: &CursorName,
+        offset: Offset,
+        read_from: Option<StreamId>,
+    ) -> Result<CursorInfo> {
         self.check_stream(&[Read], stream)?;
         self.count_operation(Some(&stream.tenant))?;
-        self.node().commit_cursor(stream, cursor, offset).await
+        self.node().commit_cursor_checked(stream, cursor, offset, read_from).await
     }
 
     pub async fn cursor(

@@ -5,8 +5,8 @@ use duramen_api::{
 };
 use duramen_replication::shard::Shard;
 use duramen_types::{
-    CursorName, FencingToken, HybridTime, Offset, ProducerId, RestorePointName, StreamConfig, StreamName,
-    TenantName,
+    CursorName, FencingToken, HybridTime, Offset, ProducerId, RestorePointName, StreamConfig, StreamId,
+    StreamName, TenantName,
 };
 
 use super::Node;
@@ -92,7 +92,18 @@ impl Node {
         cursor: &CursorName,
         offset: Offset,
     ) -> Result<CursorInfo> {
-        self.0.cursors.commit_cursor(stream, cursor, offset).await
+        self.commit_cursor_checked(stream, cursor, offset, None).await
+    }
+
+    /// Commits an offset that was read from the stream with the id `read_from`. Fails if a restore has made that offset invalid.
+    pub async fn commit_cursor_checked(
+        &self,
+        stream: &StreamRef,
+        cursor: &CursorName,
+        offset: Offset,
+        read_from: Option<StreamId>,
+    ) -> Result<CursorInfo> {
+        self.0.cursors.commit_cursor(stream, cursor, offset, read_from).await
     }
 
     pub async fn cursor(&self, stream: &StreamRef, cursor: &CursorName) -> Result<CursorInfo> {

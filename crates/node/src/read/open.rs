@@ -15,7 +15,7 @@ use futures::future::BoxFuture;
 use super::as_of::{AsOf, PastStream};
 use super::permits::ReadPermits;
 use super::{Extent, ReadSession, Scope, below_trim, blocking};
-use crate::archiving::ColdReader;
+use crate::archiving::{BlockCaching, ColdReader};
 use crate::call::attended;
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
@@ -123,7 +123,8 @@ impl Reads {
         offsets: Range<Offset>,
     ) -> ReadSession {
         let scope = Scope::Past { first: offsets.start, tail: offsets.end };
-        self.session(Arc::clone(self.local.shards.of_stream(name)), name, stream, scope, offsets.start)
+        let shard = Arc::clone(self.local.shards.of_stream(name));
+        ReadSession { caching: BlockCaching::Off, ..self.session(shard, name, stream, scope, offsets.start) }
     }
 
     fn session_of_past(
@@ -158,6 +159,7 @@ impl Reads {
             entries: VecDeque::new(),
             last_entry: None,
             cold: None,
+            caching: BlockCaching::On,
             is_for_client: false,
             opening: None,
             permit: None,
@@ -201,9 +203,10 @@ impl Reads {
         stream: StreamId,
         from: Offset,
         end: Offset,
+        caching: BlockCaching,
     ) -> Result<ColdReader> {
         match &self.local.archive {
-            Some(archive) => archive.reader(shard.id, name, stream, from, end).await,
+            Some(archive) => archive.open_reader(shard.id, name, stream, from..end, caching).await,
             None => Err(Error::new(
                 Code::Corruption,
                 format!(

@@ -183,7 +183,7 @@ impl Plan {
         }
         if spec.mode == RestoreMode::Replace || (spec.mode == RestoreMode::Undelete && omitted > 0) {
             warnings.push(format!(
-                "Offsets from {} on will be reused. Stop the stream's consumers first, reset any offsets that they keep themselves, and restart idempotent producers.",
+                "Offsets from {} on will be reused. Stop any consumers that don't check the stream's id, reset any offsets that consumers keep themselves, and restart idempotent producers.",
                 if self.live.is_some() && !spec.continues_live { spec.first } else { spec.end }
             ));
         }

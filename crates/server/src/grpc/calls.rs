@@ -3,7 +3,7 @@
 use duramen_api::{Result, StreamRef};
 use duramen_node::access::Guard;
 use duramen_proto::v1;
-use duramen_types::{CursorName, HybridTime, Offset, RestorePointName, StreamName, TenantName};
+use duramen_types::{CursorName, HybridTime, Offset, RestorePointName, StreamId, StreamName, TenantName};
 use tracing::Span;
 
 pub(super) use super::restores::{
@@ -87,10 +87,15 @@ pub(super) async fn delete_stream(
     Ok(v1::DeleteStreamResponse { time: time.as_micros() })
 }
 
-pub(super) async fn commit_cursor(guard: Guard, message: v1::CommitCursorRequest) -> Result<v1::CursorInfo> {
+pub(super) async fn commit_cursor(
+    guard: Guard,
+    message: v1::CommitCursorRequest,
+    read_from: Result<Option<StreamId>>,
+) -> Result<v1::CursorInfo> {
     let stream = traced_stream(&message.tenant, &message.stream)?;
     let cursor = convert::name(CursorName::parse(&message.cursor))?;
-    let committed = guard.commit_cursor(&stream, &cursor, Offset::new(message.offset)).await?;
+    let committed =
+        guard.commit_cursor_checked(&stream, &cursor, Offset::new(message.offset), read_from?).await?;
     Ok(convert::cursor_info(&committed))
 }
 

@@ -19,7 +19,7 @@ use tracing::Instrument as _;
 use super::framing::Incoming;
 use super::{calls, convert, error_status, read, session};
 use crate::edge::{Edge, mutation_with_timeout, query_with_timeout};
-use crate::request::{seen, span};
+use crate::request::{last_stream_id, open_read, seen, span};
 
 type CallResult<T> = std::result::Result<Response<T>, Status>;
 
@@ -143,13 +143,12 @@ impl LogService {
         let follow = request.get_ref().follow;
         let seen = seen(request.metadata().as_ref())
             .map_err(|error| error_status(&self.edge, &guard_of(&request), error))?;
-        let previous = request.metadata().get(STREAM_ID_HEADER).and_then(|id| id.to_str().ok()?.parse().ok());
+        let previous = last_stream_id(request.metadata().as_ref());
         let opened =
             unary(Arc::clone(&self.edge), "Read", Effect::ReadOnly, request, |guard, message| async move {
                 calls::traced_stream(&message.tenant, &message.stream)?;
                 let (read, format) = convert::read(message, seen)?;
-                let session = guard.read(read).await?;
-                previous.map(|previous| session.extent().check_resumes(previous)).transpose()?;
+                let session = open_read(&guard, read, previous?).await?;
                 Ok((
                     session.extent().stream_id(),
                     read::messages(edge, guard, session, format, follow, wants_notices),
@@ -176,12 +175,12 @@ fn add_leader_header<T>(
 }
 
 /// Implements the generated trait. Each entry gives the method's name, its function in `calls.rs`, its [`Effect`], and optionally a
-/// function that adds response headers.
+/// function that adds response headers. A function after the request type parses a further argument from the request headers.
 ///
 /// The methods are written in the expanded form of `async_trait`, and each future is built in a separate function. If the compiler sees a
 /// method's lifetimes, it analyses the whole future again for each of them, which takes a tenth of the time to check this crate.
 macro_rules! calls {
-    ($($call:ident: $name:ident($request:ty) -> $result:ty, $effect:ident $(, $through:ident)?;)*) => {
+    ($($call:ident: $name:ident($request:ty $(, $header:ident)?) -> $result:ty, $effect:ident $(, $through:ident)?;)*) => {
         impl Log for LogService {
             $(fn $name<'a, 'f>(&'a self, request: Request<$request>) -> Pin<Box<dyn Future<Output = CallResult<$result>> + Send + 'f>>
             where
@@ -190,7 +189,9 @@ macro_rules! calls {
             {
                 fn run(edge: Arc<Edge>, request: Request<$request>) -> BoxFuture<'static, CallResult<$result>> {
                     $(let $through = $through(&edge, request.get_ref());)?
-                    let result = unary(edge, stringify!($call), Effect::$effect, request, calls::$name);
+                    $(let $header = $header(request.metadata().as_ref());)?
+                    let operation = move |guard, message| calls::$name(guard, message $(, $header)?);
+                    let result = unary(edge, stringify!($call), Effect::$effect, request, operation);
                     Box::pin(result$(.map_ok($through))?)
                 }
                 run(Arc::clone(&self.edge), request)
@@ -207,7 +208,7 @@ calls! {
     ConfigureStream: configure_stream(v1::ConfigureStreamRequest) -> v1::StreamInfo, Mutation;
     TrimStream: trim_stream(v1::TrimStreamRequest) -> v1::TrimStreamResponse, Mutation;
     DeleteStream: delete_stream(v1::DeleteStreamRequest) -> v1::DeleteStreamResponse, Mutation;
-    CommitCursor: commit_cursor(v1::CommitCursorRequest) -> v1::CursorInfo, Mutation;
+    CommitCursor: commit_cursor(v1::CommitCursorRequest, last_stream_id) -> v1::CursorInfo, Mutation;
     GetCursor: get_cursor(v1::GetCursorRequest) -> v1::CursorInfo, ReadOnly;
     ListCursors: list_cursors(v1::ListCursorsRequest) -> v1::ListCursorsResponse, ReadOnly;
     DeleteCursor: delete_cursor(v1::DeleteCursorRequest) -> v1::DeleteCursorResponse, Mutation;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use axum::extract::State;
+use axum::http::HeaderMap;
 use axum::{Extension, Json};
 use duramen_api::CursorInfo;
 use duramen_node::access::Guard;
@@ -16,6 +17,7 @@ use super::json_errors::{Example, example};
 use super::query::Query;
 use super::streams::{WhenQuery, stream_ref};
 use crate::edge::Edge;
+use crate::request::last_stream_id;
 
 /// A cursor: a consumer's committed offset, with its lag.
 #[derive(Debug, Serialize, ToSchema)]
@@ -108,7 +110,10 @@ pub(super) async fn get_cursor(
 /// The cursor is created if it does not exist. It can also be moved backwards.
 #[utoipa::path(
     put, path = "/v1/tenants/{tenant}/streams/{stream}/cursors/{cursor}", tag = "cursors",
-    params(("tenant" = String, Path), ("stream" = String, Path), ("cursor" = String, Path)),
+    params(
+        ("tenant" = String, Path), ("stream" = String, Path), ("cursor" = String, Path),
+        ("duramen-stream-id" = Option<u64>, Header, description = "The same header from the response to your last read. If a restore has since made the offset invalid, the request fails with `unknown_stream`"),
+    ),
     request_body = PositionJson,
     responses(
         (status = 200, description = "The updated cursor", body = CursorJson),
@@ -119,10 +124,12 @@ pub(super) async fn get_cursor(
 pub(super) async fn commit_cursor(
     Extension(guard): Extension<Guard>,
     Path((tenant, stream, cursor)): Path<(String, String, String)>,
+    headers: HeaderMap,
     JsonBody(position): JsonBody<PositionJson>,
 ) -> Result<Json<CursorJson>, HttpError> {
     let (stream, cursor) = (stream_ref(&tenant, &stream)?, CursorName::parse(&cursor)?);
-    Ok(Json(guard.commit_cursor(&stream, &cursor, Offset::new(position.offset)).await?.into()))
+    let (offset, read_from) = (Offset::new(position.offset), last_stream_id(&headers)?);
+    Ok(Json(guard.commit_cursor_checked(&stream, &cursor, offset, read_from).await?.into()))
 }
 
 /// Deletes a cursor.

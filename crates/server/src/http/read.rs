@@ -15,6 +15,7 @@ use axum::response::{IntoResponse, Response};
 use duramen_api::{Code, Error, ReadFrom, ReadRequest};
 use duramen_node::ReadSession;
 use duramen_node::access::Guard;
+use duramen_proto::STREAM_ID_HEADER;
 use duramen_types::batch::RecordRef;
 use duramen_types::{CursorName, HybridTime, Offset};
 use futures::{Stream, StreamExt as _};
@@ -26,6 +27,7 @@ use super::json::{Encoding, RecordOut, parse_relative, parse_rfc3339};
 use super::query::Query;
 use super::streams::{parse_as_of, stream_ref};
 use crate::edge::{Edge, RecordChunks};
+use crate::request::{last_stream_id, open_read};
 
 /// The number of records in a page if the request doesn't set a limit.
 const DEFAULT_PAGE_RECORDS: u64 = 100;
@@ -96,12 +98,13 @@ pub(crate) struct PositionOut {
     params(
         ("tenant" = String, Path), ("stream" = String, Path), ReadQuery,
         ("Last-Event-ID" = Option<u64>, Header, description = "The offset at which a read with `follow` resumes. It overrides `from`"),
+        ("duramen-stream-id" = Option<u64>, Header, description = "The same header from the response to your last read. If a restore has since made the offset invalid, the request fails with `unknown_stream`"),
     ),
     responses(
         (status = 200, description = "A page of records, or server-sent events with `follow`", content(
             (RecordsJson = "application/json"),
             (RecordOut = "text/event-stream"),
-        )),
+        ), headers(("duramen-stream-id" = u64, description = "The stream's id, to send with the next read and with cursor commits"))),
         (status = 404, description = "`unknown_stream`, `unknown_tenant` or `unknown_cursor`", body = ErrorBody),
         (status = 416, description = "`out_of_range` with `first_readable` and `tail`, or `not_covered`", body = ErrorBody),
         (status = "default", description = "Any other error", body = ErrorBody),
@@ -140,15 +143,17 @@ pub(super) async fn read_records(
         seen: HybridTime::ZERO,
     };
     let from = request.from.clone();
-    let session = guard.read(request).await.map_err(|error| add_timestamp_hint(&from, error))?;
+    let session = open_read(&guard, request, last_stream_id(&headers)?).await;
+    let session = session.map_err(|error| add_timestamp_hint(&from, error))?;
+    let stream_id = [(STREAM_ID_HEADER, session.extent().stream_id().get())];
     if query.follow {
         let heartbeat = KeepAlive::new().interval(HEARTBEAT_INTERVAL).text("");
         let events = Sse::new(events(edge, guard, session, query.encoding)).keep_alive(heartbeat);
         // Without this header, nginx holds the events back until its buffer is full.
-        return Ok(([("x-accel-buffering", "no")], events).into_response());
+        return Ok((stream_id, [("x-accel-buffering", "no")], events).into_response());
     }
     let bytes = query.max_bytes.unwrap_or(DEFAULT_PAGE_BYTES).min(MAX_PAGE_BYTES);
-    Ok(page::respond(edge, session, query.encoding, bytes).await?)
+    Ok((stream_id, page::respond(edge, session, query.encoding, bytes).await?).into_response())
 }
 
 fn event(kind: &str, id: Option<u64>, data: &impl Serialize) -> Event {
