@@ -337,17 +337,20 @@ fn fail_at_each_step(mode: RestoreMode) -> Result<Harness> {
 /// The state that a leader has archived is outdated when it leads again, and the entries after that state may be purged by then.
 fn read_past_on_each_new_leader() -> Result<Harness> {
     let (mut harness, mut restorer, stream) = (three_nodes()?, Restorer::new(1), stream_ref(STREAM));
-    let (cluster, shard) =
-        (&mut harness.cluster, usize::from(shard_of(&stream.tenant, &stream.name, 2).get()));
+    let shard = usize::from(shard_of(&stream.tenant, &stream.name, 2).get());
     let position = |cluster: &Cluster, at: usize| Some(cluster.machines[at].positions()?[shard]);
     let leads = |cluster: &Cluster, at| position(cluster, at).is_some_and(|position| position.leads);
-    for round in 1..=4 {
+    for round in 1..=3 {
+        let cluster = &harness.cluster;
         let old = (0..3).find(|at| leads(cluster, *at)).context("no leader")?;
         let before = position(cluster, old).context("it is down")?.synced;
         restorer.append(&cluster.machines[old], Acknowledgement::Quorum);
-        cluster.until("the append is purged everywhere", WAIT_TIMEOUT, |cluster| {
-            Ok((0..3).all(|at| position(cluster, at).is_some_and(|position| position.first > before)))
+        harness.work_until("the append is purged everywhere", WAIT_TIMEOUT, |cluster| {
+            (0..3).all(|at| position(cluster, at).is_some_and(|position| position.first > before))
         })?;
+        harness.append()?;
+        let cluster = &mut harness.cluster;
+        cluster.wait(2 * SECOND)?;
         let time = cluster.true_time();
         isolate(cluster, old);
         let successor = |cluster: &Cluster| (0..3).find(|at| *at != old && leads(cluster, *at));

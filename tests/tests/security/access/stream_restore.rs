@@ -9,6 +9,11 @@ fn restore_obeys_token_scope_and_limits_and_is_audited() -> Result<()> {
         Tool::ctl(&node)?.line("append").line(stream).input("record").succeed()?;
         ctl(&node, &format!("stream delete {stream}"))?;
     }
+    for right in ["read", "admin"] {
+        let token = ctl(&node, &format!("token create only-{right} --allow {right} --tenant default"))?;
+        expect_status(&node, &token, "POST default/streams/shop.a/restore {}", 403)?;
+        expect_status(&node, &token, "POST default/restores {}", 403)?;
+    }
     let token = ctl(&node, "token create shop --allow read,admin --tenant default --streams shop.*")?;
     expect_status(&node, &token, r#"POST default/streams/secret/restore {"new_name":"shop.c"}"#, 403)?;
     expect_status(&node, &token, r#"POST default/streams/shop.a/restore {"new_name":"public"}"#, 403)?;
