@@ -21,6 +21,7 @@ from moto.iam.models import iam_backends
 from moto.moto_server.werkzeug_app import DomainDispatcherApplication, create_backend_app
 from moto.ssm.models import ssm_backends
 from werkzeug.serving import make_server
+from werkzeug.wrappers import Response
 
 REGION = "eu-central-1"
 
@@ -52,6 +53,8 @@ class Server:
         self._moto = DomainDispatcherApplication(create_backend_app)
         # moto's backends are not thread-safe.
         self._lock = threading.Lock()
+        # Successful responses by invocation ID. The AWS SDK repeats a call whose response it has lost, and some calls aren't idempotent.
+        self._responses: dict[str, Response] = {}
         self._listener = make_server("127.0.0.1", port, self._handle, threaded=True)
 
     def run(self) -> None:
@@ -80,7 +83,13 @@ class Server:
 
     def _call_moto(self, request: WSGIEnvironment, respond: StartResponse) -> list[bytes]:
         try:
-            return list(self._moto(request, respond))
+            invocation = request.get("HTTP_AMZ_SDK_INVOCATION_ID")
+            if not invocation or request["REQUEST_METHOD"] != "POST":
+                return list(self._moto(request, respond))
+            response = self._responses.get(invocation) or Response.from_app(self._moto, request, buffered=True)
+            if response.status_code == 200:
+                self._responses[invocation] = response
+            return list(response(request, respond))
         except Exception as error:
             # Usually an action that moto lacks. The provider would retry a status of 500 until its timeout.
             logging.exception("moto failed")
