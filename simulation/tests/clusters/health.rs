@@ -16,7 +16,7 @@ use crate::cases::{
 };
 use crate::harness::Harness;
 
-pub const ALL: [Case; 14] = [
+pub const ALL: [Case; 15] = [
     ("one wrong clock does not move the log's time", minority_clock_ahead),
     ("as_of rejects a time inside a jump of all clocks", as_of_inside_jump),
     ("a single node accepts appends throughout its growth", single_node_grows),
@@ -31,6 +31,7 @@ pub const ALL: [Case; 14] = [
     ("a cluster that shrinks to one node keeps accepting appends", shrinks_to_one),
     ("no shard is handed to a node that has just exited", exited_node_gets_no_shard),
     ("a committed change never gets a definite error", partition_after_commit),
+    ("a flush succeeds while leaders are rebalanced", flush_during_rebalancing),
 ];
 
 const HOUR: i64 = 3_600_000_000;
@@ -368,6 +369,21 @@ fn exited_node_gets_no_shard() -> Result<Harness> {
         );
         cluster.start(at);
         cluster.wait(7 * SECOND + SECOND / 3)?;
+    }
+    Ok(harness)
+}
+
+fn flush_during_rebalancing() -> Result<Harness> {
+    let mut cluster = Cluster::new(3, 1);
+    cluster.machines.iter_mut().for_each(|machine| machine.config.cluster.shards = Some(3));
+    let mut harness = Harness::bootstrap(cluster, 1)?;
+    let cluster = &mut harness.cluster;
+    stop(cluster, 2)?;
+    cluster.start(2);
+    let deadline = cluster.now() + WAIT_TIMEOUT;
+    while shards_led(cluster, 2) == 0 {
+        ensure!(cluster.now() < deadline, "the leaders are not rebalanced");
+        cluster.ask(0, "a flush", |node| async move { node.archive_flush().await })??;
     }
     Ok(harness)
 }

@@ -10,6 +10,7 @@ use duramen_replication::peers::{Message, ReplicaId};
 use duramen_replication::shard::Shard;
 use duramen_types::Index;
 use futures::future::{BoxFuture, try_join_all};
+use tokio::time::Instant;
 
 use crate::archiving::SnapshotReport;
 
@@ -17,6 +18,8 @@ use super::{Cluster, Member, STATUS_TIMEOUT};
 
 /// How long another node may take to archive the shards that it leads.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(70);
+/// For how long a flush starts again if a leader changes.
+const FLUSH_RETRY_PERIOD: Duration = Duration::from_secs(10);
 /// How long a snapshot request waits for the recovery point to advance.
 const SNAPSHOT_FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -49,6 +52,13 @@ impl Cluster {
         });
     }
 
+    /// The current leader and term of each shard.
+    async fn leaders(&self) -> Result<Vec<(Option<ReplicaId>, u64)>> {
+        let shards = self.local.shards.all();
+        try_join_all(shards.iter().map(|shard| self.read_barrier(shard))).await?;
+        Ok(shards.iter().map(|shard| (shard.leader_id(), shard.term())).collect())
+    }
+
     /// Runs an archive operation on every shard's leader: `here` on this node, and `request` on the others. Returns all results.
     async fn on_all_leaders<T>(
         &self,
@@ -56,13 +66,7 @@ impl Cluster {
         here: impl Future<Output = Result<T>>,
     ) -> Result<(T, Vec<Bytes>)> {
         let Some(Member { peers, .. }) = &self.member else { return Ok((here.await?, Vec::new())) };
-        let leaders = || async {
-            try_join_all(self.local.shards.all().iter().map(|shard| self.read_barrier(shard))).await?;
-            Ok::<Vec<_>, Error>(
-                self.local.shards.all().iter().map(|shard| (shard.leader_id(), shard.term())).collect(),
-            )
-        };
-        let before = leaders().await?;
+        let before = self.leaders().await?;
         let others: BTreeSet<ReplicaId> =
             before.iter().filter_map(|(leader, _)| leader.filter(|leader| *leader != peers.id())).collect();
         let done = here.await?;
@@ -71,7 +75,7 @@ impl Cluster {
         let responses = responses.map_err(|error| {
             Error::new(Code::Unavailable, format!("the request to another shard's leader failed: {error}"))
         })?;
-        if leaders().await? != before {
+        if self.leaders().await? != before {
             return Err(Error::new(
                 Code::Unavailable,
                 "a shard's leader changed during the operation; try again",
@@ -82,7 +86,17 @@ impl Cluster {
 
     /// Archives all shards on their leaders, and advances their closed timestamps.
     pub(crate) async fn flush_everywhere(&self) -> Result<()> {
-        self.on_all_leaders(Message::FlushLedShards, self.local.archive()?.flush()).await?;
+        let terms = || self.local.shards.all().iter().map(|shard| shard.term()).collect::<Vec<_>>();
+        let started = Instant::now();
+        loop {
+            let before = terms();
+            match self.on_all_leaders(Message::FlushLedShards, self.local.archive()?.flush()).await {
+                Ok(_) => break,
+                // Leaders also move in a healthy cluster, for example when they are rebalanced after a restart.
+                Err(_) if terms() != before && started.elapsed() < FLUSH_RETRY_PERIOD => {}
+                Err(error) => return Err(error),
+            }
+        }
         if let Some(member) = &self.member {
             // The peers' status carries their new closed timestamps.
             member.exchange.run_once().await;
