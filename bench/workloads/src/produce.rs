@@ -247,7 +247,18 @@ pub async fn scheduled_until(
     stop: &Arc<AtomicBool>,
 ) -> Result<Measurement> {
     let options = AppenderOptions { max_in_flight: 64, idempotent: false, ..AppenderOptions::default() };
-    let all = producers(target, workload, how.producers, how.producers, &options).await?;
+    scheduled_with(target, workload, how, stop, &options).await
+}
+
+/// Like [`scheduled_until`], with other options for the producers.
+pub(crate) async fn scheduled_with(
+    target: &Target,
+    workload: &str,
+    how: Schedule,
+    stop: &Arc<AtomicBool>,
+    options: &AppenderOptions,
+) -> Result<Measurement> {
+    let all = producers(target, workload, how.producers, how.producers, options).await?;
     // Generate the records before the schedule starts, because that takes longer than a typical append.
     let value_bytes = how.record_bytes.saturating_sub(DUE_BYTES);
     let records: Vec<_> =

@@ -17,7 +17,7 @@ use super::local::steady_schedule;
 use super::{Bench, Workload};
 use crate::content::{Content, record};
 use crate::node::{ManagedNode, NodeFactory, Target};
-use crate::produce::{Batches, Schedule, batches, scheduled, scheduled_until, stream};
+use crate::produce::{Batches, Schedule, batches, scheduled, scheduled_with, stream};
 use crate::report::{Measurement, Meter, Totals};
 use crate::turns::{compare_p99, merge_turns, turns};
 
@@ -226,7 +226,9 @@ async fn restart_under_load(
         done.store(true, Ordering::Relaxed);
         Ok(())
     };
-    Ok(tokio::try_join!(scheduled_until(&target, &name, how, &done), restarts)?.0)
+    // Only an idempotent producer can retry a pipelined batch after a leader change without reordering it.
+    let options = AppenderOptions { idempotent: true, ..AppenderOptions::default() };
+    Ok(tokio::try_join!(scheduled_with(&target, &name, how, &done, &options), restarts)?.0)
 }
 
 /// Returns a target that lists the addresses of all nodes.
