@@ -37,6 +37,9 @@ pub use stream::StreamReader;
 /// The result of reading history.
 type Result<T, E = HistoryError> = std::result::Result<T, E>;
 
+/// The read-ahead budget that all bulk copies share. A copy is slower than its reads, so it keeps that budget in memory throughout.
+const BULK_COPY_BLOCKS_AHEAD: usize = 24;
+
 /// Options for reading history.
 #[derive(Debug, Clone)]
 pub struct HistoryOptions {
@@ -72,7 +75,7 @@ impl Default for HistoryOptions {
 #[derive(Debug, Clone)]
 pub struct History {
     inner: Arc<Inner>,
-    caches_blocks: bool,
+    is_bulk_copy: bool,
 }
 
 #[derive(Debug)]
@@ -82,6 +85,7 @@ struct Inner {
     cache: SegmentCache,
     /// One permit for each block of the `blocks_ahead` budget.
     ahead: Arc<Semaphore>,
+    bulk_ahead: Arc<Semaphore>,
     options: HistoryOptions,
 }
 
@@ -89,13 +93,21 @@ impl History {
     /// Creates a reader for the archive `archive` in `store`. `cache` may be shared with other readers.
     pub fn new(store: Store, archive: ArchiveId, cache: SegmentCache, options: HistoryOptions) -> Self {
         let ahead = Arc::new(Semaphore::new(options.blocks_ahead));
-        Self { inner: Arc::new(Inner { store, archive, cache, ahead, options }), caches_blocks: true }
+        let bulk_ahead = Arc::new(Semaphore::new(BULK_COPY_BLOCKS_AHEAD));
+        Self {
+            inner: Arc::new(Inner { store, archive, cache, ahead, bulk_ahead, options }),
+            is_bulk_copy: false,
+        }
     }
 
-    /// The same reader, except that it adds no blocks to the cache. A bulk copy would only evict the blocks of other readers.
+    /// A reader that takes nothing from ordinary reads: it adds no blocks to the cache, and has a separate read-ahead budget.
     #[must_use]
-    pub fn without_block_caching(&self) -> Self {
-        Self { caches_blocks: false, ..self.clone() }
+    pub fn for_bulk_copy(&self) -> Self {
+        Self { is_bulk_copy: true, ..self.clone() }
+    }
+
+    fn read_ahead_budget(&self) -> Arc<Semaphore> {
+        Arc::clone(if self.is_bulk_copy { &self.inner.bulk_ahead } else { &self.inner.ahead })
     }
 
     pub fn store(&self) -> &Store {
@@ -123,7 +135,7 @@ impl History {
             let history = history.clone();
             async move { history.open(&row).await.map(|reader| (row, reader)) }
         });
-        ReadAhead::within(Arc::clone(&self.inner.ahead)).run(requests)
+        ReadAhead::within(self.read_ahead_budget()).run(requests)
     }
 
     /// Opens the row's segment, after checking that its trailer matches the manifest.

@@ -44,8 +44,8 @@ use cold::STORE_TIMEOUT;
 
 pub use watermarks::archived_ends;
 
-pub(crate) use cold::BlockCaching;
 pub use cold::ColdReader;
+pub(crate) use cold::ReadPurpose;
 pub(crate) use cold::archive_error;
 pub use open::{ClaimError, Entered, SHARDS_AT_ONCE, claim, open_history, store_options};
 pub use restored::{Folders, open_restored};

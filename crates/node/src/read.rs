@@ -21,7 +21,7 @@ use futures::future::BoxFuture;
 use tokio::sync::Notify;
 
 use crate::access_control::Throttle;
-use crate::archiving::{BlockCaching, ColdReader};
+use crate::archiving::{ColdReader, ReadPurpose};
 use crate::call::{Call, attended};
 use crate::errors::{corrupt, not_proposed, restoring};
 use crate::positions;
@@ -114,7 +114,7 @@ pub struct ReadSession {
     entries: VecDeque<(Index, Entry)>,
     last_entry: Option<Index>,
     cold: Option<ColdReader>,
-    caching: BlockCaching,
+    purpose: ReadPurpose,
     is_for_client: bool,
     /// How long opening took. It is cleared when the first records are served.
     opening: Option<Duration>,
@@ -377,7 +377,7 @@ impl ReadSession {
                     self.extent.stream,
                     self.next,
                     tail,
-                    self.caching,
+                    self.purpose,
                 )
                 .await?;
             let rest = reader.rest().cloned();

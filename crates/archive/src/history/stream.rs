@@ -81,7 +81,7 @@ impl History {
     /// If the budget is exhausted, waits for the reader's own one-block permit, which is free once the reader has consumed its previous
     /// block.
     async fn permit(&self, wanted: usize, own: &Arc<Semaphore>) -> OwnedSemaphorePermit {
-        let shared = Arc::clone(&self.inner.ahead);
+        let shared = self.read_ahead_budget();
         let blocks = wanted.min(shared.available_permits() / 4).max(1);
         match shared.try_acquire_many_owned(u32::try_from(blocks).unwrap_or(u32::MAX)) {
             Ok(permit) => permit,
@@ -154,7 +154,7 @@ impl History {
             let decode = move || Ok(index.decode_blocks(run, &stored)?);
             for (number, block) in compute(self.inner.options.blocking, decode).await? {
                 let block = Arc::new(block);
-                if self.caches_blocks {
+                if !self.is_bulk_copy {
                     cache.put_block(segment, number, Arc::clone(&block));
                 }
                 read.push_back(block);

@@ -22,11 +22,11 @@ pub(super) const STORE_TIMEOUT: Duration = Duration::from_secs(30);
 const SEGMENTS_PER_STEP: usize = 64;
 const LARGE_SEGMENTS_PER_STEP: usize = 16;
 
-/// Whether a cold read adds the blocks that it fetches to the cache.
+/// The purpose of a cold read, which determines its use of the cache and the read-ahead budget.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum BlockCaching {
-    On,
-    Off,
+pub(crate) enum ReadPurpose {
+    Ordinary,
+    BulkCopy,
 }
 
 impl ArchiveTask {
@@ -132,7 +132,7 @@ impl ArchiveTask {
         from: Offset,
         end: Offset,
     ) -> Result<ColdReader> {
-        self.open_reader(shard, name, stream, from..end, BlockCaching::On).await
+        self.open_reader(shard, name, stream, from..end, ReadPurpose::Ordinary).await
     }
 
     pub(crate) async fn open_reader(
@@ -141,14 +141,14 @@ impl ArchiveTask {
         name: &StreamRef,
         stream: StreamId,
         offsets: Range<Offset>,
-        caching: BlockCaching,
+        purpose: ReadPurpose,
     ) -> Result<ColdReader> {
         let readable = self.readable().await?;
         let view = self.view(&readable.view, shard).await?;
         let position = offsets.start;
-        let reader = match caching {
-            BlockCaching::On => readable.history.stream(&view, stream, offsets),
-            BlockCaching::Off => readable.history.without_block_caching().stream(&view, stream, offsets),
+        let reader = match purpose {
+            ReadPurpose::Ordinary => readable.history.stream(&view, stream, offsets),
+            ReadPurpose::BulkCopy => readable.history.for_bulk_copy().stream(&view, stream, offsets),
         };
         Ok(ColdReader { reader, name: name.clone(), position, url: self.url(), rest: readable.rest })
     }

@@ -15,7 +15,7 @@ use futures::future::BoxFuture;
 use super::as_of::{AsOf, PastStream};
 use super::permits::ReadPermits;
 use super::{Extent, ReadSession, Scope, below_trim, blocking};
-use crate::archiving::{BlockCaching, ColdReader};
+use crate::archiving::{ColdReader, ReadPurpose};
 use crate::call::attended;
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
@@ -124,7 +124,10 @@ impl Reads {
     ) -> ReadSession {
         let scope = Scope::Past { first: offsets.start, tail: offsets.end };
         let shard = Arc::clone(self.local.shards.of_stream(name));
-        ReadSession { caching: BlockCaching::Off, ..self.session(shard, name, stream, scope, offsets.start) }
+        ReadSession {
+            purpose: ReadPurpose::BulkCopy,
+            ..self.session(shard, name, stream, scope, offsets.start)
+        }
     }
 
     fn session_of_past(
@@ -159,7 +162,7 @@ impl Reads {
             entries: VecDeque::new(),
             last_entry: None,
             cold: None,
-            caching: BlockCaching::On,
+            purpose: ReadPurpose::Ordinary,
             is_for_client: false,
             opening: None,
             permit: None,
@@ -203,10 +206,10 @@ impl Reads {
         stream: StreamId,
         from: Offset,
         end: Offset,
-        caching: BlockCaching,
+        purpose: ReadPurpose,
     ) -> Result<ColdReader> {
         match &self.local.archive {
-            Some(archive) => archive.open_reader(shard.id, name, stream, from..end, caching).await,
+            Some(archive) => archive.open_reader(shard.id, name, stream, from..end, purpose).await,
             None => Err(Error::new(
                 Code::Corruption,
                 format!(

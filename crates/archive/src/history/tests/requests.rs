@@ -41,6 +41,8 @@ async fn stream_read_coalesces_and_caches_block_requests() {
         let row = shard.containing(Index::new(segment * 1000)).await.unwrap().unwrap();
         history.open(&row).await.unwrap();
     }
+    // A bulk copy leaves its block out of the cache.
+    history.for_bulk_copy().stream(&shard, *stream, middle..middle.next()).next().await.unwrap().unwrap();
     assert_eq!(read(middle..middle.next()).await, 1, "one block");
     assert_eq!(read(middle..middle.next()).await, 0, "it is cached");
     let cold = read(Offset::ZERO..tail).await;
