@@ -36,6 +36,9 @@ mod upgrades;
 
 use anyhow::{Context as _, Result};
 
+/// A history in which leaders change during an archive cycle, and the cluster is restored before the next cycle.
+const RESTORE_AFTER_ELECTIONS_SEED: u64 = 1143;
+
 fn main() -> Result<()> {
     if !support::is_selected("clusters") {
         return Ok(());
@@ -66,6 +69,7 @@ fn main() -> Result<()> {
             println!("{}", runner::run_child("DURAMEN_SIM_CLUSTER_CASE", number)?);
             Ok(())
         })?;
+        println!("{}", runner::run_child("DURAMEN_SIM_CLUSTER_SEED", RESTORE_AFTER_ELECTIONS_SEED)?);
     }
     seeds::play("DURAMEN_SIM_CLUSTER_SEED", support::setting("DURAMEN_SIM_CLUSTERS").unwrap_or(4))
 }

@@ -238,10 +238,16 @@ impl Shared {
                 self.upload_all(&led, timeout, tried).await;
                 return false;
             };
+            // Read before the uploads. A shard that gets its first new entry after its own upload has not archived its tick.
+            let required = led.iter().zip(&ticks).map(|((shard, _), (end, _))| match shard.view.progress() {
+                progress if progress.end >= *end => progress.user_end.min(*end),
+                _ => *end,
+            });
+            let ticks: Vec<_> = ticks.iter().copied().zip(required).collect();
             let archived = self.upload_all(&led, timeout, tried).await;
             let mut further = Vec::new();
-            let items =
-                led.iter().zip(ticks).zip(archived).filter_map(|(((shard, _), (end, closed)), archived)| {
+            let items = led.iter().zip(ticks).zip(archived).filter_map(
+                |(((shard, _), ((end, closed), required)), archived)| {
                     // Another node leads now, so this node has uploaded nothing.
                     if shard.has_peers() && !shard.is_leader() {
                         return None;
@@ -249,13 +255,15 @@ impl Shared {
                     // A failed upload doesn't rule out a competing writer, and a tick that a crash could lose proves nothing. In both cases
                     // the closed timestamp stays.
                     let is_durable = shard.has_peers() || self.wal.log_state(shard.id).flushed >= end;
-                    if !archived || !is_durable {
+                    let end = required.min(shard.view.progress().user_end);
+                    // An upload also ends without an error if this node has lost the leadership, which it may have regained since.
+                    if !archived || !is_durable || *shard.archived.borrow() < end {
                         return self.closed_before(shard.id);
                     }
-                    let end = end.min(shard.view.progress().user_end);
                     further.push(shard.id);
                     Some(ClosedShard { shard: shard.id, end, closed })
-                });
+                },
+            );
             let items: Vec<_> = items.collect();
             // With a competing writer, this node can't vouch for any shard.
             if further.is_empty() || self.has_competing_writer() {
