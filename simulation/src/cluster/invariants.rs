@@ -25,6 +25,11 @@ pub struct Invariants {
 }
 
 impl Invariants {
+    /// Forgets everything except how far the shards are archived, because all disks are about to be rolled back.
+    pub fn forget_disks(&mut self) {
+        *self = Self { archived: std::mem::take(&mut self.archived), ..Self::default() };
+    }
+
     /// Forgets the machine's last positions, because its next process applies the Raft log again.
     pub fn process_ends(&mut self, machine: usize) {
         self.last.get_mut(machine).map(Option::take);

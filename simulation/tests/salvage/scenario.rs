@@ -15,7 +15,7 @@ use duramen_restore::{
     Error, ExportFormat, HydrateOptions, SalvageError, SalvageOptions, SalvageReport, Streams, Target,
     VerifyOptions,
 };
-use duramen_simulation::cluster::{Cluster, End, Invariants};
+use duramen_simulation::cluster::{Cluster, End};
 use duramen_simulation::{FaultyStore, SimClock, Weather, local_append, observe, stream_ref};
 use duramen_types::{Acknowledgement, BranchName, Clock, HybridTime, NodeId, shard_of};
 use duramen_wal::datadir::{self, DataDir};
@@ -82,7 +82,7 @@ impl Scenario {
     pub fn restart_on(&mut self, disks: Vec<SimDisk>) -> Result<()> {
         let cluster = &mut self.cluster;
         (0..disks.len()).for_each(|machine| cluster.end(machine, End::Killed));
-        cluster.invariants = Invariants::default();
+        cluster.invariants.forget_disks();
         for (machine, disk) in disks.into_iter().enumerate() {
             cluster.machines[machine].disk = disk;
             cluster.start(machine);
