@@ -168,9 +168,16 @@ impl Store {
     async fn check_binding(&self, at: &At) -> Result<()> {
         let Some(binding) = &self.inner.binding else { return Ok(()) };
         let Some(failures) = binding.due_check() else { return Ok(()) };
-        // Errors name the write, because an earlier attempt of it may have had an effect.
-        let path = self.path(at, &ObjectKey::Archive.to_string())?;
-        let bytes = match get_once(self, at, &path, MAX_DOCUMENT_BYTES).await {
+        let identity = self.at(Operation::Read, &ObjectKey::Archive.to_string());
+        let path = self.path(&identity, &identity.key)?;
+        let bytes = match get_once(self, &identity, &path, MAX_DOCUMENT_BYTES).await {
+            // These errors name the write, because an earlier attempt of it may have had an effect.
+            Err(Error::Unavailable { attempts, reason, .. }) => {
+                return Err(Error::Unavailable { at: at.clone(), attempts, reason });
+            }
+            Err(Error::Throttled { attempts, reason, .. }) => {
+                return Err(Error::Throttled { at: at.clone(), attempts, reason });
+            }
             Err(Error::Missing(_)) => return Err(Error::NoArchive { url: at.url.clone() }),
             read => read?,
         };
