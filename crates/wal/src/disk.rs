@@ -83,6 +83,14 @@ pub trait DiskFile: Debug + Send + Sync {
     /// Writes all of `bytes` at `offset`, extending the file if necessary. After an error, any part of them may have been written.
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
 
+    /// Like [`DiskFile::write_all_at`], for bytes in several slices. It may change `slices`.
+    fn write_all_vectored_at(&self, slices: &mut [io::IoSlice<'_>], offset: u64) -> io::Result<()> {
+        match slices {
+            [only] => self.write_all_at(only, offset),
+            _ => self.write_all_at(&slices.iter().map(|slice| &**slice).collect::<Vec<_>>().concat(), offset),
+        }
+    }
+
     /// Makes the written data and the length durable. After an error, the state on disk is unknown.
     fn sync_data(&self) -> io::Result<()>;
 

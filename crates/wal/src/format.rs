@@ -110,19 +110,21 @@
 //! fsynced. So if the trailer is valid, any invalid data before it is corruption and not a torn write.
 #![deny(clippy::indexing_slicing, clippy::cast_possible_truncation, clippy::arithmetic_side_effects)]
 
+mod encoder;
 mod fields;
 mod footer;
 mod frame;
 mod header;
 mod record;
 
+pub(crate) use encoder::FrameEncoder;
 pub(crate) use footer::{
     DisplacedRow, MAX_RUN_ROWS, Row, Run, ShardSummary, Summary, Trailer, decode_page, encode_page,
 };
 pub(crate) use frame::{FrameHeader, body_crc};
 pub(crate) use header::SegmentHeader;
 pub use record::{MAX_PAYLOAD_BYTES, Record};
-pub(crate) use record::{RecordView, decode_record, encode_record, encoded_len};
+pub(crate) use record::{RecordView, decode_record, encoded_len};
 
 #[cfg(test)]
 #[expect(clippy::indexing_slicing, clippy::arithmetic_side_effects, reason = "tests may fail by panicking")]

@@ -27,6 +27,7 @@ mod stats;
 mod sync_mark;
 mod table;
 mod tail;
+mod threads;
 mod unreadable_entries;
 mod wal;
 mod writer;

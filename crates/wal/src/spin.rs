@@ -5,9 +5,6 @@ use std::time::Duration;
 
 use crate::shared::Shared;
 
-/// The largest frame after which the thread spins. After a larger frame, a wake-up is cheap compared with the write, and the CPU is needed
-/// elsewhere.
-const MAX_SPIN_FRAME_BYTES: u64 = 32 << 10;
 /// The maximum number of frames without spinning, after repeated unsuccessful spins.
 const MAX_BACKOFF_FRAMES: u32 = 64;
 /// The number of frames without spinning after records arrived during a write. Several producers are then active and need the CPU.
@@ -18,8 +15,6 @@ const MAX_POLLS: u32 = 10_000;
 /// Adaptive spinning. Each unsuccessful spin doubles the number of frames until the next attempt.
 #[derive(Debug, Default)]
 pub(crate) struct Spin {
-    /// The total size of all frames at the last call.
-    written: u64,
     backoff_frames: u32,
     skipped_frames: u32,
 }
@@ -27,11 +22,9 @@ pub(crate) struct Spin {
 impl Spin {
     /// Returns when records are queued, or when the thread should sleep.
     pub(crate) fn after_frame(&mut self, shared: &Shared) {
-        let before =
-            std::mem::replace(&mut self.written, shared.counters.frame_bytes.load(Ordering::Relaxed));
         let submitted = || shared.counters.payload_bytes.load(Ordering::Relaxed);
         let seen = submitted();
-        if shared.options.spin == Duration::ZERO || self.written - before > MAX_SPIN_FRAME_BYTES {
+        if shared.options.spin == Duration::ZERO {
             return;
         }
         if shared.state.lock().urgent > 0 {

@@ -2,10 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_types::{Clock, EntryId, HybridTime, Index, SegmentId, ShardId, Term};
@@ -14,25 +12,20 @@ use parking_lot::{Condvar, Mutex};
 use crate::disk::Disk;
 use crate::format::{FrameHeader, RECORD_HEAD_BYTES, Record};
 use crate::incomplete_terms::IncompleteTerms;
-use crate::options::Fsync;
 use crate::page_cache::PageCache;
 use crate::recovery::{self, RecoveryReport};
 use crate::shared::{Shared, State, Wake};
-use crate::spin::Spin;
 use crate::stats::{Stats, add};
 use crate::sync_mark::{self, SyncMark, SyncMarkFile, SyncMarkPolicy};
 use crate::writer::{Progress, Writer};
-use crate::{Error, Keep, UnreadableEntry, WalOptions, spare};
+use crate::{Error, Keep, UnreadableEntry, WalOptions, spare, threads};
 
-/// Called once with the outcome of a submission. On success it runs after the fsync (see [`Fsync`]), on the driving thread, in submission
+/// Called once with the outcome of a submission. On success it runs after the fsync (see [`Fsync`](crate::Fsync)), on the driving thread, in submission
 /// order. It may submit to the WAL, but must not drive, seal or shut down the WAL.
 pub type Completion = Box<dyn FnOnce(Result<(), Error>) + Send>;
 
 /// The source of new segment ids. Each id is 16 fresh random bytes from the node's seeded generator.
 pub type SegmentIdSource = Box<dyn FnMut() -> SegmentId + Send>;
-
-/// How long the writer thread waits for more records before it publishes its sync position.
-const IDLE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Disk space reserved for entries. Dropping the reservation releases the space.
 ///
@@ -80,7 +73,7 @@ struct StopOnDrop(Arc<Shared>);
 
 impl Drop for StopOnDrop {
     fn drop(&mut self) {
-        stop_threads(&self.0);
+        threads::stop(&self.0);
     }
 }
 
@@ -313,23 +306,21 @@ impl Wal {
     /// Starts the writer thread and the preallocation thread. They exit on [`Wal::shutdown`] or when the last handle is dropped. Don't call
     /// [`Wal::drive`] once they are started. If either thread panics, the WAL stops, and [`Wal::failure`] reports it.
     pub fn spawn_writer(&self) -> Result<(), Error> {
-        let spawn = |name: &str, body: fn(&Arc<Shared>)| {
-            let shared = self.shared.clone();
-            shared.state.lock().threads += 1;
-            let spawned = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
-                if catch_unwind(AssertUnwindSafe(|| body(&shared))).is_err() {
-                    shared.writer.lock().stop(&shared, panicked(&shared));
-                }
-                shared.state.lock().threads -= 1;
-                shared.work.notify_all();
-            });
-            spawned.map(drop).map_err(|source| {
-                self.shared.state.lock().threads -= 1;
-                Error::io("start a thread for", &self.shared.dir, source)
-            })
-        };
-        spawn("wal-writer", write_until_stopped)?;
-        spawn("wal-prepare", spare::keep_ready)
+        self.spawn_writer_with(|write| _ = write())
+    }
+
+    /// Like [`Wal::spawn_writer`], and lets the owner use the writer thread between frames.
+    ///
+    /// `turn` must call its argument once, which writes a frame and runs the completions. If that call returns true, the frame was
+    /// small, and `turn` may briefly do the work that the completions have made ready. No lock of the WAL is held then.
+    pub fn spawn_writer_with(
+        &self,
+        turn: impl Fn(&mut dyn FnMut() -> bool) + Send + 'static,
+    ) -> Result<(), Error> {
+        threads::spawn(&self.shared, "wal-writer", move |shared| {
+            threads::write_until_stopped(shared, &turn)
+        })?;
+        threads::spawn(&self.shared, "wal-prepare", spare::keep_ready)
     }
 
     /// Registers `wake` to be called whenever records are queued, and when the WAL stops. This is for an owner that calls [`Wal::drive`]
@@ -353,7 +344,7 @@ impl Wal {
         self.shared.writer.lock().publish(&self.shared)
     }
 
-    /// Fsyncs everything that was written, whatever the [`Fsync`] policy; for inline use.
+    /// Fsyncs everything that was written, whatever the [`Fsync`](crate::Fsync) policy; for inline use.
     pub fn sync(&self) -> Result<(), Error> {
         let mut writer = self.shared.writer.lock();
         // After a failed fsync, another fsync would succeed even though the data of the first is lost.
@@ -380,7 +371,7 @@ impl Wal {
     pub fn shutdown(&self) -> Result<(), Error> {
         self.shared.state.lock().closed = true;
         let sealed = self.seal();
-        stop_threads(&self.shared);
+        threads::stop(&self.shared);
         let mut state = self.shared.state.lock();
         while state.threads > 0 {
             self.shared.work.wait(&mut state);
@@ -499,55 +490,5 @@ impl Wal {
 impl Wal {
     pub(crate) fn shared(&self) -> &Shared {
         &self.shared
-    }
-}
-
-fn stop_threads(shared: &Shared) {
-    shared.state.lock().stop_threads = true;
-    shared.work.notify_all();
-    shared.spare_wanted.notify_all();
-}
-
-fn panicked(shared: &Shared) -> Error {
-    Error::io("write to", &shared.dir, std::io::Error::other("a WAL thread has panicked"))
-}
-
-/// The body of the writer thread.
-fn write_until_stopped(shared: &Arc<Shared>) {
-    let idle = match shared.options.fsync {
-        Fsync::Always => IDLE_TIMEOUT,
-        Fsync::Interval(interval) => interval.min(IDLE_TIMEOUT),
-    };
-    let mut spin = Spin::default();
-    loop {
-        let timed_out = {
-            let mut state = shared.state.lock();
-            if state.stopped.is_some() || (state.stop_threads && state.urgent == 0) {
-                return;
-            }
-            state.urgent == 0 && !state.reclaim && shared.work.wait_for(&mut state, idle).timed_out()
-        };
-        let mut writer = shared.writer.lock();
-        // A failure has already stopped the WAL and notified all waiters. The next check of the state exits this thread.
-        let turn = AssertUnwindSafe(|| {
-            let progress = writer.drive(shared);
-            if timed_out && matches!(progress, Ok(Progress::Idle)) {
-                let _ = writer.publish(shared);
-            }
-            progress
-        });
-        // After a panic, stop before the lock is released. A shutdown could otherwise seal the segment from a half-updated writer.
-        let progress = catch_unwind(turn).unwrap_or_else(|_| Err(writer.stop(shared, panicked(shared))));
-        drop(writer);
-        if matches!(progress, Ok(Progress::Wrote)) {
-            spin.after_frame(shared);
-        }
-        if matches!(progress, Ok(Progress::Blocked)) {
-            let mut state = shared.state.lock();
-            if state.stop_threads {
-                return;
-            }
-            shared.work.wait_for(&mut state, IDLE_TIMEOUT);
-        }
     }
 }

@@ -9,8 +9,7 @@ use duramen_types::SegmentId;
 use crate::catalog::{Segment, SegmentIndex};
 use crate::disk::File;
 use crate::format::{
-    BLOCK, FRAME_HEADER_BYTES, FrameHeader, Record, SegmentHeader, align, body_crc, encode_record,
-    encoded_len,
+    BLOCK, FRAME_HEADER_BYTES, FrameEncoder, FrameHeader, Record, SegmentHeader, align, encoded_len,
 };
 use crate::options::{FrameWritten, Fsync};
 use crate::recovery::RecoveryResult;
@@ -36,6 +35,16 @@ pub enum Progress {
     Wrote,
     /// The disk is too full to write. The queued records are kept, so call again once space is freed.
     Blocked,
+}
+
+impl Progress {
+    /// The outcome of a write and the maintenance after it. On a full disk, reclaiming a segment is what lets the WAL continue.
+    pub(crate) const fn then(self, maintenance: Self) -> Self {
+        match (self, maintenance) {
+            (Self::Idle, _) | (_, Self::Wrote) => maintenance,
+            _ => self,
+        }
+    }
 }
 
 /// The write side of the WAL. The thread that holds its lock drives the WAL.
@@ -115,6 +124,11 @@ impl Writer {
 
     /// Writes one frame with the queued records, or does an fsync that is due. Then reclaims a segment if possible.
     pub(crate) fn drive(&mut self, shared: &Shared) -> Result<Progress, Error> {
+        Ok(self.write_queued(shared)?.then(self.maintain(shared)?))
+    }
+
+    /// Writes one frame if an urgent submission is queued. Its last step is to run the completions.
+    pub(crate) fn write_queued(&mut self, shared: &Shared) -> Result<Progress, Error> {
         let group = {
             let mut state = shared.state.lock();
             if let Some(cause) = &state.stopped {
@@ -123,17 +137,20 @@ impl Writer {
             if state.urgent == 0 { Vec::new() } else { state.take_group(shared.options.max_frame_bytes) }
         };
         if group.is_empty() {
-            self.sync_if_due(shared)?;
-            return self.reclaim(shared);
+            return Ok(Progress::Idle);
         }
         let sync = true;
-        let progress = self.write_group(shared, group, sync)?;
-        // Reclaim one segment per turn, so that a busy WAL is neither stalled nor starved of space. On a full disk, reclaiming is what lets
-        // the WAL continue.
-        match self.reclaim(shared)? {
-            Progress::Wrote => Ok(Progress::Wrote),
-            Progress::Idle | Progress::Blocked => Ok(progress),
+        self.write_group(shared, group, sync)
+    }
+
+    /// Does an fsync that is due, and reclaims at most one segment, so that a busy WAL is neither stalled nor starved of space.
+    pub(crate) fn maintain(&mut self, shared: &Shared) -> Result<Progress, Error> {
+        // After a failed fsync, another fsync could falsely succeed.
+        if let Some(cause) = &shared.state.lock().stopped {
+            return Err(cause.clone());
         }
+        self.sync_if_due(shared)?;
+        self.reclaim(shared)
     }
 
     /// Publishes the sync position and writes the queued records. The frame is fsynced only if it contains an urgent submission.
@@ -156,7 +173,8 @@ impl Writer {
             return Ok(Progress::Idle);
         }
         let sync = group.iter().any(|item| item.urgent);
-        self.write_group(shared, group, sync)
+        let progress = self.write_group(shared, group, sync)?;
+        self.sync_if_due(shared).map(|()| progress)
     }
 
     /// Fsyncs all written frames. After an error, the caller must stop the WAL.
@@ -267,7 +285,6 @@ impl Writer {
         drop(state);
         group.retain(|item| item.completion.is_some());
         complete(group, &Ok(()));
-        self.sync_if_due(shared)?;
         Ok(Progress::Wrote)
     }
 
@@ -283,27 +300,15 @@ impl Writer {
         let hard_state = self.make_room(shared, length)?;
         let records = hard_state.iter().chain(records.iter().copied().flatten());
         let open = self.open.as_mut().expect("make_room opened a segment");
-        self.buffer.clear();
-        self.buffer.resize(FRAME_HEADER_BYTES, 0);
-        let mut count = 0_u32;
-        for record in records.clone() {
-            encode_record(&mut self.buffer, record);
-            count += 1;
-        }
-        let body = &self.buffer[FRAME_HEADER_BYTES..];
-        let frame = FrameHeader {
-            length: u32::try_from(body.len()).expect("a frame is bounded far below 4 GiB"),
-            sequence: self.next_frame,
-            synced_through: self.synced_frame,
-            records: count,
-            body_crc: body_crc(body),
-        };
-        self.buffer[..FRAME_HEADER_BYTES].copy_from_slice(&frame.encode(open.header.id, open.position));
-        self.buffer.resize(usize::try_from(frame.size()).expect("a frame fits into memory"), 0);
+        let mut encoder = FrameEncoder::new(&mut self.buffer);
+        records.clone().for_each(|record| encoder.push(record));
+        let (frame, mut slices) =
+            encoder.finish(self.next_frame, self.synced_frame, open.header.id, open.position);
+        let count = frame.records;
 
         let start = shared.clock.monotonic();
         open.file
-            .write_all_at(&self.buffer, open.position)
+            .write_all_vectored_at(&mut slices, open.position)
             .map_err(|source| Error::io("write to", &open.path, source))?;
         let write = shared.clock.monotonic().saturating_sub(start);
         let position = open.position;

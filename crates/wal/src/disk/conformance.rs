@@ -19,6 +19,20 @@ fn simulated_disk_conforms() {
     conforms(&SimDisk::new(2), Path::new("/sim"));
 }
 
+#[test]
+fn vectored_write_takes_more_slices_than_one_system_call() {
+    let (dir, bytes) =
+        (tempfile::tempdir().unwrap(), (0..9000).map(|at| (at % 251) as u8).collect::<Vec<_>>());
+    for disk in [&RealDisk as &dyn Disk, &SimDisk::new(1)] {
+        disk.create_dir(dir.path()).unwrap();
+        let file = disk.create(&dir.path().join("file")).unwrap();
+        let mut slices: Vec<_> =
+            bytes.chunks(3).flat_map(|chunk| [chunk, &[]]).map(std::io::IoSlice::new).collect();
+        file.write_all_vectored_at(&mut slices, 5).unwrap();
+        assert!(file.read(bytes.len(), 5).unwrap() == bytes);
+    }
+}
+
 fn conforms(disk: &dyn Disk, root: &Path) {
     let dir = root.join("a/b");
     disk.create_dir(&dir).unwrap();

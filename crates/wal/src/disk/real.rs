@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use rustix::buffer::spare_capacity;
 use rustix::fs::{FlockOperation, flock};
-use rustix::io::{pread, retry_on_intr};
+use rustix::io::{pread, pwritev, retry_on_intr};
 
 use super::{Disk, DiskFile, File, LockGuard};
 
@@ -163,6 +163,23 @@ impl DiskFile for RealFile {
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.0.write_all_at(bytes, offset)
+    }
+
+    fn write_all_vectored_at(&self, mut slices: &mut [io::IoSlice<'_>], mut offset: u64) -> io::Result<()> {
+        if let [only] = slices {
+            return self.write_all_at(only, offset);
+        }
+        // This skips empty slices, for which a result of 0 would not be an error.
+        io::IoSlice::advance_slices(&mut slices, 0);
+        while !slices.is_empty() {
+            let written = retry_on_intr(|| pwritev(&self.0, slices, offset))?;
+            if written == 0 {
+                return Err(io::ErrorKind::WriteZero.into());
+            }
+            io::IoSlice::advance_slices(&mut slices, written);
+            offset += written as u64;
+        }
+        Ok(())
     }
 
     fn sync_data(&self) -> io::Result<()> {

@@ -105,8 +105,8 @@ pub(crate) fn encoded_len(record: &Record) -> usize {
     record.payload().len().saturating_add(RECORD_HEAD_BYTES)
 }
 
-/// Appends a record to a frame's body. Copies the payload once, and doesn't allocate if `out` has enough capacity.
-pub(crate) fn encode_record(out: &mut Vec<u8>, record: &Record) {
+/// Appends the part of a record that precedes its payload. `payload_crc` is the payload's checksum, if it is known.
+pub(super) fn encode_head(out: &mut Vec<u8>, record: &Record, payload_crc: Option<&crc32fast::Hasher>) {
     let payload = record.payload();
     let (kind, id) = record.head();
     let length = len_u32(payload.len()).to_le_bytes();
@@ -123,11 +123,19 @@ pub(crate) fn encode_record(out: &mut Vec<u8>, record: &Record) {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&length);
     hasher.update(&head);
-    hasher.update(payload);
+    match payload_crc {
+        Some(crc) => hasher.combine(crc),
+        None => hasher.update(payload),
+    }
     out.extend_from_slice(&length);
     out.extend_from_slice(&hasher.finalize().to_le_bytes());
     out.extend_from_slice(&head);
-    out.extend_from_slice(payload);
+}
+
+/// Appends a record to a frame's body. Copies the payload once, and doesn't allocate if `out` has enough capacity.
+pub(crate) fn encode_record(out: &mut Vec<u8>, record: &Record) {
+    encode_head(out, record, None);
+    out.extend_from_slice(record.payload());
 }
 
 /// A decoded record that borrows its payload.

@@ -179,7 +179,7 @@ proptest! {
         let mut body = Vec::new();
         for record in &records {
             let before = body.len();
-            encode_record(&mut body, record);
+            super::record::encode_record(&mut body, record);
             prop_assert_eq!(body.len() - before, encoded_len(record));
         }
         let body = Bytes::from(body);
@@ -195,7 +195,7 @@ proptest! {
     #[test]
     fn corrupt_record_is_an_error(record in record()) {
         let mut bytes = Vec::new();
-        encode_record(&mut bytes, &record);
+        super::record::encode_record(&mut bytes, &record);
         let bytes = Bytes::from(bytes);
         assert_detects_corruption(&bytes, |bytes| {
             let whole = Bytes::copy_from_slice(bytes);
@@ -210,4 +210,28 @@ proptest! {
         let run = Run { page_crc: crc32fast::hash(&bytes), ..summary().0.0[&ShardId::new(5)].runs[0] };
         let _ = decode_page(&bytes, &run);
     }
+}
+
+#[test]
+fn frame_with_borrowed_payloads_equals_the_copied_frame() {
+    let id = EntryId { index: Index::new(1), term: Term::new(1) };
+    let records = [20_000, 0, 10, 8192, 9001].map(|bytes: usize| Record::Entry {
+        shard: ShardId::new(1),
+        id,
+        payload: (0..=250).cycle().take(bytes).collect(),
+    });
+    let (mut buffer, mut body) = (vec![9; 100], Vec::new());
+    let mut encoder = FrameEncoder::new(&mut buffer);
+    for record in &records {
+        encoder.push(record);
+        super::record::encode_record(&mut body, record);
+    }
+    let (header, slices) = encoder.finish(5, 4, SEGMENT, BLOCK);
+    assert_eq!((header.length as usize, header.records, header.body_crc), (body.len(), 5, body_crc(&body)));
+    let mut expected = [&header.encode(SEGMENT, BLOCK)[..], &body].concat();
+    expected.resize(header.size().try_into().unwrap(), 0);
+    assert!(slices.iter().flat_map(|slice| slice.iter()).eq(&expected));
+    let is_borrowed =
+        |record: &Record| slices.iter().any(|slice| slice.as_ptr() == record.payload().as_ptr());
+    assert_eq!(records.each_ref().map(is_borrowed), [true, false, false, true, true]);
 }
