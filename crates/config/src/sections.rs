@@ -106,7 +106,7 @@ section! {
         keep_alive: Duration = 20 * SECOND, in SECOND => 3600 * SECOND;
         /// The maximum number of unacknowledged appends in one gRPC append session. At the limit, the node stops reading from the session
         /// until an append is acknowledged.
-        session_appends: usize = 256, in 1 => 65_536;
+        session_appends: usize = 1024, in 1 => 65_536;
         /// The maximum number of reads that are served from the WAL at the same time. The same limit applies separately to reads from the
         /// archive. Each read uses 1 to 4 MiB of memory, or more if batches are larger. Caught-up tailing readers use no slot. Further
         /// reads wait, and the next free slot goes to the tenant with the fewest slots (or to the client host with the fewest, if tokens

@@ -238,6 +238,11 @@ impl Cluster {
         }
     }
 
+    /// On a node with a peer port: notified at each heartbeat after a failure for which the node must exit.
+    pub(crate) fn failures(&self) -> Option<&tokio::sync::Notify> {
+        self.member.as_ref().map(|member| &member.failures)
+    }
+
     /// Writes `peers.json` if it is outdated.
     pub(crate) async fn save_roster(&self) {
         if let Some(member) = &self.member {

@@ -13,6 +13,8 @@ use crate::tasks::TaskError;
 
 /// How often the node checks for a failure.
 const FAILURE_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A member's heartbeat loop already reports every failure except that of a background task.
+const MEMBER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the last responses to peers may take during a shutdown.
 const LAST_RESPONSES_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -38,7 +40,10 @@ impl Node {
             if let Some(error) = self.task_failure() {
                 return Failure::Outdated(error.to_string());
             }
-            tokio::time::sleep(FAILURE_POLL_INTERVAL).await;
+            match self.0.cluster.failures() {
+                Some(failures) => _ = tokio::time::timeout(MEMBER_POLL_INTERVAL, failures.notified()).await,
+                None => tokio::time::sleep(FAILURE_POLL_INTERVAL).await,
+            }
         }
     }
 

@@ -156,7 +156,10 @@ fn start<'a>(
         let closing = CancellationToken::new();
         let tasks = Tasks::new(closing.clone());
         match driver {
-            None => wal.spawn_writer()?,
+            None => {
+                let runtime = tokio::runtime::Handle::current();
+                wal.spawn_writer_with(move |write| duramen_handoff::run_woken(&runtime, write))?;
+            }
             // It returns when the WAL fails, which the WAL reports itself.
             Some(drive) => tasks.spawn_finite("WAL driver", drive(wal.clone())),
         }

@@ -103,7 +103,7 @@ pub mod peers {
             limit: Duration,
         ) -> Result<Greeting, Failed> {
             let status = Greeting::decode(&greeting).map_err(|error| Failed::Unsent(error.to_string()))?;
-            let own = Hello { status, levels: Levels::default() };
+            let own = Hello::new(status, Levels::default());
             Ok(self.exchange_status(address, &own, limit).await?.status)
         }
 

@@ -31,11 +31,12 @@ use crate::time::HybridClock;
 pub use crate::compat::peers::*;
 pub use fence::{Fence, REPLACE_ADVICE, SALVAGE_ADVICE};
 pub use heartbeats::{bundle, unbundle};
-pub use hello::{Hello, Levels};
-pub use message::{Message, ShardMessage, ShardRpc, decode_number, encode_number};
+pub use hello::{Capabilities, Hello, Levels};
+pub use message::{Message, QuietShard, ShardMessage, ShardRpc, decode_number, encode_number};
 pub use replica_id::ReplicaId;
 pub use status::{KnownPeer, PeerStatus, ReplicaReport};
 pub use tcp::Tcp;
+pub(crate) use wire::Chunks;
 pub use wire::{Envelope, MessageKind, PeerResponse, RequestKind, decode_response, encode_response};
 
 /// A node that has been silent for this long counts as unreachable.
@@ -44,8 +45,9 @@ pub const UNREACHABLE_AFTER: Duration = Duration::from_secs(5);
 const ADDRESS_CHANGE_DELAY: Duration = Duration::from_millis(2500);
 /// The number of shards that may send missed entries to one node concurrently.
 const MAX_CATCHING_UP_SHARDS: usize = 2;
-/// A node that has forwarded an append or served a read is likely to do so again within this time.
-const COMMIT_INTEREST_DURATION: Duration = Duration::from_secs(1);
+/// After a node has forwarded an append or asked for a read barrier, it is told of each commit at once for this long. That doubles the
+/// requests to it. If a commit takes longer, a short delay of the notification no longer matters.
+const COMMIT_INTEREST_DURATION: Duration = Duration::from_millis(20);
 
 /// Carries requests to other nodes.
 pub trait Transport: fmt::Debug + Send + Sync {
@@ -55,6 +57,16 @@ pub trait Transport: fmt::Debug + Send + Sync {
         request: Bytes,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, RpcError>>;
+
+    /// Like [`Self::send`], for a request in several chunks that may wait behind large requests. Such requests should arrive in order.
+    fn send_bulk(
+        &self,
+        address: &str,
+        chunks: Vec<Bytes>,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, RpcError>> {
+        self.send(address, chunks.concat().into(), timeout)
+    }
 }
 
 /// A transport that can also listen: TCP, or a simulation of it.
@@ -135,6 +147,7 @@ pub struct Peer {
     pub sent: u64,
     /// The feature levels that came with `greeting`.
     levels: Levels,
+    capabilities: Capabilities,
     /// When the peer last made a request after which it waits for a commit.
     awaited: Option<Duration>,
     catching_up: Option<Arc<Semaphore>>,
@@ -223,7 +236,7 @@ impl Peers {
         self.send_encoded(replica, kind, body, timeout).await
     }
 
-    /// Like [`Self::send`], for a request that is encoded already. Replication uses it to avoid copying entries.
+    /// Like [`Self::send`], for a request that is encoded already.
     pub(crate) async fn send_encoded(
         &self,
         replica: ReplicaId,
@@ -231,19 +244,35 @@ impl Peers {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, RpcError> {
-        let address = match self.known.write().get_mut(&replica) {
+        let address = self.address_for(replica, body.len())?;
+        self.send_to_address(&address, Some(replica), kind.into(), body, timeout).await
+    }
+
+    /// Sends an `AppendEntries` request without copying its chunks. See [`Transport::send_bulk`].
+    pub(crate) async fn send_bulk(
+        &self,
+        replica: ReplicaId,
+        body: Chunks,
+        timeout: Duration,
+    ) -> Result<Bytes, RpcError> {
+        let address = self.address_for(replica, body.bytes())?;
+        let request =
+            self.envelope(Some(replica), RequestKind::Append.into(), Bytes::new())?.encode_with(body);
+        self.open_response(&address, &self.transport.send_bulk(&address, request, timeout).await?)
+    }
+
+    /// The address to which a request for a peer may be sent. Counts the request's `bytes` as sent.
+    fn address_for(&self, replica: ReplicaId, bytes: usize) -> Result<String, RpcError> {
+        match self.known.write().get_mut(&replica) {
             Some(peer) if peer.kept.first() == Some(&status::EXCLUDED) => {
-                return Err(RpcError::Unsent(format!("node {replica} is excluded from the cluster")));
+                Err(RpcError::Unsent(format!("node {replica} is excluded from the cluster")))
             }
             Some(peer) if peer.greeting.is_some() => {
-                peer.sent += body.len() as u64;
-                peer.address.clone()
+                peer.sent += bytes as u64;
+                Ok(peer.address.clone())
             }
-            _ => {
-                return Err(RpcError::Unsent(format!("no status has been received from node {replica} yet")));
-            }
-        };
-        self.send_to_address(&address, Some(replica), kind.into(), body, timeout).await
+            _ => Err(RpcError::Unsent(format!("no status has been received from node {replica} yet"))),
+        }
     }
 
     async fn send_to_address(
@@ -254,18 +283,29 @@ impl Peers {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, RpcError> {
+        let request = self.envelope(to, kind, body)?.encode();
+        self.open_response(address, &self.transport.send(address, request, timeout).await?)
+    }
+
+    /// Fails if this node is fenced.
+    fn envelope(&self, to: Option<ReplicaId>, kind: MessageKind, body: Bytes) -> Result<Envelope, RpcError> {
         if let Some(reason) = self.barred.get() {
             return Err(RpcError::Unsent(reason.clone()));
         }
-        let request = Envelope {
+        Ok(Envelope {
             kind,
             cluster: Some(self.me.cluster),
             to: to.map_or(0, ReplicaId::get),
             from: self.me.replica,
             time: self.clock.latest(),
             body,
-        };
-        let (time, response) = round_trip(&*self.transport, address, &request, timeout).await?;
+        })
+    }
+
+    /// Adopts the hybrid time of a peer's response, and returns its body.
+    fn open_response(&self, address: &str, response: &Bytes) -> Result<Bytes, RpcError> {
+        let (time, response) =
+            decode_response(response).map_err(|error| undecodable_response(address, &error))?;
         self.clock.adopt(time);
         response.map_err(RpcError::Refused)
     }
@@ -317,6 +357,17 @@ impl Peers {
         peer.levels = if is_other_process { levels } else { peer.levels.merged(levels) };
         (peer.heard, peer.greeting) = (Some(self.clock.wall().monotonic()), Some(status));
         Ok(())
+    }
+
+    /// Records the capabilities that came with a peer's latest status.
+    pub fn record_capabilities(&self, replica: ReplicaId, capabilities: Capabilities) {
+        if let Some(peer) = self.known.write().get_mut(&replica) {
+            peer.capabilities = capabilities;
+        }
+    }
+
+    pub(crate) fn capabilities_of(&self, replica: ReplicaId) -> Capabilities {
+        self.known.read().get(&replica).map(|peer| peer.capabilities).unwrap_or_default()
     }
 
     /// Merges what another node knows about a peer, or what this node stored before it restarted.
@@ -442,7 +493,7 @@ pub async fn request_status(
     supported: FeatureLevel,
     timeout: Duration,
 ) -> Result<Hello, RpcError> {
-    let own = Hello { status: PeerStatus::default(), levels: Levels { supported, ..Levels::default() } };
+    let own = Hello::new(PeerStatus::default(), Levels { supported, ..Levels::default() });
     hello::exchange(address, &own, |kind, body| send_anonymously(transport, address, kind, body, timeout))
         .await
 }
@@ -466,16 +517,9 @@ pub(crate) async fn send_anonymously(
     timeout: Duration,
 ) -> Result<Bytes, RpcError> {
     let request = Envelope { kind, cluster: None, to: 0, from: 0, time: HybridTime::ZERO, body };
-    round_trip(transport, address, &request, timeout).await?.1.map_err(RpcError::Refused)
-}
-
-/// Sends a request, and returns the peer's hybrid time and its response.
-async fn round_trip(
-    transport: &dyn Transport,
-    address: &str,
-    request: &Envelope,
-    timeout: Duration,
-) -> Result<(HybridTime, PeerResponse), RpcError> {
     let response = transport.send(address, request.encode(), timeout).await?;
-    decode_response(&response).map_err(|error| undecodable_response(address, &error))
+    decode_response(&response)
+        .map_err(|error| undecodable_response(address, &error))?
+        .1
+        .map_err(RpcError::Refused)
 }

@@ -8,18 +8,23 @@ mod follower;
 #[cfg(test)]
 mod golden;
 mod handler;
+mod heartbeats;
+mod in_flight;
+mod lease;
 mod log_store;
 mod machine;
 mod marks;
 mod network;
 mod outcomes;
 mod proposal;
+mod quiescence;
 mod raft;
 mod recovery;
 mod rejection;
 mod replicas;
 mod rescue;
 mod rpc;
+mod runtime;
 mod sequencer;
 mod tail_guard;
 mod window;
@@ -37,13 +42,14 @@ use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::network::NetSnapshot;
 use openraft::{Config, RaftNetworkFactory, SnapshotPolicy, StoredMembership};
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 
 pub use archived_entries::ArchivedEntries;
 pub use checkpoint::Checkpoint;
 pub use disk_space::{DiskSpace, Freed};
 pub use entry_reader::{EntryReader, describe_corruption, is_corruption};
 pub use handler::StateLoader;
+pub use heartbeats::send_heartbeats;
 pub use machine::{Machine, Progress, View};
 pub use proposal::{NotProposed, Outcome, Waiter};
 pub use recovery::{check_member_replica, check_recoverable, seed};
@@ -57,12 +63,15 @@ pub use tail_guard::Probes;
 pub use crate::compat::shard::*;
 
 use self::follower::Contact;
+use self::in_flight::InFlight;
+use self::lease::LeaderLease;
 use self::log_store::Unapplied;
 use self::machine::SnapshotState;
 use self::network::RaftNetwork;
+use self::quiescence::Quiescence;
 use self::raft::{RaftMembership, ShardRaft, io_error, sole_voter};
 use self::recovery::{finish_snapshot_install, recover};
-use self::sequencer::{IN_FLIGHT, Sequencer};
+use self::sequencer::Sequencer;
 use self::tail_guard::TailGuard;
 use self::window::Window;
 use crate::index::PageCache;
@@ -110,8 +119,8 @@ pub struct Shard {
     window: Option<Arc<Window>>,
     /// Weak, so that the pending proposals are dropped with a group that stops. That is how their waiters learn of it.
     unapplied: Weak<Unapplied>,
-    /// The sequencer's permits for entries that are proposed and not yet applied.
-    in_flight: Arc<Semaphore>,
+    in_flight: InFlight,
+    leader_lease: LeaderLease,
     /// The end of the Raft log at startup. Rollback detection compares this, because later entries would hide a rollback.
     pub recovered_end: Index,
     /// The end of the archived log; zero without an archive.
@@ -184,18 +193,15 @@ impl Shard {
         initial_membership: RaftMembership,
         archive: Option<Arc<ArchivedEntries>>,
     ) -> BoxFuture<'_, io::Result<Self>> {
-        Box::pin(async move {
-            let network =
-                RaftNetwork { shard: id, peers: context.peers.clone(), wal: Some(context.wal.clone()) };
-            Self::open_with(id, context, initial_membership, network, archive).await
-        })
+        Box::pin(Self::open_with(id, context, initial_membership, std::convert::identity, archive))
     }
 
+    /// Tests replace the shard's network with `network`.
     async fn open_with<N>(
         id: ShardId,
         context: &ShardContext,
         initial_membership: RaftMembership,
-        network: N,
+        network: impl FnOnce(RaftNetwork) -> N,
         archive: Option<Arc<ArchivedEntries>>,
     ) -> io::Result<Self>
     where
@@ -210,12 +216,21 @@ impl Shard {
         if context.peers.is_some() {
             machine.follow(archived.clone());
         }
+        let quiescence = Arc::new(Quiescence::new(context.lease));
+        let network = network(RaftNetwork {
+            shard: id,
+            peers: context.peers.clone(),
+            wal: Some(context.wal.clone()),
+            log_end: store.appended.subscribe(),
+            quiescence: Arc::clone(&quiescence),
+        });
         let node = context.node.get();
         let raft = openraft::Raft::new(node, Arc::new(config(context)?), network, store, machine)
             .await
             .map_err(io_error)?;
         let (jobs, queue) = mpsc::unbounded_channel();
-        let in_flight = Arc::new(Semaphore::new(IN_FLIGHT as usize));
+        let in_flight = InFlight::new();
+        let leader_lease = LeaderLease { raft: raft.clone(), duration: context.lease, quiescence };
         let sequencer = Sequencer {
             shard: id,
             raft: raft.clone(),
@@ -227,10 +242,10 @@ impl Shard {
             own_jobs: jobs.downgrade(),
             window: window.clone(),
             peers: context.peers.clone(),
-            lease: context.lease,
-            in_flight: Arc::clone(&in_flight),
+            lease: leader_lease.clone(),
+            in_flight: in_flight.clone(),
         };
-        tokio::spawn(sequencer.run());
+        duramen_handoff::spawn(sequencer.run());
         let peers = context.peers.clone();
         Ok(Self {
             id,
@@ -244,6 +259,7 @@ impl Shard {
             disk_space: Arc::clone(&context.room),
             contact: parking_lot::Mutex::default(),
             in_flight,
+            leader_lease,
             window,
             unapplied,
             recovered_end,
@@ -353,12 +369,13 @@ fn config(context: &ShardContext) -> io::Result<Config> {
     Config {
         cluster_name: "duramen".to_owned(),
         heartbeat_interval: millis(lease / BEATS),
-        // See `Shard::beat`.
+        // See `send_heartbeats`.
         enable_heartbeat: context.peers.is_none(),
         election_timeout_min: millis(lease * 3 / 5),
         // The library uses this value as its lease.
         election_timeout_max: millis(lease),
-        quorum_loss_probe_interval: Some(millis(lease * 4)),
+        // `Quiescence` does this instead. The library would also suppress the heartbeat that wakes a quiet shard.
+        quorum_loss_probe_interval: None,
         snapshot_policy: SnapshotPolicy::Never,
         // Only `Shard::purge` purges the Raft log. The library would purge everything that a snapshot covers, and a snapshot here only
         // refers to the applied state, which is ahead of the archive.

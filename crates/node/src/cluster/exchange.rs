@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_replication::peers::{Hello, Levels, PeerStatus, Peers, ReplicaId, RpcError, UNREACHABLE_AFTER};
+use duramen_replication::peers::{
+    Capabilities, Hello, Levels, PeerStatus, Peers, ReplicaId, RpcError, UNREACHABLE_AFTER,
+};
 use duramen_replication::time::PeerClocks;
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
@@ -119,7 +121,9 @@ impl StatusExchange {
             known: self.roster.known(),
             reaches,
         };
-        Hello::new(status, self.pin.levels())
+        let mut hello = Hello::new(status, self.pin.levels());
+        hello.capabilities = Capabilities::ALL;
+        hello
     }
 
     /// Exchanges the status with every peer, and waits for their responses. Returns the nodes whose status was accepted.
@@ -142,11 +146,13 @@ impl StatusExchange {
                     Ok(Hello { status: other, .. }) if other.id() == peers.id() => {
                         self.self_check.check_original(&other, &address).err()
                     }
-                    Ok(Hello { status: other, levels, .. }) => {
+                    Ok(Hello { status: other, levels, capabilities, .. }) => {
                         self.self_check.record_clock(other.id(), sent..self.local.wall_time(), other.wall);
                         let (node, reaches) = (other.id(), other.reachable().collect());
                         let round_trip = self.local.uptime().saturating_sub(sent_at);
-                        let result = self.accept_status(other, levels, Some((&address, round_trip))).await;
+                        let result = self
+                            .accept_status(other, levels, capabilities, Some((&address, round_trip)))
+                            .await;
                         if !matches!(result, Err(Rejection::OldPeer(_))) {
                             responses.lock().insert(node, reaches);
                         }
@@ -202,7 +208,7 @@ impl StatusExchange {
     /// Responds to a peer's status with this node's.
     pub(super) async fn respond(
         &self,
-        Hello { status: other, levels, .. }: Hello,
+        Hello { status: other, levels, capabilities, .. }: Hello,
     ) -> Result<Hello, Rejection> {
         if other.cluster.is_none() && levels.supported < self.pin.pinned() {
             // It could never be added.
@@ -212,7 +218,7 @@ impl StatusExchange {
             let (meta, replica) = (self.local.shards.meta(), other.id());
             let was_removed =
                 !other.is_new && meta.is_leader() && !meta.replica_set().replicas.contains(&replica);
-            match self.accept_status(other, levels, None).await {
+            match self.accept_status(other, levels, capabilities, None).await {
                 // A member can only run an older release on a copy of its directory from before the pin. It needs this node's status to
                 // find that out and fence itself. Otherwise a majority of such copies would start a second history.
                 Err(Rejection::OldPeer(_))
@@ -232,6 +238,7 @@ impl StatusExchange {
         &self,
         other: PeerStatus,
         levels: Levels,
+        capabilities: Capabilities,
         response: Option<(&str, Duration)>,
     ) -> Result<(), Rejection> {
         let (this, (at, round_trip)) = (self.peers.id(), response.unzip());
@@ -257,6 +264,7 @@ impl StatusExchange {
         self.update_clock_bounds();
         let other = Arc::new(other);
         self.peers.record_status(Arc::clone(&other), levels, at)?;
+        self.peers.record_capabilities(other.id(), capabilities);
         self.local.archive.iter().for_each(|archive| archive.hear_closed(&other.closed));
         self.self_check.compare_histories(&other);
         Ok(())

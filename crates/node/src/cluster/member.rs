@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use duramen_config::Config;
 use duramen_replication::peers::Peers;
-use duramen_replication::shard::BEATS;
+use duramen_replication::shard::send_heartbeats;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -36,6 +36,7 @@ pub(super) struct Member {
     pub(super) window_warnings: Mutex<BTreeSet<String>>,
     /// Wakes the periodic jobs when the disk begins to stall, which can't wait for their next run.
     stalls: Notify,
+    pub(super) failures: Notify,
 }
 
 impl Member {
@@ -91,6 +92,7 @@ impl Member {
             exchange,
             window_warnings: Mutex::default(),
             stalls: Notify::new(),
+            failures: Notify::new(),
         }
     }
 
@@ -114,17 +116,24 @@ impl Member {
 
     async fn send_heartbeats(&self) {
         let shards = self.local.shards.all();
-        loop {
-            for shard in shards {
-                shard.beat().await;
+        let after_beat = || {
+            if self.has_failed() {
+                self.failures.notify_waiters();
             }
             if shards.iter().any(|shard| shard.is_stalled())
                 && self.self_check.record_stall().is_none_or(|before| before + INTERVAL < self.local.uptime())
             {
                 self.stalls.notify_waiters();
             }
-            tokio::time::sleep(self.roster.lease / BEATS).await;
-        }
+        };
+        send_heartbeats(shards, &self.peers, self.roster.lease, after_beat).await;
+    }
+
+    fn has_failed(&self) -> bool {
+        self.local.wal.failure().is_some()
+            || self.local.shards.failure().is_some()
+            || self.local.archive.as_ref().is_some_and(|archive| archive.outdated().is_some())
+            || self.peers.barred.get().is_some()
     }
 
     async fn update_sync_mark(&self) {

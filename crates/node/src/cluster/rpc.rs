@@ -111,6 +111,15 @@ impl Handler {
                 });
                 Ok(bundle(&join_all(responses).await))
             }
+            Message::QuietShards(claims) => {
+                let agreements = claims.iter().map(|claim| {
+                    self.local
+                        .shards
+                        .get(claim.shard)
+                        .is_some_and(|shard| shard.confirm_quiet(from, claim.last))
+                });
+                Ok(agreements.map(u8::from).collect())
+            }
             Message::Shard(message) => {
                 if matches!(message.rpc, ShardRpc::Propose | ShardRpc::ReadIndex) {
                     member.peers.note_commit_interest(from);

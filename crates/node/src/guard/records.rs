@@ -128,7 +128,8 @@ fn cost(request: &AppendRequest) -> u64 {
 
 /// Waits for the acknowledgement. A duplicate gets half of its cost refunded: it is not the producer's fault, but the log stores it anyway.
 async fn acknowledged(pending: PendingAppend, throttle: Throttle, bytes: u64) -> Result<Appended> {
-    let appended = pending.acknowledged().await?;
+    // Boxed, so that the many appends that are queued in a session stay small until their turn.
+    let appended = Box::pin(pending.acknowledged()).await?;
     if appended.duplicate {
         throttle.refund(bytes / 2);
     }

@@ -150,6 +150,8 @@ impl AsOf {
                 _ => error,
             })?;
             }
+            // After a tick, this may be the WAL writer's thread.
+            duramen_handoff::yield_to_runtime().await;
             self.state_at(shard, time).await
         })
     }

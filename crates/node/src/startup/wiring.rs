@@ -111,7 +111,7 @@ pub(super) async fn activate(
             let _closed = closed.drop_guard();
             serving.await;
         });
-        tasks.spawn("cluster", cluster.clone().run());
+        tasks.spawn("cluster", duramen_handoff::host(cluster.clone().run()));
         cluster.check_growth_with_peers().await;
         if !is_member && !local.has_archive() {
             tokio::time::sleep(STATUS_OVERDUE_AFTER).await;

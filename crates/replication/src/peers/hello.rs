@@ -50,12 +50,28 @@ impl Levels {
     }
 }
 
+/// The optional parts of the peer protocol that a node handles. They change no stored data, so they need no feature level.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Capabilities {
+    /// It handles the `AppendEntries` requests of a connection in order, so a leader may send several at once.
+    pub pipelining: bool,
+    /// It accepts `QuietShards` in place of heartbeats.
+    pub quiet_shards: bool,
+}
+
+impl Capabilities {
+    /// The capabilities of this release.
+    pub const ALL: Self = Self { pipelining: true, quiet_shards: true };
+}
+
 /// The request and the response of a status exchange.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Hello {
     pub status: PeerStatus,
     pub levels: Levels,
+    pub capabilities: Capabilities,
 }
 
 /// Exchanges the status with the node at `address`, in the newest encoding that both nodes know. `send` sends one request to it.
@@ -79,7 +95,7 @@ pub(super) async fn exchange<F: Future<Output = Result<Bytes, RpcError>>>(
         }
     }
     let body = send(RequestKind::Greet.into(), own.status.encode()).await?;
-    Ok(Hello { status: PeerStatus::decode(&body).map_err(undecodable)?, levels: Levels::default() })
+    Ok(Hello::new(PeerStatus::decode(&body).map_err(undecodable)?, Levels::default()))
 }
 
 /// Times are in microseconds.
@@ -136,6 +152,10 @@ struct WireHello {
     known: Vec<WirePeer>,
     #[prost(uint64, repeated, tag = "25")]
     reaches: Vec<u64>,
+    #[prost(bool, tag = "26")]
+    pipelining: bool,
+    #[prost(bool, tag = "27")]
+    quiet_shards: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -169,12 +189,13 @@ struct WirePeer {
 }
 
 impl Hello {
+    /// A `Hello` that announces no capabilities.
     pub const fn new(status: PeerStatus, levels: Levels) -> Self {
-        Self { status, levels }
+        Self { status, levels, capabilities: Capabilities { pipelining: false, quiet_shards: false } }
     }
 
     pub fn encode(&self) -> Bytes {
-        let Self { status, levels } = self.clone();
+        let Self { status, levels, capabilities } = self.clone();
         let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
         let mark =
             |(end, chain): (Index, ChainValue)| WireMark { end: end.get(), chain: chain.as_bytes().to_vec() };
@@ -211,6 +232,8 @@ impl Hello {
             reports: status.reports.into_iter().map(report).collect(),
             known: status.known.into_iter().map(peer).collect(),
             reaches: status.reaches,
+            pipelining: capabilities.pipelining,
+            quiet_shards: capabilities.quiet_shards,
         };
         wire.encode_to_vec().into()
     }
@@ -232,9 +255,10 @@ impl Hello {
             return Err(DecodeError::invalid(WHAT, format!("it has more than {MAX_BYTES} bytes")));
         }
         let wire = WireHello::decode(bytes).map_err(|error| DecodeError::invalid(WHAT, error.to_string()))?;
+        let capabilities = Capabilities { pipelining: wire.pipelining, quiet_shards: wire.quiet_shards };
         match wire.rejection {
             Some(reason) => Ok(Err(reason)),
-            None => Ok(Ok(Self { levels: wire.levels()?, status: wire.into_status()? })),
+            None => Ok(Ok(Self { levels: wire.levels()?, status: wire.into_status()?, capabilities })),
         }
     }
 }
@@ -314,7 +338,7 @@ mod tests {
         Levels { supported: FeatureLevel::NEWEST, pinned: FeatureLevel::BASE, active: FeatureLevel::BASE };
 
     fn hello(process: u64, levels: Levels) -> Hello {
-        Hello { status: PeerStatus { process, ..PeerStatus::default() }, levels }
+        Hello::new(PeerStatus { process, ..PeerStatus::default() }, levels)
     }
 
     /// Returns the result, and how many requests were sent.

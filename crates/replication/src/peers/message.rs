@@ -1,7 +1,7 @@
 //! The requests between nodes as types, each with its encoding. The bytes of a released request never change.
 
 use bytes::Bytes;
-use duramen_types::{DecodeError, FeatureLevel, Reader, ShardId, Writer};
+use duramen_types::{DecodeError, EntryId, FeatureLevel, Index, Reader, ShardId, Term, Writer};
 
 use super::heartbeats::{bundle, unbundle};
 use super::hello::Hello;
@@ -32,7 +32,39 @@ pub enum Message {
     Restrict(Bytes),
     /// Empty `AppendEntries` requests of several shards. The response is a [`bundle`] of their responses.
     Heartbeats(Vec<ShardMessage>),
+    /// The quiet shards that the sender leads. The response has one byte for each, which is 1 if the receiver's replica agrees.
+    QuietShards(Vec<QuietShard>),
     Shard(ShardMessage),
+}
+
+/// A leader's claim that its shard ends with a committed entry of its own term, which every replica has applied.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct QuietShard {
+    pub shard: ShardId,
+    pub last: EntryId,
+}
+
+impl QuietShard {
+    /// `count u32 | (shard u16 | index u64 | term u64)…`
+    fn encode_all(shards: &[Self]) -> Bytes {
+        let mut out = Writer::new();
+        out.count(shards.len());
+        for Self { shard, last } in shards {
+            out.u16(shard.get()).u64(last.index.get()).u64(last.term.get());
+        }
+        out.into_bytes().into()
+    }
+
+    fn decode_all(bytes: &[u8]) -> Result<Vec<Self>, DecodeError> {
+        let (mut reader, mut shards) = (Reader::new("quiet shards", bytes), Vec::new());
+        for _ in 0..reader.count(18)? {
+            let shard = ShardId::new(reader.u16()?);
+            let last = EntryId { index: Index::new(reader.u64()?), term: Term::new(reader.u64()?) };
+            shards.push(Self { shard, last });
+        }
+        reader.finish().map(|()| shards)
+    }
 }
 
 /// The requests that one replica of a shard sends to another.
@@ -109,6 +141,7 @@ impl Message {
             Self::Pin(level) => {
                 return (MessageKind::Pin, Bytes::copy_from_slice(&level.get().to_le_bytes()));
             }
+            Self::QuietShards(shards) => return (MessageKind::QuietShards, QuietShard::encode_all(shards)),
             Self::Status(status) => (RequestKind::Greet, status.encode()),
             Self::Enrol => (RequestKind::Enrol, PeerStatus::default().encode()),
             Self::FlushLedShards => (RequestKind::Flush, Bytes::new()),
@@ -131,6 +164,7 @@ impl Message {
         match kind {
             MessageKind::Base(kind) => Self::decode_base(kind, body),
             MessageKind::Hello => Ok(Self::Hello(Box::new(Hello::decode(&body)?))),
+            MessageKind::QuietShards => QuietShard::decode_all(&body).map(Self::QuietShards),
             MessageKind::Pin => {
                 let mut reader = Reader::new("pin request", &body);
                 let level = FeatureLevel::new(reader.u16()?);

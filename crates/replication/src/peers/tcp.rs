@@ -1,13 +1,7 @@
 //! Messages between nodes over TCP. The bodies are those of [`super::wire`].
-//!
-//! ```text
-//! frame = length u32 | number u64 | limit u32 | body
-//! ```
-//!
-//! Big-endian. Requests are numbered from 1, and a response has the number of its request. `limit` is the caller's timeout in milliseconds.
-//! A node that stops reading announces it with an empty frame, which has the number of the last request that it accepted.
 
 mod client;
+mod frame;
 mod handshake;
 mod server;
 
@@ -22,50 +16,18 @@ use duramen_config::tls::Certificate;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use self::client::Call;
+use self::frame::Frame;
 use self::handshake::{Handshakes, Incoming, Outgoing};
 use super::{Network, Port, RpcError, Transport};
 
 /// Larger requests have a connection of their own, so that no heartbeat or vote waits behind them.
 const MAX_SMALL_REQUEST_BYTES: usize = 64 << 10;
-/// The largest valid frame: the largest entry, plus the entries that were read with it.
-const MAX_FRAME_BYTES: usize = duramen_wal::MAX_PAYLOAD_BYTES + (16 << 20);
 /// A connection that receives nothing for this long is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-
-struct Frame {
-    number: u64,
-    limit: Duration,
-    body: Bytes,
-}
-
-impl Frame {
-    async fn read(from: &mut Incoming) -> io::Result<Self> {
-        let length = from.read_u32().await? as usize;
-        if length > MAX_FRAME_BYTES {
-            return Err(io::ErrorKind::InvalidData.into());
-        }
-        let (number, limit) = (from.read_u64().await?, from.read_u32().await?);
-        let (mut body, mut rest) = (Vec::with_capacity(length), from.take(length as u64));
-        while body.len() < length {
-            if rest.read_buf(&mut body).await? == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-        }
-        Ok(Self { number, limit: Duration::from_millis(limit.into()), body: body.into() })
-    }
-
-    async fn write(&self, to: &mut Outgoing) -> io::Result<()> {
-        to.write_u32(u32::try_from(self.body.len()).map_err(io::Error::other)?).await?;
-        to.write_u64(self.number).await?;
-        to.write_u32(u32::try_from(self.limit.as_millis()).unwrap_or(u32::MAX)).await?;
-        to.write_all(&self.body).await
-    }
-}
 
 /// The two connections to one peer. Each is opened when it is needed.
 #[derive(Debug, Default)]
@@ -85,23 +47,22 @@ impl Tcp {
     pub fn new(certificate: Option<Arc<Certificate>>) -> Self {
         Self(Mutex::default(), Arc::new(Handshakes::new(certificate)))
     }
-}
 
-impl Transport for Tcp {
-    fn send(
+    fn call(
         &self,
         address: &str,
-        request: Bytes,
+        request: Vec<Bytes>,
+        is_large: bool,
         limit: Duration,
     ) -> BoxFuture<'static, Result<Bytes, RpcError>> {
         let mut links = self.0.lock();
         let Link { small, large, dead } = links.entry(address.to_owned()).or_default();
-        let connection = if request.len() <= MAX_SMALL_REQUEST_BYTES { small } else { large };
+        let connection = if is_large { large } else { small };
         let (reply, response) = oneshot::channel();
         let mut call = Call { request, limit, reply };
         let connect = || {
             let (calls, queue) = mpsc::unbounded_channel();
-            tokio::spawn(client::run(address.to_owned(), Arc::clone(&self.1), queue, dead.clone()));
+            duramen_handoff::spawn(client::run(address.to_owned(), Arc::clone(&self.1), queue, dead.clone()));
             calls
         };
         // The second attempt uses a new connection.
@@ -113,6 +74,27 @@ impl Transport for Tcp {
             *connection = None;
         }
         std::future::ready(Err(client::unreachable_error(address))).boxed()
+    }
+}
+
+impl Transport for Tcp {
+    fn send(
+        &self,
+        address: &str,
+        request: Bytes,
+        limit: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, RpcError>> {
+        let is_large = request.len() > MAX_SMALL_REQUEST_BYTES;
+        self.call(address, vec![request], is_large, limit)
+    }
+
+    fn send_bulk(
+        &self,
+        address: &str,
+        chunks: Vec<Bytes>,
+        limit: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, RpcError>> {
+        self.call(address, chunks, true, limit)
     }
 }
 

@@ -26,6 +26,8 @@ pub enum MessageKind {
     Hello,
     /// Pin your data directory at a feature level. It is sent only to nodes whose `Hello` supports that level.
     Pin,
+    /// Stands in for the heartbeats of quiet shards. It is sent only to nodes whose `Hello` announces the capability.
+    QuietShards,
 }
 
 impl From<RequestKind> for MessageKind {
@@ -41,11 +43,12 @@ impl MessageKind {
             Self::Base(kind) => kind.code(),
             Self::Hello => 14,
             Self::Pin => 15,
+            Self::QuietShards => 16,
         }
     }
 
     fn all() -> impl Iterator<Item = Self> {
-        RequestKind::ALL.into_iter().map(Self::Base).chain([Self::Hello, Self::Pin])
+        RequestKind::ALL.into_iter().map(Self::Base).chain([Self::Hello, Self::Pin, Self::QuietShards])
     }
 
     /// Whether it is a status exchange in either encoding.
@@ -123,6 +126,34 @@ impl RequestKind {
     }
 }
 
+/// Whether an encoded request carries entries or heartbeats. Its handler does little work, and may be cancelled at any point.
+pub(super) fn is_replication(request: &[u8]) -> bool {
+    let kinds = [RequestKind::Append.into(), RequestKind::Heartbeats.into(), MessageKind::QuietShards];
+    kinds.iter().any(|kind| request.first() == Some(&kind.code()))
+}
+
+/// A body that refers to its chunks instead of copying them.
+#[derive(Debug, Default)]
+pub(crate) struct Chunks {
+    chunks: Vec<Bytes>,
+    crc: crc32fast::Hasher,
+}
+
+impl Chunks {
+    /// Appends a chunk. If its CRC-32 is known, the chunk is not read.
+    pub(crate) fn push(&mut self, chunk: Bytes, crc: Option<u32>) {
+        match crc {
+            Some(crc) => self.crc.combine(&crc32fast::Hasher::new_with_initial_len(crc, chunk.len() as u64)),
+            None => self.crc.update(&chunk),
+        }
+        self.chunks.push(chunk);
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.chunks.iter().map(Bytes::len).sum()
+    }
+}
+
 /// A request as it is received.
 #[derive(Debug)]
 pub struct Envelope {
@@ -147,10 +178,24 @@ impl Envelope {
     }
 
     pub fn encode(&self) -> Bytes {
+        append_checksum(self.write())
+    }
+
+    /// The chunks of the request whose body continues with `rest`.
+    pub(super) fn encode_with(&self, rest: Chunks) -> Vec<Bytes> {
+        let mut all = Chunks::default();
+        all.push(self.write().into_bytes().into(), None);
+        all.crc.combine(&rest.crc);
+        all.chunks.extend(rest.chunks);
+        all.chunks.push(Bytes::copy_from_slice(&all.crc.finalize().to_le_bytes()));
+        all.chunks
+    }
+
+    fn write(&self) -> Writer {
         let mut out = Writer::with_capacity(self.body.len() + 48);
         out.u8(self.kind.code()).put(&self.cluster.map_or([0; 16], |cluster| *cluster.as_bytes()));
         out.u64(self.to).u64(self.from).u64(self.time.as_micros()).put(&self.body);
-        append_checksum(out)
+        out
     }
 
     pub fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
@@ -223,6 +268,24 @@ mod tests {
             let read = Envelope::decode(&request.encode()).unwrap();
             assert_eq!((read.kind, read.to, read.from, &read.body[..]), (kind, 1, 2, &b"entry"[..]));
         }
+    }
+
+    #[test]
+    fn chunked_request_has_the_same_bytes_and_shares_its_chunks() {
+        let envelope = |body| Envelope {
+            kind: RequestKind::Append.into(),
+            cluster: None,
+            to: 1,
+            from: 2,
+            time: HybridTime::ZERO,
+            body,
+        };
+        let (mut chunks, entry) = (Chunks::default(), Bytes::from_static(b"entry"));
+        chunks.push(entry.clone(), Some(crc32fast::hash(&entry)));
+        chunks.push(Bytes::from_static(b" and more"), None);
+        let sent = envelope(Bytes::new()).encode_with(chunks);
+        assert_eq!(sent.concat(), envelope(Bytes::from_static(b"entry and more")).encode());
+        assert_eq!(sent[1].as_ptr(), entry.as_ptr());
     }
 
     #[test]

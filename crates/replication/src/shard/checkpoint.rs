@@ -172,6 +172,8 @@ impl Checkpoints {
         if !due && view.full_chunks() == 0 {
             return Ok(());
         }
+        // This may be the WAL writer's thread, and the next step takes long with many streams.
+        duramen_handoff::yield_to_runtime().await;
         self.writing = Some(if due {
             self.due_at = bytes.saturating_add(self.due_after);
             self.start(view, membership)

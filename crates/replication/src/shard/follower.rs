@@ -4,18 +4,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_state::ShardState;
-use duramen_types::Index;
+use duramen_types::{EntryId, Index};
 use duramen_wal::Keep;
+use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft::storage::{Snapshot, SnapshotMeta};
 use tokio::time::Instant;
 
-use super::raft::{ShardRaft, entry_id, log_id, stored_term, to_log};
+use super::raft::{RaftVote, ShardRaft, entry_id, log_id, stored_term, to_log};
 use super::rejection::Rejection;
 use super::rpc::{Body, InstallSnapshot};
-use super::sequencer::{has_lease, hold_time};
+use super::sequencer::hold_time;
 use super::{BEATS, Shard};
-use crate::peers::Fence;
+use crate::peers::{Fence, ReplicaId};
 
 /// The shortest silence that counts as a lost leader or quorum in health checks, so that a short lease doesn't make them flap.
 const MIN_CONTACT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -24,6 +25,8 @@ const MIN_CONTACT_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub struct Contact {
     heard: Option<Instant>,
+    /// The leader, if its last message said that the shard is quiet.
+    quiet_leader: Option<ReplicaId>,
     /// Whether the Raft library's timer is enabled; `None` until it is first set.
     ticks: Option<bool>,
     /// When this replica last led with a lease.
@@ -36,23 +39,27 @@ pub struct Contact {
 }
 
 impl Shard {
-    /// Sends heartbeats if this replica leads, and otherwise enables the election timer if the leader is silent. Also tracks whether the
-    /// replica is partitioned and whether its disk has stalled.
-    ///
-    /// The node calls this for all shards at once. The library's own timers would wake each shard a hundred times a second, so they run
-    /// only while an election may be needed.
+    /// One turn of [`send_heartbeats`](super::send_heartbeats) for this shard alone, which then never becomes quiet.
     pub async fn beat(&self) {
+        self.leader_lease.beat(None).await;
+        self.check_contact();
+    }
+
+    /// Enables the election timer if the leader is silent. Also tracks whether the replica is partitioned and whether its disk has stalled.
+    ///
+    /// The library's own timers would wake each shard a hundred times a second, so they run only while an election may be needed.
+    pub(super) fn check_contact(&self) {
         let leads = self.is_leader();
-        if leads {
-            // If the group has stopped, the node exits anyway.
-            let _ = self.raft.trigger().heartbeat().await;
-        }
         let mut contact = self.contact.lock();
-        let ticks = !leads && contact.heard.is_none_or(|heard| heard.elapsed() > self.lease);
+        let is_overdue = |silence| {
+            silence > self.lease
+                && contact.quiet_leader.is_none_or(|leader| silence > self.quiet_election_timeout(leader))
+        };
+        let ticks = !leads && contact.heard.is_none_or(|heard| is_overdue(heard.elapsed()));
         if contact.ticks.replace(ticks) != Some(ticks) {
             self.raft.runtime_config().tick(ticks);
         }
-        if has_lease(&self.raft, self.lease) {
+        if self.leader_lease.has_contact_within(self.lease) {
             contact.led = Some(Instant::now());
         }
         let is_cut_off = self.is_silent(&contact);
@@ -71,13 +78,48 @@ impl Shard {
         contact.stuck = (log.flushed, if is_stuck { contact.stuck.1.saturating_add(1) } else { 0 });
     }
 
+    /// The library's random timeouts have long expired on a quiet shard, so all followers would campaign at once. They take turns instead,
+    /// in an order that differs between shards.
+    fn quiet_election_timeout(&self, leader: ReplicaId) -> Duration {
+        let followers: Vec<_> = self.raft.voter_ids().filter(|voter| *voter != leader.get()).collect();
+        let before = followers.iter().take_while(|voter| *voter != self.raft.node_id()).count();
+        let turn = (before + usize::from(self.id.get())) % followers.len().max(1);
+        self.lease / BEATS * (BEATS + 3 + 2 * turn as u32)
+    }
+
+    /// Handles a leader's claim that the shard is quiet and ends with `last`. If this replica agrees, that counts as contact.
+    pub fn confirm_quiet(&self, leader: ReplicaId, last: EntryId) -> bool {
+        let agrees = self.tail_guard.is_trusted() && {
+            let metrics = self.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            metrics.running_state.is_ok()
+                && metrics.current_term == last.term.get()
+                && metrics.vote == RaftVote::new_committed(last.term.get(), leader.get())
+                && metrics.last_applied == Some(log_id(last))
+                && metrics.last_log_index == Some(last.index.get())
+        };
+        if agrees {
+            let mut contact = self.contact.lock();
+            (contact.heard, contact.quiet_leader) = (Some(Instant::now()), Some(leader));
+        }
+        agrees
+    }
+
+    /// Whether a leader has said within a lease that the shard is quiet.
+    pub(super) fn follows_quiet_leader(&self) -> bool {
+        let contact = self.contact.lock();
+        contact.quiet_leader.is_some() && contact.heard.is_some_and(|at| at.elapsed() < self.lease)
+    }
+
     fn is_silent(&self, contact: &Contact) -> bool {
         contact.led.max(contact.heard).is_some_and(|last| last.elapsed() > hold_time(self.lease))
     }
 
     /// Whether this replica has neither led nor heard a leader for longer than an election takes.
     pub fn is_cut_off(&self) -> bool {
-        self.has_peers() && self.is_silent(&self.contact.lock()) && !has_lease(&self.raft, self.lease)
+        self.has_peers()
+            && self.is_silent(&self.contact.lock())
+            && !self.leader_lease.has_contact_within(self.lease)
     }
 
     /// Whether this replica has heard from a majority as the leader, or from a leader as a follower, within two leases.
@@ -86,7 +128,7 @@ impl Shard {
         let contact = self.contact.lock();
         let is_within = |at: Option<Instant>, limit| at.is_some_and(|at: Instant| at.elapsed() < limit);
         // A leader that has just handed over has not heard from its successor yet.
-        has_lease(&self.raft, timeout)
+        self.leader_lease.has_contact_within(timeout)
             || is_within(contact.heard, timeout)
             || is_within(contact.led, self.lease)
     }
@@ -130,7 +172,8 @@ impl Shard {
         };
         let response = self.raft.append_entries(request).await?;
         if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
-            self.contact.lock().heard = Some(Instant::now());
+            let mut contact = self.contact.lock();
+            (contact.heard, contact.quiet_leader) = (Some(Instant::now()), None);
         }
         Ok(response)
     }

@@ -73,7 +73,13 @@ impl ScriptedPeer {
                 Some("follower:1"),
             )
             .unwrap();
-        let mut network = RaftNetwork { shard: SHARD, peers: Some(Arc::new(peers)), wal: None };
+        let mut network = RaftNetwork {
+            shard: SHARD,
+            peers: Some(Arc::new(peers)),
+            wal: None,
+            log_end: tokio::sync::watch::channel(Index::ZERO).1,
+            quiescence: Arc::new(super::Quiescence::new(Duration::from_secs(1))),
+        };
         (peer, network.new_client(FOLLOWER, &EmptyNode::default()).await)
     }
 

@@ -52,7 +52,10 @@ impl Shard {
         is_pre_vote: bool,
     ) -> Result<VoteResponse<ShardRaft>, Rejection> {
         let raft = &self.raft;
-        let may_vote = self.tail_guard.may_vote_for(request.last_log_id);
+        // The library protects a leader only during its lease, which a quiet shard doesn't renew.
+        let has_leader = self.follows_quiet_leader() || self.leader_lease.is_confirmed_within(self.lease);
+        let may_vote =
+            self.tail_guard.may_vote_for(request.last_log_id) && (request.leadership_transfer || !has_leader);
         let is_probe = is_pre_vote && request.vote.leader_id.term == PROBE_TERM;
         // A pre-vote changes nothing, and its response has the term and the last log id that a rejection needs.
         let mut response =

@@ -16,7 +16,7 @@ use duramen_wal::{Record, Wal};
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{EntryPayload, LogState, RaftLogReader};
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 use super::archived_entries::ArchivedEntries;
@@ -111,6 +111,8 @@ pub struct LogStore {
     pub announced: Option<EntryId>,
     /// `None` on a single node.
     pub window: Option<Arc<Window>>,
+    /// The index after the last entry that this process has appended.
+    pub appended: watch::Sender<Index>,
     reader: EntryReader,
 }
 
@@ -123,6 +125,7 @@ impl LogStore {
             unapplied: Arc::new(Unapplied::default()),
             announced: None,
             window: None,
+            appended: watch::Sender::new(Index::ZERO),
         }
     }
 
@@ -272,29 +275,34 @@ impl RaftLogStorage<ShardRaft> for LogStore {
         I::IntoIter: Send,
     {
         let mut records = Vec::new();
-        let (mut proposals, mut ahead) = (Vec::new(), Vec::new());
+        let (mut proposals, mut replicated, mut end) = (Vec::new(), Vec::new(), None);
         for entry in entries {
             let id: EntryId = entry_id(&entry.log_id);
             records.push(Record::Entry { shard: self.shard, id, payload: to_log(&entry).payload().clone() });
             if let EntryPayload::Normal(proposal) = &entry.payload {
                 let window = self.window.as_ref().filter(|_| proposal.is_own());
-                let within = window.and_then(|window| window.logged(id, &proposal.entry));
-                ahead.extend(within.map(|within| (id, proposal.clone(), within)));
+                replicated
+                    .extend(window.map(|window| (id, proposal.clone(), window.logged(id, &proposal.entry))));
                 proposals.push(proposal.clone());
             }
             self.unapplied.push(entry);
+            end = Some(id.index.next());
         }
         let completion = Box::new(move |result: Result<(), duramen_wal::Error>| {
             // These acknowledgements survive a power cut of this node: the entry is either committed later, or displaced and rescued.
-            for (id, proposal, within) in ahead {
-                if result.is_ok() && Instant::now() <= within.until {
-                    proposal.acknowledge_provisionally(id, within.bases);
+            for (id, proposal, within) in replicated.into_iter().filter(|_| result.is_ok()) {
+                match within.filter(|within| Instant::now() <= within.until) {
+                    Some(within) => proposal.acknowledge_provisionally(id, within.bases),
+                    None => proposal.synced(),
                 }
             }
             callback.io_completed(result.map_err(io_error));
         });
         self.wal.submit(records, completion);
         proposals.iter().for_each(Proposal::logged);
+        if let Some(end) = end {
+            self.appended.send_replace(end);
+        }
         Ok(())
     }
 

@@ -2,7 +2,7 @@
 //!
 //! A single node has no peers. The Raft library sends nothing for a group with one voter, and any attempt fails as unreachable.
 
-mod pace;
+mod pipeline;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,24 +16,25 @@ use openraft::error::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::v2::RaftNetworkV2;
 use openraft::network::{RPCOption, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::SnapshotOf;
 use openraft::{AnyError, RaftNetworkFactory};
+use parking_lot::Mutex;
+use tokio::sync::watch;
 
+use self::pipeline::{AppendResult, Follower, Response, is_catching_up};
 use super::machine::SnapshotState;
+use super::quiescence::Quiescence;
 use super::raft::{RaftLogId, RaftVote, ShardRaft, entry_id, log_id};
-use super::rpc::{InstallSnapshot, PreVote, Request, call};
+use super::rpc::{InstallSnapshot, PreVote, Request, append_chunks, call};
 use crate::peers::{Peers, ReplicaId};
 
 /// The timeout of `AppendEntries`, which includes the follower's write and fsync.
 const APPEND_ENTRIES_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout of `InstallSnapshot`, which includes replaying the state from the archive.
 const INSTALL_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
-
-/// A follower that lacks more committed entries than this is catching up.
-const CATCH_UP_THRESHOLD: u64 = 64;
 
 /// The pause after a failed `InstallSnapshot`.
 const INSTALL_SNAPSHOT_RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -45,6 +46,8 @@ pub struct RaftNetwork {
     pub peers: Option<Arc<Peers>>,
     /// Tells where replication is stalled by a corrupt entry.
     pub(super) wal: Option<Wal>,
+    pub(super) log_end: watch::Receiver<Index>,
+    pub(super) quiescence: Arc<Quiescence>,
 }
 
 /// The Raft client for one other replica.
@@ -54,7 +57,7 @@ pub struct RaftClient {
     to: ReplicaId,
     is_for_heartbeats: bool,
     /// The position before a corrupt entry that the follower has confirmed already.
-    stalled_at: Option<RaftLogId>,
+    stalled_at: Mutex<Option<RaftLogId>>,
 }
 
 impl RaftNetworkFactory<ShardRaft> for RaftNetwork {
@@ -65,7 +68,7 @@ impl RaftNetworkFactory<ShardRaft> for RaftNetwork {
             network: self.clone(),
             to: ReplicaId::new(to),
             is_for_heartbeats: false,
-            stalled_at: None,
+            stalled_at: Mutex::default(),
         }
     }
 
@@ -74,7 +77,7 @@ impl RaftNetworkFactory<ShardRaft> for RaftNetwork {
             network: self.clone(),
             to: ReplicaId::new(to),
             is_for_heartbeats: true,
-            stalled_at: None,
+            stalled_at: Mutex::default(),
         }
     }
 }
@@ -82,7 +85,7 @@ impl RaftNetworkFactory<ShardRaft> for RaftNetwork {
 impl RaftClient {
     /// The position of an empty request with which replication waits before a corrupt entry; `None` for any other request.
     fn stall_position(&self, request: &AppendEntriesRequest<ShardRaft>) -> Option<RaftLogId> {
-        let prev = request.prev_log_id.filter(|_| !self.is_for_heartbeats && request.entries.is_empty())?;
+        let prev = request.prev_log_id.filter(|_| request.entries.is_empty())?;
         let corrupt = self.network.wal.as_ref()?.unreadable(self.network.shard)?;
         (prev.index() < corrupt.id.index.get()).then_some(prev)
     }
@@ -104,6 +107,61 @@ impl RaftClient {
         Ok(matches!(response, AppendEntriesResponse::Success).then_some(next))
     }
 
+    /// Sends one request of the replication stream.
+    async fn replicate(&self, request: &AppendEntriesRequest<ShardRaft>, is_bulk: bool) -> Response {
+        // A leader that hands over stops its heartbeats, so that a follower which has the entry can be elected. Repeating this
+        // request would act as a heartbeat.
+        let stall = self.stall_position(request);
+        if stall.is_some() && stall == *self.stalled_at.lock() {
+            return Err(unreachable("replication is blocked by a corrupt entry".to_owned()).into());
+        }
+        if let Some(stall) = stall
+            && let Some(matched) = self.match_next_entry(request, stall).await?
+        {
+            return Ok(AppendEntriesResponse::PartialSuccess(Some(matched)));
+        }
+        let shortened = self.without_known_entries(request);
+        let sent = shortened.as_ref().unwrap_or(request);
+        let _permit = match self.network.peers.as_ref().filter(|_| is_catching_up(sent)) {
+            Some(peers) => peers.catch_up_permit(self.to).await,
+            None => None,
+        };
+        let response = self.send_entries(sent, is_bulk).await?;
+        *self.stalled_at.lock() = stall.filter(|_| matches!(response, AppendEntriesResponse::Success));
+        if shortened.is_none() || !matches!(response, AppendEntriesResponse::Conflict) {
+            return Ok(response);
+        }
+        // The replica lacks entries that it once had, which happens after an operator has accepted their loss.
+        self.send_entries(request, is_bulk).await
+    }
+
+    /// The request without the entries that the follower is known to have, if there are any. The library searches for the end of a
+    /// replica's log by sending it megabytes of entries, most of which it has.
+    fn without_known_entries(
+        &self,
+        request: &AppendEntriesRequest<ShardRaft>,
+    ) -> Option<AppendEntriesRequest<ShardRaft>> {
+        let end = self.network.peers.as_ref()?.committed_end(self.to, self.network.shard).get();
+        let (known, rest) =
+            request.entries.split_at(request.entries.partition_point(|entry| entry.log_id.index() < end));
+        Some(AppendEntriesRequest {
+            prev_log_id: Some(known.last()?.log_id),
+            entries: rest.to_vec(),
+            ..*request
+        })
+    }
+
+    async fn send_entries(&self, request: &AppendEntriesRequest<ShardRaft>, is_bulk: bool) -> Response {
+        let Some(peers) = self.network.peers.as_ref().filter(|_| is_bulk) else {
+            return Ok(self.send(request, APPEND_ENTRIES_TIMEOUT).await?);
+        };
+        let response = peers
+            .send_bulk(self.to, append_chunks(self.network.shard, request), APPEND_ENTRIES_TIMEOUT)
+            .await;
+        let response = response.and_then(|response| AppendEntriesRequest::decode_response(&response));
+        response.map_err(|error| unreachable(error.to_string()).into())
+    }
+
     async fn send<R: Request>(
         &self,
         request: &R,
@@ -112,7 +170,8 @@ impl RaftClient {
         let Some(peers) = &self.network.peers else {
             return Err(unreachable(format!("node {} is not a member: this is a single node", self.to)));
         };
-        let response = if self.is_for_heartbeats {
+        // A client may be waiting for the heartbeat of a shard that was quiet, so it isn't held for a bundle.
+        let response = if self.is_for_heartbeats && !self.network.quiescence.has_just_woken() {
             let response =
                 peers.send_heartbeat(self.to, request.encode_for(self.network.shard), timeout).await;
             response.and_then(|response| R::decode_response(&response))
@@ -120,6 +179,22 @@ impl RaftClient {
             call(peers, self.to, self.network.shard, request, timeout).await
         };
         response.map_err(|error| unreachable(error.to_string()))
+    }
+}
+
+impl Follower for RaftClient {
+    fn append(&self, request: Arc<pipeline::Request>, is_bulk: bool) -> BoxFuture<'_, Response> {
+        Box::pin(async move { self.replicate(&request, is_bulk).await })
+    }
+
+    fn supports_pipelining(&self) -> bool {
+        // Replication may have to wait at a corrupt entry, which takes one request at a time.
+        self.network.wal.as_ref().is_none_or(|wal| wal.unreadable(self.network.shard).is_none())
+            && self.network.peers.as_ref().is_some_and(|peers| peers.capabilities_of(self.to).pipelining)
+    }
+
+    fn awaits_commits(&self) -> bool {
+        self.network.peers.as_ref().is_none_or(|peers| peers.has_commit_interest(self.to))
     }
 }
 
@@ -132,44 +207,10 @@ impl RaftNetworkV2<ShardRaft> for RaftClient {
 
     async fn append_entries(
         &mut self,
-        mut request: AppendEntriesRequest<ShardRaft>,
+        request: AppendEntriesRequest<ShardRaft>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<ShardRaft>, RPCError<ShardRaft>> {
+    ) -> Response {
         let limit = if self.is_for_heartbeats { option.hard_ttl() } else { APPEND_ENTRIES_TIMEOUT };
-        // A leader that hands over stops its heartbeats, so that a follower which has the entry can be elected. Repeating this
-        // request would act as a heartbeat.
-        let stall = self.stall_position(&request);
-        if stall.is_some() && stall == self.stalled_at {
-            return Err(unreachable("replication is blocked by a corrupt entry".to_owned()).into());
-        }
-        if let Some(stall) = stall
-            && let Some(matched) = self.match_next_entry(&request, stall).await?
-        {
-            return Ok(AppendEntriesResponse::PartialSuccess(Some(matched)));
-        }
-        let (original_prev, mut skipped) = (request.prev_log_id, Vec::new());
-        if let Some(peers) = self.network.peers.as_ref().filter(|_| !request.entries.is_empty()) {
-            // The library searches for the end of a replica's log by sending it megabytes of entries, most of which it has.
-            let kept = peers.committed_end(self.to, self.network.shard).get();
-            let had = request.entries.iter().take_while(|entry| entry.log_id.index() < kept).count();
-            skipped.extend(request.entries.drain(..had));
-            request.prev_log_id = skipped.last().map_or(original_prev, |last| Some(last.log_id));
-        }
-        let sent = request.entries.last().zip(request.leader_commit);
-        let is_far = sent
-            .is_some_and(|(last, committed)| last.log_id.index() + CATCH_UP_THRESHOLD < committed.index());
-        let _permit = match self.network.peers.as_ref().filter(|_| is_far) {
-            Some(peers) => peers.catch_up_permit(self.to).await,
-            None => None,
-        };
-        let response = self.send(&request, limit).await?;
-        self.stalled_at = stall.filter(|_| matches!(response, AppendEntriesResponse::Success));
-        if skipped.is_empty() || !matches!(response, AppendEntriesResponse::Conflict) {
-            return Ok(response);
-        }
-        // The replica lacks entries that it once had, which happens after an operator has accepted their loss.
-        skipped.append(&mut request.entries);
-        (request.prev_log_id, request.entries) = (original_prev, skipped);
         Ok(self.send(&request, limit).await?)
     }
 
@@ -177,19 +218,14 @@ impl RaftNetworkV2<ShardRaft> for RaftClient {
         &'s mut self,
         requests: S,
         option: RPCOption,
-    ) -> BoxFuture<
-        's,
-        Result<
-            BoxStream<'s, Result<StreamAppendResult<ShardRaft>, RPCError<ShardRaft>>>,
-            RPCError<ShardRaft>,
-        >,
-    >
+    ) -> BoxFuture<'s, Result<BoxStream<'s, AppendResult>, RPCError<ShardRaft>>>
     where
         S: Stream<Item = AppendEntriesRequest<ShardRaft>> + Send + Unpin + 'static,
     {
-        let (peers, to) = (self.network.peers.clone(), self.to);
-        let is_eager = move || peers.as_ref().is_none_or(|peers| peers.has_commit_interest(to));
-        stream_append_sequential(self, pace::paced(requests, is_eager), option)
+        if self.is_for_heartbeats {
+            return stream_append_sequential(self, requests, option);
+        }
+        Box::pin(std::future::ready(Ok(pipeline::run(self, requests, self.network.log_end.clone()))))
     }
 
     async fn vote(

@@ -1,8 +1,8 @@
 //! A proposed entry, and the requests that wait for its outcome.
 
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use duramen_state::{Applied, BatchOutcome};
 use duramen_types::{ChainValue, Entry, EntryId, HybridTime, Offset, ShardId};
@@ -10,6 +10,8 @@ use duramen_wal::Reservation;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::Instant;
+
+use super::in_flight::Permit;
 
 /// A request that waits for an entry's outcome, and the resources that it holds until then.
 #[derive(Debug)]
@@ -118,13 +120,14 @@ struct ProposerState {
     is_logged: AtomicBool,
     /// All waiters ask for `local`.
     is_local: bool,
+    crc: OnceLock<u32>,
 }
 
 #[derive(Debug)]
 struct Resources {
     shares: Vec<Share>,
     /// The sequencer's in-flight permit.
-    permit: Option<OwnedSemaphorePermit>,
+    permit: Option<Permit>,
     /// The entry's reserved disk space, held until the entry is in the Raft log.
     place: Option<Reservation>,
     /// The predicted offsets, by batch.
@@ -144,13 +147,7 @@ impl Drop for ProposerState {
 
 impl Proposal {
     /// A proposal of this node.
-    pub fn new(
-        shard: ShardId,
-        entry: Entry,
-        shares: Vec<Share>,
-        permit: OwnedSemaphorePermit,
-        place: Reservation,
-    ) -> Self {
+    pub fn new(shard: ShardId, entry: Entry, shares: Vec<Share>, permit: Permit, place: Reservation) -> Self {
         let is_local = shares.iter().all(|share| share.waiting.is_local);
         let resources =
             Mutex::new(Resources { shares, permit: Some(permit), place: Some(place), predicted: Vec::new() });
@@ -160,6 +157,7 @@ impl Proposal {
                 shard,
                 resources,
                 is_logged: AtomicBool::new(false),
+                crc: OnceLock::new(),
                 is_local,
             })),
         }
@@ -181,6 +179,20 @@ impl Proposal {
             proposer.is_logged.store(true, Ordering::Release);
             proposer.resources.lock().place.take();
         }
+    }
+
+    /// Notes that the entry is synced on this node, so that the sequencer may propose the next one while followers receive it.
+    pub fn synced(&self) {
+        if let Some(proposer) = &self.proposer
+            && let Some(permit) = &mut proposer.resources.lock().permit
+        {
+            permit.synced();
+        }
+    }
+
+    /// The CRC-32 of the payload, computed once for all followers. `None` for an entry that was read from a Raft log.
+    pub fn shared_crc(&self) -> Option<u32> {
+        Some(*self.proposer.as_ref()?.crc.get_or_init(|| crc32fast::hash(self.entry.payload())))
     }
 
     /// Whether all of its waiters on this node ask for `local`.

@@ -14,6 +14,7 @@ use openraft::impls::{EmptyNode, leader_id_std};
 use openraft::{EntryPayload, Membership, StoredMembership};
 
 use super::proposal::Proposal;
+use super::runtime::HandoffRuntime;
 
 openraft::declare_raft_types!(
     /// The Raft library's type configuration for a shard.
@@ -24,6 +25,7 @@ openraft::declare_raft_types!(
         Node = EmptyNode,
         Term = u64,
         LeaderId = leader_id_std::LeaderId<u64, u64>,
+        AsyncRuntime = HandoffRuntime,
 );
 
 pub type RaftLogId = openraft::type_config::alias::LogIdOf<ShardRaft>;

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::raft::{io_error, log_id};
 use super::rpc::{InstallSnapshot, ReadIndex, call};
-use super::sequencer::{IN_FLIGHT, hold_time};
+use super::sequencer::hold_time;
 use super::{Job, Machine, NotProposed, Shard, Waiter};
 use crate::peers::{ReplicaId, ReplicaReport};
 
@@ -102,7 +102,9 @@ impl Shard {
     /// If this node is the confirmed leader: the end of the committed entries, all of which it has applied.
     pub(super) fn read_index(&self) -> BoxFuture<'_, Option<Index>> {
         Box::pin(async move {
-            if !self.is_leader() {
+            self.leader_lease.renew().await;
+            // Without a lease, the heartbeats of `ReadIndex` could keep the followers from electing another leader.
+            if !self.is_leader() || !self.leader_lease.is_held() {
                 return None;
             }
             // While `cluster.lease` is being changed node by node, a peer with a shorter lease may elect another leader during ours.
@@ -212,6 +214,7 @@ impl Shard {
 
     /// On the leader: this node, and the replicas that have responded within `age`.
     pub fn responsive_replicas(&self, age: Duration) -> BTreeSet<ReplicaId> {
+        let confirmed = self.leader_lease.quiescence.confirmed_within(age);
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let heard = metrics
@@ -219,7 +222,7 @@ impl Shard {
             .iter()
             .flatten()
             .filter(|(_, at)| at.is_some_and(|at| at.into_inner().elapsed() < age));
-        heard.map(|(node, _)| *node).chain([metrics.id]).map(ReplicaId::new).collect()
+        heard.map(|(node, _)| *node).chain([metrics.id]).map(ReplicaId::new).chain(confirmed).collect()
     }
 
     /// Sends a new replica a snapshot at the archive's end, so that the leader only has to replicate the later entries.
@@ -249,12 +252,14 @@ impl Shard {
 
     /// Adds a replica as a learner.
     pub async fn add_learner(&self, replica: ReplicaId) -> io::Result<()> {
+        self.leader_lease.renew().await;
         self.raft.add_learner(replica.get(), EmptyNode::default(), false).await.map(drop).map_err(io_error)
     }
 
     /// Changes the voters. A former voter is removed from the group, and doesn't become a learner.
     pub async fn change_voters(&self, voters: BTreeSet<ReplicaId>) -> io::Result<()> {
         let _closed = if voters.contains(&self.own_id()) { None } else { self.close_window().await };
+        self.leader_lease.renew().await;
         let changed = self.raft.change_membership(raw_ids(voters), false).await;
         changed.map(drop).map_err(|error| match error.forward_to_leader() {
             Some(_) => io::Error::other("this node has lost the leadership, or can't reach a majority"),
@@ -264,6 +269,7 @@ impl Shard {
 
     /// Removes learners from the group.
     pub async fn remove_learners(&self, learners: BTreeSet<ReplicaId>) -> io::Result<()> {
+        self.leader_lease.renew().await;
         let change = openraft::ChangeMembers::RemoveNodes(raw_ids(learners));
         self.raft.change_membership(change, false).await.map(drop).map_err(io_error)
     }
@@ -293,11 +299,11 @@ impl Shard {
         let _closed = self.close_window().await;
         let until = Instant::now() + MAX_TRANSFER_WAIT.min(self.lease * 4);
         // Without a majority there is nobody to hand over to.
-        let permits =
-            tokio::time::timeout_at(until, self.in_flight.acquire_many(IN_FLIGHT)).await.ok()?.ok()?;
+        let permits = tokio::time::timeout_at(until, self.in_flight.drain()).await.ok()?;
         while self.leader_id().is_none_or(|leader| leader == self.own_id()) && Instant::now() < until {
             let asked = Instant::now();
             if self.is_leader() {
+                self.leader_lease.renew().await;
                 let Some(next) = self.next_leader(&is_eligible) else { break };
                 let _ = self.raft.trigger().transfer_leader(next.get()).await;
             }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use duramen_types::{DecodeError, Entry, EntryId, HybridTime, Index, Offset, Reader, ShardId, Term, Writer};
 use duramen_wal::Keep;
+use openraft::EntryPayload;
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
@@ -14,7 +15,7 @@ use super::raft::{
     RaftLogId, RaftMembership, RaftVote, ShardRaft, decode_stored_membership, decode_vote,
     encode_stored_membership, encode_vote, entry_id, from_log, log_id, read_id, to_log, write_id,
 };
-use crate::peers::{Peers, ReplicaId, RpcError, ShardRpc};
+use crate::peers::{Chunks, Peers, ReplicaId, RpcError, ShardRpc};
 
 /// The body of a request or a response.
 pub(super) trait Body: Sized {
@@ -87,13 +88,36 @@ impl Request for AppendEntriesRequest<ShardRaft> {
     type Response = AppendEntriesResponse<ShardRaft>;
 }
 
+fn write_append_head(request: &AppendEntriesRequest<ShardRaft>, out: &mut Writer) {
+    request.vote.write(out);
+    write_id(request.prev_log_id.as_ref(), out);
+    write_id(request.leader_commit.as_ref(), out);
+    out.count(request.entries.len());
+}
+
+/// The same bytes as [`Request::encode_for`], in chunks that share the entries' payloads and their checksums.
+pub(super) fn append_chunks(shard: ShardId, request: &AppendEntriesRequest<ShardRaft>) -> Chunks {
+    let (mut chunks, mut head) = (Chunks::default(), Writer::new());
+    write_append_head(request, head.u16(shard.get()));
+    chunks.push(head.into_bytes().into(), None);
+    for entry in &request.entries {
+        let (payload, crc) = match &entry.payload {
+            EntryPayload::Normal(proposal) => (proposal.entry.payload().clone(), proposal.shared_crc()),
+            _ => (to_log(entry).payload().clone(), None),
+        };
+        let mut prefix = Writer::new();
+        write_id(Some(&entry.log_id), &mut prefix);
+        prefix.count(payload.len());
+        chunks.push(prefix.into_bytes().into(), None);
+        chunks.push(payload, crc);
+    }
+    chunks
+}
+
 /// `vote | id before the entries | committed id | count u32 | (id | payload)…`
 impl Body for AppendEntriesRequest<ShardRaft> {
     fn write(&self, out: &mut Writer) {
-        self.vote.write(out);
-        write_id(self.prev_log_id.as_ref(), out);
-        write_id(self.leader_commit.as_ref(), out);
-        out.count(self.entries.len());
+        write_append_head(self, out);
         for entry in &self.entries {
             write_id(Some(&entry.log_id), out);
             out.long_bytes(to_log(entry).payload());

@@ -15,13 +15,14 @@ use duramen_types::{
     ShardId, Term,
 };
 use duramen_wal::{Keep, MAX_PAYLOAD_BYTES, Reservation, Wal};
-use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 pub use self::forward::commit_tick_at;
 use super::disk_space::DiskSpace;
+use super::in_flight::{InFlight, Permit};
+use super::lease::LeaderLease;
 use super::proposal::{NotProposed, Proposal, Share, Waiter, parts};
 use super::raft::ShardRaft;
 use super::window::Window;
@@ -29,9 +30,6 @@ use super::{Machine, View};
 use crate::peers::{Peers, ReplicaId};
 use crate::time::HybridClock;
 
-/// The number of a shard's entries that may be proposed and not yet applied (or not yet synced, within the provisional window). Two keep
-/// the disk busy: one is synced while the next one fills. More would only make entries smaller.
-pub(super) const IN_FLIGHT: u32 = 2;
 /// How often waiters check whether the WAL is blocked on disk space.
 const SPACE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How often the sequencer checks which node leads.
@@ -135,22 +133,13 @@ pub(super) struct Sequencer {
     pub window: Option<Arc<Window>>,
     /// `None` on a single node.
     pub peers: Option<Arc<Peers>>,
-    pub lease: Duration,
-    /// Permits for entries in flight.
-    pub in_flight: Arc<Semaphore>,
+    pub lease: LeaderLease,
+    pub in_flight: InFlight,
 }
 
 /// How long jobs are held while there is no leader. An election takes less time.
 pub(super) fn hold_time(lease: Duration) -> Duration {
     MIN_HOLD_TIME.max(lease * 4)
-}
-
-/// Whether this replica leads and a majority has acknowledged it within `lease`. A sole voter is its own majority.
-pub(super) fn has_lease(raft: &openraft::Raft<ShardRaft, Machine>, lease: Duration) -> bool {
-    raft.as_leader().is_ok_and(|leader| {
-        leader.last_quorum_acked().is_some_and(|at| at.elapsed() < lease)
-            || raft.voter_ids().eq([*raft.node_id()])
-    })
 }
 
 /// The content of one future entry, and its waiters.
@@ -267,7 +256,7 @@ impl Sequencer {
                     continue;
                 }
             };
-            let until = job.since() + hold_time(self.lease);
+            let until = job.since() + hold_time(self.lease.duration);
             let role = self.role(until).await;
             let draft = self.coalesce(job, &mut held_back);
             match (role, permit) {
@@ -291,12 +280,13 @@ impl Sequencer {
     async fn role(&self, until: Instant) -> Role {
         let mut applied = self.view.watch();
         loop {
+            self.lease.renew().await;
             // A group that has stopped still names its last leader, which may be this node.
             if self.peers.is_some() && self.raft.metrics().borrow_watched().running_state.is_err() {
                 return Role::NoLeader;
             }
             match self.raft.as_leader() {
-                Ok(leader) if self.peers.is_none() || has_lease(&self.raft, self.lease) => {
+                Ok(leader) if self.peers.is_none() || self.lease.is_held() => {
                     let term = Term::new(leader.term());
                     if applied.borrow_and_update().term == term {
                         return Role::Leader(term);
@@ -327,7 +317,7 @@ impl Sequencer {
     ///
     /// The Raft library stops a shard permanently if the WAL rejects an entry. So nothing is proposed without a reservation, whatever the
     /// other shards propose in the meantime.
-    async fn log(&self, term: Term, draft: Draft, last: &mut HybridTime, permit: OwnedSemaphorePermit) {
+    async fn log(&self, term: Term, draft: Draft, last: &mut HybridTime, permit: Permit) {
         // A replica of an older release could not decode such an entry, and would stall.
         let required = draft.body.required_level();
         if required > FeatureLevel::BASE
@@ -367,18 +357,18 @@ impl Sequencer {
 
     /// Waits for an in-flight permit. Returns `None` if this replica has no lease, and so needs none. Fails if the entries in flight are
     /// blocked on disk space, which could last forever.
-    async fn in_flight_permit(&self) -> Result<Option<OwnedSemaphorePermit>, duramen_wal::Error> {
+    async fn in_flight_permit(&self) -> Result<Option<Permit>, duramen_wal::Error> {
         let others_lead = async {
             if self.peers.is_none() {
                 return std::future::pending().await;
             }
-            while has_lease(&self.raft, self.lease) {
+            while self.lease.is_held() {
                 tokio::time::sleep(LEADER_POLL_INTERVAL).await;
             }
         };
         tokio::select! {
             biased;
-            permit = Arc::clone(&self.in_flight).acquire_owned() => Ok(Some(permit.expect("the semaphore is never closed"))),
+            permit = self.in_flight.acquire() => Ok(Some(permit)),
             error = blocked(&self.wal) => Err(error),
             () = others_lead => Ok(None),
         }
@@ -444,9 +434,11 @@ impl Sequencer {
         term: Term,
         entry: Entry,
         shares: Vec<Share>,
-        permit: OwnedSemaphorePermit,
+        permit: Permit,
         place: Reservation,
     ) {
+        // The shard may have become quiet while the entry waited for disk space.
+        self.lease.renew().await;
         let proposal = Proposal::new(self.shard, entry, shares, permit, place);
         let leader =
             openraft::impls::leader_id_std::LeaderId { term: term.get(), voted_for: *self.raft.node_id() };

@@ -175,7 +175,7 @@ impl Drop for ClosedGuard<'_> {
 }
 
 impl Shard {
-    fn has_open_window(&self) -> bool {
+    pub(super) fn has_open_window(&self) -> bool {
         let term = Term::new(self.term());
         self.view.state.read().windows().contains_key(&term)
     }

@@ -46,10 +46,10 @@ pub(super) fn responses(
     let (queue, mut pending) = mpsc::channel(edge.config.listen.session_appends);
     // Aborts its task when it is dropped.
     let mut admitting = JoinSet::new();
-    admitting.spawn(
+    admitting.spawn(duramen_handoff::host(
         admit(Arc::clone(&edge), guard.clone(), session, requests, reservation, queue, wants_notices)
             .in_current_span(),
-    );
+    ));
     async_stream::stream! {
         while let Some(next) = pending.recv().await {
             match next {

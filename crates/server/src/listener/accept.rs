@@ -101,7 +101,7 @@ impl Acceptor {
                     tracing::debug!(%client, %error, "a connection failed");
                 }
             };
-            connections.spawn(connection.instrument(span.clone()));
+            connections.spawn(duramen_handoff::host(connection.instrument(span.clone())));
         }
         // New connections are rejected from here on.
         drop(listener);

@@ -208,7 +208,7 @@ where
 {
     fn execute(&self, call: F) {
         // An interrupted call's stream is reset, which tells the client.
-        tokio::spawn(interruptible(self.client, call).instrument(self.span.clone()));
+        duramen_handoff::spawn(interruptible(self.client, call).instrument(self.span.clone()));
     }
 }
 

@@ -25,7 +25,7 @@ type Reply = oneshot::Sender<Result<Bytes, RpcError>>;
 
 #[derive(Debug)]
 pub(super) struct Call {
-    pub(super) request: Bytes,
+    pub(super) request: Vec<Bytes>,
     pub(super) limit: Duration,
     pub(super) reply: Reply,
 }
@@ -98,7 +98,7 @@ async fn send(
                 open.calls.insert(number, reply);
                 open.dead_at = Some(open.dead_at.map_or(due, |at| at.min(due)));
             }
-            Frame { number, limit, body: request }.write(&mut to).await?;
+            Frame::write(&mut to, number, limit, &request).await?;
         }
         if queue.is_empty() {
             to.flush().await?;

@@ -13,8 +13,8 @@ use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
-use super::MAX_SMALL_REQUEST_BYTES;
-
+/// The size of a connection's read buffer and of its write buffer. Larger frames bypass them.
+const BUFFER_BYTES: usize = 16 << 10;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Beyond this many concurrent handshakes the oldest is dropped, so that unauthenticated clients can't exhaust file descriptors.
 const MAX_HANDSHAKES: usize = 128;
@@ -82,8 +82,5 @@ impl Handshakes {
 
 fn split(connection: Connection) -> (Incoming, Outgoing) {
     let (from, to) = tokio::io::split(connection);
-    (
-        BufReader::with_capacity(MAX_SMALL_REQUEST_BYTES, from),
-        BufWriter::with_capacity(MAX_SMALL_REQUEST_BYTES, to),
-    )
+    (BufReader::with_capacity(BUFFER_BYTES, from), BufWriter::with_capacity(BUFFER_BYTES, to))
 }

@@ -1,5 +1,6 @@
 use std::sync::Arc;
 
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -100,4 +101,42 @@ async fn dead_connection_spares_a_sibling_that_gets_responses() {
     assert_eq!(tcp.send(&address, OTHER, LONG).await, Ok(OTHER));
     release.notify_waiters();
     assert_eq!(held.await, Ok(HELD));
+}
+
+/// Responds with the number of requests whose handling began earlier.
+#[derive(Default)]
+struct Counter(Arc<Mutex<u8>>);
+
+impl RequestHandler for Counter {
+    fn answer(&self, _: Bytes) -> BoxFuture<'static, Bytes> {
+        let count = Arc::clone(&self.0);
+        Box::pin(async move {
+            tokio::task::coop::consume_budget().await;
+            let mut count = count.lock();
+            *count += 1;
+            vec![*count - 1].into()
+        })
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pipelined_entries_are_handled_in_order() {
+    const APPEND_ENTRIES: Bytes = Bytes::from_static(&[2]);
+    let tcp = Tcp::default();
+    let port = tcp.bind(([127, 0, 0, 1], 0).into()).await.unwrap();
+    let address = port.address();
+    let responses: Vec<_> =
+        (0..250).map(|_| tcp.send_bulk(&address, vec![APPEND_ENTRIES, OTHER], LONG)).collect();
+    tokio::spawn(port.serve(Arc::new(Counter::default()), CancellationToken::new()));
+    assert_eq!(
+        futures::future::try_join_all(responses).await.unwrap().concat(),
+        (0..250).collect::<Vec<u8>>()
+    );
+}
+
+#[tokio::test]
+async fn request_in_many_chunks_arrives_whole() {
+    let (tcp, address, ..) = echo().await;
+    let chunks: Vec<Bytes> = (0..3000).map(|length| vec![length as u8; length].into()).collect();
+    assert!(tcp.send_bulk(&address, chunks.clone(), LONG).await.unwrap() == chunks.concat());
 }

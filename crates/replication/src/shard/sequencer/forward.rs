@@ -99,7 +99,7 @@ impl Sequencer {
                 tokio::time::sleep(LEADER_POLL_INTERVAL).await;
             }
             // The response may still be in flight: a leader that hands over finishes its proposals first.
-            tokio::time::sleep(self.lease).await;
+            tokio::time::sleep(self.lease.duration).await;
         };
         let response = tokio::select! {
             biased;

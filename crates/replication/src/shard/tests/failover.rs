@@ -147,7 +147,7 @@ impl Group {
             ShardId::META,
             &context(node, &disk.of_process()),
             initial_membership,
-            link,
+            |_| link,
             None,
         )
         .await
