@@ -12,6 +12,7 @@ mod batch;
 mod buffer;
 mod pipeline;
 mod task;
+mod timer;
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -15,6 +15,7 @@ use super::AppenderOptions;
 use super::batch::CompletedBatch;
 use super::buffer::Buffer;
 use super::pipeline::{AfterFailure, Pipeline};
+use super::timer::Timer;
 use crate::append::APPEND;
 use crate::error::is_proxy_reset;
 use crate::retry::{self, Effect};
@@ -95,9 +96,9 @@ pub(super) async fn run(
 }
 
 /// Completes when a node other than `leader` leads the stream's shard.
-async fn leader_changed(client: &Client, stream: &StreamName, leader: Option<usize>) {
+async fn leader_changed(client: &Client, stream: &StreamName, leader: Option<usize>, timer: &mut Timer) {
     loop {
-        tokio::time::sleep(LEADER_CHECK_INTERVAL).await;
+        timer.sleep(LEADER_CHECK_INTERVAL).await;
         if client.find_leader(stream).await.is_some_and(|found| Some(found) != leader) {
             return;
         }
@@ -253,6 +254,7 @@ impl Task {
     }
 
     async fn work(&mut self, mut session: Session) -> SessionEnd {
+        let (mut timeout, mut leader_check) = (Timer::new(), Timer::new());
         let (mut is_open, opened) = (true, self.client.clock().monotonic());
         loop {
             if self.resume().await
@@ -276,7 +278,9 @@ impl Task {
             let may_fail_over =
                 self.options.idempotent && deadline.is_some() && self.client.leaders().is_multi_node();
             tokio::select! {
-                () = leader_changed(&self.client, &self.stream, self.leader), if may_fail_over => return SessionEnd::LeaderChanged,
+                () = leader_changed(&self.client, &self.stream, self.leader, &mut leader_check), if may_fail_over => {
+                    return SessionEnd::LeaderChanged;
+                }
                 response = session.responses.message() => match response {
                     Ok(Some(response)) => {
                         if let Err(error) = self.handle_response(response) {
@@ -294,7 +298,7 @@ impl Task {
                     Some(batch) => self.pipeline.push(batch),
                     None => is_open = false,
                 },
-                () = tokio::time::sleep(deadline.unwrap_or(linger)) => {
+                () = timeout.sleep(deadline.unwrap_or(linger)) => {
                     if deadline.is_none() {
                         return SessionEnd::Idle;
                     }
