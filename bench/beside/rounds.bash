@@ -2,7 +2,7 @@
 # shellcheck shell=bash
 
 programs=$(cd "${1:?the folder with duramen and duramen-bench is missing, like target/release}" && pwd)
-rounds=${2:-3}
+rounds=${2:-5}
 seconds=${DURAMEN_BESIDE_SECONDS:-5}
 built=${XDG_CACHE_HOME:-$HOME/.cache}/duramen/beside
 version=v2.15.2
@@ -34,9 +34,9 @@ await() {
   exit 1
 }
 
-# duramen PORT[,PORT…] ARGUMENTS: one measurement of duramen-bench, as JSON.
-duramen() {
-  "$programs/duramen-bench" --node "http://127.0.0.1:${1//,/,http://127.0.0.1:}" --no-ceilings --seconds "$seconds" --json "$scratch/ours.json" "${@:2}" \
+# bench ARGUMENTS: one measurement of duramen-bench, as JSON.
+bench() {
+  "$programs/duramen-bench" --directory "$scratch" --no-ceilings --seconds "$seconds" --json "$scratch/ours.json" "$@" \
     > /dev/null 2> "$scratch/bench.log" || { cat "$scratch/bench.log" >&2; exit 1; }
   python3 -c 'import json, sys; print(json.dumps(json.load(sys.stdin)["measurements"][0]))' < "$scratch/ours.json"
 }
@@ -46,11 +46,32 @@ note() {
   python3 -c 'import json, sys; print(json.dumps([*sys.argv[1:], json.load(sys.stdin)["records_per_second"]]))' "$@" >> "$scratch/results"
 }
 
-# Calls `round` repeatedly, then prints each median, the range, and Duramen's ratio to it.
+# rotated COUNT ITEMS: prints the items, one per line, with the first COUNT of them moved to the end.
+rotated() {
+  local items=("${@:2}")
+  local first=$(($1 % ${#items[@]}))
+  printf '%s\n' "${items[@]:first}" "${items[@]:0:first}"
+}
+
+# Lets the disk and the servers finish the work that the previous measurement has left.
+settle() {
+  sync --file-system "$scratch"
+  sleep "${DURAMEN_BESIDE_SETTLE:-2}"
+}
+
+# compare WORKLOADS: calls `measure WORKLOAD SYSTEM` for each system that `systems WORKLOAD` prints. Both orders rotate from round to round,
+# so that no system always follows the same load. Then prints each median, the range, and Duramen's ratio to it.
 compare() {
-  for number in $(seq "$rounds"); do
-    echo "round $number of $rounds" >&2
-    round
+  local round workload system all
+  for ((round = 0; round < rounds; round++)); do
+    echo "round $((round + 1)) of $rounds" >&2
+    for workload in $(rotated "$round" "$@"); do
+      read -ra all < <(systems "$workload")
+      for system in $(rotated "$round" "${all[@]}"); do
+        settle
+        measure "$workload" "$system" | note "$workload" "$system"
+      done
+    done
   done
   python3 - "$scratch/results" <<'PYTHON'
 import json, sys

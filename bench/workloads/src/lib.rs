@@ -10,6 +10,7 @@ mod node;
 mod pace;
 mod plot;
 mod produce;
+mod relay;
 mod report;
 mod restore;
 mod secure;

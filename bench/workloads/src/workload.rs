@@ -2,9 +2,11 @@
 
 mod archive;
 mod cluster;
+mod floor;
 mod load;
 mod local;
 mod noisy;
+mod replication;
 mod resources;
 mod secure;
 mod soak;
@@ -28,6 +30,8 @@ pub const TAIL_RATE: f64 = 10_000.0;
 /// A workload. Workloads that start, stop or fill a managed node can't run against an external node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Workload {
+    /// The ceiling of append-1: a minimal TCP server that only fsyncs each record
+    Floor,
     /// 1 producer with one record in flight
     #[value(name = "append-1")]
     Append1,
@@ -81,6 +85,12 @@ pub enum Workload {
     Soak,
     /// Append pauses of one producer on three nodes, while the leader is killed and restarted --kills times
     Failover,
+    /// Like failover, for the first append after the leader of an idle shard is killed
+    QuietFailover,
+    /// Pipelined batches on three nodes, with the CPU time per MiB of all nodes
+    ClusterBatches,
+    /// Pipelined batches of one producer on three nodes, with and without 2 ms added to each round trip between the nodes
+    NetworkDelay,
     /// Memory and CPU time of three idle nodes
     IdleCluster,
     /// Time for a wiped node to rejoin a three-node cluster with --local-bytes of history
@@ -207,6 +217,7 @@ impl Workload {
     /// Runs the workload.
     pub async fn run(self, bench: &Bench) -> Result<Vec<Measurement>> {
         match self {
+            Self::Floor => floor::run(bench, self).await,
             Self::Append1 => local::append(bench, self, 1).await,
             Self::Append10 => local::append(bench, self, 10).await,
             Self::Append100 => local::append(bench, self, 100).await,
@@ -232,6 +243,9 @@ impl Workload {
             Self::Archiver => archive::archiver(bench, self).await,
             Self::Soak => soak::run(bench, self).await,
             Self::Failover => cluster::failover(bench, self).await,
+            Self::QuietFailover => replication::quiet_failover(bench, self).await,
+            Self::ClusterBatches => replication::batches(bench, self).await,
+            Self::NetworkDelay => replication::network_delay(bench, self).await,
             Self::IdleCluster => cluster::idle(bench, self).await,
             Self::StoppedFollower => cluster::stopped_follower(bench, self).await,
             Self::RollingRestart => cluster::rolling_restart(bench, self).await,

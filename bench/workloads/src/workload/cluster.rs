@@ -21,7 +21,7 @@ use crate::produce::{Batches, Schedule, batches, scheduled, scheduled_with, stre
 use crate::report::{Measurement, Meter, Totals};
 use crate::turns::{compare_p99, merge_turns, turns};
 
-const NODES: usize = 3;
+pub(super) const NODES: usize = 3;
 const STREAM: &str = "bench-failover";
 const MIB: f64 = 1_048_576.0;
 /// How long a cluster waits for an unreachable node before it can be replaced.
@@ -74,16 +74,18 @@ pub async fn failover(bench: &Bench, workload: Workload) -> Result<Vec<Measureme
         bail!("the producer stopped early");
     }
     producer.abort();
-    pauses.sort_by(f64::total_cmp);
     let records = progress.lock().records;
     let counted = Totals { records, bytes: records * bench.record_bytes as u64, latency: None };
     let setting = format!("{NODES} nodes, one producer, the leader killed {} times", pauses.len());
-    Ok(vec![
-        running
-            .end(&workload.name(), setting, counted)
-            .with("median pause ms", pauses.get(pauses.len() / 2).copied().unwrap_or_default())
-            .with("worst pause ms", pauses.last().copied().unwrap_or_default()),
-    ])
+    Ok(vec![with_pauses(running.end(&workload.name(), setting, counted), pauses)])
+}
+
+/// Adds the median and the longest of `pauses`, which are in milliseconds.
+pub(super) fn with_pauses(measured: Measurement, mut pauses: Vec<f64>) -> Measurement {
+    pauses.sort_by(f64::total_cmp);
+    measured
+        .with("median pause ms", pauses.get(pauses.len() / 2).copied().unwrap_or_default())
+        .with("worst pause ms", pauses.last().copied().unwrap_or_default())
 }
 
 pub async fn idle(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> {
@@ -232,7 +234,7 @@ async fn restart_under_load(
 }
 
 /// Returns a target that lists the addresses of all nodes.
-fn all(nodes: &[ManagedNode]) -> Result<Target> {
+pub(super) fn all(nodes: &[ManagedNode]) -> Result<Target> {
     let urls = nodes.iter().map(|node| Ok(node.target()?.url)).collect::<Result<Vec<_>>>()?;
     Ok(Target { url: urls.join(","), pid: None, ..nodes[0].target()? })
 }
@@ -263,7 +265,7 @@ fn cluster_of(factory: &NodeFactory) -> Result<(TempDir, Vec<ManagedNode>)> {
     Ok((archive, nodes?))
 }
 
-async fn until_healthy(nodes: &[ManagedNode]) -> Result<()> {
+pub(super) async fn until_healthy(nodes: &[ManagedNode]) -> Result<()> {
     let clock = SystemClock::new();
     loop {
         let is_healthy =
@@ -282,7 +284,7 @@ async fn until_healthy(nodes: &[ManagedNode]) -> Result<()> {
 }
 
 /// Returns the index of the node that leads the stream's shard.
-fn leader(nodes: &[ManagedNode], stream: &StreamName) -> Result<usize> {
+pub(super) fn leader(nodes: &[ManagedNode], stream: &StreamName) -> Result<usize> {
     let shards = nodes[0].target()?.page("/status")?["shards"].as_array().map_or(0, |all| all.len() - 1);
     let shard = shard_of(&TenantName::parse("default")?, stream, u16::try_from(shards)?);
     let leads = |node: &ManagedNode| {
