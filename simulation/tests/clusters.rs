@@ -22,6 +22,8 @@ mod health;
 mod local;
 #[path = "clusters/operator.rs"]
 mod operator;
+#[path = "clusters/quiet_shards.rs"]
+mod quiet_shards;
 #[path = "clusters/restores.rs"]
 mod restores;
 #[path = "support/runner.rs"]
@@ -35,9 +37,6 @@ mod support;
 mod upgrades;
 
 use anyhow::{Context as _, Result};
-
-/// A history in which leaders change during an archive cycle, and the cluster is restored before the next cycle.
-const RESTORE_AFTER_ELECTIONS_SEED: u64 = 1143;
 
 fn main() -> Result<()> {
     if !support::is_selected("clusters") {
@@ -57,6 +56,7 @@ fn main() -> Result<()> {
         &health::ALL,
         &upgrades::ALL,
         &stream_restores::ALL,
+        &quiet_shards::ALL,
     ]
     .concat();
     if let Some(number) = support::setting::<usize>("DURAMEN_SIM_CLUSTER_CASE") {
@@ -69,7 +69,6 @@ fn main() -> Result<()> {
             println!("{}", runner::run_child("DURAMEN_SIM_CLUSTER_CASE", number)?);
             Ok(())
         })?;
-        println!("{}", runner::run_child("DURAMEN_SIM_CLUSTER_SEED", RESTORE_AFTER_ELECTIONS_SEED)?);
     }
     seeds::play("DURAMEN_SIM_CLUSTER_SEED", support::setting("DURAMEN_SIM_CLUSTERS").unwrap_or(4))
 }

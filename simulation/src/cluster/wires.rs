@@ -7,7 +7,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use bytes::Bytes;
-use duramen_replication::peers::{Answers, Envelope, Failed, Kind, Network, Port, Transport};
+use duramen_replication::peers::{Answers, Envelope, Failed, Kind, MessageKind, Network, Port, Transport};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -52,6 +52,8 @@ struct Inner {
     listeners: BTreeMap<String, Listener>,
     in_flight: BTreeMap<(Duration, u64), Message>,
     sent: u64,
+    /// The kinds of the requests that were sent since recording began.
+    recorded: Option<Vec<MessageKind>>,
     /// Callers whose message a partition dropped, each with the time at which its connection times out.
     dropped: Vec<(Duration, ReplySender)>,
     random: StdRng,
@@ -85,6 +87,7 @@ impl Wires {
             listeners: BTreeMap::new(),
             in_flight: BTreeMap::new(),
             sent: 0,
+            recorded: None,
             dropped: Vec::new(),
             random: StdRng::seed_from_u64(seed),
         })))
@@ -97,6 +100,16 @@ impl Wires {
 
     pub fn set_traffic(&self, traffic: Traffic) {
         self.0.lock().traffic = traffic;
+    }
+
+    /// Starts to record the kinds of all requests.
+    pub fn record(&self) {
+        self.0.lock().recorded = Some(Vec::new());
+    }
+
+    /// Ends the recording, and returns it.
+    pub fn take_recorded(&self) -> Vec<MessageKind> {
+        self.0.lock().recorded.take().unwrap_or_default()
     }
 
     /// Drops all messages from `from` to `to`. The opposite direction is unaffected.
@@ -239,6 +252,9 @@ impl Transport for Endpoint {
         request: Bytes,
         limit: Duration,
     ) -> BoxFuture<'static, Result<Bytes, Failed>> {
+        if let Some(recorded) = &mut self.wires.0.lock().recorded {
+            recorded.extend(Envelope::decode(&request).map(|request| request.kind));
+        }
         let (reply, receiver) = oneshot::channel();
         let (from, to) = (self.address.clone(), address.to_owned());
         self.wires.send(Message { from, to: to.clone(), payload: Payload::Request(request), reply });

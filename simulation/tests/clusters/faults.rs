@@ -14,7 +14,7 @@ use rand::{Rng as _, SeedableRng as _};
 
 use crate::harness::{Harness, closed};
 use crate::stream_restores::Restorer;
-use crate::{clocks, disks, operator, restores, support, upgrades};
+use crate::{clocks, disks, operator, quiet_shards, restores, support, upgrades};
 
 /// The length and the load of a history.
 #[derive(Debug, Clone, Copy)]
@@ -77,6 +77,10 @@ pub fn play(seed: u64) -> Result<String> {
     if profile.has_upgrades {
         upgrades::mix_releases(&mut cluster, &mut random);
     }
+    let has_pauses = seed % 3 == 2;
+    if has_pauses {
+        cluster = quiet_shards::without_windows(cluster);
+    }
     let mut harness = Harness::bootstrap(cluster, seed)?;
     // Standard error is shown if the seed fails.
     eprintln!("{profile:?}");
@@ -88,9 +92,17 @@ pub fn play(seed: u64) -> Result<String> {
     let mut faults: BTreeMap<&str, u32> = BTreeMap::new();
     let pace = if seed % 32 == 3 { LONG } else { SHORT };
     harness.think_time = pace.think_time;
-    let end = harness.cluster.now() + pace.duration;
+    let mut end = harness.cluster.now() + pace.duration;
     let (mut bootstrapped, mut was_closed) = (harness.cluster.true_time(), HybridTime::ZERO);
     while harness.cluster.now() < end {
+        if has_pauses && harness.random.random_ratio(2, 3) && harness.cluster.is_healthy() {
+            let before = harness.cluster.now();
+            if quiet_shards::wait_until_quiet(&mut harness.cluster)? {
+                eprintln!("{:?}: all shards are quiet", harness.cluster.now());
+                *faults.entry("became quiet").or_default() += 1;
+            }
+            end += harness.cluster.now() - before;
+        }
         let started = harness.cluster.now();
         let (at, fault) = if profile.has_restores && harness.random.random_ratio(1, 8) {
             clear_faults(&mut harness.cluster);

@@ -178,11 +178,13 @@ pub fn store(cluster: &Cluster) -> Store {
     )
 }
 
-/// Returns the closed timestamp, up to which the archive is complete for all shards.
+/// Returns the closed timestamp, up to which the archive is complete for all shards. Fails if one refers to unarchived entries.
 pub fn closed(cluster: &Cluster) -> Result<HybridTime> {
     let (store, branch) = (store(cluster), cluster.branch());
     let read = async { ClosedTimes::of(&BranchView::open(&store, &branch).await?).await };
-    Ok(tokio::runtime::Builder::new_current_thread().enable_time().build()?.block_on(read)?.latest())
+    let times = tokio::runtime::Builder::new_current_thread().enable_time().build()?.block_on(read)?;
+    ensure!(times.beyond.is_empty(), "closed timestamps refer to unarchived entries: {:?}", times.beyond);
+    Ok(times.latest())
 }
 
 /// Checks that the archive verifies as one history, that its closed timestamp soon covers every record, and that every node reports this.

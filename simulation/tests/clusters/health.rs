@@ -14,9 +14,9 @@ use crate::cases::{
     Case, SECOND, WAIT_TIMEOUT, bootstrap, cluster_without_rebalancing, expect_exit_and_wipe, shards_led,
     start_and_write, stop, three_nodes,
 };
-use crate::harness::Harness;
+use crate::harness::{Harness, closed};
 
-pub const ALL: [Case; 15] = [
+pub const ALL: [Case; 16] = [
     ("one wrong clock does not move the log's time", minority_clock_ahead),
     ("as_of rejects a time inside a jump of all clocks", as_of_inside_jump),
     ("a single node accepts appends throughout its growth", single_node_grows),
@@ -32,6 +32,7 @@ pub const ALL: [Case; 15] = [
     ("no shard is handed to a node that has just exited", exited_node_gets_no_shard),
     ("a committed change never gets a definite error", partition_after_commit),
     ("a flush succeeds while leaders are rebalanced", flush_during_rebalancing),
+    ("a closed timestamp never refers to unarchived entries", sparse_appends_on_slow_store),
 ];
 
 const HOUR: i64 = 3_600_000_000;
@@ -385,5 +386,18 @@ fn flush_during_rebalancing() -> Result<Harness> {
         ensure!(cluster.now() < deadline, "the leaders are not rebalanced");
         cluster.ask(0, "a flush", |node| async move { node.archive_flush().await })??;
     }
+    Ok(harness)
+}
+
+/// An idle shard may get its first new entry while a cycle still waits for the upload of another shard.
+fn sparse_appends_on_slow_store() -> Result<Harness> {
+    let mut harness = three_nodes()?;
+    harness.cluster.machines[0].store.set(Weather { latency: SECOND / 4, ..Weather::clear() });
+    harness.think_time = 4000;
+    for _ in 0..80 {
+        harness.work(SECOND / 2)?;
+        closed(&harness.cluster)?;
+    }
+    harness.cluster.machines[0].store.set(Weather::clear());
     Ok(harness)
 }
