@@ -171,7 +171,8 @@ fn killed_hydrate_blocks_startup_and_finishes_when_rerun() -> Result<()> {
     let status = hydrate(&bucket, &undisturbed, "undisturbed")?.wait(clock)?;
     ensure!(status.success(), "{status}");
     // Each kill comes after a random fraction of the time that a whole restore takes on this machine.
-    let whole = clock.allowed() - clock.left();
+    // The estimate follows the machine's load: it grows after a kill that came too early, and shrinks after one that came too late.
+    let mut whole = clock.allowed() - clock.left();
     let expected = comparable(&undisturbed)?;
     let objects = restored(&expected);
     ensure!(objects as u64 > SEGMENTS, "there are {objects} archived objects");
@@ -188,16 +189,23 @@ fn killed_hydrate_blocks_startup_and_finishes_when_rerun() -> Result<()> {
             let ended = process.wait(moment).is_ok();
             let status = process.kill_9()?;
             match left(&to) {
-                RestoreState::Empty => ensure!(!ended, "it did nothing, and ended with {status}"),
+                RestoreState::Empty => {
+                    ensure!(!ended, "it did nothing, and ended with {status}");
+                    whole = whole.mul_f64(1.1);
+                }
                 RestoreState::Partial if ended => {
                     anyhow::bail!("it gave up halfway with {status}: {}", process.output());
                 }
                 RestoreState::Partial => {
+                    whole = whole.mul_f64(1.05);
                     // A directory with all objects that isn't activated yet must not start either, but doesn't count as halfway.
                     half += u64::from((1..objects).contains(&restored(&comparable(&to)?)));
                     check_start_fails(&bucket, &to, &branch).with_context(|| branch.clone())?;
                 }
-                RestoreState::Complete => break,
+                RestoreState::Complete => {
+                    whole = whole.mul_f64(0.8);
+                    break;
+                }
             }
         }
         let found = comparable(&to)?;
