@@ -6,17 +6,18 @@ use anyhow::{Context as _, Result, ensure};
 use duramen_api::status::Condition;
 use duramen_api::{Code, ReadFrom, ReadRequest, StreamConfigPatch};
 use duramen_node::Node;
+use duramen_replication::peers::RequestKind;
 use duramen_simulation::cluster::{Cluster, End};
 use duramen_simulation::{Weather, stream_ref};
 use duramen_types::{CursorName, HybridTime, Offset, StreamConfig};
 
 use crate::cases::{
-    Case, SECOND, WAIT_TIMEOUT, bootstrap, cluster_without_rebalancing, expect_exit_and_wipe, shards_led,
-    start_and_write, stop, three_nodes,
+    Case, SECOND, WAIT_TIMEOUT, bootstrap, cluster_without_rebalancing, expect_exit_and_wipe, isolate,
+    shards_led, start_and_write, stop, three_nodes,
 };
 use crate::harness::{Harness, closed};
 
-pub const ALL: [Case; 16] = [
+pub const ALL: [Case; 17] = [
     ("one wrong clock does not move the log's time", minority_clock_ahead),
     ("as_of rejects a time inside a jump of all clocks", as_of_inside_jump),
     ("a single node accepts appends throughout its growth", single_node_grows),
@@ -33,6 +34,7 @@ pub const ALL: [Case; 16] = [
     ("a committed change never gets a definite error", partition_after_commit),
     ("a flush succeeds while leaders are rebalanced", flush_during_rebalancing),
     ("a closed timestamp never refers to unarchived entries", sparse_appends_on_slow_store),
+    ("followers learn of an upload that ended during a partition", upload_during_partition),
 ];
 
 const HOUR: i64 = 3_600_000_000;
@@ -399,5 +401,34 @@ fn sparse_appends_on_slow_store() -> Result<Harness> {
         closed(&harness.cluster)?;
     }
     harness.cluster.machines[0].store.set(Weather::clear());
+    Ok(harness)
+}
+
+fn upload_during_partition() -> Result<Harness> {
+    let mut harness = three_nodes()?;
+    harness.append()?;
+    let cluster = &mut harness.cluster;
+    let archived = |cluster: &Cluster, at: usize| -> Vec<_> {
+        cluster.machines[at]
+            .look(Node::positions)
+            .iter()
+            .flatten()
+            .map(|position| position.archived)
+            .collect()
+    };
+    (0..3).for_each(|at| isolate(cluster, at));
+    cluster.wait(10 * SECOND)?;
+    ensure!(archived(cluster, 0) != archived(cluster, 1), "the leader has uploaded nothing");
+    // Its heartbeats arrive before the next election, so the leader keeps its term.
+    let deadline = cluster.now() + WAIT_TIMEOUT;
+    while !cluster.wires.take_recorded().contains(&RequestKind::Heartbeats.into()) {
+        ensure!(cluster.now() < deadline, "the leader sends no heartbeats");
+        cluster.wires.record();
+        cluster.turn()?;
+    }
+    cluster.wires.heal();
+    cluster.until("the followers know", 5 * SECOND, |cluster| {
+        Ok(archived(cluster, 0) == archived(cluster, 1))
+    })?;
     Ok(harness)
 }

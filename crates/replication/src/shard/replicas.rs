@@ -56,12 +56,32 @@ impl Shard {
     }
 
     /// Tells the other replicas how far the shard is archived, so that they may purge those entries.
+    ///
+    /// A leader without a lease can't propose the entry. It retries until a later upload or a later term announces the position anyway.
     pub fn note_archived(&self, manifest: Option<ManifestNumber>, end: Index) {
-        if let Some(manifest) = manifest.filter(|_| self.has_peers()) {
-            // The outcome is ignored, because the next such entry supersedes this one.
-            let (sender, _) = oneshot::channel();
-            self.submit(Job::Own(EntryBody::Archived { manifest, end }, Waiter::for_outcome(sender)));
-        }
+        let Some(manifest) = manifest.filter(|_| self.has_peers()) else { return };
+        let jobs = self.jobs.downgrade();
+        let propose = move || {
+            let (sender, outcome) = oneshot::channel();
+            let job = Job::Own(EntryBody::Archived { manifest, end }, Waiter::for_outcome(sender));
+            jobs.upgrade()?.send(job).ok().map(|()| outcome)
+        };
+        let (raft, term, archived, lease) =
+            (self.raft.clone(), self.term(), self.archived.subscribe(), self.lease);
+        let is_needed = move || {
+            *archived.borrow() <= end
+                && raft.is_leader()
+                && raft.as_leader().is_ok_and(|leader| leader.term() == term)
+        };
+        let mut attempt = propose();
+        tokio::spawn(async move {
+            while let Some(outcome) = attempt
+                && !matches!(outcome.await, Ok(Ok(_)))
+            {
+                tokio::time::sleep(lease).await;
+                attempt = is_needed().then(&propose).flatten();
+            }
+        });
     }
 
     /// On the leader: raises the shard's feature level. Every node that has a replica must be pinned at that level already.
