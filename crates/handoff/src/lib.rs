@@ -22,6 +22,8 @@ use self::run_queue::RunQueue;
 use self::task::Host;
 
 /// Like [`tokio::spawn`], for a task that takes part in handoffs.
+///
+/// The task must never block while it waits for a thread that calls [`run_woken`], because it may be running on that thread.
 pub fn spawn<F>(future: F) -> JoinHandle<F::Output>
 where
     F: Future<Output: Send> + Send + 'static,

@@ -13,7 +13,7 @@ use duramen_types::FeatureLevel;
 use crate::cases::{Case, SECOND, bootstrap, cluster_without_rebalancing, isolate, shards_led, stop};
 use crate::harness::Harness;
 
-pub const ALL: [Case; 8] = [
+pub const ALL: [Case; 9] = [
     ("an idle cluster stays healthy without heartbeats, and wakes at once", idle_cluster),
     ("quiet shards fail over within a second of a kill", || {
         failover(SECOND, |cluster| cluster.end(0, End::Killed))
@@ -26,6 +26,7 @@ pub const ALL: [Case; 8] = [
     ("a quiet leader hands over when it stops", handover),
     ("a quiet leader survives the loss of a follower", lost_follower),
     ("an older release keeps getting heartbeats", older_release),
+    ("a quiet leader with a longer lease than its peers stays the leader", longer_lease),
 ];
 
 /// Whether heartbeats, and whether `QuietShards`, are sent within the next `time`.
@@ -153,5 +154,14 @@ fn older_release() -> Result<Harness> {
     cluster.machines[2].release = FeatureLevel::BASE;
     let mut harness = bootstrap(cluster)?;
     ensure!(traffic(&mut harness.cluster, 4 * SECOND)? == [true, false], "it was told of quiet shards");
+    Ok(harness)
+}
+
+fn longer_lease() -> Result<Harness> {
+    let mut cluster = without_windows(cluster_without_rebalancing(3));
+    cluster.machines[0].config.cluster.lease *= 4;
+    let mut harness = bootstrap(cluster)?;
+    harness.cluster.wait(10 * SECOND)?;
+    ensure!(shards_led(&harness.cluster, 0) == 3, "{}", harness.cluster.describe());
     Ok(harness)
 }

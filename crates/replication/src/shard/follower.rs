@@ -39,7 +39,7 @@ pub struct Contact {
 }
 
 impl Shard {
-    /// One turn of [`send_heartbeats`](super::send_heartbeats) for this shard alone, which then never becomes quiet.
+    /// One turn of [`send_heartbeats`](super::send_heartbeats) for this shard alone, for callers with their own timer. The shard stays active.
     pub async fn beat(&self) {
         self.leader_lease.beat(None).await;
         self.check_contact();

@@ -21,7 +21,8 @@ pub async fn send_heartbeats(shards: &[Arc<Shard>], peers: &Peers, lease: Durati
     let (interval, mut announcements) = (lease / BEATS, FuturesUnordered::new());
     loop {
         let mut quiet = BTreeMap::<ReplicaId, Vec<_>>::new();
-        let mut are_all_quiet = true;
+        // While `cluster.lease` is being changed node by node, a peer may start an election sooner than this node would.
+        let mut may_slow_down = !peers.has_shorter_lease(lease);
         for shard in shards {
             // A `local` append must not have to wait for followers to renew the lease.
             if shard.is_leader() && shard.has_open_window() {
@@ -38,7 +39,7 @@ pub async fn send_heartbeats(shards: &[Arc<Shard>], peers: &Peers, lease: Durati
                             .push((&**shard, QuietShard { shard: shard.id, last }));
                     }
                 }
-                None => are_all_quiet &= shard.follows_quiet_leader(),
+                None => may_slow_down &= shard.follows_quiet_leader(),
             }
             shard.check_contact();
         }
@@ -46,7 +47,7 @@ pub async fn send_heartbeats(shards: &[Arc<Shard>], peers: &Peers, lease: Durati
         announcements.extend(
             quiet.into_iter().map(|(to, shards)| announce(peers, to, shards, interval * QUIET_SLOWDOWN)),
         );
-        let next = Instant::now() + if are_all_quiet { interval * QUIET_SLOWDOWN } else { interval };
+        let next = Instant::now() + if may_slow_down { interval * QUIET_SLOWDOWN } else { interval };
         while let Ok(Some(())) = tokio::time::timeout_at(next, announcements.next()).await {}
         tokio::time::sleep_until(next).await;
     }
