@@ -282,7 +282,8 @@ impl ReadSession {
                 Code::OutOfRange,
                 format!(
                     "stream {}: offset {offset} is beyond the tail {tail}; start at the tail or earlier, \
-                     and use `follow` to wait for new records",
+                     and use `follow` to wait for new records. If the stream was rolled back, read from a \
+                     cursor instead",
                     self.extent.name
                 ),
             )
