@@ -99,6 +99,11 @@ fn no_wake_up_is_lost_between_workers_and_outside_threads() {
         runtime.spawn(host(async move {
             while let Some(number) = from.recv().await {
                 to.send(number).unwrap();
+                // Another thread may wake the task before this poll has returned.
+                if number % 100 == 0 {
+                    tokio::task::spawn_blocking(|| ()).await.unwrap();
+                    tokio::task::yield_now().await;
+                }
             }
         }));
     }

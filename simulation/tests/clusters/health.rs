@@ -33,7 +33,7 @@ pub const ALL: [Case; 17] = [
     ("no shard is handed to a node that has just exited", exited_node_gets_no_shard),
     ("a committed change never gets a definite error", partition_after_commit),
     ("a flush succeeds while leaders are rebalanced", flush_during_rebalancing),
-    ("a closed timestamp never refers to unarchived entries", sparse_appends_on_slow_store),
+    ("a closed timestamp never refers to unarchived entries", write_during_slow_cycle),
     ("followers learn of an upload that ended during a partition", upload_during_partition),
 ];
 
@@ -392,13 +392,19 @@ fn flush_during_rebalancing() -> Result<Harness> {
 }
 
 /// An idle shard may get its first new entry while a cycle still waits for the upload of another shard.
-fn sparse_appends_on_slow_store() -> Result<Harness> {
+fn write_during_slow_cycle() -> Result<Harness> {
     let mut harness = three_nodes()?;
-    harness.cluster.machines[0].store.set(Weather { latency: SECOND / 4, ..Weather::clear() });
-    harness.think_time = 4000;
-    for _ in 0..80 {
-        harness.work(SECOND / 2)?;
-        closed(&harness.cluster)?;
+    harness.append()?;
+    let cluster = &mut harness.cluster;
+    cluster.machines[0].store.set(Weather { latency: SECOND / 10, ..Weather::clear() });
+    let meta_end = |cluster: &Cluster| cluster.machines[0].look(|node| node.positions()[0].applied);
+    let before = meta_end(cluster);
+    cluster.until("a cycle commits its ticks", WAIT_TIMEOUT, |cluster| Ok(meta_end(cluster) != before))?;
+    cluster.wait(SECOND / 100)?;
+    cluster.ask(0, "a write to shard 0", |node| async move { node.allocate_producer().await })??;
+    for _ in 0..30 {
+        cluster.wait(SECOND / 10)?;
+        closed(cluster)?;
     }
     harness.cluster.machines[0].store.set(Weather::clear());
     Ok(harness)
