@@ -180,6 +180,17 @@ fn wait_for_turn(
     }
 }
 
+/// Whether a frame of `bytes` should go to the next spare, although it fits in an open segment that is not preallocated.
+///
+/// A burst of large frames leaves such a segment open. Without an early rotation, every fsync would write metadata until it is full.
+pub(crate) fn is_preferable(shared: &Shared, bytes: u64) -> bool {
+    let state = shared.state.lock();
+    bytes < LARGE_FRAME_BYTES
+        && state.spares.first().is_some_and(|spare| spare.preallocated)
+        // The footer of the open segment needs space.
+        && shared.shortage(&state) == 0
+}
+
 /// Makes a spare the segment that `header` describes; its name and header are durable when it returns.
 pub(crate) fn promote(shared: &Shared, spare: &Spare, header: &SegmentHeader) -> Result<PathBuf, Error> {
     let mut block = header.encode().to_vec();

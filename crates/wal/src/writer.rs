@@ -375,8 +375,13 @@ impl Writer {
     /// Returns the hard state records if the frame is the first of its segment, because that frame must start with them.
     fn make_room(&mut self, shared: &Shared, length: u64) -> Result<Vec<Record>, Error> {
         if let Some(open) = &self.open {
-            if open.position + FrameHeader::size_of(length) <= open.capacity || open.position == BLOCK {
-                return Ok(if open.position == BLOCK { hard_state(shared) } else { Vec::new() });
+            if open.position == BLOCK {
+                return Ok(hard_state(shared));
+            }
+            let (bytes, is_growing) = (FrameHeader::size_of(length), open.allocated < open.capacity);
+            if open.position + bytes <= open.capacity && !(is_growing && spare::is_preferable(shared, bytes))
+            {
+                return Ok(Vec::new());
             }
             self.seal(shared)?;
         }

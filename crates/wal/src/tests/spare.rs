@@ -57,6 +57,29 @@ fn preallocation_pauses_during_large_frames() {
 }
 
 #[test]
+fn small_frames_leave_a_growing_segment_for_a_spare() {
+    let disk = SimDisk::new(1);
+    let options = WalOptions { segment_bytes: BYTES, max_frame_bytes: BYTES / 4, ..options() };
+    let (wal, _) = open(&disk, options.clone(), 1).unwrap();
+    // Each step adds a spare or not, writes an entry of some size, and expects a number of segments.
+    let steps = [
+        (Some(Preallocation::Off), 100, 1),
+        (None, 100, 1),
+        (Some(Preallocation::Immediate), 200_000, 1),
+        (None, 100, 2),
+        (Some(Preallocation::Immediate), 100, 2),
+    ];
+    for (index, (mode, size, segments)) in (0..).zip(steps) {
+        let spare = mode.map(|mode| spare::prepare(wal.shared(), BYTES, mode).unwrap());
+        wal.shared().state.lock().spares.extend(spare);
+        write(&wal, vec![entry(1, index, 1, size)]).unwrap();
+        assert_eq!(wal.segments().len(), segments, "step {index}");
+    }
+    disk.kill();
+    assert_eq!(all(&open(&disk, options, 2).unwrap().0, 1).len(), steps.len());
+}
+
+#[test]
 fn stop_aborts_preallocation_and_restart_removes_the_file() {
     let disk = SimDisk::new(1);
     let options = || WalOptions { segment_bytes: BYTES, ..options() };
