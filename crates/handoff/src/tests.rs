@@ -90,6 +90,21 @@ fn busy_task_gives_the_waking_thread_back() {
 }
 
 #[test]
+fn wake_up_during_a_poll_causes_another_poll() {
+    let (runtime, (done, finished)) = (runtime(1), std::sync::mpsc::channel());
+    let mut is_first = true;
+    runtime.spawn(host(std::future::poll_fn(move |context| {
+        if std::mem::take(&mut is_first) {
+            let waker = context.waker().clone();
+            thread::spawn(|| waker.wake()).join().unwrap();
+            return Poll::Pending;
+        }
+        Poll::Ready(done.send(()))
+    })));
+    finished.recv_timeout(std::time::Duration::from_secs(60)).unwrap();
+}
+
+#[test]
 fn no_wake_up_is_lost_between_workers_and_outside_threads() {
     const MESSAGES: u64 = 2000;
     let (runtime, (first, mut last)) = (runtime(4), mpsc::unbounded_channel::<u64>());
