@@ -90,9 +90,10 @@ pub async fn undelete(bench: &Bench, workload: Workload) -> Result<Vec<Measureme
     let stream = produce::stream(&name, 0)?;
     let read = local::read_all(&node.target()?, "cold", &stream, bench.batch_records).await?;
     node.target()?.connect().await?.delete_stream(&stream).await?;
-    // A restart empties the caches, so that the baseline is the memory of an idle node.
-    node.stop()?;
-    node.start()?;
+    // A restart empties the caches, so that the baseline is the memory of an idle node. This thread must stay free to close its
+    // connections, or the node would wait for them.
+    let node =
+        tokio::task::spawn_blocking(move || node.stop().and_then(|()| node.start()).map(|_| node)).await??;
     let target = node.target()?;
     let (client, pid) = (target.connect().await?, target.pid.context("the node's process is unknown")?);
     let mut options = RestoreOptions::default();
@@ -107,6 +108,7 @@ pub async fn undelete(bench: &Bench, workload: Workload) -> Result<Vec<Measureme
     let measured = measured
         .with("extra memory mib", extra as f64 / MIB)
         .share("of a cold read", rate, Some(read.mib_per_second))
+        .share("of the disk", rate, bench.ceilings.disk_1m.map(|disk| disk.mib_per_second))
         .share("of the original appends", rate, Some(appended.mib_per_second));
     Ok(vec![read, measured])
 }
