@@ -175,7 +175,7 @@ impl Cluster {
         if let Some(member) = &self.member {
             member.self_check.check_takes_part(shard)?;
         }
-        shard.read_barrier().await.map_err(|reason| not_proposed(format_args!("shard {}", shard.id), &reason))
+        shard.read_barrier().await.map_err(|reason| not_proposed("cannot read the latest state", &reason))
     }
 
     pub(crate) fn own_levels(&self) -> Levels {
