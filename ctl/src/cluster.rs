@@ -221,7 +221,12 @@ fn advice(cluster: &Value) -> &'static str {
 
 pub async fn remove(to: &Connection, number: u64, as_json: bool) -> Result<(), CommandError> {
     let path = format!("/admin/nodes/{number}/leave");
-    show(&admin::run_action(to, &path).await?, as_json)
+    let cluster = admin::run_action(to, &path).await?;
+    show(&cluster, as_json)?;
+    if !as_json && cluster["healthy"] != true {
+        output::line("`duramenctl cluster status` shows the reasons")?;
+    }
+    Ok(())
 }
 
 pub async fn accept_tail_loss(to: &Connection, as_json: bool) -> Result<(), CommandError> {
