@@ -9,6 +9,7 @@ use std::time::Duration;
 use crate::disk::File;
 use crate::format::{BLOCK, HEADER_BYTES, SegmentHeader};
 use crate::shared::Shared;
+use crate::space::SpaceAccount;
 use crate::{Error, durable, segment};
 
 /// Aligned for direct I/O.
@@ -23,6 +24,9 @@ const CHUNK_BYTES: u64 = 256 * 1024;
 const DIRECT_SYNC_BYTES: u64 = 4 * 1024 * 1024;
 /// The minimum pause between two chunks. The pause is skipped if the open segment would fill up before the spare is ready.
 const MIN_CHUNK_PAUSE: Duration = Duration::from_millis(3);
+/// The pause while the writer is active and the spare is ahead of schedule. Each chunk delays a frame, so the work is spread over the life
+/// of the open segment, or left for an idle moment.
+const ACTIVE_CHUNK_PAUSE: Duration = Duration::from_millis(30);
 
 /// The average frame size at which preallocation pauses. Fsyncs of a growing file take longer, but a disk that is saturated by large frames
 /// then writes each byte once instead of twice. Actual disk load is not checked, because a less busy disk has time for longer fsyncs.
@@ -146,6 +150,23 @@ fn frames(shared: &Shared) -> (u64, u64) {
     (counters.frames.load(Ordering::Relaxed), counters.frame_bytes.load(Ordering::Relaxed))
 }
 
+/// The pause after a chunk that `took` this long, for a file that has `at` of its `to` bytes.
+pub(crate) fn chunk_pause(
+    space: &SpaceAccount,
+    at: u64,
+    to: u64,
+    took: Duration,
+    is_writer_active: bool,
+) -> Duration {
+    // The margin lets the spare be ready shortly before it is needed.
+    let is_ahead = !space.fills_before(at.saturating_sub(to / 32), to);
+    if space.fills_before(at, to) {
+        Duration::ZERO
+    } else {
+        took.max(if is_ahead && is_writer_active { ACTIVE_CHUNK_PAUSE } else { MIN_CHUNK_PAUSE })
+    }
+}
+
 /// Waits until the next chunk may be written to a file that has `at` of its `to` bytes. `took` is the duration of the last chunk, and
 /// `seen` is the value of [`frames`] at the last check.
 fn wait_for_turn(
@@ -156,7 +177,8 @@ fn wait_for_turn(
     seen: &mut (u64, u64),
 ) -> Result<(), Error> {
     let mut state = shared.state.lock();
-    let mut pause = if state.space.fills_before(at, to) { Duration::ZERO } else { took.max(MIN_CHUNK_PAUSE) };
+    let mut pause =
+        chunk_pause(&state.space, at, to, took, frames(shared) != *seen || state.space.claimed() > 0);
     loop {
         if !state.stop_threads && !pause.is_zero() {
             shared.spare_wanted.wait_for(&mut state, pause);

@@ -1,11 +1,13 @@
 //! Tests of preallocating files while the WAL is in use.
 
 use std::thread;
+use std::time::Duration;
 
 use duramen_types::{Clock as _, SystemClock};
 
 use super::fixture::{all, drive, entry, fresh, id, open, options, shard, write};
 use crate::sim::SimDisk;
+use crate::space::SpaceAccount;
 use crate::spare::{self, LARGE_FRAME_PAUSE, Preallocation};
 use crate::stats::add;
 use crate::{Error, Record, WalOptions};
@@ -54,6 +56,19 @@ fn preallocation_pauses_during_large_frames() {
         assert!(preparing.join().unwrap().unwrap().preallocated);
         assert!(clock.monotonic() >= LARGE_FRAME_PAUSE, "each byte of such a log is written twice");
     });
+}
+
+#[test]
+fn preallocation_yields_to_the_writer_only_while_it_is_ahead() {
+    let (wal, mut space) = (fresh(&SimDisk::new(1)), SpaceAccount::new());
+    space.opened(&spare::prepare(wal.shared(), BYTES, Preallocation::Off).unwrap());
+    space.wrote(0, BYTES / 2, BYTES);
+    for (percent, is_writer_active, millis) in [(49, true, 0), (51, true, 3), (60, true, 30), (60, false, 3)]
+    {
+        let pause =
+            spare::chunk_pause(&space, BYTES * percent / 100, BYTES, Duration::ZERO, is_writer_active);
+        assert_eq!(pause.as_millis(), millis, "{percent}% of the spare");
+    }
 }
 
 #[test]
