@@ -177,7 +177,7 @@ impl Cli {
         }
         if self.old_program.is_none() && workloads.contains(&Workload::RollingUpgrade) {
             bail!(
-                "the rolling-upgrade workload needs --old-program; `tests/released/build` builds the previous release"
+                "the rolling-upgrade workload needs --old-program, an optimised build of the previous release"
             );
         }
         if self.svg.is_some() && !workloads.contains(&Workload::Sweep) {
