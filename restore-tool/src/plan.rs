@@ -5,8 +5,8 @@ mod fallback;
 use std::sync::Arc;
 
 use duramen_archive::{
-    BranchView, ClosedTimes, Cut, History, HistoryOptions, HistoryPoint, Needs, Present, SegmentCache,
-    ShardView, Store,
+    Blocking, BranchView, ClosedTimes, Cut, History, HistoryOptions, HistoryPoint, Needs, Present,
+    SegmentCache, ShardView, Store,
 };
 use duramen_text::when;
 use duramen_types::{ArchiveId, BranchName, HybridTime, Index, RestorePointName, ShardId};
@@ -264,7 +264,8 @@ async fn restore_point(view: &BranchView, name: &RestorePointName) -> Result<Hyb
 /// A reader of the view's history with a small cache.
 pub(crate) fn history(view: &BranchView) -> History {
     let cache = SegmentCache::new(CACHE_BYTES);
-    History::new(view.store().clone(), view.identity().archive, cache, HistoryOptions::default())
+    let options = HistoryOptions { blocking: Blocking::for_current_runtime(), ..HistoryOptions::default() };
+    History::new(view.store().clone(), view.identity().archive, cache, options)
 }
 
 /// One shard of a plan, with the entries that decide whether a target time can be restored.

@@ -1,5 +1,6 @@
 //! Runs blocking and CPU-heavy work, either on a thread pool or inline.
 
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::{JoinError, JoinHandle};
 
 /// Selects where blocking or CPU-heavy work runs.
@@ -16,6 +17,14 @@ pub enum Blocking {
 }
 
 impl Blocking {
+    /// The choice for a tool that is not given one: inline on a single-threaded runtime, which a simulation uses, and threads otherwise.
+    pub fn for_current_runtime() -> Self {
+        match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
+            Ok(RuntimeFlavor::CurrentThread) => Self::Inline,
+            _ => Self::Threads,
+        }
+    }
+
     /// Starts `work`. With [`Blocking::Inline`], the work has finished when this returns.
     pub fn start<T: Send + 'static>(self, work: impl FnOnce() -> T + Send + 'static) -> Work<T> {
         match self {
