@@ -158,9 +158,9 @@ pub async fn repair(store: &Store, data: &Path, options: &RepairOptions) -> Resu
     }
     // The tick that backs a closed timestamp is not archived, and may be among the lost entries. A lagging clock could then stamp new
     // entries with a time that the archive has already declared closed.
-    if let Some(closed) = Closed::last_of(&view, node.node).await? {
-        dir.stamp_after(closed)?;
-    }
+    let closed = Closed::last_of(&view, node.node).await?.unwrap_or_default();
+    // The bound must rise in any case, because that starts the leader epoch from which Kafka consumers learn of lost records.
+    dir.stamp_after(closed.max(node.cut.unwrap_or_default().next()))?;
     let (staged, clock, random) =
         (data.join(STAGED_WAL_DIR), Arc::clone(store.clock()), store.random().clone());
     let (wal, with, node) = (dir.wal(), Arc::clone(disk), node.node);

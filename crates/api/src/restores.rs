@@ -90,6 +90,9 @@ pub struct StreamRestore {
     /// The readable offsets of the restored stream.
     pub offsets: Range<Offset>,
     pub position: Offset,
+    /// The number of partitions that the restore covers. With more than one, only the lengths of the offset ranges are meaningful: they are
+    /// the totals of all partitions.
+    pub partitions: u32,
     pub bytes: u64,
     /// The offsets of the replaced stream that are discarded.
     pub discarded: Range<Offset>,

@@ -30,8 +30,8 @@ pub use load::{Layers, Loaded, Problem, Problems, Source};
 pub use patterns::Patterns;
 pub use reference::reference;
 pub use sections::{
-    Access, Archive, CloudWatch, Cluster, DEFAULT_SHARDS, Limits, Listen, LocalRetention, Log, Node, Peers,
-    Shutdown, Telemetry, Wal,
+    Access, Archive, CloudWatch, Cluster, DEFAULT_SHARDS, Kafka, Limits, Listen, LocalRetention, Log, Node,
+    Peers, Shutdown, Telemetry, Wal,
 };
 pub use value::{Fsync, LogFormat, Tokens};
 pub use variables::Unread;
@@ -69,6 +69,7 @@ config! {
     limits: Limits,
     wal: Wal,
     log: Log,
+    kafka: Kafka,
     archive: Archive,
     local_retention: LocalRetention,
     telemetry: Telemetry,

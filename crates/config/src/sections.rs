@@ -82,8 +82,20 @@ section! {
         peers: Option<String> = None;
         /// The `host:port` at which other nodes reach this node, if that differs from `listen.peers`.
         advertise_peers: Option<String> = None;
-        /// A PEM file with the node's certificate, followed by any intermediate certificates. Setting it enables TLS on the client port and
-        /// the admin port. Health probes also work without TLS. The file is reloaded when it changes.
+        /// The address of the [Kafka port](../develop/kafka.md), such as `127.0.0.1:9092`. If unset, the node doesn't serve the Kafka
+        /// protocol. In a cluster, set it on every node. The port uses the certificate and the tokens of the client port.
+        kafka: Option<String> = None;
+        /// The `host:port` at which Kafka clients reach this node. It is required behind NAT or a port mapping. If unset, a cluster
+        /// member advertises the host of its peer address, and a single node advertises the TLS server name or the IP address that the
+        /// client connected to.
+        advertise_kafka: Option<String> = None;
+        /// The address of a second Kafka port, for clients that reach the nodes at other addresses, such as clients outside a container
+        /// network. It requires `listen.kafka`.
+        kafka_external: Option<String> = None;
+        /// Like `listen.advertise_kafka`, for the clients of `listen.kafka_external`.
+        advertise_kafka_external: Option<String> = None;
+        /// A PEM file with the node's certificate, followed by any intermediate certificates. Setting it enables TLS on the client, admin
+        /// and Kafka ports. Health probes also work without TLS. The file is reloaded when it changes.
         certificate: Option<PathBuf> = None;
         /// A PEM file with the unencrypted private key for `listen.certificate`.
         key: Option<PathBuf> = None;
@@ -221,6 +233,24 @@ section! {
         /// How long an append waits for its acknowledgement. After this time it fails with `unknown_outcome`, which means that the records
         /// may still be appended.
         append_timeout: Duration = 10 * SECOND, in Duration::from_millis(100) => 3600 * SECOND;
+    }
+}
+
+section! {
+    /// Topics and consumer groups. `listen.kafka` enables the [Kafka protocol](../develop/kafka.md). Use the same values on every node.
+    Kafka ["kafka"] {
+        /// The partition count of a topic that a Kafka client creates automatically, or without giving a count.
+        default_partitions: u16 = 1, in 1 => duramen_types::kafka::MAX_PARTITIONS as u16;
+        /// How long a consumer group and its offsets are kept while the group has no members and commits nothing.
+        offsets_retention: Duration = 7 * DAY, in 60 * SECOND => 36_500 * DAY;
+    }
+}
+
+impl Listen {
+    /// The key and address of `listen.kafka` and of `listen.kafka_external`, each if it is set and valid.
+    pub fn kafka_addresses(&self) -> [Option<(&'static str, SocketAddr)>; 2] {
+        [("listen.kafka", &self.kafka), ("listen.kafka_external", &self.kafka_external)]
+            .map(|(key, address)| Some((key, address.as_deref()?.trim().parse().ok()?)))
     }
 }
 

@@ -28,6 +28,21 @@ use crate::{Listen, Peers};
 /// A plaintext or TLS connection.
 pub type Connection = Either<TcpStream, Box<TlsStream<TcpStream>>>;
 
+/// The local address of an accepted connection, and the server name that the client has asked for in its TLS handshake.
+pub fn local_endpoint(connection: &Connection) -> io::Result<(std::net::SocketAddr, Option<&str>)> {
+    match connection {
+        Either::Left(socket) => Ok((socket.local_addr()?, None)),
+        Either::Right(stream) => {
+            let name = if let TlsStream::Server(stream) = &**stream {
+                stream.get_ref().1.server_name()
+            } else {
+                None
+            };
+            Ok((stream.get_ref().0.local_addr()?, name))
+        }
+    }
+}
+
 /// The certificate that a set of ports presents. For the peer port, it also holds the requirements for the other node's certificate.
 pub struct Certificate {
     files: CertificateFiles,

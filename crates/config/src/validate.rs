@@ -24,6 +24,7 @@ pub(super) fn validate(config: &mut Config) -> Vec<(&'static str, String)> {
     }
     listeners(config, &mut found);
     peer_addresses(config, &mut found);
+    kafka_addresses(config, &mut found);
     access(config, &mut found);
     collector(config, &mut found);
     sizes(config, &mut found);
@@ -105,6 +106,7 @@ fn listeners(config: &Config, found: &mut Vec<(&'static str, String)>) {
     };
     check("listen.clients", listen.clients, lacks);
     check("listen.admin", listen.admin, lacks);
+    listen.kafka_addresses().into_iter().flatten().for_each(|(key, address)| check(key, address, lacks));
     if config.is_for_cluster() {
         let lacks = config.peers.ca.is_none().then_some("peers.certificate, peers.key and peers.ca");
         check("listen.peers", config.peers_address(), lacks);
@@ -139,6 +141,50 @@ fn peer_addresses(config: &mut Config, found: &mut Vec<(&'static str, String)>) 
         if config.is_for_cluster() && own == other && own.port() != 0 {
             found.push(("listen.peers", format!("{own} is also the address of {key}; choose another")));
         }
+    }
+}
+
+fn kafka_addresses(config: &Config, found: &mut Vec<(&'static str, String)>) {
+    let listen = &config.listen;
+    let mut taken = vec![("listen.clients", listen.clients), ("listen.admin", listen.admin)];
+    taken.extend(config.is_for_cluster().then(|| ("listen.peers", config.peers_address())));
+    for (key, bound, advertise_key, advertised) in [
+        ("listen.kafka", &listen.kafka, "listen.advertise_kafka", &listen.advertise_kafka),
+        (
+            "listen.kafka_external",
+            &listen.kafka_external,
+            "listen.advertise_kafka_external",
+            &listen.advertise_kafka_external,
+        ),
+    ] {
+        match bound.as_deref().map(|text| (text, text.trim().parse::<SocketAddr>())) {
+            None => found.extend(
+                advertised.as_ref().map(|_| (advertise_key, format!("requires {key} to be set too"))),
+            ),
+            Some((text, Err(_))) => {
+                found.push((key, format!("{text:?} is not an IP address and port like \"127.0.0.1:9092\"")))
+            }
+            Some((_, Ok(own))) => {
+                if let Some((other, _)) = taken.iter().find(|(_, other)| *other == own && own.port() != 0) {
+                    found.push((key, format!("{own} is also the address of {other}; choose another")));
+                }
+                taken.push((key, own));
+            }
+        }
+        let is_wildcard =
+            |text: &str| text.trim().parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified());
+        if let Some(text) =
+            advertised.as_deref().filter(|text| address::check_one(text).is_err() || is_wildcard(text))
+        {
+            let message = format!(
+                "{:?} is not an address that clients can connect to; write one host:port without a protocol, like \"node-1.example:9092\"",
+                redacted_endpoint(text)
+            );
+            found.push((advertise_key, message));
+        }
+    }
+    if listen.kafka.is_none() && listen.kafka_external.is_some() {
+        found.push(("listen.kafka_external", "requires listen.kafka to be set too".to_owned()));
     }
 }
 

@@ -126,6 +126,15 @@ impl PendingAppend {
     }
 }
 
+/// The terms and resources with which an append was admitted.
+struct Admission {
+    admitted: Duration,
+    budget: OwnedSemaphorePermit,
+    /// Disk space, if the stream was created for this append.
+    place: Option<Reservation>,
+    acknowledgement: Acknowledgement,
+}
+
 /// Admits appends, within the byte budget.
 #[derive(Debug)]
 pub(crate) struct Appends {
@@ -153,7 +162,9 @@ impl Appends {
     ) -> Result<PendingAppend> {
         self.cluster.merge_client_time(request.seen).await?;
         let admitted = self.local.clock.wall().monotonic();
-        reject_system_stream(&request.stream)?;
+        if request.stream.name.as_partition().is_none() {
+            reject_system_stream(&request.stream)?;
+        }
         self.cluster.check_replicated(self.local.shards.of_stream(&request.stream))?;
         // Don't await anything before the batch is counted in the budget, because the decoded request may take much more memory.
         let batch = self.encode(&request.stream, request.payload, request.producer)?;
@@ -183,11 +194,51 @@ impl Appends {
             fencing_token: request.fencing_token,
             ..BatchHeader::of(id, &batch)
         };
+        Ok(self.submit(
+            request.stream,
+            shard,
+            header,
+            batch,
+            Admission { admitted, budget, place, acknowledgement },
+        ))
+    }
+
+    /// Admits a batch that the caller has validated and stamped, for the stream in `header`. It waits for the byte budget.
+    pub(crate) async fn append_validated(
+        self: &Arc<Self>,
+        stream: StreamRef,
+        shard: Arc<Shard>,
+        header: BatchHeader,
+        batch: Batch,
+        acknowledgement: Acknowledgement,
+    ) -> Result<PendingAppend> {
+        let admitted = self.local.clock.wall().monotonic();
+        self.cluster.check_replicated(&shard)?;
+        self.check_acknowledgement(&stream, acknowledgement)?;
+        let budget = self.take_budget(batch.bytes().len(), true).await?;
+        Ok(self.submit(
+            stream,
+            shard,
+            header,
+            batch,
+            Admission { admitted, budget, place: None, acknowledgement },
+        ))
+    }
+
+    fn submit(
+        self: &Arc<Self>,
+        stream: StreamRef,
+        shard: Arc<Shard>,
+        header: BatchHeader,
+        batch: Batch,
+        admission: Admission,
+    ) -> PendingAppend {
+        let Admission { admitted, budget, place, acknowledgement } = admission;
         let (records, bytes) = (header.records, u64::from(header.bytes));
         let span = traced!(
             "append",
-            tenant = %request.stream.tenant,
-            stream = %request.stream.name,
+            tenant = %stream.tenant,
+            stream = %stream.name,
             shard = i64::from(shard.id.get()),
             records = i64::from(records),
             bytes = number(bytes),
@@ -202,10 +253,10 @@ impl Appends {
             item,
             Waiter { budget: Some(budget), place, is_local, ..Waiter::for_outcome(sender) },
         ));
-        Ok(PendingAppend {
+        PendingAppend {
             appends: Arc::clone(self),
             shard,
-            stream: request.stream,
+            stream,
             outcome,
             records,
             bytes,
@@ -215,11 +266,11 @@ impl Appends {
             created,
             span,
             keep_alive: None,
-        })
+        }
     }
 
     /// Rejects an id that can't have been issued. If it were issued later, its owner's first batch would count as a duplicate.
-    async fn check_producer(&self, stream: &StreamRef, id: ProducerId) -> Result<()> {
+    pub(crate) async fn check_producer(&self, stream: &StreamRef, id: ProducerId) -> Result<()> {
         let meta = self.local.shards.meta();
         let is_known = || producer_id::is_accepted(id, meta.view.progress().end);
         if is_known() {
@@ -280,6 +331,7 @@ impl Appends {
         level: Option<Acknowledgement>,
     ) -> BoxFuture<'a, Result<(AppendTarget, Reservation)>> {
         Box::pin(async move {
+            reject_system_stream(stream)?;
             self.catalog.check_tenant(&stream.tenant).await?;
             if !self.local.settings.auto_create_streams {
                 return Err(unknown_stream(stream));
@@ -346,7 +398,7 @@ impl Appends {
         }
     }
 
-    fn stamp(&self, batch: Batch, timestamps: TimestampPolicy) -> Batch {
+    pub(crate) fn stamp(&self, batch: Batch, timestamps: TimestampPolicy) -> Batch {
         let unstamped = batch.max_timestamp() == NO_TIMESTAMP && batch.base_timestamp() == NO_TIMESTAMP;
         match timestamps {
             TimestampPolicy::ClientPreferred if !unstamped => batch,

@@ -28,7 +28,7 @@ use crate::errors::{
 use crate::local::LocalNode;
 
 /// The number of attempts for a configuration change that conflicts with concurrent changes.
-const CONFIGURE_ATTEMPTS: usize = 8;
+pub(crate) const CONFIGURE_ATTEMPTS: usize = 8;
 
 /// Reads and changes the metadata in the shards.
 #[derive(Debug)]
@@ -163,12 +163,6 @@ impl Catalog {
         }
     }
 
-    pub(crate) async fn delete_stream(&self, stream: &StreamRef) -> Result<HybridTime> {
-        let (shard, id, ()) = self.locate(stream, |_| ()).await?;
-        let (outcome, _) = self.control(&shard, ControlOp::DeleteStream { stream: id }, stream).await?;
-        Ok(outcome.applied.time)
-    }
-
     pub(crate) async fn set_fencing_token(
         &self,
         stream: &StreamRef,
@@ -266,6 +260,16 @@ impl Catalog {
         stream: &StreamRef,
     ) -> Result<(Outcome, ControlResult)> {
         self.commit(shard, op, &stream.to_string(), |rejection| rejected(stream, rejection)).await
+    }
+
+    /// Like [`Self::control`], for an operation that is not about one stream.
+    pub(crate) async fn control_shard(
+        &self,
+        shard: &Shard,
+        op: ControlOp,
+        what: &str,
+    ) -> Result<ControlResult> {
+        Ok(self.commit(shard, op, what, |rejection| rejected_in_meta(what, rejection)).await?.1)
     }
 
     /// Commits a control operation on `what`. `to_error` converts the state machine's rejection.

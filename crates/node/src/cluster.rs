@@ -10,11 +10,13 @@
 //! | [`leadership`] | handing shards over |
 //! | [`tail_recovery`] | recovery from a cut WAL tail |
 //! | [`windows`] | the rescue of provisionally acknowledged records |
+//! | [`brokers`] | the Kafka addresses of the nodes |
 //! | [`rpc`] | the requests of peers |
 
 mod activation;
 mod archive_requests;
 mod bootstrap;
+mod brokers;
 mod exchange;
 mod findings;
 mod leadership;

@@ -89,6 +89,8 @@ pub fn rejected(stream: &StreamRef, rejection: &Rejection) -> Error {
                 .with_more(More { limit: u64::try_from(*limit).ok(), ..More::default() })
         }
         Rejection::Restoring(_) => restoring(stream),
+        Rejection::StaleCoordinator => error(Code::Unavailable, rejection.to_string()),
+        Rejection::RestoreDecided => error(Code::InvalidArgument, format!("topic {stream}: {rejection}")),
         Rejection::WrongShard(_) => error(Code::Internal, format!("stream {stream}: {rejection}")),
     }
 }
@@ -101,20 +103,20 @@ pub fn reject_system_stream(stream: &StreamRef) -> Result<()> {
     Err(Error::new(
         Code::InvalidArgument,
         format!(
-            "stream {stream}: names with '~' are reserved for system streams, which clients cannot create \
-             or append to. They can be read, trimmed and deleted, and can have cursors. Choose a name \
-             without '~'"
+            "stream {stream}: names with '~' are reserved for system streams, which clients cannot create. \
+             Appends are allowed only to the existing partitions of a topic. Choose a name without '~'"
         ),
     ))
 }
 
-/// A rejection of an operation on the meta shard.
+/// A rejection of an operation that is not about one stream, such as any operation on the meta shard.
 pub fn rejected_in_meta(what: &str, rejection: &Rejection) -> Error {
     let code = match rejection {
         Rejection::TenantExists => Code::TenantExists,
         Rejection::RestorePointExists(_) => Code::RestorePointExists,
         Rejection::UnknownRestorePoint => Code::UnknownRestorePoint,
         Rejection::TooMany { .. } => Code::LimitReached,
+        Rejection::StaleCoordinator => Code::Unavailable,
         _ => Code::Internal,
     };
     let failure = match rejection {

@@ -2,6 +2,7 @@
 
 mod admin;
 mod catalog;
+pub(crate) mod kafka;
 mod records;
 mod restores;
 
@@ -65,10 +66,15 @@ struct Action<'a> {
     node: &'a Node,
     entry: Entry,
     failure: Option<Code>,
+    /// It has succeeded without changing anything.
+    is_skipped: bool,
 }
 
 impl Drop for Action<'_> {
     fn drop(&mut self) {
+        if self.is_skipped {
+            return;
+        }
         self.entry.outcome = self.failure.map_or("ok", Code::as_str);
         if self.failure.is_none_or(Code::may_have_had_effect) {
             self.node.access().trail.record(&self.entry);
@@ -236,7 +242,8 @@ impl Guard {
         let allowed = self.count_operation(tenant.filter(|_| allowed.is_ok())).and(allowed);
         let entry = self.attributed(entry);
         // If the request is cancelled, the action may still take effect.
-        let mut act = Action { node: self.node(), entry, failure: Some(Code::UnknownOutcome) };
+        let mut act =
+            Action { node: self.node(), entry, failure: Some(Code::UnknownOutcome), is_skipped: false };
         let result = match allowed {
             Ok(()) => run.await,
             Err(rejection) => Err(rejection),

@@ -7,6 +7,7 @@
 //! | `shutdown`, `startup`, `guard` | the node's life cycle, and authorisation of each request |
 //! | `node` | the facade |
 //! | `stream_restore`, `stream_history` | restores of single streams, and the events that show which time to restore |
+//! | `kafka` | topics, consumer groups, and the other semantics of the Kafka protocol |
 //! | `finalize`, `health`, `gauges`, `retention`, `cursors`, `reserved_streams`, `certificates` | jobs on top of the data path |
 //! | `append`, `read` | the data path |
 //! | `access_control` | authentication, quotas and the audit trail |
@@ -34,6 +35,7 @@ mod gauges;
 mod golden_requests;
 mod guard;
 mod health;
+pub mod kafka;
 mod local;
 mod node;
 mod pin;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_api::{Code, Error, Result};
-use duramen_archive::Blocking;
+use duramen_archive::{Blocking, Random};
 use duramen_replication::peers::ReplicaId;
 use duramen_replication::shard::DiskSpace;
 use duramen_replication::time::HybridClock;
@@ -49,6 +49,7 @@ pub(crate) struct LocalNode {
     pub(crate) disk_space: Arc<DiskSpace>,
     pub(crate) blocking: Blocking,
     pub(crate) clock: Arc<HybridClock>,
+    pub(crate) random: Random,
     /// The monotonic time of the node's start.
     pub(crate) started: Duration,
     pub(crate) shards: ShardMap,

@@ -24,6 +24,7 @@ use crate::cluster::Cluster;
 use crate::cursors::Cursors;
 use crate::finalize::Finalizer;
 use crate::health::Monitor;
+use crate::kafka::Kafka;
 use crate::local::LocalNode;
 use crate::read::{ReadSession, Reads};
 use crate::stream_restore::StreamRestores;
@@ -44,6 +45,7 @@ pub(crate) struct Components {
     pub(crate) cursors: Cursors,
     pub(crate) access: Arc<Access>,
     pub(crate) restores: Arc<StreamRestores>,
+    pub(crate) kafka: Arc<Kafka>,
     pub(crate) monitor: Monitor,
     pub(crate) finalizer: Finalizer,
     pub(crate) tasks: Tasks,
@@ -114,6 +116,20 @@ impl Node {
     /// Whether this node leads the stream's shard.
     pub fn leads(&self, stream: &StreamRef) -> bool {
         self.0.local.shards.of_stream(stream).is_leader()
+    }
+
+    /// The address at which peers reach this node, if it has a peer port.
+    pub fn peer_address(&self) -> Option<String> {
+        self.0.cluster.peers().map(|peers| peers.address())
+    }
+
+    /// Tells the cluster the `host:port` of each of this node's Kafka listeners.
+    pub fn advertise_kafka(&self, main: Option<String>, external: Option<String>) {
+        let addresses = duramen_replication::peers::KafkaAddresses { main, external };
+        self.0.tasks.spawn_finite(
+            "Kafka address announcement",
+            Arc::clone(&self.0.cluster).advertise_kafka(addresses),
+        );
     }
 
     /// Opens a read; nothing is fetched yet.

@@ -1,6 +1,7 @@
 //! Reads: one iterator over memory, local segments and archive.
 
 mod as_of;
+mod chunks;
 mod open;
 mod permits;
 
@@ -27,6 +28,7 @@ use crate::errors::{corrupt, not_proposed, restoring};
 use crate::positions;
 
 pub(crate) use as_of::PastStream;
+pub(crate) use chunks::{Chunk, ChunkReader};
 pub(crate) use open::Reads;
 
 /// Bytes of entries fetched from the log at once by a sequential reader.
@@ -116,6 +118,8 @@ pub struct ReadSession {
     cold: Option<ColdReader>,
     purpose: ReadPurpose,
     is_for_client: bool,
+    /// Batches are returned as they are stored, without a copy, so they pin the buffers that they were read into.
+    is_raw: bool,
     /// How long opening took. It is cleared when the first records are served.
     opening: Option<Duration>,
     /// The permit for the data that is fetched and not served yet.
@@ -487,11 +491,11 @@ impl ReadSession {
             }
         }
         let (wal, shard) = (&self.reads.local.wal, self.extent.shard.id);
-        let found = match wal.entries_in_memory(shard, index..end, READ_AHEAD) {
+        let bytes = self.bytes_left.clamp(1, READ_AHEAD);
+        let found = match wal.entries_in_memory(shard, index..end, bytes) {
             Ok(None) => {
                 let wal = wal.clone();
-                blocking(self.reads.local.blocking, move || wal.entries(shard, index..end, READ_AHEAD))
-                    .await?
+                blocking(self.reads.local.blocking, move || wal.entries(shard, index..end, bytes)).await?
             }
             Ok(Some(found)) => Ok(found),
             Err(error) => Err(error),
@@ -512,7 +516,8 @@ impl ReadSession {
     fn serve(&self, batch: Batch, base: Offset, records: u32, time: HybridTime, tail: Offset) -> ReadBatch {
         let from = self.next.max(base);
         let end = base.plus(u64::from(records)).min(from.plus(self.records_left)).min(tail);
-        ReadBatch { batch: batch.with_base_offset(base), base, records, from, end, time, tail }
+        let batch = if self.is_raw { batch.into_bytes() } else { batch.with_base_offset(base) };
+        ReadBatch { batch, base, records, from, end, time, tail }
     }
 }
 

@@ -70,6 +70,7 @@ impl Retention {
                     && stream.config.retention != RetentionPolicy::default()
                     && !stream.name.is_restoring()
                     && state.restores().of_live(*id).is_none()
+                    && state.kafka().topics.of(*id, stream).config.allows_deletion()
             });
             limited
                 .map(|(id, stream)| LimitedStream {

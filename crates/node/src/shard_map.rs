@@ -6,13 +6,15 @@ use std::sync::Arc;
 use duramen_api::StreamRef;
 use duramen_replication::peers::ReplicaId;
 use duramen_replication::shard::{ReplicaSet, Shard};
+use duramen_types::kafka::GroupId;
 use duramen_types::{ShardId, shard_of};
 
 use crate::failure::Failure;
 
 /// All lookups of local replicas go through this map, and no other code relies on their positions in it.
 ///
-/// Startup opens a replica of every shard. Only [`Self::meta`], [`Self::of_stream`] and [`Self::replicas_of`] rely on that.
+/// Startup opens a replica of every shard. Only [`Self::meta`], [`Self::of_stream`], [`Self::of_group`] and
+/// [`Self::replicas_of`] rely on that.
 #[derive(Debug, Clone)]
 pub(crate) struct ShardMap {
     /// The cluster's number of data shards, which decides the shard of a stream.
@@ -50,6 +52,10 @@ impl ShardMap {
     pub(crate) fn of_stream(&self, stream: &StreamRef) -> &Arc<Shard> {
         self.get(shard_of(&stream.tenant, &stream.name, self.data_shards))
             .expect("every node has every data shard")
+    }
+
+    pub(crate) fn of_group(&self, group: &GroupId) -> &Arc<Shard> {
+        self.get(group.shard(self.data_shards)).expect("every node has every data shard")
     }
 
     /// The voters and learners of a shard, as this node knows them.

@@ -245,6 +245,7 @@ fn start<'a>(
             archive,
             metrics,
             closing,
+            random,
         });
         let pin = LevelPin::new(Arc::clone(&local), supported, pinned);
         let node = wiring::assemble(local, pin, peers, voter_target, tokens, tasks, config);

@@ -11,6 +11,7 @@ use std::time::Duration;
 use duramen_api::{Code, Error, Result, StreamEvent, StreamEvents, StreamRef, StreamRestore};
 use duramen_replication::shard::Shard;
 use duramen_state::{Change, Event, Restore};
+use duramen_types::kafka::RestoreTotals;
 use duramen_types::{
     FeatureLevel, HybridTime, Offset, RestoreSpec, RestoreState, StreamId, StreamName, TenantName,
 };
@@ -95,8 +96,7 @@ impl StreamHistory {
             try_join_all(self.local.shards.data().iter().map(|shard| self.deleted_in(shard, tenant, names)))
                 .await?;
         let since = shards.iter().map(|(_, since)| *since).max().unwrap_or_default();
-        let mut events: Vec<_> = shards.into_iter().flat_map(|(events, _)| events).collect();
-        events.sort_unstable_by(|one, other| (&one.stream, one.time).cmp(&(&other.stream, other.time)));
+        let events = merge_partitions(shards.into_iter().flat_map(|(events, _)| events));
         let last = events.get(limit.saturating_sub(1));
         let limit = last.map_or(limit, |last| events.partition_point(|event| event.stream <= last.stream));
         Ok(first_page(events, limit, since, |last| last.stream.to_string()))
@@ -197,7 +197,7 @@ pub(crate) fn describe_job(id: StreamId, job: &Restore, position: Offset) -> Str
     StreamRestore {
         id: Some(id),
         state: if job.error.is_some() { RestoreState::Stalled } else { RestoreState::Running },
-        position: position.max(job.spec.first),
+        position: position.max(job.spec.first).plus(decided(&job.spec).records),
         started: Some(job.started),
         error: job.error.clone(),
         fencing_token: job.new_token.clone(),
@@ -207,6 +207,7 @@ pub(crate) fn describe_job(id: StreamId, job: &Restore, position: Offset) -> Str
 
 /// Describes a restore that has not begun, given the offsets of the stream that it would replace.
 pub(crate) fn describe_spec(spec: &RestoreSpec, live_first: Offset, live_tail: Offset) -> StreamRestore {
+    let others = decided(spec);
     let kept_until = if spec.continues_live { spec.end.max(live_first).min(live_tail) } else { live_first };
     StreamRestore {
         stream: StreamRef { tenant: spec.tenant.clone(), name: spec.name.clone() },
@@ -215,10 +216,11 @@ pub(crate) fn describe_spec(spec: &RestoreSpec, live_first: Offset, live_tail: O
         mode: spec.mode,
         state: RestoreState::Planned,
         as_of: spec.as_of,
-        offsets: spec.first..spec.end,
+        offsets: spec.first..spec.end.plus(others.records),
+        partitions: spec.topic.as_ref().filter(|topic| topic.parent.is_none()).map_or(1, |topic| topic.jobs),
         position: spec.first,
-        bytes: spec.bytes,
-        discarded: kept_until..live_tail,
+        bytes: spec.bytes.saturating_add(others.bytes),
+        discarded: kept_until..live_tail.plus(others.discarded),
         rate: spec.rate,
         config: spec.config.clone(),
         started: None,
@@ -226,4 +228,24 @@ pub(crate) fn describe_spec(spec: &RestoreSpec, live_first: Offset, live_tail: O
         error: None,
         fencing_token: None,
     }
+}
+
+/// The totals of a topic's other partitions, once they are copied.
+fn decided(spec: &RestoreSpec) -> RestoreTotals {
+    spec.topic.as_ref().and_then(|topic| topic.decided).unwrap_or_default()
+}
+
+/// Sorts deletions by name and time, and adds the records of each deleted partition to the deletion of its topic.
+fn merge_partitions(events: impl Iterator<Item = StreamEvent>) -> Vec<StreamEvent> {
+    let (partitions, mut events): (Vec<_>, Vec<_>) =
+        events.partition(|event| event.stream.as_partition().is_some());
+    events.sort_unstable_by(|one, other| (&one.stream, one.time).cmp(&(&other.stream, other.time)));
+    for partition in partitions {
+        let Some((name, _)) = partition.stream.as_partition() else { continue };
+        let end = events.partition_point(|event| (&event.stream, event.time) <= (&name, partition.time));
+        if let Some(topic) = events[..end].last_mut().filter(|topic| topic.stream == name) {
+            topic.offsets.end = topic.offsets.end.plus(partition.offsets.end.since(partition.offsets.start));
+        }
+    }
+    events
 }

@@ -8,6 +8,7 @@ mod holds;
 mod plan;
 mod scheduler;
 mod tenant;
+mod topic;
 
 use std::sync::Arc;
 
@@ -24,9 +25,13 @@ use self::holds::Holds;
 use self::plan::{Plan, Source};
 pub(crate) use self::scheduler::Scheduler;
 pub(crate) use self::tenant::restore_tenant;
+use self::topic::Partitions;
 use crate::access_control::Access;
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
+use crate::kafka::coordinator::active_group;
+use crate::kafka::lookup::Directory;
+use crate::kafka::reconciler::reconcile;
 use crate::local::LocalNode;
 use crate::read::Reads;
 use crate::stream_history::{NameFilter, StreamHistory, describe_job};
@@ -39,6 +44,7 @@ pub(crate) struct StreamRestores {
     catalog: Arc<Catalog>,
     reads: Arc<Reads>,
     access: Arc<Access>,
+    directory: Arc<Directory>,
     pub(crate) history: StreamHistory,
     holds: Holds,
     /// Cancelled when a shutdown begins, so that the last archive cycle doesn't chase a copy.
@@ -46,16 +52,22 @@ pub(crate) struct StreamRestores {
 }
 
 impl StreamRestores {
-    pub(crate) fn new(
-        local: Arc<LocalNode>,
-        cluster: Arc<Cluster>,
-        catalog: Arc<Catalog>,
-        reads: Arc<Reads>,
-        access: Arc<Access>,
-    ) -> Self {
+    pub(crate) fn new(directory: Arc<Directory>, reads: Arc<Reads>, access: Arc<Access>) -> Self {
+        let (local, cluster, catalog) =
+            (directory.local.clone(), directory.cluster.clone(), directory.catalog.clone());
         let history = StreamHistory::new(local.clone(), cluster.clone(), catalog.clone(), reads.clone());
         let holds = Holds::new(local.clone());
-        Self { local, cluster, catalog, reads, access, history, holds, stopping: CancellationToken::new() }
+        Self {
+            local,
+            cluster,
+            catalog,
+            reads,
+            access,
+            directory,
+            history,
+            holds,
+            stopping: CancellationToken::new(),
+        }
     }
 
     pub(crate) async fn restore(&self, request: &RestoreRequest) -> Result<RestorePlan> {
@@ -96,6 +108,11 @@ impl StreamRestores {
             && request.as_of.is_none_or(|time| time == running.as_of)
             && request.from_offset.is_none_or(|offset| offset == running.offsets.start)
         {
+            if let Some(id) = running.id.filter(|_| !request.dry_run)
+                && let Some(mut partitions) = Partitions::of_job(self, &target, id)
+            {
+                self.block_partitions(&mut partitions, &target, id).await?;
+            }
             return Ok(Some(running));
         }
         let message = format!(
@@ -109,6 +126,12 @@ impl StreamRestores {
     /// The time just before the event that the request undoes.
     async fn default_time(&self, request: &RestoreRequest) -> Result<HybridTime> {
         let (stream, mode) = (&request.stream, request.effective_mode());
+        if mode == RestoreMode::Untrim && self.partition_count(stream) > 1 {
+            let message = format!(
+                "give the time to restore, because each partition of topic {stream} is trimmed at its own time"
+            );
+            return Err(Error::new(Code::InvalidArgument, message));
+        }
         let kind =
             if mode == RestoreMode::Untrim { StreamEventKind::Trimmed } else { StreamEventKind::Deleted };
         let found =
@@ -144,22 +167,85 @@ impl StreamRestores {
     async fn start(&self, request: &RestoreRequest, source: &Source) -> Result<RestorePlan> {
         let target = request.target();
         let shard = self.local.shards.of_stream(&target);
+        // The partitions must match their topic first. That includes the deletion of a deleted topic's partitions.
+        reconcile(&self.directory, &request.stream).await?;
+        reconcile(&self.directory, &target).await?;
         let mut plan = Plan::new(request, source, &shard.view.state.read())?;
-        let spec = &plan.spec;
-        if let Some(batch) = self.reads.range(&request.stream, spec.source, spec.first..spec.end).next().await
-        {
-            plan.align_with(&batch?);
-        }
+        self.align(&request.stream, &mut plan).await?;
         let mut effects =
             plan.effects(source, &self.local.shards.of_stream(&request.stream).view.state.read());
-        let _reservation = self.access.quotas.reserve_stream(&target).await?;
+        let mut partitions = Partitions::of(self, &plan.spec);
+        if partitions.is_some() || plan.spec.mode == RestoreMode::Replace {
+            self.sync_all_shards().await?;
+        }
+        if let Some(partitions) = &mut partitions {
+            partitions.preview(&plan, &mut effects).await?;
+        }
+        if plan.spec.mode == RestoreMode::Replace
+            && let Some(group) = active_group(&self.directory, &target)
+        {
+            let reason =
+                format!("consumer group {:?} has members that use it; stop them first", group.name.as_str());
+            if !request.dry_run {
+                return Err(Error::new(
+                    Code::InvalidArgument,
+                    format!("cannot replace topic {target}, because {reason}"),
+                ));
+            }
+            effects.warnings.push(format!("The topic can't be replaced now, because {reason}."));
+        }
+        let added = effects.restore.partitions.saturating_sub(self.partition_count(&target));
+        let _reservation = self.access.quotas.reserve_streams(&target.tenant, added).await?;
         if request.dry_run {
             return Ok(effects);
         }
         plan.spec.hold = self.holds.protect(source.time).await?;
         let (outcome, _) = self.catalog.control(shard, ControlOp::Restore(plan.into_op()), &target).await?;
-        effects.restore = self.describe_changed(&target, StreamId::new(outcome.id.index.get())).await?;
+        let id = StreamId::new(outcome.id.index.get());
+        if let Some(partitions) = &mut partitions {
+            self.block_partitions(partitions, &target, id).await?;
+        }
+        effects.restore = self.describe_changed(&target, id).await?;
         Ok(effects)
+    }
+
+    /// Starts the jobs of a topic's partitions. The request must not succeed earlier, because they accept appends until then.
+    async fn block_partitions(
+        &self,
+        partitions: &mut Partitions<'_>,
+        topic: &StreamRef,
+        id: StreamId,
+    ) -> Result<()> {
+        // The first attempt fails if it is overtaken by the shard's leader, which does the same.
+        if partitions.start(id).await.is_ok() {
+            return Ok(());
+        }
+        partitions.start(id).await.map_err(|error| {
+  Error::new(Code::UnknownOutcome, format!("the restore of topic {topic} has begun, but not in all partitions yet ({}); check its status", error.code))
+ })
+    }
+
+    /// Makes the plan start with the whole batch that holds its first record.
+    async fn align(&self, source: &StreamRef, plan: &mut Plan) -> Result<()> {
+        let spec = &plan.spec;
+        if let Some(batch) = self.reads.range(source, spec.source, spec.first..spec.end).next().await {
+            plan.align_with(&batch?);
+        }
+        Ok(())
+    }
+
+    async fn sync_all_shards(&self) -> Result<()> {
+        try_join_all(self.local.shards.data().iter().map(|shard| self.cluster.read_barrier(shard)))
+            .await
+            .map(drop)
+    }
+
+    /// The number of partitions of a topic in this node's replica, or 0 if it doesn't exist.
+    fn partition_count(&self, stream: &StreamRef) -> u32 {
+        let state = self.local.shards.of_stream(stream).view.state.read();
+        state
+            .find(&stream.tenant, &stream.name)
+            .map_or(0, |(id, found)| state.kafka().topics.of(id, found).config.partitions)
     }
 
     /// Describes a job after a change to it, so an error must not claim that nothing happened.
@@ -191,6 +277,12 @@ impl StreamRestores {
     }
 
     pub(crate) async fn cancel(&self, stream: &StreamRef, id: Option<StreamId>) -> Result<StreamRestore> {
+        if let Some((topic, _)) = stream.name.as_partition() {
+            return Err(Error::new(
+                Code::InvalidArgument,
+                format!("stream {stream} is a partition; cancel the restore of topic {topic} instead"),
+            ));
+        }
         let shard = self.local.shards.of_stream(stream);
         self.cluster.read_barrier(shard).await?;
         let not_running = || {
@@ -204,10 +296,14 @@ impl StreamRestores {
             .filter(|running| id.is_none() || running.id == id)
             .ok_or_else(not_running)?;
         let copy = running.id.ok_or_else(not_running)?;
+        let partitions = Partitions::of_job(self, stream, copy);
         let cancel = |copy| self.catalog.control(shard, ControlOp::Restore(RestoreOp::Cancel(copy)), stream);
         cancel(copy)
             .await
             .map_err(|error| if error.code == Code::UnknownStream { not_running() } else { error })?;
+        if let Some(partitions) = partitions {
+            partitions.cancel(copy).await;
+        }
         if let Some(rescued) = self.running_rescued(&running).and_then(|rescued| rescued.id) {
             // If this fails, that restore finishes, which replaces nothing.
             let _ = cancel(rescued).await;
@@ -223,26 +319,29 @@ impl StreamRestores {
         limit: usize,
     ) -> Result<Vec<StreamRestore>> {
         self.catalog.check_tenant(tenant).await?;
-        try_join_all(self.local.shards.data().iter().map(|shard| self.cluster.read_barrier(shard))).await?;
-        let mut restores = Vec::new();
+        self.sync_all_shards().await?;
+        let mut targets = Vec::new();
         for shard in self.local.shards.data() {
             let state = shard.view.state.read();
-            let jobs = state
-                .restores()
-                .jobs()
-                .iter()
-                .filter(|(_, job)| job.spec.tenant == *tenant && names(&job.spec.name));
-            restores.extend(jobs.filter_map(|(copy, _)| describe_running(&state, *copy)));
+            let specs = state.restores().jobs().values().map(|job| &job.spec);
+            let listed = specs.filter(|spec| {
+                spec.tenant == *tenant && spec.name.as_partition().is_none() && names(&spec.name)
+            });
+            targets.extend(listed.map(|spec| StreamRef { tenant: tenant.clone(), name: spec.name.clone() }));
         }
-        restores.sort_unstable_by(|one, other| one.stream.cmp(&other.stream));
-        restores.truncate(limit);
-        Ok(restores)
+        targets.sort_unstable();
+        Ok(targets.iter().filter_map(|target| self.running(target)).take(limit).collect())
     }
 
-    /// The running restore of a name in this node's replica.
+    /// The running restore of a name in this node's replicas, including the other partitions of its topic.
     fn running(&self, stream: &StreamRef) -> Option<StreamRestore> {
         let state = self.local.shards.of_stream(stream).view.state.read();
-        describe_running(&state, state.restores().of_name(&stream.tenant, &stream.name)?)
+        let id = state.restores().of_name(&stream.tenant, &stream.name)?;
+        let (mut restore, partitions) =
+            (describe_running(&state, id)?, Partitions::of(self, &state.restores().jobs().get(&id)?.spec));
+        drop(state);
+        partitions.iter().for_each(|partitions| partitions.add_progress(id, &mut restore));
+        Some(restore)
     }
 
     /// The restore of a `~rescued` stream that was started together with `restore`.

@@ -31,7 +31,7 @@ use crate::time::HybridClock;
 pub use crate::compat::peers::*;
 pub use fence::{Fence, REPLACE_ADVICE, SALVAGE_ADVICE};
 pub use heartbeats::{bundle, unbundle};
-pub use hello::{Capabilities, Hello, Levels};
+pub use hello::{Capabilities, Hello, KafkaAddresses, Levels};
 pub use message::{Message, QuietShard, ShardMessage, ShardRpc, decode_number, encode_number};
 pub use replica_id::ReplicaId;
 pub use status::{KnownPeer, PeerStatus, ReplicaReport};

@@ -157,7 +157,7 @@ const JUMP_TRUST_DELAY: Duration = Duration::from_secs(24 * 3600);
 /// The clock for retention by age: the wall clock, ignoring forward jumps of the last day.
 ///
 /// A clock can be wrong for a while, especially just after a boot. Records that were deleted by a wrong clock can't be brought back.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Age {
     clock: Arc<dyn Clock>,
     /// Samples of the monotonic clock, each with the wall time at which that clock was zero. Both values increase, because an older sample

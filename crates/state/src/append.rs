@@ -23,7 +23,8 @@
 //!
 //! One rule differs. Since KIP-360, Kafka accepts any sequence from an unknown producer. Here, as in older versions of Kafka, an unknown
 //! producer must start at sequence 0. A retry that arrives after its producer was forgotten is therefore rejected rather than appended
-//! twice. The exception is a retry of the producer's very first batch, whose sequence is 0.
+//! twice. The exception is a retry of the producer's very first batch, whose sequence is 0. Batches from Kafka clients follow Kafka's
+//! rule, which [`BatchHeader::any_sequence`] selects.
 //!
 //! So if a retry gets [`Rejection::UnknownProducer`] or [`Rejection::OutOfOrderSequence`], the first attempt may still have succeeded.
 
@@ -74,7 +75,7 @@ impl Stream {
     }
 
     /// Returns the producer's state, unless it has expired at `time`.
-    fn producer(&self, time: HybridTime, id: ProducerId) -> Option<&ProducerState> {
+    pub fn producer(&self, time: HybridTime, id: ProducerId) -> Option<&ProducerState> {
         self.producers.get(&id).filter(|known| time.since(known.last_seen) < PRODUCER_EXPIRY)
     }
 
@@ -90,7 +91,7 @@ impl Stream {
             return Err(Rejection::Fenced { current: self.fencing_token.clone() });
         }
         if let Some(producer) = &batch.producer {
-            self.check_sequence(time, producer)?;
+            self.check_sequence(time, producer, batch.any_sequence)?;
         }
         match batch.match_offset {
             Some(expected) if expected != self.next => {
@@ -100,10 +101,15 @@ impl Stream {
         }
     }
 
-    fn check_sequence(&self, time: HybridTime, producer: &Producer) -> Result<(), Rejection> {
+    fn check_sequence(
+        &self,
+        time: HybridTime,
+        producer: &Producer,
+        any_sequence: bool,
+    ) -> Result<(), Rejection> {
         let found = producer.sequence;
         let expected = match self.producer(time, producer.id) {
-            None if found == 0 => return Ok(()),
+            None if found == 0 || any_sequence => return Ok(()),
             None => return Err(Rejection::UnknownProducer(producer.id)),
             Some(known) if producer.epoch < known.epoch => {
                 return Err(Rejection::ProducerFenced { found: producer.epoch, current: known.epoch });
@@ -115,9 +121,6 @@ impl Stream {
     }
 
     fn remember(&mut self, time: HybridTime, producer: &Producer, records: u32, base: Offset) {
-        if !self.producers.contains_key(&producer.id) {
-            self.evict_idle_producers();
-        }
         let state = self.producers.entry(producer.id).or_insert_with(|| ProducerState {
             epoch: producer.epoch,
             last_seen: time,
@@ -135,19 +138,30 @@ impl Stream {
         state.batches.push_back(RememberedBatch { sequence: producer.sequence, records, base, time });
     }
 
-    /// Evicts the producers that have been idle longest if the stream is at its producer limit. Expired producers go first. Until they are
+    /// Evicts the producers that have been idle longest if `newest` has exceeded the limit. Expired producers go first. Until they are
     /// evicted, they use memory but have no other effect.
     ///
     /// Several are evicted at once, because a search for every new producer would dominate the time to apply an entry full of new
     /// producers.
-    fn evict_idle_producers(&mut self) {
-        if self.producers.len() < MAX_PRODUCERS_PER_STREAM {
+    pub(crate) fn evict_idle_producers(&mut self, newest: ProducerId) {
+        if self.producers.len() > MAX_PRODUCERS_PER_STREAM {
+            self.evict_producers(PRODUCERS_FORGOTTEN_AT_ONCE, |id, _| id != newest);
+        }
+    }
+
+    /// Evicts up to `count` eligible producers, starting with the one that has been idle longest.
+    pub(crate) fn evict_producers(
+        &mut self,
+        count: usize,
+        is_eligible: impl Fn(ProducerId, &ProducerState) -> bool,
+    ) {
+        if count == 0 {
             return;
         }
-        let mut by_last_seen: Vec<_> =
-            self.producers.iter().map(|(id, known)| (known.last_seen, *id)).collect();
+        let eligible = self.producers.iter().filter(|(id, known)| is_eligible(**id, known));
+        let mut by_last_seen: Vec<_> = eligible.map(|(id, known)| (known.last_seen, *id)).collect();
         by_last_seen.sort_unstable();
-        for (_, id) in by_last_seen.into_iter().take(PRODUCERS_FORGOTTEN_AT_ONCE) {
+        for (_, id) in by_last_seen.into_iter().take(count) {
             self.producers.remove(&id);
         }
     }

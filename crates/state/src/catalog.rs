@@ -1,10 +1,12 @@
 //! Control operations on a shard's catalog.
 
-use duramen_types::{ControlOp, EntryId, FeatureLevel, HybridTime, Offset, ProducerId, ShardId, StreamId};
+use duramen_types::{
+    ControlOp, CursorName, EntryId, FeatureLevel, HybridTime, Offset, ProducerId, ShardId, StreamId,
+};
 
 use crate::{
     Change, ControlResult, Cursor, MAX_CURSORS_PER_STREAM, MAX_RESTORE_POINTS, MAX_STREAMS_PER_SHARD,
-    MAX_TENANTS, Rejection, ShardState, Stream, restore,
+    MAX_TENANTS, Rejection, ShardState, Stream, kafka, restore,
 };
 
 type Result = std::result::Result<ControlResult, Rejection>;
@@ -14,15 +16,8 @@ impl ShardState {
         match op {
             ControlOp::CreateStream { tenant, name, config } => {
                 self.require_data_shard()?;
-                if let Some(existing) = self.stream_id(tenant, name) {
-                    return Err(Rejection::StreamExists(existing));
-                }
-                if let Some(copy) = self.restores.of_name(tenant, name) {
-                    return Err(Rejection::Restoring(copy));
-                }
-                check_limit(self.streams.len(), "streams in the shard", MAX_STREAMS_PER_SHARD)?;
                 let stream = StreamId::new(id.index.get());
-                self.insert_stream(stream, Stream::new(tenant.clone(), name.clone(), config.clone(), time));
+                self.create_stream(stream, Stream::new(tenant.clone(), name.clone(), config.clone(), time))?;
                 self.record(time, stream, Change::Created(config.clone()));
                 Ok(ControlResult::Created(stream))
             }
@@ -33,6 +28,7 @@ impl ShardState {
                 }
                 stream.config = config.clone();
                 if config != expected {
+                    self.kafka.topics.note_configured(*id, time);
                     self.record(time, *id, Change::Configured(config.clone()));
                 }
                 Ok(ControlResult::Done)
@@ -52,19 +48,22 @@ impl ShardState {
                 self.require_data_shard()?;
                 restore::apply(self, StreamId::new(id.index.get()), time, op)
             }
-            ControlOp::CommitCursor { stream, cursor, offset } => {
-                let stream = self.stream_mut(*stream)?;
-                check_within_tail(stream, *offset)?;
-                if !stream.cursors.contains_key(cursor) {
-                    check_limit(stream.cursors.len(), "cursors in the stream", MAX_CURSORS_PER_STREAM)?;
-                }
-                stream.cursors.insert(cursor.clone(), Cursor { offset: *offset, committed: time });
+            ControlOp::Kafka(op) => {
+                self.require_data_shard()?;
+                kafka::apply(self, id, time, op)
+            }
+            ControlOp::BeginEpoch(history) => {
+                self.require_data_shard()?;
+                kafka::begin_epoch(self, *history, time);
                 Ok(ControlResult::Done)
             }
-            ControlOp::DeleteCursor { stream, cursor } => {
-                let stream = self.stream_mut(*stream)?;
-                stream.cursors.remove(cursor).map(|_| ControlResult::Done).ok_or(Rejection::UnknownCursor)
+            ControlOp::CommitCursor { stream, cursor, offset } => {
+                self.commit_cursor(time, *stream, cursor, *offset, "").map(|()| ControlResult::Done)
             }
+            ControlOp::DeleteCursor { stream, cursor } => self
+                .delete_cursor(*stream, cursor)?
+                .map(|_| ControlResult::Done)
+                .ok_or(Rejection::UnknownCursor),
             ControlOp::SetFencingToken { stream, expected, token } => {
                 let stream = self.stream_mut(*stream)?;
                 if stream.fencing_token != *expected {
@@ -114,10 +113,56 @@ impl ShardState {
         }
     }
 
-    fn delete_stream(&mut self, time: HybridTime, id: StreamId) -> Result {
+    pub(crate) fn create_stream(
+        &mut self,
+        id: StreamId,
+        stream: Stream,
+    ) -> std::result::Result<(), Rejection> {
+        if let Some(existing) = self.stream_id(&stream.tenant, &stream.name) {
+            return Err(Rejection::StreamExists(existing));
+        }
+        if let Some(copy) = self.restores.of_name(&stream.tenant, &stream.name) {
+            return Err(Rejection::Restoring(copy));
+        }
+        check_limit(self.streams.len(), "streams in the shard", MAX_STREAMS_PER_SHARD)?;
+        self.insert_stream(id, stream);
+        Ok(())
+    }
+
+    pub(crate) fn commit_cursor(
+        &mut self,
+        time: HybridTime,
+        id: StreamId,
+        cursor: &CursorName,
+        offset: Offset,
+        metadata: &str,
+    ) -> std::result::Result<(), Rejection> {
+        let stream = self.stream_mut(id)?;
+        check_within_tail(stream, offset)?;
+        if !stream.cursors.contains_key(cursor) {
+            check_limit(stream.cursors.len(), "cursors in the stream", MAX_CURSORS_PER_STREAM)?;
+        }
+        self.kafka.metadata.set(id, cursor, metadata)?;
+        self.stream_mut(id)?.cursors.insert(cursor.clone(), Cursor { offset, committed: time });
+        Ok(())
+    }
+
+    pub(crate) fn delete_cursor(
+        &mut self,
+        id: StreamId,
+        cursor: &CursorName,
+    ) -> std::result::Result<Option<Cursor>, Rejection> {
+        let deleted = self.stream_mut(id)?.cursors.remove(cursor);
+        self.kafka.metadata.set(id, cursor, "")?;
+        Ok(deleted)
+    }
+
+    pub(crate) fn delete_stream(&mut self, time: HybridTime, id: StreamId) -> Result {
         self.unblocked_stream(id)?;
         self.record(time, id, Change::Deleted);
         let stream = self.streams.remove(&id).ok_or(Rejection::UnknownStream(id))?;
+        self.kafka.topics.note_deleted(id, &stream, time);
+        self.kafka.forget(id);
         // The rescue records are no longer needed, because a rescue into a deleted stream is rejected anyway.
         for origin in self.restores.forget_predecessors(id).into_iter().chain([id]) {
             self.forget_rescues(origin);
@@ -151,7 +196,7 @@ impl ShardState {
     }
 
     /// Like [`Self::stream_mut`], for a change that a running restore would undo.
-    fn unblocked_stream(&mut self, id: StreamId) -> std::result::Result<&mut Stream, Rejection> {
+    pub(crate) fn unblocked_stream(&mut self, id: StreamId) -> std::result::Result<&mut Stream, Rejection> {
         self.restores.check_writable(id)?;
         self.stream_mut(id)
     }

@@ -10,6 +10,7 @@
 mod append;
 mod catalog;
 mod journal;
+mod kafka;
 mod limits;
 mod outcome;
 mod rescue;
@@ -20,10 +21,14 @@ mod stream;
 mod window;
 
 pub use journal::{Change, Event, Journal};
+pub use kafka::{
+    CommitMetadata, EpochHistory, Epochs, Groups, KafkaProducers, KafkaState, StoredGroup, Topics,
+};
 pub use limits::{
-    MAX_CURSORS_PER_STREAM, MAX_JOURNAL_EVENTS, MAX_PAST_WINDOWS, MAX_PRODUCERS_PER_STREAM,
-    MAX_RESTORE_POINTS, MAX_STREAMS_PER_SHARD, MAX_TENANTS, PRODUCER_EXPIRY, PRODUCERS_FORGOTTEN_AT_ONCE,
-    REMEMBERED_BATCHES,
+    KAFKA_PRODUCER_GRACE, MAX_COMMIT_METADATA_BYTES_PER_STREAM, MAX_CURSORS_PER_STREAM,
+    MAX_EPOCHS_PER_STREAM, MAX_GROUP_BYTES_PER_SHARD, MAX_GROUPS_PER_SHARD, MAX_JOURNAL_EVENTS,
+    MAX_KAFKA_PRODUCERS_PER_SHARD, MAX_PAST_WINDOWS, MAX_PRODUCERS_PER_STREAM, MAX_RESTORE_POINTS,
+    MAX_STREAMS_PER_SHARD, MAX_TENANTS, PRODUCER_EXPIRY, PRODUCERS_FORGOTTEN_AT_ONCE, REMEMBERED_BATCHES,
 };
 pub use outcome::{Applied, ApplyError, BatchOutcome, ControlResult, Rejection};
 pub use restore::{Restore, Restores};

@@ -22,3 +22,15 @@ pub const MAX_RESTORE_POINTS: usize = 10_000;
 pub const MAX_PAST_WINDOWS: usize = 100;
 /// How many stream events a shard's journal holds.
 pub const MAX_JOURNAL_EVENTS: usize = 1_000;
+/// A stream with Kafka producers exceeds [`MAX_PRODUCERS_PER_STREAM`] rather than evict a producer that was seen within this time.
+pub const KAFKA_PRODUCER_GRACE: Duration = Duration::from_secs(15 * 60);
+/// The number of producers in a shard's streams with Kafka producers, above which [`KAFKA_PRODUCER_GRACE`] no longer applies.
+pub const MAX_KAFKA_PRODUCERS_PER_SHARD: usize = 500_000;
+/// The maximum number of consumer groups in one shard.
+pub const MAX_GROUPS_PER_SHARD: usize = 20_000;
+/// The maximum total size of the members and topic lists of a shard's consumer groups.
+pub const MAX_GROUP_BYTES_PER_SHARD: usize = 64 << 20;
+/// The maximum total size of the commit metadata of a stream's cursors. A restore carries all of it in one entry.
+pub const MAX_COMMIT_METADATA_BYTES_PER_STREAM: usize = 1 << 20;
+/// How many leader epochs a stream remembers.
+pub const MAX_EPOCHS_PER_STREAM: usize = 64;

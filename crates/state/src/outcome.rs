@@ -53,6 +53,8 @@ pub enum ControlResult {
     /// The new first readable offset.
     Trimmed(Offset),
     Producer(ProducerId),
+    /// One result for each item of the operation.
+    Each(Vec<Result<(), Rejection>>),
 }
 
 /// The reason why an operation had no effect. Rejections are deterministic and part of the history.
@@ -91,6 +93,10 @@ pub enum Rejection {
     /// The restore with this id is about to replace the stream, or has just replaced it.
     #[error("the stream is being restored")]
     Restoring(StreamId),
+    #[error("the group's coordinator has changed")]
+    StaleCoordinator,
+    #[error("the restore is swapping its partitions in, and can no longer be cancelled")]
+    RestoreDecided,
 }
 
 /// An entry doesn't continue this shard's log. This indicates corruption or a bug in the caller.

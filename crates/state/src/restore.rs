@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use duramen_types::kafka::TopicId;
 use duramen_types::{
     CursorName, FencingToken, HybridTime, Offset, RestoreMode, RestoreOp, RestoreSpec, StreamId, StreamName,
     TenantName,
@@ -124,9 +125,23 @@ pub(crate) fn apply(
         }
         RestoreOp::Finish(copy) => finish(state, *copy, time)?,
         RestoreOp::Cancel(copy) => {
+            if state
+                .restores
+                .jobs
+                .get(copy)
+                .and_then(|job| job.spec.topic.as_ref())
+                .is_some_and(|topic| topic.decided.is_some())
+            {
+                return Err(Rejection::RestoreDecided);
+            }
             let (mut job, stream) = take(state, *copy)?;
             job.cursors.clear();
+            job.spec.topic.iter_mut().for_each(|topic| topic.metadata.clear());
             state.journal.record(time, *copy, &stream, Change::RestoreCancelled(Box::new(job)));
+        }
+        RestoreOp::Decide(copy, totals) => {
+            let job = state.restores.jobs.get_mut(copy).ok_or(Rejection::UnknownStream(*copy))?;
+            job.spec.topic.iter_mut().for_each(|topic| topic.decided = topic.decided.or(Some(*totals)));
         }
         RestoreOp::Report { copy, error } => {
             state.restores.jobs.get_mut(copy).ok_or(Rejection::UnknownStream(*copy))?.error.clone_from(error);
@@ -149,6 +164,7 @@ fn begin(
         expected_live(state, spec)?.map(|live| (live.trimmed, live.next)).unwrap_or_default();
     check_limit(state.streams.len(), "streams in the shard", MAX_STREAMS_PER_SHARD)?;
     let mut spec = spec.clone();
+    bind_to_topic(state, &mut spec, time)?;
     if spec.mode == RestoreMode::Untrim {
         spec.end = spec.end.max(live_tail);
     }
@@ -159,6 +175,30 @@ fn begin(
         copy,
         Restore { spec, started: time, live_first, live_tail, cursors, error: None, new_token: None },
     );
+    Ok(())
+}
+
+/// Gives the topic of a parent job its version. Fails if the job was planned for an outdated version of the topic.
+fn bind_to_topic(state: &ShardState, spec: &mut RestoreSpec, time: HybridTime) -> Result<(), Rejection> {
+    let Some(restore) = &mut spec.topic else { return Ok(()) };
+    if let Some(live) = spec.live
+        && let Some(current) = state.kafka.topics.get(live)
+    {
+        // A repeated job must not roll back a partition that was swapped in, and a parent must cover every partition.
+        let is_outdated = match restore.parent {
+            Some(_) => current.version >= restore.topic.version,
+            None => current.config.partitions > restore.jobs,
+        };
+        if is_outdated {
+            return Err(Rejection::ConfigChanged(Box::new(spec.config.clone())));
+        }
+    }
+    if restore.parent.is_none() {
+        restore.topic.version = time;
+        if spec.mode == RestoreMode::Copy {
+            restore.topic.id = TopicId(time);
+        }
+    }
     Ok(())
 }
 
@@ -184,6 +224,12 @@ fn finish(state: &mut ShardState, copy: StreamId, time: HybridTime) -> Result<()
         return Err(Rejection::StreamExists(id));
     }
     let (mut job, mut stream) = take(state, copy)?;
+    if let Some(((_, index), restore)) = job.spec.name.as_partition().zip(job.spec.topic.as_ref())
+        && index >= restore.topic.config.partitions
+    {
+        // The partition was added after the restored time.
+        return job.spec.live.map_or(Ok(()), |live| state.delete_stream(time, live).map(drop));
+    }
     let RestoreSpec { first, end, continues_live, was_fenced, .. } = job.spec;
     stream.trimmed = first;
     let cursors = std::mem::take(&mut job.cursors).into_iter();
@@ -197,6 +243,7 @@ fn finish(state: &mut ShardState, copy: StreamId, time: HybridTime) -> Result<()
             stream.producers.retain(|_, producer| producer.batches.iter().all(|batch| batch.base < end));
         }
     }
+    state.kafka.swap_in(copy, &stream, &mut job.spec, time);
     stream.cursors.values_mut().for_each(|cursor| cursor.offset = cursor.offset.min(end));
     if was_fenced && !continues_live && stream.fencing_token.is_none() {
         // The writer that had the source's token may have been deposed since.

@@ -7,7 +7,7 @@ use duramen_types::{
     RestorePointName, ShardId, StreamId, StreamName, TenantName, Term, genesis, leaf,
 };
 
-use crate::{Applied, ApplyError, BatchOutcome, Journal, Rejection, Restores, Stream, Window};
+use crate::{Applied, ApplyError, BatchOutcome, Journal, KafkaState, Rejection, Restores, Stream, Window};
 
 /// A shard's state after a prefix of its log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,6 +29,7 @@ pub struct ShardState {
     pub(crate) windows: BTreeMap<Term, Window>,
     pub(crate) restores: Restores,
     pub(crate) journal: Journal,
+    pub(crate) kafka: KafkaState,
 }
 
 impl ShardState {
@@ -50,6 +51,7 @@ impl ShardState {
             windows: BTreeMap::new(),
             restores: Restores::default(),
             journal: Journal::default(),
+            kafka: KafkaState::default(),
         }
     }
 
@@ -106,10 +108,18 @@ impl ShardState {
         if let Err(rejection) = self.restores.check_writable(batch.stream) {
             return BatchOutcome::Rejected(rejection);
         }
-        match self.streams.get_mut(&batch.stream) {
-            Some(stream) => stream.append(time, batch),
-            None => BatchOutcome::Rejected(Rejection::UnknownStream(batch.stream)),
+        let Some(stream) = self.streams.get_mut(&batch.stream) else {
+            return BatchOutcome::Rejected(Rejection::UnknownStream(batch.stream));
+        };
+        let producers = stream.producers.len();
+        let outcome = stream.append(time, batch);
+        if let Some(newest) = batch.producer.filter(|_| stream.producers.len() > producers)
+            && !self.kafka.producers.evict(&mut self.streams, batch, time)
+            && let Some(stream) = self.streams.get_mut(&batch.stream)
+        {
+            stream.evict_idle_producers(newest.id);
         }
+        outcome
     }
 
     /// The term of the entry at `index`, if that entry has been applied.
@@ -169,8 +179,18 @@ impl ShardState {
         self.names.get(tenant)?.get(name).copied()
     }
 
+    /// The stream that has this name, with its id.
+    pub fn find(&self, tenant: &TenantName, name: &StreamName) -> Option<(StreamId, &Stream)> {
+        let id = self.stream_id(tenant, name)?;
+        Some((id, self.stream(id)?))
+    }
+
     pub const fn restores(&self) -> &Restores {
         &self.restores
+    }
+
+    pub const fn kafka(&self) -> &KafkaState {
+        &self.kafka
     }
 
     pub const fn journal(&self) -> &Journal {

@@ -2,6 +2,7 @@ mod appends;
 mod apply;
 mod history;
 mod journal;
+mod kafka;
 mod model;
 mod properties;
 mod rescues;
@@ -35,6 +36,7 @@ fn header(stream: StreamId, records: u32) -> BatchHeader {
         producer: None,
         match_offset: None,
         fencing_token: None,
+        any_sequence: false,
     }
 }
 

@@ -57,6 +57,7 @@ fn header(stream: StreamId, records: u32, producer: Option<(u64, u32)>) -> Batch
         producer,
         match_offset: None,
         fencing_token: None,
+        any_sequence: false,
     }
 }
 
@@ -259,6 +260,7 @@ fn stream_restores_match_golden_files() {
             was_fenced: true,
             rate: std::num::NonZeroU64::new(1 << 20),
             hold: Some((Default::default(), "00000000-0000-0000-0000-000000000007".parse().unwrap())),
+            topic: None,
         };
         ControlOp::Restore(RestoreOp::Begin {
             spec: Box::new(spec),
@@ -285,6 +287,120 @@ fn stream_restores_match_golden_files() {
     }
     GOLDEN.assert_golden("restore-heads.bin", &heads);
     let bytes = GOLDEN.assert_golden("state-restores.bin", &driver.state.encode());
+    assert_eq!(assert_resists_damage(&bytes, ShardState::decode), driver.state);
+    assert_total_behind_checksums(&bytes, seal, ShardState::decode);
+}
+
+/// Covers control operations 19 and 20, the restore of a topic, the batch flag 8, and snapshot version 5.
+#[test]
+fn kafka_state_matches_golden_files() {
+    use duramen_types::kafka::*;
+    use duramen_types::{ClusterId, FeatureLevel, RestoreMode, RestoreOp, RestoreSpec};
+    let mut driver = Driver { state: ShardState::new(ShardId::new(1)), term: 1 };
+    driver.control(ControlOp::SetLevel(FeatureLevel::KAFKA));
+    let stream = driver.create("default", "s", StreamConfig::default());
+    let (tenant, name, config) =
+        (|| "default".parse().unwrap(), |name: &str| name.parse().unwrap(), StreamConfig::default);
+    let (version, zero) = (driver.state.time(), Offset::ZERO);
+    let topic = Topic::new(
+        version,
+        TopicConfig { partitions: 3, settings: [("cleanup.policy".into(), "compact".into())].into() },
+    );
+    let group = |change| KafkaOp::ChangeGroup {
+        group: GroupId { tenant: tenant(), name: "g".parse().unwrap() },
+        term: Term::new(1),
+        change,
+    };
+    let member = GroupMember {
+        instance: Some("i".into()),
+        client_id: "c".into(),
+        host: "/::1".into(),
+        session_timeout_ms: 45_000,
+        rebalance_timeout_ms: 300_000,
+        protocols: vec![("range".into(), "in".into())],
+        assignment: "out".into(),
+    };
+    let membership = Membership {
+        generation: 4,
+        protocol_type: "consumer".into(),
+        protocol: "range".into(),
+        leader: "m".into(),
+        members: [("m".into(), member)].into(),
+    };
+    let restore = TopicRestore {
+        topic: topic.clone(),
+        jobs: 4,
+        parent: Some(stream),
+        until_deletion: true,
+        decided: None,
+        metadata: [("g".parse().unwrap(), "note".into())].into(),
+    };
+    let spec = RestoreSpec {
+        tenant: tenant(),
+        name: name("u~1"),
+        mode: RestoreMode::Undelete,
+        live: None,
+        continues_live: false,
+        source_name: name("u~1"),
+        source: stream,
+        as_of: version,
+        base: zero,
+        first: zero,
+        end: zero,
+        bytes: 0,
+        config: config(),
+        was_fenced: false,
+        rate: None,
+        hold: None,
+        topic: Some(restore),
+    };
+    let producer = Some(Producer { id: ProducerId::new(9), epoch: 0, sequence: 7 });
+    let append =
+        EntryBody::Append(vec![BatchHeader { any_sequence: true, producer, ..header(stream, 5, None) }]);
+    let mut heads = EntryHead { time: version, body: append.clone() }.encode();
+    driver.apply(append);
+    let offsets = vec![
+        (stream, None),
+        (stream, Some(CommittedOffset { offset: Offset::new(2), metadata: "note".into() })),
+    ];
+    for op in [
+        KafkaOp::CreateTopic {
+            tenant: tenant(),
+            name: name("t"),
+            config: config(),
+            topic: topic.config.clone(),
+        }
+        .into(),
+        ControlOp::Restore(RestoreOp::Begin { spec: Box::new(spec), cursors: Default::default() }),
+        ControlOp::Restore(RestoreOp::Decide(
+            StreamId::new(4),
+            RestoreTotals { records: 1, bytes: 2, discarded: 3 },
+        )),
+        ControlOp::DeleteStream { stream: StreamId::new(3) },
+        KafkaOp::RemoveTombstone { tenant: tenant(), name: name("t"), version }.into(),
+        KafkaOp::ConfigureTopic {
+            stream,
+            version,
+            expected: config(),
+            config: config(),
+            topic: topic.config.clone(),
+        }
+        .into(),
+        KafkaOp::SyncPartition { tenant: tenant(), name: name("s~1"), config: config(), topic }.into(),
+        KafkaOp::DeletePartition { stream: StreamId::new(99), version }.into(),
+        KafkaOp::CommitCursors { cursor: "g".parse().unwrap(), offsets }.into(),
+        ControlOp::BeginEpoch(HistoryId { cluster: ClusterId::from_bytes([7; 16]), start: version }),
+        group(GroupChange::Delete).into(),
+        group(GroupChange::Save(membership)).into(),
+        group(GroupChange::SetTopics([name("s")].into())).into(),
+    ] {
+        let head = EntryHead { time: version, body: EntryBody::Control(op.clone()) };
+        assert_eq!(EntryHead::decode(&head.encode()).as_ref(), Ok(&head));
+        heads.extend_from_slice(&head.encode());
+        driver.control(op);
+    }
+    GOLDEN.assert_golden("kafka-heads.bin", &heads);
+    let bytes = GOLDEN.assert_golden("state-kafka.bin", &driver.state.encode());
     assert_eq!(assert_resists_damage(&bytes, ShardState::decode), driver.state);
     assert_total_behind_checksums(&bytes, seal, ShardState::decode);
 }

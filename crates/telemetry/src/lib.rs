@@ -7,6 +7,7 @@ mod cursors;
 mod exposition;
 mod journal;
 mod json_lines;
+mod kafka;
 mod logs;
 mod metrics;
 mod moved_targets;
@@ -24,8 +25,9 @@ pub use cursors::{CursorId, Found, Look, ShownCursors};
 #[doc(no_inline)]
 pub use duramen_config::Patterns;
 pub use journal::print_error;
+pub use kafka::{GroupSample, KafkaMetrics};
 pub use logs::{Error as LogsError, LogLevel, Started, start};
-pub use metrics::{Gauged, Metrics, Port, ReadSource};
+pub use metrics::{ConnectionMetrics, Gauged, Metrics, Port, ReadSource};
 pub use reference::metrics_reference;
 pub use requests::{Asked, Ended, Endpoint, Protocol};
 pub use sampling::{ArchiveUse, ClusterUse, Observed, PeerUse, TenantUse};

@@ -9,6 +9,7 @@ use metrics::{Counter, Gauge, Histogram, Label, Recorder as _, SharedString, Uni
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle, PrometheusRecorder};
 
 use super::access::AccessMetrics;
+use super::kafka::KafkaMetrics;
 use super::names::{self, Metric, MetricType};
 use super::requests::Requests;
 use super::sampling::Observed;
@@ -18,6 +19,35 @@ use super::sampling::Observed;
 pub enum Port {
     Clients,
     Admin,
+}
+
+/// The connection metrics of one port.
+#[derive(Debug, Clone)]
+pub struct ConnectionMetrics {
+    open: Gauge,
+    accepted: Counter,
+    failed: Counter,
+}
+
+impl ConnectionMetrics {
+    pub(super) fn new(registry: &Registry, port: &'static str) -> Self {
+        Self {
+            open: registry.gauge(names::CONNECTIONS, &[port]),
+            accepted: registry.counter(names::CONNECTIONS_ACCEPTED, &[port]),
+            failed: registry.counter(names::CONNECTIONS_FAILED, &[port]),
+        }
+    }
+
+    /// See [`Metrics::connection`].
+    pub fn opened(&self) -> Gauged {
+        self.accepted.increment(1);
+        Gauged::new(&self.open)
+    }
+
+    /// See [`Metrics::connection_failed`].
+    pub fn failed(&self) {
+        self.failed.increment(1);
+    }
 }
 
 /// Where a served batch was read from.
@@ -45,9 +75,7 @@ pub struct Metrics {
     read_bytes: [Counter; 2],
     read_duration: [Histogram; 2],
     followers: Gauge,
-    connections: [Gauge; 2],
-    connections_accepted: [Counter; 2],
-    connections_failed: [Counter; 2],
+    connections: [ConnectionMetrics; 2],
     streams: Gauge,
     budget_used: Gauge,
     fsync_duration: Histogram,
@@ -68,6 +96,7 @@ pub struct Metrics {
     requests: Requests,
     observed: Observed,
     access: AccessMetrics,
+    kafka: KafkaMetrics,
 }
 
 struct AppendMetrics {
@@ -105,9 +134,7 @@ impl Metrics {
             read_bytes: sources.map(|source| registry.counter(names::READ_BYTES, &[source])),
             read_duration: sources.map(|source| registry.histogram(names::READ_DURATION, &[source])),
             followers: registry.gauge(names::FOLLOWERS, &[]),
-            connections: ports.map(|port| registry.gauge(names::CONNECTIONS, &[port])),
-            connections_accepted: ports.map(|port| registry.counter(names::CONNECTIONS_ACCEPTED, &[port])),
-            connections_failed: ports.map(|port| registry.counter(names::CONNECTIONS_FAILED, &[port])),
+            connections: ports.map(|port| ConnectionMetrics::new(&registry, port)),
             streams: registry.gauge(names::STREAMS, &[]),
             budget_used: registry.gauge(names::BUDGET_USED, &[]),
             fsync_duration: registry.histogram(names::WAL_FSYNC_DURATION, &[]),
@@ -127,6 +154,7 @@ impl Metrics {
             clock_skew: registry.gauge(names::CLOCK_SKEW, &[]),
             handle: registry.recorder.handle(),
             requests: Requests::new(Arc::clone(&registry)),
+            kafka: KafkaMetrics::new(Arc::clone(&registry)),
             observed: Observed::new(registry),
             access: AccessMetrics::new(),
         }
@@ -138,7 +166,16 @@ impl Metrics {
         let mut text = self.handle.render();
         self.observed.write(&mut text);
         self.access.write(&mut text);
+        self.kafka.write(&mut text);
         text
+    }
+
+    pub const fn kafka(&self) -> &KafkaMetrics {
+        &self.kafka
+    }
+
+    pub const fn connections(&self, port: Port) -> &ConnectionMetrics {
+        &self.connections[port as usize]
     }
 
     pub const fn access(&self) -> &AccessMetrics {
@@ -204,13 +241,12 @@ impl Metrics {
 
     /// Counts an accepted connection, which counts as open until the result is dropped.
     pub fn connection(&self, port: Port) -> Gauged {
-        self.connections_accepted[port as usize].increment(1);
-        Gauged::new(&self.connections[port as usize])
+        self.connections(port).opened()
     }
 
     /// Counts a connection that was rejected or evicted, or that ended with a protocol error or a timeout.
     pub fn connection_failed(&self, port: Port) {
-        self.connections_failed[port as usize].increment(1);
+        self.connections(port).failed();
     }
 
     /// Sets the number of streams in all shards.
@@ -374,7 +410,7 @@ impl Registry {
         self.recorder.register_gauge(&Self::key_with(metric, values), &METADATA)
     }
 
-    fn histogram(&self, metric: Metric, values: &[&'static str]) -> Histogram {
+    pub(super) fn histogram(&self, metric: Metric, values: &[&'static str]) -> Histogram {
         self.recorder.register_histogram(&Self::key(metric, values), &METADATA)
     }
 }

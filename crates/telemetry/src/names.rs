@@ -38,6 +38,10 @@ const TLS_PORT: (&str, &str) = ("port", "`clients`, `admin` or `peers`");
 
 const PEER: (&str, &str) = ("peer", "the peer's node number");
 
+const API: (&str, &str) = ("api", "the name of the Kafka API, such as `Produce`");
+
+const GROUP: (&str, &str) = ("group", "the consumer group's id");
+
 const PROTOCOL: (&str, &str) = ("protocol", "`http` or `grpc`");
 
 const ENDPOINT: (&str, &str) = (
@@ -102,11 +106,11 @@ metrics! {
          waits for new records.";
     FOLLOWERS = "duramen_followers", MetricType::Gauge, "", [],
         "Open tailing reads.";
-    CONNECTIONS = "duramen_connections", MetricType::Gauge, "", [("port", "`clients` or `admin`")],
+    CONNECTIONS = "duramen_connections", MetricType::Gauge, "", [("port", "`clients`, `admin` or `kafka`")],
         "Open connections.";
-    CONNECTIONS_ACCEPTED = "duramen_connections_accepted_total", MetricType::Counter, "", [("port", "`clients` or `admin`")],
+    CONNECTIONS_ACCEPTED = "duramen_connections_accepted_total", MetricType::Counter, "", [("port", "`clients`, `admin` or `kafka`")],
         "Accepted connections.";
-    CONNECTIONS_FAILED = "duramen_connections_failed_total", MetricType::Counter, "", [("port", "`clients` or `admin`")],
+    CONNECTIONS_FAILED = "duramen_connections_failed_total", MetricType::Counter, "", [("port", "`clients`, `admin` or `kafka`")],
         "Connections that were closed because of a protocol error or a timeout.";
     PROCESS_START = "duramen_process_start_time_seconds", MetricType::Gauge, "seconds", [],
         "Start time of the process, as a Unix timestamp.";
@@ -142,6 +146,33 @@ metrics! {
         "Consumer lag: the number of records between a cursor and its stream's tail. If more than \
          `telemetry.cursor_series` cursors match `telemetry.cursors`, those with the highest lag are \
          reported.";
+
+    KAFKA_REQUESTS = "duramen_kafka_requests_total", MetricType::Counter, "", [API],
+        "Requests on the Kafka ports.";
+    KAFKA_REQUEST_DURATION = "duramen_kafka_request_duration_seconds", MetricType::Histogram(LATENCY_BUCKETS), "seconds", [API],
+        "Time from the arrival of a Kafka request until its response is ready. It includes the time that `Fetch` waits for records, \
+         and that `JoinGroup` and `SyncGroup` wait for other members.";
+    KAFKA_ERRORS = "duramen_kafka_errors_total", MetricType::Counter, "",
+        [API, ("error", "the name of the Kafka error code, such as `NotLeaderOrFollower`")],
+        "Error codes in Kafka responses, counted once for each partition, topic or group.";
+    KAFKA_RECEIVED = "duramen_kafka_received_bytes_total", MetricType::Counter, "bytes", [],
+        "Size of the Kafka requests.";
+    KAFKA_SENT = "duramen_kafka_sent_bytes_total", MetricType::Counter, "bytes", [],
+        "Size of the Kafka responses.";
+    KAFKA_GROUPS = "duramen_kafka_groups", MetricType::Gauge, "",
+        [("state", "`Empty`, `PreparingRebalance`, `CompletingRebalance` or `Stable`")],
+        "Consumer groups that this node coordinates.";
+    KAFKA_GROUP_MEMBERS = "duramen_kafka_group_members", MetricType::Gauge, "", [("tenant", "the tenant's name"), GROUP],
+        "Members of a consumer group that this node coordinates. The 1,000 groups with the highest lag are reported.";
+    KAFKA_GROUP_LAG = "duramen_kafka_group_lag_records", MetricType::Gauge, "",
+        [("tenant", "the tenant's name"), GROUP, ("topic", "the topic's name")],
+        "Consumer lag of a group that this node coordinates, summed over the topic's partitions in which it has committed an offset. \
+         The 1,000 highest values are reported.";
+    KAFKA_REBALANCES = "duramen_kafka_rebalances_total", MetricType::Counter, "", [],
+        "Completed rebalances of the consumer groups that this node coordinates.";
+    KAFKA_EARLY_EVICTIONS = "duramen_kafka_early_producer_evictions_total", MetricType::Counter, "", [],
+        "Idempotent producers that were forgotten within 15 minutes of their last batch, because a shard had more than 500,000. A \
+         retry of such a producer may be appended twice. Every node reports the cluster's total, which survives restarts.";
 
     WAL_FSYNC_DURATION = "duramen_wal_fsync_duration_seconds", MetricType::Histogram(LATENCY_BUCKETS), "seconds", [],
         "Duration of the fsync of a WAL group commit. It is not measured if `wal.fsync` is `interval`.";

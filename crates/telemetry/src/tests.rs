@@ -39,6 +39,8 @@ fn rendered_metrics_match_the_declarations() {
     metrics.observed().tenants(&[("default".to_owned(), TenantUse::default())].into());
     metrics.observed().archive_requests("create", 1, 0, 0);
     drop(metrics.requests().begin(Endpoint::Grpc("of a test")));
+    metrics.kafka().handled("Produce", 0.1, 1, 1);
+    metrics.kafka().failed("Produce", "InvalidRecord");
     let declared: BTreeSet<_> = ALL.iter().map(|metric| metric.name.to_owned()).collect();
     assert_eq!(families(&metrics.render()), declared);
 }

@@ -49,7 +49,7 @@ pub use error::Error;
 use header::Header;
 pub use header::TimestampType;
 pub use record::{Headers, Iter, Place, Record, RecordRef, Records};
-pub use validate::{Limits, MAX_BATCH_BYTES, normalise, validate};
+pub use validate::{Limits, MAX_BATCH_BYTES, normalise, validate, validate_and_repair};
 
 use crate::{Hash, Offset, Producer};
 
@@ -146,6 +146,14 @@ impl Batch {
         header.seal(&mut bytes);
         Self { bytes: bytes.freeze(), header }
     }
+}
+
+/// Appends a normalised batch to `out` as a Kafka consumer receives it, with its base offset and leader epoch.
+pub fn put_served(out: &mut BytesMut, batch: &[u8], base_offset: Offset, leader_epoch: i32) {
+    let start = out.len();
+    out.extend_from_slice(batch);
+    header::patch(out, start.saturating_add(header::BASE_OFFSET), &base_offset.get().to_be_bytes());
+    header::patch(out, start.saturating_add(header::LEADER_EPOCH), &leader_epoch.to_be_bytes());
 }
 
 /// Makes the bytes mutable, copying them only if they are shared.

@@ -1,6 +1,10 @@
 //! A little-endian reader that never panics, and the matching writer, for Duramen's own binary formats.
 
-use crate::DecodeError;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+use std::str::FromStr;
+
+use crate::{DecodeError, HybridTime};
 
 /// Reads fields from the front of a byte slice. Every method fails with [`DecodeError`] instead of panicking.
 #[derive(Debug, Clone)]
@@ -120,6 +124,47 @@ impl<'a> Reader<'a> {
         Ok(count)
     }
 
+    pub fn time(&mut self) -> Result<HybridTime, DecodeError> {
+        self.u64().map(HybridTime::from_micros)
+    }
+
+    /// A [short text](Self::short_text), as a name or a `String`.
+    pub fn parsed<T: FromStr<Err: Display>>(&mut self) -> Result<T, DecodeError> {
+        self.short_text()?.parse().or_else(|error: T::Err| self.invalid(error.to_string()))
+    }
+
+    /// A `u32` count, then that many items.
+    pub fn list<T>(
+        &mut self,
+        read: impl Fn(&mut Self) -> Result<T, DecodeError>,
+    ) -> Result<Vec<T>, DecodeError> {
+        (0..self.count(1)?).map(|_| read(self)).collect()
+    }
+
+    /// A [list](Self::list) whose keys are strictly ascending.
+    pub fn sorted<K: Ord, V>(
+        &mut self,
+        read: impl Fn(&mut Self) -> Result<(K, V), DecodeError>,
+    ) -> Result<BTreeMap<K, V>, DecodeError> {
+        let mut items = BTreeMap::new();
+        for _ in 0..self.count(1)? {
+            let (key, value) = read(self)?;
+            if items.last_key_value().is_some_and(|(last, _)| *last >= key) {
+                return self.invalid("a list is not sorted by key");
+            }
+            items.insert(key, value);
+        }
+        Ok(items)
+    }
+
+    /// A [list](Self::list) whose items are strictly ascending.
+    pub fn set<T: Ord>(
+        &mut self,
+        read: impl Fn(&mut Self) -> Result<T, DecodeError>,
+    ) -> Result<BTreeSet<T>, DecodeError> {
+        Ok(self.sorted(|reader| Ok((read(reader)?, ())))?.into_keys().collect())
+    }
+
     /// Fails with [`DecodeError::Invalid`] for this format.
     pub fn invalid<T>(&self, reason: impl Into<String>) -> Result<T, DecodeError> {
         Err(DecodeError::invalid(self.what, reason))
@@ -203,6 +248,26 @@ impl Writer {
             write(self, value);
         }
         self
+    }
+
+    pub fn time(&mut self, time: HybridTime) -> &mut Self {
+        self.u64(time.as_micros())
+    }
+
+    /// Like [`Self::short_bytes`].
+    pub fn text(&mut self, text: &str) -> &mut Self {
+        self.short_bytes(text.as_bytes())
+    }
+
+    /// A `u32` count, then the items.
+    pub fn list<I: IntoIterator<IntoIter: ExactSizeIterator>>(
+        &mut self,
+        items: I,
+        write: impl Fn(&mut Self, I::Item) -> &mut Self,
+    ) -> &mut Self {
+        let items = items.into_iter();
+        let count = items.len();
+        items.fold(self.count(count), write)
     }
 
     pub const fn len(&self) -> usize {

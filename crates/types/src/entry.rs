@@ -11,7 +11,7 @@
 //!   5 tick        -
 //!   6 archived    manifest u64 | end u64
 //! batch header = stream u64 | records u32 | bytes u32 | base timestamp i64 | max timestamp i64 | hash 32
-//!              | flags u8 (1 producer, 2 match_offset, 4 fencing token)
+//!              | flags u8 (1 producer, 2 match_offset, 4 fencing token, 8 any sequence; 16 and 32 are reserved for transactions)
 //!              | id u64, epoch u16, sequence u32 | match_offset u64 | fencing token text
 //! ```
 //!
@@ -56,6 +56,8 @@ pub struct BatchHeader {
     /// Append only if the stream's next offset equals this value.
     pub match_offset: Option<Offset>,
     pub fencing_token: Option<FencingToken>,
+    /// A producer that the stream doesn't know may start at any sequence, as in Kafka. It requires [`FeatureLevel::KAFKA`].
+    pub any_sequence: bool,
 }
 
 impl BatchHeader {
@@ -76,6 +78,7 @@ impl BatchHeader {
             producer: batch.producer(),
             match_offset: None,
             fencing_token: None,
+            any_sequence: false,
         }
     }
 }
@@ -121,6 +124,8 @@ impl EntryBody {
     /// Whether users caused this entry. Only such entries start the archive's age timer.
     pub const fn is_user(&self) -> bool {
         match self {
+            // Reading a restored cluster with a Kafka client must not make its branch look written to (ADR 15).
+            Self::Control(ControlOp::BeginEpoch(_)) => false,
             Self::Append(_) | Self::Control(_) | Self::Rescue { .. } => true,
             Self::Blank | Self::Membership(_) | Self::Tick | Self::Archived { .. } => false,
         }
@@ -128,7 +133,7 @@ impl EntryBody {
 
     /// Whether the entry carries its own time.
     pub const fn is_timed(&self) -> bool {
-        self.is_user() || matches!(self, Self::Tick)
+        self.is_user() || matches!(self, Self::Tick | Self::Control(_))
     }
 
     /// The lowest feature level whose releases can all apply the entry.
@@ -267,7 +272,8 @@ impl BatchHeader {
         out.i64(self.base_timestamp).i64(self.max_timestamp).put(self.hash.as_bytes());
         let flags = u8::from(self.producer.is_some())
             | (u8::from(self.match_offset.is_some()) << 1)
-            | (u8::from(self.fencing_token.is_some()) << 2);
+            | (u8::from(self.fencing_token.is_some()) << 2)
+            | (u8::from(self.any_sequence) << 3);
         out.u8(flags);
         if let Some(producer) = &self.producer {
             out.u64(producer.id.get()).u16(producer.epoch).u32(producer.sequence);
@@ -288,7 +294,7 @@ impl BatchHeader {
         let max_timestamp = reader.i64()?;
         let hash = Hash::from_bytes(reader.array()?);
         let flags = reader.u8()?;
-        if flags > 7 {
+        if flags > 15 {
             return reader.invalid(format!("unknown batch header flags {flags:#04x}"));
         }
         if records == 0 || bytes == 0 {
@@ -323,6 +329,7 @@ impl BatchHeader {
             producer,
             match_offset,
             fencing_token,
+            any_sequence: flags & 8 != 0,
         })
     }
 }

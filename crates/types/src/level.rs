@@ -16,6 +16,8 @@ impl FeatureLevel {
     pub const BASE: Self = Self(1);
     /// The level from which shards record the history of their streams, and can restore a stream.
     pub const STREAM_RESTORE: Self = Self(2);
+    /// The level from which shards store topics, consumer groups and leader epochs.
+    pub const KAFKA: Self = Self(2);
     /// The highest level that this release supports.
     pub const NEWEST: Self = Self(2);
 

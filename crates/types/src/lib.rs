@@ -18,6 +18,7 @@ mod time;
 
 pub mod access;
 pub mod batch;
+pub mod kafka;
 
 pub use chain::{ChainValue, Hash, genesis, leaf};
 pub use choice::Choice;

@@ -197,6 +197,11 @@ fn without_suffixes(name: &str) -> &str {
     name.strip_suffix(RESCUED_SUFFIX).unwrap_or(name)
 }
 
+fn split_partition(name: &str) -> Option<(&str, u32)> {
+    let (topic, index) = name.split_once('~')?;
+    Some((topic, index.parse().ok().filter(|index| *index > 0)?))
+}
+
 /// Whether the text is a `u32` in canonical form, without a sign or leading zeros.
 fn is_partition(text: &str) -> bool {
     text.parse::<u32>().is_ok_and(|number| number.to_string() == text)
@@ -226,6 +231,18 @@ impl StreamName {
         self.as_str().ends_with(RESTORING_SUFFIX)
     }
 
+    /// The stream of a partition of this topic, which must not be a system stream.
+    #[must_use]
+    pub fn partition(&self, index: u32) -> Self {
+        debug_assert!(index == 0 || !self.is_system(), "{self} is not a topic");
+        if index == 0 { self.clone() } else { Self(format!("{self}~{index}").into()) }
+    }
+
+    /// The topic and the partition number, if this is `{topic}~{n}` with `n >= 1`.
+    pub fn as_partition(&self) -> Option<(Self, u32)> {
+        split_partition(self.as_str()).map(|(topic, index)| (Self(topic.into()), index))
+    }
+
     /// The name without its suffixes: the stream that the records were first written to.
     fn origin(&self) -> &str {
         without_suffixes(self.as_str())
@@ -235,13 +252,19 @@ impl StreamName {
 /// The shard of a stream among `shards` data shards: `1 + u64le(BLAKE3(tenant ‖ 0x00 ‖ name)) mod shards`.
 ///
 /// The suffixes `~rescued` and `~restoring` are ignored, so such a stream is in the same shard as its origin. `shards` is at least 1 and
-/// is fixed when the cluster is created.
+/// is fixed when the cluster is created. Partition `t~n` lies `n` shards after `t`, which spreads a topic evenly.
 pub fn shard_of(tenant: &TenantName, stream: &StreamName, shards: u16) -> ShardId {
+    let (name, partition) = split_partition(stream.origin()).unwrap_or((stream.origin(), 0));
+    shard_of_name(tenant, name, partition, shards)
+}
+
+pub(crate) fn shard_of_name(tenant: &TenantName, name: &str, partition: u32, shards: u16) -> ShardId {
     let mut hasher = blake3::Hasher::new();
-    hasher.update(tenant.as_str().as_bytes()).update(&[0]).update(stream.origin().as_bytes());
+    hasher.update(tenant.as_str().as_bytes()).update(&[0]).update(name.as_bytes());
     let mut first = [0; 8];
     hasher.finalize_xof().fill(&mut first);
-    let slot = u64::from_le_bytes(first) % u64::from(shards.max(1));
+    let shards = u64::from(shards.max(1));
+    let slot = (u64::from_le_bytes(first) % shards + u64::from(partition)) % shards;
     ShardId::new(u16::try_from(slot).expect("a remainder of a u16 fits u16").saturating_add(1))
 }
 

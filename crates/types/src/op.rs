@@ -10,6 +10,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::choice::choice;
+use crate::kafka::{HistoryId, KafkaOp};
 use crate::{
     ClusterId, CursorName, DecodeError, FeatureLevel, FencingToken, HybridTime, NameError, NodeId, Offset,
     Reader, RestoreOp, RestorePointName, StreamId, StreamName, TenantName, Term, Writer,
@@ -140,6 +141,9 @@ pub enum ControlOp {
         stream: StreamId,
         to: Offset,
     },
+    Kafka(Box<KafkaOp>),
+    /// Starts a Kafka leader epoch in every stream and drops all group members, unless that was done for this history already.
+    BeginEpoch(HistoryId),
 }
 
 /// A state change of a provisional window: a term in which the leader acknowledges `local` appends before they are committed.
@@ -184,6 +188,12 @@ impl WindowScope {
     }
 }
 
+impl From<KafkaOp> for ControlOp {
+    fn from(op: KafkaOp) -> Self {
+        Self::Kafka(Box::new(op))
+    }
+}
+
 impl ControlOp {
     /// A stable name for logs and metrics.
     pub const fn name(&self) -> &'static str {
@@ -203,6 +213,8 @@ impl ControlOp {
             Self::SetLevel(_) => "set_level",
             Self::Restore(_) => "restore",
             Self::RetentionTrim { .. } => "retention_trim",
+            Self::Kafka(_) => "kafka",
+            Self::BeginEpoch(_) => "begin_epoch",
         }
     }
 
@@ -223,6 +235,7 @@ impl ControlOp {
             | Self::Window(_) => FeatureLevel::BASE,
             Self::SetLevel(level) => *level,
             Self::Restore(_) | Self::RetentionTrim { .. } => FeatureLevel::STREAM_RESTORE,
+            Self::Kafka(_) | Self::BeginEpoch(_) => FeatureLevel::KAFKA,
         }
     }
 
@@ -286,6 +299,8 @@ impl ControlOp {
             Self::RetentionTrim { stream, to } => {
                 out.u8(18).u64(stream.get()).u64(to.get());
             }
+            Self::Kafka(op) => op.encode(out.u8(19)),
+            Self::BeginEpoch(history) => history.encode(out.u8(20)),
         }
     }
 
@@ -334,6 +349,8 @@ impl ControlOp {
             18 => {
                 Self::RetentionTrim { stream: StreamId::new(reader.u64()?), to: Offset::new(reader.u64()?) }
             }
+            19 => Self::Kafka(Box::new(KafkaOp::decode(reader)?)),
+            20 => Self::BeginEpoch(HistoryId::decode(reader)?),
             other => return reader.invalid(format!("unknown control operation {other}")),
         })
     }

@@ -6,6 +6,7 @@ use std::num::NonZeroU64;
 use uuid::Uuid;
 
 use crate::choice::choice;
+use crate::kafka::{RestoreTotals, TopicRestore};
 use crate::op::name;
 use crate::{
     BranchName, CursorName, DecodeError, HybridTime, Offset, Reader, StreamConfig, StreamId, StreamName,
@@ -63,6 +64,9 @@ choice! {
     }
 }
 
+/// The bit of an encoded mode that announces [`RestoreSpec::topic`].
+const HAS_TOPIC: u8 = 0x80;
+
 /// Everything that any leader needs to carry out a restore.
 ///
 /// Invariant: `base <= first <= end`.
@@ -95,6 +99,8 @@ pub struct RestoreSpec {
     pub rate: Option<NonZeroU64>,
     /// The branch and id of the hold that protects the source from archive expiry.
     pub hold: Option<(BranchName, Uuid)>,
+    /// `None` for a `~rescued` stream, which belongs to no topic.
+    pub topic: Option<TopicRestore>,
 }
 
 /// A step of a stream restore. A job is identified by the id of its hidden copy, so a late step can't affect a later job.
@@ -112,18 +118,21 @@ pub enum RestoreOp {
     Cancel(StreamId),
     /// Records or clears the error that has stalled the job, so that every node can report it.
     Report { copy: StreamId, error: Option<String> },
+    /// Records that all partitions of the job's topic are copied. The job can't be cancelled afterwards.
+    Decide(StreamId, RestoreTotals),
 }
 
 impl RestoreSpec {
     /// Encodes the fields in the order of their declaration.
     pub fn encode(&self, out: &mut Writer) {
         out.short_bytes(self.tenant.as_str().as_bytes()).short_bytes(self.name.as_str().as_bytes());
-        out.u8(match self.mode {
+        let mode = match self.mode {
             RestoreMode::Undelete => 1,
             RestoreMode::Replace => 2,
             RestoreMode::Untrim => 3,
             RestoreMode::Copy => 4,
-        });
+        };
+        out.u8(if self.topic.is_some() { mode | HAS_TOPIC } else { mode });
         out.option(self.live.as_ref(), |out, live| {
             out.u64(live.get());
         });
@@ -135,14 +144,16 @@ impl RestoreSpec {
         out.option(self.hold.as_ref(), |out, (branch, id)| {
             out.short_bytes(branch.as_str().as_bytes()).put(id.as_bytes());
         });
+        self.topic.iter().for_each(|topic| topic.encode(out));
     }
 
     /// Reads what [`RestoreSpec::encode`] wrote.
     pub fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let (tenant, target, mode) = (reader.parsed()?, reader.parsed()?, reader.u8()?);
         let spec = Self {
-            tenant: name(reader, TenantName::parse)?,
-            name: name(reader, StreamName::parse)?,
-            mode: match reader.u8()? {
+            tenant,
+            name: target,
+            mode: match mode & !HAS_TOPIC {
                 1 => RestoreMode::Undelete,
                 2 => RestoreMode::Replace,
                 3 => RestoreMode::Untrim,
@@ -163,6 +174,7 @@ impl RestoreSpec {
             rate: NonZeroU64::new(reader.u64()?),
             hold: reader
                 .option(|reader| Ok((name(reader, BranchName::parse)?, Uuid::from_bytes(reader.array()?))))?,
+            topic: (mode & HAS_TOPIC != 0).then(|| TopicRestore::decode(reader)).transpose()?,
         };
         if !(spec.base..=spec.end).contains(&spec.first) {
             return reader.invalid("the offsets of a stream restore are out of order");
@@ -192,6 +204,7 @@ impl RestoreOp {
                     out.short_bytes(error.as_bytes());
                 });
             }
+            Self::Decide(copy, totals) => totals.encode(out.u8(5).u64(copy.get())),
         }
     }
 
@@ -214,6 +227,7 @@ impl RestoreOp {
                 copy: StreamId::new(reader.u64()?),
                 error: reader.option(|reader| Ok(reader.short_text()?.to_owned()))?,
             },
+            5 => Self::Decide(StreamId::new(reader.u64()?), RestoreTotals::decode(reader)?),
             other => return reader.invalid(format!("unknown restore step {other}")),
         })
     }

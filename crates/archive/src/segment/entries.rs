@@ -88,6 +88,8 @@ impl RejectionCode {
             Rejection::TooMany { .. } => 14,
             Rejection::WrongShard(_) => 15,
             Rejection::Restoring(_) => 16,
+            Rejection::StaleCoordinator => 17,
+            Rejection::RestoreDecided => 18,
         })
     }
 }

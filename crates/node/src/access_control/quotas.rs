@@ -136,7 +136,13 @@ impl Throttle {
         self.with(|buckets, _| buckets.iter_mut().for_each(|bucket| bucket.refund(amount)));
     }
 
-    fn left(&self) -> Option<Duration> {
+    /// The limit per second, if there is one.
+    pub(crate) fn rate(&self) -> Option<u64> {
+        self.quotas.limit(&self.name, self.limit)
+    }
+
+    /// The time until all that the call has taken is paid, or `None` if it is paid already.
+    pub(crate) fn left(&self) -> Option<Duration> {
         self.with(|[all, _], rate| all.wait(Some(self.mark), rate))?
     }
 
@@ -220,6 +226,20 @@ impl Quotas {
         let alone = Arc::clone(&self.tenant(&stream.tenant).creating).lock_owned().await;
         if self.catalog.count_streams(&stream.tenant) >= max && self.log.tail(stream).await?.is_none() {
             return Err(self.limit_error(&stream.tenant, Limit::Streams, max, None));
+        }
+        Ok(Some(alone))
+    }
+
+    /// Like [`Self::reserve_stream`], for `count` streams that don't exist yet.
+    pub(crate) async fn reserve_streams(
+        &self,
+        tenant: &TenantName,
+        count: u32,
+    ) -> Result<Option<OwnedMutexGuard<()>>> {
+        let Some(max) = self.limit(tenant, Limit::Streams).filter(|_| count > 0) else { return Ok(None) };
+        let alone = Arc::clone(&self.tenant(tenant).creating).lock_owned().await;
+        if self.catalog.count_streams(tenant) + u64::from(count) > max {
+            return Err(self.limit_error(tenant, Limit::Streams, max, None));
         }
         Ok(Some(alone))
     }

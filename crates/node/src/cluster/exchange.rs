@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_replication::peers::{
-    Capabilities, Hello, Levels, PeerStatus, Peers, ReplicaId, RpcError, UNREACHABLE_AFTER,
+    Capabilities, Hello, KafkaAddresses, Levels, PeerStatus, Peers, ReplicaId, RpcError, UNREACHABLE_AFTER,
 };
 use duramen_replication::time::PeerClocks;
 use futures::future::{BoxFuture, join_all};
@@ -50,6 +50,8 @@ pub(super) struct StatusExchange {
     pin: Arc<LevelPin>,
     /// `node.zone`, or empty.
     pub(super) zone: String,
+    /// The Kafka addresses of this node and of its peers.
+    pub(super) kafka: Mutex<BTreeMap<ReplicaId, KafkaAddresses>>,
     /// Why the last request was rejected, by address.
     rejections: Mutex<BTreeMap<String, String>>,
     clocks: Mutex<PeerClocks>,
@@ -75,6 +77,7 @@ impl StatusExchange {
             corruption,
             pin,
             zone,
+            kafka: Mutex::default(),
             rejections: Mutex::default(),
             clocks: Mutex::default(),
             time_refreshed: tokio::sync::Mutex::default(),
@@ -123,6 +126,7 @@ impl StatusExchange {
         };
         let mut hello = Hello::new(status, self.pin.levels());
         hello.capabilities = Capabilities::ALL;
+        hello.kafka = self.kafka.lock().get(&me.id()).cloned().unwrap_or_default();
         hello
     }
 
@@ -134,6 +138,7 @@ impl StatusExchange {
             for (replica, peer) in peers.table() {
                 if !holders.contains(&replica) && peers.is_silent_for(replica, FORGOTTEN_AFTER) {
                     peers.remove(replica);
+                    self.kafka.lock().remove(&replica);
                 }
                 addresses.insert(peer.address);
             }
@@ -146,12 +151,12 @@ impl StatusExchange {
                     Ok(Hello { status: other, .. }) if other.id() == peers.id() => {
                         self.self_check.check_original(&other, &address).err()
                     }
-                    Ok(Hello { status: other, levels, capabilities, .. }) => {
+                    Ok(Hello { status: other, levels, capabilities, kafka, .. }) => {
                         self.self_check.record_clock(other.id(), sent..self.local.wall_time(), other.wall);
                         let (node, reaches) = (other.id(), other.reachable().collect());
                         let round_trip = self.local.uptime().saturating_sub(sent_at);
                         let result = self
-                            .accept_status(other, levels, capabilities, Some((&address, round_trip)))
+                            .accept_status(other, levels, capabilities, kafka, Some((&address, round_trip)))
                             .await;
                         if !matches!(result, Err(Rejection::OldPeer(_))) {
                             responses.lock().insert(node, reaches);
@@ -208,7 +213,7 @@ impl StatusExchange {
     /// Responds to a peer's status with this node's.
     pub(super) async fn respond(
         &self,
-        Hello { status: other, levels, capabilities, .. }: Hello,
+        Hello { status: other, levels, capabilities, kafka, .. }: Hello,
     ) -> Result<Hello, Rejection> {
         if other.cluster.is_none() && levels.supported < self.pin.pinned() {
             // It could never be added.
@@ -218,7 +223,7 @@ impl StatusExchange {
             let (meta, replica) = (self.local.shards.meta(), other.id());
             let was_removed =
                 !other.is_new && meta.is_leader() && !meta.replica_set().replicas.contains(&replica);
-            match self.accept_status(other, levels, capabilities, None).await {
+            match self.accept_status(other, levels, capabilities, kafka, None).await {
                 // A member can only run an older release on a copy of its directory from before the pin. It needs this node's status to
                 // find that out and fence itself. Otherwise a majority of such copies would start a second history.
                 Err(Rejection::OldPeer(_))
@@ -239,6 +244,7 @@ impl StatusExchange {
         other: PeerStatus,
         levels: Levels,
         capabilities: Capabilities,
+        kafka: KafkaAddresses,
         response: Option<(&str, Duration)>,
     ) -> Result<(), Rejection> {
         let (this, (at, round_trip)) = (self.peers.id(), response.unzip());
@@ -265,6 +271,7 @@ impl StatusExchange {
         let other = Arc::new(other);
         self.peers.record_status(Arc::clone(&other), levels, at)?;
         self.peers.record_capabilities(other.id(), capabilities);
+        self.kafka.lock().insert(other.id(), kafka);
         self.local.archive.iter().for_each(|archive| archive.hear_closed(&other.closed));
         self.self_check.compare_histories(&other);
         Ok(())

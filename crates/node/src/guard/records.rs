@@ -10,7 +10,7 @@ use crate::append::PendingAppend;
 use crate::read::ReadSession;
 
 /// The minimum size for which an append is charged. A smaller one costs the node about as much.
-const MIN_CHARGED_BYTES: u64 = 1 << 10;
+pub(super) const MIN_CHARGED_BYTES: u64 = 1 << 10;
 
 /// The appends of one session. A rate limit throttles them and never rejects one, because a rejection would break their order.
 #[derive(Debug)]

@@ -146,7 +146,7 @@ impl Guard {
         })
     }
 
-    fn may_list(&self, tenant: &TenantName, name: &StreamName) -> bool {
+    pub(super) fn may_list(&self, tenant: &TenantName, name: &StreamName) -> bool {
         !is_reserved(tenant, name)
             && self.is(|token| token.streams.as_ref().is_none_or(|streams| streams.contains(name)))
     }

@@ -41,8 +41,9 @@ impl Node {
         self.0.catalog.list_streams(tenant, prefix, after, limit).await
     }
 
+    /// Changes the stream, and all other partitions of its topic.
     pub async fn configure_stream(&self, stream: &StreamRef, patch: StreamConfigPatch) -> Result<StreamInfo> {
-        self.0.catalog.configure_stream(stream, patch).await
+        self.0.kafka.topics.configure(stream, patch).await
     }
 
     /// Makes `to` the first readable offset, unless the stream is trimmed further already. Returns the first readable offset and the time
@@ -51,9 +52,11 @@ impl Node {
         self.0.catalog.trim_stream(stream, to).await
     }
 
+    /// Deletes the stream, and all other partitions of its topic.
+    ///
     /// Returns the time of the commit. The stream can still be read `as_of` an earlier time.
     pub async fn delete_stream(&self, stream: &StreamRef) -> Result<HybridTime> {
-        self.0.catalog.delete_stream(stream).await
+        Ok(self.0.kafka.topics.delete(stream, None).await?)
     }
 
     /// Compare-and-set: fails with [`Code::Fenced`](duramen_api::Code::Fenced) unless the stream's token is `expected`. Returns the time of

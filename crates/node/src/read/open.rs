@@ -130,6 +130,25 @@ impl Reads {
         }
     }
 
+    /// The offset and timestamp of the first record in `offsets` that has a timestamp of at least `timestamp` (milliseconds).
+    pub(crate) async fn find_timestamp(
+        self: &Arc<Self>,
+        name: &StreamRef,
+        stream: StreamId,
+        offsets: Range<Offset>,
+        timestamp: i64,
+    ) -> Result<Option<(Offset, i64)>> {
+        if offsets.is_empty() {
+            return Ok(None);
+        }
+        let mut session = ReadSession {
+            purpose: ReadPurpose::Ordinary,
+            is_for_client: true,
+            ..self.range(name, stream, offsets.clone())
+        };
+        session.at_timestamp(timestamp, offsets.start, offsets.end).await
+    }
+
     fn session_of_past(
         self: &Arc<Self>,
         name: &StreamRef,
@@ -164,6 +183,7 @@ impl Reads {
             cold: None,
             purpose: ReadPurpose::Ordinary,
             is_for_client: false,
+            is_raw: false,
             opening: None,
             permit: None,
             bytes_since_permit: 0,
@@ -258,7 +278,9 @@ impl ReadSession {
             ReadFrom::Earliest => first,
             ReadFrom::Tail => tail,
             ReadFrom::Offset(offset) => *offset,
-            ReadFrom::Timestamp(timestamp) => self.at_timestamp(*timestamp, first, tail).await?,
+            ReadFrom::Timestamp(timestamp) => {
+                self.at_timestamp(*timestamp, first, tail).await?.map_or(tail, |(offset, _)| offset)
+            }
             ReadFrom::Cursor(name) => match cursor {
                 // If a trim has passed the cursor, the read starts at the first remaining record.
                 Some(offset) => offset.max(first),
@@ -294,8 +316,13 @@ impl ReadSession {
         Ok(())
     }
 
-    /// The first offset whose record has a timestamp of at least `timestamp` (milliseconds); the tail if none has.
-    fn at_timestamp(&mut self, timestamp: i64, first: Offset, tail: Offset) -> BoxFuture<'_, Result<Offset>> {
+    /// The offset and timestamp of the first record that has a timestamp of at least `timestamp` (milliseconds).
+    fn at_timestamp(
+        &mut self,
+        timestamp: i64,
+        first: Offset,
+        tail: Offset,
+    ) -> BoxFuture<'_, Result<Option<(Offset, i64)>>> {
         Box::pin(async move {
             let (view, stream) = (Arc::clone(&self.extent.shard.view), self.extent.stream);
             let hit = blocking(self.reads.local.blocking, move || {
@@ -313,7 +340,7 @@ impl ReadSession {
                     None => {}
                 }
             }
-            let Some(candidate) = candidate else { return Ok(tail) };
+            let Some(candidate) = candidate else { return Ok(None) };
             // Some record of this batch has the timestamp or a later one. Find the first.
             self.next = candidate;
             while self.next < tail {
@@ -329,12 +356,12 @@ impl ReadSession {
                 for record in records.iter() {
                     let record = record.map_err(|error| corrupt(&self.extent.name, &error))?;
                     if record.offset >= found.from && record.timestamp >= timestamp {
-                        return Ok(record.offset.min(tail));
+                        return Ok((record.offset < tail).then_some((record.offset, record.timestamp)));
                     }
                 }
                 self.next = found.end;
             }
-            Ok(tail)
+            Ok(None)
         })
     }
 }

@@ -8,6 +8,7 @@ use duramen_replication::peers::{Peers, Port};
 use duramen_replication::shard::{Job, NotProposed, Waiter};
 use duramen_replication::time::Age;
 use duramen_telemetry::ShownCursors;
+use duramen_types::kafka::HistoryId;
 use duramen_types::{ControlOp, Index, TenantName};
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
@@ -22,6 +23,8 @@ use crate::cursors::Cursors;
 use crate::finalize::Finalizer;
 use crate::gauges::Gauges;
 use crate::health::Monitor;
+use crate::kafka::lookup::Directory;
+use crate::kafka::{Kafka, maintenance};
 use crate::local::LocalNode;
 use crate::node::{Components, Node};
 use crate::pin::LevelPin;
@@ -61,16 +64,16 @@ pub(super) fn assemble(
         Arc::new(ReservedStreams::new(local.clone(), cluster.clone(), catalog.clone(), reads.clone()));
     let access =
         Arc::new(Access::new(local.clone(), cluster.peers().cloned(), catalog.clone(), reserved, tokens));
+    let history =
+        HistoryId { cluster: local.description.cluster, start: local.description.cut.unwrap_or_default() };
+    local.shards.data().iter().for_each(|shard| shard.view.set_history(history));
+    let directory =
+        Arc::new(Directory { local: local.clone(), cluster: cluster.clone(), catalog: catalog.clone() });
     Node(Arc::new(Components {
         cursors: Cursors::new(local.clone(), catalog.clone(), reads.clone()),
         monitor: Monitor::new(local.clone(), cluster.clone(), corruption, access.clone()),
-        restores: Arc::new(StreamRestores::new(
-            local.clone(),
-            cluster.clone(),
-            catalog.clone(),
-            reads.clone(),
-            access.clone(),
-        )),
+        restores: Arc::new(StreamRestores::new(directory.clone(), reads.clone(), access.clone())),
+        kafka: Arc::new(Kafka::new(directory, appends.clone(), reads.clone(), access.clone(), config)),
         finalizer: Finalizer::new(local.clone(), pin, cluster.clone(), catalog.clone()),
         local,
         cluster,
@@ -134,6 +137,7 @@ pub(super) async fn activate(
             "the data directory belongs to a restore drill, so stream retention and stream restores are off"
         );
     } else {
+        tasks.spawn("Kafka maintenance", maintenance::run(node.0.kafka.clone(), age.clone()));
         tasks.spawn(
             "stream retention",
             Retention::new(local.clone(), cluster.clone(), catalog.clone()).run(age),

@@ -170,7 +170,7 @@ impl Copier {
             .inspect_err(|_| *in_flight = InFlight::default())
     }
 
-    async fn clear_error(&self, copy: StreamId, target: &StreamRef) -> Result<()> {
+    pub(super) async fn clear_error(&self, copy: StreamId, target: &StreamRef) -> Result<()> {
         if self.shard.view.state.read().restores().jobs().get(&copy).is_some_and(|job| job.error.is_some()) {
             let op = ControlOp::Restore(RestoreOp::Report { copy, error: None });
             self.restores.catalog.control(&self.shard, op, target).await?;

@@ -4,10 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-use duramen_api::{Code, CursorChange, Error, ReadBatch, RestorePlan, RestoreRequest, Result, StreamRef};
+use duramen_api::{
+    Code, CursorChange, Error, ReadBatch, RestorePlan, RestoreRequest, Result, StreamRef, StreamRestore,
+};
 use duramen_replication::time::rfc3339;
 use duramen_state::{Change, Event, ShardState, Stream};
 use duramen_types::access::RESERVED_TENANT;
+use duramen_types::kafka::{Topic, TopicRestore};
 use duramen_types::{
     CursorName, HybridTime, Offset, RestoreMode, RestoreOp, RestoreSpec, RetentionPolicy, StreamConfig,
     StreamId, TenantName, counted,
@@ -59,6 +62,12 @@ pub(super) fn check_tenant(tenant: &TenantName) -> Result<()> {
 
 pub(super) fn check_request(request: &RestoreRequest) -> Result<()> {
     check_tenant(&request.stream.tenant)?;
+    if let Some((topic, _)) = request.stream.name.as_partition().filter(|_| request.new_name.is_none()) {
+        return invalid(format!(
+            "stream {} is a partition; restore the whole topic {topic}, or copy the partition to another name",
+            request.stream
+        ));
+    }
     match (request.effective_mode(), &request.new_name) {
         (RestoreMode::Copy, Some(_)) => reject_system_stream(&request.target()),
         (RestoreMode::Copy, None) => invalid("the mode `copy` requires `new_name`"),
@@ -73,18 +82,29 @@ pub(super) fn check_request(request: &RestoreRequest) -> Result<()> {
 impl Plan {
     /// `now` is the current state of the target's shard.
     pub(super) fn new(request: &RestoreRequest, source: &Source, now: &ShardState) -> Result<Self> {
-        let (mode, target, time) = (request.effective_mode(), request.target(), rfc3339(source.time));
+        Self::from_state(request, source.time, &source.state, now)
+    }
+
+    pub(super) fn from_state(
+        request: &RestoreRequest,
+        as_of: HybridTime,
+        source: &ShardState,
+        now: &ShardState,
+    ) -> Result<Self> {
+        let (mode, target, time) = (request.effective_mode(), request.target(), rfc3339(as_of));
         let live = find(now, &target);
         if live.is_some() && matches!(mode, RestoreMode::Undelete | RestoreMode::Copy) {
             return Err(name_taken(&target));
         }
-        let (id, past) =
-            find(&source.state, &request.stream).ok_or_else(|| missing_at(&request.stream, source.time))?;
+        let (id, past) = find(source, &request.stream).ok_or_else(|| missing_at(&request.stream, as_of))?;
+        let live_topic = live.map(|(id, live)| now.kafka().topics.of(id, live));
+        let mut topic = restored_topic(request, &source.kafka().topics.of(id, past), live_topic.as_deref())?;
         let first = request.from_offset.unwrap_or(past.trimmed);
         // The version of the source whose tail and settings the restored stream gets.
         let latest = match live {
             _ if mode != RestoreMode::Untrim => past,
-            Some((live_id, live)) if live_id == id && first < live.trimmed => live,
+            // The other partitions of a topic may have something to untrim.
+            Some((live_id, live)) if live_id == id && (first < live.trimmed || topic.jobs > 1) => live,
             Some((live_id, _)) if live_id == id => {
                 return invalid(format!(
                     "stream {target} is readable from offset {first}, so there is nothing to untrim as of {time}"
@@ -110,6 +130,10 @@ impl Plan {
             .cursors
             .iter()
             .map(|(name, cursor)| (name.clone(), cursor.offset.min(end)));
+        if continued.is_none() {
+            topic.metadata = source.kafka().metadata.of_stream(id);
+        }
+        let topic = target.name.rescued().map(|_| topic);
         let spec = RestoreSpec {
             tenant: target.tenant,
             name: target.name,
@@ -118,7 +142,7 @@ impl Plan {
             continues_live: continued.is_some(),
             source_name: request.stream.name.clone(),
             source: id,
-            as_of: source.time,
+            as_of,
             base: first,
             first,
             end,
@@ -130,8 +154,41 @@ impl Plan {
             was_fenced: past.fencing_token.is_some(),
             rate: NonZeroU64::new(request.rate.unwrap_or(DEFAULT_RATE)),
             hold: None,
+            topic,
         };
         Ok(Self { spec, cursors: cursors.collect(), live: live.map(|(_, live)| live.clone()) })
+    }
+
+    /// The plan for a partition that didn't exist at the restored time. `now` is the current state of its shard.
+    pub(super) fn empty(request: &RestoreRequest, parent: &RestoreSpec, now: &ShardState) -> Self {
+        let (target, zero) = (request.target(), Offset::ZERO);
+        let (id, live) = find(now, &target).unzip();
+        let spec = RestoreSpec {
+            name: target.name,
+            live: id,
+            continues_live: false,
+            source_name: request.stream.name.clone(),
+            source: StreamId::ZERO,
+            base: zero,
+            first: zero,
+            end: zero,
+            bytes: 0,
+            was_fenced: false,
+            topic: None,
+            ..parent.clone()
+        };
+        Self { spec, cursors: BTreeMap::new(), live: live.cloned() }
+    }
+
+    /// Whether the restore makes trimmed records readable again.
+    pub(super) fn untrims(&self) -> bool {
+        self.live.as_ref().is_some_and(|live| self.spec.first < live.trimmed)
+    }
+
+    pub(super) fn describe(&self) -> StreamRestore {
+        let (live_first, live_tail) =
+            self.live.as_ref().map(|live| (live.trimmed, live.next)).unwrap_or_default();
+        describe_spec(&self.spec, live_first, live_tail)
     }
 
     /// Starts the copy with the whole batch that holds the first record. If that omits batches, its size gives the estimate.
@@ -151,8 +208,6 @@ impl Plan {
 
     /// `now` is the current state of the source's shard.
     pub(super) fn effects(&self, source: &Source, now: &ShardState) -> RestorePlan {
-        let (live_first, live_tail) =
-            self.live.as_ref().map(|live| (live.trimmed, live.next)).unwrap_or_default();
         let names: BTreeSet<_> =
             self.live.iter().flat_map(|live| live.cursors.keys()).chain(self.cursors.keys()).collect();
         let cursors = names.into_iter().map(|name| CursorChange {
@@ -161,7 +216,7 @@ impl Plan {
             after: self.cursors.get(name).copied(),
         });
         RestorePlan {
-            restore: describe_spec(&self.spec, live_first, live_tail),
+            restore: self.describe(),
             rescued: None,
             cursors: cursors.filter(|change| change.before != change.after).collect(),
             warnings: self.warnings(source, now),
@@ -250,6 +305,28 @@ impl Plan {
     }
 }
 
+/// The topic that the restored stream belongs to, given the topics of the source and of the live stream.
+fn restored_topic(request: &RestoreRequest, past: &Topic, live: Option<&Topic>) -> Result<TopicRestore> {
+    let mode = request.effective_mode();
+    let mut topic = live.filter(|_| mode == RestoreMode::Untrim).unwrap_or(past).clone();
+    if !past.config.allows_deletion() {
+        // An untrim must not keep the policy that has caused the trim.
+        topic.config.settings.extend(past.config.settings.clone().remove_entry("cleanup.policy"));
+    }
+    if mode == RestoreMode::Copy && request.stream.name.is_system() {
+        topic.config.partitions = 1;
+    }
+    let jobs = topic.config.partitions.max(live.map_or(1, |live| live.config.partitions));
+    if jobs > 1 && request.from_offset.is_some() {
+        return invalid(format!(
+            "topic {} has several partitions, so it can't be restored from an offset",
+            request.stream
+        ));
+    }
+    let until_deletion = request.as_of.is_none() && mode != RestoreMode::Untrim;
+    Ok(TopicRestore { topic, jobs, parent: None, until_deletion, decided: None, metadata: BTreeMap::new() })
+}
+
 /// The retention that keeps everything that either policy keeps. An untrim must neither repeat its trim nor cause another one.
 fn looser(one: RetentionPolicy, other: RetentionPolicy) -> RetentionPolicy {
     let max = |one: Option<u64>, other: Option<u64>| Some(one?.max(other?));
@@ -260,8 +337,7 @@ fn looser(one: RetentionPolicy, other: RetentionPolicy) -> RetentionPolicy {
 }
 
 fn find<'a>(state: &'a ShardState, stream: &StreamRef) -> Option<(StreamId, &'a Stream)> {
-    let id = state.stream_id(&stream.tenant, &stream.name)?;
-    Some((id, state.stream(id)?))
+    state.find(&stream.tenant, &stream.name)
 }
 
 /// Whether the offsets below `end` are known to mean the same in both streams: `live` is `source`, or descends from it through restores.

@@ -3,20 +3,25 @@
 //! One job copies at a time. The jobs take turns, so that a large or stalled restore doesn't block the writers of a small one.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_api::{Code, Error, Result, StreamRef};
 use duramen_replication::shard::Shard;
-use duramen_types::{ControlOp, RestoreOp, StreamId};
+use duramen_types::{ControlOp, RestoreOp, RestoreSpec, StreamId};
 use tokio::time::{Instant, sleep};
 
 use super::copier::{Copier, Pace, Turn};
+use super::topic::{Partitions, is_orphan};
 use super::{StreamRestores, audit_detail, describe_running};
 use crate::access_control::{Entry, Limit};
 
 /// How often the leadership and the jobs are checked, while the shard has jobs.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How often a copied partition checks whether its parent still exists, and how often a copied parent checks its partitions.
+const PARTITION_POLL_INTERVAL: Duration = Duration::from_secs(1);
+const PARENT_POLL_INTERVAL: Duration = Duration::from_millis(200);
 const HOLD_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The range of the delay before a failed job is retried. In between, the delay is the time since its first failure.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -109,10 +114,21 @@ impl Scheduler {
         let spec = self.shard.view.state.read().restores().jobs().get(&copy).map(|job| job.spec.clone());
         let Some(spec) = spec else { return Ok(Turn::Paused) };
         let job = self.jobs.entry(copy).or_insert_with(|| JobState {
-            pace: Pace::new(spec.rate, self.restores.access.quotas.throttle(&spec.tenant, Limit::AppendRate)),
+            pace: Pace::new(
+                share_of_rate(&spec, self.restores.local.description.shards),
+                self.restores.access.quotas.throttle(&spec.tenant, Limit::AppendRate),
+            ),
             failing_since: None,
             reported: None,
         });
+        let target = StreamRef { tenant: spec.tenant.clone(), name: spec.name.clone() };
+        if is_orphan(&self.restores, &spec).await? {
+            return self.commit(RestoreOp::Cancel(copy), &target).await.map(|()| Turn::Paused);
+        }
+        let mut partitions = Partitions::of(&self.restores, &spec);
+        if let Some(partitions) = &mut partitions {
+            partitions.start(copy).await?;
+        }
         let (before, started) = (self.copier.position(copy), Instant::now());
         let turn = self.copier.copy(copy, &spec, &mut job.pace).await;
         if self.copier.position(copy) != before {
@@ -120,7 +136,15 @@ impl Scheduler {
         } else if turn.is_err() {
             job.failing_since.get_or_insert(started);
         }
-        turn
+        let pause = match (turn?, partitions) {
+            (Turn::Complete, Some(partitions)) if !partitions.finish(copy).await? => PARENT_POLL_INTERVAL,
+            (Turn::Complete, _) if spec.topic.is_some_and(|topic| topic.parent.is_some()) => {
+                PARTITION_POLL_INTERVAL
+            }
+            (turn, _) => return Ok(turn),
+        };
+        (job.pace.resume_at, job.failing_since, job.reported) = (Instant::now() + pause, None, None);
+        self.copier.clear_error(copy, &target).await.map(|()| Turn::Paused)
     }
 
     async fn finish(&self, copy: StreamId) -> Result<()> {
@@ -168,6 +192,12 @@ impl Scheduler {
     async fn commit(&self, op: RestoreOp, stream: &StreamRef) -> Result<()> {
         self.restores.catalog.control(&self.shard, ControlOp::Restore(op), stream).await.map(drop)
     }
+}
+
+/// The partitions of a topic share the rate of its restore. One of them copies at a time in each shard.
+fn share_of_rate(spec: &RestoreSpec, shards: u16) -> Option<NonZeroU64> {
+    let concurrent = spec.topic.as_ref().map_or(1, |topic| topic.jobs.min(shards.into()));
+    NonZeroU64::new(spec.rate?.get().div_ceil(concurrent.into()))
 }
 
 /// Waits until the job has ended, or another node leads the shard.

@@ -35,7 +35,10 @@ pub(crate) async fn restore_tenant(
 ) -> Result<TenantRestorePage> {
     check_tenant(&request.tenant)?;
     let names = |name: &StreamName| {
-        name.as_str().starts_with(&request.prefix) && Some(name) > request.after.as_ref() && allowed(name)
+        name.as_str().starts_with(&request.prefix)
+            && Some(name) > request.after.as_ref()
+            && name.as_partition().is_none()
+            && allowed(name)
     };
     let (missing, started) = (find_missing(restores, request, &names).await?, Instant::now());
     let mut page = TenantRestorePage::default();

@@ -65,6 +65,13 @@ impl Capabilities {
     pub const ALL: Self = Self { pipelining: true, quiet_shards: true };
 }
 
+/// The `host:port` that a node advertises for each of its Kafka listeners.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct KafkaAddresses {
+    pub main: Option<String>,
+    pub external: Option<String>,
+}
+
 /// The request and the response of a status exchange.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -72,6 +79,7 @@ pub struct Hello {
     pub status: PeerStatus,
     pub levels: Levels,
     pub capabilities: Capabilities,
+    pub kafka: KafkaAddresses,
 }
 
 /// Exchanges the status with the node at `address`, in the newest encoding that both nodes know. `send` sends one request to it.
@@ -156,6 +164,10 @@ struct WireHello {
     pipelining: bool,
     #[prost(bool, tag = "27")]
     quiet_shards: bool,
+    #[prost(string, optional, tag = "28")]
+    kafka: Option<String>,
+    #[prost(string, optional, tag = "29")]
+    kafka_external: Option<String>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -191,11 +203,16 @@ struct WirePeer {
 impl Hello {
     /// A `Hello` that announces no capabilities.
     pub const fn new(status: PeerStatus, levels: Levels) -> Self {
-        Self { status, levels, capabilities: Capabilities { pipelining: false, quiet_shards: false } }
+        Self {
+            status,
+            levels,
+            capabilities: Capabilities { pipelining: false, quiet_shards: false },
+            kafka: KafkaAddresses { main: None, external: None },
+        }
     }
 
     pub fn encode(&self) -> Bytes {
-        let Self { status, levels, capabilities } = self.clone();
+        let Self { status, levels, capabilities, kafka } = self.clone();
         let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
         let mark =
             |(end, chain): (Index, ChainValue)| WireMark { end: end.get(), chain: chain.as_bytes().to_vec() };
@@ -234,6 +251,8 @@ impl Hello {
             reaches: status.reaches,
             pipelining: capabilities.pipelining,
             quiet_shards: capabilities.quiet_shards,
+            kafka: kafka.main,
+            kafka_external: kafka.external,
         };
         wire.encode_to_vec().into()
     }
@@ -256,9 +275,10 @@ impl Hello {
         }
         let wire = WireHello::decode(bytes).map_err(|error| DecodeError::invalid(WHAT, error.to_string()))?;
         let capabilities = Capabilities { pipelining: wire.pipelining, quiet_shards: wire.quiet_shards };
+        let kafka = KafkaAddresses { main: wire.kafka.clone(), external: wire.kafka_external.clone() };
         match wire.rejection {
             Some(reason) => Ok(Err(reason)),
-            None => Ok(Ok(Self { levels: wire.levels()?, status: wire.into_status()?, capabilities })),
+            None => Ok(Ok(Self { levels: wire.levels()?, status: wire.into_status()?, capabilities, kafka })),
         }
     }
 }

@@ -2,10 +2,11 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use duramen_state::{Applied, ShardState};
 use duramen_telemetry::Metrics;
+use duramen_types::kafka::{HistoryId, KafkaOp};
 use duramen_types::{ControlOp, Entry, EntryBody, EntryId, FeatureLevel, HybridTime, Index, StreamId, Term};
 use futures::{Stream, TryStreamExt};
 use openraft::alias::{SnapshotMetaOf, SnapshotOf};
@@ -56,6 +57,7 @@ pub struct View {
     progress: watch::Sender<Progress>,
     followers: Mutex<HashMap<StreamId, Arc<Notify>>>,
     restores: Notify,
+    history: OnceLock<HistoryId>,
     /// The outcomes of entries that other nodes proposed.
     pub outcomes: Outcomes,
     pub marks: Marks,
@@ -70,6 +72,7 @@ impl View {
             progress: watch::Sender::new(progress),
             followers: Mutex::new(HashMap::new()),
             restores: Notify::new(),
+            history: OnceLock::new(),
             outcomes: Outcomes::default(),
             marks: Marks::default(),
         }
@@ -82,6 +85,18 @@ impl View {
     /// The feature level of the applied state.
     pub fn level(&self) -> FeatureLevel {
         self.state.read().level()
+    }
+
+    /// Tells a data shard which history this node continues. Call it once, before anything is proposed.
+    pub fn set_history(&self, history: HistoryId) {
+        self.history.get_or_init(|| history);
+    }
+
+    /// The operation that must precede every user entry and every Kafka request, if the shard was restored or repaired.
+    pub fn pending_epoch(&self) -> Option<ControlOp> {
+        let (history, state) = (*self.history.get()?, self.state.read());
+        (state.level() >= FeatureLevel::KAFKA && state.kafka().epochs.is_due(history))
+            .then_some(ControlOp::BeginEpoch(history))
     }
 
     pub fn watch(&self) -> watch::Receiver<Progress> {
@@ -169,13 +184,22 @@ impl View {
         if let EntryBody::Control(ControlOp::Restore(_)) = entry.body() {
             self.restores.notify_one();
         }
-        if applied.control.is_some() {
+        if matches!(entry.body(), EntryBody::Control(op) if concerns_readers(op)) {
             self.wake_all();
         } else {
             let places = entry.body().batches().iter().zip(&applied.batches);
             self.wake(places.filter_map(|(header, outcome)| Some(outcome.place(header.stream)?.0)));
         }
         Ok(Arc::new(applied))
+    }
+}
+
+/// False for the frequent operations that change nothing that a tailing reader waits for.
+fn concerns_readers(op: &ControlOp) -> bool {
+    match op {
+        ControlOp::CommitCursor { .. } => false,
+        ControlOp::Kafka(op) => !matches!(**op, KafkaOp::CommitCursors { .. } | KafkaOp::ChangeGroup { .. }),
+        _ => true,
     }
 }
 

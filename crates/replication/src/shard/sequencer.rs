@@ -10,13 +10,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_types::batch::MAX_BATCH_BYTES;
+use duramen_types::kafka::KafkaOp;
 use duramen_types::{
     AppendItem, ControlOp, Entry, EntryBody, EntryHead, FeatureLevel, HybridTime, RescueOrigin, RestoreOp,
     ShardId, Term,
 };
 use duramen_wal::{Keep, MAX_PAYLOAD_BYTES, Reservation, Wal};
 use openraft::async_runtime::watch::WatchReceiver as _;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 pub use self::forward::commit_tick_at;
@@ -88,13 +89,22 @@ impl Job {
 ///
 /// Appends leave all of it, and so do the operations that prepare them. Cursor commits are the most frequent of the others, so they are
 /// rejected next. That leaves space for operations that free space, fence a writer or create a restore point.
-const fn kept(op: &ControlOp) -> Keep {
+fn kept(op: &ControlOp) -> Keep {
     match op {
         ControlOp::CreateStream { .. }
         | ControlOp::CreateTenant { .. }
         | ControlOp::AllocateProducer
         | ControlOp::Restore(RestoreOp::Begin { .. }) => Keep::All,
         ControlOp::CommitCursor { .. } => Keep::Half,
+        ControlOp::Kafka(op) => match **op {
+            KafkaOp::CreateTopic { .. } => Keep::All,
+            KafkaOp::CommitCursors { .. } | KafkaOp::ChangeGroup { .. } => Keep::Half,
+            KafkaOp::ConfigureTopic { .. }
+            | KafkaOp::SyncPartition { .. }
+            | KafkaOp::DeletePartition { .. }
+            | KafkaOp::RemoveTombstone { .. } => Keep::Quarter,
+        },
+        ControlOp::BeginEpoch(_) => Keep::Eighth,
         ControlOp::ConfigureStream { .. }
         | ControlOp::TrimStream { .. }
         | ControlOp::DeleteStream { .. }
@@ -165,6 +175,13 @@ impl Body {
                 FeatureLevel::BASE
             }
             Self::Own(body) | Self::Other(body) => body.feature_level(),
+        }
+    }
+
+    const fn is_user(&self) -> bool {
+        match self {
+            Self::Appends(_) | Self::Rescue(..) => true,
+            Self::Own(body) | Self::Other(body) => body.is_user(),
         }
     }
 
@@ -313,11 +330,46 @@ impl Sequencer {
         }
     }
 
+    /// Proposes the entry. The first user entry after a restore is preceded by a leader epoch, which records the restored tails.
+    async fn log(&self, term: Term, draft: Draft, last: &mut HybridTime, mut permit: Permit) {
+        if let Some(op) = self.view.pending_epoch().filter(|_| draft.body.is_user()) {
+            permit = match Box::pin(self.begin_epoch(term, op, last, permit)).await {
+                Ok(permit) => permit,
+                Err(reason) => {
+                    return draft.shares.into_iter().for_each(|share| share.waiting.refuse(reason.clone()));
+                }
+            };
+        }
+        self.reserve_and_propose(term, draft, last, permit).await;
+    }
+
+    /// Commits `op`, and returns a permit for the next entry.
+    async fn begin_epoch(
+        &self,
+        term: Term,
+        op: ControlOp,
+        last: &mut HybridTime,
+        permit: Permit,
+    ) -> Result<Permit, NotProposed> {
+        let ((sender, outcome), keep) = (oneshot::channel(), kept(&op));
+        let share = Share { first: 0, waiting: Waiter::for_outcome(sender), is_forwarded: false };
+        self.reserve_and_propose(term, Draft::with(EntryBody::Control(op), keep, share), last, permit).await;
+        let deposed = || NotProposed::NotLeader(self.shard);
+        let committed = async {
+            outcome.await.map_err(|_| deposed())??;
+            Ok(self.in_flight.acquire().await)
+        };
+        self.while_leading(committed)
+            .await
+            .map_err(|error| NotProposed::Log(Arc::new(error)))?
+            .ok_or_else(deposed)?
+    }
+
     /// Proposes the entry if disk space can be reserved for it. Otherwise proposes only the batches that have their own reservation.
     ///
     /// The Raft library stops a shard permanently if the WAL rejects an entry. So nothing is proposed without a reservation, whatever the
     /// other shards propose in the meantime.
-    async fn log(&self, term: Term, draft: Draft, last: &mut HybridTime, permit: Permit) {
+    async fn reserve_and_propose(&self, term: Term, draft: Draft, last: &mut HybridTime, permit: Permit) {
         // A replica of an older release could not decode such an entry, and would stall.
         let required = draft.body.required_level();
         if required > FeatureLevel::BASE
@@ -358,6 +410,11 @@ impl Sequencer {
     /// Waits for an in-flight permit. Returns `None` if this replica has no lease, and so needs none. Fails if the entries in flight are
     /// blocked on disk space, which could last forever.
     async fn in_flight_permit(&self) -> Result<Option<Permit>, duramen_wal::Error> {
+        self.while_leading(self.in_flight.acquire()).await
+    }
+
+    /// Waits for `work`. Returns `None` if this replica has no lease, and fails if the WAL is blocked on disk space.
+    async fn while_leading<T>(&self, work: impl Future<Output = T>) -> Result<Option<T>, duramen_wal::Error> {
         let others_lead = async {
             if self.peers.is_none() {
                 return std::future::pending().await;
@@ -368,7 +425,7 @@ impl Sequencer {
         };
         tokio::select! {
             biased;
-            permit = self.in_flight.acquire() => Ok(Some(permit)),
+            done = work => Ok(Some(done)),
             error = blocked(&self.wal) => Err(error),
             () = others_lead => Ok(None),
         }

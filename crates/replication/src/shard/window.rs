@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use duramen_types::kafka::KafkaOp;
 use duramen_types::{
     ControlOp, Entry, EntryBody, EntryId, Offset, RestoreOp, StreamId, Term, WindowOp, WindowScope,
 };
@@ -74,6 +75,10 @@ fn effects(body: &EntryBody) -> Vec<(Effect, u64)> {
         EntryBody::Control(ControlOp::Restore(RestoreOp::Begin { spec, .. })) => {
             spec.live.iter().map(|live| (Effect::Obscures(*live), 1)).collect()
         }
+        EntryBody::Control(ControlOp::Kafka(op)) => match **op {
+            KafkaOp::DeletePartition { stream, .. } => vec![(Effect::Obscures(stream), 1)],
+            _ => Vec::new(),
+        },
         EntryBody::Control(ControlOp::Window(WindowOp::Close)) => vec![(Effect::Closes, 1)],
         _ => {
             let effects = body.batches().iter().map(|batch| match body {

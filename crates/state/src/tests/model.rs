@@ -324,7 +324,10 @@ impl Model {
                     Ok(ControlResult::Done)
                 }
             },
-            ControlOp::Restore(_) | ControlOp::RetentionTrim { .. } => {
+            ControlOp::Restore(_)
+            | ControlOp::RetentionTrim { .. }
+            | ControlOp::Kafka(_)
+            | ControlOp::BeginEpoch(_) => {
                 unreachable!("the histories stay at feature level 1")
             }
             ControlOp::Window(_) | ControlOp::SetLevel(_) => Ok(ControlResult::Done),

@@ -7,7 +7,7 @@ use super::{Driver, at, header, produced, stream_name, tenant};
 use crate::{BatchOutcome, ControlResult, Rejection, ShardState};
 
 /// Restores the offsets 4 to 9 of stream `s`, whose first batch begins at offset 2.
-fn spec(mode: RestoreMode, live: Option<StreamId>) -> RestoreSpec {
+pub(super) fn spec(mode: RestoreMode, live: Option<StreamId>) -> RestoreSpec {
     RestoreSpec {
         tenant: tenant("default"),
         name: stream_name("s"),
@@ -25,6 +25,7 @@ fn spec(mode: RestoreMode, live: Option<StreamId>) -> RestoreSpec {
         was_fenced: false,
         rate: None,
         hold: None,
+        topic: None,
     }
 }
 

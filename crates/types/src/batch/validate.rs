@@ -48,6 +48,24 @@ impl Limits {
 /// Checks the lengths, format, checksum, attributes, counts, dense offsets, the max timestamp, and the structure of every record.
 /// Decompression uses bounded memory. Call [`normalise`] first on a batch from a producer.
 pub fn validate(bytes: Bytes, limits: &Limits) -> Result<Batch, Error> {
+    match check(bytes, limits, false)? {
+        (batch, Some(computed)) => Err(Error::MaxTimestamp { stated: batch.max_timestamp(), computed }),
+        (batch, None) => Ok(batch),
+    }
+}
+
+/// Like [`validate`], but corrects a wrong max timestamp, which some Kafka clients don't fill in. With `requires_keys`, a record without a
+/// key is an error.
+pub fn validate_and_repair(bytes: Bytes, limits: &Limits, requires_keys: bool) -> Result<Batch, Error> {
+    let (batch, correction) = check(bytes, limits, requires_keys)?;
+    let Some(max_timestamp) = correction else { return Ok(batch) };
+    let (header, mut bytes) = (Header { max_timestamp, ..batch.header }, into_mut(batch.bytes));
+    header.seal(&mut bytes);
+    Ok(Batch { bytes: bytes.freeze(), header })
+}
+
+/// Returns the batch, and its real max timestamp if the header states another one.
+fn check(bytes: Bytes, limits: &Limits, requires_keys: bool) -> Result<(Batch, Option<i64>), Error> {
     let size = bytes.len();
     if size > limits.max_batch_bytes {
         return Err(Error::BatchTooLarge { size, limit: limits.max_batch_bytes });
@@ -65,13 +83,13 @@ pub fn validate(bytes: Bytes, limits: &Limits) -> Result<Batch, Error> {
         if size > limits.max_record_bytes {
             return Err(Error::RecordTooLarge { index, size, limit: limits.max_record_bytes });
         }
+        if requires_keys && record.key.is_none() {
+            return Err(Error::Record { index, reason: "it has no key, which a compacted topic requires" });
+        }
         computed = computed.max(record.timestamp);
     }
-    let stated = header.max_timestamp;
-    if header.timestamp_type == TimestampType::Create && stated != computed {
-        return Err(Error::MaxTimestamp { stated, computed });
-    }
-    Ok(batch)
+    let is_wrong = header.timestamp_type == TimestampType::Create && header.max_timestamp != computed;
+    Ok((batch, is_wrong.then_some(computed)))
 }
 
 /// Resets the base offset and leader epoch to their stored values, and returns the previous base offset with the bytes.

@@ -18,6 +18,7 @@ fn header(stream: u64, bytes: u32) -> BatchHeader {
         producer: None,
         match_offset: None,
         fencing_token: None,
+        any_sequence: false,
     }
 }
 

@@ -46,6 +46,7 @@ fn append(id: EntryId, content: u8) -> Entry {
         producer: None,
         match_offset: None,
         fencing_token: None,
+        any_sequence: false,
     };
     let head = EntryHead { time: time_of(id.index.get()), body: EntryBody::Append(vec![header]) };
     Entry::with_batches(head, &[vec![content].into()])

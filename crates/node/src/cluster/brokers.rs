@@ -1,0 +1,44 @@
+//! The addresses at which Kafka clients reach the nodes. They travel with the status exchange.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use duramen_replication::peers::{KafkaAddresses, ReplicaId, UNREACHABLE_AFTER};
+
+use super::{Cluster, Member};
+
+impl Cluster {
+    /// Sets this node's Kafka addresses, and sends them to the peers without waiting for the next status exchange.
+    pub(crate) async fn advertise_kafka(self: Arc<Self>, addresses: KafkaAddresses) {
+        if let Some(member) = &self.member {
+            member.exchange.kafka.lock().insert(self.local.id(), addresses);
+            member.exchange.run_once().await;
+        }
+    }
+
+    /// The reachable members, each with the address of one of its Kafka ports and its zone. It is empty on a node without a peer port.
+    pub(crate) fn kafka_brokers(&self, is_external: bool) -> Vec<(ReplicaId, String, String)> {
+        let Some(Member { peers, exchange, .. }) = &self.member else { return Vec::new() };
+        let table = peers.table();
+        let describe = |node| {
+            let (peer_address, zone) = if node == peers.id() {
+                (peers.address(), exchange.zone.clone())
+            } else {
+                let peer = table.get(&node).filter(|peer| peers.was_heard_within(peer, UNREACHABLE_AFTER))?;
+                (peer.address.clone(), peer.greeting.as_ref()?.zone.clone())
+            };
+            let KafkaAddresses { main, external } = exchange.kafka.lock().get(&node)?.clone();
+            Some((node, with_host(if is_external { external } else { main }?, &peer_address)?, zone))
+        };
+        self.local.shards.replica_holders().into_iter().filter_map(describe).collect()
+    }
+}
+
+/// Replaces a wildcard with the node's peer host. A node that listens on a wildcard learns that host only from its peers.
+fn with_host(address: String, peer_address: &str) -> Option<String> {
+    let wildcard =
+        |address: &str| address.parse::<SocketAddr>().ok().filter(|address| address.ip().is_unspecified());
+    let Some(bound) = wildcard(&address) else { return Some(address) };
+    let (host, _) = peer_address.rsplit_once(':').filter(|_| wildcard(peer_address).is_none())?;
+    Some(format!("{host}:{}", bound.port()))
+}

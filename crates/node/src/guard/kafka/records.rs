@@ -1,0 +1,77 @@
+//! Producing and fetching.
+
+use bytes::Bytes;
+use duramen_types::ProducerId;
+use futures::future::BoxFuture;
+
+use super::{Admin, Append, Client, Read, TopicPartition, wait_for};
+use crate::guard::records::MIN_CHARGED_BYTES;
+use crate::kafka::{
+    Acks, ErrorCode, FetchLimits, FetchPosition, Fetched, FoundOffset, KafkaError, KafkaResult, OffsetQuery,
+    Produced, list_offsets,
+};
+
+impl Client<'_> {
+    /// Allocates the id of an idempotent producer, whose epoch is 0.
+    pub async fn init_producer(&self) -> KafkaResult<ProducerId> {
+        let guard = &self.session.guard;
+        let allowed =
+            self.check_writable().and_then(|()| Ok(guard.check_tenant(&[Append], &self.session.tenant)?));
+        allowed.map_err(|error| error.recoded(ErrorCode::ClusterAuthorizationFailed))?;
+        self.count_operation().await;
+        guard
+            .node()
+            .allocate_producer()
+            .await
+            .map_err(|error| KafkaError::from(error).retried_as(ErrorCode::CoordinatorLoadInProgress))
+    }
+
+    /// Admits one batch for each partition, which fixes their order. The returned future waits for the acknowledgements.
+    pub async fn produce(
+        &self,
+        acks: Acks,
+        batches: Vec<(TopicPartition<'_>, Bytes)>,
+    ) -> KafkaResult<BoxFuture<'static, Vec<KafkaResult<Produced>>>> {
+        self.check_writable()?;
+        let batches = self.items(&[Append], batches);
+
+        self.charge(
+            &self.session.appends,
+            batches.iter().flatten().map(|(_, batch)| MIN_CHARGED_BYTES.max(batch.len() as u64)).sum(),
+        );
+        Ok(self.kafka().producing.produce(&mut *self.session.gate.lock().await, acks, batches).await)
+    }
+
+    pub async fn fetch(
+        &self,
+        positions: Vec<(TopicPartition<'_>, FetchPosition)>,
+        mut limits: FetchLimits,
+    ) -> KafkaResult<Fetched> {
+        let (view, positions) = (self.view().await?, self.items(&[Read], positions));
+        wait_for(&self.session.reads).await;
+        // A response that takes minutes to pay for would make the next request time out.
+        let rate = self.session.reads.lock().rate().and_then(|rate| usize::try_from(rate).ok());
+        limits.max_bytes = limits.max_bytes.min(rate.unwrap_or(usize::MAX));
+        let fetched = self.kafka().fetching.fetch(&view, &positions, limits).await;
+        self.charge(&self.session.reads, fetched.bytes as u64);
+        Ok(fetched)
+    }
+
+    /// Each query comes with the leader epoch that the client assumes, or -1.
+    pub async fn list_offsets(
+        &self,
+        queries: Vec<(TopicPartition<'_>, (i32, OffsetQuery))>,
+    ) -> KafkaResult<Vec<KafkaResult<Option<FoundOffset>>>> {
+        let view = self.view().await?;
+        let (mut lookup, mut results) = (self.kafka().directory.lookup(&view), Vec::new());
+        for item in self.items(&[Read, Admin], queries) {
+            let find = async {
+                let (partition, (epoch, query)) = item?;
+                let found = lookup.latest_led(&partition).await?.in_epoch(epoch)?;
+                list_offsets::find(&self.session.guard.node().0.reads, &partition.stream, &found, query).await
+            };
+            results.push(find.await);
+        }
+        Ok(results)
+    }
+}

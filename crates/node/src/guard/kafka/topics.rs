@@ -1,0 +1,149 @@
+//! Metadata, and the administration of topics.
+
+use std::collections::BTreeMap;
+
+use duramen_api::StreamRef;
+use duramen_types::{Offset, StreamName};
+use uuid::Uuid;
+
+use super::{ANY_RIGHT, Admin, Append, Client, Entry, Right, TopicPartition};
+use crate::kafka::metadata::SYNC_TIMEOUT;
+use crate::kafka::past::View;
+use crate::kafka::{
+    ClusterMetadata, ErrorCode, KafkaResult, NewTopic, SettingChange, TopicChange, TopicInfo, TopicMetadata,
+    topics,
+};
+
+/// The most topics that one metadata request creates. The client asks again for the others.
+const MAX_AUTO_CREATIONS: usize = 100;
+
+fn entry(action: &'static str, topic: &str, details: impl IntoIterator<Item = String>) -> Entry {
+    let detail = details.into_iter().take(50).reduce(|all, next| format!("{all} {next}"));
+    Entry { stream: StreamName::parse(topic).ok().map(String::from), detail, ..Entry::of(action) }
+}
+
+impl Client<'_> {
+    pub fn cluster(&self) -> ClusterMetadata {
+        ClusterMetadata::new(&self.kafka().directory, &self.session.listener)
+    }
+
+    /// The topics that the client may see, by id.
+    pub async fn list_topics(&self) -> KafkaResult<BTreeMap<Uuid, StreamName>> {
+        let (view, directory, tenant) = (self.view().await?, &self.kafka().directory, &self.session.tenant);
+        let mut lookup = directory.lookup(&view).with_timeout(SYNC_TIMEOUT);
+        lookup.sync(directory.local.shards.data()).await;
+        let with_id = |name| {
+            let topic = StreamRef { tenant: tenant.clone(), name };
+            let id = lookup.local_topic(&topic, |_, _, found| found.id).ok()?;
+            Some((topics::uuid(directory, &topic, id), topic.name))
+        };
+        Ok(lookup
+            .topic_names(tenant)
+            .into_iter()
+            .filter(|name| self.session.guard.may_list(tenant, name))
+            .filter_map(with_id)
+            .collect())
+    }
+
+    /// Describes the cluster and the topics. With `may_create`, missing topics are created if the node and the token allow that.
+    pub async fn metadata(
+        &self,
+        names: &[&str],
+        may_create: bool,
+    ) -> (ClusterMetadata, Vec<KafkaResult<TopicMetadata>>) {
+        let (view, directory) = (self.view().await, &self.kafka().directory);
+        let is_usable = || view.as_ref().map_err(Clone::clone);
+        let topics: Vec<_> =
+            names.iter().map(|name| is_usable().and_then(|_| self.topic(ANY_RIGHT, name))).collect();
+        let mut lookup = directory.lookup(view.as_ref().unwrap_or(&View::Live)).with_timeout(SYNC_TIMEOUT);
+        let shards: Vec<_> = topics.iter().flatten().map(|topic| directory.shard(topic).clone()).collect();
+        lookup.sync(&shards).await;
+        let may_create = may_create
+            && lookup.view.is_live()
+            && directory.local.settings.auto_create_streams
+            && self.session.guard.is(|token| token.has_any(&[Append, Admin]));
+        let mut creations = 0..if may_create { MAX_AUTO_CREATIONS } else { 0 };
+        let (cluster, mut results) = (self.cluster(), Vec::new());
+        for topic in topics {
+            let describe = async {
+                let topic = topic?;
+                match cluster.topic(&mut lookup, &topic).await {
+                    Err(error)
+                        if error.code == ErrorCode::UnknownTopicOrPartition && creations.next().is_some() => {
+                    }
+                    result => return result,
+                }
+                match self.create(&[Append, Admin], topic.name.as_str(), &NewTopic::default()).await {
+                    Err(error) if error.code != ErrorCode::TopicAlreadyExists => Err(error),
+                    _ => cluster.topic(&mut lookup, &topic).await,
+                }
+            };
+            results.push(describe.await.map_err(|error| error.retried_as(ErrorCode::LeaderNotAvailable)));
+            tokio::task::consume_budget().await;
+        }
+        (cluster, results)
+    }
+
+    pub async fn describe_topics(&self, names: &[&str]) -> KafkaResult<Vec<KafkaResult<TopicInfo>>> {
+        let view = self.view().await?;
+        let (mut lookup, mut results) = (self.kafka().directory.lookup(&view), Vec::new());
+        for name in names {
+            results.push(
+                async { self.kafka().topics.describe(&mut lookup, &self.topic(ANY_RIGHT, name)?).await }
+                    .await,
+            );
+        }
+        Ok(results)
+    }
+
+    pub async fn create_topic(&self, name: &str, new: &NewTopic) -> KafkaResult<TopicInfo> {
+        self.create(&[Admin], name, new).await
+    }
+
+    async fn create(&self, rights: &[Right], name: &str, new: &NewTopic) -> KafkaResult<TopicInfo> {
+        let entry = entry("create_stream", name, new.partitions.map(|count| format!("partitions={count}")));
+        self.audited(
+            entry,
+            async { self.kafka().topics.create(&self.topic(rights, name)?, new).await },
+            |_| !new.dry_run,
+        )
+        .await
+    }
+
+    pub async fn alter_topic(&self, name: &str, change: &TopicChange) -> KafkaResult<()> {
+        let settings = change.settings.iter().map(|(name, change)| match change {
+            SettingChange::Set(value) => format!("{name}={value}"),
+            SettingChange::Append(items) => format!("{name}+={items}"),
+            SettingChange::Subtract(items) => format!("{name}-={items}"),
+            SettingChange::Delete => format!("{name}=null"),
+        });
+        let entry = entry(
+            "configure_stream",
+            name,
+            change.partitions.map(|count| format!("partitions={count}")).into_iter().chain(settings),
+        );
+        let alter = async { self.kafka().topics.alter(&self.topic(&[Admin], name)?, change).await };
+        self.audited(entry, alter, |has_changed| *has_changed).await.map(drop)
+    }
+
+    /// With `id`, another topic of the same name is not deleted.
+    pub async fn delete_topic(&self, name: &str, id: Option<Uuid>) -> KafkaResult<()> {
+        let delete = async { self.kafka().topics.delete(&self.topic(&[Admin], name)?, id).await.map(drop) };
+        self.audited(entry("delete_stream", name, None), delete, |()| true).await
+    }
+
+    /// Trims a partition to an offset, or else to its tail. Returns its first readable offset.
+    pub async fn delete_records(
+        &self,
+        partition: TopicPartition<'_>,
+        to: Option<Offset>,
+    ) -> KafkaResult<Offset> {
+        let entry = Entry {
+            to: to.map(Offset::get),
+            ..entry("trim_stream", partition.topic, [format!("partition={}", partition.index)])
+        };
+        let trim =
+            async { self.kafka().topics.delete_records(&self.partition(&[Admin], partition)?, to).await };
+        Ok(self.audited(entry, trim, |(before, after)| before != after).await?.1)
+    }
+}

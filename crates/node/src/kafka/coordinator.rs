@@ -1,0 +1,351 @@
+//! Runs the groups of the shards that this node leads: loads them, stores their generations, and lets requests wait.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use duramen_replication::shard::Shard;
+use duramen_state::StoredGroup;
+use duramen_types::kafka::{GroupChange, GroupId, KafkaOp, Membership};
+use duramen_types::{HybridTime, StreamName, Term};
+use futures::future::join_all;
+use parking_lot::Mutex;
+use tokio::sync::{MutexGuard, RwLock, oneshot};
+
+use super::group::{Group, Reply, subscribed_topics};
+use super::lookup::Directory;
+use super::past::View;
+use super::{
+    Assigned, ErrorCode, GroupState, JoinOutcome, JoinRequest, KafkaError, KafkaResult, MemberRef,
+    SyncRequest,
+};
+
+/// The maximum size of a group's members, unless `log.batch_limit` is lower. A generation is stored in one entry.
+const MAX_GROUP_BYTES: usize = 8 << 20;
+/// The total size of the loaded groups, above which no new member may join.
+const MAX_LOADED_BYTES: usize = 256 << 20;
+/// The memory that a loaded group is assumed to take in addition to its members.
+const SLOT_BYTES: usize = 2048;
+
+type Waiter = oneshot::Sender<Result<Reply, ErrorCode>>;
+
+/// A group of the present, or one that reads the past. The latter exists only in memory.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct GroupKey {
+    pub(crate) id: GroupId,
+    pub(crate) as_of: Option<HybridTime>,
+}
+
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct GroupSummary {
+    pub id: GroupId,
+    pub state: GroupState,
+    pub protocol_type: String,
+    pub members: usize,
+    /// The topics in which it has committed offsets.
+    pub topics: BTreeSet<StreamName>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Slot {
+    loaded: tokio::sync::Mutex<Loaded>,
+    /// Commits hold it for reading while they are in flight. A new owner of a partition waits for them before it fetches its offset.
+    pub(super) commits: RwLock<()>,
+}
+
+#[derive(Debug)]
+struct Loaded {
+    /// The term in which the group was loaded. `None` if it must be loaded again.
+    term: Option<Term>,
+    group: Group<Waiter>,
+}
+
+impl Default for Loaded {
+    fn default() -> Self {
+        Self { term: None, group: Group::load(Membership::default(), 0, Duration::ZERO) }
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Coordinator {
+    directory: Arc<Directory>,
+    slots: Mutex<BTreeMap<GroupKey, Arc<Slot>>>,
+    /// The size of all groups at the last sweep, plus that of the members that have joined since.
+    loaded_bytes: AtomicUsize,
+}
+
+impl Coordinator {
+    pub(super) fn new(directory: Arc<Directory>) -> Self {
+        Self { directory, slots: Mutex::default(), loaded_bytes: AtomicUsize::new(0) }
+    }
+
+    pub(crate) fn shard(&self, id: &GroupId) -> &Arc<Shard> {
+        self.directory.local.shards.of_group(id)
+    }
+
+    pub(crate) fn open(&self, key: GroupKey) -> OpenGroup<'_> {
+        let new = || Arc::new(Slot { loaded: Default::default(), commits: RwLock::new(()) });
+        let slot = Arc::clone(self.slots.lock().entry(key.clone()).or_insert_with(new));
+        OpenGroup { coordinator: self, shard: self.shard(&key.id), key, slot }
+    }
+
+    /// The groups in the shards that this node leads.
+    pub(crate) fn list(&self, view: &View, as_of: Option<HybridTime>) -> Vec<GroupSummary> {
+        let mut groups = BTreeMap::new();
+        let summary = |id: &GroupId, state, membership: &Membership, topics| GroupSummary {
+            id: id.clone(),
+            state,
+            protocol_type: membership.protocol_type.clone(),
+            members: if state == GroupState::Empty { 0 } else { membership.members.len() },
+            topics,
+        };
+        for shard in self.directory.local.shards.data().iter().filter(|shard| self.directory.leads(shard)) {
+            view.read(shard, |state| {
+                for (id, StoredGroup { membership, topics, .. }) in state.kafka().groups.iter() {
+                    let state = if membership.members.is_empty() || !view.is_live() {
+                        GroupState::Empty
+                    } else {
+                        GroupState::Stable
+                    };
+                    groups.insert(id.clone(), summary(id, state, membership, topics.clone()));
+                }
+            });
+        }
+        for (GroupKey { id, .. }, slot) in self.slots.lock().iter().filter(|(key, _)| key.as_of == as_of) {
+            // A group that is busy is listed as it is stored.
+            if let Ok(loaded) = slot.loaded.try_lock()
+                && loaded.group.state() != GroupState::Empty
+            {
+                let topics = groups.remove(id).map(|stored| stored.topics).unwrap_or_default();
+                groups
+                    .insert(id.clone(), summary(id, loaded.group.state(), loaded.group.membership(), topics));
+            }
+        }
+        groups.into_values().collect()
+    }
+
+    /// Expires members, and unloads the groups that have another coordinator now. It also loads the stored groups that have members,
+    /// whose sessions would otherwise never expire. Returns whether any group is active.
+    pub(super) async fn sweep(&self) -> bool {
+        let mut keys: BTreeSet<_> = self.slots.lock().keys().cloned().collect();
+        // A restored shard drops its members as soon as it is used, and must not be written to before that.
+        for shard in self
+            .directory
+            .local
+            .shards
+            .data()
+            .iter()
+            .filter(|shard| shard.is_leader() && shard.view.pending_epoch().is_none())
+        {
+            let state = shard.view.state.read();
+            let active =
+                state.kafka().groups.iter().filter(|(_, group)| !group.membership.members.is_empty());
+            keys.extend(active.map(|(id, _)| GroupKey { id: id.clone(), as_of: None }));
+        }
+        let sweeps: Vec<_> = keys.into_iter().map(|key| self.open(key).sweep()).collect();
+        let bytes = join_all(sweeps).await.into_iter().sum();
+        self.loaded_bytes.store(bytes, Ordering::Relaxed);
+        bytes > 0
+    }
+}
+
+/// A group that a request uses. Every step fails unless this node leads the group's shard and holds its lease.
+#[derive(Debug)]
+pub(crate) struct OpenGroup<'a> {
+    coordinator: &'a Coordinator,
+    shard: &'a Shard,
+    pub(super) key: GroupKey,
+    pub(super) slot: Arc<Slot>,
+}
+
+impl Drop for OpenGroup<'_> {
+    fn drop(&mut self) {
+        let mut slots = self.coordinator.slots.lock();
+        if Arc::strong_count(&self.slot) == 2
+            && self.slot.loaded.try_lock().is_ok_and(|loaded| loaded.group.is_idle())
+        {
+            slots.remove(&self.key);
+        }
+    }
+}
+
+impl OpenGroup<'_> {
+    pub(crate) async fn join(&self, request: JoinRequest) -> KafkaResult<JoinOutcome> {
+        let loaded =
+            self.coordinator.loaded_bytes.fetch_add(SLOT_BYTES + request.member.size(), Ordering::Relaxed);
+        if loaded > MAX_LOADED_BYTES {
+            return Err(ErrorCode::CoordinatorLoadInProgress
+                .with("the node's consumer groups have used up their memory"));
+        }
+        // Some clients expect the id of a static member to start with its instance id.
+        let prefix = request.member.instance.as_ref().unwrap_or(&request.member.client_id);
+        let id = format!(
+            "{prefix:.250}-{}",
+            uuid::Builder::from_random_bytes(self.coordinator.directory.local.random.bytes16()).into_uuid()
+        );
+        match self.wait(|group, waiter, now| group.join(request, id, waiter, now)).await? {
+            Reply::Join(outcome) => Ok(outcome),
+            Reply::Sync(_) => unreachable!("a request is answered in the phase in which it waits"),
+        }
+    }
+
+    pub(crate) async fn sync(&self, member: MemberRef<'_>, request: SyncRequest) -> KafkaResult<Assigned> {
+        match self.wait(|group, waiter, now| group.sync(member, request, waiter, now)).await? {
+            Reply::Sync(assigned) => Ok(assigned),
+            Reply::Join(_) => unreachable!("a request is answered in the phase in which it waits"),
+        }
+    }
+
+    async fn wait(
+        &self,
+        start: impl FnOnce(&mut Group<Waiter>, Waiter, Duration) -> Result<(), ErrorCode>,
+    ) -> KafkaResult<Reply> {
+        let (waiter, reply) = oneshot::channel();
+        self.step(|group, now| start(group, waiter, now)).await??;
+        // The waiter is dropped if the group is unloaded.
+        Ok(reply.await.map_err(|_| ErrorCode::NotCoordinator)??)
+    }
+
+    /// Calls the state machine, stores what it has changed, and sends its replies. If this is cancelled, the next step finishes it.
+    pub(crate) async fn step<T>(
+        &self,
+        call: impl FnOnce(&mut Group<Waiter>, Duration) -> T,
+    ) -> KafkaResult<T> {
+        let mut loaded = self.lock().await?;
+        let result = call(&mut loaded.group, self.coordinator.directory.local.uptime());
+        if let Some(membership) = loaded.group.unsaved().filter(|_| self.key.as_of.is_none()).cloned() {
+            let (generation, members) = (membership.generation, membership.members.len());
+            let is_new = self.stored(&View::Live, |stored| stored.membership.generation) != Some(generation);
+            if let Err(error) = self.store(&loaded, GroupChange::Save(membership)).await {
+                *loaded = Loaded::default();
+                return Err(error);
+            }
+            if is_new {
+                let GroupId { tenant, name } = &self.key.id;
+                tracing::info!(%tenant, group = name.as_str(), generation, members, "a consumer group has rebalanced");
+                self.coordinator.directory.local.metrics.kafka().rebalanced();
+            }
+        }
+        for (waiter, reply) in loaded.group.take_replies() {
+            // The client may have disconnected.
+            let _ = waiter.send(reply);
+        }
+        Ok(result)
+    }
+
+    /// Commits the change that `decide` returns, if any. No member can join in between.
+    pub(super) async fn change_stored(
+        &self,
+        decide: impl FnOnce(GroupState) -> KafkaResult<Option<GroupChange>>,
+    ) -> KafkaResult<()> {
+        let loaded = self.lock().await?;
+        match decide(loaded.group.state())? {
+            Some(change) => self.store(&loaded, change).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Looks at the stored group in this node's replica.
+    pub(crate) fn stored<T>(&self, view: &View, look: impl FnOnce(&StoredGroup) -> T) -> Option<T> {
+        view.read(self.shard, |state| state.kafka().groups.get(&self.key.id).map(look))
+    }
+
+    /// The group's state and members, or `None` if it doesn't exist.
+    pub(crate) async fn describe(&self, view: &View) -> KafkaResult<Option<(GroupState, Membership)>> {
+        let (state, membership) = self.step(|group, _| (group.state(), group.membership().clone())).await?;
+        Ok((state != GroupState::Empty || self.stored(view, |_| ()).is_some()).then_some((state, membership)))
+    }
+
+    /// The topics that the members subscribe to.
+    pub(crate) async fn subscriptions(&self) -> KafkaResult<BTreeSet<StreamName>> {
+        self.step(|group, _| {
+            subscribed_topics(&group.membership().protocol_type, group.membership().members.values())
+        })
+        .await
+    }
+
+    /// Returns the group's size.
+    async fn sweep(self) -> usize {
+        let directory = &self.coordinator.directory;
+        // Usually nothing has expired, and finding that out needs no lease.
+        if let Ok(mut loaded) = self.slot.loaded.try_lock()
+            && loaded.term == Some(Term::new(self.shard.term()))
+            && directory.leads(self.shard)
+        {
+            loaded.group.expire(directory.local.uptime());
+            if !loaded.group.has_output() {
+                return SLOT_BYTES + loaded.group.size();
+            }
+        }
+        let step = self.step(|group, now| {
+            group.expire(now);
+            SLOT_BYTES + group.size()
+        });
+        Box::pin(step).await.unwrap_or_default()
+    }
+
+    async fn lock(&self) -> KafkaResult<MutexGuard<'_, Loaded>> {
+        let (mut loaded, directory) = (self.slot.loaded.lock().await, &self.coordinator.directory);
+        let term = Term::new(self.shard.term());
+        // The read barrier also waits for a lease that has lapsed briefly.
+        let is_confirmed =
+            self.shard.is_leader() && self.shard.read_barrier().await.is_ok() && self.shard.is_leader();
+        if !is_confirmed || self.shard.term() != term.get() {
+            // After a short loss of the lease, the group continues. Otherwise the waiting members must look for another coordinator.
+            if directory.leads(self.shard) {
+                loaded.group.restart_sessions(directory.local.uptime());
+            } else {
+                *loaded = Loaded::default();
+            }
+            return Err(ErrorCode::NotCoordinator.into());
+        }
+        if loaded.term != Some(term) {
+            let mut stored = Membership::default();
+            if self.key.as_of.is_none() {
+                directory
+                    .sync(self.shard)
+                    .await
+                    .map_err(|error| error.retried_as(ErrorCode::NotCoordinator))?;
+                stored = self.stored(&View::Live, |stored| stored.membership.clone()).unwrap_or_default();
+            }
+            let max_bytes = MAX_GROUP_BYTES.min(directory.local.settings.limits.max_batch_bytes);
+            *loaded =
+                Loaded { term: Some(term), group: Group::load(stored, max_bytes, directory.local.uptime()) };
+        }
+        Ok(loaded)
+    }
+
+    async fn store(&self, loaded: &Loaded, change: GroupChange) -> KafkaResult<()> {
+        let op = KafkaOp::ChangeGroup {
+            group: self.key.id.clone(),
+            term: loaded.term.unwrap_or_default(),
+            change,
+        };
+        let stored = Box::pin(self.coordinator.directory.catalog.control_shard(
+            self.shard,
+            op.into(),
+            "consumer group",
+        ))
+        .await;
+        stored.map(drop).map_err(|error| {
+            let GroupId { tenant, name } = &self.key.id;
+            tracing::warn!(%tenant, group = name.as_str(), %error, "failed to store a consumer group");
+            KafkaError::from(error).retried_as(ErrorCode::NotCoordinator)
+        })
+    }
+}
+
+/// A stored group that has members and uses the topic, according to this node's replicas.
+pub(crate) fn active_group(directory: &Directory, topic: &duramen_api::StreamRef) -> Option<GroupId> {
+    let uses_topic = |(id, StoredGroup { membership, topics, .. }): &(&GroupId, &StoredGroup)| {
+        let subscribed = || subscribed_topics(&membership.protocol_type, membership.members.values());
+        id.tenant == topic.tenant
+            && !membership.members.is_empty()
+            && (topics.contains(&topic.name) || subscribed().contains(&topic.name))
+    };
+    let mut shards =
+        directory.local.shards.data().iter().filter(|shard| shard.view.pending_epoch().is_none());
+    shards.find_map(|shard| Some(shard.view.state.read().kafka().groups.iter().find(uses_topic)?.0.clone()))
+}

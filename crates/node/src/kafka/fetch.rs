@@ -1,0 +1,216 @@
+//! Fetch requests: waiting for records in many partitions, and reading them within the request's limits.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use duramen_types::{Offset, batch};
+use futures::future::select_all;
+use tokio::sync::futures::OwnedNotified;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+use super::lookup::{Directory, Items, Located, Lookup, Partition};
+use super::past::View;
+use super::{ErrorCode, KafkaResult};
+use crate::read::{Chunk, ChunkReader, Reads};
+
+/// The most bytes of records in a response, unless its first batch is larger.
+const MAX_RESPONSE_BYTES: usize = 8 << 20;
+/// The total size of the responses that are being read or sent.
+const SEND_BUDGET_BYTES: usize = 128 << 20;
+const MAX_WAIT: Duration = Duration::from_secs(300);
+/// How long a request waits for slow partitions in total. After that, each further partition gets [`MIN_READ_TIME`], so that an
+/// unresponsive archive doesn't starve the partitions that are local.
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+const MIN_READ_TIME: Duration = Duration::from_millis(50);
+
+#[derive(Debug, Clone, Copy)]
+pub struct FetchPosition {
+    pub offset: i64,
+    /// The leader epoch that the client assumes, or -1.
+    pub leader_epoch: i32,
+    pub max_bytes: usize,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub struct FetchLimits {
+    pub max_wait: Duration,
+    pub min_bytes: usize,
+    pub max_bytes: usize,
+}
+
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct FetchedPartition {
+    /// Whole batches. The first one may start before the requested offset.
+    pub records: Bytes,
+    pub first: Offset,
+    pub tail: Offset,
+    /// The end of what a `read_committed` consumer may read. Without transactions it is the tail.
+    pub last_stable: Offset,
+}
+
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Fetched {
+    /// In the order of the request.
+    pub partitions: Vec<KafkaResult<FetchedPartition>>,
+    /// The total size of the records.
+    pub bytes: usize,
+    /// The records' share of the send budget. Keep it until they are sent.
+    pub reservation: Option<OwnedSemaphorePermit>,
+    /// A partition has records that are not in this response.
+    has_more: bool,
+}
+
+/// A partition with a valid position.
+struct Source<'a> {
+    partition: &'a Partition,
+    found: Located,
+    from: Offset,
+    max_bytes: usize,
+}
+
+#[derive(Debug)]
+pub(crate) struct Fetching {
+    directory: Arc<Directory>,
+    pub(super) chunks: ChunkReader,
+    budget: Arc<Semaphore>,
+}
+
+impl Fetching {
+    pub(super) fn new(directory: Arc<Directory>, reads: Arc<Reads>) -> Self {
+        Self {
+            directory,
+            chunks: ChunkReader::new(reads),
+            budget: Arc::new(Semaphore::new(SEND_BUDGET_BYTES)),
+        }
+    }
+
+    /// Whether unsent responses may be delaying other fetches.
+    pub(crate) fn is_short_of_memory(&self) -> bool {
+        self.budget.available_permits() < MAX_RESPONSE_BYTES
+    }
+
+    /// Responds when there are `min_bytes` of records, when a partition has an error, or after `max_wait`. No memory is held meanwhile.
+    pub(crate) async fn fetch(
+        &self,
+        view: &View,
+        items: &Items<FetchPosition>,
+        limits: FetchLimits,
+    ) -> Fetched {
+        let deadline = Instant::now() + limits.max_wait.min(MAX_WAIT);
+        // The total of the partitions' appended bytes at which the response has `min_bytes`.
+        let mut enough = 0;
+        loop {
+            let (mut lookup, mut sources) = (self.directory.lookup(view), Vec::with_capacity(items.len()));
+            for item in items {
+                sources.push(locate(&mut lookup, item).await);
+            }
+            let is_due =
+                sources.is_empty() || sources.iter().any(Result::is_err) || Instant::now() >= deadline;
+            let appended: u64 = sources.iter().flatten().map(|source| source.found.appended_bytes).sum();
+            if is_due || appended >= enough {
+                let fetched = self.read(&sources, limits.max_bytes.min(MAX_RESPONSE_BYTES)).await;
+                if is_due || fetched.has_more || fetched.bytes >= limits.min_bytes {
+                    return fetched;
+                }
+                enough = appended + (limits.min_bytes - fetched.bytes) as u64;
+            }
+            if !view.is_live() {
+                sleep_until(deadline).await;
+            } else if let Some(changes) = subscribe(&sources) {
+                let _ = timeout_at(deadline, select_all(changes)).await;
+            }
+        }
+    }
+
+    async fn read(&self, sources: &[KafkaResult<Source<'_>>], max_bytes: usize) -> Fetched {
+        let mut fetched = Fetched::default();
+        if sources.iter().flatten().any(|source| source.from < source.found.tail) {
+            // The client's limits don't bound the first batch, so the reservation can't depend on them.
+            fetched.reservation =
+                Arc::clone(&self.budget).acquire_many_owned(MAX_RESPONSE_BYTES as u32).await.ok();
+        }
+        let deadline = Instant::now() + READ_TIMEOUT;
+        for source in sources {
+            let read = match source {
+                Ok(source) => self.read_partition(source, max_bytes, deadline, &mut fetched).await,
+                Err(error) => Err(error.clone()),
+            };
+            fetched.has_more |= read.is_err();
+            fetched.partitions.push(read);
+        }
+        if let Some(reservation) = &mut fetched.reservation {
+            drop(reservation.split(MAX_RESPONSE_BYTES.saturating_sub(fetched.bytes)));
+        }
+        fetched
+    }
+
+    async fn read_partition(
+        &self,
+        source: &Source<'_>,
+        max_total: usize,
+        deadline: Instant,
+        fetched: &mut Fetched,
+    ) -> KafkaResult<FetchedPartition> {
+        let Located { id, first, tail, appended_bytes, ref epochs, .. } = source.found;
+        let (max_bytes, at_least_one) =
+            (source.max_bytes.min(max_total.saturating_sub(fetched.bytes)), fetched.bytes == 0);
+        let (mut records, mut end) = (BytesMut::new(), source.from);
+        if source.from < tail && (max_bytes > 0 || at_least_one) {
+            let estimate = appended_bytes
+                .div_ceil(tail.get())
+                .saturating_mul(tail.since(source.from))
+                .min(max_bytes as u64);
+            let deadline = deadline.max(Instant::now() + MIN_READ_TIME);
+            let chunk = Chunk {
+                name: &source.partition.stream,
+                stream: id,
+                offsets: source.from..tail,
+                max_bytes,
+                at_least_one,
+                deadline,
+            };
+            let sink = |batch: &[u8], base| {
+                if records.is_empty() {
+                    records.reserve(batch.len().max(estimate as usize));
+                }
+                batch::put_served(&mut records, batch, base, epochs.at(base));
+            };
+            end = Box::pin(self.chunks.read(chunk, sink)).await?;
+        }
+        fetched.bytes += records.len();
+        fetched.has_more |= end < tail;
+        Ok(FetchedPartition { records: records.freeze(), first, tail, last_stable: tail })
+    }
+}
+
+async fn locate<'a>(
+    lookup: &mut Lookup<'_>,
+    item: &'a KafkaResult<(Partition, FetchPosition)>,
+) -> KafkaResult<Source<'a>> {
+    let (partition, position) = item.as_ref().map_err(Clone::clone)?;
+    let from = u64::try_from(position.offset).map_or(Offset::MAX, Offset::new);
+    let mut found = lookup.led(partition).await?;
+    // A deposed leader must not make a consumer reset its position.
+    if !(found.first..=found.tail).contains(&from) {
+        found = lookup.latest(partition).await?;
+    }
+    let found = found.in_epoch(position.leader_epoch)?;
+    if !(found.first..=found.tail).contains(&from) {
+        return Err(ErrorCode::OffsetOutOfRange.into());
+    }
+    Ok(Source { partition, found, from, max_bytes: position.max_bytes })
+}
+
+/// Subscribes to the changes of the partitions. Returns `None` if one has changed since it was found.
+fn subscribe(sources: &[KafkaResult<Source<'_>>]) -> Option<Vec<Pin<Box<OwnedNotified>>>> {
+    let subscribe = |Source { found, .. }: &Source<'_>| {
+        let change = Box::pin(found.shard.view.follow(found.id).notified_owned());
+        (found.shard.view.state.read().stream(found.id)?.next == found.tail).then_some(change)
+    };
+    sources.iter().flatten().map(subscribe).collect()
+}

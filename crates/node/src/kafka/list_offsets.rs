@@ -1,0 +1,82 @@
+//! Finds an offset by its position or by a timestamp.
+
+use std::sync::Arc;
+
+use duramen_api::StreamRef;
+use duramen_types::Offset;
+
+use super::KafkaResult;
+use super::lookup::Located;
+use crate::read::Reads;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum OffsetQuery {
+    Earliest,
+    Latest,
+    /// The first record whose timestamp is at least this many milliseconds.
+    Timestamp(i64),
+    /// The first record that has the highest timestamp.
+    MaxTimestamp,
+    /// The offset at which this leader epoch ends.
+    EndOfEpoch(i32),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FoundOffset {
+    pub offset: Offset,
+    /// The record's timestamp, if the query was about timestamps.
+    pub timestamp: Option<i64>,
+    pub leader_epoch: i32,
+}
+
+/// Returns `None` if no record or epoch matches.
+pub(crate) async fn find(
+    reads: &Arc<Reads>,
+    name: &StreamRef,
+    found: &Located,
+    query: OffsetQuery,
+) -> KafkaResult<Option<FoundOffset>> {
+    let at = |offset, timestamp| FoundOffset { offset, timestamp, leader_epoch: found.epochs.at(offset) };
+    let record = match query {
+        OffsetQuery::Earliest => return Ok(Some(at(found.first, None))),
+        OffsetQuery::Latest => return Ok(Some(at(found.tail, None))),
+        OffsetQuery::EndOfEpoch(epoch) => {
+            let (leader_epoch, offset) = found.epochs.end_of(epoch, found.tail);
+            return Ok((0..=found.epochs.current()).contains(&epoch).then_some(FoundOffset {
+                offset,
+                timestamp: None,
+                leader_epoch,
+            }));
+        }
+        OffsetQuery::Timestamp(timestamp) => {
+            reads.find_timestamp(name, found.id, found.first..found.tail, timestamp).await?
+        }
+        OffsetQuery::MaxTimestamp => max_timestamp(reads, name, found).await?,
+    };
+    Ok(record.map(|(offset, timestamp)| at(offset, Some(timestamp))))
+}
+
+/// The indexes only find the first record at or after a time. So this starts with the last record, which usually has the highest timestamp,
+/// and doubles its step for as long as it finds higher ones.
+async fn max_timestamp(
+    reads: &Arc<Reads>,
+    name: &StreamRef,
+    found: &Located,
+) -> KafkaResult<Option<(Offset, i64)>> {
+    let search = |from: Offset, timestamp| {
+        reads.find_timestamp(name, found.id, from.max(found.first)..found.tail, timestamp)
+    };
+    let Some((_, mut highest)) = search(found.tail.previous().unwrap_or_default(), i64::MIN).await? else {
+        return Ok(None);
+    };
+    let mut step = 1_i64;
+    while step > 0 && highest < i64::MAX {
+        match search(found.first, highest.saturating_add(step)).await? {
+            Some((_, higher)) => (highest, step) = (higher, step.saturating_mul(2)),
+            None => step /= 2,
+        }
+    }
+    Ok(search(found.first, highest).await?)
+}

@@ -1,0 +1,250 @@
+//! Finds topics and partitions.
+//!
+//! A topic spans shards. A [`Lookup`] reads each of them from this node's replica, after at most one read barrier per request.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use duramen_api::StreamRef;
+use duramen_replication::shard::Shard;
+use duramen_state::{EpochHistory, ShardState, Stream};
+use duramen_types::kafka::Topic;
+use duramen_types::{FeatureLevel, Offset, ShardId, StreamId, StreamName, TenantName};
+use futures::future::{BoxFuture, join_all};
+
+use super::past::View;
+use super::{ErrorCode, KafkaError, KafkaResult};
+use crate::catalog::Catalog;
+use crate::cluster::Cluster;
+use crate::errors::restoring;
+use crate::local::LocalNode;
+
+/// A partition, which need not exist.
+#[derive(Debug, Clone)]
+pub(crate) struct Partition {
+    pub(crate) topic: StreamRef,
+    pub(crate) index: u32,
+    pub(crate) stream: StreamRef,
+}
+
+impl Partition {
+    pub(crate) fn new(topic: &StreamRef, index: u32) -> Self {
+        Self {
+            topic: topic.clone(),
+            index,
+            stream: StreamRef { tenant: topic.tenant.clone(), name: topic.name.partition(index) },
+        }
+    }
+}
+
+/// The partitions of a request, each with its arguments, or with the reason why it was rejected.
+pub(crate) type Items<T> = Vec<KafkaResult<(Partition, T)>>;
+
+/// A partition at the moment when it was found.
+#[derive(Debug, Clone)]
+pub(crate) struct Located {
+    pub(crate) shard: Arc<Shard>,
+    pub(crate) id: StreamId,
+    pub(crate) first: Offset,
+    pub(crate) tail: Offset,
+    pub(crate) appended_bytes: u64,
+    pub(crate) epochs: EpochHistory,
+}
+
+impl Located {
+    /// Rejects a client that assumes another leader epoch, which makes it check its position. Below 1, it assumes none.
+    pub(crate) fn in_epoch(self, assumed: i32) -> KafkaResult<Self> {
+        match self.epochs.current() {
+            current if assumed < 1 || assumed == current => Ok(self),
+            current if assumed < current => Err(ErrorCode::FencedLeaderEpoch.into()),
+            _ => Err(ErrorCode::UnknownLeaderEpoch.into()),
+        }
+    }
+}
+
+/// The access of the Kafka components to the shards.
+#[derive(Debug)]
+pub(crate) struct Directory {
+    pub(crate) local: Arc<LocalNode>,
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) catalog: Arc<Catalog>,
+}
+
+impl Directory {
+    pub(crate) const fn lookup<'a>(&'a self, view: &'a View) -> Lookup<'a> {
+        Lookup { directory: self, view, timeout: Duration::MAX, synced: BTreeMap::new() }
+    }
+
+    pub(crate) fn shard(&self, stream: &StreamRef) -> &Arc<Shard> {
+        self.local.shards.of_stream(stream)
+    }
+
+    /// Whether this node leads the shard and has applied the entries of earlier leaders, as far as it can tell without a read barrier.
+    pub(crate) fn leads(&self, shard: &Shard) -> bool {
+        self.cluster.leader_of(shard) == Some(self.local.id())
+            && shard.view.progress().term.get() == shard.term()
+    }
+
+    /// Waits until this replica is up to date and may serve Kafka clients.
+    pub(crate) fn sync<'a>(&'a self, shard: &'a Shard) -> BoxFuture<'a, KafkaResult<()>> {
+        Box::pin(async move {
+            self.cluster.read_barrier(shard).await?;
+            shard
+                .view
+                .level()
+                .require(FeatureLevel::KAFKA)
+                .map_err(|error| ErrorCode::NotLeaderOrFollower.with(error.to_string()))?;
+            if let Some(op) = shard.view.pending_epoch() {
+                self.catalog.control_shard(shard, op, "leader epoch").await?;
+            }
+            Ok(())
+        })
+    }
+}
+
+fn is_ready(shard: &Shard) -> bool {
+    shard.view.level() >= FeatureLevel::KAFKA && shard.view.pending_epoch().is_none()
+}
+
+/// The lookups of one request.
+#[derive(Debug)]
+pub(crate) struct Lookup<'a> {
+    pub(crate) directory: &'a Directory,
+    pub(crate) view: &'a View,
+    timeout: Duration,
+    synced: BTreeMap<ShardId, KafkaResult<()>>,
+}
+
+impl Lookup<'_> {
+    /// Limits the wait for a shard that has no leader.
+    pub(crate) fn with_timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
+    }
+
+    /// Brings the shards up to date concurrently. A failure is reported by the lookups that it affects.
+    pub(crate) async fn sync(&mut self, shards: &[Arc<Shard>]) {
+        let due: BTreeMap<_, _> = shards
+            .iter()
+            .filter(|shard| self.view.is_live() && !self.synced.contains_key(&shard.id))
+            .map(|shard| (shard.id, shard))
+            .collect();
+        let waits: Vec<_> = due
+            .values()
+            .map(|shard| tokio::time::timeout(self.timeout, self.directory.sync(shard)))
+            .collect();
+        let results = join_all(waits)
+            .await
+            .into_iter()
+            .map(|result| result.unwrap_or_else(|_| Err(ErrorCode::NotLeaderOrFollower.into())));
+        self.synced.extend(due.into_keys().zip(results));
+    }
+
+    /// Brings one shard up to date, or fails.
+    pub(crate) async fn require(&mut self, shard: &Arc<Shard>) -> KafkaResult<()> {
+        if !self.synced.contains_key(&shard.id) {
+            Box::pin(self.sync(std::slice::from_ref(shard))).await;
+        }
+        self.synced.get(&shard.id).cloned().unwrap_or(Ok(()))
+    }
+
+    /// The names of a tenant's topics in this node's replicas, in order.
+    pub(crate) fn topic_names(&self, tenant: &TenantName) -> Vec<StreamName> {
+        let mut names = Vec::new();
+        for shard in self.directory.local.shards.data() {
+            self.view.read(shard, |state| {
+                names.extend(
+                    state
+                        .list(tenant, "", None)
+                        .map(|(_, stream)| &stream.name)
+                        .filter(|name| !name.is_system())
+                        .cloned(),
+                )
+            });
+        }
+        names.sort_unstable();
+        names
+    }
+
+    /// Looks at partition 0 of a topic in this node's replica.
+    pub(crate) fn local_topic<T>(
+        &self,
+        topic: &StreamRef,
+        look: impl FnOnce(StreamId, &Stream, &Topic) -> T,
+    ) -> KafkaResult<T> {
+        self.view.read(self.directory.shard(topic), |state| match state.find(&topic.tenant, &topic.name) {
+            Some((id, stream)) => Ok(look(id, stream, &state.kafka().topics.of(id, stream))),
+            None => Err(self.missing(state, topic)),
+        })
+    }
+
+    fn missing(&self, state: &ShardState, topic: &StreamRef) -> KafkaError {
+        match state.restores().of_name(&topic.tenant, &topic.name) {
+            Some(_) if self.view.is_live() => restoring(topic).into(),
+            _ => ErrorCode::UnknownTopicOrPartition.with(format!("topic {topic} does not exist")),
+        }
+    }
+
+    /// Finds a partition in this node's replicas, which may be outdated.
+    pub(crate) fn local(&self, partition: &Partition) -> KafkaResult<Located> {
+        let (topic, count) =
+            self.local_topic(&partition.topic, |_, _, topic| (topic.id, topic.config.partitions))?;
+        if partition.index >= count {
+            return Err(ErrorCode::UnknownTopicOrPartition
+                .with(format!("topic {} has no partition {}", partition.topic, partition.index)));
+        }
+        let (shard, name) = (self.directory.shard(&partition.stream), &partition.stream);
+        if self.view.is_live() && !is_ready(shard) {
+            return Err(ErrorCode::NotLeaderOrFollower.into());
+        }
+        self.view.read(shard, |state| {
+            let (id, first, tail, appended_bytes) = match state.find(&name.tenant, &name.name) {
+                Some((id, stream)) if state.kafka().topics.of(id, stream).id == topic => {
+                    (id, stream.trimmed, stream.next, stream.appended_bytes)
+                }
+                _ if self.view.is_live() => {
+                    return Err(ErrorCode::NotLeaderOrFollower
+                        .with(format!("partition {name} is being created; try again")));
+                }
+                // It had not been created yet, so it is empty.
+                _ => Default::default(),
+            };
+            Ok(Located {
+                shard: Arc::clone(shard),
+                id,
+                first,
+                tail,
+                appended_bytes,
+                epochs: state.kafka().epochs.of(id),
+            })
+        })
+    }
+
+    /// Finds a partition with everything that was committed to it before the request.
+    pub(crate) async fn latest(&mut self, partition: &Partition) -> KafkaResult<Located> {
+        self.require(self.directory.shard(&partition.stream)).await?;
+        if let Ok(found) = self.local(partition) {
+            return Ok(found);
+        }
+        self.require(self.directory.shard(&partition.topic)).await?;
+        self.local(partition)
+    }
+
+    /// Finds a partition that this node leads. It needs a read barrier only if the partition seems to be missing.
+    pub(crate) async fn led(&mut self, partition: &Partition) -> KafkaResult<Located> {
+        let found = match self.local(partition) {
+            Ok(found) => found,
+            Err(_) => self.latest(partition).await?,
+        };
+        if self.view.is_live() && !self.directory.leads(&found.shard) {
+            return Err(ErrorCode::NotLeaderOrFollower.into());
+        }
+        Ok(found)
+    }
+
+    /// Like [`Self::latest`], for a partition that this node leads.
+    pub(crate) async fn latest_led(&mut self, partition: &Partition) -> KafkaResult<Located> {
+        self.led(partition).await?;
+        self.latest(partition).await
+    }
+}

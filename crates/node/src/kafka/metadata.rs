@@ -1,0 +1,151 @@
+//! The brokers, and the leaders of partitions and groups.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use duramen_api::StreamRef;
+use duramen_replication::peers::ReplicaId;
+use duramen_replication::shard::Shard;
+use duramen_types::{ClusterId, ShardId};
+use uuid::Uuid;
+
+use super::lookup::{Directory, Lookup, Partition};
+use super::{ErrorCode, KafkaResult, topics};
+
+/// How long a metadata request waits for a shard. After that it reports what this node's replica has.
+pub(crate) const SYNC_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// The Kafka port that a client has connected to.
+#[derive(Debug, Clone, Default)]
+pub struct Listener {
+    pub is_external: bool,
+    /// The `host:port` that a single node advertises on this connection. A cluster member advertises what it has told its peers.
+    pub address: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Broker {
+    pub id: i32,
+    pub host: String,
+    pub port: u16,
+    /// `node.zone`.
+    pub rack: Option<String>,
+}
+
+impl Broker {
+    fn new(node: ReplicaId, address: &str, zone: &str) -> Option<Self> {
+        let (host, port) = address.trim().rsplit_once(':')?;
+        Some(Self {
+            id: broker_id(node),
+            host: host.trim_matches(['[', ']']).to_owned(),
+            port: port.parse().ok()?,
+            rack: (!zone.is_empty()).then(|| zone.to_owned()),
+        })
+    }
+}
+
+const fn broker_id(node: ReplicaId) -> i32 {
+    (node.number() % (1 << 31)) as i32
+}
+
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct PartitionMetadata {
+    pub leader: Option<i32>,
+    /// `None` while the partition is being created, or waits for a new epoch.
+    pub leader_epoch: Option<i32>,
+    pub replicas: Vec<i32>,
+    /// The replicas that this node has heard from recently.
+    pub online: Vec<i32>,
+}
+
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct TopicMetadata {
+    pub id: Uuid,
+    pub partitions: Vec<PartitionMetadata>,
+}
+
+/// The cluster as one node sees it at one moment. Every leader in it is one of its brokers.
+#[derive(Debug, Clone)]
+pub struct ClusterMetadata {
+    pub id: ClusterId,
+    pub brokers: Vec<Broker>,
+    /// The leader of shard 0, or else this node. Any node handles the requests that clients send to the controller.
+    pub controller: i32,
+    shards: BTreeMap<ShardId, PartitionMetadata>,
+}
+
+impl ClusterMetadata {
+    pub(crate) fn new(directory: &Directory, listener: &Listener) -> Self {
+        let Directory { local, cluster, .. } = directory;
+        let nodes = cluster.kafka_brokers(listener.is_external).into_iter();
+        let mut brokers: Vec<_> =
+            nodes.filter_map(|(node, address, zone)| Broker::new(node, &address, &zone)).collect();
+        let own = broker_id(local.id());
+        if brokers.iter().all(|broker| broker.id != own) {
+            brokers.extend(Broker::new(local.id(), &listener.address, ""));
+        }
+        let is_listed = |id: &i32| brokers.iter().any(|broker| broker.id == *id);
+        let leader = |shard: &Shard| cluster.leader_of(shard).map(broker_id).filter(is_listed);
+        let describe = |shard: &Shard| {
+            let mut replicas: Vec<_> = shard.replica_set().voters.into_iter().map(broker_id).collect();
+            let leader = leader(shard);
+            // Monitoring tools warn if the leader is not the first replica.
+            replicas.sort_by_key(|id| Some(*id) != leader);
+            PartitionMetadata {
+                leader,
+                leader_epoch: None,
+                online: replicas.iter().copied().filter(is_listed).collect(),
+                replicas,
+            }
+        };
+        let shards = local.shards.data().iter().map(|shard| (shard.id, describe(shard))).collect();
+        Self {
+            id: local.description.cluster,
+            controller: leader(local.shards.meta()).unwrap_or(own),
+            shards,
+            brokers,
+        }
+    }
+
+    /// The number of replicas of each partition.
+    pub fn replication_factor(&self) -> usize {
+        self.shards.values().map(|shard| shard.replicas.len()).max().unwrap_or(1)
+    }
+
+    pub(crate) fn leader_of(&self, shard: &Shard) -> Option<&Broker> {
+        let leader = self.shards.get(&shard.id)?.leader?;
+        self.brokers.iter().find(|broker| broker.id == leader)
+    }
+
+    /// Describes a topic. It is reported as unknown only if its shard is up to date.
+    pub(crate) async fn topic(
+        &self,
+        lookup: &mut Lookup<'_>,
+        name: &StreamRef,
+    ) -> KafkaResult<TopicMetadata> {
+        let directory = lookup.directory;
+        let synced = lookup.require(directory.shard(name)).await;
+        let found = lookup.local_topic(name, |_, _, topic| (topic.id, topic.config.partitions));
+        let (id, count) =
+            found.map_err(|error| synced.err().unwrap_or(error).retried_as(ErrorCode::LeaderNotAvailable))?;
+        let partitions: Vec<_> = (0..count).map(|index| Partition::new(name, index)).collect();
+        let missing: Vec<_> = partitions
+            .iter()
+            .filter(|partition| lookup.local(partition).is_err())
+            .map(|partition| directory.shard(&partition.stream).clone())
+            .collect();
+        lookup.sync(&missing).await;
+        let describe = |partition: &Partition| {
+            let shard = self.shards.get(&directory.shard(&partition.stream).id).cloned().unwrap_or_default();
+            let leader_epoch = lookup.local(partition).ok().map(|found| found.epochs.current());
+            PartitionMetadata { leader: leader_epoch.and(shard.leader), leader_epoch, ..shard }
+        };
+        Ok(TopicMetadata {
+            id: topics::uuid(directory, name, id),
+            partitions: partitions.iter().map(describe).collect(),
+        })
+    }
+}

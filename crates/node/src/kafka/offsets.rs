@@ -1,0 +1,386 @@
+//! The committed offsets of groups. Each is a cursor with the group's name, in the shard of its partition.
+
+mod past;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use duramen_api::StreamRef;
+use duramen_replication::shard::Shard;
+use duramen_state::{ControlResult, Cursor};
+use duramen_types::kafka::{CommittedOffset, GroupChange, GroupId, KafkaOp};
+use duramen_types::{CursorName, HybridTime, Offset, ShardId, StreamName};
+use futures::future::join_all;
+use parking_lot::Mutex;
+
+use self::past::PastOffsets;
+use super::coordinator::{Coordinator, GroupKey, OpenGroup};
+use super::lookup::{Directory, Items, Located, Lookup, Partition};
+use super::past::View;
+use super::{ErrorCode, GroupState, KafkaError, KafkaResult, MemberRef};
+use crate::errors::rejected;
+
+const MAX_METADATA_BYTES: usize = 4096;
+const OFFSETS_PER_ENTRY: usize = 100;
+const MAX_TOPICS_PER_GROUP: usize = 10_000;
+/// An unchanged offset is still committed this many times per `kafka.offsets_retention`, to show that the group is in use.
+const REFRESHES_PER_RETENTION: u32 = 20;
+
+/// A position that a client commits.
+#[derive(Debug, Clone, Default)]
+pub struct OffsetCommit {
+    /// A negative offset removes the group's position.
+    pub offset: i64,
+    /// The leader epoch of the last record that the client has read, or -1.
+    pub leader_epoch: i32,
+    pub metadata: String,
+}
+
+/// A change to one cursor.
+struct Write {
+    partition: Partition,
+    found: Located,
+    offset: Option<CommittedOffset>,
+}
+
+#[derive(Debug)]
+pub(crate) struct GroupOffsets {
+    directory: Arc<Directory>,
+    coordinator: Arc<Coordinator>,
+    retention: Duration,
+    past: Mutex<PastOffsets>,
+}
+
+/// The code for which all clients retry a request about offsets without looking for another coordinator.
+fn retried(error: KafkaError) -> KafkaError {
+    error.retried_as(ErrorCode::CoordinatorLoadInProgress)
+}
+
+impl GroupOffsets {
+    pub(super) fn new(directory: Arc<Directory>, coordinator: Arc<Coordinator>, retention: Duration) -> Self {
+        Self { directory, coordinator, retention, past: Mutex::default() }
+    }
+
+    pub(crate) async fn commit(
+        &self,
+        view: &View,
+        group: &OpenGroup<'_>,
+        member: MemberRef<'_>,
+        items: Items<OffsetCommit>,
+    ) -> KafkaResult<Vec<KafkaResult<()>>> {
+        let _in_flight = group.slot.commits.read().await;
+        group.step(|group, now| group.check_commit(member, now)).await??;
+        let writes = self.prepare(view, items).await;
+        if !view.is_live() {
+            let mut past = self.past.lock();
+            return Ok(writes
+                .into_iter()
+                .map(|write| {
+                    write.and_then(|write| past.commit(&group.key, write.partition.stream.name, write.offset))
+                })
+                .collect());
+        }
+        // The topics are stored first, so that a crash leaves no cursor that the group's deletion would miss.
+        self.add_topics(
+            group,
+            writes.iter().flatten().map(|write| write.partition.topic.name.clone()).collect(),
+        )
+        .await?;
+        Ok(self.write(&group.key.id.name, &writes).await)
+    }
+
+    async fn prepare(&self, view: &View, items: Items<OffsetCommit>) -> Vec<KafkaResult<Write>> {
+        let (mut lookup, mut writes) = (self.directory.lookup(view), Vec::new());
+        let shards: Vec<_> = items
+            .iter()
+            .flatten()
+            .map(|(partition, _)| self.directory.shard(&partition.stream).clone())
+            .collect();
+        lookup.sync(&shards).await;
+        for item in items {
+            writes.push(prepare_write(&mut lookup, item).await.map_err(retried));
+        }
+        writes
+    }
+
+    async fn add_topics(&self, group: &OpenGroup<'_>, mut topics: BTreeSet<StreamName>) -> KafkaResult<()> {
+        if topics.is_empty()
+            || group.stored(&View::Live, |stored| topics.is_subset(&stored.topics)) == Some(true)
+        {
+            return Ok(());
+        }
+        let decide = |_| {
+            topics.extend(stored_topics(&View::Live, group));
+            // Deleted topics stay in the list while there is space, because a restore may bring back their offsets.
+            if topics.len() > MAX_TOPICS_PER_GROUP {
+                let lookup = self.directory.lookup(&View::Live);
+                topics
+                    .retain(|name| lookup.local_topic(&topic_of(&group.key.id, name), |_, _, _| ()).is_ok());
+            }
+            if topics.len() > MAX_TOPICS_PER_GROUP {
+                return Err(ErrorCode::PolicyViolation
+                    .with(format!("a group can have offsets in at most {MAX_TOPICS_PER_GROUP} topics")));
+            }
+            Ok(Some(GroupChange::SetTopics(topics)))
+        };
+        group.change_stored(decide).await
+    }
+
+    /// Commits the writes that change something, with one entry for many cursors of a shard.
+    async fn write(&self, cursor: &CursorName, writes: &[KafkaResult<Write>]) -> Vec<KafkaResult<()>> {
+        let mut results: Vec<_> =
+            writes.iter().map(|write| write.as_ref().map(drop).map_err(Clone::clone)).collect();
+        let recent =
+            self.directory.local.clock.cluster_time().before(self.retention / REFRESHES_PER_RETENTION);
+        let mut by_shard = BTreeMap::<ShardId, Vec<_>>::new();
+        for (position, write) in writes.iter().enumerate() {
+            let Ok(write) = write else { continue };
+            let (stored, time) = read_cursor(&View::Live, &write.found, cursor).unzip();
+            if stored != write.offset || time.is_some_and(|time| time < recent) {
+                by_shard.entry(write.found.shard.id).or_default().push((position, write));
+            }
+        }
+        let entries: Vec<_> = by_shard
+            .values()
+            .flat_map(|writes| writes.chunks(OFFSETS_PER_ENTRY))
+            .map(|writes| self.write_entry(cursor, writes))
+            .collect();
+        for (position, error) in join_all(entries).await.into_iter().flatten() {
+            results[position] = Err(retried(error));
+        }
+        results
+    }
+
+    /// Returns the failures, each with the position of its write.
+    async fn write_entry(&self, cursor: &CursorName, writes: &[(usize, &Write)]) -> Vec<(usize, KafkaError)> {
+        let op = KafkaOp::CommitCursors {
+            cursor: cursor.clone(),
+            offsets: writes.iter().map(|(_, write)| (write.found.id, write.offset.clone())).collect(),
+        };
+        match self.directory.catalog.control_shard(&writes[0].1.found.shard, op.into(), "offset commit").await
+        {
+            Ok(ControlResult::Each(results)) => writes
+                .iter()
+                .zip(results)
+                .filter_map(|((position, write), result)| {
+                    Some((*position, rejected(&write.partition.stream, &result.err()?).into()))
+                })
+                .collect(),
+            other => {
+                let error = other.err().map_or(ErrorCode::UnknownServerError.into(), KafkaError::from);
+                writes.iter().map(|(position, _)| (*position, error.clone())).collect()
+            }
+        }
+    }
+
+    /// The group's offsets in `partitions`, or else in all of its topics. A partition without an offset is omitted.
+    pub(crate) async fn fetch(
+        &self,
+        view: &View,
+        group: &OpenGroup<'_>,
+        partitions: Option<Vec<Partition>>,
+    ) -> KafkaResult<Vec<(Partition, CommittedOffset)>> {
+        // Any node serves stored offsets. librdkafka would retry at the former coordinator, and then stop consuming the partitions.
+        if view.is_live() {
+            self.directory.sync(self.coordinator.shard(&group.key.id)).await.map_err(retried)?;
+        } else {
+            group.step(|_, _| ()).await?;
+        }
+        drop(group.slot.commits.write().await);
+        let (mut lookup, overlay) = (self.directory.lookup(view), self.past.lock().of(&group.key));
+        let partitions = match partitions {
+            Some(partitions) => partitions,
+            None => {
+                let mut topics = stored_topics(view, group);
+                topics.extend(
+                    overlay
+                        .keys()
+                        .map(|name| name.as_partition().map_or_else(|| name.clone(), |(topic, _)| topic)),
+                );
+                partitions_of(&mut lookup, &group.key.id, &topics).await?
+            }
+        };
+        let offset = |(partition, found): (Partition, Located)| {
+            let stored = || read_cursor(view, &found, &group.key.id.name).map(|(offset, _)| offset);
+            overlay
+                .get(&partition.stream.name)
+                .cloned()
+                .unwrap_or_else(stored)
+                .map(|offset| (partition, offset))
+        };
+        let found = find_existing(&mut lookup, partitions).await?;
+        let offsets = found.iter().cloned().filter_map(offset).collect();
+        // A restore may have replaced a partition in between, and the consumer must not take that for a missing offset.
+        if view.is_live()
+            && found.iter().any(|(_, found)| found.shard.view.state.read().stream(found.id).is_none())
+        {
+            return Err(ErrorCode::CoordinatorLoadInProgress.into());
+        }
+        Ok(offsets)
+    }
+
+    /// Deletes the offsets of partitions whose topic no member subscribes to.
+    pub(crate) async fn delete_offsets(
+        &self,
+        group: &OpenGroup<'_>,
+        items: Items<()>,
+    ) -> KafkaResult<Vec<KafkaResult<()>>> {
+        let _no_commits = group.slot.commits.write().await;
+        let (state, membership) = group.describe(&View::Live).await?.ok_or(ErrorCode::GroupIdNotFound)?;
+        if state != GroupState::Empty && membership.protocol_type != "consumer" {
+            return Err(ErrorCode::NonEmptyGroup.into());
+        }
+        let subscribed = group.subscriptions().await?;
+        let deletion = |(partition, ()): (Partition, ())| match subscribed.contains(&partition.topic.name) {
+            true => Err(ErrorCode::GroupSubscribedToTopic.into()),
+            false => Ok((partition, OffsetCommit { offset: -1, ..OffsetCommit::default() })),
+        };
+        let writes =
+            self.prepare(&View::Live, items.into_iter().map(|item| item.and_then(deletion)).collect()).await;
+        Ok(self.write(&group.key.id.name, &writes).await)
+    }
+
+    /// Deletes an empty group with its offsets, unless it was used after `cutoff`. Returns whether it did.
+    pub(crate) async fn delete_group(&self, group: &OpenGroup<'_>, cutoff: HybridTime) -> KafkaResult<bool> {
+        let (_no_commits, id) = (group.slot.commits.write().await, &group.key.id);
+        let mut lookup = self.directory.lookup(&View::Live);
+        group.step(|_, _| ()).await?;
+        let partitions = partitions_of(&mut lookup, id, &stored_topics(&View::Live, group)).await?;
+        let found = find_existing(&mut lookup, partitions).await?;
+        if group.describe(&View::Live).await?.ok_or(ErrorCode::GroupIdNotFound)?.0 != GroupState::Empty {
+            return Err(ErrorCode::NonEmptyGroup.into());
+        }
+        let commits =
+            found.iter().filter_map(|(_, found)| Some(read_cursor(&View::Live, found, &id.name)?.1));
+        if commits.chain(group.stored(&View::Live, |stored| stored.updated)).any(|time| time > cutoff) {
+            return Ok(false);
+        }
+        let writes: Vec<_> = found
+            .into_iter()
+            .map(|(partition, found)| Ok(Write { partition, found, offset: None }))
+            .collect();
+        self.write(&id.name, &writes).await.into_iter().collect::<KafkaResult<()>>()?;
+        // A member that has joined meanwhile waits for its offsets, and finds a group without any.
+        group.change_stored(|state| Ok((state == GroupState::Empty).then_some(GroupChange::Delete))).await?;
+        Ok(true)
+    }
+
+    /// Deletes the shard's groups that have had no members and no commits for `kafka.offsets_retention`.
+    pub(super) async fn expire(&self, shard: &Shard, now: HybridTime) {
+        let cutoff = now.before(self.retention + self.retention / REFRESHES_PER_RETENTION);
+        let unused: Vec<_> = View::Live.read(shard, |state| {
+            state
+                .kafka()
+                .groups
+                .iter()
+                .filter(|(_, group)| group.membership.members.is_empty() && group.updated <= cutoff)
+                .map(|(id, _)| id.clone())
+                .collect()
+        });
+        for id in unused {
+            let group = self.coordinator.open(GroupKey { id, as_of: None });
+            let GroupId { tenant, name } = &group.key.id;
+            match self.delete_group(&group, cutoff).await {
+                Ok(true) => {
+                    tracing::info!(%tenant, group = name.as_str(), "deleted an unused consumer group and its offsets (kafka.offsets_retention)")
+                }
+                Ok(false) => {}
+                Err(error) => {
+                    tracing::debug!(%tenant, group = name.as_str(), %error, "failed to expire a consumer group; retrying")
+                }
+            }
+        }
+    }
+
+    /// Forgets the unused commits of groups that read the past.
+    pub(super) fn sweep(&self) {
+        self.past.lock().sweep();
+    }
+
+    /// The group's total lag in a topic according to this node's replicas, or `None` if it has no offset there.
+    pub(super) fn lag(&self, id: &GroupId, topic: &StreamName) -> Option<u64> {
+        let (lookup, topic) = (self.directory.lookup(&View::Live), topic_of(id, topic));
+        let count = lookup.local_topic(&topic, |_, _, topic| topic.config.partitions).ok()?;
+        let lag = |index| {
+            let found = lookup.local(&Partition::new(&topic, index)).ok()?;
+            Some(found.tail.since(read_cursor(&View::Live, &found, &id.name)?.0.offset.max(found.first)))
+        };
+        (0..count).filter_map(lag).reduce(u64::saturating_add)
+    }
+}
+
+async fn prepare_write(
+    lookup: &mut Lookup<'_>,
+    item: KafkaResult<(Partition, OffsetCommit)>,
+) -> KafkaResult<Write> {
+    let (partition, OffsetCommit { offset, leader_epoch, metadata }) = item?;
+    let found = lookup.latest(&partition).await?;
+    if metadata.len() > MAX_METADATA_BYTES {
+        return Err(ErrorCode::OffsetMetadataTooLarge.into());
+    }
+    // Kafka accepts any offset, but a consumer that has survived a restore must not overwrite the restored position.
+    let end = if leader_epoch < 1 { found.tail } else { found.epochs.end_of(leader_epoch, found.tail).1 };
+    match u64::try_from(offset).ok().map(Offset::new) {
+        Some(offset) if offset > end => Err(ErrorCode::OffsetOutOfRange.into()),
+        offset => {
+            Ok(Write { partition, found, offset: offset.map(|offset| CommittedOffset { offset, metadata }) })
+        }
+    }
+}
+
+/// The cursor's position, and the time of its commit.
+fn read_cursor(view: &View, found: &Located, cursor: &CursorName) -> Option<(CommittedOffset, HybridTime)> {
+    view.read(&found.shard, |state| {
+        let Cursor { offset, committed } = *state.stream(found.id)?.cursors.get(cursor)?;
+        Some((
+            CommittedOffset { offset, metadata: state.kafka().metadata.get(found.id, cursor).to_owned() },
+            committed,
+        ))
+    })
+}
+
+fn stored_topics(view: &View, group: &OpenGroup<'_>) -> BTreeSet<StreamName> {
+    group.stored(view, |stored| stored.topics.clone()).unwrap_or_default()
+}
+
+fn topic_of(group: &GroupId, name: &StreamName) -> StreamRef {
+    StreamRef { tenant: group.tenant.clone(), name: name.clone() }
+}
+
+async fn partitions_of(
+    lookup: &mut Lookup<'_>,
+    group: &GroupId,
+    topics: &BTreeSet<StreamName>,
+) -> KafkaResult<Vec<Partition>> {
+    let mut partitions = Vec::new();
+    for name in topics {
+        let topic = topic_of(group, name);
+        lookup.require(lookup.directory.shard(&topic)).await.map_err(retried)?;
+        let count = unless_unknown(lookup.local_topic(&topic, |_, _, topic| topic.config.partitions))?;
+        partitions.extend((0..count.unwrap_or_default()).map(|index| Partition::new(&topic, index)));
+    }
+    Ok(partitions)
+}
+
+/// Omits the partitions that certainly don't exist. Any doubt is an error, because a consumer without an offset resets its position.
+async fn find_existing(
+    lookup: &mut Lookup<'_>,
+    partitions: Vec<Partition>,
+) -> KafkaResult<Vec<(Partition, Located)>> {
+    let shards: Vec<_> =
+        partitions.iter().map(|partition| lookup.directory.shard(&partition.stream).clone()).collect();
+    lookup.sync(&shards).await;
+    let mut existing = Vec::new();
+    for partition in partitions {
+        existing.extend(unless_unknown(lookup.latest(&partition).await)?.map(|found| (partition, found)));
+    }
+    Ok(existing)
+}
+
+fn unless_unknown<T>(result: KafkaResult<T>) -> KafkaResult<Option<T>> {
+    match result {
+        Err(error) if error.code == ErrorCode::UnknownTopicOrPartition => Ok(None),
+        result => result.map(Some).map_err(retried),
+    }
+}

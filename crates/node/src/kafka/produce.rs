@@ -1,0 +1,235 @@
+//! Appends the batches of Produce requests.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use duramen_api::{Code, Error, StreamRef, invalid_batch};
+use duramen_types::batch::{self, Batch, Codec, Limits, TimestampType};
+use duramen_types::{Acknowledgement, BatchHeader, Offset, Producer, StreamConfig};
+use futures::future::{BoxFuture, join_all, ready};
+use tokio::sync::Semaphore;
+
+use super::lookup::{Directory, Items, Located, Lookup, Partition};
+use super::past::View;
+use super::sequence_gate::SequenceGate;
+use super::{ErrorCode, KafkaError, KafkaResult, settings};
+use crate::append::Appends;
+use crate::errors::restoring;
+
+/// A batch that is larger than this when it is decompressed is validated on a thread that may block.
+const MAX_INLINE_BYTES: usize = 256 << 10;
+/// The number of such validations at once. Each may use three times the limit on decompressed bytes.
+const MAX_DECOMPRESSIONS: usize = 2;
+
+/// The acknowledgement that a producer asks for. Every batch is committed on a quorum, so Kafka clients never get a provisional offset.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Acks {
+    /// `acks=0` or `acks=1`.
+    Leader,
+    /// `acks=all`. It also waits for the archive if the stream's acknowledgement level is `archived`.
+    All,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Produced {
+    pub base: Offset,
+    /// The partition's first readable offset.
+    pub first: Offset,
+    /// The timestamp of all records in milliseconds, if the node has set it.
+    pub arrival: Option<i64>,
+}
+
+type Outcome = BoxFuture<'static, KafkaResult<Produced>>;
+
+/// A batch whose place in the partition's order is fixed.
+struct Admitted {
+    outcome: Outcome,
+    /// The partition doesn't know its producer yet.
+    is_first: bool,
+}
+
+/// The properties of a partition that decide how a batch is appended.
+struct Rules {
+    config: StreamConfig,
+    limits: Limits,
+    requires_keys: bool,
+    knows_producer: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct Producing {
+    directory: Arc<Directory>,
+    appends: Arc<Appends>,
+    decompressions: Arc<Semaphore>,
+}
+
+impl Producing {
+    pub(super) fn new(directory: Arc<Directory>, appends: Arc<Appends>) -> Self {
+        Self { directory, appends, decompressions: Arc::new(Semaphore::new(MAX_DECOMPRESSIONS)) }
+    }
+
+    /// Admits the batches, and returns a future for their outcomes. The connection's next request may be admitted as soon as this returns,
+    /// so it waits for the outcome of each producer's first batch.
+    pub(crate) async fn produce(
+        &self,
+        gate: &mut SequenceGate,
+        acks: Acks,
+        batches: Items<Bytes>,
+    ) -> BoxFuture<'static, Vec<KafkaResult<Produced>>> {
+        let mut lookup = self.directory.lookup(&View::Live);
+        let (mut outcomes, mut first_batches) = (Vec::<Outcome>::with_capacity(batches.len()), Vec::new());
+        let mut undecided = BTreeSet::new();
+        for item in batches {
+            let (partition, bytes) = match item {
+                Ok((partition, bytes)) if !undecided.contains(&partition.stream) => (partition, bytes),
+                rejected => {
+                    let error = rejected.err().unwrap_or_else(|| {
+                        ErrorCode::InvalidRequest.with("the request names the partition twice")
+                    });
+                    outcomes.push(Box::pin(ready(Err(error))));
+                    continue;
+                }
+            };
+            let batch = batch::normalise(bytes).and_then(|(_, bytes)| Batch::from_trusted(bytes));
+            let producer = batch.as_ref().ok().and_then(Batch::producer);
+            let admitted = match batch {
+                Ok(batch) => self.admit(&mut lookup, gate, &partition, batch, acks).await,
+                Err(error) => Err(rejected_batch(&partition.stream, &error)),
+            };
+            match (producer, &admitted) {
+                (Some(producer), Ok(Admitted { is_first: true, .. })) => {
+                    undecided.insert(partition.stream.clone());
+                    first_batches.push((outcomes.len(), partition.stream.name, producer));
+                }
+                (Some(producer), _) => gate.record(
+                    &partition.stream.name,
+                    producer,
+                    admitted.as_ref().err().map(|error| error.code),
+                ),
+                (None, _) => {}
+            }
+            outcomes.push(
+                admitted
+                    .map_or_else(|error| Box::pin(ready(Err(error))) as Outcome, |admitted| admitted.outcome),
+            );
+        }
+        if first_batches.is_empty() {
+            return Box::pin(join_all(outcomes));
+        }
+        let outcomes = join_all(outcomes).await;
+        for (position, partition, producer) in first_batches {
+            gate.record(&partition, producer, outcomes[position].as_ref().err().map(|error| error.code));
+        }
+        Box::pin(ready(outcomes))
+    }
+
+    async fn admit(
+        &self,
+        lookup: &mut Lookup<'_>,
+        gate: &SequenceGate,
+        partition: &Partition,
+        batch: Batch,
+        acks: Acks,
+    ) -> KafkaResult<Admitted> {
+        let (stream, defaults) = (&partition.stream, &self.directory.local.settings);
+        let found = lookup.led(partition).await?;
+        let rules = self.rules(stream, &found, batch.producer())?;
+        let new_producer = batch.producer().filter(|_| !rules.knows_producer);
+        if let Some(producer) = new_producer {
+            gate.check(&stream.name, producer)?;
+            self.appends
+                .check_producer(stream, producer.id)
+                .await
+                .map_err(|error| recode_invalid(error, ErrorCode::UnknownProducerId))?;
+        }
+        let batch = self.validate(stream, batch, &rules).await?;
+        let batch = self.appends.stamp(batch, rules.config.timestamps.unwrap_or(defaults.timestamps));
+        let arrival = (batch.timestamp_type() == TimestampType::Arrival).then(|| batch.max_timestamp());
+        let level = match (acks, rules.config.acknowledgement.unwrap_or(defaults.acknowledgement)) {
+            (Acks::All, Acknowledgement::Archived) => Acknowledgement::Archived,
+            _ => Acknowledgement::Quorum,
+        };
+        // Only a batch that has passed the gate gets the flag. If the partition forgets a known producer, its pipelined batches fail.
+        let header =
+            BatchHeader { any_sequence: new_producer.is_some(), ..BatchHeader::of(found.id, &batch) };
+        let pending = self.appends.append_validated(stream.clone(), found.shard, header, batch, level).await;
+        let (pending, first) =
+            (pending.map_err(|error| recode_invalid(error, ErrorCode::PolicyViolation))?, found.first);
+        let outcome =
+            Box::pin(
+                async move { Ok(Produced { base: pending.acknowledged().await?.first, first, arrival }) },
+            );
+        Ok(Admitted { outcome, is_first: new_producer.is_some() })
+    }
+
+    fn rules(&self, name: &StreamRef, found: &Located, producer: Option<Producer>) -> KafkaResult<Rules> {
+        let state = found.shard.view.state.read();
+        let stream = state.stream(found.id).ok_or(ErrorCode::NotLeaderOrFollower)?;
+        if state.restores().of_live(found.id).is_some() {
+            return Err(restoring(name).into());
+        }
+        let (topic, mut limits) =
+            (state.kafka().topics.of(found.id, stream), self.directory.local.settings.limits);
+        limits.max_batch_bytes =
+            limits.max_batch_bytes.min(settings::max_message_bytes(&topic.config).unwrap_or(usize::MAX));
+        let now = state.time().max(self.directory.local.wall_time());
+        let knows_producer = producer.is_some_and(|producer| stream.producer(now, producer.id).is_some());
+        Ok(Rules {
+            config: stream.config.clone(),
+            limits,
+            requires_keys: topic.config.is_compacted(),
+            knows_producer,
+        })
+    }
+
+    async fn validate(&self, stream: &StreamRef, batch: Batch, rules: &Rules) -> KafkaResult<Batch> {
+        let (Rules { limits, requires_keys, .. }, codec, bytes) =
+            (rules, batch.compression(), batch.into_bytes());
+        let (limits, requires_keys) = (*limits, *requires_keys);
+        let inline = if codec == Codec::None {
+            limits
+        } else {
+            Limits { max_uncompressed_bytes: MAX_INLINE_BYTES, ..limits }
+        };
+        let validated = match batch::validate_and_repair(bytes.clone(), &inline, requires_keys) {
+            // A codec may also fail because its window exceeds the lower limit.
+            Err(batch::Error::UncompressedTooLarge { .. } | batch::Error::Decompress { .. }) => {
+                let permit = Arc::clone(&self.decompressions).acquire_owned().await;
+                let validate = move || {
+                    let _permit = permit;
+                    batch::validate_and_repair(bytes, &limits, requires_keys)
+                };
+                self.directory
+                    .local
+                    .blocking
+                    .run(validate)
+                    .await
+                    .map_err(|_| ErrorCode::NotLeaderOrFollower)?
+            }
+            validated => validated,
+        };
+        // A request may have thousands of batches.
+        tokio::task::consume_budget().await;
+        validated.map_err(|error| rejected_batch(stream, &error))
+    }
+}
+
+fn rejected_batch(stream: &StreamRef, error: &batch::Error) -> KafkaError {
+    let code = if matches!(error, batch::Error::Checksum { .. }) {
+        ErrorCode::CorruptMessage
+    } else {
+        ErrorCode::InvalidRecord
+    };
+    recode_invalid(invalid_batch(stream, error), code)
+}
+
+/// Gives `code` to an error about the request's content, for which the native code is too general.
+fn recode_invalid(cause: Error, code: ErrorCode) -> KafkaError {
+    if matches!(cause.code, Code::InvalidArgument | Code::EmptyBatch) {
+        KafkaError { code, cause }
+    } else {
+        cause.into()
+    }
+}

@@ -1,0 +1,109 @@
+//! Makes a topic's other partitions match partition 0.
+//!
+//! The node that changes a topic reconciles it before it responds. The leader of the topic's shard repeats that in the background, in case
+//! that node has failed. Every operation carries the version that it was derived from, so any number of nodes may reconcile at once.
+
+use duramen_api::StreamRef;
+use duramen_state::ShardState;
+use duramen_types::kafka::{KafkaOp, Topic};
+use duramen_types::{HybridTime, StreamConfig};
+use futures::future::{BoxFuture, join_all};
+
+use super::KafkaResult;
+use super::lookup::{Directory, Partition};
+
+/// The number of partitions that are changed at once, so that a large topic doesn't delay other writers for long.
+const CONCURRENCY: usize = 64;
+
+/// What the shard of partition 0 says about a name.
+#[derive(Debug)]
+struct Target {
+    /// `None` if the topic is deleted.
+    topic: Option<(Topic, StreamConfig)>,
+    has_tombstone: bool,
+    version: HybridTime,
+    /// The number of partitions that may exist.
+    partitions: u32,
+}
+
+impl Target {
+    /// `None` if there is nothing to do. A restore takes care of the partitions itself.
+    fn of(state: &ShardState, name: &StreamRef) -> Option<Self> {
+        let topics = &state.kafka().topics;
+        let topic = state
+            .find(&name.tenant, &name.name)
+            .map(|(id, stream)| (topics.of(id, stream).into_owned(), stream.config.clone()));
+        let tombstone = topics.tombstones().get(&(name.tenant.clone(), name.name.clone()));
+        let both = || topic.iter().map(|(topic, _)| topic).chain(tombstone);
+        let (version, partitions) =
+            (both().map(|topic| topic.version).max()?, both().map(|topic| topic.config.partitions).max()?);
+        let is_due = partitions > 1
+            && !name.name.is_system()
+            && state.restores().of_name(&name.tenant, &name.name).is_none();
+        is_due.then_some(Self { topic, has_tombstone: tombstone.is_some(), version, partitions })
+    }
+
+    /// The operations that bring one partition up to date, in order.
+    fn steps(&self, state: &ShardState, partition: &Partition) -> Vec<KafkaOp> {
+        let StreamRef { tenant, name } = partition.stream.clone();
+        let wanted = self.topic.clone().filter(|(topic, _)| partition.index < topic.config.partitions);
+        let mut steps = Vec::new();
+        if let Some((id, stream)) = state.find(&tenant, &name) {
+            let found = state.kafka().topics.of(id, stream);
+            if found.version >= self.version {
+                return steps;
+            }
+            if wanted.as_ref().is_none_or(|(topic, _)| topic.id != found.id) {
+                steps.push(KafkaOp::DeletePartition { stream: id, version: self.version });
+            }
+        }
+        steps.extend(wanted.map(|(topic, config)| KafkaOp::SyncPartition { tenant, name, config, topic }));
+        steps
+    }
+}
+
+/// Reconciles a topic as this node's replica has it. If nothing differs, nothing is written.
+///
+/// Returns false if the topic has no other partitions, or is being restored.
+pub(crate) fn reconcile<'a>(
+    directory: &'a Directory,
+    name: &'a StreamRef,
+) -> BoxFuture<'a, KafkaResult<bool>> {
+    Box::pin(async move {
+        let Some(target) = Target::of(&directory.shard(name).view.state.read(), name) else {
+            return Ok(false);
+        };
+        let partitions: Vec<_> = (1..target.partitions).map(|index| Partition::new(name, index)).collect();
+        for some in partitions.chunks(CONCURRENCY) {
+            let changes: Vec<_> =
+                some.iter().map(|partition| reconcile_partition(directory, &target, partition)).collect();
+            join_all(changes).await.into_iter().collect::<KafkaResult<()>>()?;
+        }
+        if target.has_tombstone {
+            let op = KafkaOp::RemoveTombstone {
+                tenant: name.tenant.clone(),
+                name: name.name.clone(),
+                version: target.version,
+            };
+            directory.catalog.control(directory.shard(name), op.into(), name).await?;
+        }
+        Ok(true)
+    })
+}
+
+async fn reconcile_partition(
+    directory: &Directory,
+    target: &Target,
+    partition: &Partition,
+) -> KafkaResult<()> {
+    let shard = directory.shard(&partition.stream);
+    let steps = || target.steps(&shard.view.state.read(), partition);
+    // A lagging replica may lack a partition that must be deleted, but it can't have a version too early.
+    if target.has_tombstone || !steps().is_empty() {
+        directory.cluster.read_barrier(shard).await?;
+        for op in steps() {
+            directory.catalog.control(shard, op.into(), &partition.stream).await?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,249 @@
+//! Creates, changes and deletes topics. Each of these is one entry in the shard of partition 0, which the other partitions follow.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use duramen_api::{Code, Error, Result, StreamConfigPatch, StreamInfo, StreamRef};
+use duramen_types::kafka::{KafkaOp, MAX_PARTITIONS, Topic, TopicConfig, TopicId};
+use duramen_types::{ControlOp, HybridTime, Offset, StreamConfig};
+use uuid::Uuid;
+
+use super::lookup::{Directory, Lookup, Partition};
+use super::past::View;
+use super::reconciler::reconcile;
+use super::{ErrorCode, KafkaResult, Setting, SettingChange, settings};
+use crate::access_control::Access;
+use crate::catalog::CONFIGURE_ATTEMPTS;
+use crate::errors::reject_system_stream;
+
+/// The first bytes of every topic id. They keep it apart from the ids that Kafka reserves.
+const TOPIC_ID_PREFIX: u64 = u64::from_be_bytes(*b"topic\0\0\0");
+
+/// The description of a topic.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct TopicInfo {
+    /// It is nil after a dry run of a creation.
+    pub id: Uuid,
+    pub partitions: u32,
+    /// All Kafka settings, including those that have their default.
+    pub settings: Vec<Setting>,
+}
+
+#[derive(Debug, Clone, Default)]
+pub struct NewTopic {
+    /// `None` selects `kafka.default_partitions`.
+    pub partitions: Option<u32>,
+    /// Kafka settings. They take precedence over `config`.
+    pub settings: BTreeMap<String, String>,
+    pub config: StreamConfig,
+    pub dry_run: bool,
+}
+
+#[derive(Debug, Clone, Default)]
+pub struct TopicChange {
+    /// The new partition count, which must be higher than the current one.
+    pub partitions: Option<u32>,
+    /// Resets the Kafka settings that are not in `settings`.
+    pub resets_others: bool,
+    pub settings: Vec<(String, SettingChange)>,
+    pub dry_run: bool,
+}
+
+/// The id of a topic in the Kafka protocol.
+pub(crate) fn uuid(directory: &Directory, name: &StreamRef, id: TopicId) -> Uuid {
+    Uuid::from_u64_pair(TOPIC_ID_PREFIX | u64::from(directory.shard(name).id.get()), id.0.as_micros())
+}
+
+#[derive(Debug)]
+pub(crate) struct Topics {
+    directory: Arc<Directory>,
+    access: Arc<Access>,
+    default_partitions: u32,
+}
+
+impl Topics {
+    pub(super) const fn new(directory: Arc<Directory>, access: Arc<Access>, default_partitions: u32) -> Self {
+        Self { directory, access, default_partitions }
+    }
+
+    pub(crate) async fn describe(&self, lookup: &mut Lookup<'_>, name: &StreamRef) -> KafkaResult<TopicInfo> {
+        lookup.require(self.directory.shard(name)).await?;
+        lookup.local_topic(name, |_, stream, topic| {
+            self.info(uuid(&self.directory, name, topic.id), &topic.config, &stream.config)
+        })
+    }
+
+    fn info(&self, id: Uuid, topic: &TopicConfig, config: &StreamConfig) -> TopicInfo {
+        let settings = settings::describe(
+            &settings::explicit(topic, config),
+            self.directory.local.settings.limits.max_batch_bytes,
+        );
+        TopicInfo { id, partitions: topic.partitions, settings }
+    }
+
+    pub(crate) async fn create(&self, name: &StreamRef, new: &NewTopic) -> KafkaResult<TopicInfo> {
+        reject_system_stream(name)?;
+        let partitions = new.partitions.unwrap_or(self.default_partitions);
+        check_partitions(name, 0, partitions)?;
+        let mut topic =
+            TopicConfig { partitions, settings: settings::explicit(&TopicConfig::default(), &new.config) };
+        for (setting, value) in &new.settings {
+            settings::change(&mut topic.settings, setting, &SettingChange::Set(value.clone()))?;
+        }
+        let (config, shard) =
+            (settings::stream_config(&topic.settings, &new.config), self.directory.shard(name));
+        self.directory.catalog.check_tenant(&name.tenant).await?;
+        self.directory.cluster.read_barrier(shard).await?;
+        if shard.view.state.read().stream_id(&name.tenant, &name.name).is_some() {
+            return Err(ErrorCode::TopicAlreadyExists.with(format!("topic {name} already exists")));
+        }
+        let _reservation = self.access.quotas.reserve_streams(&name.tenant, partitions).await?;
+        let mut info = self.info(Uuid::nil(), &topic, &config);
+        if !new.dry_run {
+            let op =
+                KafkaOp::CreateTopic { tenant: name.tenant.clone(), name: name.name.clone(), config, topic };
+            let (outcome, _) = self.directory.catalog.control(shard, op.into(), name).await?;
+            info.id = uuid(&self.directory, name, TopicId(outcome.applied.time));
+            self.propagate(name).await;
+        }
+        Ok(info)
+    }
+
+    /// Returns whether the topic was changed. A change without an effect writes nothing.
+    pub(crate) async fn alter(&self, name: &StreamRef, change: &TopicChange) -> KafkaResult<bool> {
+        self.reject_partition(name).await?;
+        reject_system_stream(name)?;
+        let mut attempt = 1;
+        loop {
+            match self.try_alter(name, change).await {
+                Err(error) if error.cause.code == Code::ConfigChanged && attempt < CONFIGURE_ATTEMPTS => {
+                    attempt += 1
+                }
+                result => return result,
+            }
+        }
+    }
+
+    async fn try_alter(&self, name: &StreamRef, change: &TopicChange) -> KafkaResult<bool> {
+        let shard = self.directory.shard(name);
+        self.directory.cluster.read_barrier(shard).await?;
+        let (stream, expected, Topic { version, config: stored, .. }) = self
+            .directory
+            .lookup(&View::Live)
+            .local_topic(name, |id, stream, topic| (id, stream.config.clone(), topic.clone()))?;
+        let current = TopicConfig { settings: settings::explicit(&stored, &expected), ..stored };
+        let mut topic = current.clone();
+        if let Some(partitions) = change.partitions {
+            check_partitions(name, current.partitions, partitions)?;
+            topic.partitions = partitions;
+        }
+        if change.resets_others {
+            topic.settings.clear();
+        }
+        for (setting, change) in &change.settings {
+            settings::change(&mut topic.settings, setting, change)?;
+        }
+        let _reservation =
+            self.access.quotas.reserve_streams(&name.tenant, topic.partitions - current.partitions).await?;
+        if change.dry_run || topic == current {
+            return Ok(false);
+        }
+        let op = KafkaOp::ConfigureTopic {
+            stream,
+            version,
+            config: settings::stream_config(&topic.settings, &expected),
+            expected,
+            topic,
+        };
+        self.directory.catalog.control(shard, op.into(), name).await?;
+        self.propagate(name).await;
+        Ok(true)
+    }
+
+    /// Changes the native configuration of a stream and of all its partitions.
+    pub(crate) async fn configure(&self, name: &StreamRef, patch: StreamConfigPatch) -> Result<StreamInfo> {
+        self.reject_partition(name).await?;
+        let info = self.directory.catalog.configure_stream(name, patch).await?;
+        self.propagate(name).await;
+        Ok(info)
+    }
+
+    /// Deletes a stream with all its partitions. With `id`, another topic of the same name is not deleted.
+    pub(crate) async fn delete(&self, name: &StreamRef, id: Option<Uuid>) -> KafkaResult<HybridTime> {
+        self.reject_partition(name).await?;
+        let (shard, stream, ()) = self.directory.catalog.locate(name, |_| ()).await?;
+        let found = || {
+            self.directory
+                .lookup(&View::Live)
+                .local_topic(name, |_, _, topic| uuid(&self.directory, name, topic.id))
+                .ok()
+        };
+        if id.is_some() && id != found() {
+            return Err(ErrorCode::UnknownTopicId.into());
+        }
+        let (outcome, _) =
+            self.directory.catalog.control(&shard, ControlOp::DeleteStream { stream }, name).await?;
+        self.propagate(name).await;
+        Ok(outcome.applied.time)
+    }
+
+    /// Trims a partition to an offset, or else to its tail. Returns its first offset before and after that.
+    pub(crate) async fn delete_records(
+        &self,
+        partition: &Partition,
+        to: Option<Offset>,
+    ) -> KafkaResult<(Offset, Offset)> {
+        let mut lookup = self.directory.lookup(&View::Live);
+        let found = lookup.latest_led(partition).await?;
+        if !lookup.local_topic(&partition.topic, |_, _, topic| topic.config.allows_deletion())? {
+            return Err(ErrorCode::PolicyViolation
+                .with(format!("the cleanup.policy of topic {} doesn't include `delete`", partition.topic)));
+        }
+        let to = to.unwrap_or(found.tail);
+        if to > found.first {
+            self.directory
+                .catalog
+                .control(&found.shard, ControlOp::TrimStream { stream: found.id, to }, &partition.stream)
+                .await?;
+        }
+        Ok((found.first, to.max(found.first)))
+    }
+
+    /// Rejects a change to a single partition. A leftover of a deleted topic belongs to no topic, and may be changed.
+    async fn reject_partition(&self, stream: &StreamRef) -> Result<()> {
+        let Some((name, index)) = stream.name.as_partition() else { return Ok(()) };
+        let topic = StreamRef { tenant: stream.tenant.clone(), name };
+        self.directory.cluster.read_barrier(self.directory.shard(&topic)).await?;
+        match self.directory.lookup(&View::Live).local_topic(&topic, |_, _, topic| topic.config.partitions) {
+            Ok(count) if index < count => Err(Error::new(
+                Code::InvalidArgument,
+                format!(
+                    "stream {stream} is a partition of topic {}; configure or delete the whole topic instead",
+                    topic.name
+                ),
+            )),
+            Err(error) if error.code.is_transient() => Err(error.cause),
+            _ => Ok(()),
+        }
+    }
+
+    /// The change is committed, so a failure here must not fail the request. The shard's leader retries.
+    async fn propagate(&self, name: &StreamRef) {
+        if let Err(error) = reconcile(&self.directory, name).await {
+            tracing::warn!(topic = %name, %error, "failed to update the partitions of a topic; retrying in the background");
+        }
+    }
+}
+
+fn check_partitions(name: &StreamRef, current: u32, wanted: u32) -> KafkaResult<()> {
+    let message = if !(1..=MAX_PARTITIONS).contains(&wanted) {
+        format!("a topic must have from 1 to {MAX_PARTITIONS} partitions")
+    } else if wanted <= current {
+        // MirrorMaker and Connect expect this error for an unchanged count too.
+        format!("topic {name} already has {current} partitions, and the count can only be raised")
+    } else {
+        return Ok(());
+    };
+    Err(ErrorCode::InvalidPartitions.with(message))
+}

@@ -1,0 +1,148 @@
+//! The part of a shard's state that the Kafka protocol needs (ADR 32).
+
+mod commit_metadata;
+mod epochs;
+mod groups;
+mod producers;
+mod topics;
+
+use duramen_types::kafka::{HistoryId, KafkaOp};
+use duramen_types::{DecodeError, EntryId, HybridTime, Reader, RestoreSpec, StreamId, Writer};
+
+pub use self::commit_metadata::CommitMetadata;
+pub use self::epochs::{EpochHistory, Epochs};
+pub use self::groups::{Groups, StoredGroup};
+pub use self::producers::KafkaProducers;
+pub use self::topics::Topics;
+use crate::{ControlResult, Rejection, ShardState, Stream};
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct KafkaState {
+    pub topics: Topics,
+    pub metadata: CommitMetadata,
+    pub groups: Groups,
+    pub epochs: Epochs,
+    pub producers: KafkaProducers,
+}
+
+impl KafkaState {
+    /// Forgets a stream that was deleted or replaced.
+    pub(crate) fn forget(&mut self, id: StreamId) {
+        self.topics.by_stream.remove(&id);
+        self.metadata.replace(id, Default::default());
+        self.epochs.forget(id);
+        self.producers.streams.remove(&id);
+    }
+
+    /// Describes the `copy` that a restore swaps in. Its cursors must not be moved back to its tail yet.
+    pub(crate) fn swap_in(
+        &mut self,
+        copy: StreamId,
+        stream: &Stream,
+        spec: &mut RestoreSpec,
+        time: HybridTime,
+    ) {
+        let mut metadata = Default::default();
+        if let Some(restore) = &mut spec.topic {
+            self.topics.by_stream.insert(copy, restore.topic.clone());
+            metadata = std::mem::take(&mut restore.metadata);
+            self.epochs.swap_in(copy, spec, time);
+        }
+        if let Some(live) = spec.live.filter(|_| spec.continues_live) {
+            metadata = self.metadata.of_stream(live);
+            if self.producers.streams.contains(&live) {
+                self.producers.streams.insert(copy);
+            }
+        }
+        // Metadata describes one position, so a cursor that moves loses it.
+        metadata.retain(|name, _| stream.cursors.get(name).is_some_and(|cursor| cursor.offset <= spec.end));
+        self.metadata.replace(copy, metadata);
+        spec.live.into_iter().for_each(|live| self.forget(live));
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    pub(crate) fn encode(&self, out: &mut Writer) {
+        self.topics.encode(out);
+        self.metadata.encode(out);
+        self.groups.encode(out);
+        self.epochs.encode(out);
+        self.producers.encode(out);
+    }
+
+    pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let state = Self {
+            topics: Topics::decode(reader)?,
+            metadata: CommitMetadata::decode(reader)?,
+            groups: Groups::decode(reader)?,
+            epochs: Epochs::decode(reader)?,
+            producers: KafkaProducers::decode(reader)?,
+        };
+        if state.is_empty() { reader.invalid("version 5 requires Kafka state") } else { Ok(state) }
+    }
+}
+
+pub(crate) fn apply(
+    state: &mut ShardState,
+    entry: EntryId,
+    time: HybridTime,
+    op: &KafkaOp,
+) -> Result<ControlResult, Rejection> {
+    let new = StreamId::new(entry.index.get());
+    match op {
+        KafkaOp::CreateTopic { tenant, name, config, topic } => {
+            return topics::create(
+                state,
+                new,
+                Stream::new(tenant.clone(), name.clone(), config.clone(), time),
+                topic,
+            );
+        }
+        KafkaOp::ConfigureTopic { stream, version, expected, config, topic } => {
+            topics::configure(state, *stream, time, (*version, expected), config, topic)?;
+        }
+        KafkaOp::SyncPartition { tenant, name, config, topic } => {
+            topics::sync_partition(
+                state,
+                new,
+                Stream::new(tenant.clone(), name.clone(), config.clone(), time),
+                topic,
+            )?;
+        }
+        KafkaOp::DeletePartition { stream, version } => {
+            if state.kafka.topics.get(*stream).is_some_and(|topic| topic.version <= *version) {
+                state.delete_stream(time, *stream)?;
+            }
+        }
+        KafkaOp::RemoveTombstone { tenant, name, version } => {
+            state.kafka.topics.remove_tombstone(tenant, name, *version)
+        }
+        KafkaOp::CommitCursors { cursor, offsets } => {
+            let results = offsets.iter().map(|(stream, committed)| match committed {
+                Some(committed) => {
+                    state.commit_cursor(time, *stream, cursor, committed.offset, &committed.metadata)
+                }
+                None => state.delete_cursor(*stream, cursor).map(drop),
+            });
+            return Ok(ControlResult::Each(results.collect()));
+        }
+        KafkaOp::ChangeGroup { term, .. } if *term != entry.term => return Err(Rejection::StaleCoordinator),
+        KafkaOp::ChangeGroup { group, change, .. } => state.kafka.groups.change(group, change, time)?,
+    }
+    Ok(ControlResult::Done)
+}
+
+pub(crate) fn begin_epoch(state: &mut ShardState, history: HistoryId, time: HybridTime) {
+    if state.kafka.epochs.is_due(history) {
+        let visible = state.streams.iter().filter(|(_, stream)| !stream.name.is_restoring());
+        state.kafka.epochs.begin(history, time, visible.map(|(id, stream)| (*id, stream.next)));
+        state.kafka.groups.drop_members(time);
+    }
+}
+
+fn stream_id(reader: &mut Reader<'_>) -> Result<StreamId, DecodeError> {
+    reader.u64().map(StreamId::new)
+}

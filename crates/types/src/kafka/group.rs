@@ -1,0 +1,175 @@
+//! The stored part of a consumer group. Its offsets are not here: they are cursors in the partitions.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use crate::names::shard_of_name;
+use crate::{CursorName, DecodeError, Reader, ShardId, StreamName, TenantName, Writer};
+
+/// The only group protocol so far. KIP-848 will be another kind.
+const CLASSIC_PROTOCOL: u8 = 1;
+/// The memory that a member or a protocol is assumed to take in addition to its fields.
+const ITEM_OVERHEAD: usize = 64;
+
+/// A group's tenant and name. The group's offsets are the cursors of that name.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct GroupId {
+    pub tenant: TenantName,
+    pub name: CursorName,
+}
+
+impl GroupId {
+    /// The shard that stores the group, and whose leader coordinates it.
+    pub fn shard(&self, shards: u16) -> ShardId {
+        shard_of_name(&self.tenant, self.name.as_str(), 0, shards)
+    }
+
+    pub fn encode<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
+        out.text(self.tenant.as_str()).text(self.name.as_str())
+    }
+
+    pub fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(Self { tenant: reader.parsed()?, name: reader.parsed()? })
+    }
+}
+
+/// One generation of a group.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Membership {
+    pub generation: i32,
+    /// For example `consumer` or `connect`. It is empty if the group has only committed offsets.
+    pub protocol_type: String,
+    /// The protocol that the members have chosen, such as `range`.
+    pub protocol: String,
+    /// The id of the member that computes the assignments.
+    pub leader: String,
+    /// The members by id.
+    pub members: BTreeMap<String, GroupMember>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct GroupMember {
+    /// The `group.instance.id` of a static member.
+    pub instance: Option<String>,
+    pub client_id: String,
+    pub host: String,
+    pub session_timeout_ms: u32,
+    pub rebalance_timeout_ms: u32,
+    /// The member's protocols in order of preference, each with its opaque subscription.
+    pub protocols: Vec<(String, Bytes)>,
+    /// Opaque.
+    pub assignment: Bytes,
+}
+
+impl GroupMember {
+    /// The member's subscription for a protocol, if it supports that protocol.
+    pub fn subscription(&self, protocol: &str) -> Option<&Bytes> {
+        self.protocols.iter().find(|(name, _)| name == protocol).map(|(_, subscription)| subscription)
+    }
+
+    /// The size in bytes that counts against the limits on groups. It is at least the encoded size.
+    pub fn size(&self) -> usize {
+        let protocols: usize = self
+            .protocols
+            .iter()
+            .map(|(name, subscription)| ITEM_OVERHEAD + name.len() + subscription.len())
+            .sum();
+        let names = self.instance.as_ref().map_or(0, String::len) + self.client_id.len() + self.host.len();
+        ITEM_OVERHEAD + names + protocols + self.assignment.len()
+    }
+
+    fn encode<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
+        out.option(self.instance.as_ref(), |out, instance| {
+            out.text(instance);
+        });
+        out.text(&self.client_id)
+            .text(&self.host)
+            .u32(self.session_timeout_ms)
+            .u32(self.rebalance_timeout_ms);
+        out.list(&self.protocols, |out, (name, subscription)| out.text(name).long_bytes(subscription));
+        out.long_bytes(&self.assignment)
+    }
+
+    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let bytes = |reader: &mut Reader<'_>| reader.long_bytes().map(Bytes::copy_from_slice);
+        Ok(Self {
+            instance: reader.option(Reader::parsed)?,
+            client_id: reader.parsed()?,
+            host: reader.parsed()?,
+            session_timeout_ms: reader.u32()?,
+            rebalance_timeout_ms: reader.u32()?,
+            protocols: reader.list(|reader| Ok((reader.parsed()?, bytes(reader)?)))?,
+            assignment: bytes(reader)?,
+        })
+    }
+}
+
+impl Membership {
+    /// The size of the members in bytes, as it counts against the limits on groups.
+    pub fn size(&self) -> usize {
+        self.members.iter().map(|(id, member)| id.len() + member.size()).sum()
+    }
+
+    /// Starts a generation without members.
+    pub fn clear(&mut self) {
+        *self = Self {
+            generation: self.next_generation(),
+            protocol_type: std::mem::take(&mut self.protocol_type),
+            ..Self::default()
+        };
+    }
+
+    /// Generations are never negative, because -1 means that a client is not a member.
+    pub fn next_generation(&self) -> i32 {
+        self.generation.checked_add(1).unwrap_or(1)
+    }
+
+    pub fn encode<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
+        out.u8(CLASSIC_PROTOCOL).u32(self.generation.cast_unsigned());
+        out.text(&self.protocol_type).text(&self.protocol).text(&self.leader);
+        out.list(&self.members, |out, (id, member)| member.encode(out.text(id)))
+    }
+
+    pub fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let kind = reader.u8()?;
+        if kind != CLASSIC_PROTOCOL {
+            return reader.invalid(format!("unknown group protocol kind {kind}"));
+        }
+        Ok(Self {
+            generation: reader.u32()?.cast_signed(),
+            protocol_type: reader.parsed()?,
+            protocol: reader.parsed()?,
+            leader: reader.parsed()?,
+            members: reader.sorted(|reader| Ok((reader.parsed()?, GroupMember::decode(reader)?)))?,
+        })
+    }
+}
+
+/// A change to a stored group. `Save` and `SetTopics` create the group if necessary.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum GroupChange {
+    Save(Membership),
+    /// Replaces the list of topics in which the group may have offsets.
+    SetTopics(BTreeSet<StreamName>),
+    Delete,
+}
+
+impl GroupChange {
+    pub(super) fn encode(&self, out: &mut Writer) {
+        match self {
+            Self::Save(membership) => membership.encode(out.u8(1)),
+            Self::SetTopics(topics) => out.u8(2).list(topics, |out, topic| out.text(topic.as_str())),
+            Self::Delete => out.u8(3),
+        };
+    }
+
+    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        match reader.u8()? {
+            1 => Membership::decode(reader).map(Self::Save),
+            2 => reader.set(Reader::parsed).map(Self::SetTopics),
+            3 => Ok(Self::Delete),
+            other => reader.invalid(format!("unknown group change {other}")),
+        }
+    }
+}
