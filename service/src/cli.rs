@@ -104,6 +104,9 @@ struct ServeArgs {
     /// Address of the peer port, for the other nodes of the cluster (listen.peers)
     #[arg(long, value_name = "ADDRESS")]
     peer_listen: Option<String>,
+    /// Address of the Kafka port, such as 127.0.0.1:9092; off by default (listen.kafka)
+    #[arg(long, value_name = "ADDRESS")]
+    kafka_listen: Option<String>,
     /// Comma-separated peer addresses of all nodes in the cluster; use the same list on every node (cluster.join)
     #[arg(long, value_name = "ADDRESSES")]
     join: Option<String>,
@@ -265,6 +268,7 @@ fn layers(
         ("--listen", "listen.clients", &args.listen),
         ("--admin-listen", "listen.admin", &args.admin_listen),
         ("--peer-listen", "listen.peers", &args.peer_listen),
+        ("--kafka-listen", "listen.kafka", &args.kafka_listen),
         ("--join", "cluster.join", &args.join),
         ("--log-level", "telemetry.log_level", &args.log_level),
     ];
@@ -406,6 +410,7 @@ async fn run_node(
         node = node.number(),
         clients = %serving.clients(),
         admin = %serving.admin(),
+        kafka = serving.kafka().map(tracing::field::display),
         data = %config.node.data.display(),
         archive = redacted_archive(config.archive.url.as_deref().unwrap_or("none")),
         branch,

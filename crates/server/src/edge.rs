@@ -12,6 +12,7 @@ use std::time::Duration;
 use duramen_api::{Code, Error, Result, StreamRef};
 use duramen_config::Config;
 use duramen_node::Node;
+use duramen_node::access::{Caller, Entrance, Guard};
 use duramen_telemetry::Metrics;
 use duramen_types::HybridTime;
 use tokio::sync::Semaphore;
@@ -79,6 +80,17 @@ impl Edge {
     }
 
     /// Generates an id for a request that has none. It is unique in this process, and unlikely to collide with the ids of another process.
+    /// Authenticates a Kafka connection, which counts as one call.
+    pub(crate) async fn enter_connection(
+        &self,
+        from: std::net::SocketAddr,
+        lacks_tls: bool,
+        token: Option<&[u8]>,
+    ) -> Result<Guard> {
+        let caller = Caller { from, request_id: self.request_id(), entrance: Entrance::Clients, lacks_tls };
+        self.node.enter(caller, token.map(|token| [b"Bearer ", token].concat()).as_deref()).await
+    }
+
     fn request_id(&self) -> String {
         let number = self.requests.fetch_add(1, Ordering::Relaxed);
         format!("{:x}-{number:x}", self.started & 0xffff_ffff)

@@ -2,13 +2,18 @@
 //!
 //! [`listener`] accepts connections on the client port and the admin port. Each request passes `edge`, which authenticates it, and then
 //! goes to `grpc`, `http` or `admin`. These reach the node only through the request's `Guard`.
+//!
+//! A connection to a Kafka port is authenticated once, and `kafka` translates its requests.
 
 mod admin;
 mod edge;
 mod grpc;
 mod http;
+mod kafka;
 pub mod listener;
 pub mod profile;
 mod request;
 
 pub use http::openapi;
+#[doc(hidden)]
+pub use kafka::decodes as decodes_as_kafka_request;

@@ -1,9 +1,10 @@
-//! The client and admin listeners. They are bound first at startup, served until shutdown, and then drained within a timeout.
+//! The client, admin and Kafka listeners. They are bound first at startup, served until shutdown, and then drained within a timeout.
 
 mod accept;
 mod connections;
 mod files;
 mod http;
+mod kafka;
 mod request_body;
 mod request_metrics;
 mod response_body;
@@ -18,12 +19,13 @@ use duramen_config::tls::Certificate;
 use duramen_config::{Config, Listen, Tokens};
 use duramen_node::Node;
 use duramen_telemetry::{Metrics, Port, Protocol};
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use tokio::net::TcpListener;
 use tokio::task::{JoinError, JoinHandle};
 use tokio_util::sync::CancellationToken;
 
 use self::http::Routers;
+use self::kafka::KafkaPorts;
 use crate::edge::{Edge, with_authentication};
 use accept::Acceptor;
 pub use files::raise_limit;
@@ -57,22 +59,34 @@ pub enum Error {
     Certificate(String),
 }
 
-/// Both ports, bound but not served yet. Connections wait in the kernel's backlog.
+/// The ports, bound but not served yet. Connections wait in the kernel's backlog.
 #[derive(Debug)]
 pub struct Listeners {
     clients: (TcpListener, SocketAddr),
     admin: (TcpListener, SocketAddr),
+    /// The main Kafka port, followed by the external one.
+    kafka: Vec<(TcpListener, SocketAddr)>,
     certificate: Option<Arc<Certificate>>,
 }
 
 impl Listeners {
-    /// Binds both addresses, or neither.
+    /// Binds all addresses, or none.
     pub async fn bind(listen: &Listen) -> Result<Self, Error> {
-        Ok(Self {
+        let mut listeners = Self {
+            kafka: Vec::new(),
             certificate: Certificate::of_listeners(listen).map_err(Error::Certificate)?,
             clients: bind(listen.clients, "listen.clients", "--listen").await?,
             admin: bind(listen.admin, "listen.admin", "--admin-listen").await?,
-        })
+        };
+        for ((key, address), flag) in listen
+            .kafka_addresses()
+            .into_iter()
+            .flatten()
+            .zip(["--kafka-listen", "--set listen.kafka_external=ADDRESS"])
+        {
+            listeners.kafka.push(bind(address, key, flag).await?);
+        }
+        Ok(listeners)
     }
 
     /// The bound address of the client port. If port 0 was configured, it has the assigned port.
@@ -85,7 +99,7 @@ impl Listeners {
         self.admin.1
     }
 
-    /// Serves `node` on both ports in background tasks.
+    /// Serves `node` on all ports in background tasks.
     ///
     /// Dropping the result closes all connections abruptly. Use [`Serving::drain`] for a graceful shutdown.
     pub async fn serve(
@@ -95,6 +109,19 @@ impl Listeners {
         metrics: Arc<Metrics>,
     ) -> Result<Serving, Error> {
         self.spawn_acceptors(node, config, metrics).await
+    }
+
+    /// Tells the cluster and the operator which address each Kafka port advertises, given the configured ones.
+    fn advertise_kafka(&self, node: &Node, mut addresses: [Option<String>; 2]) {
+        for ((_, bound), address) in self.kafka.iter().zip(&mut addresses) {
+            *address = address.take().or_else(|| kafka::member_address(&node.peer_address()?, *bound));
+            let advertised = address.as_deref().unwrap_or("the address that a client has connected to");
+            tracing::info!(listen = %bound, advertised, "Kafka clients must be able to reach the advertised address");
+        }
+        if !self.kafka.is_empty() {
+            let [main, external] = addresses;
+            node.advertise_kafka(main, external);
+        }
     }
 
     fn spawn_acceptors(
@@ -109,6 +136,10 @@ impl Listeners {
             let closing = CancellationToken::new();
             let span = tracing::error_span!("node", node = node.number());
             self.certificate.iter().for_each(|certificate| node.watch_certificate(Arc::clone(certificate)));
+            let advertised =
+                [config.listen.advertise_kafka.clone(), config.listen.advertise_kafka_external.clone()];
+            self.advertise_kafka(&node, advertised.clone());
+            let kafka_address = self.kafka.first().map(|(_, address)| *address);
             let edge = Arc::new(Edge::new(node, Arc::clone(&config), Arc::clone(&metrics), stopping.clone()));
             let receive_budget = ReceiveBudget::new(
                 usize::try_from(config.log.byte_budget.as_u64()).unwrap_or(usize::MAX),
@@ -119,15 +150,22 @@ impl Listeners {
             let served = |router, port, protocol| {
                 with_request_metrics(with_authentication(router, port, protocol, &edge), protocol, &metrics)
             };
-            let acceptor = |listener, port, limits, stop: &CancellationToken| Acceptor {
+            let acceptor = |listener, metrics, limits, stop: &CancellationToken| Acceptor {
                 listener,
-                port,
                 limits,
                 certificate: self.certificate.clone(),
-                metrics: Arc::clone(&metrics),
+                metrics,
                 stop: stop.clone(),
                 span: span.clone(),
             };
+            let kafka_ports = KafkaPorts::new(Arc::clone(&edge), receive_budget.clone());
+            let kafka = join_all(self.kafka.into_iter().zip(advertised).zip([false, true]).map(
+                |(((listener, _), advertised), is_external)| {
+                    let acceptor =
+                        acceptor(listener, metrics.kafka().connections(), clients_limits.clone(), &stopping);
+                    Arc::clone(&kafka_ports).serve(acceptor, is_external, advertised)
+                },
+            ));
             let client_routers = Routers {
                 http: served(crate::http::router(&edge), Port::Clients, Protocol::Http),
                 grpc: Some(served(crate::grpc::router(&edge).await?, Port::Clients, Protocol::Grpc)),
@@ -140,13 +178,22 @@ impl Listeners {
                 receive_budget,
                 unwritten: UnwrittenBytes::default(),
             };
-            let clients = acceptor(self.clients.0, Port::Clients, clients_limits, &stopping);
-            let admin = acceptor(self.admin.0, Port::Admin, admin_limits, &closing);
+            let clients = acceptor(
+                self.clients.0,
+                metrics.connections(Port::Clients).clone(),
+                clients_limits,
+                &stopping,
+            );
+            let admin =
+                acceptor(self.admin.0, metrics.connections(Port::Admin).clone(), admin_limits, &closing);
             let has_tokens = config.access.tokens == Some(Tokens::Require);
             Ok(Serving {
                 clients_address,
                 admin_address,
-                clients: tokio::spawn(http::serve(clients, client_routers, has_tokens)),
+                kafka_address,
+                clients: tokio::spawn(async move {
+                    futures::join!(http::serve(clients, client_routers, has_tokens), kafka);
+                }),
                 admin: tokio::spawn(http::serve(admin, admin_routers, false)),
                 upkeep: tokio::spawn(upkeep(metrics)),
                 stopping,
@@ -180,11 +227,12 @@ async fn upkeep(metrics: Arc<Metrics>) {
     }
 }
 
-/// A handle to the tasks that serve both ports.
+/// A handle to the tasks that serve all ports.
 #[derive(Debug)]
 pub struct Serving {
     clients_address: SocketAddr,
     admin_address: SocketAddr,
+    kafka_address: Option<SocketAddr>,
     clients: JoinHandle<()>,
     admin: JoinHandle<()>,
     upkeep: JoinHandle<()>,
@@ -203,6 +251,11 @@ impl Serving {
         self.admin_address
     }
 
+    /// The address of the main Kafka port, if there is one.
+    pub const fn kafka(&self) -> Option<SocketAddr> {
+        self.kafka_address
+    }
+
     /// Waits until one of the tasks that serve the ports has panicked. The process must exit then. Don't call it after a drain.
     pub async fn failed(&mut self) -> JoinError {
         let ended = tokio::select! {
@@ -213,7 +266,7 @@ impl Serving {
         ended.expect_err("the tasks return only after a drain")
     }
 
-    /// Drains the client port, and returns whether all requests finished within `limit`.
+    /// Drains the client and Kafka ports, and returns whether all requests finished within `limit`.
     ///
     /// It stops accepting connections, ends tailing reads and append sessions, and waits for the requests in flight. Those that remain
     /// after `limit` are aborted. The admin port stays open and reports that the node is not ready.

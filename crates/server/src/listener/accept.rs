@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use duramen_config::Listen;
 use duramen_config::tls::{Certificate, Connection};
-use duramen_telemetry::{Metrics, Port};
+use duramen_telemetry::ConnectionMetrics;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -31,10 +31,9 @@ pub(super) type ConnectionError = Box<dyn std::error::Error + Send + Sync>;
 /// A listening socket, and the limits for its connections.
 pub(super) struct Acceptor {
     pub(super) listener: TcpListener,
-    pub(super) port: Port,
     pub(super) limits: Listen,
     pub(super) certificate: Option<Arc<Certificate>>,
-    pub(super) metrics: Arc<Metrics>,
+    pub(super) metrics: ConnectionMetrics,
     /// Stops accepting, and tells each connection to close after its requests in flight.
     pub(super) stop: CancellationToken,
     pub(super) span: Span,
@@ -60,7 +59,7 @@ impl Acceptor {
         P: Fn(Accepted) -> F + Send + Sync + 'static,
         F: Future<Output = Result<(), ConnectionError>> + Send,
     {
-        let Self { listener, port, limits, certificate, metrics, stop, span } = self;
+        let Self { listener, limits, certificate, metrics, stop, span } = self;
         let mut table = ConnectionTable::new(limits.connections, limits.header_timeout);
         let shared = Arc::new((Handshake { limits, certificate, stop: stop.clone() }, protocol));
         let mut connections = JoinSet::new();
@@ -74,7 +73,7 @@ impl Acceptor {
                 None => break,
                 Some(Ok((stream, client, Some(slot)))) => (stream, client, slot),
                 Some(Ok((.., None))) => {
-                    metrics.connection_failed(port);
+                    metrics.failed();
                     continue;
                 }
                 Some(Err(error)) => {
@@ -83,9 +82,9 @@ impl Acceptor {
                     continue;
                 }
             };
-            let (shared, metrics) = (Arc::clone(&shared), Arc::clone(&metrics));
+            let (shared, metrics) = (Arc::clone(&shared), metrics.clone());
             let connection = async move {
-                let (_open, (handshake, protocol)) = (metrics.connection(port), &*shared);
+                let (_open, (handshake, protocol)) = (metrics.opened(), &*shared);
                 let serve = async {
                     match handshake.run(stream, client, Arc::clone(&slot.activity)).await? {
                         Some(accepted) => protocol(accepted).await,
@@ -97,7 +96,7 @@ impl Acceptor {
                     () = slot.evicted() => Err("closed to make room for a new connection".into()),
                 };
                 if let Err(error) = ended {
-                    metrics.connection_failed(port);
+                    metrics.failed();
                     tracing::debug!(%client, %error, "a connection failed");
                 }
             };

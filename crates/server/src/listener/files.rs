@@ -23,7 +23,11 @@ pub fn raise_limit() {
 /// The settings of the client port and the admin port, with their connection limits reduced to fit the open file limit.
 pub(super) fn fit(listen: &Listen) -> [Listen; 2] {
     let open = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    let fitted = shares(open).map(|most| listen.connections.min(usize::try_from(most).unwrap_or(usize::MAX)));
+    // Each Kafka port gets the same limit as the client port.
+    let ([clients, admin], ports) =
+        (shares(open), 1 + listen.kafka_addresses().iter().flatten().count() as u64);
+    let fitted = [(clients / ports).max(MIN_CONNECTIONS), admin]
+        .map(|most| listen.connections.min(usize::try_from(most).unwrap_or(usize::MAX)));
     if fitted.iter().any(|most| *most < listen.connections) {
         tracing::warn!(
             open_files = open,

@@ -20,7 +20,7 @@ use tokio::time::{Instant, Sleep};
 use tokio_util::sync::PollSemaphore;
 
 /// The minimum average transfer rate of a message, in bytes per second. In addition, no pause may exceed the grace period.
-const MIN_BYTES_PER_SECOND: u64 = 64 << 10;
+pub(super) const MIN_BYTES_PER_SECOND: u64 = 64 << 10;
 /// The length of a gRPC message's prefix: the compressed flag and the message length.
 pub(crate) const GRPC_PREFIX_BYTES: usize = 5;
 
@@ -37,6 +37,15 @@ impl ReceiveBudget {
     pub(super) fn new(bytes: usize, grace: Duration, metrics: Arc<Metrics>) -> Self {
         let bytes = bytes.min(Semaphore::MAX_PERMITS);
         Self { budget: Arc::new(Semaphore::new(bytes)), bytes, grace, metrics }
+    }
+
+    /// Reserves memory for a whole message. Returns `None` if that takes longer than the grace period.
+    pub(super) async fn reserve(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        let permits = u32::try_from(bytes.min(self.bytes)).unwrap_or(u32::MAX);
+        tokio::time::timeout(self.grace, Arc::clone(&self.budget).acquire_many_owned(permits))
+            .await
+            .ok()?
+            .ok()
     }
 }
 

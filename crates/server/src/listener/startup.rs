@@ -57,10 +57,9 @@ impl Listeners {
             };
             let acceptor = Acceptor {
                 listener: TcpListener::from_std(socket.into())?,
-                port: Port::Admin,
                 limits,
                 certificate: self.certificate.clone(),
-                metrics,
+                metrics: metrics.connections(Port::Admin).clone(),
                 stop: CancellationToken::new(),
                 span: tracing::Span::current(),
             };

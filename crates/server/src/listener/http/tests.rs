@@ -31,8 +31,7 @@ async fn start(limits: Listen, http: Router) -> Running {
     };
     let acceptor = Acceptor {
         listener,
-        port: Port::Clients,
-        metrics: Arc::clone(&metrics),
+        metrics: metrics.connections(Port::Clients).clone(),
         limits,
         certificate: None,
         stop: stop.clone(),

@@ -1,0 +1,79 @@
+//! Translates between the Kafka wire protocol and the node's Kafka operations. `listener::kafka` moves the frames.
+
+mod apis;
+mod configs;
+mod context;
+mod groups;
+mod handshake;
+mod layout;
+mod metadata;
+mod offsets;
+mod records;
+mod request;
+#[cfg(test)]
+mod tests;
+mod topics;
+
+use duramen_node::kafka::Session;
+use futures::future::{BoxFuture, ready};
+use kafka_protocol::messages::ApiKey;
+
+pub(crate) use self::apis::Api;
+use self::context::Context;
+pub(crate) use self::context::Response;
+pub(crate) use self::handshake::Handshake;
+pub use self::request::decodes;
+pub(crate) use self::request::{ProtocolError, Request};
+use crate::edge::Edge;
+
+/// The response to a request that has been admitted. An error closes the connection.
+pub(crate) type Pending = BoxFuture<'static, Result<Response, ProtocolError>>;
+
+/// Handles a request of an authenticated connection. Only a Produce request returns before its response is ready.
+pub(crate) async fn handle(
+    session: &std::sync::Arc<Session>,
+    edge: &Edge,
+    request: Request,
+) -> Result<Pending, ProtocolError> {
+    let (cx, client) = (Context::new(&request, edge, Some(session)), session.client(&request.client_id));
+    // Each handler is boxed, so that an idle connection doesn't hold the memory of the largest one.
+    macro_rules! respond {
+        ($handler:path $(, $argument:expr)?) => {{
+            let mut response = Box::pin($handler(&cx, &client, request.decode()? $(, $argument)?)).await;
+            response.throttle_time_ms = context::throttle_time_ms(&client);
+            cx.respond(&response)
+        }};
+    }
+    if session.is_unusable() {
+        return Err(ProtocolError::Unusable);
+    }
+    let response = match request.api.key {
+        ApiKey::Produce => return Ok(Box::pin(records::produce(cx, &client, request.decode()?)).await),
+        ApiKey::Fetch => Box::pin(records::fetch(&cx, &client, request.decode()?)).await,
+        ApiKey::ListOffsets => respond!(records::list_offsets),
+        ApiKey::OffsetForLeaderEpoch => respond!(records::offset_for_leader_epoch),
+        ApiKey::InitProducerId => respond!(records::init_producer_id),
+        ApiKey::Metadata => respond!(metadata::metadata),
+        ApiKey::DescribeCluster => respond!(metadata::describe_cluster),
+        ApiKey::FindCoordinator => respond!(metadata::find_coordinator),
+        ApiKey::JoinGroup => respond!(groups::join),
+        ApiKey::SyncGroup => respond!(groups::sync),
+        ApiKey::Heartbeat => respond!(groups::heartbeat),
+        ApiKey::LeaveGroup => respond!(groups::leave),
+        ApiKey::DescribeGroups => respond!(groups::describe),
+        ApiKey::ListGroups => respond!(groups::list),
+        ApiKey::DeleteGroups => respond!(groups::delete),
+        ApiKey::OffsetCommit => respond!(offsets::commit),
+        ApiKey::OffsetFetch => respond!(offsets::fetch),
+        ApiKey::OffsetDelete => respond!(offsets::delete),
+        ApiKey::CreateTopics => respond!(topics::create),
+        ApiKey::DeleteTopics => respond!(topics::delete),
+        ApiKey::CreatePartitions => respond!(topics::create_partitions),
+        ApiKey::DeleteRecords => respond!(topics::delete_records),
+        ApiKey::DescribeConfigs => respond!(configs::describe, &edge.config),
+        ApiKey::AlterConfigs => respond!(configs::alter),
+        ApiKey::IncrementalAlterConfigs => respond!(configs::alter_incrementally),
+        _ => handshake::respond_outside_sasl(&cx, &request),
+    };
+    Ok(Box::pin(ready(Ok(response?))))
+}

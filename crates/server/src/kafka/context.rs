@@ -1,0 +1,129 @@
+//! What every handler needs to build its response: the version, the conversion of errors, and the encoding.
+
+use std::sync::Arc;
+
+use bytes::{BufMut as _, Bytes, BytesMut};
+use duramen_node::kafka::{Client, ErrorCode, KafkaError, KafkaResult, Session};
+use duramen_telemetry::Metrics;
+use kafka_protocol::protocol::{Encodable, StrBytes};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::Instant;
+
+use super::{Api, ProtocolError, Request};
+use crate::edge::Edge;
+
+/// The length, the correlation id, and the count of tagged fields.
+const MAX_HEADER_BYTES: usize = 9;
+
+/// An encoded response.
+#[derive(Debug, Default)]
+pub(crate) struct Response {
+    /// The frame with its length. It is empty if the client expects no response.
+    pub(crate) frame: Bytes,
+    /// The frame's share of the node's send budget.
+    pub(crate) reservation: Option<OwnedSemaphorePermit>,
+}
+
+pub(super) struct Context {
+    api: &'static Api,
+    pub(super) version: i16,
+    correlation_id: i32,
+    size: usize,
+    arrived: Instant,
+    metrics: Arc<Metrics>,
+    /// `None` before the authentication.
+    session: Option<Arc<Session>>,
+}
+
+impl Context {
+    pub(super) fn new(request: &Request, edge: &Edge, session: Option<&Arc<Session>>) -> Self {
+        let &Request { api, version, correlation_id, .. } = request;
+        // Every client can read version 0 of ApiVersions.
+        let version = if api.versions.contains(&version) { version } else { 0 };
+        Self {
+            api,
+            version,
+            correlation_id,
+            size: request.body.len(),
+            arrived: Instant::now(),
+            metrics: Arc::clone(&edge.metrics),
+            session: session.cloned(),
+        }
+    }
+
+    /// Counts an error, and returns its code.
+    pub(super) fn error(&self, error: &KafkaError) -> i16 {
+        let (api, code) = (self.api.name, error.code);
+        self.metrics.kafka().failed(api, &format!("{code:?}"));
+        // The alerts on corruption and on a full disk use the native error codes.
+        if matches!(
+            code,
+            ErrorCode::UnknownServerError
+                | ErrorCode::CorruptMessage
+                | ErrorCode::KafkaStorageError
+                | ErrorCode::RequestTimedOut
+        ) {
+            self.metrics.failed(&error.cause);
+        }
+        if code == ErrorCode::UnknownServerError {
+            tracing::error!(api, %error, "a Kafka request failed");
+        } else {
+            tracing::debug!(api, %error, "a Kafka request failed");
+        }
+        code as i16
+    }
+
+    /// Like [`Self::error`], and 0 for a success.
+    pub(super) fn code<T>(&self, result: &KafkaResult<T>) -> i16 {
+        result.as_ref().err().map_or(0, |error| self.error(error))
+    }
+
+    pub(super) fn message<T>(&self, result: &KafkaResult<T>) -> Option<StrBytes> {
+        self.session.as_ref()?.message(result.as_ref().err()?).map(StrBytes::from)
+    }
+
+    pub(super) fn respond(&self, body: &impl Encodable) -> Result<Response, ProtocolError> {
+        let failed = |reason: String| ProtocolError::Encode { api: self.api.name, reason };
+        let size = body.compute_size(self.version).map_err(|error| failed(error.to_string()))?;
+        let tags = usize::from(self.api.key.response_header_version(self.version) >= 1);
+        let mut frame = BytesMut::with_capacity(MAX_HEADER_BYTES + size);
+        frame.put_i32(
+            i32::try_from(size_of::<i32>() + tags + size).map_err(|error| failed(error.to_string()))?,
+        );
+        frame.put_i32(self.correlation_id);
+        frame.put_bytes(0, tags);
+        body.encode(&mut frame, self.version).map_err(|error| failed(error.to_string()))?;
+        Ok(self.finish(frame.freeze()))
+    }
+
+    pub(super) fn finish(&self, frame: Bytes) -> Response {
+        self.metrics.kafka().handled(
+            self.api.name,
+            self.arrived.elapsed().as_secs_f64(),
+            self.size,
+            frame.len(),
+        );
+        Response { frame, reservation: None }
+    }
+}
+
+pub(super) fn throttle_time_ms(client: &Client<'_>) -> i32 {
+    i32::try_from(client.throttle_time().as_millis()).unwrap_or(i32::MAX)
+}
+
+/// The results of a request's items, in order. If the whole request has failed, every item gets that error.
+pub(super) struct Results<T>(KafkaResult<std::vec::IntoIter<KafkaResult<T>>>);
+
+impl<T> Results<T> {
+    pub(super) fn new(results: KafkaResult<Vec<KafkaResult<T>>>) -> Self {
+        Self(results.map(Vec::into_iter))
+    }
+
+    pub(super) fn take(&mut self) -> KafkaResult<T> {
+        self.0
+            .as_mut()
+            .map_err(|error| error.clone())?
+            .next()
+            .expect("the node returns one result for each item")
+    }
+}

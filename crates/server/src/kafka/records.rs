@@ -1,0 +1,229 @@
+//! Produce, Fetch, and the requests that look up offsets.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use duramen_node::kafka::{
+    Acks, Client, ErrorCode, FetchLimits, FetchPosition, KafkaError, OffsetQuery, TopicPartition,
+};
+use duramen_types::Offset;
+use kafka_protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
+use kafka_protocol::messages::list_offsets_response::{
+    ListOffsetsPartitionResponse, ListOffsetsTopicResponse,
+};
+use kafka_protocol::messages::offset_for_leader_epoch_response::{
+    EpochEndOffset, OffsetForLeaderTopicResult,
+};
+use kafka_protocol::messages::produce_response::{PartitionProduceResponse, TopicProduceResponse};
+use kafka_protocol::messages::{
+    FetchRequest, FetchResponse, InitProducerIdRequest, InitProducerIdResponse, ListOffsetsRequest,
+    ListOffsetsResponse, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, ProduceRequest,
+    ProduceResponse,
+};
+use kafka_protocol::protocol::StrBytes;
+
+use super::context::{Results, throttle_time_ms};
+use super::{Context, Pending, ProtocolError, Response};
+
+/// The only error for which every client gives up a transaction at once.
+pub(super) fn no_transactions() -> KafkaError {
+    ErrorCode::TransactionalIdAuthorizationFailed.with("Duramen doesn't support transactions; remove transactional.id, or set processing.guarantee=at_least_once")
+}
+
+pub(super) const fn signed(offset: Offset) -> i64 {
+    offset.get().cast_signed()
+}
+
+fn size(bytes: i32) -> usize {
+    usize::try_from(bytes).unwrap_or_default()
+}
+
+pub(super) async fn produce(cx: Context, client: &Client<'_>, request: ProduceRequest) -> Pending {
+    let (mut batches, mut topics) = (Vec::new(), Vec::new());
+    for topic in &request.topic_data {
+        let partitions = topic.partition_data.iter();
+        batches.extend(partitions.clone().map(|data| {
+            (
+                TopicPartition { topic: &topic.name, index: data.index },
+                data.records.clone().unwrap_or_default(),
+            )
+        }));
+        // The name is copied, because it would keep the whole frame in memory.
+        let response =
+            TopicProduceResponse::default().with_name(StrBytes::from(topic.name.to_string()).into());
+        topics.push(
+            response.with_partition_responses(
+                partitions
+                    .map(|data| {
+                        PartitionProduceResponse::default().with_index(data.index).with_base_offset(-1)
+                    })
+                    .collect(),
+            ),
+        );
+    }
+    let admitted = match request.acks {
+        _ if request.transactional_id.as_ref().is_some_and(|id| !id.is_empty()) => Err(no_transactions()),
+        -1 => client.produce(Acks::All, batches).await,
+        0 | 1 => client.produce(Acks::Leader, batches).await,
+        _ => Err(ErrorCode::InvalidRequiredAcks.into()),
+    };
+    let (is_silent, throttle_time_ms) = (request.acks == 0, throttle_time_ms(client));
+    Box::pin(async move {
+        let mut results = Results::new(async { Ok(admitted?.await) }.await);
+        for partition in topics.iter_mut().flat_map(|topic| &mut topic.partition_responses) {
+            let result = results.take();
+            (partition.error_code, partition.error_message) = (cx.code(&result), cx.message(&result));
+            match result {
+                Ok(produced) => {
+                    (partition.base_offset, partition.log_start_offset) =
+                        (signed(produced.base), signed(produced.first));
+                    partition.log_append_time_ms = produced.arrival.unwrap_or(-1);
+                }
+                // Closing the connection is the only way to make such a producer refresh its metadata.
+                Err(error) if is_silent => return Err(ProtocolError::Unacknowledged(error.code)),
+                Err(_) => {}
+            }
+        }
+        if is_silent {
+            return Ok(cx.finish(Bytes::new()));
+        }
+        cx.respond(&ProduceResponse::default().with_responses(topics).with_throttle_time_ms(throttle_time_ms))
+    })
+}
+
+/// There are no fetch sessions. The session id 0 in the response tells the client to keep sending full requests.
+pub(super) async fn fetch(
+    cx: &Context,
+    client: &Client<'_>,
+    request: FetchRequest,
+) -> Result<Response, ProtocolError> {
+    if request.session_id != 0 && request.session_epoch > 0 {
+        return cx.respond(
+            &FetchResponse::default().with_error_code(cx.error(&ErrorCode::FetchSessionIdNotFound.into())),
+        );
+    }
+    let mut positions = Vec::new();
+    for topic in &request.topics {
+        positions.extend(topic.partitions.iter().map(|wanted| {
+            let position = FetchPosition {
+                offset: wanted.fetch_offset,
+                leader_epoch: wanted.current_leader_epoch,
+                max_bytes: size(wanted.partition_max_bytes),
+            };
+            (TopicPartition { topic: &topic.topic, index: wanted.partition }, position)
+        }));
+    }
+    let max_wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or_default());
+    let mut fetched = client
+        .fetch(
+            positions,
+            FetchLimits { max_wait, min_bytes: size(request.min_bytes), max_bytes: size(request.max_bytes) },
+        )
+        .await;
+    let reservation = fetched.as_mut().ok().and_then(|fetched| fetched.reservation.take());
+    let mut results = Results::new(fetched.map(|fetched| fetched.partitions));
+    let topics = request.topics.into_iter().map(|topic| {
+        let partitions = topic.partitions.iter().map(|wanted| {
+            let data = PartitionData::default().with_partition_index(wanted.partition);
+            match results.take() {
+                Ok(found) => data
+                    .with_high_watermark(signed(found.tail))
+                    .with_last_stable_offset(signed(found.last_stable))
+                    .with_log_start_offset(signed(found.first))
+                    .with_records(Some(found.records)),
+                Err(error) => data
+                    .with_error_code(cx.error(&error.retried_as(ErrorCode::NotLeaderOrFollower)))
+                    .with_high_watermark(-1),
+            }
+        });
+        FetchableTopicResponse::default().with_partitions(partitions.collect()).with_topic(topic.topic)
+    });
+    let response = FetchResponse::default()
+        .with_responses(topics.collect())
+        .with_throttle_time_ms(throttle_time_ms(client));
+    Ok(Response { reservation, ..cx.respond(&response)? })
+}
+
+pub(super) async fn list_offsets(
+    cx: &Context,
+    client: &Client<'_>,
+    request: ListOffsetsRequest,
+) -> ListOffsetsResponse {
+    let mut queries = Vec::new();
+    for topic in &request.topics {
+        queries.extend(topic.partitions.iter().map(|wanted| {
+            let query = match wanted.timestamp {
+                -1 => OffsetQuery::Latest,
+                -2 => OffsetQuery::Earliest,
+                -3 => OffsetQuery::MaxTimestamp,
+                timestamp => OffsetQuery::Timestamp(timestamp),
+            };
+            (
+                TopicPartition { topic: &topic.name, index: wanted.partition_index },
+                (wanted.current_leader_epoch, query),
+            )
+        }));
+    }
+    let mut results = Results::new(client.list_offsets(queries).await);
+    let topics = request.topics.into_iter().map(|topic| {
+        let partitions = topic.partitions.iter().map(|wanted| {
+            let result = results.take();
+            let response = ListOffsetsPartitionResponse::default()
+                .with_partition_index(wanted.partition_index)
+                .with_error_code(cx.code(&result));
+            let Ok(Some(found)) = result else { return response };
+            response
+                .with_offset(signed(found.offset))
+                .with_timestamp(found.timestamp.unwrap_or(-1))
+                .with_leader_epoch(if cx.version >= 4 { found.leader_epoch } else { -1 })
+        });
+        ListOffsetsTopicResponse::default().with_partitions(partitions.collect()).with_name(topic.name)
+    });
+    ListOffsetsResponse::default().with_topics(topics.collect())
+}
+
+pub(super) async fn offset_for_leader_epoch(
+    cx: &Context,
+    client: &Client<'_>,
+    request: OffsetForLeaderEpochRequest,
+) -> OffsetForLeaderEpochResponse {
+    let mut queries = Vec::new();
+    for topic in &request.topics {
+        queries.extend(topic.partitions.iter().map(|wanted| {
+            (
+                TopicPartition { topic: &topic.topic, index: wanted.partition },
+                (wanted.current_leader_epoch, OffsetQuery::EndOfEpoch(wanted.leader_epoch)),
+            )
+        }));
+    }
+    let mut results = Results::new(client.list_offsets(queries).await);
+    let topics = request.topics.into_iter().map(|topic| {
+        let partitions = topic.partitions.iter().map(|wanted| {
+            let result = results.take();
+            let response =
+                EpochEndOffset::default().with_partition(wanted.partition).with_error_code(cx.code(&result));
+            let Ok(Some(found)) = result else { return response };
+            response.with_leader_epoch(found.leader_epoch).with_end_offset(signed(found.offset))
+        });
+        OffsetForLeaderTopicResult::default().with_partitions(partitions.collect()).with_topic(topic.topic)
+    });
+    OffsetForLeaderEpochResponse::default().with_topics(topics.collect())
+}
+
+pub(super) async fn init_producer_id(
+    cx: &Context,
+    client: &Client<'_>,
+    request: InitProducerIdRequest,
+) -> InitProducerIdResponse {
+    let result = if request.transactional_id.is_some_and(|id| !id.is_empty()) {
+        Err(no_transactions())
+    } else {
+        client.init_producer().await
+    };
+    match result {
+        Ok(id) => InitProducerIdResponse::default().with_producer_id(id.get().cast_signed().into()),
+        Err(error) => {
+            InitProducerIdResponse::default().with_error_code(cx.error(&error)).with_producer_epoch(-1)
+        }
+    }
+}
