@@ -55,12 +55,8 @@ pub struct RememberedBatch {
 }
 
 impl Stream {
-    pub(crate) fn new(
-        tenant: TenantName,
-        name: StreamName,
-        config: StreamConfig,
-        created: HybridTime,
-    ) -> Self {
+    /// An empty stream.
+    pub fn new(tenant: TenantName, name: StreamName, config: StreamConfig, created: HybridTime) -> Self {
         Self {
             tenant,
             name,

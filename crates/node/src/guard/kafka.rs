@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use super::Right::{Admin, Append, Read};
 use super::{Action, Entry, Guard, Limit, Right, Token};
 use crate::access_control::Throttle;
-use crate::kafka::lookup::{Items, Partition};
+use crate::kafka::lookup::{Items, OFFSETS_TOPIC, Partition};
 use crate::kafka::past::{View, requested_time};
 use crate::kafka::sequence_gate::SequenceGate;
 use crate::kafka::{ErrorCode, Kafka, KafkaError, KafkaResult, Listener};
@@ -149,6 +149,10 @@ impl Client<'_> {
             StreamName::parse(name).map_err(|error| ErrorCode::InvalidTopic.with(error.to_string()))?;
         if name.is_system() {
             return Err(ErrorCode::InvalidTopic.with("a topic name must not contain '~'"));
+        }
+        if name.as_str() == OFFSETS_TOPIC && !rights.contains(&Read) {
+            return Err(ErrorCode::TopicAuthorizationFailed
+                .with(format!("the internal topic {OFFSETS_TOPIC} is read-only")));
         }
         let topic = StreamRef { tenant: self.session.tenant.clone(), name };
         self.session.guard.check_stream(rights, &topic)?;

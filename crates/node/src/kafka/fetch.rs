@@ -210,7 +210,7 @@ async fn locate<'a>(
 fn subscribe(sources: &[KafkaResult<Source<'_>>]) -> Option<Vec<Pin<Box<OwnedNotified>>>> {
     let subscribe = |Source { found, .. }: &Source<'_>| {
         let change = Box::pin(found.shard.view.follow(found.id).notified_owned());
-        (found.shard.view.state.read().stream(found.id)?.next == found.tail).then_some(change)
+        (found.current_tail()? == found.tail).then_some(change)
     };
     sources.iter().flatten().map(subscribe).collect()
 }

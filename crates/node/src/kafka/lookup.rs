@@ -20,6 +20,9 @@ use crate::cluster::Cluster;
 use crate::errors::restoring;
 use crate::local::LocalNode;
 
+/// The internal topic in which Kafka stores offsets. Some clients and tools expect it, so it appears as an empty, read-only topic.
+pub(crate) const OFFSETS_TOPIC: &str = "__consumer_offsets";
+
 /// A partition, which need not exist.
 #[derive(Debug, Clone)]
 pub(crate) struct Partition {
@@ -45,6 +48,7 @@ pub(crate) type Items<T> = Vec<KafkaResult<(Partition, T)>>;
 #[derive(Debug, Clone)]
 pub(crate) struct Located {
     pub(crate) shard: Arc<Shard>,
+    /// Zero for an empty partition that has no stream.
     pub(crate) id: StreamId,
     pub(crate) first: Offset,
     pub(crate) tail: Offset,
@@ -53,6 +57,14 @@ pub(crate) struct Located {
 }
 
 impl Located {
+    /// The partition's tail now, or `None` if its stream was deleted or replaced since it was found.
+    pub(crate) fn current_tail(&self) -> Option<Offset> {
+        if self.id == StreamId::ZERO {
+            return Some(self.tail);
+        }
+        Some(self.shard.view.state.read().stream(self.id)?.next)
+    }
+
     /// Rejects a client that assumes another leader epoch, which makes it check its position. Below 1, it assumes none.
     pub(crate) fn in_epoch(self, assumed: i32) -> KafkaResult<Self> {
         match self.epochs.current() {
@@ -150,7 +162,7 @@ impl Lookup<'_> {
 
     /// The names of a tenant's topics in this node's replicas, in order.
     pub(crate) fn topic_names(&self, tenant: &TenantName) -> Vec<StreamName> {
-        let mut names = Vec::new();
+        let mut names = Vec::from_iter(StreamName::parse(OFFSETS_TOPIC));
         for shard in self.directory.local.shards.data() {
             self.view.read(shard, |state| {
                 names.extend(
@@ -163,6 +175,7 @@ impl Lookup<'_> {
             });
         }
         names.sort_unstable();
+        names.dedup();
         names
     }
 
@@ -174,6 +187,15 @@ impl Lookup<'_> {
     ) -> KafkaResult<T> {
         self.view.read(self.directory.shard(topic), |state| match state.find(&topic.tenant, &topic.name) {
             Some((id, stream)) => Ok(look(id, stream, &state.kafka().topics.of(id, stream))),
+            None if topic.name.as_str() == OFFSETS_TOPIC => {
+                let empty = Stream::new(
+                    topic.tenant.clone(),
+                    topic.name.clone(),
+                    Default::default(),
+                    Default::default(),
+                );
+                Ok(look(StreamId::ZERO, &empty, &Topic::new(empty.created, Default::default())))
+            }
             None => Err(self.missing(state, topic)),
         })
     }
@@ -202,11 +224,11 @@ impl Lookup<'_> {
                 Some((id, stream)) if state.kafka().topics.of(id, stream).id == topic => {
                     (id, stream.trimmed, stream.next, stream.appended_bytes)
                 }
-                _ if self.view.is_live() => {
+                _ if self.view.is_live() && name.name.as_str() != OFFSETS_TOPIC => {
                     return Err(ErrorCode::NotLeaderOrFollower
                         .with(format!("partition {name} is being created; try again")));
                 }
-                // It had not been created yet, so it is empty.
+                // In the past, a partition that had not been created yet is empty.
                 _ => Default::default(),
             };
             Ok(Located {

@@ -9,7 +9,7 @@ use duramen_replication::shard::Shard;
 use duramen_types::{ClusterId, ShardId};
 use uuid::Uuid;
 
-use super::lookup::{Directory, Lookup, Partition};
+use super::lookup::{Directory, Lookup, OFFSETS_TOPIC, Partition};
 use super::{ErrorCode, KafkaResult, topics};
 
 /// How long a metadata request waits for a shard. After that it reports what this node's replica has.
@@ -64,6 +64,7 @@ pub struct PartitionMetadata {
 #[non_exhaustive]
 pub struct TopicMetadata {
     pub id: Uuid,
+    pub is_internal: bool,
     pub partitions: Vec<PartitionMetadata>,
 }
 
@@ -145,6 +146,7 @@ impl ClusterMetadata {
         };
         Ok(TopicMetadata {
             id: topics::uuid(directory, name, id),
+            is_internal: name.name.as_str() == OFFSETS_TOPIC,
             partitions: partitions.iter().map(describe).collect(),
         })
     }

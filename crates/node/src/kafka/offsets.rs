@@ -212,9 +212,7 @@ impl GroupOffsets {
         let found = find_existing(&mut lookup, partitions).await?;
         let offsets = found.iter().cloned().filter_map(offset).collect();
         // A restore may have replaced a partition in between, and the consumer must not take that for a missing offset.
-        if view.is_live()
-            && found.iter().any(|(_, found)| found.shard.view.state.read().stream(found.id).is_none())
-        {
+        if view.is_live() && found.iter().any(|(_, found)| found.current_tail().is_none()) {
             return Err(ErrorCode::CoordinatorLoadInProgress.into());
         }
         Ok(offsets)

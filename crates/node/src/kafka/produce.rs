@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use duramen_api::{Code, Error, StreamRef, invalid_batch};
 use duramen_types::batch::{self, Batch, Codec, Limits, TimestampType};
-use duramen_types::{Acknowledgement, BatchHeader, Offset, Producer, StreamConfig};
+use duramen_types::{Acknowledgement, BatchHeader, Offset, StreamConfig};
 use futures::future::{BoxFuture, join_all, ready};
 use tokio::sync::Semaphore;
 
@@ -135,7 +135,7 @@ impl Producing {
     ) -> KafkaResult<Admitted> {
         let (stream, defaults) = (&partition.stream, &self.directory.local.settings);
         let found = lookup.led(partition).await?;
-        let rules = self.rules(stream, &found, batch.producer())?;
+        let rules = self.rules(stream, &found, &batch)?;
         let new_producer = batch.producer().filter(|_| !rules.knows_producer);
         if let Some(producer) = new_producer {
             gate.check(&stream.name, producer)?;
@@ -164,7 +164,7 @@ impl Producing {
         Ok(Admitted { outcome, is_first: new_producer.is_some() })
     }
 
-    fn rules(&self, name: &StreamRef, found: &Located, producer: Option<Producer>) -> KafkaResult<Rules> {
+    fn rules(&self, name: &StreamRef, found: &Located, batch: &Batch) -> KafkaResult<Rules> {
         let state = found.shard.view.state.read();
         let stream = state.stream(found.id).ok_or(ErrorCode::NotLeaderOrFollower)?;
         if state.restores().of_live(found.id).is_some() {
@@ -172,10 +172,15 @@ impl Producing {
         }
         let (topic, mut limits) =
             (state.kafka().topics.of(found.id, stream), self.directory.local.settings.limits);
-        limits.max_batch_bytes =
-            limits.max_batch_bytes.min(settings::max_message_bytes(&topic.config).unwrap_or(usize::MAX));
+        let topic_limit = settings::max_message_bytes(&topic.config);
+        // Kafka limits only the size of a batch as it is sent, so applications rely on larger records in these two cases.
+        if topic_limit.is_some() || batch.bytes().len() <= limits.max_record_bytes {
+            limits.max_record_bytes = limits.max_batch_bytes;
+        }
+        limits.max_batch_bytes = limits.max_batch_bytes.min(topic_limit.unwrap_or(usize::MAX));
         let now = state.time().max(self.directory.local.wall_time());
-        let knows_producer = producer.is_some_and(|producer| stream.producer(now, producer.id).is_some());
+        let knows_producer =
+            batch.producer().is_some_and(|producer| stream.producer(now, producer.id).is_some());
         Ok(Rules {
             config: stream.config.clone(),
             limits,

@@ -7,7 +7,6 @@ use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use duramen_node::kafka::{
     Client, ClusterMetadata, ErrorCode, KafkaResult, PartitionMetadata, TopicMetadata,
 };
-use duramen_types::StreamName;
 use kafka_protocol::messages::describe_cluster_response::DescribeClusterBroker;
 use kafka_protocol::messages::find_coordinator_response::Coordinator;
 use kafka_protocol::messages::metadata_response::{
@@ -45,7 +44,7 @@ pub(super) async fn metadata(
     let mut names: Vec<&str> = listed
         .iter()
         .filter(|(id, _)| wanted.is_none() || ids.contains(id))
-        .map(|(_, name)| StreamName::as_str(name))
+        .map(|(_, name)| name.as_str())
         .collect();
     names.sort_unstable();
     names.extend(
@@ -103,7 +102,10 @@ fn topic(cx: &Context, name: &str, result: KafkaResult<TopicMetadata>) -> Metada
             .with_replica_nodes(replicas.into_iter().map(BrokerId).collect())
             .with_isr_nodes(online.into_iter().map(BrokerId).collect())
     };
-    topic.with_topic_id(found.id).with_partitions((0..).zip(found.partitions).map(partition).collect())
+    topic
+        .with_topic_id(found.id)
+        .with_is_internal(found.is_internal)
+        .with_partitions((0..).zip(found.partitions).map(partition).collect())
 }
 
 fn cluster_id(cluster: &ClusterMetadata) -> StrBytes {
