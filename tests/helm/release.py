@@ -28,10 +28,11 @@ class Release:
         self.namespace, self.kubelet, self.api = namespace, kubelet, kubelet.api
         self.flags = [f"--kubeconfig={self.api.kubeconfig}", f"--namespace={namespace}"]
         self.service = f"duramen.{namespace}.svc.cluster.local"
-        self.server_tls = tls_secret(self.service, f"*.duramen-nodes.{namespace}.svc.cluster.local")
+        self.server_tls = tls_secret(self.service, f"*.duramen-nodes.{namespace}.svc.cluster.local", "*.kafka.test")
         self.token = f"duramen_{secrets.token_hex(32)}"
         self.values = documented_values() | {"settings": SETTINGS}
         self.values["archive"] |= {"url": store.url(namespace), "caSecret": "store-ca"}
+        self.values["kafka"] = {"enabled": True, "externalDomain": "kafka.test"}
         self.values["drill"] = {"enabled": True, "scratchSize": "2Gi"}
         self.values["expiry"] = {"enabled": True, "windowDays": 7, "credentialsSecret": "duramen-expiry"}
 

@@ -32,6 +32,38 @@ def test_clients_need_tls_and_a_token(cluster: Release, tmp_path: Path) -> None:
     assert cluster.records(f"greetings --endpoint https://{cluster.service}:7700 {credentials}", index=2) == ["hello", "hello"]
 
 
+@pytest.mark.parametrize("is_external", [False, True])
+def test_kafka_clients_reach_each_pod_by_its_name(cluster: Release, tmp_path: Path, is_external: bool) -> None:
+    domain = "kafka.test" if is_external else f"duramen-nodes.{cluster.namespace}.svc.cluster.local"
+    hosts, brokers = {cluster.service: cluster.pod(1)}, []
+    for index in (1, 2, 3):
+        name, pod = f"duramen-{index}-kafka" if is_external else "duramen", cluster.pod(index)
+        service = cluster.api.get(f"/api/v1/namespaces/{cluster.namespace}/services/{name}")["spec"]
+        selected = [other for other in (1, 2, 3) if service["selector"].items() <= cluster.pod(other).metadata["labels"].items()]
+        assert selected == ([index] if is_external else [1, 2, 3])
+        (port,) = (port for port in service["ports"] if port["name"] == "kafka")
+        assert {"name": port["targetPort"], "containerPort": port["port"], "protocol": "TCP"} in pod.container["ports"]
+        hosts[f"duramen-{index}.{domain}"] = pod
+        brokers.append(f"duramen-{index}.{domain}:{port['port']}")
+
+    # A hosts file in kcat's own mount namespace stands in for DNS and the Services' proxies.
+    (tmp_path / "hosts").write_text("".join(f"{pod.sandbox.address} {host}\n" for host, pod in hosts.items()))
+    (tmp_path / "ca.crt").write_text(cluster.server_tls["ca.crt"])
+    kcat = ["unshare", "--mount", "sh", "-ec", 'mount --bind "$0" /etc/hosts; exec kcat "$@"', str(tmp_path / "hosts")]
+    kcat += ["-Xsecurity.protocol=SASL_SSL", f"-Xssl.ca.location={tmp_path}/ca.crt", "-Xssl.endpoint.identification.algorithm=https"]
+    kcat += ["-Xsasl.mechanism=PLAIN", "-Xsasl.username=default", f"-Xsasl.password={cluster.token}"]
+    kcat += ["-m60", "-b", brokers[0] if is_external else f"{cluster.service}:9092"]
+
+    def all_brokers() -> list[str] | None:
+        names = sorted(broker["name"] for broker in json.loads(run(*kcat, "-LJ"))["brokers"])
+        return names if len(names) == 3 else None
+
+    assert wait_for("three brokers", all_brokers) == brokers
+    topic = "outside" if is_external else "inside"
+    run(*kcat, "-P", "-Xenable.idempotence=true", "-t", topic, stdin="hello\n")
+    assert cluster.records(topic) == ["hello"]
+
+
 def test_cronjobs_drill_verify_and_expire_the_archive(cluster: Release, store: Store) -> None:
     cluster.ctl("append archived", stdin="one\n")
     cluster.ctl("archive flush")

@@ -16,8 +16,14 @@ MARKED_VALUES = [
     *"image.tag image.pullSecret archive.caSecret archive.restoredBranch storage.className storage.name service.annotations.a".split(),
     *"clusterDomain serviceAccountAnnotations.a expiry.credentialsSecret expiry.serviceAccountAnnotations.a extraEnv[0].name".split(),
     *"podLabels.a podAnnotations.a nodeSelector.a tolerations[0].key priorityClassName settings.node.zone".split(),
+    *"kafka.externalDomain kafka.externalAnnotations.a".split(),
 ]
-ALL_OPTIONS = ["drill.enabled=true", "expiry.enabled=true", *(f"{name}=marker-{index}-x" for index, name in enumerate(MARKED_VALUES))]
+ALL_OPTIONS = [
+    "drill.enabled=true",
+    "expiry.enabled=true",
+    "kafka.enabled=true",
+    *(f"{name}=marker-{index}-x" for index, name in enumerate(MARKED_VALUES)),
+]
 VARIANTS = {
     "single": ["replicas=1", "allowInsecure=true", "tls.serverSecret=", "bootstrapTokenSecret=", "archive.credentialsSecret="],
     "three": ["verification.enabled=false"],
@@ -61,6 +67,12 @@ def test_optional_values_reach_the_manifests() -> None:
     assert [name for index, name in enumerate(MARKED_VALUES) if f"marker-{index}-x" not in manifests] == []
 
 
+def test_kafka_is_off_by_default_and_its_values_may_be_missing() -> None:
+    manifests = render()
+    assert "kafka" not in json.dumps(manifests).lower()
+    assert render("kafka=null") == manifests
+
+
 def test_settings_keep_their_exact_values() -> None:
     settings = {"limits": {"streams": 10_000_000}, "log": {"auto_create_streams": False}, "access": {"tokens": "accept"}}
     pod = node_pod(render(values={"settings": settings}))
@@ -92,6 +104,9 @@ def test_timeouts_allow_slow_starts_stores_and_stops() -> None:
         ("tls.peerSecret=", "tls.peerSecret"),
         ("settings.node.data=/tmp", "settings.node.data"),
         ("settings.archive.endpoint=https://store.invalid", "archive.url"),
+        ("kafka.externalDomain=kafka.test", "kafka.enabled"),
+        ("kafka.enabled=true,kafka.externalDomain=kafka.test:9094", "externalDomain"),
+        ("kafka.enabled=true,kafka.externalDomain=kafka.test,allowInsecure=true,tls.serverSecret=", "tls.serverSecret"),
         ("expiry.enabled=true", "expiry.credentialsSecret"),
         ("expiry.enabled=true,expiry.credentialsSecret=duramen-store", "expiry.credentialsSecret"),
         ("expiry.enabled=true,expiry.credentialsSecret=own,settings.archive.recovery_window=90d", "recovery_window"),

@@ -65,6 +65,15 @@ clusterDomain: cluster.local
 # Use "[::]" if pods have IPv6 addresses.
 listenAddress: 0.0.0.0
 
+kafka:
+  # Serves the Kafka protocol on port 9092, for clients in the Kubernetes cluster. See docs/develop/kafka.md.
+  enabled: false
+  # If set, each pod also gets a LoadBalancer Service for outside clients, and advertises POD.DOMAIN:9094 to them. Those names must resolve
+  # to the load balancers, and the server certificate must cover them.
+  externalDomain: ""
+  # For those Services. Most providers create a public load balancer unless an annotation asks for an internal one.
+  externalAnnotations: {}
+
 # For the service account of the nodes, verification, drills and restores, such as eks.amazonaws.com/role-arn.
 serviceAccountAnnotations: {}
 

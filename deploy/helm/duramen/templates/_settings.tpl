@@ -20,6 +20,15 @@ peers.key: /etc/duramen/peer-tls/tls.key
 peers.ca: /etc/duramen/peer-tls/ca.crt
 {{- end }}
 {{- end }}
+{{- /* The parentheses allow `kafka` to be missing, as it is after `helm upgrade --reuse-values` from an older chart. */}}
+{{- if (.Values.kafka).enabled }}
+listen.kafka: "{{ .Values.listenAddress }}:9092"
+listen.advertise_kafka: $(POD_NAME).{{ include "duramen.podDomain" . }}:9092
+{{- end }}
+{{- with (.Values.kafka).externalDomain }}
+listen.kafka_external: "{{ $.Values.listenAddress }}:9094"
+listen.advertise_kafka_external: $(POD_NAME).{{ . }}:9094
+{{- end }}
 {{- if .Values.tls.serverSecret }}
 listen.certificate: /etc/duramen/server-tls/tls.crt
 listen.key: /etc/duramen/server-tls/tls.key

@@ -12,6 +12,9 @@ spec:
     {{- include "duramen.selector" . | nindent 4 }}
   ports:
     - { name: clients, port: 7700, targetPort: clients }
+    {{- if (.Values.kafka).enabled }}
+    - { name: kafka, port: 9092, targetPort: kafka }
+    {{- end }}
 ---
 apiVersion: v1
 kind: Service
@@ -28,3 +31,6 @@ spec:
     - { name: clients, port: 7700, targetPort: clients }
     - { name: peers, port: 7701, targetPort: peers }
     - { name: admin, port: 7702, targetPort: admin }
+    {{- if (.Values.kafka).enabled }}
+    - { name: kafka, port: 9092, targetPort: kafka }
+    {{- end }}

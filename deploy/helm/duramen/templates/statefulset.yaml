@@ -67,6 +67,12 @@ spec:
             - { name: clients, containerPort: 7700 }
             - { name: peers, containerPort: 7701 }
             - { name: admin, containerPort: 7702 }
+            {{- if (.Values.kafka).enabled }}
+            - { name: kafka, containerPort: 9092 }
+            {{- end }}
+            {{- if (.Values.kafka).externalDomain }}
+            - { name: kafka-external, containerPort: 9094 }
+            {{- end }}
           # Rolling updates and evictions wait for this probe. /ready is not enough, because a lagging node or a learner passes it.
           startupProbe:
             exec:

@@ -14,6 +14,14 @@
 {{- if not (or .Values.tls.peerSecret .Values.allowInsecure (eq $replicas 1)) }}
 {{- $errors = append $errors "tls.peerSecret is required for a cluster, unless you set allowInsecure" }}
 {{- end }}
+{{- if (.Values.kafka).externalDomain }}
+{{- if not .Values.kafka.enabled }}
+{{- $errors = append $errors "kafka.externalDomain requires kafka.enabled" }}
+{{- end }}
+{{- if not .Values.tls.serverSecret }}
+{{- $errors = append $errors "kafka.externalDomain requires tls.serverSecret, because its load balancers may be public" }}
+{{- end }}
+{{- end }}
 {{- if and .Values.expiry.enabled .Values.archive.credentialsSecret }}
 {{- if eq .Values.expiry.credentialsSecret .Values.archive.credentialsSecret }}
 {{- $errors = append $errors "expiry.credentialsSecret must differ from archive.credentialsSecret, because nodes must not be able to delete" }}
