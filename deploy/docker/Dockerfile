@@ -22,7 +22,8 @@ ENV DURAMEN_NODE__DATA=/var/lib/duramen \
 USER 65532:65532
 WORKDIR /var/lib/duramen
 VOLUME /var/lib/duramen
-EXPOSE 7700 7702
+# The node listens on 9092 only with DURAMEN_LISTEN__KAFKA=0.0.0.0:9092.
+EXPOSE 7700 7702 9092
 STOPSIGNAL SIGTERM
 # Only an unhealthy node fails the check. A degraded node (archive lag, full disk) still serves, and a restart would not help it.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=60s --retries=3 \

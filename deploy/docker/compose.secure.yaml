@@ -2,6 +2,8 @@
 #   docker compose -f deploy/docker/compose.yaml -f deploy/docker/compose.secure.yaml up --build
 #   docker compose -p duramen exec duramen /usr/bin/duramenctl token create me --tenant default --allow read,append
 #   docker compose -p duramen cp duramen:/public/node.pem .      # for --ca, and curl --cacert
+#   kcat -L -b 127.0.0.1:9092 -X security.protocol=SASL_SSL -X ssl.ca.location=node.pem \
+#     -X sasl.mechanism=PLAIN -X sasl.username=default -X sasl.password=TOKEN
 services:
   secrets:
     # Used only for openssl. The build has already pulled this image.

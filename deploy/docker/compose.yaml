@@ -2,6 +2,7 @@
 #   docker compose -f deploy/docker/compose.yaml up --build
 # The first start compiles Duramen and MinIO, which takes several minutes.
 # Client port: http://127.0.0.1:7700. Admin port: http://127.0.0.1:7702. Grafana: http://127.0.0.1:3000 (admin, admin).
+# Kafka bootstrap address: 127.0.0.1:9092 from the host, and duramen:9092 from other containers.
 # For evaluation only: the passwords are public, and everything is on one disk.
 name: duramen
 
@@ -37,13 +38,18 @@ services:
       DURAMEN_LISTEN__CLIENTS: 0.0.0.0:7700
       DURAMEN_LISTEN__ADMIN: 0.0.0.0:7702
       DURAMEN_LISTEN__ALLOW_INSECURE: "true"
+      # Kafka clients connect to the address that a port advertises, so containers and the host each need their own port.
+      DURAMEN_LISTEN__KAFKA: 0.0.0.0:9092
+      DURAMEN_LISTEN__ADVERTISE_KAFKA: duramen:9092
+      DURAMEN_LISTEN__KAFKA_EXTERNAL: 0.0.0.0:9094
+      DURAMEN_LISTEN__ADVERTISE_KAFKA_EXTERNAL: 127.0.0.1:9092
       DURAMEN_ARCHIVE__URL: s3://duramen/compose?endpoint=http://minio:9000&path_style=true&allow_http=true
       # For duramen-restore: docker compose exec duramen /usr/bin/duramen-restore list
       DURAMEN_ARCHIVE: s3://duramen/compose?endpoint=http://minio:9000&path_style=true&allow_http=true
       AWS_REGION: us-east-1
       AWS_ACCESS_KEY_ID: duramen-compose
       AWS_SECRET_ACCESS_KEY: duramen-compose-secret
-    ports: ["127.0.0.1:7700:7700", "127.0.0.1:7702:7702"]
+    ports: ["127.0.0.1:7700:7700", "127.0.0.1:7702:7702", "127.0.0.1:9092:9094"]
     volumes: ["duramen:/var/lib/duramen"]
     depends_on:
       minio: { condition: service_healthy }

@@ -327,7 +327,8 @@ fn dockerfile_passes_lint_and_its_references_exist() -> Result<()> {
             }
             ["EXPOSE", ports @ ..] => {
                 let defaults = documented_defaults();
-                for port in ports {
+                // The Kafka port has no default address.
+                for port in ports.iter().filter(|port| **port != "9092") {
                     let address = format!("\"127.0.0.1:{port}\"");
                     ensure!(defaults.values().any(|default| *default == address), "no port is {port}");
                 }

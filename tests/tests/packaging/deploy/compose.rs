@@ -257,13 +257,40 @@ fn check_prometheus_scrapes(
     })
 }
 
+/// Maps each address that a service publishes on the host to the local address of the container port behind it.
+fn published_addresses(service: &Value, addresses: &AddressMap) -> Vec<(String, String)> {
+    let ports = words(&service["ports"]).into_iter().filter_map(|port| port.rsplit_once(':'));
+    ports.map(|(host, port)| (host.to_owned(), replaced(&format!("0.0.0.0:{port}"), addresses))).collect()
+}
+
+/// Waits until the first of `brokers` advertises exactly those addresses.
+fn check_kafka_brokers(brokers: &[String], options: &[&str]) -> Result<()> {
+    let Some(kcat) = tool("kcat")? else { return Ok(()) };
+    let deadline = Deadline::after_secs(60);
+    loop {
+        let listing = run(Command::new(&kcat).args(["-L", "-m60", "-b", &brokers[0]]).args(options))?;
+        let advertised: BTreeSet<_> =
+            listing.lines().filter_map(|line| line.strip_prefix("  broker ")?.split(' ').nth(2)).collect();
+        if advertised == BTreeSet::from_iter(brokers.iter().map(String::as_str)) {
+            return Ok(());
+        }
+        ensure!(
+            advertised.len() < brokers.len() && !deadline.has_passed(),
+            "expected {brokers:?}: {listing}"
+        );
+    }
+}
+
 #[test]
 fn services_run_as_plain_processes() -> Result<()> {
     let Some(compose) = compose()? else { return Ok(()) };
     let directory = tempfile::tempdir()?;
     let services = &compose["services"];
-    let mut addresses =
-        map_to_local_ports(["minio:9000", "0.0.0.0:7700", "0.0.0.0:7702"].map(str::to_owned))?;
+    let mut addresses = map_to_local_ports(
+        ["minio:9000", "0.0.0.0:7700", "0.0.0.0:7702", "0.0.0.0:9092", "0.0.0.0:9094"].map(str::to_owned),
+    )?;
+    addresses.push(("duramen:9092".to_owned(), addresses[3].1.clone()));
+    addresses.extend(published_addresses(&services["duramen"], &addresses));
     let Some(_store) = start_minio(services, directory.path(), &addresses[0].1)? else { return Ok(()) };
 
     let environment = &services["duramen"]["environment"];
@@ -272,6 +299,9 @@ fn services_run_as_plain_processes() -> Result<()> {
         .send("a record")?;
     let health = ["health", "--degraded-ok", "--admin"];
     run(Command::new(&programs()?.duramenctl).args(health).arg(node.admin_url()))?;
+    for bootstrap in ["duramen:9092", "127.0.0.1:9092"] {
+        check_kafka_brokers(&[replaced(bootstrap, &addresses)], &[])?;
+    }
 
     addresses.push(("duramen:7702".to_owned(), addresses[2].1.clone()));
     check_prometheus_scrapes(1, services, "deploy/docker/prometheus.yml", directory.path(), &addresses)?;
@@ -285,7 +315,7 @@ fn secure_override_sets_up_tls_and_a_scrape_token() -> Result<()> {
     let (Some(first), Some(secure)) = (compose()?, secure) else { return Ok(()) };
     let (services, directory) = (&secure["services"], tempfile::tempdir()?);
     let here = directory.path().display();
-    let mut places = map_to_local_ports(["duramen:7702".to_owned()])?;
+    let mut places = map_to_local_ports(["duramen:7702", "127.0.0.1:9092"].map(str::to_owned))?;
     places.extend(["/public", "/private"].map(|volume| (volume.to_owned(), here.to_string())));
     places.extend(
         [("/var/lib/duramen", format!("{here}/data")), ("$$", "$".into()), ("chown", ":".into())]
@@ -297,9 +327,20 @@ fn secure_override_sets_up_tls_and_a_scrape_token() -> Result<()> {
     let settings = node(&services["duramen"]["environment"], &directory.path().join("data"), &places)?;
     for is_second in [false, true] {
         run(Command::new("env").args(command("secrets")))?;
-        let _node = settings.clone().set("listen.admin", &places[0].1).start()?;
+        let _node =
+            settings.clone().set("listen.admin", &places[0].1).set("listen.kafka", &places[1].1).start()?;
         run(Command::new(&programs()?.duramenctl).args(command("token")))?;
         if is_second {
+            let token = std::fs::read_to_string(directory.path().join("data/admin.token"))?;
+            let options = [
+                "-Xsecurity.protocol=SASL_SSL",
+                "-Xssl.endpoint.identification.algorithm=https",
+                &format!("-Xssl.ca.location={here}/node.pem"),
+                "-Xsasl.mechanism=PLAIN",
+                "-Xsasl.username=default",
+                &format!("-Xsasl.password={}", token.trim()),
+            ];
+            check_kafka_brokers(&[replaced("127.0.0.1:9092", &places)], &options)?;
             check_prometheus_scrapes(
                 1,
                 &first["services"],
@@ -341,7 +382,7 @@ fn cluster_override_forms_a_three_node_cluster() -> Result<()> {
     );
 
     let directory = tempfile::tempdir()?;
-    let ports = [7700, 7701, 7702];
+    let ports = [7700, 7701, 7702, 9092, 9094];
     let of_nodes = names.iter().flat_map(|name| ports.map(|port| format!("{name}:{port}")));
     let shared = map_to_local_ports(std::iter::once("minio:9000".to_owned()).chain(of_nodes))?;
     let Some(_store) = start_minio(alone, directory.path(), &shared[0].1)? else { return Ok(()) };
@@ -358,7 +399,9 @@ fn cluster_override_forms_a_three_node_cluster() -> Result<()> {
             check_variable("compose.cluster.yaml", variable);
         }
         let own = ports.map(|port| (format!("0.0.0.0:{port}"), replaced(&format!("{name}:{port}"), &shared)));
-        let addresses = [shared.as_slice(), &own].concat();
+        let on_host =
+            published_addresses(if name == "duramen" { &alone[name] } else { &services[name] }, &own);
+        let addresses = [shared.as_slice(), &own, &on_host].concat();
         // Tests share the machine, and its load must not trigger elections.
         let node = node(&environment, &directory.path().join(name), &addresses)?.set("cluster.lease", "1s");
         starting.push(std::thread::spawn(|| node.start()));
@@ -369,6 +412,9 @@ fn cluster_override_forms_a_three_node_cluster() -> Result<()> {
     run(Command::new(&programs()?.duramenctl).args(wait).arg(nodes[0].admin_url()))?;
     let status = nodes[0].admin_page("/cluster")?;
     ensure!(status["nodes"].as_array().is_some_and(|nodes| nodes.len() == 3), "{status}");
+    for port in [9092, 9094] {
+        check_kafka_brokers(&names.map(|name| replaced(&format!("{name}:{port}"), &shared)), &[])?;
+    }
     let file = format!("deploy/docker/{}", file.trim_start_matches("./"));
     check_prometheus_scrapes(3, alone, &file, directory.path(), &shared)
 }
