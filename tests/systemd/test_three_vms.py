@@ -20,7 +20,7 @@ MODULE_README = code_blocks("terraform/modules/vm/README.md")
 [BUILD] = README.pop("Build")
 [FILL_SECRET] = README.pop("Fill the secret")
 [CHECK] = README.pop("Check the cluster")
-[CREDENTIALS, CONNECT] = README.pop("Connect a client")
+[CREDENTIALS, CONNECT, LIST_BROKERS] = README.pop("Connect a client")
 [FLUSH] = README.pop("Archive the last records")
 [REMOVE] = README.pop("Remove")
 assert not README, f"no test runs the commands under {list(README)}"
@@ -79,6 +79,7 @@ def ec2(tmp_path_factory: pytest.TempPathFactory, network: Network) -> Iterator[
 @pytest.fixture(scope="module")
 def cluster(ec2: Ec2) -> Cluster:
     ec2.workstation.run(CREATE_SECRET)
+    (ec2.workstation.directory / "kafka.auto.tfvars").write_text("kafka = true\n")
     assert "Warning" not in ec2.workstation.run(BUILD.replace("…", sha256(package("duramen-*-linux.tar.gz"))))
     # One instance is faster than the operator, and finds the secret still empty.
     ec2.launch("1").wait_for("ActiveState", "failed", "duramen-secrets")
@@ -109,6 +110,15 @@ def test_client_connects_with_tls_and_needs_a_token(cluster: Cluster) -> None:
     assert [endpoint.split(":")[0] for endpoint in cluster.endpoints] == ["https"] * 3
     with pytest.raises(CommandError, match="(?m)^error: .*token"):
         cluster.client("unset DURAMEN_TOKEN_FILE; duramenctl read orders", cluster.endpoints)
+
+
+def test_kafka_brokers_advertise_their_stable_addresses(cluster: Cluster) -> None:
+    expected = {endpoint.removeprefix("https://").replace(":7700", ":9092") for endpoint in cluster.endpoints}
+
+    def advertised() -> set[str]:
+        return set(re.findall(r"broker \d+ at (\S+)", cluster.workstation.run(CREDENTIALS + LIST_BROKERS)))
+
+    wait_until(f"the brokers are {expected}", lambda: advertised() == expected)
 
 
 def test_duramenctl_needs_only_duramen_toml(cluster: Cluster) -> None:

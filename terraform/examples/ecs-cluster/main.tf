@@ -28,6 +28,7 @@ module "node" {
 
   access_secret_arn = var.access_secret_arn
   drill_scratch_gib = var.drill_scratch_gib
+  kafka             = var.kafka
 
   expiry = var.window_days == null ? null : { window_days = var.window_days, policy_arn = module.archive.expiry_policy_arn }
 }

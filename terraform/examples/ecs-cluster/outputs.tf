@@ -17,3 +17,8 @@ output "rolling_restart_command" {
   description = "Shell command that restarts a cluster's outdated nodes one at a time, and waits until the cluster is healthy."
   value       = module.node.rolling_restart_command
 }
+
+output "kafka_bootstrap_servers" {
+  description = "Value of `bootstrap.servers` for Kafka clients. It is null without `kafka`."
+  value       = module.node.kafka_bootstrap_servers
+}

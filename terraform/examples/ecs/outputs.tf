@@ -12,3 +12,8 @@ output "archive_url" {
   description = "URL of the archive, for duramen-restore."
   value       = module.archive.url
 }
+
+output "kafka_bootstrap_servers" {
+  description = "Value of `bootstrap.servers` for Kafka clients. It is null without `kafka`."
+  value       = module.node.kafka_bootstrap_servers
+}

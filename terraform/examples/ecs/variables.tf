@@ -174,3 +174,9 @@ variable "drill_scratch_gib" {
     error_message = "The scratch space must be a whole number of GiB from 21 to 200."
   }
 }
+
+variable "kafka" {
+  description = "Whether to serve the Kafka protocol on port 9092 to `client_cidrs`. See terraform/README.md for the addresses that the server certificate must cover."
+  type        = bool
+  default     = false
+}

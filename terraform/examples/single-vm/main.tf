@@ -24,6 +24,7 @@ module "node" {
 
   access_secret_arn = var.access_secret_arn
   drill_scratch_gib = var.drill_scratch_gib
+  kafka             = var.kafka
 }
 
 module "monitoring" {

@@ -12,3 +12,8 @@ output "autoscaling_groups" {
   description = "Auto Scaling group names by node number."
   value       = module.node.autoscaling_groups
 }
+
+output "kafka_bootstrap_servers" {
+  description = "Value of `bootstrap.servers` for Kafka clients. It is null without `kafka`."
+  value       = module.node.kafka_bootstrap_servers
+}

@@ -124,11 +124,11 @@ locals {
     command     = ["serve"]
     stopTimeout = local.stop_seconds
     environment = concat(
-      [for key, value in merge(lookup(local.member_settings, number, {}), local.settings, { "node.id" = number }) : { name = "DURAMEN_${upper(replace(key, ".", "__"))}", value = value }],
+      [for key, value in merge(lookup(local.member_settings, number, {}), lookup(local.kafka_settings, number, {}), local.settings, { "node.id" = number }) : { name = "DURAMEN_${upper(replace(key, ".", "__"))}", value = value }],
       [{ name = "DURAMEN_ARCHIVE", value = var.archive_url }],
     )
     mountPoints  = concat(local.with_data.mountPoints, local.access_mounts)
-    portMappings = [for port in(local.clustered ? [7700, 7701, 7702] : [7700, 7702]) : { containerPort = port, hostPort = port, protocol = "tcp" }]
+    portMappings = [for port in concat(local.clustered ? [7700, 7701, 7702] : [7700, 7702], local.kafka_ports) : { containerPort = port, hostPort = port, protocol = "tcp" }]
   }, local.health_check, local.member_labels)] }
 }
 

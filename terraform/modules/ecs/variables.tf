@@ -355,3 +355,9 @@ variable "drill_schedule" {
     error_message = "The schedule must have the form cron(minute hour day month weekday year) or rate(number unit)."
   }
 }
+
+variable "kafka" {
+  description = "Whether to serve the Kafka protocol on port 9092 to `client_cidrs`. See terraform/README.md for the addresses that the server certificate must cover."
+  type        = bool
+  default     = false
+}

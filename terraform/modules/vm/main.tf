@@ -86,7 +86,7 @@ locals {
   # The other settings are environment variables, because `settings` may hold secrets and doesn't say which TOML type a value has.
   variables = { for number, _ in var.nodes : number => merge(
     {
-      for key, value in merge(local.cluster[number], local.settings, { "node.id" = number }) : "DURAMEN_${upper(replace(key, ".", "__"))}" => value
+      for key, value in merge(local.cluster[number], local.kafka_settings[number], local.settings, { "node.id" = number }) : "DURAMEN_${upper(replace(key, ".", "__"))}" => value
       if key != "archive.url" && !contains(keys(local.file_settings), key)
     },
     # The node and duramen-restore both read DURAMEN_ARCHIVE, so they can't disagree. The node ignores DURAMEN_BRANCH.

@@ -22,3 +22,8 @@ output "role_name" {
   description = "Name of the nodes' IAM role, for attaching additional policies."
   value       = aws_iam_role.node.name
 }
+
+output "kafka_bootstrap_servers" {
+  description = "Value of `bootstrap.servers` for Kafka clients. It is null without `kafka`, and for a single node without `kafka_hosts`, which uses its instance's address."
+  value       = length(local.kafka_addresses) > 0 ? join(",", values(local.kafka_addresses)) : null
+}

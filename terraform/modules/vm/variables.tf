@@ -242,3 +242,25 @@ variable "drill_scratch_gib" {
     error_message = "The scratch space must be a whole number of GiB from 1 to 2000."
   }
 }
+
+variable "kafka" {
+  description = "Whether to serve the Kafka protocol on port 9092 to `client_cidrs`. See terraform/README.md for the addresses that the server certificate must cover."
+  type        = bool
+  default     = false
+}
+
+variable "kafka_hosts" {
+  description = "DNS names that the nodes advertise to Kafka clients instead of their IP addresses, by node number. The module doesn't create the DNS records."
+  type        = map(string)
+  default     = {}
+
+  validation {
+    condition     = alltrue([for host in values(var.kafka_hosts) : can(regex("^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$", host))])
+    error_message = "Each value must be a lower-case DNS name without a port."
+  }
+
+  validation {
+    condition     = length(var.kafka_hosts) == 0 || (toset(keys(var.kafka_hosts)) == toset(keys(var.nodes)) && length(distinct(values(var.kafka_hosts))) == length(var.nodes))
+    error_message = "Give every node its own name, because Kafka clients must reach each node directly."
+  }
+}

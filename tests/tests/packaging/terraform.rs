@@ -11,6 +11,7 @@ mod drill;
 mod ecs;
 mod examples;
 mod instances;
+mod kafka;
 mod lifecycle;
 mod lost_volume;
 mod network;

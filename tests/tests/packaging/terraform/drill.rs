@@ -7,13 +7,14 @@ use serde_json::Value;
 use super::user_data::user_data_files;
 use super::{Terraform, only};
 
-/// With TLS too, so that the user data is as large as it gets.
+/// With TLS and Kafka too, so that the user data is as large as it gets. The Kafka tests share these applies.
 const VARIABLES: &str = r#"
 drill_scratch_gib = 70
+kafka = true
 access_secret_arn = "arn:aws:secretsmanager:eu-central-1:123456789012:secret:duramen-access-AbCdEf"
 "#;
 
-fn apply(example: &str) -> Result<Option<Vec<Value>>> {
+pub(super) fn apply(example: &str) -> Result<Option<Vec<Value>>> {
     let Some(terraform) = Terraform::find()? else { return Ok(None) };
     std::fs::write(terraform.example(example).join("terraform.tfvars"), VARIABLES)?;
     terraform.apply(example, "acme-duramen").map(Some)

@@ -14,7 +14,7 @@ fn subnet_ids(digits: &str) -> String {
     format!("subnet_ids={}", json!(ids))
 }
 
-fn container(task: &Value) -> Result<Value> {
+pub(super) fn container(task: &Value) -> Result<Value> {
     let text = task["container_definitions"].as_str().context("the task has no containers")?;
     Ok(serde_json::from_str::<Value>(text)?[0].take())
 }

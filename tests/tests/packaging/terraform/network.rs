@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::{Terraform, only};
 
 /// The networks that may reach a port of the node.
-fn allowed_cidrs(resources: &[Value], port: u16) -> BTreeSet<&str> {
+pub(super) fn allowed_cidrs(resources: &[Value], port: u16) -> BTreeSet<&str> {
     let rules = resources.iter().filter(|rule| rule["type"] == "aws_vpc_security_group_ingress_rule");
     let rules =
         rules.map(|rule| &rule["values"]).filter(|rule| rule["from_port"] == port && rule["to_port"] == port);
