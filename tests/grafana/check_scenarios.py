@@ -20,6 +20,7 @@ class Scenario:
 
 
 CURSOR = 'tenant="acme",stream="orders",cursor="billing"'
+GROUP = 'tenant="acme",group="billing"'
 N1, N2 = 'instance="n1"', 'instance="n2"'
 
 SCENARIOS = [
@@ -118,6 +119,47 @@ SCENARIOS = [
             "duramen_archive_verification_findings": "0",
         },
         {"overview/Uptime": [{}], "log/Write amplification": [{}], "archive/Verification result": [{}]},
+    ),
+    Scenario(
+        "two nodes share the Kafka traffic, and a third has none",
+        {
+            'duramen_connections{port="kafka"}': "4 2 0",
+            'duramen_connections{port="clients"}': "9 9 9",
+            'duramen_kafka_requests_total{api="Produce"}': "0+60 0+120 _",
+            'duramen_kafka_requests_total{api="CreateTopics"}': "1 _ _",
+            'duramen_kafka_errors_total{api="Fetch",error="OffsetOutOfRange"}': "0+30 0+15 _",
+            'duramen_kafka_request_duration_seconds_bucket{api="Produce",le="1"}': "0+60 0+60 _",
+            'duramen_kafka_request_duration_seconds_bucket{api="Produce",le="+Inf"}': "0+60 0+60 _",
+            'duramen_kafka_request_duration_seconds_bucket{api="Fetch",le="+Inf"}': "0+600 _ _",
+            "duramen_kafka_received_bytes_total": "0+600 0+60 0",
+            "duramen_kafka_sent_bytes_total": "0+120 0+60 0",
+            "duramen_kafka_rebalances_total": "0+15 0+15 0",
+            "duramen_kafka_early_producer_evictions_total": "7 7 7",
+        },
+        {
+            "overview/Kafka requests": [{'api="Produce"': 3}],
+            "overview/Kafka errors": [{'api="Fetch",error="OffsetOutOfRange"': 45}],
+            "overview/Produce latency": [{"": 0.5}, {"": 0.99}],
+            "overview/Kafka bytes": [{"": 11}, {"": 3}],
+            "overview/Kafka connections": [{N1: 4, N2: 2, 'instance="n3"': 0}],
+            "overview/Rebalances": [{"": 30}],
+            "overview/Early producer evictions": [{"": 7}],
+        },
+    ),
+    Scenario(
+        "an isolated node and a former coordinator still report a group",
+        {
+            'duramen_connections{port="kafka"}': "0 0 0",
+            'duramen_cluster_shard_leaderless{shard="1"}': "1 0 0",
+            'duramen_kafka_groups{state="Stable"}': "5 3 2",
+            f"duramen_kafka_group_members{{{GROUP}}}": "3 2 2",
+            f'duramen_kafka_group_lag_records{{{GROUP},topic="orders"}}': "800 12 12",
+        },
+        {
+            "overview/Groups by state": [{'state="Stable"': 5}],
+            "overview/Group members": [{GROUP: 2}],
+            "overview/Group lag": [{f'{GROUP},topic="orders"': 12}],
+        },
     ),
     *(
         Scenario(

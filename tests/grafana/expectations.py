@@ -24,6 +24,10 @@ def bounds(value: Value) -> Bounds:
     return value if isinstance(value, Bounds) else exactly(value)
 
 
+def no_series(_: Window) -> Series:
+    return {}
+
+
 def once(value: Callable[[Window], Value], legend: str = "") -> Expectation:
     return lambda w: {legend: bounds(value(w))}
 
@@ -297,6 +301,17 @@ EXPECTATIONS: dict[str, list[Expectation]] = {
     "overview/Streams by tenant": [tenant_streams],
     "overview/Records by tenant": [tenant_records],
     "overview/Slowest cursor by tenant": [slowest_cursors],
+    # These nodes have no Kafka port. check_kafka.py covers nodes that have one.
+    "overview/Kafka requests": [no_series],
+    "overview/Kafka errors": [no_series],
+    "overview/Produce latency": [no_series, no_series],
+    "overview/Kafka bytes": [no_series, no_series],
+    "overview/Kafka connections": [no_series],
+    "overview/Early producer evictions": [no_series],
+    "overview/Group lag": [no_series],
+    "overview/Group members": [no_series],
+    "overview/Groups by state": [no_series],
+    "overview/Rebalances": [no_series],
     "archive/Archive lag (RPO)": [archive_lag("")],
     "archive/Recovery point age": [if_archived(once(lambda w: w.age(w.load.flushed)))],
     "archive/Recovery window": [if_archived(once(lambda w: RECOVERY_WINDOW_SECONDS))],

@@ -59,6 +59,11 @@ fn is_cluster_query(query: &str) -> bool {
     query.split_once("duramen_").is_some_and(|(_, rest)| rest.starts_with("cluster_"))
 }
 
+/// Whether the query only has data on nodes with a Kafka port.
+fn is_kafka_query(query: &str) -> bool {
+    query.contains("duramen_kafka_") || query.contains("port=\"kafka\"")
+}
+
 /// Whether the query only has data on nodes with certificates, tokens or archive expiry.
 fn is_optional(query: &str) -> bool {
     ["duramen_certificate_", "duramen_token_", "duramen_audit_", "duramen_archive_floor_"]

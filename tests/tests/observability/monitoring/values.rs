@@ -31,3 +31,14 @@ fn panels_handle_faults_stale_replicas_and_old_nodes() -> Result<()> {
     let (Some(python), Some(promtool)) = (python()?, tool("promtool")?) else { return Ok(()) };
     run(script(&python, "check_scenarios.py").arg(promtool).arg(workspace().join("grafana"))).map(drop)
 }
+
+#[test]
+fn kafka_panels_follow_groups_across_a_coordinator_kill() -> Result<()> {
+    let (Some(python), Some(prometheus), Some(_)) = (python()?, tool("prometheus")?, tool("kcat")?) else {
+        return Ok(());
+    };
+    let mut check = script(&python, "check_kafka.py");
+    check.arg(&programs()?.duramen).arg(prometheus).arg(workspace().join("grafana"));
+    check.env_clear().env("PATH", std::env::var("PATH")?).env("TMPDIR", std::env::temp_dir());
+    run(&mut check).map(drop)
+}
