@@ -1,0 +1,102 @@
+"""A node's process, and its native interfaces."""
+
+import json
+import os
+import random
+import re
+import shutil
+import subprocess
+from pathlib import Path
+from typing import Any, Self
+from urllib.request import urlopen
+
+from processes import DEADLINE_SECONDS, run, start, wait_for
+
+BINARIES = Path(os.environ["BINARIES"])
+# Each node has its own loopback address. These ports are below the ephemeral range, so they stay free while a node is down.
+CLIENT_PORT, PEER_PORT, ADMIN_PORT, KAFKA_PORT, EXTERNAL_PORT = range(18700, 18705)
+
+
+class Node:
+    """The node runs for the duration of a `with` block. A setting whose value is `None` is not passed to it."""
+
+    def __init__(self, directory: Path, settings: dict[str, object] | None = None) -> None:
+        self.host = ".".join(["127", *(str(random.randrange(1, 255)) for _ in range(3))])
+        self.directory, self.data, self.log = directory, directory / self.host, directory / f"{self.host}.log"
+        self.kafka = f"{self.host}:{KAFKA_PORT}"
+        self.archive = directory / "archive"
+        self.settings = {
+            "node.data": self.data,
+            "archive.url": self.archive,
+            "listen.clients": f"{self.host}:{CLIENT_PORT}",
+            "listen.admin": f"{self.host}:{ADMIN_PORT}",
+            "listen.kafka": self.kafka,
+            "cluster.shards": 3,
+            "wal.segment_size": "32MiB",
+        } | (settings or {})
+        self.ca: Path | None = None
+        self.process: subprocess.Popen[str] | None = None
+
+    def __enter__(self) -> Self:
+        self.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.kill()
+
+    def spawn(self, overrides: dict[str, object] | None = None) -> None:
+        options = [f"--set={key}={value}" for key, value in (self.settings | (overrides or {})).items() if value is not None]
+        self.process = start(self.log, BINARIES / "duramen", "serve", *options)
+
+    def start(self, overrides: dict[str, object] | None = None) -> None:
+        self.spawn(overrides)
+        wait_for(f"{self.host} to be ready", self.is_ready)
+
+    def is_ready(self) -> bool:
+        assert self.process and self.process.poll() is None, f"{self.host} has exited:\n{self.log.read_text()[-2000:]}"
+        self.admin("/ready")
+        return True
+
+    def kill(self) -> None:
+        """Sends SIGKILL."""
+        if self.process:
+            self.process.kill()
+            self.process.wait()
+        self.process = None
+
+    def restore(self, restore_point: str, command: str = "hydrate") -> None:
+        """Stops the node and takes it back to a restore point, with `hydrate` or `branch`."""
+        self.ctl("archive", "flush")
+        self.kill()
+        shutil.rmtree(self.data)
+        source = ["--archive", self.archive, "--branch", self.settings.get("archive.branch", "main"), "--target-name", restore_point]
+        branch = self.settings["archive.branch"] = f"from-{restore_point}"
+        target = ["--to", self.data, "--new-branch", branch] if command == "hydrate" else [branch]
+        run(self.directory, BINARIES / "duramen-restore", command, *target, *source)
+
+    def ctl(self, *arguments: str | Path, stdin: str = "") -> str:
+        url = f"{'https' if self.ca else 'http'}://{self.host}"
+        addresses = [f"DURAMEN_ENDPOINT={url}:{CLIENT_PORT}", f"DURAMEN_ADMIN={url}:{ADMIN_PORT}"]
+        credentials = ["--ca", self.ca, "--token-file", self.data / "admin.token"] if self.ca else []
+        return run(self.directory, "env", *addresses, BINARIES / "duramenctl", *credentials, *arguments, stdin=stdin)
+
+    def ctl_json(self, *arguments: str) -> list[Any]:
+        return [json.loads(line) for line in self.ctl("--json", *arguments).splitlines()]
+
+    def append(self, stream: str, values: list[str]) -> None:
+        self.ctl("append", stream, stdin="".join(f"{value}\n" for value in values))
+
+    def admin(self, path: str) -> str:
+        with urlopen(f"http://{self.host}:{ADMIN_PORT}{path}", timeout=DEADLINE_SECONDS) as response:
+            return response.read().decode()
+
+    def metric(self, name: str, **labels: str) -> list[float]:
+        """The values of the series that have these labels."""
+        series = re.findall(rf"^{name}(\{{.*\}})? (\S+)$", self.admin("/metrics"), re.MULTILINE)
+        return [float(value) for found, value in series if all(f'{key}="{text}"' in found for key, text in labels.items())]
+
+    def peak_memory(self) -> int:
+        """The highest resident set size so far, in bytes."""
+        assert self.process
+        [kibibytes] = re.findall(r"VmHWM:\s*(\d+)", Path(f"/proc/{self.process.pid}/status").read_text())
+        return int(kibibytes) << 10

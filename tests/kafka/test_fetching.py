@@ -1,0 +1,68 @@
+"""The positions, size limits and sources of fetches."""
+
+import codes
+from batches import batch, numbered, parse
+from codes import rejected
+from librdkafka import GroupConsumer
+from node import Node
+from processes import wait_until_equal
+from raw import RawClient, fetch_request, produce_request
+
+MAX_RESPONSE_BYTES = 8 << 20
+
+
+def test_fetch_from_inside_the_last_batch(client, topic):
+    """Source: Tansu, compat/franz-go/FINDINGS.md."""
+    client.create(topic)
+    client.produce(topic, batch(["a", "b"]))
+    client.produce(topic, batch(["c", "d", "e"]))
+    for offset in 2, 3, 4:
+        [found] = parse(client.fetch(topic, offset).records)
+        assert [(record.offset, record.value) for record in found] == [(2, b"c"), (3, b"d"), (4, b"e")]
+    assert not client.fetch(topic, 5).records
+    with rejected(codes.OFFSET_OUT_OF_RANGE):
+        client.fetch(topic, 6)
+
+
+def test_only_the_first_batch_may_exceed_the_limits(client, topic):
+    """Source: Redpanda #1532, #3409 and #27511."""
+    client.create(topic, 3)
+    large = batch(["x" * 50_000])
+    for partition in 1, 1, 2:
+        client.produce(topic, large, partition)
+    for limit in {"max_bytes": 100}, {"partition_max_bytes": 100}:
+        [response] = client.call(**fetch_request(topic, {0: 0, 1: 0, 2: 0}, **limit)).responses
+        assert [len(partition.records) for partition in response.partitions] == [0, len(large), 0]
+
+
+def test_fetch_of_256_partitions_respects_the_limit(client, topic):
+    """Source: Redpanda #1532, #3409 and #27511."""
+    client.create(topic, 256)
+    records = batch(["x" * 35_000])
+    client.call(**produce_request(topic, dict.fromkeys(range(256), records)))
+    assert 256 * len(records) > MAX_RESPONSE_BYTES
+    for limit in 1 << 20, 1 << 30:
+        unread = set(range(256))
+        while unread:
+            [response] = client.call(**fetch_request(topic, dict.fromkeys(unread, 0), max_bytes=limit)).responses
+            assert 0 < sum(len(partition.records) for partition in response.partitions) <= min(limit, MAX_RESPONSE_BYTES)
+            unread -= {partition.partition_index for partition in response.partitions if partition.records}
+    client.delete(topic)
+
+
+def test_consumer_reads_from_the_archive_into_the_wal(tmp_path, topic, group):
+    values = numbered("archived", 100)
+    with Node(tmp_path) as node, RawClient(node.kafka) as client:
+        client.create(topic, 2)
+        for first in range(0, 100, 10):
+            client.produce(topic, batch(values[first : first + 10], timestamp=1000 + first), 1)
+        client.commit(group, topic, 15, 1)
+        node.ctl("archive", "snapshot")
+        node.ctl("restore-point", "create", "all")
+        node.restore("all", "branch")
+        node.start()
+        client.produce(topic, batch(["local"]), 1)
+        with GroupConsumer(node.kafka, group, topic) as consumer:
+            wait_until_equal(lambda: consumer.records(1), list(enumerate([*values, "local"]))[15:])
+        assert sum(node.metric("duramen_read_bytes_total", source="archive")) > 0
+        assert client.offset(topic, 1042, 1) == 42

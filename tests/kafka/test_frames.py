@@ -1,0 +1,88 @@
+"""A bad frame closes only its own connection, and takes a bounded amount of memory."""
+
+import struct
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+
+import pytest
+from batches import batch
+from node import Node
+from wire import Connection
+
+MIB = 1 << 20
+MAX_INT = struct.pack(">i", 2**31 - 1)
+PRODUCE, METADATA, CREATE_TOPICS = 0, 3, 19
+
+
+def frame(api, version, body):
+    """A request without a client id."""
+    request = struct.pack(">hhih", api, version, 1, -1) + body
+    return struct.pack(">i", len(request)) + request
+
+
+HUGE_COUNTS = {
+    "array": frame(METADATA, 1, MAX_INT),
+    "compact-array": frame(METADATA, 9, b"\0\xff\xff\xff\xff\x07"),
+    "nested-array": frame(CREATE_TOPICS, 2, struct.pack(">ih1sih", 1, 1, b"t", 1, 1) + MAX_INT),
+    "tagged-fields": frame(METADATA, 9, b"\xff\xff\xff\xff\x07"),
+    "empty-topics": frame(METADATA, 1, struct.pack(">i", 5 * MIB) + bytes(10 * MIB)),
+}
+MALFORMED = {
+    "empty": bytes(4),
+    "negative-size": struct.pack(">ihh", -1, METADATA, 1),
+    "largest-size": MAX_INT + bytes(100),
+    "oversized": frame(METADATA, 1, bytes(11 * MIB)),
+    "http": b"GET / HTTP/1.1\r\n\r\n",
+    "unknown-api": frame(999, 0, b""),
+    "unknown-version": frame(METADATA, 99, bytes(8)),
+    "truncated-string": frame(METADATA, 1, struct.pack(">ih", 1, 100) + b"short"),
+}
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    with Node(tmp_path_factory.mktemp("frames"), {"listen.header_timeout": "2s"}) as node:
+        yield node
+
+
+@pytest.fixture(autouse=True)
+def bystander(client, topic):
+    """Checks that another connection stays open, and can then send a frame that needs a share of the receive budget."""
+    client.create(topic)
+    retries = client.retries
+    yield
+    assert client.produce(topic, batch(["x" * 100_000])) == 0
+    assert client.retries == retries
+
+
+def send_until_closed(node, data):
+    with Connection(node.kafka) as connection:
+        # This ends the handshake, which has a lower limit for frames.
+        connection.call("Metadata", 12, topics=[])
+        with suppress(ConnectionError):
+            connection.socket.sendall(data)
+        connection.wait_until_closed()
+
+
+@pytest.mark.parametrize("name", HUGE_COUNTS)
+def test_huge_count_leaves_the_node_serving(node, name):
+    """Source: kafka-protocol-rs #152."""
+    before = node.peak_memory()
+    send_until_closed(node, HUGE_COUNTS[name])
+    assert node.peak_memory() - before < 64 * MIB
+
+
+@pytest.mark.parametrize("name", MALFORMED)
+def test_malformed_frame_closes_its_connection(node, name):
+    before = node.peak_memory()
+    send_until_closed(node, MALFORMED[name])
+    assert node.peak_memory() - before < 64 * MIB
+
+
+def test_stalled_frames_are_closed_within_the_memory_budget(node):
+    # Together, the frames are almost four times as large as the receive budget of 128 MiB.
+    large, before = frame(PRODUCE, 3, bytes(10 * MIB)), node.peak_memory()
+    parts = [large[:2], large[:100]] + [large[:-1]] * 48
+    with ThreadPoolExecutor(len(parts)) as pool:
+        list(pool.map(lambda part: send_until_closed(node, part), parts))
+    assert node.peak_memory() - before < 320 * MIB

@@ -1,0 +1,94 @@
+"""Point-in-time recovery of a whole node, at the same addresses."""
+
+import codes
+import pytest
+from batches import batch, numbered, parse
+from codes import rejected
+from java_clients import JavaConsumer
+from librdkafka import GroupConsumer
+from node import Node
+from processes import wait_until_equal
+
+
+@pytest.fixture
+def node(tmp_path):
+    with Node(tmp_path) as node:
+        yield node
+
+
+@pytest.mark.parametrize("refilled", [False, True], ids=["shorter", "refilled"])
+def test_running_consumers_follow_a_restore(node, client, topic, tmp_path, refilled):
+    # The restored offset (5), the divergence (10) and the consumers' position (20) differ, so the tests can tell which one is used.
+    kept, lost = [*numbered("done", 4), "commit", *numbered("kept", 5)], [*numbered("lost", 9), "commit"]
+    new = numbered("new", 15 if refilled else 3)
+    client.create(topic)
+    with (
+        GroupConsumer(node.kafka, "librdkafka", topic, {"enable.auto.commit": False}) as librdkafka,
+        JavaConsumer(tmp_path, node.kafka, topic, {"group.id": "java", "heartbeat.interval.ms": 200}) as java,
+        JavaConsumer(tmp_path, node.kafka, topic) as assigned,
+    ):
+
+        def wait_for_consumers(values, committed):
+            for consumer in librdkafka, java, assigned:
+                wait_until_equal(consumer.records, list(enumerate(values)))
+            assert client.committed("librdkafka") == client.committed("java") == {0: (committed, "")}
+
+        client.produce(topic, batch(kept))
+        wait_for_consumers(kept, 5)
+        node.ctl("restore-point", "create", "good")
+        client.produce(topic, batch(lost))
+        wait_for_consumers(kept + lost, 20)
+
+        node.restore("good")
+        if refilled:
+            # Without the Kafka port, the consumers can't see the log while it is shorter than their position.
+            node.start({"listen.kafka": None})
+            node.append(topic, new)
+            node.kill()
+            node.start()
+        else:
+            node.start()
+            client.produce(topic, batch(new))
+
+        restored = list(enumerate(kept + new))
+        wait_until_equal(lambda: assigned.records()[20:], restored[10:])
+        for member in librdkafka, java:
+            wait_until_equal(lambda member=member: member.records()[20:][-len(restored[5:]) :], restored[5:])
+            # A member may read from the divergence until a heartbeat makes it rejoin.
+            early = member.records()[20 : -len(restored[5:])]
+            assert early == restored[10:][: len(early)]
+        end = client.produce(topic, batch(["commit"])) + 1
+        wait_until_equal(lambda: [client.committed("librdkafka"), client.committed("java")], [{0: (end, "")}] * 2)
+
+
+def test_epoch_never_goes_backwards(node, client, topic, group):
+    """Source: franz-go #119 and Redpanda #27629."""
+    client.create(topic)
+    for name in "earlier", "later":
+        client.produce(topic, batch([name]))
+        node.ctl("restore-point", "create", name)
+    # A restart raises the Raft term above that of the restore points.
+    node.kill()
+    node.start()
+    epochs = [client.epoch(topic)]
+    assert epochs == [1]
+
+    # The second restore goes back to a time before the first one's epoch began.
+    for name, tail in ("later", 2), ("earlier", 1):
+        node.restore(name)
+        node.start()
+        assert client.produce(topic, batch(["new"])) == tail
+        epoch = client.epoch(topic)
+        assert epoch > epochs[-1]
+        assert [found.leader_epoch for found in parse(client.fetch(topic, 0, epoch=epoch).records)] == [1] * tail + [epoch]
+        for old in epochs:
+            assert client.end_of_epoch(topic, old) == tail
+            with rejected(codes.FENCED_LEADER_EPOCH):
+                client.fetch(topic, 0, epoch=old)
+            with rejected(codes.OFFSET_OUT_OF_RANGE):
+                client.commit(group, topic, tail + 1, epoch=old)
+        with rejected(codes.UNKNOWN_LEADER_EPOCH):
+            client.fetch(topic, 0, epoch=epoch + 1)
+        # Like -1, 0 means that the client has no epoch.
+        assert client.fetch(topic, 0, epoch=0).records
+        epochs.append(epoch)

@@ -1,0 +1,77 @@
+"""`duramenctl stream restore` on a topic with several partitions."""
+
+import codes
+import pytest
+from batches import batch, numbered
+from codes import rejected
+from java_clients import JavaConsumer
+from member import StaticMember
+from processes import CommandError, wait_until_equal
+
+PARTITIONS = 4
+
+
+def fill(client, topic, prefix, count):
+    """Appends a different number of records to each partition, and returns their values."""
+    values = [numbered(f"{prefix}{partition}", count + partition) for partition in range(PARTITIONS)]
+    for partition, added in enumerate(values):
+        client.produce(topic, batch(added, key=b"key"), partition)
+    return values
+
+
+def contents(client, topic):
+    return [client.values(topic, partition) for partition in range(PARTITIONS)]
+
+
+def test_undelete_restores_records_settings_and_offsets(node, client, topic, group):
+    client.create(topic, PARTITIONS, {"cleanup.policy": "compact", "retention.ms": "86400000", "segment.ms": "60000"})
+    values, offsets = fill(client, topic, "kept", 3), {index: (index + 1, f"note-{index}") for index in range(PARTITIONS)}
+    for partition, (offset, metadata) in offsets.items():
+        client.commit(group, topic, offset, partition, metadata)
+    before, settings = client.describe(topic), client.settings(topic)
+    client.delete(topic)
+    assert topic not in client.topics()
+    assert client.committed(group) == {}
+
+    node.ctl("stream", "restore", topic)
+    after = client.describe(topic)
+    assert after.topic_id == before.topic_id
+    assert all(new.leader_epoch > old.leader_epoch for old, new in zip(before.partitions, after.partitions, strict=True))
+    assert (contents(client, topic), client.settings(topic), client.committed(group)) == (values, settings, offsets)
+    with rejected(codes.INVALID_RECORD):
+        client.produce(topic, batch(["no-key"]), 3)
+    assert client.produce(topic, batch(["next"], key=b"key"), 3) == len(values[3])
+
+
+def test_replace_is_rejected_while_a_group_has_members(node, client, topic, group):
+    client.create(topic, PARTITIONS)
+    kept = fill(client, topic, "kept", 3)
+    node.ctl("restore-point", "create", topic)
+    fill(client, topic, "bad", 3)
+    client.commit(group, topic, 8, 1)
+    everything, member = contents(client, topic), StaticMember(client, group, topic)
+
+    replace = ["--json", "stream", "restore", topic, "--restore-point", topic, "--replace", "--yes"]
+    with pytest.raises(CommandError, match="invalid_argument") as caught:
+        node.ctl(*replace)
+    assert group in str(caught.value)
+    assert contents(client, topic) == everything
+
+    member.leave()
+    node.ctl(*replace)
+    assert contents(client, topic) == kept
+    assert client.committed(group) == {1: (len(kept[1]), "")}
+
+
+def test_running_consumer_notices_a_replace(node, client, topic, tmp_path):
+    client.create(topic, PARTITIONS)
+    kept = fill(client, topic, "kept", 3)
+    node.ctl("restore-point", "create", topic)
+    fill(client, topic, "bad", 3)
+    expected = [list(enumerate(values)) for values in contents(client, topic)]
+    with JavaConsumer(tmp_path, node.kafka, topic) as consumer:
+        wait_until_equal(lambda: [consumer.records(index) for index in range(PARTITIONS)], expected)
+        node.ctl("stream", "restore", topic, "--restore-point", topic, "--replace", "--yes")
+        for partition, values in enumerate(fill(client, topic, "new", 10)):
+            expected[partition] += enumerate(values, len(kept[partition]))
+        wait_until_equal(lambda: [consumer.records(index) for index in range(PARTITIONS)], expected)

@@ -1,0 +1,59 @@
+"""Topic settings, as tools rely on them."""
+
+import codes
+from batches import batch
+from codes import rejected
+from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
+from node import Node
+from processes import DEADLINE_SECONDS, wait_until_equal
+from raw import EARLIEST, RawClient
+
+
+def test_settings_read_back_as_set(node, client, topic):
+    """Source: Tansu, compat/librdkafka/FINDINGS.md."""
+    settings = {"retention.ms": "86400000", "segment.bytes": "10485760", "compression.type": "lz4", "min.insync.replicas": "2"}
+    admin, resource = AdminClient({"bootstrap.servers": node.kafka}), ConfigResource("topic", topic)
+    admin.create_topics([NewTopic(topic, 2, 3, config=settings)])[topic].result(DEADLINE_SECONDS)
+    described = admin.describe_configs([resource])[resource].result(DEADLINE_SECONDS)
+    assert {name: entry.value for name, entry in described.items() if not entry.is_default} == settings
+
+    client.configure(topic, {"retention.ms": None, "compression.type": "zstd"})
+    assert client.settings(topic).items() >= (settings | {"retention.ms": "-1", "compression.type": "zstd"}).items()
+    with rejected(codes.INVALID_CONFIG):
+        client.configure(topic, {"no.such.setting": "1"})
+
+
+def test_schema_registry_check_passes_on_its_second_start(tmp_path):
+    """Source: Redpanda #591. The registry creates its topic on its first start, and checks the topic on later ones."""
+    with Node(tmp_path) as node, RawClient(node.kafka) as client:
+        client.create("_schemas", settings={"cleanup.policy": "compact"})
+        node.kill()
+        node.start()
+        assert "_schemas" in client.topics()
+        assert len(client.describe("_schemas").partitions) == 1
+        assert client.settings("_schemas")["cleanup.policy"] == "compact"
+
+
+def test_mirrored_topic_is_compacted_from_its_creation(node, client, topic):
+    """Source: apache/kafka #10217. MirrorMaker passes the settings when it creates a topic, and repeats them periodically."""
+    client.create(topic, 3, {"cleanup.policy": "compact"})
+    for partition in range(3):
+        with rejected(codes.INVALID_RECORD):
+            client.produce(topic, batch(["no-key"]), partition)
+    history = node.ctl_json("stream", "history", topic)
+    client.configure(topic, {"cleanup.policy": "compact", "retention.ms": None, "vendor.setting": None})
+    assert client.settings(topic)["cleanup.policy"] == "compact"
+    assert node.ctl_json("stream", "history", topic) == history
+
+
+def test_retention_does_not_trim_a_compact_only_topic(client, topic):
+    # Each topic has a partition in every shard. The kept records are the oldest, so a pass that trims the others has seen them.
+    policies = {topic: "compact", f"{topic}-both": "compact,delete", f"{topic}-delete": "delete"}
+    for name, policy in policies.items():
+        client.create(name, 3, {"cleanup.policy": policy, "retention.ms": "1000"})
+        for partition in range(3):
+            client.produce(name, batch(["old", "new"], key=b"key"), partition)
+    wait_until_equal(lambda: [{client.offset(name, EARLIEST, index) for index in range(3)} for name in policies], [{0}, {2}, {2}])
+    with rejected(codes.POLICY_VIOLATION):
+        client.trim(topic, 1)
+    assert [client.values(topic, partition) for partition in range(3)] == [["old", "new"]] * 3
