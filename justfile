@@ -59,6 +59,11 @@ deployments:
     tests/ecs/run target/debug
     tests/helm/check target/debug
 
+# Run all tests with real Kafka clients on an optimised build, with 50 leader kills: `just kafka`, `just kafka -k leader_kills`
+kafka *arguments:
+    cargo build --release --locked --workspace --bins
+    DURAMEN_KAFKA_KILLS="${DURAMEN_KAFKA_KILLS:-50}" tests/kafka/check "${CARGO_TARGET_DIR:-target}/release" {{ arguments }}
+
 # Run the demo: append records, delete a stream, lose the disk and restore both
 demo *arguments:
     cargo run --profile quick -- demo {{ arguments }}
