@@ -5,6 +5,7 @@ mod error;
 mod requests;
 mod restores;
 pub mod status;
+mod topics;
 
 pub use encoder::{Encoder, NO_TIMESTAMP};
 pub use error::{Code, Error, More, Result, invalid_batch};
@@ -16,3 +17,4 @@ pub use restores::{
     CursorChange, RestorePlan, RestoreRequest, StreamEvent, StreamEvents, StreamRestore, TenantRestorePage,
     TenantRestoreRequest,
 };
+pub use topics::TopicDescription;

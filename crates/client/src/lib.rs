@@ -32,6 +32,7 @@ mod streams;
 mod tenants;
 mod throttling;
 mod token;
+mod topics;
 
 pub use append::{AppendOptions, Appended};
 pub use appender::{AckFuture, Appender, AppenderOptions};
@@ -51,6 +52,7 @@ pub use restores::{
     CursorChange, RestoreOptions, RestorePlan, SkippedStream, StreamRestore, TenantRestore,
     TenantRestoreOptions,
 };
+pub use topics::{NewTopic, TopicChange, TopicInfo};
 
 // The check of the released API names this crate as an external crate would.
 #[cfg(test)]

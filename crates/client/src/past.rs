@@ -2,7 +2,7 @@
 
 use duramen_types::{CursorName, HybridTime, StreamName};
 
-use crate::{Client, CursorInfo, Error, Page, StreamInfo};
+use crate::{Client, CursorInfo, Error, Page, StreamInfo, TopicInfo};
 
 /// A view of a tenant's streams and cursors at a point in time. Create one with [`Client::as_of`].
 ///
@@ -27,6 +27,11 @@ impl Past<'_> {
         self.client
             .describe_stream_at("describing a stream at an earlier time", Some(self.time), stream)
             .await
+    }
+
+    /// Describes the topic that had this name at that time.
+    pub async fn describe_topic(&self, topic: &StreamName) -> Result<TopicInfo, Error> {
+        self.client.describe_topic_at("describing a topic at an earlier time", Some(self.time), topic).await
     }
 
     /// Lists the streams that existed at that time, like [`Client::list_streams`].

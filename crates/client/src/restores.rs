@@ -65,6 +65,9 @@ pub struct StreamRestore {
     pub offsets: Range<Offset>,
     /// The records before this offset have been copied.
     pub position: Offset,
+    /// The number of partitions that the restore covers. With more than one, only the lengths of the offset ranges are meaningful: they are
+    /// the totals of all partitions.
+    pub partitions: u32,
     /// The size of the batches. It is an estimate until the restore has finished.
     pub bytes: u64,
     /// The offsets of the replaced stream that are discarded. They stay readable as of [`started`](Self::started).
@@ -298,6 +301,7 @@ impl StreamRestore {
             as_of: HybridTime::from_micros(restore.as_of),
             offsets: Offset::new(restore.first_readable)..Offset::new(restore.tail),
             position: Offset::new(restore.position),
+            partitions: restore.partitions.max(1),
             bytes: restore.bytes,
             discarded: discarded..discarded.plus(restore.discarded_records),
             rate: restore.rate,

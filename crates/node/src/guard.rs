@@ -5,6 +5,7 @@ mod catalog;
 pub(crate) mod kafka;
 mod records;
 mod restores;
+mod topics;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

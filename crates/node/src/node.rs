@@ -3,6 +3,7 @@
 mod admin;
 mod catalog;
 mod restores;
+mod topics;
 
 use std::sync::Arc;
 use std::time::Duration;

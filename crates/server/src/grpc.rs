@@ -8,6 +8,7 @@ mod read;
 mod restores;
 mod service;
 mod session;
+mod topics;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,20 +39,23 @@ const THROTTLE_NOTICE_INTERVAL: Duration = Duration::from_secs(1);
 const WHOLE_SERVER: &str = "";
 
 /// Every method that a client can call, sorted. These are the values of the endpoint label in metrics.
-const CALLS: [&str; 31] = [
+const CALLS: [&str; 34] = [
     "duramen.v1.Log/AllocateProducer",
     "duramen.v1.Log/Append",
     "duramen.v1.Log/AppendSession",
     "duramen.v1.Log/CancelStreamRestore",
     "duramen.v1.Log/CommitCursor",
     "duramen.v1.Log/ConfigureStream",
+    "duramen.v1.Log/ConfigureTopic",
     "duramen.v1.Log/CreateRestorePoint",
     "duramen.v1.Log/CreateStream",
     "duramen.v1.Log/CreateTenant",
+    "duramen.v1.Log/CreateTopic",
     "duramen.v1.Log/DeleteCursor",
     "duramen.v1.Log/DeleteRestorePoint",
     "duramen.v1.Log/DeleteStream",
     "duramen.v1.Log/DescribeStream",
+    "duramen.v1.Log/DescribeTopic",
     "duramen.v1.Log/GetCursor",
     "duramen.v1.Log/GetStreamHistory",
     "duramen.v1.Log/GetStreamRestore",

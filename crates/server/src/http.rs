@@ -19,6 +19,7 @@ mod restores;
 mod streams;
 mod tenants;
 mod text;
+mod topics;
 mod validation;
 
 use std::sync::{Arc, LazyLock};
@@ -65,6 +66,7 @@ pub(crate) use validation::{RouteParameters, validate_request};
     tags(
         (name = "records", description = "Append and read records"),
         (name = "streams", description = "Named, totally ordered sequences of records"),
+        (name = "topics", description = "Streams with partitions and Kafka settings"),
         (name = "cursors", description = "Committed consumer offsets"),
         (name = "tenants", description = "Namespaces for streams"),
         (name = "producers", description = "Idempotent producers"),
@@ -89,6 +91,7 @@ fn parts() -> (Router<Arc<Edge>>, utoipa::openapi::OpenApi) {
         .routes(routes!(streams::list_streams))
         .routes(routes!(streams::trim_stream))
         .routes(routes!(streams::set_fencing_token))
+        .routes(routes!(topics::create_topic, topics::describe_topic, topics::configure_topic))
         .routes(routes!(cursors::list_cursors))
         .routes(routes!(cursors::get_cursor, cursors::commit_cursor, cursors::delete_cursor))
         .routes(routes!(tenants::create_tenant, tenants::list_tenants))

@@ -1002,6 +1002,10 @@ pub struct StreamRestore {
     /// The new fencing token, if the restore has created one.
     #[prost(string, optional, tag = "18")]
     pub fencing_token: ::core::option::Option<::prost::alloc::string::String>,
+    /// The number of partitions that the restore covers. With more than one, the offsets have no meaning of their own:
+    /// `tail - first_readable`, `position - first_readable` and `discarded_records` are the totals of all partitions.
+    #[prost(uint32, tag = "19")]
+    pub partitions: u32,
 }
 /// A cursor that a restore creates, moves or removes.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1198,6 +1202,70 @@ pub struct StreamEvents {
     /// The `page_token` for the next page. Empty on the last page.
     #[prost(string, tag = "3")]
     pub next_page_token: ::prost::alloc::string::String,
+}
+/// A request to create a topic.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CreateTopicRequest {
+    /// The tenant's name. Empty means `default`.
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    /// The topic's name, which follows the rule for stream names.
+    #[prost(string, tag = "2")]
+    pub stream: ::prost::alloc::string::String,
+    /// The number of partitions, from 1 to 1,024. The default is `kafka.default_partitions`.
+    #[prost(uint32, optional, tag = "3")]
+    pub partitions: ::core::option::Option<u32>,
+    /// Topic settings of Apache Kafka, such as `cleanup.policy`. They take precedence over `config`.
+    #[prost(map = "string, string", tag = "4")]
+    pub settings: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// The configuration of every partition. If absent, the partitions use the cluster's defaults.
+    #[prost(message, optional, tag = "5")]
+    pub config: ::core::option::Option<StreamConfig>,
+}
+/// A request to change a topic. Settings that it doesn't name keep their values.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ConfigureTopicRequest {
+    /// The tenant's name. Empty means `default`.
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    /// The topic's name.
+    #[prost(string, tag = "2")]
+    pub stream: ::prost::alloc::string::String,
+    /// The new number of partitions, which must be higher than the current number.
+    #[prost(uint32, optional, tag = "3")]
+    pub partitions: ::core::option::Option<u32>,
+    /// The Kafka settings to change, by name.
+    #[prost(map = "string, message", tag = "4")]
+    pub settings: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        SettingChange,
+    >,
+}
+/// A change to one Kafka setting.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SettingChange {
+    /// The new value. If absent, the setting is reset to its default.
+    #[prost(string, optional, tag = "1")]
+    pub value: ::core::option::Option<::prost::alloc::string::String>,
+}
+/// A topic's partitions and Kafka settings.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TopicInfo {
+    /// The number of partitions.
+    #[prost(uint32, tag = "1")]
+    pub partitions: u32,
+    /// The Kafka settings that were set explicitly. It is empty for a stream that was never created or changed as a topic.
+    #[prost(map = "string, string", tag = "2")]
+    pub settings: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// The streams of the partitions, in order from partition 0. A partition that is still being created is omitted.
+    #[prost(message, repeated, tag = "3")]
+    pub streams: ::prost::alloc::vec::Vec<StreamInfo>,
 }
 /// The format in which a read returns records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -2133,6 +2201,75 @@ pub mod log_client {
                 .insert(GrpcMethod::new("duramen.v1.Log", "ListDeletedStreams"));
             self.inner.unary(req, path, codec).await
         }
+        /// Creates a topic: a stream with partitions and Kafka settings. Fails with `stream_exists` if the name is taken.
+        ///
+        /// Partition 0 of topic `t` is the stream `t`, and partition `n` is the stream `t~n`. Appends, reads, trims and cursors address
+        /// one partition by that name. ConfigureStream, DeleteStream and RestoreStream on `t` affect the whole topic.
+        pub async fn create_topic(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateTopicRequest>,
+        ) -> std::result::Result<tonic::Response<super::TopicInfo>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.Log/CreateTopic",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.Log", "CreateTopic"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns a topic's partitions and Kafka settings. An ordinary stream is a topic with one partition.
+        pub async fn describe_topic(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DescribeStreamRequest>,
+        ) -> std::result::Result<tonic::Response<super::TopicInfo>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.Log/DescribeTopic",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.Log", "DescribeTopic"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Adds partitions to a topic or to an ordinary stream, or changes its Kafka settings.
+        pub async fn configure_topic(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ConfigureTopicRequest>,
+        ) -> std::result::Result<tonic::Response<super::TopicInfo>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.Log/ConfigureTopic",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.Log", "ConfigureTopic"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -2409,6 +2546,30 @@ pub mod log_server {
             &self,
             request: tonic::Request<super::ListDeletedStreamsRequest>,
         ) -> std::result::Result<tonic::Response<super::StreamEvents>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Creates a topic: a stream with partitions and Kafka settings. Fails with `stream_exists` if the name is taken.
+        ///
+        /// Partition 0 of topic `t` is the stream `t`, and partition `n` is the stream `t~n`. Appends, reads, trims and cursors address
+        /// one partition by that name. ConfigureStream, DeleteStream and RestoreStream on `t` affect the whole topic.
+        async fn create_topic(
+            &self,
+            request: tonic::Request<super::CreateTopicRequest>,
+        ) -> std::result::Result<tonic::Response<super::TopicInfo>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Returns a topic's partitions and Kafka settings. An ordinary stream is a topic with one partition.
+        async fn describe_topic(
+            &self,
+            request: tonic::Request<super::DescribeStreamRequest>,
+        ) -> std::result::Result<tonic::Response<super::TopicInfo>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Adds partitions to a topic or to an ordinary stream, or changes its Kafka settings.
+        async fn configure_topic(
+            &self,
+            request: tonic::Request<super::ConfigureTopicRequest>,
+        ) -> std::result::Result<tonic::Response<super::TopicInfo>, tonic::Status> {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
     }
@@ -3680,6 +3841,139 @@ pub mod log_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListDeletedStreamsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/duramen.v1.Log/CreateTopic" => {
+                    #[allow(non_camel_case_types)]
+                    struct CreateTopicSvc<T: Log>(pub Arc<T>);
+                    impl<T: Log> tonic::server::UnaryService<super::CreateTopicRequest>
+                    for CreateTopicSvc<T> {
+                        type Response = super::TopicInfo;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CreateTopicRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Log>::create_topic(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CreateTopicSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/duramen.v1.Log/DescribeTopic" => {
+                    #[allow(non_camel_case_types)]
+                    struct DescribeTopicSvc<T: Log>(pub Arc<T>);
+                    impl<
+                        T: Log,
+                    > tonic::server::UnaryService<super::DescribeStreamRequest>
+                    for DescribeTopicSvc<T> {
+                        type Response = super::TopicInfo;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DescribeStreamRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Log>::describe_topic(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DescribeTopicSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/duramen.v1.Log/ConfigureTopic" => {
+                    #[allow(non_camel_case_types)]
+                    struct ConfigureTopicSvc<T: Log>(pub Arc<T>);
+                    impl<
+                        T: Log,
+                    > tonic::server::UnaryService<super::ConfigureTopicRequest>
+                    for ConfigureTopicSvc<T> {
+                        type Response = super::TopicInfo;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ConfigureTopicRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Log>::configure_topic(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ConfigureTopicSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -10,6 +10,7 @@ pub(super) use super::restores::{
     cancel_stream_restore, get_stream_history, get_stream_restore, list_deleted_streams,
     list_stream_restores, restore_stream, restore_tenant,
 };
+pub(super) use super::topics::{configure_topic, create_topic, describe_topic};
 use super::{convert, page};
 
 /// Parses the stream name of a call and records it in the current span.

@@ -124,6 +124,7 @@ fn restore(restore: StreamRestore) -> v1::StreamRestore {
         first_readable: restore.offsets.start.get(),
         tail: restore.offsets.end.get(),
         position: restore.position.get(),
+        partitions: restore.partitions,
         bytes: restore.bytes,
         discarded_from: restore.discarded.start.get(),
         discarded_records: restore.discarded.end.since(restore.discarded.start),

@@ -170,6 +170,7 @@ mod tests {
     use super::super::restore_points::NewRestorePointJson;
     use super::super::streams::{ConfigJson, ConfigPatchJson, FenceJson, TrimJson};
     use super::super::tenants::NewTenantJson;
+    use super::super::topics::{NewTopicJson, TopicPatchJson};
     use super::*;
 
     #[test]
@@ -184,6 +185,8 @@ mod tests {
         read::<Option<ConfigJson>>();
         read::<ConfigPatchJson>();
         read::<NewTenantJson>();
+        read::<NewTopicJson>();
+        read::<TopicPatchJson>();
         read::<NewRestorePointJson>();
         read::<RecordIn>();
     }

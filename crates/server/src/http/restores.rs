@@ -85,6 +85,9 @@ pub(crate) struct RestoreJson {
     tail: u64,
     /// The records before this offset have been copied.
     position: u64,
+    /// The number of partitions that the restore covers. With more than one, the offsets have no meaning of their own:
+    /// `tail - first_readable`, `position - first_readable` and `discarded_records` are the totals of all partitions.
+    partitions: u32,
     /// The size of the batches. It is an estimate until the restore has finished.
     bytes: u64,
     /// The first offset of the replaced stream that is discarded.
@@ -113,6 +116,7 @@ impl From<StreamRestore> for RestoreJson {
             first_readable: restore.offsets.start.get(),
             tail: restore.offsets.end.get(),
             position: restore.position.get(),
+            partitions: restore.partitions,
             bytes: restore.bytes,
             discarded_from: restore.discarded.start.get(),
             discarded_records: restore.discarded.end.since(restore.discarded.start),

@@ -11,10 +11,11 @@ fn allowed(call: &str) -> Result<&'static str> {
         "append" | "appendrecords" | "appendsession" | "setfencingtoken" => "append",
         "allocateproducer" => "append stranger",
         "read" | "readrecords" | "commitcursor" => "read",
-        "describestream" => "read append admin",
+        "describestream" | "describetopic" => "read append admin",
         "liststreams" | "getcursor" | "listcursors" => "read admin",
         "listtenants" => "read admin stranger",
         "createstream" => "append admin",
+        "createtopic" | "configuretopic" => "admin",
         "configurestream" | "trimstream" | "deletestream" | "deletecursor" => "admin",
         // The request names the token's own tenant, and only reveals that this tenant exists.
         "createtenant" => "append",

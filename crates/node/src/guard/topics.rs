@@ -1,0 +1,77 @@
+//! Topics in the native interfaces. They are audited under the same actions as streams.
+
+use std::collections::BTreeMap;
+
+use duramen_api::{Result, StreamRef, TopicDescription};
+use duramen_types::{HybridTime, StreamConfig};
+
+use super::Right::{Admin, Append, Read};
+use super::{Entry, Guard};
+use crate::kafka::{NewTopic, SettingChange, TopicChange};
+
+impl Guard {
+    /// Without `partitions`, the topic gets `kafka.default_partitions`. The Kafka settings take precedence over `config`.
+    pub async fn create_topic(
+        &self,
+        topic: &StreamRef,
+        partitions: Option<u32>,
+        settings: BTreeMap<String, String>,
+        config: StreamConfig,
+    ) -> Result<TopicDescription> {
+        let detail = detail(partitions, settings.iter().map(|(name, value)| (name, value.as_str())));
+        let entry = Entry { detail, ..Entry::on("create_stream", topic) };
+        let new = NewTopic { partitions, settings, config, ..NewTopic::default() };
+        self.act(
+            entry,
+            Some(&topic.tenant),
+            self.check_stream(&[Admin], topic),
+            self.node().create_topic(topic, &new),
+        )
+        .await
+    }
+
+    pub async fn describe_topic(
+        &self,
+        topic: &StreamRef,
+        as_of: Option<HybridTime>,
+    ) -> Result<TopicDescription> {
+        self.check_read(&[Read, Append, Admin], topic, as_of)?;
+        self.node().describe_topic(topic, as_of).await
+    }
+
+    /// Raises the partition count or changes Kafka settings. A setting without a value is reset.
+    pub async fn configure_topic(
+        &self,
+        topic: &StreamRef,
+        partitions: Option<u32>,
+        settings: BTreeMap<String, Option<String>>,
+    ) -> Result<TopicDescription> {
+        let detail = detail(
+            partitions,
+            settings.iter().map(|(name, value)| (name, value.as_deref().unwrap_or("null"))),
+        );
+        let entry = Entry { detail, ..Entry::on("configure_stream", topic) };
+        let settings = settings
+            .into_iter()
+            .map(|(name, value)| (name, value.map_or(SettingChange::Delete, SettingChange::Set)));
+        let change = TopicChange { partitions, settings: settings.collect(), ..TopicChange::default() };
+        self.act(
+            entry,
+            Some(&topic.tenant),
+            self.check_stream(&[Admin], topic),
+            self.node().configure_topic(topic, &change),
+        )
+        .await
+    }
+}
+
+/// The detail of an audit entry. Its length is limited, because the request is not validated yet.
+fn detail<'a>(
+    partitions: Option<u32>,
+    settings: impl Iterator<Item = (&'a String, &'a str)>,
+) -> Option<String> {
+    let settings = settings.take(50).map(|(name, value)| format!("{name:.100}={value:.100}"));
+    let parts: Vec<_> =
+        partitions.map(|count| format!("partitions={count}")).into_iter().chain(settings).collect();
+    (!parts.is_empty()).then(|| format!("{:.1000}", parts.join(" ")))
+}

@@ -1,0 +1,41 @@
+//! The gRPC methods for topics.
+
+use duramen_api::{Result, TopicDescription};
+use duramen_node::access::Guard;
+use duramen_proto::v1;
+use duramen_types::HybridTime;
+
+use super::calls::traced_stream;
+use super::convert;
+
+pub(super) async fn create_topic(guard: Guard, message: v1::CreateTopicRequest) -> Result<v1::TopicInfo> {
+    let topic = traced_stream(&message.tenant, &message.stream)?;
+    let config = convert::stream_config(message.config.unwrap_or_default())?;
+    let settings = message.settings.into_iter().collect();
+    guard.create_topic(&topic, message.partitions, settings, config).await.map(info)
+}
+
+pub(super) async fn describe_topic(
+    guard: Guard,
+    message: v1::DescribeStreamRequest,
+) -> Result<v1::TopicInfo> {
+    let topic = traced_stream(&message.tenant, &message.stream)?;
+    guard.describe_topic(&topic, message.as_of.map(HybridTime::from_micros)).await.map(info)
+}
+
+pub(super) async fn configure_topic(
+    guard: Guard,
+    message: v1::ConfigureTopicRequest,
+) -> Result<v1::TopicInfo> {
+    let topic = traced_stream(&message.tenant, &message.stream)?;
+    let settings = message.settings.into_iter().map(|(name, value)| (name, value.value)).collect();
+    guard.configure_topic(&topic, message.partitions, settings).await.map(info)
+}
+
+fn info(topic: TopicDescription) -> v1::TopicInfo {
+    v1::TopicInfo {
+        partitions: topic.partitions,
+        settings: topic.settings.into_iter().collect(),
+        streams: topic.streams.iter().map(convert::stream_info).collect(),
+    }
+}
