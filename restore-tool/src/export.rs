@@ -2,12 +2,15 @@
 
 mod json_lines;
 mod parquet;
+mod topics;
 
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::ops::Range;
 
 use duramen_archive::{BlockBatch, BranchView, History, ShardView, Store};
 use duramen_state::{ShardState, Stream};
+use duramen_text::jsonl::TopicLine;
 use duramen_types::access::{ACCESS_STREAM, is_reserved};
 use duramen_types::batch::{Batch, RecordRef};
 use duramen_types::{
@@ -17,7 +20,8 @@ use serde::Serialize;
 
 use self::json_lines::JsonLinesWriter;
 use self::parquet::ParquetWriter;
-use crate::{Error, Observer, Result, Step, Target, expiry, plan};
+use self::topics::Topics;
+use crate::{Error, Observer, Plan, Result, Step, Target, expiry, plan};
 
 const HOLD_REASON: &str = "being exported";
 
@@ -28,10 +32,8 @@ pub enum Streams {
     All,
     /// Every stream of one tenant, in the same line format as [`Streams::All`].
     Tenant(TenantName),
-    One {
-        tenant: TenantName,
-        stream: StreamName,
-    },
+    /// One stream, or all partitions of a topic. The name of a partition, such as `orders~1`, exports it like an ordinary stream.
+    One { tenant: TenantName, stream: StreamName },
 }
 
 /// The output format of [`export_with`]. For Parquet, see [`export_parquet`].
@@ -152,13 +154,11 @@ async fn write(
 ) -> Result<ExportReport> {
     let view = BranchView::open(store, branch).await?;
     let plan = plan::cut(&view, target).await?;
-    let only = match streams {
-        Streams::All | Streams::Tenant(_) => None,
-        Streams::One { tenant, stream } => Some(shard_of(tenant, stream, view.identity().shards)),
-    };
     let mut export = Export {
         history: plan::history(&view),
         view: &view,
+        plan: &plan,
+        topics: Topics::default(),
         observer: settings.observer,
         remaining: settings.limit.unwrap_or(u64::MAX),
         report: ExportReport { branch: branch.clone(), time: plan.time, streams: 0, records: 0 },
@@ -175,10 +175,8 @@ async fn write(
             Output::Parquet(Box::new(ParquetWriter::new(out, &plan, text).map_err(Error::Output)?))
         }
     };
-    for planned in plan.shards.iter().filter(|planned| only.is_none_or(|only| only == planned.shard)) {
-        if let Err(error) = export.shard(planned.shard, planned.cut.end, streams, &mut out).await {
-            return Err(plan::with_fallback(&view, error, "The export is incomplete").await);
-        }
+    if let Err(error) = export.all(streams, &mut out).await {
+        return Err(plan::with_fallback(&view, error, "The export is incomplete").await);
     }
     out.finish().map_err(Error::Output)?;
     Ok(export.report)
@@ -191,10 +189,28 @@ enum Output<'a> {
 }
 
 impl Output<'_> {
+    /// Writes the description of a topic.
+    fn topic(&mut self, line: TopicLine) -> io::Result<()> {
+        match self {
+            Self::JsonLines(writer) => writer.write_topic(line),
+            Self::Parquet(writer) => {
+                writer.push_topic(line);
+                Ok(())
+            }
+        }
+    }
+
+    /// Starts the records of a stream, or of a partition of the topic `name`.
+    fn begin(&mut self, tenant: &TenantName, name: &StreamName, partition: Option<u32>) {
+        if let Self::JsonLines(writer) = self {
+            writer.begin(tenant, name, partition);
+        }
+    }
+
     /// Writes a record that was appended to `stream` at `time`.
     fn write(&mut self, stream: &Stream, time: HybridTime, record: &RecordRef<'_>) -> io::Result<()> {
         match self {
-            Self::JsonLines(writer) => writer.push(stream, record),
+            Self::JsonLines(writer) => writer.push(record),
             Self::Parquet(writer) => writer.push(stream, time, record),
         }
     }
@@ -216,6 +232,8 @@ impl Output<'_> {
 
 struct Export<'a> {
     view: &'a BranchView,
+    plan: &'a Plan,
+    topics: Topics,
     history: History,
     observer: &'a Observer,
     /// How many records may still be written.
@@ -224,41 +242,96 @@ struct Export<'a> {
 }
 
 impl Export<'_> {
-    async fn shard(
-        &mut self,
-        shard: ShardId,
-        cut: Index,
-        wanted: &Streams,
-        out: &mut Output<'_>,
-    ) -> Result<()> {
+    async fn all(&mut self, wanted: &Streams, out: &mut Output<'_>) -> Result<()> {
+        let shards: BTreeSet<ShardId> = match wanted {
+            Streams::All | Streams::Tenant(_) => {
+                self.plan.shards.iter().map(|planned| planned.shard).collect()
+            }
+            Streams::One { tenant, stream } => {
+                let count = self.view.identity().shards;
+                let first = shard_of(tenant, stream, count);
+                self.shard(first, wanted, out).await?;
+                (1..self.topics.partitions(tenant, stream))
+                    .map(|index| shard_of(tenant, &stream.partition(index), count))
+                    .filter(|shard| *shard != first)
+                    .collect()
+            }
+        };
+        for shard in shards {
+            self.shard(shard, wanted, out).await?;
+        }
+        Ok(())
+    }
+
+    /// Replays a shard to the exported time, and notes its topics.
+    async fn load(&mut self, rows: &ShardView) -> Result<ShardState> {
+        let planned = self.plan.shards.iter().find(|planned| planned.shard == rows.shard());
+        let state = self.history.state_at(rows, planned.expect("a plan has every shard").cut.end).await?;
+        self.topics.add_shard(rows.shard(), &state);
+        Ok(state)
+    }
+
+    async fn shard(&mut self, shard: ShardId, wanted: &Streams, out: &mut Output<'_>) -> Result<()> {
         if self.remaining == 0 {
             return Ok(());
         }
         let rows = self.view.readable(shard).await?;
-        let state = self.history.state_at(&rows, cut).await?;
-        match wanted {
-            Streams::All | Streams::Tenant(_) => {
-                let is_wanted = |stream: &Stream| match wanted {
-                    _ if is_reserved(&stream.tenant, &stream.name) => false,
-                    Streams::Tenant(tenant) => stream.tenant == *tenant,
-                    _ => true,
-                };
-                for (id, stream) in
-                    state.streams().filter(|(_, stream)| is_wanted(stream) && !stream.name.is_restoring())
-                {
-                    self.stream(&rows, id, stream, out).await?;
-                }
-                Ok(())
+        let state = self.load(&rows).await?;
+        let is_listed =
+            |stream: &Stream| !is_reserved(&stream.tenant, &stream.name) && !stream.name.is_restoring();
+        let streams: Vec<(StreamId, &Stream)> = match wanted {
+            Streams::All => state.streams().filter(|(_, stream)| is_listed(stream)).collect(),
+            Streams::Tenant(tenant) => {
+                state.streams().filter(|(_, stream)| is_listed(stream) && stream.tenant == *tenant).collect()
+            }
+            Streams::One { tenant, stream } if self.topics.partitions(tenant, stream) > 0 => {
+                (0..self.topics.partitions(tenant, stream))
+                    .filter_map(|index| state.find(tenant, &stream.partition(index)))
+                    .collect()
             }
             Streams::One { tenant, stream } => {
                 let is_table = is_reserved(tenant, stream) && stream.as_str() == ACCESS_STREAM;
-                let id = state.stream_id(tenant, stream).filter(|_| !is_table);
-                match id.and_then(|id| Some((id, state.stream(id)?))) {
-                    Some((id, found)) => self.stream(&rows, id, found, out).await,
-                    None => Err(self.unknown(&state, tenant, stream)),
-                }
+                let (id, found) = state
+                    .find(tenant, stream)
+                    .filter(|_| !is_table)
+                    .ok_or_else(|| self.unknown(&state, tenant, stream))?;
+                out.begin(tenant, stream, None);
+                return self.stream(&rows, id, found, out).await;
+            }
+        };
+        for (id, stream) in streams {
+            if self.remaining > 0 && self.begin(&state, id, stream, out).await? {
+                self.stream(&rows, id, stream, out).await?;
             }
         }
+        Ok(())
+    }
+
+    /// Starts a stream, after the description of its topic. Returns false for the leftover of a deleted topic, which is not exported.
+    async fn begin(
+        &mut self,
+        state: &ShardState,
+        id: StreamId,
+        stream: &Stream,
+        out: &mut Output<'_>,
+    ) -> Result<bool> {
+        let (name, index) = stream.name.as_partition().unwrap_or_else(|| (stream.name.clone(), 0));
+        let first = shard_of(&stream.tenant, &name, self.view.identity().shards);
+        if index > 0 && !self.topics.has_shard(first) {
+            let rows = self.view.readable(first).await?;
+            self.load(&rows).await?;
+        }
+        let owner = state.kafka().topics.get(id).map(|topic| topic.id);
+        let partition = match self.topics.get_mut(&stream.tenant, &name) {
+            Some(topic) if owner == Some(topic.id) && index < topic.partitions => {
+                topic.line.take().map_or(Ok(()), |line| out.topic(line)).map_err(Error::Output)?;
+                Some(index)
+            }
+            _ if index > 0 => return Ok(false),
+            _ => None,
+        };
+        out.begin(&stream.tenant, &name, partition);
+        Ok(true)
     }
 
     /// Fails if the tenant doesn't exist. An existing tenant without streams just yields an empty export.
@@ -299,9 +372,6 @@ impl Export<'_> {
         stream: &Stream,
         out: &mut Output<'_>,
     ) -> Result<()> {
-        if self.remaining == 0 {
-            return Ok(());
-        }
         let range = stream.trimmed..stream.next;
         let mut reader = self.history.stream(rows, id, range.clone());
         while self.remaining > 0

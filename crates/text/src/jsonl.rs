@@ -13,9 +13,12 @@
 //!
 //! In an export of several streams, each line begins with the additional members `tenant` and `stream`.
 //!
+//! In an export of a topic, a [`TopicLine`] precedes the records, and each record has the member `partition`. [`parse_export`] reads both.
+//!
 //! [`Fields`] reads individual members of an arbitrary JSON line.
 
 mod fields;
+mod topic;
 
 use std::borrow::Cow;
 use std::io;
@@ -28,6 +31,7 @@ use duramen_types::{Offset, StreamName, TenantName};
 use serde::{Deserialize, Serialize};
 
 pub use self::fields::{Field, Fields};
+pub use self::topic::{ExportLine, TopicDefinition, TopicLine, parse_export};
 
 /// U+FEFF in UTF-8, which Windows editors put at the start of a file.
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
@@ -86,6 +90,14 @@ pub fn write_ref(out: &mut impl io::Write, record: &RecordRef<'_>) -> io::Result
 /// Parses one line. A line ending and a byte order mark are optional.
 pub fn parse(line: &[u8]) -> Result<Line, Error> {
     let read: Read<'_> = read(line).map_err(|reason| Error { reason })?;
+    if read.partition.is_some() || read.topic.is_some() {
+        let reason = "the line belongs to the export of a topic, which `duramenctl append --import` reads";
+        return Err(Error { reason: reason.to_owned() });
+    }
+    record_line(read)
+}
+
+fn record_line(read: Read<'_>) -> Result<Line, Error> {
     let headers =
         read.headers.into_iter().map(|(name, value)| Ok((name, value.map(Value::into_bytes).transpose()?)));
     let timestamp = read.timestamp.as_ref().map(Time::millis).transpose()?;
@@ -190,6 +202,8 @@ impl OutputLine<'_> {
 struct Read<'a> {
     tenant: Option<String>,
     stream: Option<String>,
+    topic: Option<serde::de::IgnoredAny>,
+    partition: Option<u32>,
     offset: Option<u64>,
     #[serde(borrow, default)]
     timestamp: Option<Time<'a>>,

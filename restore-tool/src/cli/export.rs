@@ -31,7 +31,7 @@ Examples:
 pub(crate) struct ExportArgs {
     #[command(flatten)]
     on: BranchArg,
-    /// Stream to export
+    /// Stream to export, or topic with all its partitions
     #[arg(required_unless_present = "all", conflicts_with = "all")]
     stream: Option<StreamName>,
     /// Export all streams of all tenants, or of --tenant

@@ -6,6 +6,7 @@ use std::io::{self, Write};
 use std::sync::Arc;
 
 use duramen_state::Stream;
+use duramen_text::jsonl::TopicLine;
 use duramen_types::HybridTime;
 use duramen_types::batch::RecordRef;
 use parquet::basic::{Compression, ZstdLevel};
@@ -23,6 +24,7 @@ const ROW_GROUP_BYTES: usize = 64 << 20;
 pub(super) struct ParquetWriter<'a> {
     file: SerializedFileWriter<&'a mut (dyn Write + Send)>,
     rows: RowGroup,
+    topics: Vec<TopicLine>,
     /// Whether keys and values are strings.
     text: bool,
 }
@@ -31,7 +33,7 @@ impl<'a> ParquetWriter<'a> {
     pub(super) fn new(out: &'a mut (dyn Write + Send), plan: &Plan, text: bool) -> io::Result<Self> {
         let file =
             SerializedFileWriter::new(out, Arc::new(RowGroup::schema(text)), Arc::new(properties(plan)));
-        Ok(Self { file: file.map_err(io_error)?, rows: RowGroup::default(), text })
+        Ok(Self { file: file.map_err(io_error)?, rows: RowGroup::default(), topics: Vec::new(), text })
     }
 
     pub(super) fn push(
@@ -50,10 +52,19 @@ impl<'a> ParquetWriter<'a> {
         Ok(())
     }
 
+    /// Adds a topic to the metadata in the footer.
+    pub(super) fn push_topic(&mut self, line: TopicLine) {
+        self.topics.push(line);
+    }
+
     /// Writes the remaining rows and the footer, and flushes the output.
     pub(super) fn finish(mut self) -> io::Result<()> {
         if self.rows.bytes() > 0 {
             self.write_row_group()?;
+        }
+        if !self.topics.is_empty() {
+            let topics = serde_json::to_string(&self.topics)?;
+            self.file.append_key_value_metadata(KeyValue::new("duramen.topics".to_owned(), topics));
         }
         self.file.close().map(drop).map_err(io_error)
     }
