@@ -4,10 +4,12 @@ mod outcomes;
 mod plan;
 mod progress;
 mod targets;
+mod topic;
 
 use std::collections::VecDeque;
 
 use bytesize::ByteSize;
+use duramen_client::jsonl::TopicDefinition;
 use duramen_client::{AckFuture, Appended, Client, Error};
 use duramen_types::access::is_reserved;
 use duramen_types::batch::Record;
@@ -20,9 +22,10 @@ use self::outcomes::{LineOutcome, LineOutcomes};
 pub use self::plan::Plan;
 use self::progress::Progress;
 use self::targets::{QualifiedStream, Targets};
+use self::topic::ensure_topic;
 use crate::catalog::{ensure_stream, ensure_tenant};
 use crate::error::CommandError;
-use crate::input::{Chunk, Input, LineMode};
+use crate::input::{Chunk, Input, LineContent, LineMode};
 use crate::output;
 use crate::wait::{AwaitedResponse, ResponseWaiter, SilenceTimer};
 
@@ -181,7 +184,7 @@ impl AppendRun<'_> {
         self.read = self.line + lines.len() as u64;
         let (mut records, mut wrong) = (Vec::with_capacity(lines.len()), None);
         for (text, line) in lines.into_iter().zip(self.line + 1..) {
-            match self.record(text) {
+            match self.record(text).await {
                 Ok(next) => records.push((line, next)),
                 Err(failure) => {
                     wrong = Some((line, failure));
@@ -212,16 +215,40 @@ impl AppendRun<'_> {
     }
 
     /// Parses a line into a record and its destination. Returns `None` for a blank JSON line and for a line of a reserved stream.
-    fn record(&mut self, text: Vec<u8>) -> Result<Option<ParsedRecord>, CommandError> {
+    /// A line that describes a topic has no record either, and creates the topic.
+    async fn record(&mut self, text: Vec<u8>) -> Result<Option<ParsedRecord>, CommandError> {
         let bytes = text.len() as u64 + 1;
         let now = i64::try_from(self.clock.now().as_micros() / 1000).unwrap_or(i64::MAX);
-        let record = self.plan.line_format.record(text, now);
+        let record = self.plan.line_format.parse(text, now);
         let record = record.map_err(|reason| CommandError::failed("input", reason, "correct the line"))?;
-        let Some((named, record)) = record else { return Ok(None) };
+        let (named, record) = match record {
+            None => return Ok(None),
+            Some((named, LineContent::Record(record))) => (named, record),
+            Some((named, LineContent::Topic(definition))) => {
+                let topic = self.plan.topic(named, self.client.tenant())?;
+                return Box::pin(self.create_topic(topic, definition)).await.map(|()| None);
+            }
+        };
         let to = self.plan.destination(named, self.client.tenant())?;
         let is_skipped = to.as_ref().is_some_and(|(tenant, stream)| is_reserved(tenant, stream));
         self.reserved += u64::from(is_skipped);
         Ok((!is_skipped).then_some(ParsedRecord { bytes, to, record }))
+    }
+
+    /// Creates an exported topic and its tenant, unless they exist.
+    async fn create_topic(
+        &mut self,
+        (tenant, name): QualifiedStream,
+        definition: TopicDefinition,
+    ) -> Result<(), CommandError> {
+        let client = self.client.with_tenant(tenant.clone());
+        self.silence.restart();
+        if tenant != *self.client.tenant() && !self.targets.has_tenant(&tenant) {
+            self.created(&format!("tenant {tenant}"), ensure_tenant(&client, &tenant)).await?;
+        }
+        self.created(&format!("topic {name}"), ensure_topic(&client, &name, definition)).await?;
+        self.targets.add((tenant, name));
+        Ok(())
     }
 
     /// Creates the streams that lines name for the first time, and their tenants. On failure, returns the first line whose stream could not
@@ -265,17 +292,17 @@ impl AppendRun<'_> {
     }
 
     /// Waits for the creation of a tenant or stream, subject to the timeout.
-    async fn created<T>(
+    async fn created<T, E: Into<CommandError>>(
         &mut self,
         what: &str,
-        created: impl Future<Output = Result<T, Error>>,
+        created: impl Future<Output = Result<T, E>>,
     ) -> Result<T, CommandError> {
         let what = || format!("the creation of {what}");
         let awaited =
             AwaitedResponse { what: &what, why: &|| SLOW_RESPONSE_REASONS.to_owned(), is_change: true };
         let created = self.waiter.wait_since(&mut self.silence, awaited, created).await?;
         self.silence.restart();
-        Ok(created?)
+        created.map_err(Into::into)
     }
 
     async fn append(&mut self, line: u64, next: ParsedRecord) -> Result<(), Stopped> {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use duramen_client::{
-    Client, CursorInfo, Error, ErrorCode, Page, RestorePoint, StreamInfo, TenantInfo, when,
+    Client, CursorInfo, Error, ErrorCode, Page, RestorePoint, StreamInfo, TenantInfo, TopicInfo, when,
 };
 use duramen_types::{HybridTime, Offset, StreamConfig, StreamName, counted};
 use serde_json::{Value, json};
@@ -12,27 +12,43 @@ use serde_json::{Value, json};
 use crate::cli::{AsOfArg, CursorCommand, RestorePointCommand, StreamCommand};
 use crate::connection::Connection;
 use crate::error::CommandError;
+use crate::topic::{self, Totals};
 use crate::{history, output, read, restore};
 
 pub const PAGE_SIZE: u32 = 1000;
-/// The timeout of the request that finds out what a trim or delete will remove. That only improves the message, so it must not delay them.
-const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The timeout of a description that only improves a command's message, and so must not delay the command.
+pub const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub async fn stream(client: &Client, command: &StreamCommand, to: &Connection) -> Result<(), CommandError> {
     let as_json = to.as_json;
     match command {
-        StreamCommand::Create { stream, config } => {
-            show_stream(&client.create_stream(stream, &config.config()).await?, as_json)
-        }
+        StreamCommand::Create { stream, config } => match config.topic() {
+            Some(new) => show_topic(&client.create_topic(stream, &new).await?, as_json),
+            None => show_topic(&client.create_stream(stream, &config.config()).await?.into(), as_json),
+        },
         StreamCommand::Describe { stream, past } => {
-            let info = match past.time()? {
-                Some(time) => client.as_of(time).describe_stream(stream).await?,
-                None => client.describe_stream(stream).await?,
-            };
-            show_stream(&info, as_json)
+            show_topic(&topic::describe(client, stream, past.time()?).await?, as_json)
         }
         StreamCommand::Set { stream, change } => {
-            show_stream(&client.configure_stream(stream, change.change()).await?, as_json)
+            // The topic is changed first, because the node is more likely to reject that part.
+            let topic_change = change.topic_change();
+            if let Some(topic_change) = &topic_change {
+                let topic = client.configure_topic(stream, topic_change).await?;
+                if change.change().is_empty() {
+                    return show_topic(&topic, as_json);
+                }
+            }
+            let info = match client.configure_stream(stream, change.change()).await {
+                Err(error) if topic_change.is_some() => {
+                    let advice =
+                        "--partitions and --setting were applied; run the command again without them";
+                    return Err(CommandError::from(error)
+                        .with_unknown_outcome()
+                        .with_advice(advice.to_owned()));
+                }
+                info => info?,
+            };
+            show_topic(&try_describe(client, stream, to).await.unwrap_or_else(|| info.into()), as_json)
         }
         StreamCommand::List { prefix, deleted: true, .. } => history::list_deleted(client, prefix, to).await,
         StreamCommand::List { prefix, past, .. } => {
@@ -45,19 +61,7 @@ pub async fn stream(client: &Client, command: &StreamCommand, to: &Connection) -
             if as_json {
                 return streams.iter().try_for_each(|stream| output::json(&stream_json(stream)));
             }
-            let row = |stream: &StreamInfo| {
-                vec![
-                    output::visible(&stream.name),
-                    stream.first_readable.to_string(),
-                    stream.tail.to_string(),
-                    ByteSize(stream.appended_bytes).to_string(),
-                    stream.cursors.to_string(),
-                    stream.shard.to_string(),
-                    when::format(stream.last_append),
-                ]
-            };
-            let headings = ["stream", "first", "tail", "appended", "cursors", "shard", "last append"];
-            output::table(&headings, streams.iter().map(row).collect())
+            topic::print_list(streams)
         }
         StreamCommand::Trim { stream, to: offset } => trim(client, stream, *offset, to).await,
         StreamCommand::Delete { stream } => delete(client, stream, to).await,
@@ -72,58 +76,71 @@ async fn trim(
     offset: Offset,
     to: &Connection,
 ) -> Result<(), CommandError> {
-    let before = describe_before_change(client, stream, to).await;
+    let before = try_describe(client, stream, to).await;
     let (first, time) = client.trim_stream(stream, offset).await?;
+    if let Some(note) = before.as_ref().and_then(|before| topic::only_first_partition(stream, before)) {
+        eprintln!("{note}");
+    }
     if to.as_json {
         let trimmed = json!({ "stream": stream.as_str(), "first_readable": first.get() });
         return output::json(&with_time(trimmed, time));
     }
-    let count = before.map(|before| first.since(before.first_readable));
+    let count = before.map(|before| first.since(before.streams[0].first_readable));
     if count == Some(0) {
         return output::line(&format!(
             "nothing to trim: the first readable offset of {stream} is already {first}"
         ));
     }
     let records = count.map_or_else(|| "the records".to_owned(), |count| counted(count, "record"));
+    let restored = stream.as_partition().map_or_else(|| stream.clone(), |(topic, _)| topic);
     let limit = count.map(|count| format!(" --limit {count}")).unwrap_or_default();
     output::line(&format!(
         "trimmed stream {stream}: deleted {records} before offset {first}\n\
          Within the recovery window, you can still read the deleted records:\n  {}\n\
          To bring them back:\n  {}",
         suggested("read", stream, &format!("{}{limit}", as_of_just_before(time)), to),
-        suggested("stream restore", stream, &format!("{} --untrim", as_of_just_before(time)), to),
+        suggested("stream restore", &restored, &format!("{} --untrim", as_of_just_before(time)), to),
     ))
 }
 
 async fn delete(client: &Client, stream: &StreamName, to: &Connection) -> Result<(), CommandError> {
-    let before = describe_before_change(client, stream, to).await;
+    let before = if to.as_json { None } else { try_describe(client, stream, to).await };
     let time = client.delete_stream(stream).await?;
     if to.as_json {
         return output::json(&with_time(json!({ "stream": stream.as_str(), "deleted": true }), time));
     }
-    let contents = before.map(|before| {
-        let records = counted(before.tail.since(before.first_readable), "record");
-        format!(" ({records}, {})", counted(before.cursors, "cursor"))
-    });
+    let is_topic = before.as_ref().is_some_and(|before| before.partitions > 1);
+    let deleted = before.map_or_else(
+        || format!("stream {stream}"),
+        |before| {
+            let totals = Totals::of(&before.streams);
+            let contents =
+                format!("{}, {}", counted(totals.records(), "record"), counted(totals.cursors, "cursor"));
+            match before.partitions {
+                1 => format!("stream {stream} ({contents})"),
+                count => format!("topic {stream} ({count} partitions, {contents})"),
+            }
+        },
+    );
     let as_of = as_of_just_before(time);
     output::line(&format!(
-        "deleted stream {stream}{}\n\
+        "deleted {deleted}\n\
          Within the recovery window, you can still read it:\n  {}\n\
          To bring it back with its offsets, cursors and settings:\n  {}",
-        contents.unwrap_or_default(),
         suggested("read", stream, &as_of, to),
-        suggested("stream restore", stream, &as_of, to),
+        // The other partitions are deleted a moment later. Only a restore without a time includes the records of that moment.
+        suggested("stream restore", stream, if is_topic { "" } else { &as_of }, to),
     ))
 }
 
-/// Describes a stream for the message of a trim or delete. Returns `None` for JSON output and after any error.
-async fn describe_before_change(client: &Client, stream: &StreamName, to: &Connection) -> Option<StreamInfo> {
-    if to.as_json {
-        return None;
-    }
-    // Leave most of a short `--timeout` to the change itself.
-    let timeout = to.timeout.map_or(DESCRIBE_TIMEOUT, |timeout| DESCRIBE_TIMEOUT.min(timeout / 4));
-    tokio::time::timeout(timeout, client.describe_stream(stream)).await.ok()?.ok()
+/// Describes a topic for the message of a change. Returns `None` after any error.
+pub async fn try_describe(client: &Client, stream: &StreamName, to: &Connection) -> Option<TopicInfo> {
+    tokio::time::timeout(describe_timeout(to), topic::describe(client, stream, None)).await.ok()?.ok()
+}
+
+/// Leaves most of a short `--timeout` to the command itself.
+fn describe_timeout(to: &Connection) -> Duration {
+    to.timeout.map_or(DESCRIBE_TIMEOUT, |timeout| DESCRIBE_TIMEOUT.min(timeout / 4))
 }
 
 /// Returns the option that reads the state immediately before the change at `time`.
@@ -134,31 +151,39 @@ pub fn as_of_just_before(time: HybridTime) -> String {
 /// Formats a command on `stream` that the user can paste.
 pub fn suggested(command: &str, stream: &StreamName, options: &str, to: &Connection) -> String {
     let flags = &to.repeated_flags;
+    let space = if options.is_empty() { "" } else { " " };
     match stream.as_str().starts_with('-') {
-        true => format!("duramenctl {command} {options}{flags} -- {stream}"),
-        false => format!("duramenctl {command} {stream} {options}{flags}"),
+        true => format!("duramenctl {command}{space}{options}{flags} -- {stream}"),
+        false => format!("duramenctl {command} {stream}{space}{options}{flags}"),
     }
 }
 
-pub async fn cursor(client: &Client, command: &CursorCommand, as_json: bool) -> Result<(), CommandError> {
-    let cursors = match command {
-        CursorCommand::List { stream, past } => {
-            let time = past.time()?;
-            all_pages(async |page: Option<String>| match time {
-                Some(time) => client.as_of(time).list_cursors(stream, PAGE_SIZE, page.as_deref()).await,
-                None => client.list_cursors(stream, PAGE_SIZE, page.as_deref()).await,
-            })
-            .await?
+pub async fn cursor(client: &Client, command: &CursorCommand, to: &Connection) -> Result<(), CommandError> {
+    let as_json = to.as_json;
+    let note_partitions = async |stream: &StreamName, time: Option<HybridTime>| {
+        if let Some(note) = topic::partition_note(client, stream, time, describe_timeout(to)).await {
+            eprintln!("{note}");
         }
-        CursorCommand::Get { stream, cursor, past } => vec![match past.time()? {
-            Some(time) => client.as_of(time).get_cursor(stream, cursor).await?,
-            None => client.get_cursor(stream, cursor).await?,
-        }],
+    };
+    let cursors = match command {
+        CursorCommand::List { stream, past } => list_cursors(client, stream, past.time()?).await?,
+        CursorCommand::Get { stream, cursor, past } => {
+            let time = past.time()?;
+            let found = match time {
+                Some(time) => client.as_of(time).get_cursor(stream, cursor).await?,
+                None => client.get_cursor(stream, cursor).await?,
+            };
+            note_partitions(stream, time).await;
+            vec![(found, None)]
+        }
         CursorCommand::Commit { stream, cursor, offset } => {
-            vec![client.commit_cursor(stream, cursor, *offset).await?]
+            let committed = client.commit_cursor(stream, cursor, *offset).await?;
+            note_partitions(stream, None).await;
+            vec![(committed, None)]
         }
         CursorCommand::Delete { stream, cursor } => {
             let time = client.delete_cursor(stream, cursor).await?;
+            note_partitions(stream, None).await;
             if as_json {
                 let deleted =
                     json!({ "stream": stream.as_str(), "cursor": cursor.as_str(), "deleted": true });
@@ -171,19 +196,46 @@ pub async fn cursor(client: &Client, command: &CursorCommand, as_json: bool) -> 
         }
     };
     if as_json {
-        return cursors.iter().try_for_each(|cursor| output::json(&cursor_json(cursor)));
+        return cursors
+            .iter()
+            .try_for_each(|(cursor, partition)| output::json(&cursor_json(cursor, *partition)));
     }
-    let row = |cursor: &CursorInfo| {
-        vec![
-            output::visible(&cursor.name),
+    let row = |(cursor, partition): &(CursorInfo, Option<u32>)| {
+        let mut row = vec![output::visible(&cursor.name)];
+        row.extend(partition.map(|index| index.to_string()));
+        row.extend([
             cursor.offset.to_string(),
             cursor.lag_records.to_string(),
             when::format_duration(whole_millis(cursor.lag)),
             when::format(cursor.committed),
-        ]
+        ]);
+        row
     };
-    let headings = ["cursor", "offset", "lag (records)", "lag (time)", "committed"];
+    let mut headings = vec!["cursor", "offset", "lag (records)", "lag (time)", "committed"];
+    if cursors.iter().any(|(_, partition)| partition.is_some()) {
+        headings.insert(1, "partition");
+    }
     output::table(&headings, cursors.iter().map(row).collect())
+}
+
+/// The cursors of all partitions by name, each with its partition if the topic has several.
+async fn list_cursors(
+    client: &Client,
+    name: &StreamName,
+    time: Option<HybridTime>,
+) -> Result<Vec<(CursorInfo, Option<u32>)>, Error> {
+    let (topic, mut cursors) = (topic::describe(client, name, time).await?, Vec::new());
+    for info in &topic.streams {
+        let partition = (topic.partitions > 1).then(|| topic::partition_of(info).1);
+        let stream = name.partition(partition.unwrap_or(0));
+        let found = all_pages(async |page: Option<String>| match time {
+            Some(time) => client.as_of(time).list_cursors(&stream, PAGE_SIZE, page.as_deref()).await,
+            None => client.list_cursors(&stream, PAGE_SIZE, page.as_deref()).await,
+        });
+        cursors.extend(found.await?.into_iter().map(|cursor| (cursor, partition)));
+    }
+    cursors.sort_by(|(one, _), (other, _)| one.name.cmp(&other.name));
+    Ok(cursors)
 }
 
 /// Creates the tenant `new`, or lists all tenants if `new` is `None`.
@@ -259,8 +311,11 @@ impl AsOfArg {
     }
 }
 
-/// Creates a stream unless it exists.
+/// Creates a stream unless it exists. A partition must exist, because only its topic can create it.
 pub async fn ensure_stream(client: &Client, stream: &StreamName) -> Result<(), Error> {
+    if stream.as_partition().is_some() {
+        return client.describe_stream(stream).await.map(drop);
+    }
     match client.create_stream(stream, &StreamConfig::default()).await {
         Ok(_) => Ok(()),
         Err(error) if error.code() == ErrorCode::StreamExists => Ok(()),
@@ -293,26 +348,40 @@ pub async fn all_pages<T>(
     }
 }
 
-fn show_stream(stream: &StreamInfo, as_json: bool) -> Result<(), CommandError> {
+fn show_topic(topic: &TopicInfo, as_json: bool) -> Result<(), CommandError> {
+    let (stream, totals) = (&topic.streams[0], Totals::of(&topic.streams));
     if as_json {
-        return output::json(&stream_json(stream));
+        // The fields of a stream describe partition 0.
+        let mut document = stream_json(stream);
+        if topic.partitions > 1 || !topic.settings.is_empty() {
+            document["partitions"] = topic.partitions.into();
+            document["records"] = totals.records().into();
+            document["settings"] = json!(topic.settings);
+            document["streams"] = topic.streams.iter().map(stream_json).collect();
+        }
+        return output::json(&document);
     }
     let (set, effective) = (&stream.config, &stream.effective_config);
     let mark =
         |value: String, is_default: bool| if is_default { format!("{value} (default)") } else { value };
     let level = |level: Option<duramen_types::Acknowledgement>| text_of(&json!(level));
-    output::fields(vec![
-        ("stream", output::visible(&stream.name)),
-        ("tenant", output::visible(&stream.tenant)),
-        ("id", stream.id.to_string()),
-        ("shard", stream.shard.to_string()),
-        ("first readable offset", stream.first_readable.to_string()),
-        ("tail", stream.tail.to_string()),
-        ("bytes appended", ByteSize(stream.appended_bytes).to_string()),
-        ("cursors", stream.cursors.to_string()),
-        ("fenced", if stream.fenced { "yes" } else { "no" }.to_owned()),
+    let mut fields =
+        vec![("stream", output::visible(&stream.name)), ("tenant", output::visible(&stream.tenant))];
+    fields.extend(match topic.partitions {
+        1 => vec![
+            ("id", stream.id.to_string()),
+            ("shard", stream.shard.to_string()),
+            ("first readable offset", stream.first_readable.to_string()),
+            ("tail", stream.tail.to_string()),
+        ],
+        count => vec![("partitions", count.to_string()), ("records", totals.records().to_string())],
+    });
+    fields.extend([
+        ("bytes appended", ByteSize(totals.bytes).to_string()),
+        ("cursors", totals.cursors.to_string()),
+        ("fenced", if topic.streams.iter().any(|stream| stream.fenced) { "yes" } else { "no" }.to_owned()),
         ("created", when::format(stream.created)),
-        ("last append", when::format(stream.last_append)),
+        ("last append", when::format(totals.last_append)),
         ("acknowledgement", mark(level(effective.acknowledgement), set.acknowledgement.is_none())),
         (
             "retention by age",
@@ -328,7 +397,19 @@ fn show_stream(stream: &StreamInfo, as_json: bool) -> Result<(), CommandError> {
         ("archive compression", mark(text_of(&json!(effective.compression)), set.compression.is_none())),
         ("timestamps", mark(text_of(&json!(effective.timestamps)), set.timestamps.is_none())),
         ("rescue", mark(text_of(&json!(effective.rescue)), set.rescue.is_none())),
-    ])
+    ]);
+    fields.extend(
+        topic
+            .settings
+            .iter()
+            .map(|(name, value)| ("Kafka setting", output::visible(&format!("{name}={value}")))),
+    );
+    output::fields(fields)?;
+    if topic.partitions > 1 {
+        output::line("")?;
+        topic::print_partitions(topic)?;
+    }
+    Ok(())
 }
 
 fn text_of(value: &Value) -> String {
@@ -353,14 +434,18 @@ fn stream_json(stream: &StreamInfo) -> Value {
     })
 }
 
-fn cursor_json(cursor: &CursorInfo) -> Value {
-    json!({
+fn cursor_json(cursor: &CursorInfo, partition: Option<u32>) -> Value {
+    let mut document = json!({
         "cursor": cursor.name,
         "offset": cursor.offset.get(),
         "lag_records": cursor.lag_records,
         "lag_seconds": cursor.lag.as_secs_f64(),
         "committed": time_json(cursor.committed),
-    })
+    });
+    if let Some(partition) = partition {
+        document["partition"] = partition.into();
+    }
+    document
 }
 
 pub fn time_json(time: HybridTime) -> Value {

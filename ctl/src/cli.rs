@@ -83,8 +83,8 @@ impl Cli {
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Create, list, configure, trim, delete and restore streams.
-    #[command(alias = "topic", after_help = examples![
+    /// Create, list, configure, trim, delete and restore streams and topics.
+    #[command(visible_alias = "topic", after_help = examples![
         "duramenctl stream create orders --retention-age 30d",
         "duramenctl stream ls",
         "duramenctl stream describe orders",

@@ -6,11 +6,12 @@ use duramen_client::{Client, Error, StreamEvent, StreamEvents, when};
 use duramen_types::{HybridTime, StreamEventKind, StreamName};
 use serde_json::{Value, json};
 
-use crate::catalog::{PAGE_SIZE, all_pages, time_json};
+use crate::catalog::{PAGE_SIZE, all_pages, time_json, try_describe};
 use crate::connection::Connection;
 use crate::error::CommandError;
 use crate::output;
-use crate::restore::{records, restore_json, settings};
+use crate::restore::{records, records_of, restore_json, settings};
+use crate::topic::only_first_partition;
 
 pub async fn show(client: &Client, stream: &StreamName, to: &Connection) -> Result<(), CommandError> {
     let (mut events, since) =
@@ -23,7 +24,14 @@ pub async fn show(client: &Client, stream: &StreamName, to: &Connection) -> Resu
         let before = if can_undo { when::format(event.just_before) } else { "-".to_owned() };
         vec![when::format(event.time), kind, before, details(event)]
     };
-    print(&events, since, &["time", "event", "just before", "details"], row, to)
+    print(&events, since, &["time", "event", "just before", "details"], row, to)?;
+    if !to.as_json
+        && let Some(note) =
+            try_describe(client, stream, to).await.and_then(|topic| only_first_partition(stream, &topic))
+    {
+        eprintln!("{note}");
+    }
+    Ok(())
 }
 
 pub async fn list_deleted(client: &Client, prefix: &str, to: &Connection) -> Result<(), CommandError> {
@@ -78,7 +86,7 @@ fn details(event: &StreamEvent) -> String {
             restore.mode,
             restore.source,
             when::format(restore.as_of),
-            records(&restore.offsets)
+            records_of(restore, &restore.offsets)
         ),
         _ => records(&event.offsets),
     }

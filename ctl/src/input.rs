@@ -11,7 +11,7 @@ use std::path::Path;
 
 use tokio::sync::mpsc;
 
-pub use self::line_format::{LineDestination, LineFormat};
+pub use self::line_format::{LineContent, LineDestination, LineFormat};
 use crate::error::CommandError;
 
 /// The maximum line length. It fits the Base64 encoding of the largest record that a node can be configured to accept.

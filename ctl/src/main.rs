@@ -24,6 +24,7 @@ mod released_client_api;
 mod rescued;
 mod restore;
 mod status;
+mod topic;
 mod wait;
 
 use std::process::ExitCode;
@@ -101,7 +102,7 @@ async fn run(cli: &Cli, to: &Connection) -> Result<(), CommandError> {
         }
         Command::Read { args, .. } => {
             let request = read::Request::new(args, json)?;
-            read::run(&connect(to).await?, &args.stream, &request, waiter).await
+            read::run(&connect(to).await?, &request, waiter).await
         }
         Command::Stream { command, .. } => {
             let (client, is_change) = (connect(to).await?, command.is_change());
@@ -115,7 +116,7 @@ async fn run(cli: &Cli, to: &Connection) -> Result<(), CommandError> {
         }
         Command::Cursor { command, .. } => {
             let (client, is_change) = (connect(to).await?, command.is_change());
-            wait_for_response(waiter, is_change, catalog::cursor(&client, command, json)).await
+            wait_for_response(waiter, is_change, catalog::cursor(&client, command, to)).await
         }
         Command::Tenant { command, .. } => {
             let new = match command {

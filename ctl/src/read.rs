@@ -6,10 +6,11 @@ use duramen_client::{Client, Error, ErrorCode, ReadFrom, ReadOptions, Reader, js
 use duramen_types::batch::RecordRef;
 use duramen_types::{Clock as _, CursorName, HybridTime, Offset, StreamName, SystemClock};
 
+use crate::catalog::DESCRIBE_TIMEOUT;
 use crate::cli::{ReadArgs, ReadFormat};
 use crate::error::CommandError;
-use crate::output;
 use crate::wait::{AwaitedResponse, ResponseWaiter};
+use crate::{output, topic};
 
 /// The possible reasons for a slow read, as shown to the user.
 const SLOW_READ_REASONS: &str = "the node may be busy, fetching old records from the archive, rate-limiting the tenant, \
@@ -62,6 +63,9 @@ impl Start {
 /// The validated arguments of `read`.
 #[derive(Debug)]
 pub struct Request {
+    stream: StreamName,
+    /// Whether `--partition` has selected the stream.
+    has_partition: bool,
     start: Start,
     /// The other options. Their `from` is unused.
     options: ReadOptions,
@@ -84,7 +88,12 @@ impl Request {
         let as_of = args.as_of.as_deref().map(parse_as_of).transpose()?;
         let options =
             ReadOptions { limit_records: args.limit, follow: args.follow, as_of, ..ReadOptions::default() };
-        Ok(Self { start, options, format })
+        if args.partition.is_some() && args.stream.is_system() {
+            let what = format!("--partition needs a topic, and {} is not one", args.stream);
+            return Err(CommandError::usage(what, "use the name before the '~', or remove --partition"));
+        }
+        let stream = args.stream.partition(args.partition.unwrap_or(0));
+        Ok(Self { stream, has_partition: args.partition.is_some(), start, options, format })
     }
 }
 
@@ -133,33 +142,34 @@ pub async fn open(
 }
 
 /// Prints the records.
-pub async fn run(
-    client: &Client,
-    stream: &StreamName,
-    request: &Request,
-    waiter: ResponseWaiter,
-) -> Result<(), CommandError> {
+pub async fn run(client: &Client, request: &Request, waiter: ResponseWaiter) -> Result<(), CommandError> {
     let advice = match request.options.as_of {
         None => {
             "check the name with `duramenctl stream list` or `stream history`; to read a deleted stream, add --as-of TIME"
         }
         Some(_) => "check the name and the time with `duramenctl stream list --as-of TIME`",
     };
-    let printed = print(client, stream, request, waiter.allowing_throttling(client)).await;
+    let printed = print(client, request, waiter.allowing_throttling(client)).await;
     printed.map_err(|error| error.with_advice_for(ErrorCode::UnknownStream, advice))
 }
 
-async fn print(
-    client: &Client,
-    stream: &StreamName,
-    request: &Request,
-    waiter: ResponseWaiter,
-) -> Result<(), CommandError> {
+async fn print(client: &Client, request: &Request, waiter: ResponseWaiter) -> Result<(), CommandError> {
+    let (stream, as_of) = (&request.stream, request.options.as_of);
+    // Describing the past can take as long as opening a read of it.
+    let timeout = if as_of.is_some() { waiter.timeout / 4 } else { DESCRIBE_TIMEOUT.min(waiter.timeout / 4) };
+    let note = if request.has_partition {
+        None
+    } else {
+        topic::partition_note(client, stream, as_of, timeout).await
+    };
     let why = || SLOW_READ_REASONS.to_owned();
     let what = || format!("records of {stream}");
     let opened = open(client, stream, &request.start, &request.options);
     let mut reader =
         waiter.wait(AwaitedResponse { what: &what, why: &why, is_change: false }, opened).await??;
+    if let Some(note) = note {
+        eprintln!("{note}. Select a partition with --partition N");
+    }
     let is_terminal = io::stdout().is_terminal();
     let mut out = io::BufWriter::with_capacity(64 << 10, io::stdout());
     loop {

@@ -10,7 +10,7 @@ use duramen_client::{
 };
 use duramen_types::{HybridTime, RestoreMode, RestoreState, StreamName, counted};
 
-pub use self::print::{records, restore_json, settings};
+pub use self::print::{records, records_of, restore_json, settings};
 use self::progress::Progress;
 use crate::catalog::{PAGE_SIZE, all_pages, suggested};
 use crate::cli::{RestoreArgs, StreamRestoreArgs, TenantRestoreArgs};
@@ -59,12 +59,15 @@ async fn start(client: &Client, stream: &StreamName, args: &StreamRestoreArgs, t
     }
     if !args.common.dry_run {
         if plan.restore.state == RestoreState::Planned {
-            confirm(&format!("Roll stream {stream} back and discard {}?", records(&plan.restore.discarded)))?;
+            confirm(&format!(
+                "Roll stream {stream} back and discard {}?",
+                records_of(&plan.restore, &plan.restore.discarded)
+            ))?;
             let discarded = send(&options).await?.restore.discarded;
             if discarded != plan.restore.discarded {
                 confirm(&format!(
                     "The stream has changed meanwhile. Discard {}, and any further ones?",
-                    records(&discarded)
+                    records_of(&plan.restore, &discarded)
                 ))?;
             }
             options.dry_run = false;

@@ -5,3 +5,4 @@ mod export_import;
 mod fuzz_targets;
 mod proxies;
 mod retention;
+mod topics;

@@ -101,6 +101,26 @@ impl Plan {
         named: LineDestination,
         own: &TenantName,
     ) -> Result<Option<QualifiedStream>, CommandError> {
+        let Some(index) = named.partition else { return self.named_stream(named, own) };
+        let (tenant, topic) = self.topic(named, own)?;
+        Ok(Some((tenant, topic.partition(index))))
+    }
+
+    /// Returns the topic into which a line of an exported topic is imported.
+    pub fn topic(&self, named: LineDestination, own: &TenantName) -> Result<QualifiedStream, CommandError> {
+        let topic = self.named_stream(named, own)?.or_else(|| Some((own.clone(), self.stream.clone()?)));
+        topic.filter(|(_, name)| !name.is_system()).ok_or_else(|| {
+            let what =
+                "the line belongs to a topic, but its destination is a single partition or a system stream";
+            CommandError::failed("input", what, "use a name without '~'")
+        })
+    }
+
+    fn named_stream(
+        &self,
+        named: LineDestination,
+        own: &TenantName,
+    ) -> Result<Option<QualifiedStream>, CommandError> {
         match (&self.stream, named.stream) {
             (None, None) => Err(CommandError::failed(
                 "input",
@@ -111,7 +131,9 @@ impl Plan {
                 let tenant = named.tenant.unwrap_or_else(|| own.clone());
                 let destination = match stream.as_str().strip_suffix(RESCUED_SUFFIX) {
                     None => (tenant, stream),
-                    Some(origin) => self.rescued(tenant, &stream, &format!("{origin}{IMPORTED_SUFFIX}"))?,
+                    Some(origin) => {
+                        self.rescued(tenant, &stream, &(origin.replace('~', ".") + IMPORTED_SUFFIX))?
+                    }
                 };
                 Ok(Some(destination))
             }

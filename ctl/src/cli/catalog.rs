@@ -10,12 +10,14 @@ use crate::connection::AdminArg;
 
 #[derive(Debug, Subcommand)]
 pub enum StreamCommand {
-    /// Create a stream.
+    /// Create a stream, or a topic with partitions.
     ///
     /// Settings that you omit follow the cluster's defaults.
     #[command(alias = "add", after_help = examples![
         "duramenctl stream create orders",
         "duramenctl stream create clicks --ack local --retention-age 7d",
+        "duramenctl stream create payments --partitions 6",
+        "duramenctl stream create prices --setting cleanup.policy=compact",
     ])]
     Create {
         /// Name of the new stream, made of letters, digits, '.', '_' and '-'.
@@ -25,6 +27,8 @@ pub enum StreamCommand {
         config: ConfigArgs,
     },
     /// List streams.
+    ///
+    /// A topic has one row, with the sums of its partitions. With --json, each partition is listed as a stream of its own.
     #[command(visible_alias = "ls", after_help = examples![
         "duramenctl stream list",
         "# List the streams of tenant acme whose names start with \"orders.\"",
@@ -44,7 +48,7 @@ pub enum StreamCommand {
         #[command(flatten)]
         past: AsOfArg,
     },
-    /// Show a stream's offsets, size and settings.
+    /// Show a stream's offsets, size, partitions and settings.
     #[command(visible_alias = "info", after_help = examples![
         "duramenctl stream describe orders",
         "duramenctl stream describe orders --json | jq .tail",
@@ -59,10 +63,11 @@ pub enum StreamCommand {
     /// Change a stream's settings.
     ///
     /// Settings that you omit stay unchanged. The value `default` resets a setting to the cluster's default, and `none` removes a retention
-    /// limit.
+    /// limit. The settings of a topic apply to each of its partitions.
     #[command(after_help = examples![
         "duramenctl stream set orders --retention-age 90d",
         "duramenctl stream set orders --ack default --retention-bytes none",
+        "duramenctl stream set payments --partitions 12",
     ])]
     Set {
         /// Name of the stream.
@@ -74,6 +79,7 @@ pub enum StreamCommand {
     /// Delete the records before an offset.
     ///
     /// There is no confirmation prompt. Within the recovery window, `duramenctl stream restore --untrim` brings the records back.
+    /// In a topic, this trims one partition: NAME is partition 0, and NAME~N is partition N.
     #[command(after_help = examples!["# Delete offsets 0 to 999", "duramenctl stream trim orders 1000"])]
     Trim {
         /// Name of the stream.
@@ -82,7 +88,7 @@ pub enum StreamCommand {
         /// First offset to keep.
         to: Offset,
     },
-    /// Delete a stream with its records and cursors.
+    /// Delete a stream with its partitions, records and cursors.
     ///
     /// There is no confirmation prompt. Within the recovery window, `duramenctl stream restore` brings the stream back.
     #[command(visible_alias = "rm", after_help = examples![
@@ -130,7 +136,7 @@ pub struct AsOfArg {
 
 #[derive(Debug, Subcommand)]
 pub enum CursorCommand {
-    /// List a stream's cursors with their offsets and lag.
+    /// List a stream's cursors with their offsets and lag, in all partitions.
     #[command(visible_alias = "ls", after_help = examples!["duramenctl cursor list orders"])]
     List {
         /// Name of the stream.

@@ -2,7 +2,8 @@
 
 use clap::Args;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
-use duramen_client::ConfigChange;
+use duramen_client::{ConfigChange, NewTopic, TopicChange};
+use duramen_types::kafka::MAX_PARTITIONS;
 use duramen_types::{
     Acknowledgement, Choice, Compression, RescuePolicy, RetentionPolicy, StreamConfig, TimestampPolicy,
 };
@@ -29,9 +30,23 @@ pub struct ConfigArgs {
     /// separate].
     #[arg(long, value_parser = one_of::<RescuePolicy>())]
     rescue: Option<RescuePolicy>,
+    /// Number of partitions. Partition 0 is the stream itself, and partition N is the stream NAME~N [default: 1].
+    #[arg(long, value_name = "N", value_parser = partition_count())]
+    partitions: Option<u32>,
+    /// Kafka topic setting, such as cleanup.policy=compact. It takes precedence over the other options, and can be repeated.
+    #[arg(long, value_name = "NAME=VALUE", value_parser = setting)]
+    setting: Vec<(String, String)>,
 }
 
 impl ConfigArgs {
+    /// `None` if an ordinary stream is enough, which any node can create.
+    pub fn topic(&self) -> Option<NewTopic> {
+        let mut topic = NewTopic::default();
+        topic.partitions = self.partitions.or(Some(1));
+        (topic.settings, topic.config) = (self.setting.iter().cloned().collect(), self.config());
+        (topic.partitions != Some(1) || !topic.settings.is_empty()).then_some(topic)
+    }
+
     pub fn config(&self) -> StreamConfig {
         StreamConfig {
             acknowledgement: self.ack,
@@ -65,9 +80,28 @@ pub struct ChangeArgs {
     /// Destination of rescued records: separate, append or default.
     #[arg(long, value_parser = or_default::<RescuePolicy>)]
     rescue: Option<Change<RescuePolicy>>,
+    /// New number of partitions, which can only be raised. Kafka producers then send most keys to a different partition.
+    #[arg(long, value_name = "N", value_parser = partition_count())]
+    partitions: Option<u32>,
+    /// Kafka topic setting, such as cleanup.policy=compact or cleanup.policy=default. It can be repeated.
+    #[arg(long, value_name = "NAME=VALUE", value_parser = setting)]
+    setting: Vec<(String, String)>,
 }
 
 impl ChangeArgs {
+    /// `None` if neither the partition count nor a Kafka setting changes.
+    pub fn topic_change(&self) -> Option<TopicChange> {
+        let mut change = TopicChange::default();
+        change.partitions = self.partitions;
+        change.settings = self
+            .setting
+            .iter()
+            .cloned()
+            .map(|(name, value)| (name, (value != "default").then_some(value)))
+            .collect();
+        (change != TopicChange::default()).then_some(change)
+    }
+
     pub fn change(&self) -> ConfigChange {
         ConfigChange {
             acknowledgement: self.ack.map(|change| change.0),
@@ -104,6 +138,15 @@ fn or_default<T: Choice>(text: &str) -> Result<Change<T>, String> {
 
 fn or_none(text: &str, parse: fn(&str) -> Result<u64, String>) -> Result<Change<u64>, String> {
     if text == "none" { Ok(Change(None)) } else { parse(text).map(|value| Change(Some(value))) }
+}
+
+fn partition_count() -> impl TypedValueParser<Value = u32> {
+    clap::value_parser!(u32).range(1..=i64::from(MAX_PARTITIONS))
+}
+
+fn setting(text: &str) -> Result<(String, String), &'static str> {
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE, such as cleanup.policy=compact")?;
+    Ok((name.to_owned(), value.to_owned()))
 }
 
 fn seconds(text: &str) -> Result<u64, String> {

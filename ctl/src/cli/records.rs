@@ -32,7 +32,7 @@ pub struct AppendArgs {
     #[arg(long)]
     pub keep_cr: bool,
     /// Import mode: each line is a complete record with key, headers and timestamp, as written by `duramenctl read --json` or
-    /// `duramen-restore export`.
+    /// `duramen-restore export`. An exported topic is recreated with its partitions and settings.
     #[arg(long)]
     pub import: bool,
     /// Multi-stream import: each line names its tenant and stream, as written by `duramen-restore export --all`. Missing tenants and
@@ -83,6 +83,9 @@ pub struct ReadArgs {
     /// Name of the stream.
     #[arg(value_parser = StreamName::parse)]
     pub stream: StreamName,
+    /// Partition of a topic to read [default: 0].
+    #[arg(short, long, value_name = "N")]
+    pub partition: Option<u32>,
     /// Start position: an offset, `earliest`, `latest` (or `tail`) for new records only, -N for the last N records, `cursor:NAME`, or a
     /// record timestamp (RFC 3339, or a relative time such as -15m).
     #[arg(

@@ -1,7 +1,7 @@
 //! The conversion of an input line to a record.
 
 use bytes::Bytes;
-use duramen_client::jsonl::{self, Field, Fields};
+use duramen_client::jsonl::{self, ExportLine, Field, Fields, TopicDefinition};
 use duramen_client::when::{self, Unit};
 use duramen_types::batch::Record;
 use duramen_types::{StreamName, TenantName};
@@ -11,11 +11,19 @@ use super::LineMode;
 /// A byte order mark in UTF-8.
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
-/// The tenant and stream that a line names, if any.
+/// The tenant, stream and partition that a line names, if any.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct LineDestination {
     pub tenant: Option<TenantName>,
     pub stream: Option<StreamName>,
+    pub partition: Option<u32>,
+}
+
+#[derive(Debug)]
+pub enum LineContent {
+    Record(Record),
+    /// The description that precedes the records of an exported topic.
+    Topic(TopicDefinition),
 }
 
 /// The options that control how a line is converted to a record.
@@ -47,10 +55,14 @@ impl LineFormat {
         }
     }
 
-    /// Parses a line into its record and the tenant and stream that it names. Returns `None` for a blank line in JSON input.
+    /// Parses a line into its content and the destination that it names. Returns `None` for a blank line in JSON input.
     ///
     /// `now` is the default timestamp, in milliseconds since 1970.
-    pub fn record(&self, mut line: Vec<u8>, now: i64) -> Result<Option<(LineDestination, Record)>, String> {
+    pub fn parse(
+        &self,
+        mut line: Vec<u8>,
+        now: i64,
+    ) -> Result<Option<(LineDestination, LineContent)>, String> {
         let is_json = self.lines() == LineMode::Json;
         if is_json && line.starts_with(BYTE_ORDER_MARK) {
             // Concatenating files leaves a byte order mark in the middle of the input.
@@ -60,10 +72,21 @@ impl LineFormat {
             return Ok(None);
         }
         if self.import {
-            let line = jsonl::parse(&line).map_err(|error| error.to_string())?;
-            let timestamp = if line.has_timestamp { line.record.timestamp } else { now };
-            let named = LineDestination { tenant: line.tenant, stream: line.stream };
-            return Ok(Some((named, Record { timestamp, ..line.record })));
+            let (tenant, stream, partition, content) = match jsonl::parse_export(&line)
+                .map_err(|error| error.to_string())?
+            {
+                ExportLine::Topic(line) => (line.tenant, line.stream, None, LineContent::Topic(line.topic)),
+                ExportLine::Record(line, partition) => {
+                    let timestamp = if line.has_timestamp { line.record.timestamp } else { now };
+                    (
+                        line.tenant,
+                        line.stream,
+                        partition,
+                        LineContent::Record(Record { timestamp, ..line.record }),
+                    )
+                }
+            };
+            return Ok(Some((LineDestination { tenant, stream, partition }, content)));
         }
         let mut record = Record { timestamp: now, ..Record::default() };
         let mut named = LineDestination::default();
@@ -83,7 +106,7 @@ impl LineFormat {
             }
         }
         record.value = Some(Bytes::from(line));
-        Ok(Some((named, record)))
+        Ok(Some((named, LineContent::Record(record))))
     }
 
     /// Parses the timestamp field, which is a number in `timestamp_unit` or an RFC 3339 time, into milliseconds since 1970.
@@ -143,6 +166,15 @@ const MAX_TIMESTAMP_MILLIS: u64 = 253_402_300_799_999;
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    impl LineFormat {
+        fn record(&self, line: Vec<u8>, now: i64) -> Result<Option<(LineDestination, Record)>, String> {
+            Ok(self.parse(line, now)?.map(|(named, content)| match content {
+                LineContent::Record(record) => (named, record),
+                LineContent::Topic(topic) => panic!("{topic:?} is not a record"),
+            }))
+        }
+    }
 
     fn line_format(fields: &[&str]) -> LineFormat {
         let field = |name: &str| fields.contains(&name).then(|| name.to_owned());

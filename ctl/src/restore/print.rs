@@ -29,6 +29,14 @@ pub fn records(offsets: &Range<Offset>) -> String {
     }
 }
 
+/// Describes one of the offset ranges of a restore. For a topic, only the length of the range is meaningful.
+pub fn records_of(restore: &StreamRestore, offsets: &Range<Offset>) -> String {
+    match restore.partitions {
+        1 => records(offsets),
+        _ => counted(offsets.end.since(offsets.start), "record"),
+    }
+}
+
 /// Describes the settings that were set explicitly.
 pub fn settings(config: &StreamConfig) -> String {
     let set = [
@@ -54,12 +62,16 @@ fn summary(restore: &StreamRestore) -> Vec<(&'static str, String)> {
     let mut fields = vec![
         ("stream", format!("{} ({mode})", restore.stream)),
         ("as of", when::format(restore.as_of)),
-        ("restores", format!("{}, about {}", records(&restore.offsets), ByteSize(restore.bytes))),
+        ("restores", format!("{}, about {}", records_of(restore, &restore.offsets), ByteSize(restore.bytes))),
     ];
-    if restore.mode == RestoreMode::Replace {
-        fields.push(("discards", records(&restore.discarded)));
+    if restore.partitions > 1 {
+        fields.insert(1, ("partitions", restore.partitions.to_string()));
     }
-    fields.push(("settings", settings(&restore.config)));
+    if restore.mode == RestoreMode::Replace {
+        fields.push(("discards", records_of(restore, &restore.discarded)));
+    }
+    let kafka = if restore.partitions > 1 { ", and the topic's Kafka settings" } else { "" };
+    fields.push(("settings", settings(&restore.config) + kafka));
     fields
 }
 
@@ -125,7 +137,7 @@ pub fn outcome(plan: &RestorePlan, args: &RestoreArgs, to: &Connection) -> Resul
             suggested("stream restore", stream, "--status", to)
         )),
         (RestoreState::Finished, Some(ended)) => {
-            output::line(&format!("restored stream {stream}: {}", records(&restore.offsets)))?;
+            output::line(&format!("restored stream {stream}: {}", records_of(restore, &restore.offsets)))?;
             if let Some(token) = &restore.fencing_token {
                 output::line(&format!("Its new fencing token is {token}"))?;
             }
@@ -133,10 +145,14 @@ pub fn outcome(plan: &RestorePlan, args: &RestoreArgs, to: &Connection) -> Resul
                 return Ok(());
             }
             let as_of = as_of_just_before(ended);
+            let from = match restore.partitions {
+                1 => format!(" --from {}", restore.discarded.start),
+                _ => String::new(),
+            };
             output::line(&format!(
                 "Discarded {}. Within the recovery window, you can read them, or undo this restore:\n  {}\n  {}",
-                records(&restore.discarded),
-                suggested("read", stream, &format!("{as_of} --from {}", restore.discarded.start), to),
+                records_of(restore, &restore.discarded),
+                suggested("read", stream, &format!("{as_of}{from}"), to),
                 suggested("stream restore", stream, &format!("{as_of} --replace"), to),
             ))
         }
@@ -161,21 +177,30 @@ pub fn list(restores: &[StreamRestore], as_json: bool) -> Result {
     if as_json {
         return restores.iter().try_for_each(|restore| output::json(&restore_json(restore)));
     }
+    let has_topics = restores.iter().any(|restore| restore.partitions > 1);
     let row = |restore: &StreamRestore| {
-        vec![
+        let Range { start, end } = restore.offsets;
+        let offset =
+            |offset: Offset| if restore.partitions > 1 { "-".to_owned() } else { offset.to_string() };
+        let mut row = vec![
             restore.stream.to_string(),
             when::format(restore.as_of),
-            restore.offsets.start.to_string(),
-            restore.offsets.end.to_string(),
+            offset(start),
+            offset(end),
             ByteSize(restore.bytes).to_string(),
             restore.state.to_string(),
             percent_copied(restore),
-        ]
+        ];
+        if has_topics {
+            row.extend([restore.partitions.to_string(), end.since(start).to_string()]);
+        }
+        row
     };
-    output::table(
-        &["stream", "as of", "first", "tail", "size", "state", "copied"],
-        restores.iter().map(row).collect(),
-    )?;
+    let mut headings = vec!["stream", "as of", "first", "tail", "size", "state", "copied"];
+    if has_topics {
+        headings.extend(["partitions", "records"]);
+    }
+    output::table(&headings, restores.iter().map(row).collect())?;
     for restore in restores {
         if let Some(error) = &restore.error {
             output::line(&format!("{} has stalled: {}", restore.stream, output::escaped(error)))?;
@@ -215,6 +240,8 @@ pub fn restore_json(restore: &StreamRestore) -> Value {
         "first_readable": restore.offsets.start,
         "tail": restore.offsets.end,
         "position": restore.position,
+        "partitions": restore.partitions,
+        "records": restore.offsets.end.since(restore.offsets.start),
         "bytes": restore.bytes,
         "discarded_from": restore.discarded.start,
         "discarded_records": restore.discarded.end.since(restore.discarded.start),

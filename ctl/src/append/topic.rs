@@ -1,0 +1,50 @@
+//! Recreates an exported topic.
+
+use duramen_client::jsonl::TopicDefinition;
+use duramen_client::{Client, ConfigChange, ErrorCode, NewTopic};
+use duramen_types::StreamName;
+
+use crate::error::CommandError;
+
+/// Creates the topic unless it exists. An existing topic keeps its settings, and must have enough partitions.
+pub async fn ensure_topic(
+    client: &Client,
+    name: &StreamName,
+    wanted: TopicDefinition,
+) -> Result<(), CommandError> {
+    let needed = wanted.partitions;
+    // Unlike a creation, a description needs no right beyond `append`.
+    match client.describe_topic(name).await {
+        Ok(found) if found.partitions >= needed => Ok(()),
+        Ok(found) => Err(CommandError::failed(
+            ErrorCode::StreamExists.as_str(),
+            format!(
+                "the exported topic has {needed} partitions, but {name} exists with {}",
+                found.partitions
+            ),
+            format!(
+                "import it under another name, or add partitions with `duramenctl stream set {name} --partitions {needed}`"
+            ),
+        )),
+        Err(error) if error.code() == ErrorCode::UnknownStream => create(client, name, wanted).await,
+        Err(error) => Err(error.into()),
+    }
+}
+
+async fn create(client: &Client, name: &StreamName, wanted: TopicDefinition) -> Result<(), CommandError> {
+    let mut new = NewTopic::default();
+    (new.partitions, new.settings) = (Some(wanted.partitions), wanted.settings);
+    new.config = wanted.config.clone().unwrap_or_default();
+    let created = client.create_topic(name, &new).await?;
+    // The Kafka settings take precedence in a creation, but a later native change may have overridden them in the exported topic.
+    if let Some(config) = wanted.config.filter(|config| *config != created.streams[0].config) {
+        let change = ConfigChange {
+            retention_age_seconds: Some(config.retention.age_seconds),
+            retention_bytes: Some(config.retention.bytes),
+            timestamps: Some(config.timestamps),
+            ..ConfigChange::default()
+        };
+        client.configure_stream(name, change).await?;
+    }
+    Ok(())
+}
