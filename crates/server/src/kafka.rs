@@ -59,6 +59,7 @@ pub(crate) async fn handle(
         ApiKey::JoinGroup => respond!(groups::join),
         ApiKey::SyncGroup => respond!(groups::sync),
         ApiKey::Heartbeat => respond!(groups::heartbeat),
+        ApiKey::ConsumerGroupHeartbeat => cx.respond(&groups::reject_consumer_protocol(&cx)),
         ApiKey::LeaveGroup => respond!(groups::leave),
         ApiKey::DescribeGroups => respond!(groups::describe),
         ApiKey::ListGroups => respond!(groups::list),

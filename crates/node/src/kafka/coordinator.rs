@@ -44,7 +44,7 @@ pub struct GroupSummary {
     pub state: GroupState,
     pub protocol_type: String,
     pub members: usize,
-    /// The topics in which it has committed offsets.
+    /// The topics in which it has committed offsets, or to which its members subscribe.
     pub topics: BTreeSet<StreamName>,
 }
 
@@ -94,12 +94,12 @@ impl Coordinator {
     /// The groups in the shards that this node leads.
     pub(crate) fn list(&self, view: &View, as_of: Option<HybridTime>) -> Vec<GroupSummary> {
         let mut groups = BTreeMap::new();
-        let summary = |id: &GroupId, state, membership: &Membership, topics| GroupSummary {
+        let summary = |id: &GroupId, state, membership: &Membership, topics: BTreeSet<_>| GroupSummary {
             id: id.clone(),
             state,
             protocol_type: membership.protocol_type.clone(),
             members: if state == GroupState::Empty { 0 } else { membership.members.len() },
-            topics,
+            topics: &topics | &subscribed_topics(&membership.protocol_type, membership.members.values()),
         };
         for shard in self.directory.local.shards.data().iter().filter(|shard| self.directory.leads(shard)) {
             view.read(shard, |state| {

@@ -77,6 +77,8 @@ apis! {
         [Structs(&[Fixed(1), Text, Structs(&[Text, Fixed(1), Text])]), Fixed(1)];
     OffsetDelete(OffsetDeleteRequest) 0..=0 => [Text, TOPICS];
     DescribeCluster(DescribeClusterRequest) 0..=1 => [Fixed(1), Since(1, &Fixed(1))];
+    ConsumerGroupHeartbeat(ConsumerGroupHeartbeatRequest) 0..=1 =>
+        [Text, Text, Fixed(4), Text, Text, Fixed(4), TEXTS, Since(1, &Text), Text, Structs(&[Fixed(16), INTEGERS])];
 }
 
 impl Api {

@@ -13,9 +13,10 @@ use kafka_protocol::messages::join_group_response::JoinGroupResponseMember;
 use kafka_protocol::messages::leave_group_response::MemberResponse;
 use kafka_protocol::messages::list_groups_response::ListedGroup;
 use kafka_protocol::messages::{
-    DeleteGroupsRequest, DeleteGroupsResponse, DescribeGroupsRequest, DescribeGroupsResponse,
-    HeartbeatRequest, HeartbeatResponse, JoinGroupRequest, JoinGroupResponse, LeaveGroupRequest,
-    LeaveGroupResponse, ListGroupsRequest, ListGroupsResponse, SyncGroupRequest, SyncGroupResponse,
+    ConsumerGroupHeartbeatResponse, DeleteGroupsRequest, DeleteGroupsResponse, DescribeGroupsRequest,
+    DescribeGroupsResponse, HeartbeatRequest, HeartbeatResponse, JoinGroupRequest, JoinGroupResponse,
+    LeaveGroupRequest, LeaveGroupResponse, ListGroupsRequest, ListGroupsResponse, SyncGroupRequest,
+    SyncGroupResponse,
 };
 use kafka_protocol::protocol::StrBytes;
 
@@ -114,6 +115,17 @@ pub(super) async fn heartbeat(
         .await
         .map_err(|error| error.retried_as(ErrorCode::NotCoordinator));
     HeartbeatResponse::default().with_error_code(cx.code(&result))
+}
+
+/// The API of KIP-848 is listed only to be rejected. If it were missing, librdkafka would wait for it forever without an error.
+pub(super) fn reject_consumer_protocol(cx: &Context) -> ConsumerGroupHeartbeatResponse {
+    let result =
+        Err::<(), _>(ErrorCode::UnsupportedVersion.with(
+            "Duramen doesn't support the consumer group protocol of KIP-848; set group.protocol=classic",
+        ));
+    ConsumerGroupHeartbeatResponse::default()
+        .with_error_code(cx.code(&result))
+        .with_error_message(cx.message(&result))
 }
 
 pub(super) async fn leave(
