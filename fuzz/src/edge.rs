@@ -19,6 +19,7 @@ struct Running {
     runtime: Runtime,
     clients: SocketAddr,
     admin: SocketAddr,
+    kafka: SocketAddr,
 }
 
 /// A node without an archive.
@@ -40,13 +41,14 @@ impl Running {
             .enable_all()
             .build()
             .expect("a runtime");
-        let (clients, admin) = runtime.block_on(async {
+        let (clients, admin, kafka) = runtime.block_on(async {
             let set = |key: &str, value: &str| ("--set".to_owned(), key.to_owned(), value.to_owned());
             let mut flags = vec![
                 set("node.data", "/data"),
                 set("cluster.shards", "1"),
                 set("listen.clients", "127.0.0.1:0"),
                 set("listen.admin", "127.0.0.1:0"),
+                set("listen.kafka", "127.0.0.1:0"),
                 set("wal.segment_size", "32MiB"),
             ];
             let mut environment = Environment { disk: Arc::new(SimDisk::new(1)), ..Environment::machine() };
@@ -62,11 +64,11 @@ impl Running {
             let node = Node::start_in(environment, &config).await.expect("a node");
             let metrics = Arc::clone(node.metrics());
             let serving = listeners.serve(node, Arc::new(config), metrics).await.expect("it serves");
-            let addresses = (serving.clients(), serving.admin());
+            let addresses = (serving.clients(), serving.admin(), serving.kafka().expect("it is set"));
             std::mem::forget(serving);
             addresses
         });
-        Self { runtime, clients, admin }
+        Self { runtime, clients, admin, kafka }
     }
 
     /// Sends the bytes and discards the response. Then requests `path` on a new connection, which must succeed.
@@ -83,7 +85,10 @@ impl Running {
             // Abandon requests that wait, such as a tailing read.
             let _ = tokio::time::timeout(Duration::from_millis(200), talk).await;
             let ask = async {
-                let mut stream = TcpStream::connect(address).await.expect("it listens");
+                let mut stream =
+                    TcpStream::connect(if address == self.kafka { self.clients } else { address })
+                        .await
+                        .expect("it listens");
                 let request = format!("GET {path} HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n");
                 stream.write_all(request.as_bytes()).await.expect("it reads");
                 let mut response = Vec::new();
@@ -145,4 +150,10 @@ pub fn admin(data: &[u8]) {
     let mut bytes = LINES[usize::from(*first) % LINES.len()].as_bytes().to_vec();
     bytes.extend_from_slice(rest);
     OPERATED.send(OPERATED.admin, &bytes, "/health");
+}
+
+/// Fuzzes the Kafka port with one frame, whose length is added.
+pub fn kafka(data: &[u8]) {
+    let length = u32::try_from(data.len()).expect("the fuzzer's inputs are small");
+    NODE.send(NODE.kafka, &[&length.to_be_bytes(), data].concat(), "/v1/tenants");
 }

@@ -26,7 +26,7 @@ use duramen_wal::{Disk, Wal, WalOptions, inspect, salvage};
 
 use self::checks::Format;
 pub use directory::directory;
-pub use edge::{admin, grpc, http};
+pub use edge::{admin, grpc, http, kafka};
 
 /// Splits off the flags byte. Returns whether to recompute checksums, and the remaining bytes.
 fn split(data: &[u8]) -> Option<(bool, &[u8])> {
@@ -289,4 +289,9 @@ pub fn text(data: &[u8]) {
             }
         }
     }
+}
+
+/// Fuzzes the check of a Kafka request's counts, together with the decoder that relies on it.
+pub fn kafka_request(data: &[u8]) {
+    duramen::server::decodes_as_kafka_request(&Bytes::copy_from_slice(data));
 }

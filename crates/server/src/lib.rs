@@ -15,5 +15,3 @@ pub mod profile;
 mod request;
 
 pub use http::openapi;
-#[doc(hidden)]
-pub use kafka::decodes as decodes_as_kafka_request;

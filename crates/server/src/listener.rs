@@ -27,6 +27,8 @@ use tokio_util::sync::CancellationToken;
 use self::http::Routers;
 use self::kafka::KafkaPorts;
 use crate::edge::{Edge, with_authentication};
+#[doc(hidden)]
+pub use crate::kafka::decodes as decodes_as_kafka_request;
 use accept::Acceptor;
 pub use files::raise_limit;
 use request_body::ReceiveBudget;

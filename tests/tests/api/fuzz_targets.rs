@@ -29,7 +29,7 @@ const CHILD_PROCESS_VARIABLE: &str = "DURAMEN_FUZZ_ALONE";
 type Target = fn(&[u8]);
 
 /// The name, entry point and number of mutated inputs of each target.
-const TARGETS: [(&str, Target, u64); 11] = [
+const TARGETS: [(&str, Target, u64); 13] = [
     ("batch", targets::batch, 40_000),
     ("entry", targets::entry, 40_000),
     ("state", targets::state, 40_000),
@@ -41,6 +41,8 @@ const TARGETS: [(&str, Target, u64); 11] = [
     ("http", targets::http, 300),
     ("grpc", targets::grpc, 300),
     ("admin", targets::admin, 300),
+    ("kafka", targets::kafka, 1_000),
+    ("kafka_request", targets::kafka_request, 100_000),
 ];
 
 /// Reads a target's seed corpus from the directory that `fuzz/seed` filled.
