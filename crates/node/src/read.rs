@@ -28,7 +28,7 @@ use crate::errors::{corrupt, not_proposed, restoring};
 use crate::positions;
 
 pub(crate) use as_of::PastStream;
-pub(crate) use chunks::{Chunk, ChunkReader};
+pub(crate) use chunks::{Chunk, ChunkReader, RawBatch};
 pub(crate) use open::Reads;
 
 /// Bytes of entries fetched from the log at once by a sequential reader.
@@ -483,7 +483,12 @@ impl ReadSession {
     /// purged.
     async fn read_log(&mut self, index: Index) -> Result<bool> {
         let mut end = index.next();
-        for row in &self.rows {
+        let limit = self.rows.front().map_or(0, |row| row.before).saturating_add(self.bytes_left);
+        for (at, row) in self.rows.iter().enumerate() {
+            // A batch ends where the next one begins. One that exceeds the read's limit won't be served.
+            if self.rows.get(at + 1).is_some_and(|next| next.before > limit) {
+                break;
+            }
             if row.index == end {
                 end = end.next();
             } else if row.index > end {
@@ -491,11 +496,12 @@ impl ReadSession {
             }
         }
         let (wal, shard) = (&self.reads.local.wal, self.extent.shard.id);
-        let bytes = self.bytes_left.clamp(1, READ_AHEAD);
-        let found = match wal.entries_in_memory(shard, index..end, bytes) {
+
+        let found = match wal.entries_in_memory(shard, index..end, READ_AHEAD) {
             Ok(None) => {
                 let wal = wal.clone();
-                blocking(self.reads.local.blocking, move || wal.entries(shard, index..end, bytes)).await?
+                blocking(self.reads.local.blocking, move || wal.entries(shard, index..end, READ_AHEAD))
+                    .await?
             }
             Ok(Some(found)) => Ok(found),
             Err(error) => Err(error),

@@ -3,6 +3,7 @@
 mod apis;
 mod configs;
 mod context;
+mod fetch_response;
 mod groups;
 mod handshake;
 mod layout;

@@ -148,7 +148,10 @@ impl Batch {
     }
 }
 
-/// Appends a normalised batch to `out` as a Kafka consumer receives it, with its base offset and leader epoch.
+/// The length of the part of a batch that [`put_served`] changes.
+pub const SERVED_PREFIX_BYTES: usize = 16;
+
+/// Appends a normalised batch, or its prefix, to `out` as a Kafka consumer receives it, with its base offset and leader epoch.
 pub fn put_served(out: &mut BytesMut, batch: &[u8], base_offset: Offset, leader_epoch: i32) {
     let start = out.len();
     out.extend_from_slice(batch);

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use super::lookup::{Directory, Items, Located, Lookup, Partition};
 use super::past::View;
 use super::{ErrorCode, KafkaResult};
-use crate::read::{Chunk, ChunkReader, Reads};
+use crate::read::{Chunk, ChunkReader, RawBatch, Reads};
 
 /// The most bytes of records in a response, unless its first batch is larger.
 const MAX_RESPONSE_BYTES: usize = 8 << 20;
@@ -41,11 +41,11 @@ pub struct FetchLimits {
     pub max_bytes: usize,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct FetchedPartition {
-    /// Whole batches. The first one may start before the requested offset.
-    pub records: Bytes,
+    /// Whole batches when the parts are concatenated. The first batch may start before the requested offset.
+    pub records: Vec<Bytes>,
     pub first: Offset,
     pub tail: Offset,
     /// The end of what a `read_committed` consumer may read. Without transactions it is the tail.
@@ -159,7 +159,7 @@ impl Fetching {
         let Located { id, first, tail, appended_bytes, ref epochs, .. } = source.found;
         let (max_bytes, at_least_one) =
             (source.max_bytes.min(max_total.saturating_sub(fetched.bytes)), fetched.bytes == 0);
-        let (mut records, mut end) = (BytesMut::new(), source.from);
+        let (mut records, mut copied, mut end) = (Vec::new(), BytesMut::new(), source.from);
         if source.from < tail && (max_bytes > 0 || at_least_one) {
             let estimate = appended_bytes
                 .div_ceil(tail.get())
@@ -174,17 +174,28 @@ impl Fetching {
                 at_least_one,
                 deadline,
             };
-            let sink = |batch: &[u8], base| {
-                if records.is_empty() {
-                    records.reserve(batch.len().max(estimate as usize));
+            let sink = |RawBatch { bytes, base, may_be_kept }: RawBatch<'_>| {
+                fetched.bytes += bytes.len();
+                if may_be_kept {
+                    batch::put_served(
+                        &mut copied,
+                        &bytes[..batch::SERVED_PREFIX_BYTES],
+                        base,
+                        epochs.at(base),
+                    );
+                    return records
+                        .extend([copied.split().freeze(), bytes.slice(batch::SERVED_PREFIX_BYTES..)]);
                 }
-                batch::put_served(&mut records, batch, base, epochs.at(base));
+                if records.is_empty() && copied.is_empty() {
+                    copied.reserve(bytes.len().max(estimate as usize));
+                }
+                batch::put_served(&mut copied, bytes, base, epochs.at(base));
             };
             end = Box::pin(self.chunks.read(chunk, sink)).await?;
         }
-        fetched.bytes += records.len();
+        records.extend((!copied.is_empty()).then(|| copied.freeze()));
         fetched.has_more |= end < tail;
-        Ok(FetchedPartition { records: records.freeze(), first, tail, last_stable: tail })
+        Ok(FetchedPartition { records, first, tail, last_stable: tail })
     }
 }
 

@@ -5,18 +5,32 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use duramen_api::{ReadBatch, Result, StreamRef};
 use duramen_types::{Offset, StreamId};
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 
-use super::Reads;
+use super::{ReadSession, Reads};
 use crate::archiving::{ColdReader, ReadPurpose};
 use crate::call::attended;
 
 /// The number of cold reads that are kept open between two chunks. Each one holds a few MiB.
 const MAX_PARKED: usize = 32;
 const PARKED_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A batch of this size need not be copied, unless its entry is more than [`MAX_RETENTION_FACTOR`] times as large.
+const MIN_SHARED_BYTES: usize = 64 << 10;
+const MAX_RETENTION_FACTOR: usize = 4;
+
+/// A normalised batch, as a slice of the buffer that it was read into.
+#[derive(Debug)]
+pub(crate) struct RawBatch<'a> {
+    pub(crate) bytes: &'a Bytes,
+    pub(crate) base: Offset,
+    /// Keeping the slice is cheaper than copying it, and retains little other memory.
+    pub(crate) may_be_kept: bool,
+}
 
 /// The request for one chunk.
 #[derive(Debug)]
@@ -51,9 +65,9 @@ impl ChunkReader {
         Self { reads, parked: Mutex::default() }
     }
 
-    /// Passes each normalised batch and its base offset to `sink`, and returns the offset after the last one. An error is returned only if
+    /// Passes each batch to `sink`, and returns the offset after the last one. An error is returned only if
     /// it comes before the first batch.
-    pub(crate) async fn read(&self, chunk: Chunk<'_>, mut sink: impl FnMut(&[u8], Offset)) -> Result<Offset> {
+    pub(crate) async fn read(&self, chunk: Chunk<'_>, mut sink: impl FnMut(RawBatch<'_>)) -> Result<Offset> {
         let Range { start, end } = chunk.offsets;
         let mut session = self.reads.range(chunk.name, chunk.stream, start..end);
         (session.purpose, session.is_for_client, session.is_raw) = (ReadPurpose::Ordinary, true, true);
@@ -64,6 +78,9 @@ impl ChunkReader {
         }
         self.reads.local.metrics.read_begun();
         while session.next < end {
+            if session.served && next_size(&session).is_some_and(|size| size > session.bytes_left) {
+                break;
+            }
             let batch = match held.take() {
                 Some(batch) => batch,
                 None => match timeout_at(chunk.deadline, attended(session.fetch(end))).await {
@@ -83,7 +100,10 @@ impl ChunkReader {
                 held = Some(batch);
                 break;
             }
-            sink(&batch.batch, batch.base);
+            let (size, entry) = (batch.batch.len(), session.entries.front());
+            let may_be_kept = size >= MIN_SHARED_BYTES
+                && entry.is_some_and(|(_, entry)| entry.payload().len() <= MAX_RETENTION_FACTOR * size);
+            sink(RawBatch { bytes: &batch.batch, base: batch.base, may_be_kept });
             session.pass(&batch);
         }
         if let Some(reader) = session.cold.take().filter(|_| session.next < end) {
@@ -111,4 +131,11 @@ impl ChunkReader {
     pub(crate) fn sweep(&self) {
         self.parked.lock().retain(|parked| parked.since.elapsed() < PARKED_TIMEOUT);
     }
+}
+
+/// The size of the session's next batch, if the hot index tells it without a read.
+fn next_size(session: &ReadSession) -> Option<u64> {
+    let mut rows = session.rows.iter().skip_while(|row| row.end() <= session.next);
+    let (next, after) = (rows.next()?, rows.next()?);
+    after.before.checked_sub(next.before)
 }

@@ -18,8 +18,8 @@ const MAX_HEADER_BYTES: usize = 9;
 /// An encoded response.
 #[derive(Debug, Default)]
 pub(crate) struct Response {
-    /// The frame with its length. It is empty if the client expects no response.
-    pub(crate) frame: Bytes,
+    /// The parts of the frame, starting with its length. There are none if the client expects no response.
+    pub(crate) parts: Vec<Bytes>,
     /// The frame's share of the node's send budget.
     pub(crate) reservation: Option<OwnedSemaphorePermit>,
 }
@@ -83,27 +83,36 @@ impl Context {
     }
 
     pub(super) fn respond(&self, body: &impl Encodable) -> Result<Response, ProtocolError> {
-        let failed = |reason: String| ProtocolError::Encode { api: self.api.name, reason };
-        let size = body.compute_size(self.version).map_err(|error| failed(error.to_string()))?;
-        let tags = usize::from(self.api.key.response_header_version(self.version) >= 1);
-        let mut frame = BytesMut::with_capacity(MAX_HEADER_BYTES + size);
-        frame.put_i32(
-            i32::try_from(size_of::<i32>() + tags + size).map_err(|error| failed(error.to_string()))?,
-        );
-        frame.put_i32(self.correlation_id);
-        frame.put_bytes(0, tags);
-        body.encode(&mut frame, self.version).map_err(|error| failed(error.to_string()))?;
-        Ok(self.finish(frame.freeze()))
+        let mut bytes =
+            BytesMut::with_capacity(body.compute_size(self.version).map_err(|error| self.failed(&error))?);
+        body.encode(&mut bytes, self.version).map_err(|error| self.failed(&error))?;
+        self.frame(vec![bytes.freeze()])
     }
 
-    pub(super) fn finish(&self, frame: Bytes) -> Response {
+    /// Puts the length and the header before an encoded body.
+    pub(super) fn frame(&self, mut parts: Vec<Bytes>) -> Result<Response, ProtocolError> {
+        let tags = usize::from(self.api.key.response_header_version(self.version) >= 1);
+        let size = size_of::<i32>() + tags + parts.iter().map(Bytes::len).sum::<usize>();
+        let mut header = BytesMut::with_capacity(MAX_HEADER_BYTES);
+        header.put_i32(i32::try_from(size).map_err(|error| self.failed(&error))?);
+        header.put_i32(self.correlation_id);
+        header.put_bytes(0, tags);
+        parts.insert(0, header.freeze());
+        Ok(self.finish(parts))
+    }
+
+    pub(super) fn finish(&self, parts: Vec<Bytes>) -> Response {
         self.metrics.kafka().handled(
             self.api.name,
             self.arrived.elapsed().as_secs_f64(),
             self.size,
-            frame.len(),
+            parts.iter().map(Bytes::len).sum(),
         );
-        Response { frame, reservation: None }
+        Response { parts, reservation: None }
+    }
+
+    fn failed(&self, reason: &dyn ToString) -> ProtocolError {
+        ProtocolError::Encode { api: self.api.name, reason: reason.to_string() }
     }
 }
 

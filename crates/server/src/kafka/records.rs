@@ -2,12 +2,10 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use duramen_node::kafka::{
     Acks, Client, ErrorCode, FetchLimits, FetchPosition, KafkaError, OffsetQuery, TopicPartition,
 };
 use duramen_types::Offset;
-use kafka_protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
 use kafka_protocol::messages::list_offsets_response::{
     ListOffsetsPartitionResponse, ListOffsetsTopicResponse,
 };
@@ -23,6 +21,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 
 use super::context::{Results, throttle_time_ms};
+use super::fetch_response::FetchEncoder;
 use super::{Context, Pending, ProtocolError, Response};
 
 /// The only error for which every client gives up a transaction at once.
@@ -85,13 +84,13 @@ pub(super) async fn produce(cx: Context, client: &Client<'_>, request: ProduceRe
             }
         }
         if is_silent {
-            return Ok(cx.finish(Bytes::new()));
+            return Ok(cx.finish(Vec::new()));
         }
         cx.respond(&ProduceResponse::default().with_responses(topics).with_throttle_time_ms(throttle_time_ms))
     })
 }
 
-/// There are no fetch sessions. The session id 0 in the response tells the client to keep sending full requests.
+/// There are no fetch sessions.
 pub(super) async fn fetch(
     cx: &Context,
     client: &Client<'_>,
@@ -122,26 +121,18 @@ pub(super) async fn fetch(
         .await;
     let reservation = fetched.as_mut().ok().and_then(|fetched| fetched.reservation.take());
     let mut results = Results::new(fetched.map(|fetched| fetched.partitions));
-    let topics = request.topics.into_iter().map(|topic| {
-        let partitions = topic.partitions.iter().map(|wanted| {
-            let data = PartitionData::default().with_partition_index(wanted.partition);
-            match results.take() {
-                Ok(found) => data
-                    .with_high_watermark(signed(found.tail))
-                    .with_last_stable_offset(signed(found.last_stable))
-                    .with_log_start_offset(signed(found.first))
-                    .with_records(Some(found.records)),
-                Err(error) => data
-                    .with_error_code(cx.error(&error.retried_as(ErrorCode::NotLeaderOrFollower)))
-                    .with_high_watermark(-1),
-            }
-        });
-        FetchableTopicResponse::default().with_partitions(partitions.collect()).with_topic(topic.topic)
-    });
-    let response = FetchResponse::default()
-        .with_responses(topics.collect())
-        .with_throttle_time_ms(throttle_time_ms(client));
-    Ok(Response { reservation, ..cx.respond(&response)? })
+    let mut encoder = FetchEncoder::new(cx.version, throttle_time_ms(client), request.topics.len());
+    for topic in request.topics {
+        encoder.topic(&topic.topic, topic.partitions.len());
+        for wanted in topic.partitions {
+            encoder.partition(
+                wanted.partition,
+                results.take().map_err(|error| cx.error(&error.retried_as(ErrorCode::NotLeaderOrFollower))),
+            );
+        }
+        encoder.end_structure();
+    }
+    Ok(Response { reservation, ..cx.frame(encoder.finish())? })
 }
 
 pub(super) async fn list_offsets(

@@ -1,7 +1,7 @@
 //! One Kafka connection. Responses are sent in the order of the requests. Consecutive Produce requests overlap, and any other request waits
 //! until all earlier responses are sent.
 
-use std::io;
+use std::io::{self, IoSlice};
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
@@ -97,7 +97,7 @@ async fn authenticate(
             return Ok(Some((handshake.skip().await?, Some(prefix))));
         }
         let (response, session) = handshake.handle(&reader.small_frame(prefix).await?).await?;
-        writer.write_all(&response.frame).await?;
+        writer.write_all(&response.parts.concat()).await?;
         writer.flush().await?;
         if let Some(session) = session {
             return Ok(Some((session?, None)));
@@ -183,14 +183,16 @@ async fn send_responses(
 ) -> Result<(), ProtocolError> {
     while let Some(mut request) = flush_unless_ready(&mut writer, admitted.recv()).await? {
         let response = flush_unless_ready(&mut writer, &mut request.response).await??;
-        let (mut rest, mut progress) = (&response.frame[..], Instant::now());
+        let mut parts: Vec<_> =
+            response.parts.iter().filter(|part| !part.is_empty()).map(|part| IoSlice::new(part)).collect();
+        let (mut rest, mut progress) = (&mut parts[..], Instant::now());
         let delays_others =
             || request.memory.is_some() || (response.reservation.is_some() && session.is_short_of_memory());
         while !rest.is_empty() {
-            match timeout(grace, writer.write_buf(&mut rest)).await {
+            match timeout(grace, writer.write_vectored(rest)).await {
                 Ok(Ok(0)) => return Err(io::Error::from(io::ErrorKind::WriteZero).into()),
                 Ok(written) => {
-                    written?;
+                    IoSlice::advance_slices(&mut rest, written?);
                     progress = Instant::now();
                     request.call.record_progress();
                 }
