@@ -18,6 +18,10 @@ mod faults;
 mod harness;
 #[path = "clusters/health.rs"]
 mod health;
+#[path = "clusters/kafka.rs"]
+mod kafka;
+#[path = "clusters/kafka_clients.rs"]
+mod kafka_clients;
 #[path = "clusters/local.rs"]
 mod local;
 #[path = "clusters/operator.rs"]
@@ -57,6 +61,7 @@ fn main() -> Result<()> {
         &upgrades::ALL,
         &stream_restores::ALL,
         &quiet_shards::ALL,
+        &kafka::ALL,
     ]
     .concat();
     if let Some(number) = support::setting::<usize>("DURAMEN_SIM_CLUSTER_CASE") {

@@ -18,6 +18,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 
+use crate::kafka_clients::KafkaClients;
 use crate::stream_restores::Restorer;
 
 const STREAMS: [&str; 2] = ["orders", "late-books"];
@@ -34,6 +35,7 @@ pub struct Harness {
     pub random: StdRng,
     pub clients: Vec<Client>,
     pub restorer: Option<Restorer>,
+    pub kafka: Option<KafkaClients>,
     /// The mean pause between a client's requests while it works, in milliseconds.
     pub think_time: u32,
 }
@@ -54,6 +56,7 @@ impl Harness {
             random,
             clients: (0..CLIENTS.len()).map(client).collect(),
             restorer: None,
+            kafka: None,
             think_time: THINK_TIME,
         })
     }
@@ -71,12 +74,13 @@ impl Harness {
         longest: Duration,
         holds: impl Fn(&Cluster) -> bool,
     ) -> Result<()> {
-        let Self { cluster, clients, random, think_time, restorer } = self;
+        let Self { cluster, clients, random, think_time, restorer, kafka } = self;
         cluster.until(what, longest, |cluster| {
             let is_done = holds(cluster);
             if !is_done {
                 turn(cluster, clients, random, *think_time, |_| true)?;
                 restorer.iter_mut().for_each(|restorer| restorer.turn(cluster));
+                kafka.iter_mut().try_for_each(|kafka| kafka.turn(cluster))?;
             }
             Ok(is_done)
         })
@@ -104,11 +108,12 @@ impl Harness {
         let size = self.cluster.machines.len();
         let start_all = |cluster: &mut Cluster| (0..size).for_each(|machine| cluster.start(machine));
         self.append_while(start_all)?;
-        let Self { mut cluster, clients, restorer, .. } = self;
+        let Self { mut cluster, clients, restorer, kafka, .. } = self;
         cluster.until("it is whole again", RECOVERY_TIMEOUT, |cluster| {
             start_all(cluster);
             Ok(cluster.is_whole() && has_rescued(cluster) && !cluster.wires.is_missing_any())
         })?;
+        let consumed = kafka.map_or(Ok(0), |mut kafka| kafka.check(&mut cluster))?;
         let restored = restorer.map_or(Ok(0), |mut restorer| restorer.check(&mut cluster))?;
         let mut displaced = [0; 2];
         for machine in 0..size {
@@ -124,7 +129,7 @@ impl Harness {
         };
         Ok(format!(
             "{size} nodes, {} records, {} provisional ({} rescued, {} reported), {} rejected, {} unknown, \
-             {restored} streams restored, chain {:.8} after {:?}",
+             {restored} streams restored, {consumed} Kafka records, chain {:.8} after {:?}",
             count_outcomes(|outcome| matches!(outcome, Told::At(_))),
             count_outcomes(|outcome| matches!(outcome, Told::Provisional(..))),
             displaced[0],
