@@ -22,6 +22,23 @@ fn python_examples_pass_ruff_and_mypy() -> Result<()> {
 }
 
 #[test]
+fn kafka_benchmark_passes_ruff_and_mypy() -> Result<()> {
+    let (Some(python), Some(_), Some(_)) = (python()?, tool("ruff")?, tool("mypy")?) else { return Ok(()) };
+    for arguments in [
+        "ruff check --no-cache --config tests/pyproject.toml",
+        "ruff format --no-cache --diff --config tests/pyproject.toml",
+        "mypy --strict --cache-dir=/dev/null",
+    ] {
+        run(Command::new(&python)
+            .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
+            .arg("-m")
+            .args(arguments.split(' '))
+            .arg("bench/beside/kafka_protocol.py"))?;
+    }
+    Ok(())
+}
+
+#[test]
 fn go_examples_pass_gofmt_and_go_vet() -> Result<()> {
     let (Some(go), Some(gofmt)) = (tool("go")?, tool("gofmt")?) else { return Ok(()) };
     let directory = example_path("go");
