@@ -1,6 +1,7 @@
 """Three nodes: their addresses, and the loss of leaders and coordinators."""
 
 import os
+import socket
 import statistics
 import time
 from itertools import pairwise
@@ -13,7 +14,7 @@ from codes import rejected
 from java_clients import JavaProducer
 from librdkafka import GroupConsumer, share
 from member import StaticMember
-from node import EXTERNAL_PORT
+from node import CLIENT_PORT, EXTERNAL_PORT
 from processes import wait_for, wait_until_equal
 from raw import RawClient, produce_request
 
@@ -72,6 +73,24 @@ def test_retry_after_the_leader_is_killed_is_not_duplicated(cluster, client, top
         client.disconnect()
         assert [client.produce(topic, records) for records in batches] == [0, 1, 2, 3, 4]
         assert client.values(topic) == values
+
+
+def test_stopping_member_serves_until_it_has_handed_over(cluster, client, topic):
+    client.create(topic)
+    node = cluster.nodes[0]
+    with RawClient(node.kafka) as direct, socket.create_connection((node.host, CLIENT_PORT)) as slow:
+        # This unfinished request delays the shutdown.
+        head = f"POST /v1/tenants/default/streams/{topic}/records HTTP/1.1\r\nhost: {node.host}\r\ncontent-type: application/json\r\n"
+        slow.sendall(f"{head}expect: 100-continue\r\ncontent-length: 9\r\n\r\n".encode())
+        assert b"100" in slow.recv(100)
+        node.process.terminate()
+        try:
+            wait_for("the shutdown to begin", lambda: "INFO stopping" in node.log.read_text())
+            socket.create_connection((node.host, int(node.kafka.split(":")[1]))).close()
+            assert direct.leader(topic)
+        finally:
+            with cluster.without(node.kafka):
+                pass
 
 
 def test_failover_reports_no_truncation(cluster, client, topic):

@@ -61,6 +61,15 @@ def test_commit_metadata_reads_back(client, topic, group):
         client.commit(group, topic, 1, metadata="x" * 4097)
 
 
+def test_negative_commits_reset_or_remove_the_offset(client, topic, group):
+    """KafkaJS commits -2 for the earliest offset, and -1 for the latest."""
+    client.create(topic)
+    client.produce(topic, batch(["a"]))
+    for offset, expected in (-2, {0: (0, "")}), (-1, {}):
+        client.commit(group, topic, offset)
+        assert client.committed(group) == expected
+
+
 def test_kafka_python_group_resumes_and_commits(node, client, topic, group):
     client.create(topic)
     client.produce(topic, batch(["a", "b", "c"]))

@@ -19,7 +19,7 @@ use duramen_config::tls::Certificate;
 use duramen_config::{Config, Listen, Tokens};
 use duramen_node::Node;
 use duramen_telemetry::{Metrics, Port, Protocol};
-use futures::future::{BoxFuture, join_all};
+use futures::future::{BoxFuture, OptionFuture, join_all};
 use tokio::net::TcpListener;
 use tokio::task::{JoinError, JoinHandle};
 use tokio_util::sync::CancellationToken;
@@ -160,11 +160,15 @@ impl Listeners {
                 stop: stop.clone(),
                 span: span.clone(),
             };
+            // Other nodes don't forward Kafka requests, so a member serves them until it has handed over its shards. A single node
+            // stops earlier, so that its last upload includes every record.
+            let is_member = config.cluster.join.is_some();
+            let kafka_stop = if is_member { &closing } else { &stopping };
             let kafka_ports = KafkaPorts::new(Arc::clone(&edge), receive_budget.clone());
             let kafka = join_all(self.kafka.into_iter().zip(advertised).zip([false, true]).map(
                 |(((listener, _), advertised), is_external)| {
                     let acceptor =
-                        acceptor(listener, metrics.kafka().connections(), clients_limits.clone(), &stopping);
+                        acceptor(listener, metrics.kafka().connections(), clients_limits.clone(), kafka_stop);
                     Arc::clone(&kafka_ports).serve(acceptor, is_external, advertised)
                 },
             ));
@@ -188,15 +192,21 @@ impl Listeners {
             );
             let admin =
                 acceptor(self.admin.0, metrics.connections(Port::Admin).clone(), admin_limits, &closing);
+            let (early, late) = if is_member { (None, Some(kafka)) } else { (Some(kafka), None) };
             let has_tokens = config.access.tokens == Some(Tokens::Require);
             Ok(Serving {
                 clients_address,
                 admin_address,
                 kafka_address,
                 clients: tokio::spawn(async move {
-                    futures::join!(http::serve(clients, client_routers, has_tokens), kafka);
+                    futures::join!(
+                        http::serve(clients, client_routers, has_tokens),
+                        OptionFuture::from(early)
+                    );
                 }),
-                admin: tokio::spawn(http::serve(admin, admin_routers, false)),
+                admin: tokio::spawn(async move {
+                    futures::join!(http::serve(admin, admin_routers, false), OptionFuture::from(late));
+                }),
                 upkeep: tokio::spawn(upkeep(metrics)),
                 stopping,
                 closing,
@@ -268,7 +278,7 @@ impl Serving {
         ended.expect_err("the tasks return only after a drain")
     }
 
-    /// Drains the client and Kafka ports, and returns whether all requests finished within `limit`.
+    /// Drains the client port and a single node's Kafka ports, and returns whether all requests finished within `limit`.
     ///
     /// It stops accepting connections, ends tailing reads and append sessions, and waits for the requests in flight. Those that remain
     /// after `limit` are aborted. The admin port stays open and reports that the node is not ready.
@@ -284,7 +294,7 @@ impl Serving {
         finished
     }
 
-    /// Closes the admin port too, after waiting at most one second for its requests in flight.
+    /// Closes the remaining ports too, after waiting at most one second for their requests in flight.
     pub async fn close(mut self) {
         self.stopping.cancel();
         self.closing.cancel();

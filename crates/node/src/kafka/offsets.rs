@@ -21,6 +21,8 @@ use super::past::View;
 use super::{ErrorCode, GroupState, KafkaError, KafkaResult, MemberRef};
 use crate::errors::rejected;
 
+/// KafkaJS commits this offset to reset a group to the first record.
+const EARLIEST: i64 = -2;
 const MAX_METADATA_BYTES: usize = 4096;
 const OFFSETS_PER_ENTRY: usize = 100;
 const MAX_TOPICS_PER_GROUP: usize = 10_000;
@@ -30,7 +32,7 @@ const REFRESHES_PER_RETENTION: u32 = 20;
 /// A position that a client commits.
 #[derive(Debug, Clone, Default)]
 pub struct OffsetCommit {
-    /// A negative offset removes the group's position.
+    /// -2 is the partition's first offset, and any other negative offset removes the group's position.
     pub offset: i64,
     /// The leader epoch of the last record that the client has read, or -1.
     pub leader_epoch: i32,
@@ -319,7 +321,7 @@ async fn prepare_write(
     }
     // Kafka accepts any offset, but a consumer that has survived a restore must not overwrite the restored position.
     let end = if leader_epoch < 1 { found.tail } else { found.epochs.end_of(leader_epoch, found.tail).1 };
-    match u64::try_from(offset).ok().map(Offset::new) {
+    match if offset == EARLIEST { Some(found.first) } else { u64::try_from(offset).ok().map(Offset::new) } {
         Some(offset) if offset > end => Err(ErrorCode::OffsetOutOfRange.into()),
         offset => {
             Ok(Write { partition, found, offset: offset.map(|offset| CommittedOffset { offset, metadata }) })

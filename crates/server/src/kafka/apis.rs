@@ -23,6 +23,7 @@ const TEXTS: Field = Values(&Text);
 const INTEGERS: Field = Values(&Fixed(4));
 /// Topic names, each with partition numbers.
 const TOPICS: Field = Structs(&[Text, INTEGERS]);
+const COMMIT_PARTITION: &[Field] = &[Fixed(12), Until(1, &Fixed(8)), Since(6, &Fixed(4)), Text];
 const FETCH_PARTITION: &[Field] =
     &[Fixed(16), Since(5, &Fixed(8)), Since(9, &Fixed(4)), Since(12, &Fixed(4))];
 
@@ -47,8 +48,8 @@ apis! {
         [Fixed(4), Since(2, &Fixed(1)), Structs(&[Text, Structs(&[Fixed(12), Since(4, &Fixed(4))])])];
     Metadata(MetadataRequest) 0..=12 =>
         [Structs(&[Since(10, &Fixed(16)), Text]), Since(4, &Fixed(1)), Since(8, &Until(10, &Fixed(1))), Since(8, &Fixed(1))];
-    OffsetCommit(OffsetCommitRequest) 2..=8 =>
-        [Text, Fixed(4), Text, Since(7, &Text), Until(4, &Fixed(8)), Structs(&[Text, Structs(&[Fixed(12), Since(6, &Fixed(4)), Text])])];
+    OffsetCommit(OffsetCommitRequest) 1..=8 =>
+        [Text, Fixed(4), Text, Since(7, &Text), Since(2, &Until(4, &Fixed(8))), Structs(&[Text, Structs(COMMIT_PARTITION)])];
     OffsetFetch(OffsetFetchRequest) 1..=8 =>
         [Until(7, &Text), Until(7, &TOPICS), Since(8, &Structs(&[Text, TOPICS])), Since(7, &Fixed(1))];
     FindCoordinator(FindCoordinatorRequest) 0..=4 => [Until(3, &Text), Since(1, &Fixed(1)), Since(4, &TEXTS)];

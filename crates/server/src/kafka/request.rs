@@ -2,6 +2,7 @@
 
 use bytes::{Buf as _, Bytes};
 use duramen_node::kafka::ErrorCode;
+use kafka_protocol::messages::ApiKey;
 use kafka_protocol::protocol::Decodable;
 
 use super::Api;
@@ -13,7 +14,7 @@ const ITEM_BYTES: usize = 512;
 /// Why a connection is closed. The protocol has no way to tell the client.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ProtocolError {
-    #[error("API {key} is not supported in version {version}")]
+    #[error("version {version} of the API {} is not supported", api_name(*key))]
     Unsupported { key: i16, version: i16 },
     #[error("the {0} request is malformed, or has more than 500,000 items")]
     Malformed(&'static str),
@@ -73,6 +74,9 @@ impl Request {
                 walker.structure(api.layout)?;
                 request.items = walker.items;
             }
+            if (api.key, version) == (ApiKey::OffsetCommit, 1) {
+                (request.body, request.version) = (upgrade_offset_commit(&request.body)?.into(), 2);
+            }
             Some(request)
         };
         parse().ok_or(ProtocolError::Malformed(api.name))
@@ -86,6 +90,39 @@ impl Request {
     pub(super) fn decode<T: Decodable>(&self) -> Result<T, ProtocolError> {
         T::decode(&mut self.body.clone(), self.version).map_err(|_| ProtocolError::Malformed(self.api.name))
     }
+}
+
+fn api_name(key: i16) -> String {
+    ApiKey::try_from(key).map_or_else(|()| key.to_string(), |key| format!("{key:?}"))
+}
+
+/// Rewrites version 1 of OffsetCommit, which the codec lacks, as version 2. Their responses are the same.
+///
+/// Older releases of Sarama send version 1 without negotiating, and don't report that their commits fail.
+fn upgrade_offset_commit(mut rest: &[u8]) -> Option<Vec<u8>> {
+    fn copy<'a>(rest: &mut &'a [u8], out: &mut Vec<u8>, size: usize) -> Option<&'a [u8]> {
+        rest.split_off(..size).inspect(|bytes| out.extend_from_slice(bytes))
+    }
+    fn copy_text(rest: &mut &[u8], out: &mut Vec<u8>) -> Option<()> {
+        let length = usize::try_from(copy(rest, out, 2)?.get_i16()).unwrap_or_default();
+        copy(rest, out, length).map(drop)
+    }
+    let (rest, mut out) = (&mut rest, Vec::new());
+    // The group, the generation and the member are followed by a new field, the retention time.
+    copy_text(rest, &mut out)?;
+    copy(rest, &mut out, 4)?;
+    copy_text(rest, &mut out)?;
+    out.extend((-1_i64).to_be_bytes());
+    for _topic in 0..copy(rest, &mut out, 4)?.get_i32() {
+        copy_text(rest, &mut out)?;
+        for _partition in 0..copy(rest, &mut out, 4)?.get_i32() {
+            // The timestamp between the offset and the metadata is dropped.
+            copy(rest, &mut out, 12)?;
+            rest.split_off(..8)?;
+            copy_text(rest, &mut out)?;
+        }
+    }
+    Some(out)
 }
 
 /// Whether a frame without its length is a valid request. This is the entry point for fuzzing.

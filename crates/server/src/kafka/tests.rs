@@ -71,7 +71,7 @@ fn all_versions() -> impl Iterator<Item = (&'static Api, i16)> {
 fn layouts_and_codec_read_the_same_bytes() {
     for ((api, version), seed) in all_versions().flat_map(|api| (0..30).map(move |seed| (api, seed))) {
         let frame = Bytes::from(Generator::request(api, version, seed));
-        let mut body = Request::parse(&frame).unwrap().body;
+        let Request { mut body, version, .. } = Request::parse(&frame).unwrap();
         assert!((api.decodes)(&mut body, version) && body.is_empty(), "{} version {version}", api.name);
         assert!(Request::parse(&frame.slice(..frame.len() - 1)).is_err(), "{} version {version}", api.name);
     }
@@ -112,4 +112,23 @@ fn huge_count_at_any_position_is_survived() {
         }
     }
     assert!(rejected > 10_000, "{rejected}");
+}
+
+#[test]
+fn offset_commit_version_1_keeps_its_fields() {
+    let frame = [
+        &b"\0\x08\0\x01\0\0\0\x07\0\0\0\x01g\0\0\0\x03\0\x01m\0\0\0\x01\0\x01t\0\0\0\x01\0\0\0\x02"[..],
+        &42_i64.to_be_bytes(),
+        &[9; 8],
+        b"\0\x01x",
+    ]
+    .concat();
+    let request: kafka_protocol::messages::OffsetCommitRequest =
+        Request::parse(&frame.into()).unwrap().decode().unwrap();
+    let partition = &request.topics[0].partitions[0];
+    assert_eq!((request.generation_id_or_member_epoch, request.member_id.as_str()), (3, "m"));
+    assert_eq!(
+        (partition.partition_index, partition.committed_offset, partition.committed_metadata.as_deref()),
+        (2, 42, Some("x"))
+    );
 }

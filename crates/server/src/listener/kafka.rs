@@ -3,6 +3,7 @@
 mod connection;
 mod frames;
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,15 +21,16 @@ use crate::kafka::ProtocolError;
 
 /// The total memory of large requests that are being handled. The largest request takes nearly all of it.
 const DECODE_BUDGET_BYTES: usize = 256 << 20;
-/// The shortest time between two warnings about closed connections. Clients reconnect many times per second.
-const WARNING_INTERVAL: Duration = Duration::from_secs(5);
+/// Within this time, each reason for closing a connection is logged once, up to a number of reasons. Clients reconnect very often.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+const MAX_WARNINGS: usize = 20;
 
 /// The state that the Kafka ports of a node share.
 pub(super) struct KafkaPorts {
     edge: Arc<Edge>,
     receive_budget: ReceiveBudget,
     decode_budget: ReceiveBudget,
-    warned: Mutex<Option<Instant>>,
+    warned: Mutex<BTreeMap<String, Instant>>,
 }
 
 impl KafkaPorts {
@@ -73,11 +75,13 @@ impl KafkaPorts {
 
     /// The client sees only that its connection was closed, so the reason must be in the server log.
     fn warn(&self, client: SocketAddr, error: &ProtocolError) {
-        let mut warned = self.warned.lock();
+        let (mut warned, reason) = (self.warned.lock(), error.to_string());
+        warned.retain(|_, since| since.elapsed() < WARNING_INTERVAL);
         if !matches!(error, ProtocolError::Io(_))
-            && warned.is_none_or(|last| last.elapsed() >= WARNING_INTERVAL)
+            && warned.len() < MAX_WARNINGS
+            && !warned.contains_key(&reason)
         {
-            *warned = Some(Instant::now());
+            warned.insert(reason, Instant::now());
             tracing::warn!(%client, %error, "closed a Kafka connection");
         }
     }
