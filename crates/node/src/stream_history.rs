@@ -177,7 +177,9 @@ fn describe_event(event: &Event) -> StreamEvent {
         Change::Trimmed { from, .. } => (Some(*from), None, None),
         Change::Deleted => (None, None, None),
         Change::Restored(job) => (None, None, ended(job, RestoreState::Finished)),
-        Change::RestoreCancelled(job) => (None, None, ended(job, RestoreState::Cancelled)),
+        Change::RestoreCancelled(job) => {
+            (None, None, ended(job, RestoreState::Cancelled).map(without_partial_totals))
+        }
     };
     StreamEvent {
         stream: event.name.clone(),
@@ -227,6 +229,20 @@ pub(crate) fn describe_spec(spec: &RestoreSpec, live_first: Offset, live_tail: O
         ended: None,
         error: None,
         fencing_token: None,
+    }
+}
+
+/// The journal has only the numbers of partition 0 for a cancelled restore of a topic, so it reports that nothing was restored.
+fn without_partial_totals(restore: StreamRestore) -> StreamRestore {
+    if restore.partitions == 1 {
+        return restore;
+    }
+    StreamRestore {
+        offsets: Default::default(),
+        discarded: Default::default(),
+        position: Offset::ZERO,
+        bytes: 0,
+        ..restore
     }
 }
 
