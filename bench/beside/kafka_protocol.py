@@ -170,7 +170,7 @@ def main() -> None:
     parser.add_argument("binaries", type=Path, help="directory that contains duramen")
     parser.add_argument("--nodes", type=int, choices=[1, 3], default=1, help="nodes of each system")
     parser.add_argument("--rounds", type=int, default=3, help="measured rounds")
-    parser.add_argument("--records", type=int, default=500_000, help="size of the largest workload")
+    parser.add_argument("--records", type=int, default=400_000, help="size of the largest workload")
     parser.add_argument("--archive", action="store_true", help="let Duramen archive to a directory on the same disk")
     options = parser.parse_args()
     if not JARS.exists():

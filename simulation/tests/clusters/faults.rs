@@ -93,8 +93,7 @@ pub fn play(seed: u64) -> Result<String> {
     let mut faults: BTreeMap<&str, u32> = BTreeMap::new();
     let pace = if seed % 32 == 3 { LONG } else { SHORT };
     harness.think_time = pace.think_time;
-    // The Kafka clients don't model the records that a restore of the cluster discards.
-    harness.kafka = (profile.has_stream_restores && !profile.has_restores).then(|| KafkaClients::new(seed));
+    harness.kafka = profile.has_stream_restores.then(|| KafkaClients::new(seed));
     harness.kafka.iter_mut().for_each(|kafka| kafka.think_time = 2 * pace.think_time);
     let mut end = harness.cluster.now() + pace.duration;
     let (mut bootstrapped, mut was_closed) = (harness.cluster.true_time(), HybridTime::ZERO);

@@ -35,7 +35,7 @@ fn group_survives_failovers() -> Result<Harness> {
         if round < 3 {
             harness.cluster.end(round, End::PowerCut)
         } else {
-            isolate(&mut harness.cluster, round % 3)
+            isolate(&harness.cluster, round % 3)
         }
         harness.work(SECOND)?;
         harness.cluster.wires.heal();

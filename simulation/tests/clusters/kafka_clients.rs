@@ -69,10 +69,13 @@ struct Consumer {
     steps: usize,
 }
 
+/// An actor's state after a request, and any violation that it has seen.
+type Response = oneshot::Receiver<(Role, Result<()>)>;
+
 struct Actor {
     role: Role,
     /// The request in flight, with its deadline. If the response is lost, the actor stays as it was.
-    request: Option<(Duration, oneshot::Receiver<(Role, Result<()>)>)>,
+    request: Option<(Duration, Response)>,
 }
 
 pub struct KafkaClients {

@@ -54,6 +54,8 @@ pub fn restore_to(harness: &mut Harness, target: &Target, method: RestoreMethod)
     for client in &mut harness.clients {
         client.roll_back(cut(&client.stream))?;
     }
+    // The Kafka clients don't model discarded records. Their topic and their group are restored without them.
+    harness.kafka = None;
     harness
         .restorer
         .iter()

@@ -139,9 +139,9 @@ fn corrupt_snapshot_with_valid_checksum_never_panics() {
 #[test]
 fn newer_version_is_reported() {
     let mut bytes = data_shard().encode();
-    bytes[8] = 5;
+    bytes[8] = 6;
     reseal(&mut bytes);
-    let expected = DecodeError::Version { what: "shard state", found: 5, supported: 4 };
+    let expected = DecodeError::Version { what: "shard state", found: 6, supported: 5 };
     assert_eq!(ShardState::decode(&bytes), Err(expected));
 }
 

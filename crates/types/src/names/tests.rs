@@ -78,11 +78,8 @@ fn rescued_stream_is_in_the_same_shard_as_its_origin() {
         }
     }
     let partition = |name| shard_of(&tenant, &StreamName::parse(name).unwrap(), 256).get();
-    assert_eq!(
-        [partition("orders~0"), partition("orders~1")],
-        [225, 187],
-        "partitions have shards of their own"
-    );
+    assert_eq!(["orders", "orders~1", "orders~2", "orders~256"].map(partition), [11, 12, 13, 11]);
+    assert_eq!(partition("orders~0"), 225, "reserved streams must stay in their shards");
 }
 
 #[test]
