@@ -77,7 +77,9 @@ def start_duramen(processes: Processes, binary: Path, nodes: int, has_archive: b
     kafka, admin, peers = (addresses[start::3] for start in range(3))
     for node in range(nodes):
         options = f"--data duramen-{node} --listen 127.0.0.1:0 --admin-listen {admin[node]} --kafka-listen {kafka[node]}"
-        options += f" --peer-listen {peers[node]} --join {','.join(peers)}" if nodes > 1 else ""
+        options += f" --peer-listen {peers[node]}" if nodes > 1 else ""
+        # The first node bootstraps the cluster.
+        options += f" --join {','.join(peers)}" if node > 0 else ""
         options += " --archive ./archive" if has_archive else ""
         pids.append(processes.start([str(binary), *options.split()]).pid)
     for address in admin:
