@@ -100,6 +100,13 @@ pub(super) async fn activate(
         // Before the first request, so that a new cluster never rejects a feature.
         cluster.activate_level().await;
     }
+    if config.listen.kafka.is_some()
+        && local.shards.data().iter().any(|shard| shard.view.pending_epoch().is_some())
+    {
+        // A leader epoch is a time in seconds, and must exceed one that the discarded history may have begun just now.
+        tokio::time::sleep(Duration::from_micros(1_000_000 - local.wall_time().as_micros() % 1_000_000))
+            .await;
+    }
     if local.shards.meta().is_leader() {
         create_default_tenant(local).await?;
     }
