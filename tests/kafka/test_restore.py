@@ -1,7 +1,5 @@
 """Point-in-time recovery of a whole node, at the same addresses."""
 
-from datetime import UTC, datetime
-
 import codes
 import pytest
 from batches import batch, numbered, parse
@@ -9,9 +7,7 @@ from codes import rejected
 from java_clients import JavaConsumer
 from librdkafka import GroupConsumer
 from node import Node
-from processes import wait_for, wait_until_equal
-
-EPOCH_ORIGIN = datetime(2026, 1, 1, tzinfo=UTC)
+from processes import wait_until_equal
 
 
 @pytest.fixture
@@ -80,8 +76,6 @@ def test_epoch_never_goes_backwards(node, client, topic, group):
     # The second restore goes back to a time before the first one's epoch began.
     for name, tail in ("later", 2), ("earlier", 1):
         node.restore(name)
-        # An epoch counts seconds, and the restored log doesn't know the epochs that were undone.
-        wait_for("the last epoch's second to pass", lambda: (datetime.now(UTC) - EPOCH_ORIGIN).total_seconds() > epochs[-1] + 1)
         node.start()
         assert client.produce(topic, batch(["new"])) == tail
         epoch = client.epoch(topic)

@@ -27,9 +27,9 @@ fn group_survives_failovers() -> Result<Harness> {
     let (mut harness, mut clients) = (three_nodes()?, KafkaClients::new(1));
     clients.has_crashes = false;
     harness.cluster.until("both consumers have joined", WAIT_TIMEOUT, |cluster| {
-        clients.turn(cluster).map(|()| clients.generation().1 == 2)
+        clients.turn(cluster).map(|()| clients.members() == 2)
     })?;
-    let before = clients.generation();
+    let before = clients.assignments();
     harness.kafka = Some(clients);
     for round in 0..6 {
         if round < 3 {
@@ -44,7 +44,7 @@ fn group_survives_failovers() -> Result<Harness> {
     }
     let clients = harness.kafka.as_mut().context("they were set")?;
     clients.check(&mut harness.cluster)?;
-    assert_eq!(clients.generation(), before);
+    assert_eq!(clients.assignments(), before);
     Ok(harness)
 }
 

@@ -50,6 +50,8 @@ pub struct Facts {
     committed: [u64; PARTITIONS as usize],
     /// The owner of each partition in each generation.
     owners: BTreeMap<(i32, u8), usize>,
+    /// How often a member has received an assignment.
+    assignments: usize,
 }
 
 #[derive(Debug, Clone)]
@@ -103,11 +105,15 @@ impl KafkaClients {
         }
     }
 
-    /// The latest generation, and the number of its members that own a partition.
-    pub fn generation(&self) -> (i32, usize) {
+    /// The number of members that own a partition in the latest generation.
+    pub fn members(&self) -> usize {
         let owners = &self.facts.lock().owners;
         let generation = owners.keys().next_back().map_or(0, |(generation, _)| *generation);
-        (generation, owners.range((generation, 0)..).map(|(_, owner)| owner).collect::<BTreeSet<_>>().len())
+        owners.range((generation, 0)..).map(|(_, owner)| owner).collect::<BTreeSet<_>>().len()
+    }
+
+    pub fn assignments(&self) -> usize {
+        self.facts.lock().assignments
     }
 
     /// Each request goes to a random node, as if the client's metadata were always outdated.
@@ -283,6 +289,7 @@ impl Consumer {
             .remove(TOPIC)
             .unwrap_or_default();
         let (mut facts, mut positions) = (facts.lock(), BTreeMap::new());
+        facts.assignments += 1;
         for index in assigned {
             let owner = *facts.owners.entry((self.generation, index)).or_insert(self.number);
             ensure!(
