@@ -20,7 +20,7 @@ def restore(release: Release, arguments: str, *assignments: str) -> None:
 
 
 def test_single_node_is_rebuilt_from_the_archive(release: Release) -> None:
-    release.values |= {"replicas": 1, "allowInsecure": True, "tls": {}, "bootstrapTokenSecret": ""}
+    release.values |= {"replicas": 1, "allowInsecure": True, "tls": {}, "bootstrapTokenSecret": "", "kafka": {"enabled": True}}
     release.apply()
     release.wait_until_ready(1)
     assert len(release.healthy_nodes()) == 1

@@ -54,7 +54,7 @@ def test_tenants_have_separate_topics_and_groups(secure_node, tenant):
             each.owner.commit("billing", "orders", 1, metadata=each.name)
             each.owner.commit(each.name, "orders", 0)
         for each in tenant, other:
-            assert (each.owner.topics(), each.owner.groups()) == ({"orders", each.name}, {"billing", each.name})
+            assert (each.owner.topics(), each.owner.groups()) == ({"__consumer_offsets", "orders", each.name}, {"billing", each.name})
             assert (each.owner.values("orders"), each.owner.committed("billing")) == ([each.name], {0: (1, each.name)})
 
 
@@ -64,7 +64,7 @@ def test_right_allows_only_its_own_requests(tenant, right):
     tenant.owner.produce("orders", batch(["a"]))
     tenant.owner.commit("billing", "orders", 0)
     client = tenant.client(tenant.login(right))
-    assert client.topics() == {"orders"}
+    assert client.topics() == {"__consumer_offsets", "orders"}
     assert client.settings("orders")["cleanup.policy"] == "delete"
     for rights, code, request in [
         ({"append"}, TOPIC, lambda: client.produce("orders", batch(["b"]))),

@@ -42,6 +42,6 @@ def test_each_partition_counts_as_a_stream(tenant):
     with rejected(codes.POLICY_VIOLATION):
         client.grow("orders", 5)
     client.grow("orders", 4)
-    assert client.topics() == {"orders"}
+    assert client.topics() == {"__consumer_offsets", "orders"}
     client.delete("orders")
     client.create("returns", 4)
