@@ -221,8 +221,15 @@ impl StreamRestores {
             return Ok(());
         }
         partitions.start(id).await.map_err(|error| {
-  Error::new(Code::UnknownOutcome, format!("the restore of topic {topic} has begun, but not in all partitions yet ({}); check its status", error.code))
- })
+            Error::new(
+                Code::UnknownOutcome,
+                format!(
+                    "the restore of topic {topic} has begun, but not in all \
+                     partitions yet ({}); check its status",
+                    error.code
+                ),
+            )
+        })
     }
 
     /// Makes the plan start with the whole batch that holds its first record.

@@ -86,10 +86,16 @@ impl<'a> Partitions<'a> {
             }
             let (kept, all) = (self.topic.topic.config.partitions, self.topic.jobs);
             if !effects.warnings.is_empty() || !effects.cursors.is_empty() {
-                effects.warnings.push(format!("The cursors and warnings describe partition 0. All {all} partitions are restored in the same way."));
+                effects.warnings.push(format!(
+                    "The cursors and warnings describe partition 0. \
+                     All {all} partitions are restored in the same way."
+                ));
             }
             if kept < all {
-                effects.warnings.push(format!("The partition count returns from {all} to {kept}, which deletes the later partitions. Restart the topic's clients afterwards."));
+                effects.warnings.push(format!(
+                    "The partition count returns from {all} to {kept}, which deletes the later partitions. \
+                     Restart the topic's clients afterwards."
+                ));
             }
             Ok(())
         })
