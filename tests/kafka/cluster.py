@@ -23,14 +23,23 @@ class Cluster:
             }
 
     def __enter__(self) -> Self:
-        for node in self.nodes:
-            node.spawn()
-        wait_for("the cluster to form", self.is_complete)
+        self.start()
         return self
 
     def __exit__(self, *_: object) -> None:
+        self.kill()
+
+    def start(self, overrides: dict[str, object] | None = None) -> None:
+        for node in self.nodes:
+            node.spawn(overrides)
+        wait_for("the cluster to form", self.is_complete)
+
+    def kill(self) -> None:
         for node in self.nodes:
             node.kill()
+
+    def restore(self, restore_point: str) -> None:
+        self.nodes[0].restore(restore_point, peers=self.nodes[1:])
 
     def is_complete(self) -> bool:
         """Whether the cluster can lose any one node."""

@@ -6,6 +6,7 @@ import random
 import re
 import shutil
 import subprocess
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Self
 from urllib.request import urlopen
@@ -64,13 +65,17 @@ class Node:
             self.process.wait()
         self.process = None
 
-    def restore(self, restore_point: str, command: str = "hydrate") -> None:
-        """Stops the node and takes it back to a restore point, with `hydrate` or `branch`."""
+    def restore(self, restore_point: str, command: str = "hydrate", peers: Sequence[Self] = ()) -> None:
+        """Stops the node and takes it back to a restore point, with `hydrate` or `branch`. Its peers are stopped and emptied."""
         self.ctl("archive", "flush")
-        self.kill()
-        shutil.rmtree(self.data)
+        for node in self, *peers:
+            node.kill()
+        for node in self, *peers:
+            shutil.rmtree(node.data)
         source = ["--archive", self.archive, "--branch", self.settings.get("archive.branch", "main"), "--target-name", restore_point]
-        branch = self.settings["archive.branch"] = f"from-{restore_point}"
+        branch = f"from-{restore_point}"
+        for node in self, *peers:
+            node.settings["archive.branch"] = branch
         target = ["--to", self.data, "--new-branch", branch] if command == "hydrate" else [branch]
         run(self.directory, BINARIES / "duramen-restore", command, *target, *source)
 

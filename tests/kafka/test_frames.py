@@ -1,5 +1,6 @@
 """A bad frame closes only its own connection, and takes a bounded amount of memory."""
 
+import re
 import struct
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -7,6 +8,7 @@ from contextlib import suppress
 import pytest
 from batches import batch
 from node import Node
+from processes import wait_until_equal
 from wire import Connection
 
 MIB = 1 << 20
@@ -86,3 +88,10 @@ def test_stalled_frames_are_closed_within_the_memory_budget(node):
     with ThreadPoolExecutor(len(parts)) as pool:
         list(pool.map(lambda part: send_until_closed(node, part), parts))
     assert node.peak_memory() - before < 320 * MIB
+
+
+def test_reason_for_closing_is_logged_once(tmp_path):
+    with Node(tmp_path) as node:
+        for api in 997, 997, 998:
+            send_until_closed(node, frame(api, 0, b""))
+        wait_until_equal(lambda: re.findall(r"WARN .*error=.*\b(99[78])\b", node.log.read_text()), ["997", "998"])

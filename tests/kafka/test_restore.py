@@ -1,13 +1,15 @@
-"""Point-in-time recovery of a whole node, at the same addresses."""
+"""Point-in-time recovery of a whole node or cluster, at the same addresses."""
 
 import codes
 import pytest
 from batches import batch, numbered, parse
+from cluster import Cluster
 from codes import rejected
 from java_clients import JavaConsumer
 from librdkafka import GroupConsumer
 from node import Node
 from processes import wait_until_equal
+from raw import RawClient
 
 
 @pytest.fixture
@@ -18,14 +20,25 @@ def node(tmp_path):
 
 @pytest.mark.parametrize("refilled", [False, True], ids=["shorter", "refilled"])
 def test_running_consumers_follow_a_restore(node, client, topic, tmp_path, refilled):
+    restore_under_consumers(node, node, client, topic, tmp_path, refilled)
+
+
+@pytest.mark.parametrize("refilled", [pytest.param(False, id="shorter", marks=pytest.mark.slow), pytest.param(True, id="refilled")])
+def test_running_consumers_follow_a_cluster_restore(topic, tmp_path, refilled):
+    with Cluster(tmp_path, {"cluster.lease": "1s"}) as cluster, RawClient(cluster.kafka) as client:
+        restore_under_consumers(cluster, cluster.nodes[0], client, topic, tmp_path, refilled)
+
+
+def restore_under_consumers(system, node, client, topic, tmp_path, refilled):
+    """`system` is `node` or its cluster."""
     # The restored offset (5), the divergence (10) and the consumers' position (20) differ, so the tests can tell which one is used.
     kept, lost = [*numbered("done", 4), "commit", *numbered("kept", 5)], [*numbered("lost", 9), "commit"]
     new = numbered("new", 15 if refilled else 3)
     client.create(topic)
     with (
-        GroupConsumer(node.kafka, "librdkafka", topic, {"enable.auto.commit": False}) as librdkafka,
-        JavaConsumer(tmp_path, node.kafka, topic, {"group.id": "java", "heartbeat.interval.ms": 200}) as java,
-        JavaConsumer(tmp_path, node.kafka, topic) as assigned,
+        GroupConsumer(system.kafka, "librdkafka", topic, {"enable.auto.commit": False}) as librdkafka,
+        JavaConsumer(tmp_path, system.kafka, topic, {"group.id": "java", "heartbeat.interval.ms": 200}) as java,
+        JavaConsumer(tmp_path, system.kafka, topic) as assigned,
     ):
 
         def wait_for_consumers(values, committed):
@@ -39,15 +52,15 @@ def test_running_consumers_follow_a_restore(node, client, topic, tmp_path, refil
         client.produce(topic, batch(lost))
         wait_for_consumers(kept + lost, 20)
 
-        node.restore("good")
+        system.restore("good")
         if refilled:
             # Without the Kafka port, the consumers can't see the log while it is shorter than their position.
-            node.start({"listen.kafka": None})
+            system.start(dict.fromkeys(["listen.kafka", "listen.kafka_external", "listen.advertise_kafka_external"]))
             node.append(topic, new)
-            node.kill()
-            node.start()
+            system.kill()
+            system.start()
         else:
-            node.start()
+            system.start()
             client.produce(topic, batch(new))
 
         restored = list(enumerate(kept + new))

@@ -63,6 +63,21 @@ def test_replace_is_rejected_while_a_group_has_members(node, client, topic, grou
     assert client.committed(group) == {1: (len(kept[1]), "")}
 
 
+def test_cancelled_replace_changes_and_reports_nothing(node, client, topic):
+    client.create(topic, PARTITIONS)
+    for _ in range(4):
+        fill(client, topic, "x" * 100_000, 3)
+    node.ctl("restore-point", "create", topic)
+    fill(client, topic, "later", 3)
+    everything = contents(client, topic)
+
+    node.ctl("stream", "restore", topic, "--restore-point", topic, "--replace", "--yes", "--rate", "1KiB", "--no-wait")
+    [cancelled] = node.ctl_json("stream", "restore", topic, "--cancel")
+    assert (cancelled["state"], cancelled["partitions"], cancelled["bytes"]) == ("cancelled", PARTITIONS, 0)
+    added = fill(client, topic, "new", 1)
+    assert contents(client, topic) == [old + new for old, new in zip(everything, added, strict=True)]
+
+
 def test_running_consumer_notices_a_replace(node, client, topic, tmp_path):
     client.create(topic, PARTITIONS)
     kept = fill(client, topic, "kept", 3)
