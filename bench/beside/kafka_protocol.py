@@ -2,7 +2,7 @@
 """Compares Duramen's Kafka port with Apache Kafka, using Kafka's own performance tools. Needs Java 17 and Maven.
 
 Both systems run throughout and are measured in turn, with 1 KiB records and acks=all. "Syncing" Kafka has flush.messages=1, which is
-Duramen's durability. The first round warms up the JVMs and is discarded, and the table shows the medians of the others.
+Duramen's durability. The first rounds warm up the JVMs and are discarded, and the table shows the medians of the others.
 """
 
 import argparse
@@ -156,10 +156,10 @@ class Tools:
             command = f"ConsumerPerformance --bootstrap-server {system.address} --topic {topic} --messages {records}"
             for name in "Consumer, first read (MiB/s)", "Consumer, cached (MiB/s)":
                 yield name, self.run(command, rf", {records}, \S+, \S+, \S+, (\S+), \S+$")[0]
-            # The tool rounds its percentiles down to whole milliseconds.
             command = f"EndToEndLatency {system.address} {self.topic(system, 1)} {LATENCY_RECORDS} all 1024"
-            latencies = self.run(command, r"Avg latency: (\S+) ms.*50th = (\d+), 99th = (\d+)")
-            yield from zip(["Latency, mean (ms)", "Latency, p50 (ms)", "Latency, p99 (ms)"], latencies, strict=True)
+            yield "Latency, mean (ms)", self.run(command, r"Avg latency: (\S+) ms")[0]
+            latencies = self.run(f"RoundTrips {system.address} {self.topic(system, 1)} {LATENCY_RECORDS}", r"p50 (\S+) p99 (\S+)")
+            yield from zip(["Latency, p50 (ms)", "Latency, p99 (ms)"], latencies, strict=True)
         yield "Peak resident memory of a node (MiB)", max(map(peak_memory, system.pids))
 
 
@@ -171,6 +171,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, epilog="Example: bench/beside/kafka_protocol.py target/release --nodes 3")
     parser.add_argument("binaries", type=Path, help="directory that contains duramen")
     parser.add_argument("--nodes", type=int, choices=[1, 3], default=1, help="nodes of each system")
+    parser.add_argument("--warm-up", type=int, default=2, help="discarded rounds")
     parser.add_argument("--rounds", type=int, default=3, help="measured rounds")
     parser.add_argument("--records", type=int, default=400_000, help="size of the largest workload")
     parser.add_argument("--archive", action="store_true", help="let Duramen archive to a directory on the same disk")
@@ -184,14 +185,14 @@ def main() -> None:
     with Processes() as processes:
         duramen = start_duramen(processes, options.binaries.resolve() / "duramen", options.nodes, options.archive)
         systems, tools = [duramen, *start_kafka(processes, options.nodes)], Tools(processes, options.records)
-        for turn in range(options.rounds + 1):
+        for turn in range(options.warm_up + options.rounds):
             for system in systems[turn % 3 :] + systems[: turn % 3]:
                 for name, value in tools.measure(system):
                     print(f"round {turn}, {system.name}: {name} {value:.2f}", file=sys.stderr)
                     results[name][system.name].append(value)
     print("| Measurement | Duramen | Syncing Kafka | Ratio | Default Kafka | Ratio |\n" + "| --- " * 6 + "|")
     for name, values in results.items():
-        ours, *others = (statistics.median(values[system.name][1:]) for system in systems)
+        ours, *others = (statistics.median(values[system.name][options.warm_up :]) for system in systems)
         cells = [f"{other:.4g} | " + (f"{ours / other:.2f}" if other else "-") for other in others]
         print(f"| {name} | {ours:.4g} | {' | '.join(cells)} |")
 
