@@ -3,17 +3,20 @@
 use bytes::Bytes;
 use serde_json::{Value, json};
 
+use crate::descriptor::Descriptor;
+use crate::encryption::Wrapping;
 use crate::manifest::{Checkpoint, Page};
 use crate::paths::DocumentKey;
+use crate::relocation::Relocation;
 use crate::{
-    Branch, Closed, DeletionMarker, DrillReport, Expired, Floor, FormatError, Hold, Identity, MAX_PUT_BYTES,
-    Manifest, ObjectKey, Owner, Snapshot, Store, Trailer, Verdict,
+    Branch, Closed, DeletionMarker, DrillReport, Expired, Floor, FormatError, Hold, MAX_PUT_BYTES, Manifest,
+    ObjectKey, Owner, Snapshot, Store, Trailer, Verdict,
 };
 
 /// Decodes an object and returns its contents as JSON. Hashes and ids are strings, and times are microseconds since 1970.
 pub fn describe(key: &ObjectKey, bytes: &Bytes) -> Result<Value, FormatError> {
     let value = match key {
-        ObjectKey::Archive => to_json(&Identity::decode(bytes)?),
+        ObjectKey::Archive => to_json(&Descriptor::decode(bytes)?.body()),
         ObjectKey::Branch(_) => to_json(&Branch::decode(bytes)?),
         ObjectKey::Owner(_) => to_json(&Owner::decode(bytes)?),
         ObjectKey::Manifest { .. } => to_json(&Manifest::decode(bytes)?),
@@ -39,6 +42,9 @@ pub async fn describe_document(store: &Store, key: &DocumentKey) -> crate::Resul
             marker.tokens = marker.tokens.map(|_| "***".to_owned());
             to_json(&marker)
         }),
+        DocumentKey::Pending => Descriptor::decode(bytes).map(|pending| to_json(&pending.body())),
+        DocumentKey::Relocation => Relocation::decode(bytes).map(|relocation| to_json(&relocation)),
+        DocumentKey::Wrapping(_) => Wrapping::decode(bytes).map(|wrapping| to_json(&wrapping)),
         DocumentKey::DrillReport { .. } => DrillReport::decode(bytes).map(|report| to_json(&report)),
     };
     store.read_document(key, MAX_PUT_BYTES, decode).await
@@ -119,7 +125,7 @@ mod tests {
     /// Builds a small archive with objects of most kinds.
     async fn archive() -> Store {
         let store = memory();
-        Identity::open_or_create(&store, 1).await.unwrap();
+        crate::Identity::open_or_create(&store, 1).await.unwrap();
         let main = BranchName::parse("main").unwrap();
         let root = Branch::open_or_create_root(&store, &main, "test").await.unwrap();
         Owner::claim(&store, &main, ClusterId::from_random([3; 16])).await.unwrap();

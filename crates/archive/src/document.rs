@@ -67,6 +67,11 @@ impl Document {
     }
 
     pub(crate) fn decode<T: DeserializeOwned>(self, bytes: &[u8]) -> Result<T, DecodeError> {
+        Ok(self.decode_versioned(bytes)?.1)
+    }
+
+    /// Like [`Self::decode`], but also returns the version.
+    pub(crate) fn decode_versioned<T: DeserializeOwned>(self, bytes: &[u8]) -> Result<(u32, T), DecodeError> {
         let what = self.format;
         let invalid = |error: serde_json::Error| DecodeError::invalid(what, error.to_string());
         // Check the version first, because a newer envelope may have fields that this release does not know.
@@ -93,7 +98,7 @@ impl Document {
                 "it was reformatted; expected compact JSON with one line feed at the end",
             ));
         }
-        serde_json::from_str(envelope.body.get()).map_err(invalid)
+        Ok((header.version, serde_json::from_str(envelope.body.get()).map_err(invalid)?))
     }
 }
 

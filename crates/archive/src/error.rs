@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use duramen_types::{BranchName, ClusterId, DecodeError, Index, ShardId, counted};
 
+use crate::AccessProblem;
+
 /// The result type of archive operations.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
@@ -58,16 +60,11 @@ pub enum Error {
     Denied { at: At, reason: String },
     #[error("{0}: the bucket or container does not exist; create it, or correct the archive URL")]
     NoBucket(At),
-    #[error(
-        "{at}: no usable credentials: {reason}; fix that source, or provide credentials through AWS_ACCESS_KEY_ID and \
-         AWS_SECRET_ACCESS_KEY, AWS_PROFILE, a web identity, or a container or instance role. For a public bucket, set `anonymous`"
-    )]
+    /// Also used for most kinds of [`AccessProblem`].
+    #[error("{}", no_credentials(.at, .reason))]
     NoCredentials { at: At, reason: String },
-    /// The credential provider did not respond. No request was sent to the store.
-    #[error(
-        "{at}: credentials are temporarily unavailable ({}): {reason}; if this continues, check the credential source",
-        counted(.attempts, "attempt")
-    )]
+    /// The credential provider or the KMS did not respond. No request was sent to the store.
+    #[error("{}", no_credentials_now(.at, *.attempts, .reason))]
     NoCredentialsNow { at: At, attempts: u32, reason: String },
     #[error(
         "{at}: the object store is throttling requests ({}): {reason}; if this continues, raise the store's request limit or archive \
@@ -100,7 +97,7 @@ pub enum Error {
     #[error("object {key:?} in {url} is corrupt: {source}")]
     Damaged { key: Box<str>, url: Arc<str>, source: DecodeError },
     /// The object is of a format version that this release does not know.
-    #[error("object {key:?} in {url} was written by a newer release: {reason}")]
+    #[error("{}", newer(.key, .url, .reason))]
     Newer { key: Box<str>, url: Arc<str>, reason: DecodeError },
     /// The object uses a feature that this release does not implement.
     #[error("object {key:?} in {url} uses {feature}, which this release cannot read; use a newer release")]
@@ -157,12 +154,55 @@ pub enum Error {
     BadCut { branch: BranchName, reason: String },
 }
 
+/// The message of an [`AccessProblem`], if `key` is the code of one.
+fn access_message(key: &str, url: &str, reason: &str) -> Option<String> {
+    AccessProblem::from_code(key).map(|_| format!("cannot use the archive at {url} ({key}): {reason}"))
+}
+
+fn no_credentials(at: &At, reason: &str) -> String {
+    access_message(&at.key, &at.url, reason).unwrap_or_else(|| {
+        format!(
+            "{at}: no usable credentials: {reason}; fix that source, or provide credentials through AWS_ACCESS_KEY_ID and \
+             AWS_SECRET_ACCESS_KEY, AWS_PROFILE, a web identity, or a container or instance role. For a public bucket, set `anonymous`"
+        )
+    })
+}
+
+fn no_credentials_now(at: &At, attempts: u32, reason: &str) -> String {
+    access_message(&at.key, &at.url, reason).unwrap_or_else(|| {
+        let attempts = counted(attempts, "attempt");
+        format!(
+            "{at}: credentials are temporarily unavailable ({attempts}): {reason}; if this continues, \
+             check the credential source"
+        )
+    })
+}
+
+fn newer(key: &str, url: &str, reason: &DecodeError) -> String {
+    match reason {
+        DecodeError::Invalid { reason, .. } => access_message(key, url, reason),
+        _ => None,
+    }
+    .unwrap_or_else(|| format!("object {key:?} in {url} was written by a newer release: {reason}"))
+}
+
 /// Returns an extra hint for a `file:` archive, whose directory may be empty because its file system is not mounted.
 fn mount_hint(url: &str) -> &'static str {
     if url.starts_with("file:") { ", and that the file system is mounted" } else { "" }
 }
 
 impl Error {
+    /// Returns the problem with the archive's key or location, if that is the cause.
+    pub fn access_problem(&self) -> Option<AccessProblem> {
+        match self {
+            Self::NoCredentials { at, .. } | Self::NoCredentialsNow { at, .. } => {
+                AccessProblem::from_code(&at.key)
+            }
+            Self::Newer { key, .. } => AccessProblem::from_code(key),
+            _ => None,
+        }
+    }
+
     /// Returns whether the same call may succeed later without operator action.
     pub const fn is_retryable(&self) -> bool {
         matches!(

@@ -11,6 +11,7 @@ use duramen_types::{
 use serde_json::Value;
 use uuid::Uuid;
 
+use crate::descriptor::Descriptor;
 use crate::manifest::{Checkpoint, Page, PageRef};
 use crate::{
     Ancestor, Branch, Closed, ClosedShard, Committer, Cut, Depth, Expired, Finding, Floor, FormatError,
@@ -83,7 +84,7 @@ fn identity_and_owner_match_golden_files() {
         &identity,
         &identity.encode(),
         |bytes| fix_document_checksum(bytes),
-        |bytes| Identity::decode(bytes),
+        |bytes| Descriptor::decode(bytes).map(|found| found.identity),
     );
     let owner = Owner { cluster: ClusterId::from_bytes([1; 16]), claimed: CREATED };
     assert_golden_round_trip(
@@ -371,9 +372,9 @@ fn fixed_checksum_makes_an_edited_document_decodable() {
     let mut bytes = identity.encode().to_vec();
     let at = bytes.windows(10).position(|found| found == b"\"shards\":8").unwrap();
     bytes[at + 9] = b'9';
-    assert!(Identity::decode(&bytes).is_err());
+    assert!(Descriptor::decode(&bytes).is_err());
     fix_document_checksum(&mut bytes);
     let value: Value = serde_json::from_slice(&bytes).unwrap();
     assert_eq!(value["body"]["shards"], 9);
-    assert_eq!(Identity::decode(&bytes).unwrap().shards, 9);
+    assert_eq!(Descriptor::decode(&bytes).unwrap().identity.shards, 9);
 }

@@ -32,6 +32,9 @@ pub struct Hold {
 }
 
 impl Hold {
+    /// The reason of the holds that nodes place. They are never released, and their owner creates no branch.
+    pub const STREAM_RESTORE: &str = "stream restore";
+
     /// Places a hold on `branch` that lapses after `lasting`. The hold is in effect when this returns `Ok`.
     pub async fn place(store: &Store, branch: &BranchName, reason: &str, lasting: Duration) -> Result<Self> {
         let written = store.clock().now();

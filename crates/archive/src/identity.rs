@@ -3,14 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use duramen_types::{ArchiveId, DecodeError, HybridTime, ShardId};
+use duramen_types::{ArchiveId, HybridTime, ShardId};
 use futures::TryStreamExt;
 use serde::{Deserialize, Serialize};
 
-use crate::document::{Document, MAX_DOCUMENT_BYTES};
-use crate::{Error, FormatError, ObjectKey, Result, Store, paths};
-
-const DOCUMENT: Document = Document { format: "duramen-archive", oldest: 1, version: 1 };
+use crate::descriptor::Descriptor;
+use crate::{AccessProblem, Error, Listed, ObjectKey, Result, Store, paths};
 
 /// The maximum number of data shards in a cluster.
 pub const MAX_SHARDS: u16 = 256;
@@ -30,19 +28,24 @@ impl Identity {
     /// Reads the identity of the archive in `store`.
     ///
     /// Fails with [`Error::NoArchive`] if there is no archive, and with [`Error::MissingIdentity`] if branches exist but `archive.json`
-    /// does not.
+    /// does not. Fails with an [`AccessProblem`] if the store's key doesn't open the archive.
     pub async fn open(store: &Store) -> Result<Self> {
-        if let Some(identity) = Self::read(store).await? {
-            return Ok(identity);
+        match Self::read(store).await? {
+            Some(identity) => Ok(identity),
+            None => Err(Self::explain_absence(store).await?),
         }
+    }
+
+    /// Returns the error for a store without `archive.json`.
+    pub(crate) async fn explain_absence(store: &Store) -> Result<Error> {
         let url = Arc::clone(store.url());
         let mut branches = store.list(paths::BRANCHES, None);
         while let Some(object) = branches.try_next().await? {
             if object.key.is_some() {
-                return Err(Error::MissingIdentity { url, found: object.path.into() });
+                return Ok(Error::MissingIdentity { url, found: object.path.into() });
             }
         }
-        Err(Error::NoArchive { url })
+        Ok(Error::NoArchive { url })
     }
 
     /// Reads the identity of the archive in `store`, or creates an archive with `shards` data shards if the prefix is empty.
@@ -71,44 +74,49 @@ impl Identity {
     }
 
     pub(crate) async fn create(store: &Store, shards: u16) -> Result<Self> {
-        let mut listed = store.list("", None);
-        while let Some(object) = listed.try_next().await? {
-            // A store check leaves its object behind if the credentials may not delete.
-            let ours = object.path.starts_with(paths::CHECKS) || object.key == Some(ObjectKey::Archive);
-            if !ours {
-                // Another node may have created the archive and its branch since our first read.
-                let foreign = Error::NotEmpty { url: Arc::clone(store.url()), found: object.path };
-                return Self::read(store).await?.ok_or(foreign);
-            }
+        if let Some(found) = first_foreign_object(store).await? {
+            // Another node may have created the archive and its branch since our first read.
+            return Self::read(store)
+                .await?
+                .ok_or_else(|| Error::NotEmpty { url: Arc::clone(store.url()), found });
         }
         let archive = ArchiveId::from_random(store.random().bytes16());
         let identity = Self { archive, shards, created: store.clock().now() };
-        match store.create(&ObjectKey::Archive, identity.encode()).await {
-            Ok(()) => Ok(identity),
+        let descriptor = store.keyring().describe_new(store, identity).await?;
+        match store.create(&ObjectKey::Archive, descriptor.encode()).await {
+            Ok(()) => store.keyring().unlock(store, descriptor).await.map(|()| identity),
             Err(Error::Exists(_)) => Self::open(store).await,
             Err(error) => Err(error),
         }
     }
 
     async fn read(store: &Store) -> Result<Option<Self>> {
-        match store.get_if_present(&ObjectKey::Archive, MAX_DOCUMENT_BYTES).await? {
-            Some(bytes) => {
-                Self::decode(&bytes).map(Some).map_err(|error| store.unreadable(&ObjectKey::Archive, error))
-            }
+        match Descriptor::read(store).await? {
+            Some(found) => store.keyring().unlock(store, found).await.map(|()| Some(found.identity)),
+            None if Descriptor::read_pending(store).await?.is_some() => Err(AccessProblem::CopyUnfinished.error(
+                store,
+                "it is an unfinished copy; use the original archive, or run `duramen-archiver copy --finish`",
+            )),
             None => Ok(None),
         }
     }
 
+    /// Returns the `archive.json` of a plain archive.
     pub(crate) fn encode(&self) -> Bytes {
-        DOCUMENT.encode(self)
+        Descriptor { identity: *self, key_id: None }.encode()
     }
+}
 
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
-        let identity: Self = DOCUMENT.decode(bytes)?;
-        if (1..=MAX_SHARDS).contains(&identity.shards) {
-            Ok(identity)
-        } else {
-            Err(DecodeError::invalid(DOCUMENT.format, format!("it has {} shards", identity.shards)).into())
+/// Returns the path of an object that prevents the creation of an archive in `store`.
+pub(crate) async fn first_foreign_object(store: &Store) -> Result<Option<String>> {
+    let mut listed = store.list("", None);
+    while let Some(Listed { path, key, .. }) = listed.try_next().await? {
+        // A store check leaves its object behind if the credentials may not delete, and an interrupted creation leaves its wrapping.
+        let is_leftover =
+            path.starts_with(paths::CHECKS) || (store.key().is_some() && path.starts_with(paths::KEYS));
+        if !is_leftover && key != Some(ObjectKey::Archive) {
+            return Ok(Some(path));
         }
     }
+    Ok(None)
 }

@@ -4,13 +4,17 @@
 //! A shard's numbered manifests define its history.
 
 // Object access, object keys and metadata objects.
+mod access_problem;
 mod blocking;
 mod branch;
 mod closed_timestamp;
+pub mod copy;
 mod deletion_marker;
 mod describe;
+mod descriptor;
 mod document;
 mod drill_report;
+pub mod encryption;
 mod error;
 mod expiry_note;
 mod frame;
@@ -20,6 +24,7 @@ mod manifest;
 mod owner;
 pub mod paths;
 mod random;
+mod relocation;
 mod retention_horizon;
 mod segment_presence;
 mod store;
@@ -27,6 +32,7 @@ mod token_table;
 mod verification_report;
 mod view;
 
+pub use access_problem::AccessProblem;
 pub use blocking::{Blocking, Work};
 pub use branch::{Ancestor, Branch, Cut};
 pub use closed_timestamp::{Closed, ClosedShard, ClosedTimes};

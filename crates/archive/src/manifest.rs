@@ -20,7 +20,7 @@ mod state;
 pub use filter::{StreamFilter, StreamQuery};
 #[cfg(test)]
 pub(crate) use format::PageRef;
-pub(crate) use format::{Checkpoint, Page};
+pub(crate) use format::{Checkpoint, MAX_MANIFEST_BYTES, Page};
 pub use format::{Committer, MAX_ROWS_PER_MANIFEST, Manifest};
 pub use log::{Edit, LogOptions, ManifestLog};
 pub use row::{SegmentRow, SnapshotRow};

@@ -2,6 +2,9 @@
 //!
 //! ```text
 //! archive.json
+//! pending.json
+//! moved.json
+//! _keys/{id}
 //! branches/{branch}.json
 //! {branch}/owner.json
 //! {branch}/deleted.json
@@ -89,13 +92,25 @@ impl fmt::Display for ObjectKey {
 #[non_exhaustive]
 pub enum DocumentKey {
     DeletionMarker(BranchName),
-    DrillReport { branch: BranchName, number: u64 },
+    DrillReport {
+        branch: BranchName,
+        number: u64,
+    },
+    /// The future `archive.json` of an unfinished copy.
+    Pending,
+    /// The new location of an archive that was moved.
+    Relocation,
+    Wrapping(Uuid),
 }
 
 impl DocumentKey {
     /// Parses a key; `None` if it is not the exact spelling of one.
     pub fn parse(key: &str) -> Option<Self> {
-        let parsed = match key.strip_suffix(".json")?.split('/').collect::<Vec<_>>().as_slice() {
+        let parsed = match key.strip_suffix(".json").unwrap_or(key).split('/').collect::<Vec<_>>().as_slice()
+        {
+            ["pending"] => Self::Pending,
+            ["moved"] => Self::Relocation,
+            ["_keys", id] => Self::Wrapping(id.parse().ok()?),
             [branch, "deleted"] => Self::DeletionMarker(BranchName::parse(branch).ok()?),
             ["verdicts", "drills", branch, number] => {
                 Self::DrillReport { branch: BranchName::parse(branch).ok()?, number: number.parse().ok()? }
@@ -109,6 +124,9 @@ impl DocumentKey {
 impl fmt::Display for DocumentKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Pending => f.write_str("pending.json"),
+            Self::Relocation => f.write_str("moved.json"),
+            Self::Wrapping(id) => write!(f, "{KEYS}{id}"),
             Self::DeletionMarker(branch) => write!(f, "{branch}/deleted.json"),
             Self::DrillReport { branch, number } => write!(f, "{}{number:020}.json", drills_prefix(branch)),
         }
@@ -130,6 +148,13 @@ pub const VERDICTS: &str = "verdicts/";
 pub const CHECKS: &str = "checks/";
 /// The prefix of all retention horizons. It is not a valid branch name.
 pub const FLOORS: &str = "_floors/";
+/// The prefix of the wrappings of an encrypted archive's key. It is not a valid branch name.
+pub const KEYS: &str = "_keys/";
+
+/// Returns whether an object stays plain in an encrypted archive, because it is needed before the archive key is known.
+pub(crate) fn is_always_plain(path: &str) -> bool {
+    matches!(path, "archive.json" | "pending.json") || path.starts_with(KEYS) || path.starts_with(CHECKS)
+}
 
 /// Returns the prefix of a branch's own objects. Its branch file, holds and verification reports are elsewhere.
 pub fn branch_prefix(branch: &BranchName) -> String {

@@ -5,6 +5,8 @@
 //! If a write times out or the store responds "already exists", the object is read back to resolve the outcome. Identical bytes mean that
 //! the write succeeded, because every object that writers can race for contains its writer's nonce. Different bytes belong to another
 //! writer. If the object is absent, the write is retried.
+//!
+//! A store with a key [encrypts](crate::encryption) its objects. Callers see only plaintext bytes, sizes and ranges.
 
 mod binding;
 mod check;
@@ -13,7 +15,10 @@ mod connector;
 mod counters;
 mod credentials;
 mod directory;
+mod encrypted;
 mod environment;
+mod key_options;
+pub(crate) mod kms;
 mod location;
 mod open;
 mod options;
@@ -43,7 +48,9 @@ pub use location::{LOCATION_HINT, LocationError, parse_location};
 pub use options::{Checksum, StoreOptions, without_secrets};
 pub use tls::check_ca_bundle;
 
-use crate::paths::DocumentKey;
+use self::encrypted::{EncryptedObject, HeaderCache};
+use crate::encryption::{ExpectedKeyId, KeyId, KeySource, Keyring, cobblestone};
+use crate::paths::{self, DocumentKey};
 use crate::{At, Error, FormatError, ObjectKey, Operation, Random, Result};
 
 /// The size limit of a single PUT. No unmerged archive object is larger.
@@ -68,6 +75,10 @@ struct Inner {
     outage: Arc<Outage>,
     binding: Option<Arc<binding::Binding>>,
     ignores_floor: bool,
+    /// `None` if the store was not opened from a URL.
+    location: Option<Arc<options::StoreUrl>>,
+    keyring: Arc<Keyring>,
+    headers: Arc<HeaderCache>,
 }
 
 /// Outage state that all requests to a store share.
@@ -137,7 +148,18 @@ impl Store {
         let open::OpenedStore { objects, prefix, credentials } = open::open(&location, &clock).await?;
         let new = Self::new(objects, prefix, clock, random);
         let (url, limits) = (Arc::clone(&location.display_url), Limits::from(&location.options));
-        Ok(Self { inner: Arc::new(Inner { url, limits, credentials, ..Inner::clone(&new.inner) }) })
+        let keyring = Arc::new(Keyring::new(location.key.clone(), location.key_id));
+        let location = Some(Arc::new(location));
+        Ok(Self {
+            inner: Arc::new(Inner {
+                url,
+                limits,
+                credentials,
+                location,
+                keyring,
+                ..Inner::clone(&new.inner)
+            }),
+        })
     }
 
     /// Creates a store in a local directory, without going through a URL.
@@ -161,6 +183,9 @@ impl Store {
             outage: Arc::default(),
             binding: None,
             ignores_floor: false,
+            location: None,
+            keyring: Arc::new(Keyring::plain()),
+            headers: Arc::default(),
         };
         Self { inner: Arc::new(inner) }
     }
@@ -169,6 +194,54 @@ impl Store {
     #[must_use]
     pub fn with_limits(&self, limits: Limits) -> Self {
         Self { inner: Arc::new(Inner { limits, ..Inner::clone(&self.inner) }) }
+    }
+
+    /// The same store with an encryption key, as if [`StoreOptions::key`] had named it.
+    #[must_use]
+    pub fn with_key(&self, key: KeySource) -> Self {
+        self.with_keyring(Keyring::new(Some(key), self.keyring().expected))
+    }
+
+    /// The same store, except that the archive must have this key id, if one is given. [`StoreOptions::key_id`] takes precedence.
+    #[must_use]
+    pub fn expecting_key_id(&self, id: Option<ExpectedKeyId>) -> Self {
+        if id.is_none() || self.keyring().expected.is_some() {
+            return self.clone();
+        }
+        self.with_keyring(Keyring::new(self.key().cloned(), id))
+    }
+
+    fn with_keyring(&self, keyring: Keyring) -> Self {
+        Self {
+            inner: Arc::new(Inner {
+                keyring: Arc::new(keyring),
+                headers: Arc::default(),
+                ..Inner::clone(&self.inner)
+            }),
+        }
+    }
+
+    pub(crate) fn keyring(&self) -> &Keyring {
+        &self.inner.keyring
+    }
+
+    /// The configured encryption key.
+    pub fn key(&self) -> Option<&KeySource> {
+        self.keyring().source.as_ref()
+    }
+
+    /// The id of the archive key, once this store has opened an encrypted archive.
+    pub fn key_id(&self) -> Option<KeyId> {
+        self.keyring().cached().map(|key| key.id())
+    }
+
+    pub(crate) fn location(&self) -> Option<&options::StoreUrl> {
+        self.inner.location.as_deref()
+    }
+
+    /// The directory of a store that was opened from a path or a `file:` URL.
+    pub fn directory(&self) -> Option<PathBuf> {
+        self.location()?.directory()
     }
 
     /// The same store, except that a write after an outage first checks that the store still holds `archive`.
@@ -231,12 +304,12 @@ impl Store {
     /// - [`Error::AlteredInStore`]: the store acknowledged the write but does not have these bytes.
     /// - After a retryable error, or if the future is dropped, the outcome is unknown. Call again with the same bytes to resolve it.
     pub async fn create(&self, key: &ObjectKey, object: impl Into<PutPayload>) -> Result<()> {
-        requests::create(self, key, &object.into()).await
+        self.create_at(&key.to_string(), object.into()).await
     }
 
     /// Reads the whole object, or fails if it is larger than `limit` bytes. Nothing is allocated before the size is known.
     pub async fn get(&self, key: &ObjectKey, limit: u64) -> Result<Bytes> {
-        requests::get(self, key, limit).await
+        self.get_at(&key.to_string(), limit).await
     }
 
     /// Like [`Store::get`], but returns `None` if the object does not exist.
@@ -256,12 +329,15 @@ impl Store {
 
     /// Like [`Store::get_range`], but returns the chunks as they arrived. This saves a copy for callers that only forward the bytes.
     pub async fn get_pieces(&self, key: &ObjectKey, range: Range<u64>) -> Result<Vec<Bytes>> {
-        requests::get_range(self, key, range).await
+        match self.encrypted(&key.to_string()).await? {
+            Some(object) if !range.is_empty() => Ok(vec![object.get_range(range).await?]),
+            _ => requests::get_range(self, key, range).await,
+        }
     }
 
     /// The object's size in bytes.
     pub async fn size(&self, key: &ObjectKey) -> Result<u64> {
-        Ok(requests::head(self, key).await?.size)
+        Ok(self.content_size(&key.to_string(), requests::head(self, key).await?.size))
     }
 
     /// Returns when the object was stored, by the store's clock and possibly rounded down to a second; `None` if the store doesn't report
@@ -317,9 +393,46 @@ impl Store {
         requests::delete(self, key).await
     }
 
+    /// Like [`Store::create`], for any path.
+    pub(crate) async fn create_at(&self, path: &str, object: PutPayload) -> Result<()> {
+        let size = object.content_length() as u64;
+        if size > MAX_PUT_BYTES {
+            return Err(Error::TooLarge { at: self.at(Operation::Create, path), size, limit: MAX_PUT_BYTES });
+        }
+        match self.encrypted(path).await? {
+            Some(encrypted) => encrypted.create(object).await,
+            None => requests::create(self, &path, &object).await,
+        }
+    }
+
+    /// Like [`Store::get`], for any path.
+    pub(crate) async fn get_at(&self, path: &str, limit: u64) -> Result<Bytes> {
+        match self.encrypted(path).await? {
+            Some(encrypted) => encrypted.get(limit).await,
+            None => requests::get(self, &path, limit).await,
+        }
+    }
+
+    /// Returns `None` if the object is stored as it is.
+    async fn encrypted<'a>(&'a self, path: &'a str) -> Result<Option<EncryptedObject<'a>>> {
+        if paths::is_always_plain(path) {
+            return Ok(None);
+        }
+        Ok(self.keyring().key(self).await?.map(|key| EncryptedObject { store: self, key, path }))
+    }
+
+    /// The plaintext size of an object. It is not authenticated.
+    fn content_size(&self, path: &str, stored: u64) -> u64 {
+        if self.key().is_some() && !paths::is_always_plain(path) {
+            cobblestone::plaintext_size(stored)
+        } else {
+            stored
+        }
+    }
+
     /// Like [`Store::create`].
     pub(crate) async fn create_document(&self, key: &DocumentKey, bytes: Bytes) -> Result<()> {
-        requests::create(self, key, &bytes.into()).await
+        self.create_at(&key.to_string(), bytes.into()).await
     }
 
     /// Reads and decodes an object of at most `limit` bytes; `None` if it does not exist.
@@ -329,7 +442,7 @@ impl Store {
         limit: u64,
         decode: impl FnOnce(&[u8]) -> Result<T, FormatError>,
     ) -> Result<Option<T>> {
-        match requests::get(self, key, limit).await {
+        match self.get_at(&key.to_string(), limit).await {
             Ok(bytes) => decode(&bytes).map(Some).map_err(|error| self.undecodable(key.to_string(), error)),
             Err(error) if error.is_missing() => Ok(None),
             Err(error) => Err(error),
@@ -360,6 +473,10 @@ impl Store {
     fn undecodable(&self, key: String, error: FormatError) -> Error {
         let (key, url) = (key.into(), Arc::clone(&self.inner.url));
         match error {
+            FormatError::Damaged(reason) if crate::relocation::is_marker_error(&reason) => {
+                crate::AccessProblem::Moved
+                    .error(self, "it has moved; `duramen-restore show moved.json` shows its new location")
+            }
             FormatError::Damaged(reason @ duramen_types::DecodeError::Version { .. }) => {
                 Error::Newer { key, url, reason }
             }

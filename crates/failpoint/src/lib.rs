@@ -97,6 +97,11 @@ points! {
 #[inline(always)]
 pub const fn reached(_point: Point) {}
 
+/// Like [`reached`], for a failpoint that is newer than the exhaustive [`Point`].
+#[cfg(not(feature = "enabled"))]
+#[inline(always)]
+pub const fn reached_named(_name: &str) {}
+
 /// Whether a test has requested very small manifest checkpoints and pages, so that a few manifests fill them.
 #[cfg(not(feature = "enabled"))]
 #[inline(always)]
@@ -105,7 +110,7 @@ pub const fn wants_small_pages() -> bool {
 }
 
 #[cfg(feature = "enabled")]
-pub use enabled::{reached, wants_small_pages};
+pub use enabled::{reached, reached_named, wants_small_pages};
 
 #[cfg(feature = "enabled")]
 mod enabled {
@@ -115,8 +120,13 @@ mod enabled {
 
     /// Marks that execution has reached `point`. Kills the process if `FAILPOINTS` triggers that point.
     pub fn reached(point: Point) {
-        if is_set(point.name()) {
-            eprintln!("failpoint {}: killing this process", point.name());
+        reached_named(point.name());
+    }
+
+    /// Like [`reached`], for a failpoint that is newer than the exhaustive [`Point`].
+    pub fn reached_named(name: &str) {
+        if is_set(name) {
+            eprintln!("failpoint {name}: killing this process");
             // SIGKILL runs no destructor, flushes no buffer and lets no other task run.
             let killed =
                 rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL);

@@ -80,6 +80,11 @@ pub fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Option<String> {
     text.ok().filter(|_| odd.is_empty())
 }
 
+/// Decodes bytes as [`read`] would. Returns `None` if they are not text.
+pub fn to_text(bytes: Vec<u8>) -> Option<String> {
+    decode(bytes).ok()
+}
+
 fn decode(bytes: Vec<u8>) -> Result<String, String> {
     match Bom::split(&bytes) {
         Some((Bom::Utf32, _)) => {

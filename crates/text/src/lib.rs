@@ -1,5 +1,8 @@
-//! Text that people write and read: times, records as JSON lines, and file encodings.
+//! Text that people write and read: times, records as JSON lines, file encodings, variable names and progress bars.
 
 pub mod encoding;
 pub mod jsonl;
+#[cfg(feature = "progress")]
+pub mod progress;
+pub mod variables;
 pub mod when;

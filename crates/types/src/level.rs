@@ -18,6 +18,8 @@ impl FeatureLevel {
     pub const STREAM_RESTORE: Self = Self(2);
     /// The level from which shards store topics, consumer groups and leader epochs.
     pub const KAFKA: Self = Self(2);
+    /// The level from which an archive may be encrypted.
+    pub const ENCRYPTION: Self = Self(2);
     /// The highest level that this release supports.
     pub const NEWEST: Self = Self(2);
 

@@ -9,7 +9,8 @@ use super::format::{MAX_MANIFEST_BYTES, Manifest};
 use super::log::{LogOptions, ManifestLog};
 use super::state::{HistoryPoint, LogState};
 use crate::paths::ShardFolder;
-use crate::{Error, ObjectKey, Result, Store};
+use crate::relocation::Relocation;
+use crate::{AccessProblem, Error, ObjectKey, Result, Store};
 
 /// How many manifests are fetched at once.
 const MAX_CONCURRENT_READS: usize = 8;
@@ -76,9 +77,11 @@ impl ManifestLog {
             return Err(self.gap(format!("manifest {} has disappeared", state.next)));
         }
         let found = state.next.since(before);
+        // The rows before a fence marker stay readable, so that a node serves cold reads until it is restarted with the new archive.
+        let moved = state.obstacle.take_if(|error| error.access_problem() == Some(AccessProblem::Moved));
         self.publish(state);
         self.check_whole()?;
-        Ok(found)
+        moved.map_or(Ok(found), Err)
     }
 
     /// Like [`ManifestLog::refresh`], but treats the first absent manifest as the end, so it costs one request if nothing is new.
@@ -99,7 +102,10 @@ impl ManifestLog {
         let key = self.manifest_key(number);
         match self.shared.store.get_if_present(&key, MAX_MANIFEST_BYTES).await? {
             Some(bytes) => {
-                Manifest::decode(&bytes).map(Some).map_err(|error| self.shared.store.unreadable(&key, error))
+                Manifest::decode(&bytes).map(Some).map_err(|error| match Relocation::from_marker(&bytes) {
+                    Some(relocation) => relocation.error(&self.shared.store),
+                    None => self.shared.store.unreadable(&key, error),
+                })
             }
             None => Ok(None),
         }

@@ -40,7 +40,7 @@ const PAGE: Frame = Frame { what: "row page", magic: b"DURMPAGE", version: 1 };
 const CHECKPOINT: Frame = Frame { what: "manifest checkpoint", magic: b"DURCHECK", version: 1 };
 
 /// Size limits for reading each kind of object.
-pub(super) const MAX_MANIFEST_BYTES: u64 = 4 << 20;
+pub(crate) const MAX_MANIFEST_BYTES: u64 = 4 << 20;
 pub(super) const MAX_PAGE_BYTES: u64 = 16 << 20;
 pub(super) const MAX_CHECKPOINT_BYTES: u64 = 64 << 20;
 

@@ -78,6 +78,9 @@ pub(super) fn check(store: &Store) -> BoxFuture<'_, CheckReport> {
         } else {
             run.skip(DELETE_PROBE_NAME);
         }
+        if store.key().is_some() {
+            run.probe("use the encryption key", crate::encryption::check_key(store)).await;
+        }
         CheckReport { url: store.url().to_string(), probes: run.probes }
     })
 }

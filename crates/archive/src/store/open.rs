@@ -148,7 +148,7 @@ fn advice(scheme: Scheme, problem: &str) -> Option<&'static str> {
 }
 
 /// Loads the region, endpoint and credential provider from the current environment and profile files.
-async fn environment(options: &StoreOptions, bundle: &CaBundle) -> SdkConfig {
+pub(super) async fn environment(options: &StoreOptions, bundle: &CaBundle) -> SdkConfig {
     let mut loader = bundle.configure(aws_config::defaults(BehaviorVersion::v2026_01_12()));
     // The environment comes first in both the region chain and the credential chain. If it has a value, skip building the other providers,
     // whose HTTPS clients would add two megabytes to an idle node.
@@ -175,7 +175,7 @@ async fn s3(
     let options = &location.options;
     let bundle = CaBundle::for_aws().await.map_err(|error| config_error(location, &error))?;
     let environment = environment(options, &bundle).await;
-    let endpoint = options.endpoint.clone().or_else(|| configured_endpoint(&environment));
+    let endpoint = options.endpoint.clone().or_else(|| configured_endpoint(&environment, "S3"));
     let endpoint = endpoint.map(|endpoint| endpoint.trim().to_owned());
     let region = environment.region().map_or("us-east-1", Region::as_ref);
     let endpoint_url =
@@ -211,26 +211,38 @@ async fn s3(
         Checksum::Crc64nvme => builder = builder.with_checksum_algorithm(S3Checksum::CRC64NVME),
         Checksum::None => {}
     }
-    let chain = environment.credentials_provider().filter(|_| !options.anonymous).map(|provider| {
-        let options = options.clone();
-        let build_provider: ProviderFactory = Box::new(move || {
-            let (options, bundle) = (options.clone(), bundle.clone());
-            Box::pin(async move { self::environment(&options, &bundle).await.credentials_provider() })
-        });
-        Arc::new(CredentialChain::new(provider, build_provider, Arc::clone(clock)))
-    });
+    let chain = credential_chain(&environment, options, bundle, clock);
     if let Some(chain) = &chain {
         builder = builder.with_credentials(Arc::clone(chain) as _);
     }
     Ok((Arc::new(builder.build().map_err(|error| config_error(location, &error))?), chain))
 }
 
-/// Returns the endpoint that the environment or profile sets for S3, or else the one that it sets for all services.
-fn configured_endpoint(environment: &SdkConfig) -> Option<String> {
-    let of_s3 = ServiceConfigKey::builder().service_id("S3").env("AWS_ENDPOINT_URL").profile("endpoint_url");
-    let of_s3 = of_s3.build().ok().zip(environment.service_config());
-    let of_s3 = of_s3.and_then(|(key, settings)| settings.load_config(key));
-    of_s3.or_else(|| environment.endpoint_url().map(str::to_owned))
+pub(super) fn credential_chain(
+    environment: &SdkConfig,
+    options: &StoreOptions,
+    bundle: CaBundle,
+    clock: &Arc<dyn Clock>,
+) -> Option<Arc<CredentialChain>> {
+    environment.credentials_provider().filter(|_| !options.anonymous).map(|provider| {
+        let options = options.clone();
+        let build_provider: ProviderFactory = Box::new(move || {
+            let (options, bundle) = (options.clone(), bundle.clone());
+            Box::pin(async move { self::environment(&options, &bundle).await.credentials_provider() })
+        });
+        Arc::new(CredentialChain::new(provider, build_provider, Arc::clone(clock)))
+    })
+}
+
+/// Returns the endpoint that the environment or profile sets for a service, or else the one that it sets for all services.
+pub(super) fn configured_endpoint(environment: &SdkConfig, service: &str) -> Option<String> {
+    let key = ServiceConfigKey::builder().service_id(service).env("AWS_ENDPOINT_URL").profile("endpoint_url");
+    let own = key
+        .build()
+        .ok()
+        .zip(environment.service_config())
+        .and_then(|(key, settings)| settings.load_config(key));
+    own.or_else(|| environment.endpoint_url().map(str::to_owned))
 }
 
 fn client_options(location: &StoreUrl) -> ClientOptions {

@@ -7,7 +7,9 @@ use duramen_types::access::redacted_archive;
 use serde::{Deserialize, Serialize};
 use url::Url;
 
+use super::key_options;
 use super::location::{LOCATION_HINT, parse_location};
+use crate::encryption::{ExpectedKeyId, KeySource};
 use crate::{Error, Result};
 
 /// Options for connecting to an object store. Every field can also be set by a query parameter of the archive's URL, which takes
@@ -40,6 +42,13 @@ pub struct StoreOptions {
     /// starting over. Default: `0s`, so that only `attempts` applies.
     #[serde(with = "duration")]
     pub patience: Duration,
+    /// The key of an encrypted archive: `file:PATH` or `aws-kms:ARN`. A new archive is encrypted if this is set. A different value in the
+    /// URL is an error.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
+    /// The key id that the archive must have, or `none` to require a plain archive. Default: any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key_id: Option<String>,
 }
 
 /// The checksum sent with every upload to S3.
@@ -53,7 +62,7 @@ pub enum Checksum {
 }
 
 /// The query parameters that an archive URL accepts.
-const PARAMETERS: [&str; 10] = [
+const PARAMETERS: [&str; 12] = [
     "endpoint",
     "path_style",
     "region",
@@ -64,6 +73,8 @@ const PARAMETERS: [&str; 10] = [
     "attempts",
     "max_backoff",
     "patience",
+    "key",
+    "key_id",
 ];
 
 impl Default for StoreOptions {
@@ -79,6 +90,8 @@ impl Default for StoreOptions {
             attempts: 6,
             max_backoff: Duration::from_secs(10),
             patience: Duration::ZERO,
+            key: None,
+            key_id: None,
         }
     }
 }
@@ -119,6 +132,8 @@ pub(crate) struct StoreUrl {
     pub bucket: String,
     pub url: Url,
     pub options: StoreOptions,
+    pub key: Option<KeySource>,
+    pub key_id: Option<ExpectedKeyId>,
 }
 
 impl StoreOptions {
@@ -156,6 +171,8 @@ impl StoreOptions {
             }
             "max_backoff" => self.max_backoff = duration()?,
             "patience" => self.patience = duration()?,
+            "key" => key_options::set(&mut self.key, name, value).map_or(Ok(()), Err)?,
+            "key_id" => key_options::set(&mut self.key_id, name, value).map_or(Ok(()), Err)?,
             _ => {
                 let known = PARAMETERS.join(", ");
                 return Err(format!("the URL has an unknown parameter {name:?} (valid parameters: {known})"));
@@ -294,11 +311,19 @@ impl StoreUrl {
         {
             problems.push(problem);
         }
-        if problems.is_empty() {
-            Ok(Self { scheme, display_url: display_url.into(), bucket, url, options })
-        } else {
-            reject(&display_url, problems)
-        }
+        let mut location =
+            Self { scheme, display_url: display_url.into(), bucket, url, options, key: None, key_id: None };
+        problems.extend(key_options::parse(&mut location));
+        if problems.is_empty() { Ok(location) } else { reject(&location.display_url, problems) }
+    }
+
+    pub(crate) fn directory(&self) -> Option<std::path::PathBuf> {
+        self.url.to_file_path().ok().filter(|_| self.scheme == Scheme::File)
+    }
+
+    /// The server that the options name, without credentials.
+    pub(crate) fn endpoint(&self) -> Option<String> {
+        Some(display_url(&Url::parse(self.options.endpoint.as_ref()?).ok()?).trim_end_matches('/').to_owned())
     }
 }
 

@@ -17,9 +17,10 @@ use object_store::{
 use tokio::time::timeout;
 
 use super::classify::classify;
-use super::{Limits, Listed, MAX_PUT_BYTES, Store};
+use super::{Limits, Listed, Store};
+use crate::descriptor::Descriptor;
 use crate::document::MAX_DOCUMENT_BYTES;
-use crate::{At, Error, Identity, ObjectKey, Operation, Result};
+use crate::{At, Error, ObjectKey, Operation, Result};
 
 /// The interval between warnings while requests wait for an unavailable store.
 const OUTAGE_WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -101,12 +102,13 @@ impl Store {
         {
             *last_warning = Some(now);
             let left = humantime::format_duration(Duration::from_secs(left.as_secs()));
-            tracing::warn!("waiting for the store for up to another {left}: {error}");
+            let service = if error.access_problem().is_some() { "KMS" } else { "store" };
+            tracing::warn!("waiting for the {service} for up to another {left}: {error}");
         }
     }
 
     /// Repeats `attempt` until it succeeds, fails permanently, or exhausts its attempts and its retry time.
-    async fn retry<'a, T>(
+    pub(super) async fn retry<'a, T>(
         &self,
         operation: Operation,
         mut attempt: impl FnMut() -> BoxFuture<'a, Result<T>> + Send,
@@ -181,12 +183,14 @@ impl Store {
             Err(Error::Missing(_)) => return Err(Error::NoArchive { url: at.url.clone() }),
             read => read?,
         };
-        let found =
-            Identity::decode(&bytes).map_err(|error| self.unreadable(&ObjectKey::Archive, error))?.archive;
+        let descriptor =
+            Descriptor::decode(&bytes).map_err(|error| self.unreadable(&ObjectKey::Archive, error))?;
+        let found = descriptor.identity.archive;
         if found != binding.archive {
             let reason = format!("archive {} was replaced by another archive, {found}", binding.archive);
             return Err(Error::Refused { at: at.clone(), reason });
         }
+        self.keyring().check(self, descriptor)?;
         binding.note_checked(failures);
         Ok(())
     }
@@ -235,10 +239,6 @@ pub(super) fn create<'a>(
     Box::pin(async move {
         let at = store.at(Operation::Create, &key.to_string());
         let path = store.path(&at, &at.key)?;
-        let size = size_of(object);
-        if size > MAX_PUT_BYTES {
-            return Err(Error::TooLarge { at, size, limit: MAX_PUT_BYTES });
-        }
         for attempt in 0..MAX_CREATE_ATTEMPTS {
             match store.retry(at.operation, || create_once(store, &at, &path, object).boxed()).await {
                 // The store acknowledged our previous write, so these different bytes are its corrupted version of that write.
@@ -270,7 +270,7 @@ pub(super) fn create<'a>(
 async fn is_stored(store: &Store, key: Key<'_>, object: &PutPayload) -> Result<bool> {
     let expected = size_of(object);
     let from = expected.saturating_sub(READ_BACK_BYTES);
-    match read_range(store, key, from..expected).await {
+    match read_range(store, key, from..expected, expected).await {
         Ok((found, size)) => Ok(size == expected && contains_at(object, from, &found.concat())),
         Err(Error::Missing(_) | Error::WrongSize { .. }) => Ok(false),
         Err(error) => Err(error),
@@ -346,7 +346,7 @@ async fn compare_existing(
 }
 
 /// Returns whether `object` contains exactly `bytes` at `position`.
-fn contains_at(object: &PutPayload, position: u64, mut bytes: &[u8]) -> bool {
+pub(super) fn contains_at(object: &PutPayload, position: u64, mut bytes: &[u8]) -> bool {
     let mut skipped = usize::try_from(position).unwrap_or(usize::MAX);
     for chunk in object {
         let rest = chunk.get(skipped..).unwrap_or_default();
@@ -390,7 +390,7 @@ pub(super) fn get_range<'a>(
     key: Key<'a>,
     range: Range<u64>,
 ) -> BoxFuture<'a, Result<Vec<Bytes>>> {
-    Box::pin(async move { read_range(store, key, range).await.map(|(pieces, _)| pieces) })
+    Box::pin(async move { read_range(store, key, range.clone(), range.end).await.map(|(pieces, _)| pieces) })
 }
 
 /// Builds the error for a response that is shorter than its own declared size. The transfer failed, and the object may be intact.
@@ -409,7 +409,14 @@ async fn pieces(found: GetResult) -> object_store::Result<Vec<Bytes>> {
 }
 
 /// Reads a range, and returns its chunks and the size of the whole object.
-async fn read_range(store: &Store, key: Key<'_>, range: Range<u64>) -> Result<(Vec<Bytes>, u64)> {
+///
+/// Fails with [`Error::WrongSize`] if the object is smaller than `min_size`. Otherwise the range is clipped at the object's end.
+pub(super) async fn read_range(
+    store: &Store,
+    key: Key<'_>,
+    range: Range<u64>,
+    min_size: u64,
+) -> Result<(Vec<Bytes>, u64)> {
     let at = store.at(Operation::Read, &key.to_string());
     let path = store.path(&at, &at.key)?;
     if range.is_empty() {
@@ -427,18 +434,19 @@ async fn read_range(store: &Store, key: Key<'_>, range: Range<u64>) -> Result<(V
         };
         let (pieces, size) = store.counted_attempt(&at, expected, request).await?;
         let found = pieces.iter().map(|piece| length(piece)).sum();
-        if found == expected {
+        let available = range.end.min(size).saturating_sub(range.start);
+        if size < min_size {
+            Err(Error::WrongSize { at: at.clone(), expected: min_size, found: size })
+        } else if found == available {
             Ok((pieces, size))
-        } else if size >= range.end {
-            Err(truncated_response(&at, found, expected))
         } else {
-            Err(Error::WrongSize { at: at.clone(), expected: range.end, found: size })
+            Err(truncated_response(&at, found, available))
         }
     };
     match store.retry(at.operation, || read().boxed()).await {
         // Each store reports a range past the end differently, so check the object's size.
         Err(error @ Error::Refused { .. }) => match head(store, key).await.map(|found| found.size) {
-            Ok(found) if found < range.end => Err(Error::WrongSize { at, expected: range.end, found }),
+            Ok(found) if found < min_size => Err(Error::WrongSize { at, expected: min_size, found }),
             _ => Err(error),
         },
         other => other,
@@ -496,7 +504,7 @@ pub(super) fn list(
                         last = Some(object.location.clone());
                         retry_state = store.retry_state();
                         let path = below(&store, &object.location);
-                        yield Listed { key: ObjectKey::parse(&path), path, bytes: object.size };
+                        yield Listed { key: ObjectKey::parse(&path), bytes: store.content_size(&path, object.size), path };
                         continue;
                     }
                     Ok(Some(_)) => {

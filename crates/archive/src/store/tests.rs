@@ -13,10 +13,12 @@ use duramen_types::{BranchName, HybridTime, NodeId, SystemClock};
 use futures::{StreamExt, TryStreamExt};
 use object_store::memory::InMemory;
 use object_store::path::Path;
+use object_store::throttle::{ThrottleConfig, ThrottledStore};
 use object_store::{ObjectStore, PutPayload};
 use uuid::Uuid;
 
 use super::{Limits, ProbeOutcome, Store, StoreOptions};
+use crate::encryption::KeySource;
 use crate::{Error, Identity, ObjectKey, Operation, Random};
 use faults::{Fault, FaultyStore};
 
@@ -41,8 +43,29 @@ pub(crate) fn memory() -> Store {
     over(Arc::new(InMemory::new()))
 }
 
+/// The same store, except that each request takes `millis`, so that concurrent futures interleave.
+pub(crate) fn slowed(store: &Store, millis: u64) -> Store {
+    let delay = Duration::from_millis(millis);
+    let config = ThrottleConfig {
+        wait_get_per_call: delay,
+        wait_put_per_call: delay,
+        wait_list_per_call: delay,
+        ..ThrottleConfig::default()
+    };
+    store.wrapped(|objects| Arc::new(ThrottledStore::new(objects, config)))
+}
+
+/// The same store in a process that crashes at the first write after `puts` successful ones.
+pub(crate) fn crashing(store: &Store, puts: usize) -> Store {
+    store.wrapped(|objects| {
+        let faults = FaultyStore::new(objects);
+        faults.budget.store(puts, Ordering::SeqCst);
+        Arc::new(faults)
+    })
+}
+
 /// A store and its fault injector.
-fn faulty(script: &[Fault]) -> (Store, Arc<FaultyStore>) {
+pub(crate) fn faulty(script: &[Fault]) -> (Store, Arc<FaultyStore>) {
     let faulty = Arc::new(FaultyStore::new(Arc::new(InMemory::new())));
     faulty.script.lock().extend(script.iter().cloned());
     (over(Arc::clone(&faulty) as Arc<dyn ObjectStore>), faulty)
@@ -58,6 +81,11 @@ async fn open(url: &str) -> Store {
 
 fn check_key(number: u128) -> ObjectKey {
     ObjectKey::Check { id: Uuid::from_u128(number) }
+}
+
+/// Unlike the objects of a store check, these are encrypted if the store has a key.
+pub(crate) fn floor_key(number: u64) -> ObjectKey {
+    ObjectKey::Floor { number }
 }
 
 fn closed_key(time: u64) -> ObjectKey {
@@ -162,6 +190,13 @@ async fn a_real_minio_conforms() {
 }
 
 async fn conforms(store: &Store) {
+    objects_conform(store).await;
+    let encrypted = store.with_key(KeySource::from_bytes([1; 32]));
+    Identity::open_or_create(&encrypted, 1).await.unwrap();
+    objects_conform(&encrypted).await;
+}
+
+async fn objects_conform(store: &Store) {
     create_never_overwrites(store).await;
     one_of_many_creators_wins(store).await;
     reads_are_exact(store).await;
@@ -173,7 +208,7 @@ async fn conforms(store: &Store) {
 }
 
 async fn create_never_overwrites(store: &Store) {
-    let key = check_key(1);
+    let key = floor_key(1);
     let mine = Bytes::from_static(b"mine");
     store.create(&key, mine.clone()).await.unwrap();
     store.create(&key, mine.clone()).await.expect("the same bytes again are done already");
@@ -191,7 +226,7 @@ async fn create_never_overwrites(store: &Store) {
 }
 
 async fn one_of_many_creators_wins(store: &Store) {
-    let key = check_key(2);
+    let key = floor_key(2);
     let writers = (0..8_u8).map(|writer| {
         let (store, key) = (store.clone(), key.clone());
         tokio::spawn(async move { (writer, store.create(&key, Bytes::from(vec![writer; 1000])).await) })
@@ -209,7 +244,7 @@ async fn one_of_many_creators_wins(store: &Store) {
 }
 
 async fn reads_are_exact(store: &Store) {
-    let key = check_key(3);
+    let key = floor_key(3);
     let error = store.get(&key, 100).await.unwrap_err();
     assert!(error.is_missing() && !error.is_retryable(), "{error}");
     assert!(store.size(&key).await.unwrap_err().is_missing());
@@ -232,7 +267,7 @@ async fn listing_is_in_order(store: &Store) {
     for time in &times {
         store.create(&closed_key(*time), Bytes::from_static(b"x")).await.unwrap();
     }
-    store.create(&check_key(4), Bytes::from_static(b"elsewhere")).await.unwrap();
+    store.create(&floor_key(4), Bytes::from_static(b"elsewhere")).await.unwrap();
     let listed = |after: Option<String>| {
         let store = store.clone();
         async move {
@@ -247,7 +282,9 @@ async fn listing_is_in_order(store: &Store) {
     assert_eq!(listed(Some(expected[29].clone())).await, [""; 0]);
     let nothing: Vec<_> = store.list("main/nowhere/", None).collect().await;
     assert!(nothing.is_empty(), "{nothing:?}");
-    let everything: Vec<_> = store.list("", None).try_collect().await.unwrap();
+    let mut everything: Vec<_> = store.list("", None).try_collect().await.unwrap();
+    everything.retain(|object| store.key().is_none() || !crate::paths::is_always_plain(&object.path));
+    assert_eq!(everything.iter().map(|object| object.bytes).sum::<u64>(), 39);
     assert_eq!(everything.len(), 31);
     assert!(everything.iter().all(|object| object.key.is_some()), "{everything:?}");
     for object in everything {
@@ -267,7 +304,7 @@ async fn lost_responses_are_resolved(store: &Store) {
         (vec![Fault::TimesOutBefore, Fault::AnotherWins(Bytes::from_static(b"her own"))], false),
     ];
     for (number, (script, wins)) in (100..).zip(cases) {
-        let key = check_key(number);
+        let key = floor_key(number);
         let wrapped = store.wrapped(|inner| {
             let faulty = FaultyStore::new(inner);
             faulty.script.lock().extend(script.iter().cloned());
@@ -275,7 +312,7 @@ async fn lost_responses_are_resolved(store: &Store) {
         });
         let outcome = wrapped.create(&key, mine.clone()).await;
         assert_eq!(outcome.is_ok(), wins, "{script:?}: {outcome:?}");
-        assert_eq!(store.get(&key, 100).await.unwrap() == mine, wins, "{script:?}");
+        assert_eq!(store.get(&key, 100).await.is_ok_and(|found| found == mine), wins, "{script:?}");
         if let Err(error) = outcome {
             assert!(matches!(error, Error::Exists(_)), "{script:?}: {error}");
         }
@@ -288,7 +325,7 @@ fn chunks(bytes: &Bytes, size: usize) -> PutPayload {
 }
 
 async fn large_objects_round_trip(store: &Store) {
-    let key = check_key(5);
+    let key = floor_key(5);
     let bytes: Bytes =
         (0..(64_u32 << 18)).flat_map(|n| n.wrapping_mul(2_654_435_761).to_le_bytes()).collect();
     assert_eq!(bytes.len(), 64 << 20);

@@ -17,7 +17,6 @@ use uuid::Uuid;
 use crate::archiving::archive_error;
 use crate::local::LocalNode;
 
-const REASON: &str = "stream restore";
 const HOLD_DURATION: Duration = Duration::from_secs(24 * 3600);
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(6 * 3600);
 /// Restores that start within this time share a hold, so that a tenant restore doesn't leave thousands of them.
@@ -47,7 +46,8 @@ impl Holds {
         let id = match shared {
             Some((id, _)) => id,
             None => {
-                let id = bounded(Hold::place(store, &branch.name, REASON, HOLD_DURATION)).await?.id;
+                let id =
+                    bounded(Hold::place(store, &branch.name, Hold::STREAM_RESTORE, HOLD_DURATION)).await?.id;
                 *self.placed.lock() = Some((id, Instant::now()));
                 self.note_written(id);
                 id
@@ -76,7 +76,7 @@ impl Holds {
         let hold = Hold {
             id,
             branch,
-            reason: REASON.to_owned(),
+            reason: Hold::STREAM_RESTORE.to_owned(),
             written: HybridTime::ZERO,
             deadline: HybridTime::ZERO,
         };

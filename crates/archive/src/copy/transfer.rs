@@ -1,0 +1,225 @@
+//! One pass of a copy: it compares the two listings, and copies the missing objects within bounded memory.
+
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt as _, TryStreamExt as _};
+use serde::Serialize;
+use tokio::sync::Semaphore;
+
+use super::fence::ShardEnd;
+use super::{CopyError, CopyReport, Progress, Result, Stage};
+use crate::paths::{self, DocumentKey};
+use crate::relocation::Relocation;
+use crate::{Error, Expired, Listed, MAX_PUT_BYTES, ObjectKey, Store};
+
+const MAX_CONCURRENT_OBJECTS: usize = 32;
+/// The total size of the objects in flight. Encryption needs as much memory again.
+const MAX_BYTES_IN_FLIGHT: u32 = 192 << 20;
+/// A plan keeps this many objects. If there are more, the rest are listed again while they are copied.
+const MAX_PLANNED_OBJECTS: usize = if cfg!(test) { 5 } else { 50_000 };
+const MAX_IGNORED_PATHS: usize = 10;
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Totals {
+    pub objects: u64,
+    pub bytes: u64,
+}
+
+impl Totals {
+    const fn add(&mut self, bytes: u64) {
+        self.objects += 1;
+        self.bytes = self.bytes.saturating_add(bytes);
+    }
+}
+
+/// The objects that a pass copies.
+pub(super) struct Selection<'a> {
+    ends: &'a [ShardEnd],
+    stage: Stage,
+    /// Leaves out the kinds that a fenced node may still write.
+    is_required_only: bool,
+}
+
+impl<'a> Selection<'a> {
+    pub(super) const fn new(ends: &'a [ShardEnd], stage: Stage) -> Self {
+        Self { ends, stage, is_required_only: false }
+    }
+
+    /// The objects without which a finished destination would lack records.
+    pub(super) const fn required(ends: &'a [ShardEnd]) -> Self {
+        Self { ends, stage: Stage::Finished, is_required_only: true }
+    }
+
+    fn includes(&self, object: &Listed) -> bool {
+        let end_of = |branch, shard| {
+            self.ends
+                .binary_search_by_key(&(branch, shard), |end| (&end.branch, &end.shard))
+                .map(|at| &self.ends[at])
+        };
+        match (&object.key, DocumentKey::parse(&object.path)) {
+            (Some(ObjectKey::Branch(_) | ObjectKey::Page { .. }), _) => true,
+            (Some(ObjectKey::Manifest { branch, shard, number }), _) => {
+                !end_of(branch, shard).is_ok_and(|end| end.is_fenced && *number >= end.next)
+            }
+            (Some(ObjectKey::Segment { branch, shard, end: index, .. }), _) => {
+                !end_of(branch, shard).is_ok_and(|end| end.is_fenced && *index > end.committed)
+            }
+            (
+                Some(
+                    ObjectKey::Owner(_)
+                    | ObjectKey::Checkpoint { .. }
+                    | ObjectKey::Snapshot { .. }
+                    | ObjectKey::Closed { .. },
+                ),
+                _,
+            ) => !self.is_required_only,
+            // Once the destination is in use, its own expiry runs take these numbers.
+            (Some(ObjectKey::Floor { .. } | ObjectKey::Expired { .. }), _) => self.stage < Stage::Finished,
+            // A report from after the fence may list a marker as a finding.
+            (Some(ObjectKey::Verdict { .. }), _) | (_, Some(DocumentKey::DrillReport { .. })) => {
+                self.stage == Stage::Live
+            }
+            // These can be deleted from a live source, and a copy never deletes.
+            (Some(ObjectKey::Hold { .. }), _) | (_, Some(DocumentKey::DeletionMarker(_))) => {
+                self.stage == Stage::Fenced
+            }
+            (Some(ObjectKey::Archive | ObjectKey::Check { .. }), _)
+            | (
+                None,
+                Some(DocumentKey::Pending | DocumentKey::Relocation | DocumentKey::Wrapping(_)) | None,
+            ) => false,
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Plan {
+    /// The first of the missing objects.
+    pub objects: Vec<Listed>,
+    pub totals: Totals,
+    pub ignored: Vec<String>,
+}
+
+pub(super) struct Transfer<'a> {
+    pub source: &'a Store,
+    pub destination: &'a Store,
+    pub observer: &'a (dyn Fn(Progress) + Sync),
+}
+
+impl Transfer<'_> {
+    pub(super) async fn plan(&self, selection: &Selection<'_>) -> Result<Plan> {
+        (self.observer)(Progress::Listing);
+        let (mut plan, mut missing) = (Plan::default(), self.missing(selection, None));
+        while let Some(object) = missing.try_next().await? {
+            if is_foreign(&object) {
+                plan.ignored.push(object.path);
+                plan.ignored.truncate(MAX_IGNORED_PATHS);
+            } else {
+                plan.totals.add(object.bytes);
+                plan.objects.push(object);
+                plan.objects.truncate(MAX_PLANNED_OBJECTS);
+            }
+        }
+        Ok(plan)
+    }
+
+    /// Copies every selected object that the source had at the start, and adds it to `report`.
+    pub(super) async fn run(&self, selection: &Selection<'_>, report: &mut CopyReport) -> Result<()> {
+        let Plan { objects, totals, ignored } = self.plan(selection).await?;
+        (self.observer)(Progress::Planned(totals));
+        report.ignored = ignored;
+        let rest =
+            objects.get(MAX_PLANNED_OBJECTS - 1).map(|last| self.missing(selection, Some(last.path.clone())));
+        let budget = Semaphore::new(MAX_BYTES_IN_FLIGHT as usize);
+        let objects = stream::iter(objects).map(Ok).chain(stream::iter(rest).flatten());
+        let mut copies =
+            objects.map_ok(|object| self.copy(object, &budget)).try_buffer_unordered(MAX_CONCURRENT_OBJECTS);
+        while let Some(copied) = copies.try_next().await? {
+            if let Some(bytes) = copied {
+                report.copied.add(bytes);
+                (self.observer)(Progress::Copied(bytes));
+            }
+        }
+        Ok(())
+    }
+
+    /// Lists the selected objects that the destination lacks, and the source's foreign objects.
+    fn missing<'a>(
+        &'a self,
+        selection: &'a Selection<'_>,
+        after: Option<String>,
+    ) -> BoxStream<'a, Result<Listed>> {
+        Box::pin(async_stream::try_stream! {
+            let [mut source, mut destination] = [self.source, self.destination].map(|store| store.list("", after.as_deref()));
+            let (mut copy, mut note) = (destination.try_next().await?, None);
+            while let Some(object) = source.try_next().await? {
+                while copy.as_ref().is_some_and(|copy| copy.path < object.path) {
+                    copy = destination.try_next().await?;
+                }
+                let copy = copy.as_ref().filter(|copy| copy.path == object.path);
+                if is_foreign(&object) || self.is_missing(selection, &object, copy, &mut note).await? {
+                    yield object;
+                }
+            }
+        })
+    }
+
+    /// `note` caches the destination's expiry note for the shard of the previous call.
+    async fn is_missing(
+        &self,
+        selection: &Selection<'_>,
+        object: &Listed,
+        copy: Option<&Listed>,
+        note: &mut Option<Expired>,
+    ) -> Result<bool> {
+        match (copy, &object.key) {
+            _ if !selection.includes(object) => Ok(false),
+            (Some(copy), _) if copy.bytes == object.bytes => Ok(false),
+            (Some(_), _) => Err(CopyError::Conflict { path: object.path.clone() }),
+            (None, Some(ObjectKey::Segment { branch, shard, first, .. }))
+                if selection.stage == Stage::Finished =>
+            {
+                let known = match note.take().filter(|note| (&note.branch, &note.shard) == (branch, shard)) {
+                    Some(known) => known,
+                    None => Expired::of(self.destination, branch, *shard).await?,
+                };
+                Ok(note.insert(known).at(*first).is_none())
+            }
+            (None, _) => Ok(true),
+        }
+    }
+
+    /// Returns the object's size, or `None` if it was skipped.
+    async fn copy(&self, object: Listed, budget: &Semaphore) -> Result<Option<u64>> {
+        if is_foreign(&object) {
+            return Ok(None);
+        }
+        let _memory = budget.acquire_many(object.bytes.min(MAX_BYTES_IN_FLIGHT.into()) as u32).await;
+        let bytes =
+            match (self.source.get_at(&object.path, object.bytes.min(MAX_PUT_BYTES)).await, &object.key) {
+                // It has expired or was released since the listing.
+                (Err(Error::Missing(_)), Some(ObjectKey::Segment { .. } | ObjectKey::Hold { .. })) => {
+                    return Ok(None);
+                }
+                // A concurrent run has fenced the shard.
+                (Ok(bytes), Some(ObjectKey::Manifest { .. }))
+                    if Relocation::from_marker(&bytes).is_some() =>
+                {
+                    return Ok(None);
+                }
+                (read, _) => read?,
+            };
+        match self.destination.create_at(&object.path, bytes.into()).await {
+            Err(Error::Exists(_)) => return Err(CopyError::Conflict { path: object.path }),
+            written => written?,
+        }
+        duramen_failpoint::reached_named("copy.object");
+        Ok(Some(object.bytes))
+    }
+}
+
+fn is_foreign(object: &Listed) -> bool {
+    object.key.is_none()
+        && DocumentKey::parse(&object.path).is_none()
+        && !paths::is_always_plain(&object.path)
+}

@@ -1,0 +1,158 @@
+//! Where the user's key is, and how it wraps and unwraps an archive key.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
+
+use duramen_types::ArchiveId;
+
+use super::key_file::Content;
+use super::{KeyFile, Secret, cobblestone};
+use crate::store::kms::{KeyArn, KmsKey};
+use crate::{AccessProblem, Blocking, Result, Store};
+
+/// The value of `archive.key`: `file:PATH` or `aws-kms:ARN`.
+#[derive(Debug, Clone)]
+pub struct KeySource(Provider);
+
+#[derive(Debug, Clone)]
+enum Provider {
+    File(PathBuf),
+    Kms(KeyArn),
+    Memory(KeyFile),
+}
+
+/// The message never quotes the value, which may be a key that was pasted by mistake.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum InvalidKeySource {
+    #[error("the key must be file:PATH or aws-kms:ARN")]
+    Provider,
+    #[error(
+        "a KMS alias can be pointed at another key; use the key's own ARN, which `aws kms describe-key` shows"
+    )]
+    Alias,
+    #[error("a KMS key must be written as aws-kms:arn:aws:kms:REGION:ACCOUNT:key/ID")]
+    Arn,
+}
+
+impl FromStr for KeySource {
+    type Err = InvalidKeySource;
+
+    fn from_str(text: &str) -> Result<Self, InvalidKeySource> {
+        match text.trim().split_once(':') {
+            Some(("file", path)) if !path.is_empty() => Ok(Self(Provider::File(path.into()))),
+            Some(("aws-kms", arn)) if arn.contains("alias/") => Err(InvalidKeySource::Alias),
+            Some(("aws-kms", arn)) => {
+                KeyArn::parse(arn).map(|arn| Self(Provider::Kms(arn))).ok_or(InvalidKeySource::Arn)
+            }
+            _ => Err(InvalidKeySource::Provider),
+        }
+    }
+}
+
+impl fmt::Display for KeySource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.0 {
+            Provider::File(path) => write!(f, "file:{}", path.display()),
+            Provider::Kms(arn) => arn.fmt(f),
+            Provider::Memory(file) => file.fmt(f),
+        }
+    }
+}
+
+impl KeySource {
+    /// A key that the caller holds in memory. The bytes must be random.
+    pub fn from_bytes(key: [u8; 32]) -> Self {
+        Self(Provider::Memory(KeyFile(Content::Key(Secret::new(key)))))
+    }
+
+    /// The path of a `file:` key.
+    pub fn path(&self) -> Option<&Path> {
+        match &self.0 {
+            Provider::File(path) => Some(path),
+            Provider::Kms(_) | Provider::Memory(_) => None,
+        }
+    }
+
+    /// Reads the file or the AWS settings. Nothing is cached, so a key check sees what a restart would see.
+    pub(super) async fn load(&self, store: &Store) -> Result<WrappingKey> {
+        let path = match &self.0 {
+            Provider::File(path) => path.clone(),
+            Provider::Kms(arn) => return Ok(WrappingKey::Kms(KmsKey::open(arn.clone(), store).await?)),
+            Provider::Memory(file) => return Ok(WrappingKey::File(file.clone())),
+        };
+        let read = Blocking::for_current_runtime()
+            .run(move || duramen_text::encoding::read_small_bytes(&path))
+            .await;
+        let bytes = read.unwrap_or_else(|error| Err(error.into())).map_err(|error| {
+            AccessProblem::KeyMissing.error(
+                store,
+                format!("cannot read the key {self}: {error}; check the path and its permissions"),
+            )
+        })?;
+        KeyFile::decode(bytes).map(WrappingKey::File).map_err(|error| {
+            AccessProblem::KeyWrong.error(store, format!("{self} is not a valid key: {error}"))
+        })
+    }
+}
+
+pub(super) enum WrappingKey {
+    File(KeyFile),
+    Kms(KmsKey),
+}
+
+impl WrappingKey {
+    /// The public name by which wrappings refer to this key.
+    pub(super) fn name(&self) -> String {
+        match self {
+            Self::File(file) => file.to_string(),
+            Self::Kms(key) => key.arn.to_string(),
+        }
+    }
+
+    pub(super) fn has_name(&self, name: &str) -> bool {
+        name == self.name() || matches!(self, Self::Kms(key) if key.arn.is_replica_of(name))
+    }
+
+    /// Wraps a secret, and checks that the result can be unwrapped. A key policy may allow only one direction.
+    pub(super) async fn wrap(&self, store: &Store, archive: ArchiveId, secret: &Secret) -> Result<Vec<u8>> {
+        let wrapped = match self {
+            Self::File(KeyFile(Content::Key(key))) => {
+                cobblestone::encrypt(key, &context(archive), &[secret.expose()]).concat()
+            }
+            Self::File(KeyFile(Content::Recovery(_))) => {
+                let reason = "a recovery file only opens the archive that it came from; use a key file or a KMS key here";
+                return Err(AccessProblem::KeyWrong.error(store, reason));
+            }
+            Self::Kms(key) => key.encrypt(store, archive, secret).await?,
+        };
+        match self.unwrap(store, archive, &wrapped).await? {
+            Some(unwrapped) if unwrapped.expose() == secret.expose() => Ok(wrapped),
+            _ => {
+                Err(AccessProblem::KeyWrong
+                    .error(store, format!("{} can't decrypt its own output", self.name())))
+            }
+        }
+    }
+
+    /// Returns `None` if the bytes were not wrapped by this key for this archive.
+    pub(super) async fn unwrap(
+        &self,
+        store: &Store,
+        archive: ArchiveId,
+        wrapped: &[u8],
+    ) -> Result<Option<Secret>> {
+        match self {
+            Self::File(KeyFile(Content::Key(key))) => {
+                Ok(cobblestone::decrypt(key, &context(archive), wrapped).ok().and_then(Secret::from_vec))
+            }
+            Self::File(KeyFile(Content::Recovery(_))) => Ok(None),
+            Self::Kms(key) => key.decrypt(store, archive, wrapped).await,
+        }
+    }
+}
+
+fn context(archive: ArchiveId) -> Vec<u8> {
+    [&b"duramen key wrapping"[..], archive.as_bytes()].concat()
+}

@@ -1,0 +1,242 @@
+//! A client for the `Encrypt` and `Decrypt` calls of AWS KMS. It finds credentials, certificates and proxies as the S3 client does.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use duramen_types::ArchiveId;
+use futures::{FutureExt as _, TryStreamExt as _};
+use http::StatusCode;
+use object_store::aws::AwsAuthorizer;
+use object_store::client::{HttpClient, HttpConnector as _};
+use object_store::{ClientOptions, CredentialProvider as _};
+use serde_json::{Value, json};
+use url::Url;
+
+use super::connector::Connector;
+use super::credentials::{CredentialChain, NoCredentials, causes};
+use super::open::{configured_endpoint, credential_chain, environment};
+use super::options::is_loopback_url;
+use super::tls::{self, CaBundle};
+use crate::encryption::Secret;
+use crate::{AccessProblem, Error, Operation, Result, Store, StoreOptions};
+
+/// A restarting node waits for all attempts before it accepts appends, so this is shorter than the store's timeout.
+const MAX_ATTEMPT_TIME: Duration = Duration::from_secs(5);
+const MAX_RESPONSE_BYTES: usize = 64 << 10;
+const MAX_MESSAGE_CHARS: usize = 400;
+
+type Cause = Box<dyn std::error::Error + Send + Sync>;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct KeyArn {
+    partition: String,
+    region: String,
+    account: String,
+    id: String,
+}
+
+impl KeyArn {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let ["arn", partition, "kms", region, account, resource] = text.split(':').collect::<Vec<_>>()[..]
+        else {
+            return None;
+        };
+        // The region becomes part of a host name.
+        let word = |text: &str| {
+            let is_valid = (1..=48).contains(&text.len())
+                && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+            is_valid.then(|| text.to_owned())
+        };
+        Some(Self {
+            partition: word(partition)?,
+            region: word(region)?,
+            account: word(account)?,
+            id: word(resource.strip_prefix("key/")?)?,
+        })
+    }
+
+    /// Returns whether this and the key called `name` are one multi-Region key, so that they decrypt each other's output.
+    pub(crate) fn is_replica_of(&self, name: &str) -> bool {
+        let other = name.strip_prefix("aws-kms:").and_then(Self::parse);
+        self.id.starts_with("mrk-")
+            && other.is_some_and(|other| *self == Self { region: self.region.clone(), ..other })
+    }
+
+    fn arn(&self) -> String {
+        let Self { partition, region, account, id } = self;
+        format!("arn:{partition}:kms:{region}:{account}:key/{id}")
+    }
+
+    fn default_endpoint(&self) -> Option<String> {
+        match self.partition.as_str() {
+            "aws" | "aws-us-gov" => Some(format!("https://kms.{}.amazonaws.com", self.region)),
+            "aws-cn" => Some(format!("https://kms.{}.amazonaws.com.cn", self.region)),
+            _ => None,
+        }
+    }
+}
+
+impl fmt::Display for KeyArn {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "aws-kms:{}", self.arn())
+    }
+}
+
+pub(crate) struct KmsKey {
+    pub arn: KeyArn,
+    endpoint: Url,
+    client: HttpClient,
+    credentials: Arc<CredentialChain>,
+}
+
+impl KmsKey {
+    /// Reads the AWS settings. Nothing is contacted.
+    pub(crate) async fn open(arn: KeyArn, store: &Store) -> Result<Self> {
+        let configure = async {
+            tls::install_crypto_provider();
+            let (options, bundle) = (
+                StoreOptions { region: Some(arn.region.clone()), ..StoreOptions::default() },
+                CaBundle::for_aws().await?,
+            );
+            let environment = environment(&options, &bundle).await;
+            let allows_http = |url: &Url| {
+                is_loopback_url(url) || store.location().is_some_and(|store| store.options.allow_http)
+            };
+            let endpoint = configured_endpoint(&environment, "KMS")
+                .or_else(|| arn.default_endpoint())
+                .and_then(|text| Url::parse(&text).ok())
+                .filter(|url| url.scheme() == "https" || (url.scheme() == "http" && allows_http(url)))
+                .ok_or("the KMS endpoint is not an https:// URL; set AWS_ENDPOINT_URL_KMS")?;
+            let client = Connector::new(bundle.client_config()?, Some(&endpoint))
+                .connect(&ClientOptions::new().with_allow_http(endpoint.scheme() == "http"))?;
+            let credentials = credential_chain(&environment, &options, bundle, store.clock())
+                .ok_or("there are no AWS credentials")?;
+            Ok::<_, Cause>(Self { arn, endpoint, client, credentials })
+        };
+        configure
+            .boxed()
+            .await
+            .map_err(|cause| Error::Config { url: Arc::clone(store.url()), problems: vec![causes(&*cause)] })
+    }
+
+    pub(crate) async fn encrypt(
+        &self,
+        store: &Store,
+        archive: ArchiveId,
+        secret: &Secret,
+    ) -> Result<Vec<u8>> {
+        let output =
+            self.call(store, archive, ["Encrypt", "Plaintext", "CiphertextBlob"], secret.expose()).await?;
+        output.ok_or_else(|| self.denied(store, "it can't encrypt"))
+    }
+
+    /// Returns `None` if the ciphertext doesn't belong to this key and archive.
+    pub(crate) async fn decrypt(
+        &self,
+        store: &Store,
+        archive: ArchiveId,
+        wrapped: &[u8],
+    ) -> Result<Option<Secret>> {
+        Ok(self
+            .call(store, archive, ["Decrypt", "CiphertextBlob", "Plaintext"], wrapped)
+            .await?
+            .and_then(Secret::from_vec))
+    }
+
+    /// Calls `action` with the store's retry policy. `input` and `output` name the fields that hold the bytes.
+    async fn call(
+        &self,
+        store: &Store,
+        archive: ArchiveId,
+        [action, input, output]: [&str; 3],
+        bytes: &[u8],
+    ) -> Result<Option<Vec<u8>>> {
+        let body = json!({
+            "KeyId": self.arn.arn(),
+            "EncryptionContext": { "duramen:archive": archive },
+            input: BASE64_STANDARD.encode(bytes),
+        });
+        let attempt = || async {
+            let limit = store.inner.limits.request_timeout.min(MAX_ATTEMPT_TIME);
+            match tokio::time::timeout(limit, self.send(action, &body)).await {
+                Ok(Ok((status, response))) => self.interpret(store, status, &response, output),
+                Ok(Err(cause)) => Err(match cause.source().and_then(|source| source.downcast_ref()) {
+                    Some(NoCredentials { reason, is_transient: false }) => self.denied(store, reason),
+                    _ => self.unavailable(store, &causes(&*cause)),
+                }),
+                Err(_) => Err(self.unavailable(store, &format!("no response within {limit:?}"))),
+            }
+        };
+        store.retry(Operation::Read, || attempt().boxed()).await
+    }
+
+    /// Returns the response's status and its JSON, which is null if it is malformed.
+    async fn send(&self, action: &str, body: &Value) -> Result<(StatusCode, Value), Cause> {
+        let mut request = http::Request::post(self.endpoint.as_str())
+            .header("content-type", "application/x-amz-json-1.1")
+            .header("x-amz-target", format!("TrentService.{action}"))
+            .body(body.to_string().into())?;
+        let credential = self.credentials.get_credential().await?;
+        AwsAuthorizer::new(&credential, "kms", &self.arn.region).try_authorize(&mut request, None)?;
+        let (head, body) = self.client.execute(request).await?.into_parts();
+        let (mut pieces, mut bytes) = (body.bytes_stream(), Vec::new());
+        while bytes.len() < MAX_RESPONSE_BYTES
+            && let Some(piece) = pieces.try_next().await?
+        {
+            bytes.extend_from_slice(&piece);
+        }
+        Ok((head.status, serde_json::from_slice(&bytes).unwrap_or_default()))
+    }
+
+    /// Errors quote only the response's code and message, because other parts may hold a key.
+    fn interpret(
+        &self,
+        store: &Store,
+        status: StatusCode,
+        response: &Value,
+        output: &str,
+    ) -> Result<Option<Vec<u8>>> {
+        if status.is_success()
+            && let Some(Ok(bytes)) = response[output].as_str().map(|text| BASE64_STANDARD.decode(text))
+        {
+            return Ok(Some(bytes));
+        }
+        let code = response["__type"].as_str().and_then(|name| name.rsplit('#').next());
+        let message = response["message"].as_str().or(response["Message"].as_str()).unwrap_or_default();
+        let reason = format!(
+            "{} (HTTP {}) {message}",
+            code.unwrap_or("the response is not from a KMS"),
+            status.as_u16()
+        );
+        let reason: String =
+            reason.trim_end().chars().filter(|c| !c.is_control()).take(MAX_MESSAGE_CHARS).collect();
+        match code {
+            Some("InvalidCiphertextException" | "IncorrectKeyException") => Ok(None),
+            Some("ThrottlingException") => Err(self.unavailable(store, &reason)),
+            _ if matches!(status.as_u16(), 400 | 401 | 403) => Err(self.denied(store, &reason)),
+            _ => Err(self.unavailable(store, &reason)),
+        }
+    }
+
+    fn unavailable(&self, store: &Store, reason: &str) -> Error {
+        let reason = format!(
+            "the KMS at {} is not available: {reason}; check the network and AWS_ENDPOINT_URL_KMS, or use the \
+             recovery file",
+            self.endpoint.origin().ascii_serialization()
+        );
+        AccessProblem::KmsUnavailable.error(store, reason)
+    }
+
+    fn denied(&self, store: &Store, reason: &str) -> Error {
+        let reason = format!(
+            "the KMS at {} does not allow the use of {}: {reason}; check that the key is enabled, and that the \
+             credentials have kms:Decrypt, and kms:Encrypt for a new key",
+            self.endpoint.origin().ascii_serialization(),
+            self.arn.arn()
+        );
+        AccessProblem::KeyDenied.error(store, reason)
+    }
+}
