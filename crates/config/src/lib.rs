@@ -5,6 +5,7 @@
 //! --validate` and `docs/reference/configuration.md` are all derived from those declarations.
 
 mod address;
+mod archive_key;
 mod compat;
 mod cron;
 mod load;

@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use duramen_text::variables::{ENCRYPTION_HINT, is_unknown_encryption_variable};
 use duramen_types::access::redacted_archive;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use super::Config;
+use super::archive_key::{configured_key, url_key};
 use super::validate::validate;
 use super::variables::{Unread, unread, variable};
 
@@ -107,6 +109,7 @@ impl Loaded {
             config: Config::default(),
             sources: BTreeMap::new(),
             problems: Vec::new(),
+            encryption_request: None,
             warnings: Vec::new(),
         };
         if let Some((path, text)) = &layers.file {
@@ -120,7 +123,7 @@ impl Loaded {
         for (name, value) in short.into_iter().chain(long) {
             match key_of_variable(name) {
                 Some(key) => loader.variable(name, &key, value),
-                None => loader.report_missing_underscore(name),
+                None => loader.report_unknown_variable(name, value),
             }
         }
         for (flag, key, value) in &layers.flags {
@@ -152,6 +155,8 @@ struct Loader {
     config: Config,
     sources: BTreeMap<String, Source>,
     problems: Vec<Problem>,
+    /// The last place that named an archive key.
+    encryption_request: Option<Source>,
     warnings: Vec<Problem>,
 }
 
@@ -160,10 +165,10 @@ impl Loader {
         self.problems.push(Problem { at, key: key.to_owned(), message: message.into() });
     }
 
-    /// Reports a variable that would name a setting if it had a second underscore. The node must not start while ignoring a value that the
-    /// operator meant to set.
-    fn report_missing_underscore(&mut self, name: &str) {
-        let Some(rest) = name.strip_prefix(VARIABLE_PREFIX) else { return };
+    /// Reports a variable that would name a setting if it had a second underscore, or that asks for encryption. The node must not start
+    /// while ignoring a value that the operator meant to set.
+    fn report_unknown_variable(&mut self, name: &str, value: &str) {
+        let rest = name.strip_prefix(VARIABLE_PREFIX).unwrap_or_default();
         let meant = self.config.settings().into_iter().find_map(|setting| {
             let with_one = setting.key.replace('.', "_");
             rest.eq_ignore_ascii_case(&with_one).then(|| (setting.key, variable(setting.key)))
@@ -171,6 +176,12 @@ impl Loader {
         if let Some((key, meant)) = meant {
             let message = format!("unknown variable; use {meant}, with two underscores");
             self.report(Source::Environment(name.to_owned()), key, message);
+        } else if is_unknown_encryption_variable(name, value) {
+            self.report(
+                Source::Environment(name.to_owned()),
+                "",
+                format!("unknown variable; {ENCRYPTION_HINT}"),
+            );
         }
     }
 
@@ -200,6 +211,9 @@ impl Loader {
 
     /// Sets a setting from its text form.
     fn set(&mut self, at: Source, key: &str, text: &str) {
+        if key == "archive.key" || (key == "archive.url" && url_key(text).is_some()) {
+            self.encryption_request = Some(at.clone());
+        }
         match self.config.settings().into_iter().find(|setting| setting.key == key) {
             None => {
                 let message = unknown_key_message(key, &mut self.config);
@@ -290,6 +304,13 @@ impl Loader {
         if self.config.is_for_cluster() && !self.sources.contains_key("log.default_acknowledgement") {
             self.config.log.default_acknowledgement = duramen_types::Acknowledgement::Quorum;
         }
+        if let Some(at) =
+            self.encryption_request.take().filter(|_| configured_key(&self.config.archive).is_none())
+        {
+            let message = "the key is empty, or another archive URL overrides it, so the archive would not be \
+                encrypted; set a key, or remove this one";
+            self.report(at, "archive.key", message);
+        }
         let found = validate(&mut self.config);
         for (key, message) in found {
             let at = self.sources.get(key).cloned().unwrap_or(Source::Default);
@@ -335,20 +356,19 @@ fn known_section(name: &str) -> bool {
     section_names().contains(&name)
 }
 
-/// The error message for a key that names a planned feature. Setting such a key must not appear to enable the feature.
+/// The error message for a key that names a feature but is not its setting. Setting such a key must not appear to enable the feature.
 fn unavailable_feature_message(key: &str) -> Option<String> {
     if key.starts_with("archive.") && key.contains("expir") {
         return Some(
             "archive expiry is not a node setting; run `duramen-archiver expire` instead".to_owned(),
         );
     }
-    let planned = [
-        ("encrypt", "archive encryption"),
-        ("kms", "archive encryption"),
-        ("merg", "merging of archived segments"),
-    ];
-    let (_, feature) = planned.into_iter().find(|(part, _)| key.contains(part))?;
-    Some(format!("{feature} is not available in this version; remove the setting"))
+    if ["encrypt", "kms"].iter().any(|part| key.contains(part)) {
+        return Some(format!("unknown setting; {ENCRYPTION_HINT}"));
+    }
+    key.contains("merg").then(|| {
+        "merging of archived segments is not available in this version; remove the setting".to_owned()
+    })
 }
 
 fn unknown_key_message(key: &str, config: &mut Config) -> String {

@@ -275,6 +275,16 @@ section! {
         /// Whether an `http://` endpoint on another machine is allowed. The archived data and the request signatures are then sent
         /// unencrypted.
         allow_http: bool = false;
+        /// The key of an [encrypted archive](../operations/encryption.md): `file:PATH` or `aws-kms:ARN`. A new archive is encrypted if this
+        /// is set. An existing plain archive must be copied to become encrypted.
+        key: Option<String> = None;
+        /// The key id that the archive must have, or `none` to require a plain archive. If unset, the node requires the id that it has seen
+        /// before. Set it to protect new nodes from a substituted archive, and after a move to a new archive key.
+        key_id: Option<String> = None;
+        /// Whether an encrypted archive is healthy with only one key and no exported recovery file.
+        single_key: bool = false;
+        /// How often the node checks that `archive.key` still opens the archive. Each check is one request to the KMS.
+        key_check_interval: Duration = 3600 * SECOND, in SECOND => DAY;
         /// The size limit that triggers an upload: a shard's unarchived entries are uploaded as one archive segment when they reach this
         /// size.
         segment_size: ByteSize = ByteSize::mib(64), in ByteSize::kib(64) => ByteSize::mib(64);

@@ -233,6 +233,41 @@ fn planned_features_are_rejected_as_unavailable() {
 }
 
 #[test]
+fn encryption_setting_is_never_ignored() {
+    let with = |text: &str, name: &str, value: &str| {
+        problems(&Layers { environment: vec![(format!("DURAMEN_{name}"), value.to_owned())], ..file(text) })
+    };
+    let (plain, encrypted) =
+        ("[archive]\nurl = \"s3://b/p\"\n", "[archive]\nurl = \"s3://b/p?key=file:/k\"\n");
+    for (text, name, value) in [
+        (plain, "ENCRYPTION_ENABLED", "true"),
+        (plain, "KMS_KEY_ID", "hunter2"),
+        (plain, "ARCHIVE_KEY", "file:/k"),
+        (plain, "ARCHIVE_KEY_FILE", "/k"),
+        (plain, "ARCHIVE__ENCRYPT", "true"),
+        (plain, "ARCHIVE__KEY", ""),
+        (plain, "ARCHIVE__KEY", "hunter2"),
+        (plain, "ARCHIVE__KEY_ID", &"a".repeat(32)),
+        (plain, "ARCHIVE__SINGLE_KEY", "true"),
+        ("", "ARCHIVE__KEY", "file:/k"),
+        (encrypted, "ARCHIVE", "s3://b/p"),
+        (encrypted, "ARCHIVE__KEY", "file:/other"),
+        (encrypted, "NODE__DATA", "/"),
+    ] {
+        let found = with(text, name, value);
+        assert!(
+            found.len() == 1 && found[0].contains("archive.key") && !found[0].contains("hunter2"),
+            "{name}: {found:?}"
+        );
+    }
+    for (name, value) in
+        [("ARCHIVE__KEY", "file:/k"), ("ARCHIVE__KEY_ID", "none"), ("ENCRYPTED_SERVICE_HOST", "10.0.0.1")]
+    {
+        assert_eq!(with(plain, name, value), [""; 0]);
+    }
+}
+
+#[test]
 fn conflicting_settings_are_reported() {
     let found = problems(&file(
         "[log]\nrecord_limit = \"20MiB\"\nbyte_budget = \"5MiB\"\ndefault_acknowledgement = \"archived\"\n\

@@ -29,6 +29,7 @@ pub(super) fn validate(config: &mut Config) -> Vec<(&'static str, String)> {
     collector(config, &mut found);
     sizes(config, &mut found);
     archive(config, &mut found);
+    super::archive_key::validate(config, &mut found);
     cloudwatch(config, &mut found);
     log_level(config, &mut found);
     if let Err(message) = Patterns::parse(&config.telemetry.cursors) {

@@ -1,5 +1,7 @@
 //! Environment variables that look like node settings but are ignored. They are only logged at startup and are not errors, because other
-//! software, such as Kubernetes, sets such variables too.
+//! software, such as Kubernetes, sets such variables too. The exception is a variable about encryption, which the loader rejects.
+
+use duramen_text::variables::is_service_link;
 
 use super::load::{VARIABLE_PREFIX, is_similar};
 use super::{Config, split};
@@ -71,21 +73,6 @@ pub(super) fn unread(environment: &[(String, String)]) -> Vec<Unread> {
     }
     found.sort_by(|one, other| one.name.cmp(&other.name));
     found
-}
-
-/// Whether Kubernetes or Docker set the variable for a service named `duramen`: `DURAMEN_PORT=tcp://10.0.0.1:7700`, `DURAMEN_SERVICE_HOST`,
-/// `DURAMEN_PORT_7700_TCP_ADDR`.
-fn is_service_link(rest: &str, value: &str) -> bool {
-    let protocols = ["TCP", "UDP", "SCTP"];
-    let of_a_port = |(_, port): (&str, &str)| {
-        let mut parts = port.split('_');
-        parts.next().is_some_and(|number| number.parse::<u16>().is_ok())
-            && parts.next().is_some_and(|protocol| protocols.contains(&protocol))
-    };
-    let is_service = rest.ends_with("SERVICE_HOST") || rest.contains("SERVICE_PORT");
-    is_service
-        || value.contains("://") && rest.ends_with("PORT")
-        || rest.split_once("PORT_").is_some_and(of_a_port)
 }
 
 /// The keys of the settings that are most similar to a variable name without its prefix.

@@ -4,6 +4,7 @@ mod cold;
 mod cycles;
 mod deleted_branch;
 mod errors;
+mod key_monitor;
 mod lag;
 mod log_throttle;
 mod open;
@@ -23,6 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
+use duramen_api::status::Condition;
 use duramen_api::{Code, Error, Result};
 use duramen_archive::{Blocking, BranchView, History, Store};
 use duramen_config as config;
@@ -160,6 +162,7 @@ struct Shared {
     purging: retention::Purging,
     schedule: schedule::Schedule,
     errors: errors::Errors,
+    key: key_monitor::KeyMonitor,
     watermarks: watermarks::WatermarkCache,
     /// The history that a restore put into the data directory.
     restored: OnceCell<Option<restored::Readable>>,
@@ -206,6 +209,7 @@ impl ArchiveTask {
     ) -> Self {
         let data_shards = shards.iter().map(|shard| shard.id.get()).max().unwrap_or(0);
         let shared = Arc::new(Shared {
+            key: key_monitor::KeyMonitor::new(&store, &settings),
             store,
             activity: Notify::new(),
             stopping: CancellationToken::new(),
@@ -254,6 +258,11 @@ impl ArchiveTask {
     /// The archive's address, without secrets.
     pub fn url(&self) -> String {
         self.shared.store.url().to_string()
+    }
+
+    /// The health check `archive_key`, or `None` if the node has no key.
+    pub(crate) async fn key_condition(&self) -> Option<(Condition, String)> {
+        self.shared.key.condition().await
     }
 
     /// Replaces the snapshot schedule, which must be a valid cron expression.

@@ -122,9 +122,12 @@ impl Monitor {
         }
         if let Some(archive) = &self.local.archive {
             let start = self.local.clock.wall().monotonic();
-            archive.probe().await;
+            let ((), key) = futures::join!(archive.probe(), archive.key_condition());
             let (condition, detail) = self.archiving(&archive.status());
             checks.push(timed(&self.local, "archive", start, condition, detail));
+            checks.extend(
+                key.map(|(condition, detail)| timed(&self.local, "archive_key", start, condition, detail)),
+            );
         }
         let condition = checks.iter().map(|check| check.condition).max().unwrap_or(Condition::Ok);
         Health { condition, checks }

@@ -259,6 +259,13 @@ metrics! {
         "Duration of the branch's last restore drill that passed, including the comparison. It is 0 if there was none.";
     ARCHIVE_DRILL_FAILED = "duramen_archive_drill_failed", MetricType::Gauge, "", [],
         "1 if the branch's last restore drill failed, otherwise 0.";
+    ARCHIVE_ENCRYPTED = "duramen_archive_encrypted", MetricType::Gauge, "", [],
+        "1 if the node has an archive key, so that it writes only encrypted objects, otherwise 0.";
+    ARCHIVE_KEY_FAILING = "duramen_archive_key_failing", MetricType::Gauge, "", [],
+        "1 if `archive.key` did not open the archive at its last check, otherwise 0.";
+    ARCHIVE_SINGLE_KEY = "duramen_archive_single_key", MetricType::Gauge, "", [],
+        "1 if an encrypted archive has neither a second key nor an exported recovery file, and \
+         `archive.single_key` doesn't accept that, otherwise 0.";
 
     CLUSTER_LEADERLESS = "duramen_cluster_shard_leaderless", MetricType::Gauge, "", [("shard", "the shard number")],
         "1 while this node knows of no leader for the shard that is supported by a majority, otherwise 0.";

@@ -89,6 +89,9 @@ pub struct Observed {
     drill: Gauge,
     drill_duration: Gauge,
     drill_failed: Gauge,
+    encrypted: Gauge,
+    key_failing: Gauge,
+    single_key: Gauge,
     stream_restores: Gauge,
     stream_restores_stalled: Gauge,
     cache: [Counter; 2],
@@ -137,6 +140,9 @@ impl Observed {
             drill: registry.gauge(names::ARCHIVE_DRILL, &[]),
             drill_duration: registry.gauge(names::ARCHIVE_DRILL_DURATION, &[]),
             drill_failed: registry.gauge(names::ARCHIVE_DRILL_FAILED, &[]),
+            encrypted: registry.gauge(names::ARCHIVE_ENCRYPTED, &[]),
+            key_failing: registry.gauge(names::ARCHIVE_KEY_FAILING, &[]),
+            single_key: registry.gauge(names::ARCHIVE_SINGLE_KEY, &[]),
             stream_restores: registry.gauge(names::STREAM_RESTORES, &[]),
             stream_restores_stalled: registry.gauge(names::STREAM_RESTORES_STALLED, &[]),
             cache: ["hit", "miss"].map(|result| registry.counter(names::ARCHIVE_CACHE, &[result])),
@@ -248,6 +254,13 @@ impl Observed {
         self.drill.set(time);
         self.drill_duration.set(seconds);
         self.drill_failed.set(u8::from(has_failed));
+    }
+
+    /// Sets whether the archive is encrypted, whether its key failed its last check, and whether a spare key is lacking.
+    pub fn archive_key(&self, is_encrypted: bool, is_failing: bool, lacks_spare: bool) {
+        self.encrypted.set(u8::from(is_encrypted));
+        self.key_failing.set(u8::from(is_failing));
+        self.single_key.set(u8::from(lacks_spare));
     }
 
     /// Sets the number of stream restore jobs in the shards that this node leads, and how many of them are stopped by an error.

@@ -11,6 +11,7 @@
 //! hydrated/         archived segments that a restore put here
 //! outline/          manifest data for those segments, enough to read them without the archive
 //! archive.url       the archive's last known URL, for messages
+//! archive.key-id    the key id of an encrypted archive; the node rejects an archive with another one
 //! archived.json     cached archive watermarks, used only for display
 //! peers.json        a cluster member's record of its peers
 //! admin.token       the bootstrap token; only the node's user can read it
@@ -20,6 +21,7 @@
 //! .lost/            the files of a corrupt member that has rejoined its cluster
 //! ```
 
+mod key_id_file;
 mod node_file;
 mod rejoin;
 mod unrelated_files;
@@ -35,6 +37,7 @@ use serde::{Deserialize, Serialize};
 use crate::disk::{Disk, LockGuard};
 use crate::durable;
 
+pub use key_id_file::KeyIdFile;
 pub use node_file::NodeFile;
 pub use rejoin::{LOST, RejoinMarker};
 pub use unrelated_files::others_in;
@@ -52,6 +55,7 @@ pub const NODE: &str = "node.json";
 const RESTORE: &str = "restore.json";
 const ACTIVATED: &str = "activated.json";
 const ARCHIVE_URL: &str = "archive.url";
+const ARCHIVE_KEY_ID: &str = "archive.key-id";
 const PEERS: &str = "peers.json";
 /// The file that holds the bootstrap token.
 pub const ADMIN_TOKEN: &str = "admin.token";

@@ -36,6 +36,15 @@ pub fn write_private(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<(
     publish(disk, &temporary, path)
 }
 
+/// Creates a file for a secret that must never replace another one. Fails with [`io::ErrorKind::AlreadyExists`] if `path` exists.
+///
+/// Once this returns, the file survives a power cut. An earlier power cut may leave it incomplete.
+pub fn create_private(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let file = disk.create_private(path)?;
+    file.write_all_at(bytes, 0).and_then(|()| file.sync_data()).inspect_err(|_| drop(disk.remove(path)))?;
+    disk.sync_dir(directory_of(path))
+}
+
 /// Reads a whole file of at most `limit` bytes; [`io::ErrorKind::InvalidData`] if it is longer.
 pub fn read_file(disk: &dyn Disk, path: &Path, limit: u64) -> io::Result<Vec<u8>> {
     let file = disk.open_read(path)?;

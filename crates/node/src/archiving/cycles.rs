@@ -123,6 +123,8 @@ pub(super) async fn run(shared: Arc<Shared>, entered: Option<Entered>) {
     for shard in shared.shards.all() {
         tasks.spawn(lag::watch(Arc::clone(&shared), Arc::clone(shard)));
     }
+    let monitored = Arc::clone(&shared);
+    tasks.spawn(async move { monitored.key.run().await });
     let opened = tokio::select! {
         opened = shared.open(entered) => opened,
         () = shared.stopping.cancelled() => return,

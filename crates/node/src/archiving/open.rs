@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use duramen_archive::{
-    Blocking, BranchView, Closed, ClosedTimes, Committer, History, HistoryOptions, Identity, Owner,
-    SegmentCache, Store, StoreOptions,
+    AccessProblem, Blocking, BranchView, Closed, ClosedTimes, Committer, History, HistoryOptions, Identity,
+    Owner, SegmentCache, Store, StoreOptions,
 };
 use duramen_config as config;
 use duramen_replication::shard::Shard;
@@ -87,6 +87,8 @@ pub fn store_options(config: &config::Archive) -> StoreOptions {
         region: config.region.clone(),
         path_style: config.path_style,
         allow_http: config.allow_http,
+        key: config.key.clone(),
+        key_id: config.key_id.clone(),
         ..StoreOptions::default()
     }
 }
@@ -122,7 +124,13 @@ impl ClaimError {
         match self {
             // An empty directory may be a network share that isn't mounted yet.
             Self::Archive(duramen_archive::Error::NoArchive { url }) => !url.starts_with("file:"),
-            Self::Archive(error) => error.is_wrong_archive(),
+            Self::Archive(error) => {
+                error.is_wrong_archive()
+                    || matches!(
+                        error.access_problem(),
+                        Some(AccessProblem::NotEncrypted | AccessProblem::KeyIdMismatch)
+                    )
+            }
             Self::Foreign { .. } => true,
         }
     }
@@ -200,6 +208,7 @@ impl Shared {
         let settings = &self.settings;
         let archive = settings.id.ok_or(OpenError::Unbound)?;
         claim(&self.store, archive, &settings.branch, settings.cluster).await?;
+        self.key.remember_key_id().await;
         let Entered { view, mut states } =
             entered.unwrap_or_else(|| Entered { view: None, states: BTreeMap::new() });
         let view = match view {

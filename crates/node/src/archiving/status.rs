@@ -53,6 +53,7 @@ impl ArchiveTask {
             cache_hits,
             cache_misses,
         });
+        shared.key.observe(observed);
         let passed = schedule.drills.last_passed.as_ref();
         observed.drill(
             seconds(passed.map(|drill| drill.time)),

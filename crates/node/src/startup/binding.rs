@@ -11,7 +11,7 @@ use duramen_failpoint::Point;
 use duramen_replication::shard::{Checkpoint, ShardContext, seed};
 use duramen_state::ShardState;
 use duramen_types::{BranchName, Clock, ClusterId, FeatureLevel, Index, NodeId, ShardId};
-use duramen_wal::datadir::{DataDir, FORMAT_VERSION, MEMBER_VERSION, NodeDescription};
+use duramen_wal::datadir::{DataDir, FORMAT_VERSION, KeyIdFile, MEMBER_VERSION, NodeDescription};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::sync::oneshot;
 
@@ -84,11 +84,16 @@ pub(super) async fn bind(
             Store::open(url, &options, Arc::clone(clock), random.clone()).await?
         }
     };
+    if config.archive.key.is_some() && store.key().is_none() {
+        return Err(StartError::Other("archive.key is set, but the supplied store has no key".to_owned()));
+    }
     let branch = branch_of(&wanted, &config.archive)?;
     if let Some(archive) =
         known.as_ref().filter(|known| known.branch.is_some()).and_then(|known| known.archive)
     {
         let description = directory.bind(&wanted)?;
+        let known_key_id = KeyIdFile::new(directory.disk(), directory.root(), archive).read();
+        let store = store.expecting_key_id(known_key_id);
         let mut away = None;
         match archiving::claim(&store, archive, &branch, description.cluster).await {
             Ok(()) => {
@@ -143,6 +148,7 @@ pub(super) async fn bind(
             Err(error) => return Err(error.into()),
         }
     }
+    check_encryption_level(&store, if known.is_some() { directory.pinned_level()? } else { level }).await?;
     let identity = Identity::open_or_create(&store, wanted.shards).await?;
     duramen_failpoint::reached(Point::ClaimCreated);
     if branch == BranchName::default() {
@@ -175,6 +181,19 @@ pub(super) async fn bind(
     note_url(directory, url);
     let store = store.bound_to(identity.archive);
     Ok((description.clone(), Some(Binding { store, description, branch, away: None })))
+}
+
+/// Rejects the creation of an encrypted archive while the previous release, which can't read it, is still a way back.
+async fn check_encryption_level(store: &Store, level: FeatureLevel) -> Result<(), StartError> {
+    let (Some(_), Err(too_low)) = (store.key(), level.require(FeatureLevel::ENCRYPTION)) else {
+        return Ok(());
+    };
+    match Identity::open(store).await {
+        Err(duramen_archive::Error::NoArchive { .. }) => {
+            Err(StartError::Other(format!("cannot create an encrypted archive: {too_low}")))
+        }
+        opened => Ok(opened.map(drop)?),
+    }
 }
 
 fn deleted_branch(branch: &BranchName) -> StartError {

@@ -118,6 +118,8 @@ metrics! {
         "Time since the branch's last restore drill that passed. Omitted if there was none.";
     "drill_failed", "None", Source::Now(prometheus::ARCHIVE_DRILL_FAILED), Scope::Archive,
         "1 if the branch's last restore drill failed, otherwise 0.";
+    "archive_key_failing", "None", Source::Now(prometheus::ARCHIVE_KEY_FAILING), Scope::Archive,
+        "1 if `archive.key` did not open the archive at its last check, otherwise 0.";
     "stream_restores_stalled", "None", Source::Now(prometheus::STREAM_RESTORES_STALLED), Scope::Archive,
         "Stream restore jobs in the shards that this node leads that are stopped by an error.";
     "shards_without_leader", "None", Source::Now(prometheus::CLUSTER_LEADERLESS), Scope::Cluster,

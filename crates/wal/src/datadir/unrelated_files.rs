@@ -4,16 +4,18 @@ use std::io;
 use std::path::Path;
 
 use super::{
-    ACCESS, ACTIVATED, ADMIN_TOKEN, ARCHIVE_URL, ARCHIVED, LOCK, NODE, PEERS, REJOIN, RESTORE, SINGLE_NODE,
+    ACCESS, ACTIVATED, ADMIN_TOKEN, ARCHIVE_KEY_ID, ARCHIVE_URL, ARCHIVED, LOCK, NODE, PEERS, REJOIN,
+    RESTORE, SINGLE_NODE,
 };
 use crate::Disk;
 
-const FILES: [&str; 12] = [
+const FILES: [&str; 13] = [
     LOCK,
     NODE,
     RESTORE,
     ACTIVATED,
     ARCHIVE_URL,
+    ARCHIVE_KEY_ID,
     ARCHIVED,
     PEERS,
     ACCESS,
