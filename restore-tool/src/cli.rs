@@ -31,7 +31,7 @@ const EXIT_CORRUPT: u8 = 3;
 const EXIT_NOT_COVERED: u8 = 4;
 /// A branch, stream, restore point, hold or archive that was named does not exist.
 const EXIT_NOT_FOUND: u8 = 5;
-/// The same command may succeed later: the store is unreachable or throttling.
+/// The same command may succeed later: the store or the KMS is unreachable or throttling.
 const EXIT_TRY_AGAIN: u8 = 6;
 
 /// The result of a command that ran to completion.
@@ -122,6 +122,11 @@ impl CommandError {
             });
             if let (Self::AmbiguousBranch(meant, _), Some(fields)) = (self, error.as_object_mut()) {
                 fields.insert("branches".to_owned(), serde_json::json!(meant.open));
+            }
+            if let Self::Restore(Error::Archive(cause)) = self
+                && let Some(problem) = cause.access_problem()
+            {
+                error["reason"] = problem.code().into();
             }
             if let Self::ClockJump(_, jump) = self {
                 error["position"] = print::position(&jump.position).into();

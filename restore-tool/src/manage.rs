@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use duramen_archive::encryption::check_key;
 use duramen_archive::paths::DocumentKey;
 use duramen_archive::{
-    At, CheckReport, Hold, Identity, ObjectKey, Operation, SegmentIdentity, SegmentReader, Store,
-    StoreSource, describe, describe_document,
+    AccessProblem, At, CheckReport, Hold, Identity, ObjectKey, Operation, SegmentIdentity, SegmentReader,
+    Store, StoreSource, describe, describe_document,
 };
 use duramen_types::SegmentId;
 use serde::Serialize;
@@ -93,6 +94,11 @@ pub async fn check(store: &Store) -> Result<CheckedStore> {
     let archive = match Identity::open(store).await {
         Ok(identity) => Some(identity),
         Err(duramen_archive::Error::NoArchive { .. }) => None,
+        // The check covers the key of an unfinished copy, so that the nodes' settings can be tried before the switch.
+        Err(error) if error.access_problem() == Some(AccessProblem::CopyUnfinished) => {
+            check_key(store).await.map(|()| None)?
+        }
+        Err(error) if error.access_problem().is_some() => return Err(error.into()),
         // Other errors are left to the check, whose report describes what is wrong with the store.
         Err(error) if error.is_retryable() => return Err(error.into()),
         Err(_) => None,

@@ -63,6 +63,14 @@ pub(crate) struct CommonArgs {
         hide_env_values = true
     )]
     pub archive: Option<String>,
+    /// Key of an encrypted archive: file:PATH (a key file or the recovery file) or aws-kms:ARN
+    #[arg(long = "key", global = true, help_heading = ARCHIVE_HEADING, value_name = "KEY")]
+    #[arg(env = "DURAMEN_ARCHIVE__KEY", hide_env_values = true)]
+    pub archive_key: Option<String>,
+    /// Key id that the archive must have, or `none` for a plain archive
+    #[arg(long, global = true, help_heading = ARCHIVE_HEADING, value_name = "ID")]
+    #[arg(env = "DURAMEN_ARCHIVE__KEY_ID", hide_env_values = true)]
+    pub key_id: Option<String>,
     /// URL of the S3-compatible server, such as MinIO (not a Duramen node)
     #[arg(long, global = true, help_heading = ARCHIVE_HEADING, value_name = "URL")]
     pub endpoint: Option<String>,
@@ -173,6 +181,8 @@ impl CommonArgs {
             region: self.region.clone(),
             allow_http: self.allow_http,
             anonymous: self.anonymous,
+            key: self.archive_key.clone(),
+            key_id: self.key_id.clone(),
             checksum: match self.checksum {
                 Some(ChecksumArg::Sha256) => Checksum::Sha256,
                 Some(ChecksumArg::Crc64nvme) => Checksum::Crc64nvme,

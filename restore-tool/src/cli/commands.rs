@@ -37,6 +37,8 @@ pub(crate) async fn run(cli: Cli) -> Result {
         print::out(&String::from_utf8_lossy(&script))?;
         return Ok(CommandOutcome::Done);
     }
+    duramen_text::variables::check_encryption_variables()
+        .map_err(|error| CommandError::usage(error.to_string()))?;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
     let mut store = None;
     if let Some(url) = common.archive.as_deref().filter(|url| !url.is_empty()) {
@@ -194,12 +196,16 @@ pub(super) async fn left_out(view: &BranchView, common: &CommonArgs, plan: &Plan
     (later.records > 0 || later.changes > 0).then_some(later)
 }
 
-/// The archive URL to print in a suggested command: as it was given, including its options.
+/// The archive URL to print in a suggested command: as it was given, including its options, and followed by the key.
 pub(crate) fn archive(common: &CommonArgs, plan: &Plan) -> String {
-    match &common.archive {
+    let url = match &common.archive {
         // Quote a URL with a query for the shell. Don't repeat a URL that may contain a password.
         Some(url) if url.contains('?') && !url.contains(['@', '\'']) => format!("'{url}'"),
         _ => plan.url.clone(),
+    };
+    match &common.archive_key {
+        Some(key) => format!("{url} --set 'archive.key={}'", key.trim().replace('\'', r"'\''")),
+        None => url,
     }
 }
 
