@@ -11,8 +11,15 @@ use duramen_types::{BranchName, Clock as _, HybridTime, SystemClock};
 
 /// The exit code for a usage error. clap uses the same code.
 pub const EXIT_USAGE: u8 = 2;
+/// The exit code for a KMS that is unavailable. `duramen-restore` uses the same code.
+pub const EXIT_TRY_AGAIN: u8 = 6;
 
-/// Archive the data of a stopped node, and delete expired or orphaned segments from an archive
+/// Invalid usage that clap can't detect. Nothing was changed.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct UsageError(pub String);
+
+/// Maintain an archive: expire segments, move or encrypt it, manage its keys, and archive a stopped node
 #[derive(Debug, Parser)]
 #[command(name = "duramen-archiver", version = duramen_build_info::VERSION, after_help = help::MAIN)]
 pub struct Cli {
@@ -27,6 +34,14 @@ pub struct Cli {
         hide_default_value = true
     )]
     pub archive: String,
+    /// Key of an encrypted archive: file:PATH (a key file or the recovery file) or aws-kms:ARN
+    #[arg(long = "key", global = true, value_name = "KEY")]
+    #[arg(env = "DURAMEN_ARCHIVE__KEY", hide_env_values = true)]
+    pub archive_key: Option<String>,
+    /// Key id that the archive must have, or `none` for a plain archive
+    #[arg(long, global = true, value_name = "ID")]
+    #[arg(env = "DURAMEN_ARCHIVE__KEY_ID", hide_env_values = true)]
+    pub key_id: Option<String>,
     /// Print JSON, one document per line
     #[arg(long, global = true)]
     pub json: bool,
@@ -65,6 +80,12 @@ pub enum Command {
     /// Delete segments that no restore within the retention window needs
     #[command(after_help = help::EXPIRE)]
     Expire(Expire),
+    /// Move a live archive to another location, and encrypt it if the destination has a key
+    #[command(after_help = help::COPY)]
+    Copy(CopyArgs),
+    /// Manage the keys of an encrypted archive
+    #[command(subcommand, after_help = help::KEY)]
+    Key(KeyCommand),
     /// Print a shell completion script
     #[command(after_help = help::COMPLETIONS)]
     Completions {
@@ -94,6 +115,63 @@ pub struct Expire {
     /// Skip the confirmation that the first run, a shorter window, --floor and --lost require
     #[arg(long, requires = "delete")]
     pub yes: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct CopyArgs {
+    /// Destination: an empty prefix or directory, written like --archive
+    #[arg(long, value_name = "URL")]
+    pub to: String,
+    /// Key of the destination, unless its URL has one: file:PATH or aws-kms:ARN
+    #[arg(long, value_name = "KEY")]
+    pub to_key: Option<String>,
+    /// Allow a plain destination for an encrypted source
+    #[arg(long, conflicts_with = "to_key")]
+    pub decrypt: bool,
+    /// Show how much is left to copy, and change nothing
+    #[arg(long, group = "step")]
+    pub dry_run: bool,
+    /// Stop all writes to the source, copy the rest, and make the destination the archive
+    #[arg(long, group = "step")]
+    pub finish: bool,
+    /// Finish despite the holds of commands that are no longer running
+    #[arg(long, requires = "finish", conflicts_with_all = ["dry_run", "check", "abort"])]
+    pub ignore_holds: bool,
+    /// Check that the source is fenced and fully copied, before you delete it
+    #[arg(long, group = "step")]
+    pub check: bool,
+    /// Undo an interrupted --finish, so that the source accepts writes again
+    #[arg(long, group = "step")]
+    pub abort: bool,
+    /// Abort without contacting the destination; only safe if no node has archived to it
+    #[arg(long, requires = "abort", conflicts_with_all = ["dry_run", "check", "finish"])]
+    pub destination_lost: bool,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum KeyCommand {
+    /// Write a new random key to a file
+    #[command(after_help = help::KEY_GENERATE)]
+    Generate {
+        /// File to create, or - for standard output
+        file: PathBuf,
+    },
+    /// Show the archive's key id, and the keys that open it
+    #[command(after_help = help::KEY_LIST)]
+    List,
+    /// Let another key open the archive
+    #[command(after_help = help::KEY_ADD)]
+    Add {
+        /// Key to add: file:PATH or aws-kms:ARN
+        #[arg(value_name = "NEW_KEY")]
+        new: String,
+    },
+    /// Write the recovery file, which opens the archive without any other key
+    #[command(after_help = help::KEY_EXPORT)]
+    Export {
+        /// File to create, or - for standard output
+        file: PathBuf,
+    },
 }
 
 fn window(text: &str) -> Result<Duration, String> {

@@ -2,7 +2,7 @@
 
 use std::io::{IsTerminal as _, stdin};
 
-use duramen_archive::{Branch, Floor, Store};
+use duramen_archive::{Branch, Floor, Identity, Store};
 use duramen_text::when;
 use duramen_tiering::expiry::{Error, Options, expire};
 
@@ -10,6 +10,10 @@ use crate::cli::Expire;
 use crate::versioning;
 
 pub async fn run(store: &Store, arguments: &Expire, json: bool) -> anyhow::Result<()> {
+    if store.key().is_some() {
+        // Unwrap the key first, because an unavailable KMS has its own exit code.
+        Identity::open(store).await?;
+    }
     let options = Options {
         window: arguments.window,
         floor: arguments.floor,

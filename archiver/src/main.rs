@@ -1,22 +1,29 @@
-//! The `duramen-archiver` binary: archives the WAL of a stopped node, and deletes orphaned and expired segments from an archive.
+//! The `duramen-archiver` binary: archives a stopped node, deletes orphaned and expired segments, moves an archive and manages its keys.
 
 mod cli;
+mod copy;
 mod expire;
+mod key;
 mod run;
 mod versioning;
 
 use std::io::IsTerminal as _;
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::{CommandFactory as _, Parser as _};
-use duramen_archive::{BranchView, LOG_DIRECTIVES, Random, Store, StoreOptions};
+use duramen_archive::copy::CopyError;
+use duramen_archive::{AccessProblem, BranchView, LOG_DIRECTIVES, Random, Store, StoreOptions};
 use duramen_tiering::collect_orphans;
 use duramen_types::access::redacted;
 use duramen_types::{BranchName, Clock, SystemClock, counted};
 
-use self::cli::{Cli, Command, EXIT_USAGE};
+use self::cli::{Cli, Command, EXIT_TRY_AGAIN, EXIT_USAGE, KeyCommand, UsageError};
+
+/// How long `copy` waits for an unavailable store or KMS. It may run unattended, and archiving pauses if `--finish` fails.
+const COPY_PATIENCE: Duration = Duration::from_secs(600);
 
 fn main() -> ExitCode {
     let cli = match Cli::try_parse() {
@@ -43,41 +50,65 @@ fn main() -> ExitCode {
             print_line(&serde_json::json!({ "version": duramen_build_info::VERSION }).to_string())
         }
         Command::Version => print_line(Cli::command().render_version().trim_end()),
+        Command::Key(KeyCommand::Generate { file }) => key::generate(&file, cli.json),
         _ if cli.archive.is_empty() => {
             eprintln!("error: no archive was given; use --archive URL or set DURAMEN_ARCHIVE");
             return ExitCode::from(EXIT_USAGE);
         }
-        command => {
+        _ => {
             let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
             let runtime = runtime.context("cannot start the async runtime");
-            runtime.and_then(|runtime| runtime.block_on(dispatch(command, &cli.archive, cli.json)))
+            runtime.and_then(|runtime| runtime.block_on(dispatch(cli)))
         }
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("error: {}", redacted(&format!("{error:#}")));
-            let usage = error.chain().any(|cause| {
-                matches!(
-                    cause.downcast_ref::<duramen_archive::Error>(),
-                    Some(duramen_archive::Error::Config { .. })
-                ) || matches!(cause.downcast_ref(), Some(duramen_tiering::expiry::Error::Usage(_)))
-            });
-            if usage { ExitCode::from(EXIT_USAGE) } else { ExitCode::FAILURE }
+            error.chain().find_map(exit_code).map_or(ExitCode::FAILURE, ExitCode::from)
         }
     }
 }
 
-async fn dispatch(command: Command, archive: &str, json: bool) -> anyhow::Result<()> {
+/// The exit code for a cause that has its own.
+fn exit_code(cause: &(dyn std::error::Error + 'static)) -> Option<u8> {
+    let archive = match cause.downcast_ref() {
+        Some(CopyError::Archive(error)) => Some(error),
+        _ => cause.downcast_ref(),
+    };
+    if archive.and_then(duramen_archive::Error::access_problem) == Some(AccessProblem::KmsUnavailable) {
+        return Some(EXIT_TRY_AGAIN);
+    }
+    let is_usage = matches!(archive, Some(duramen_archive::Error::Config { .. }))
+        || matches!(cause.downcast_ref(), Some(duramen_tiering::expiry::Error::Usage(_)))
+        || cause.is::<UsageError>();
+    is_usage.then_some(EXIT_USAGE)
+}
+
+async fn dispatch(cli: Cli) -> anyhow::Result<()> {
+    let Cli { archive, archive_key, key_id, json, command } = cli;
+    duramen_text::variables::check_encryption_variables().map_err(|error| UsageError(error.to_string()))?;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
     let random = Random::from_system();
-    let store = Store::open(archive, &StoreOptions::default(), Arc::clone(&clock), random.clone()).await?;
+    let patience = if matches!(command, Command::Copy(_)) { COPY_PATIENCE } else { Duration::ZERO };
+    let open = async |url: &str, key, key_id| {
+        let options = StoreOptions { key, key_id, patience, ..StoreOptions::default() };
+        Store::open(url, &options, Arc::clone(&clock), random.clone()).await
+    };
+    let store = open(&archive, archive_key, key_id).await?;
     match command {
         Command::Run { data, snapshot } => run::run(&store, &data, snapshot, clock, random, json).await,
         Command::Orphans { branch, delete } => orphans(&store, &branch, delete, json).await,
         Command::Expire(arguments) => expire::run(&store, &arguments, json).await,
+        Command::Copy(arguments) => {
+            copy::run(&store, &open(&arguments.to, arguments.to_key.clone(), None).await?, &arguments, json)
+                .await
+        }
+        Command::Key(KeyCommand::List) => key::list(&store, json).await,
+        Command::Key(KeyCommand::Add { new }) => key::add(&store, &new, json).await,
+        Command::Key(KeyCommand::Export { file }) => key::export(&store, &file, json).await,
         // Handled in `main`, before the store is opened.
-        Command::Completions { .. } | Command::Version => Ok(()),
+        Command::Completions { .. } | Command::Version | Command::Key(KeyCommand::Generate { .. }) => Ok(()),
     }
 }
 

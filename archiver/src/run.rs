@@ -14,7 +14,7 @@ use duramen_tiering::{Cut, Settings, ShardArchiver, check_own};
 use duramen_types::{
     BranchName, Clock, Compression, Entry, HybridTime, Index, NodeId, SegmentId, ShardId, counted,
 };
-use duramen_wal::datadir::DataDir;
+use duramen_wal::datadir::{DataDir, KeyIdFile};
 use duramen_wal::{RealDisk, Wal, WalOptions};
 use tokio::sync::Semaphore;
 
@@ -59,6 +59,9 @@ pub async fn run(
         )
     })?;
     let branch = BranchName::parse(branch)?;
+    let known_key_id =
+        node.archive.and_then(|archive| KeyIdFile::new(directory.disk(), data, archive).read());
+    let store = &store.expecting_key_id(known_key_id);
     let view = BranchView::open(store, &branch).await?;
     if let Some(archive) = node.archive.filter(|archive| *archive != view.identity().archive) {
         anyhow::bail!(

@@ -14,7 +14,8 @@ Examples:
 Exit codes:
   0  success
   1  failure; it is safe to run the command again, and nothing is archived twice
-  2  invalid usage, or a confirmation was not given; nothing was changed";
+  2  invalid usage, or a confirmation was not given; nothing was changed
+  6  the KMS is unavailable; try again later";
 
 pub(super) const RUN: &str = "\
 Afterwards, a restore with --latest includes all the node's records. This command is only for a single node, not for a cluster member.
@@ -40,6 +41,49 @@ Examples:
   duramen-archiver expire --archive s3://bucket/prefix --window 30d --delete
   # The daily run, which uses the stored window
   duramen-archiver expire --archive s3://bucket/prefix --delete";
+
+pub(super) const COPY: &str = "\
+Each run copies what the destination lacks, so you can interrupt and repeat it. The destination can't be used until --finish has \
+succeeded. Archiving pauses from --finish until the nodes are restarted with the new URL.
+
+Examples:
+  # Copy while the nodes run, and repeat until little is left
+  duramen-archiver copy --archive s3://old/log --to s3://new/log --to-key file:/etc/duramen/archive.key
+  # Switch over, and then restart the nodes with the new URL and key
+  duramen-archiver copy --archive s3://old/log --to s3://new/log --to-key file:/etc/duramen/archive.key --finish
+  # Before you delete the old archive
+  duramen-archiver copy --archive s3://old/log --to s3://new/log --to-key file:/etc/duramen/archive.key --check";
+
+pub(super) const KEY: &str = "\
+Keys are only ever added. To retire one, disable it in the KMS or destroy its file. After a leak, use `copy` to get a new archive key.
+
+Examples:
+  duramen-archiver key generate /etc/duramen/archive.key
+  duramen-archiver key list --archive s3://bucket/prefix";
+
+pub(super) const KEY_GENERATE: &str = "\
+Only the file's owner can read it, and an existing file is never replaced. Keep it outside the data directory and the archive.
+
+Examples:
+  duramen-archiver key generate /etc/duramen/archive.key";
+
+pub(super) const KEY_LIST: &str = "\
+This needs no key. It doesn't check that the keys still exist; `duramen-restore check` tries one.
+
+Examples:
+  duramen-archiver key list --archive s3://bucket/prefix";
+
+pub(super) const KEY_ADD: &str = "\
+To rotate, add the new key, restart the nodes with it, run a restore drill, and then retire the old key. No data is rewritten.
+
+Examples:
+  duramen-archiver key add file:new.key --archive s3://bucket/prefix --key file:old.key";
+
+pub(super) const KEY_EXPORT: &str = "\
+Whoever has the file and the bucket can read every record, so store it offline. It stays valid when keys are rotated.
+
+Examples:
+  duramen-archiver key export recovery.json --archive s3://bucket/prefix --key file:/etc/duramen/archive.key";
 
 pub(super) const COMPLETIONS: &str = "\
 Examples:

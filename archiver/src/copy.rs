@@ -1,0 +1,138 @@
+//! The `copy` command: its guards, its progress display, and the advice on the next step.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use anyhow::ensure;
+use bytesize::ByteSize;
+use duramen_archive::copy::{ArchiveCopy, CopyReport, Progress};
+use duramen_archive::encryption::ExpectedKeyId;
+use duramen_archive::{Store, without_secrets};
+use duramen_text::progress::ProgressDisplay;
+use duramen_types::counted;
+use parking_lot::Mutex;
+
+use crate::cli::{CopyArgs, UsageError};
+use crate::print_line;
+
+pub async fn run(
+    source: &Store,
+    destination: &Store,
+    arguments: &CopyArgs,
+    json: bool,
+) -> anyhow::Result<()> {
+    let (display, is_fencing) = (Mutex::new(None), AtomicBool::new(false));
+    let observer = |progress| {
+        is_fencing.fetch_or(progress == Progress::Fencing, Ordering::Relaxed);
+        show(&mut display.lock(), progress, json);
+    };
+    let start = source.clock().monotonic();
+    let copy = ArchiveCopy::open(source, destination, &observer).await?;
+    check_usage(source, destination, arguments)?;
+    let result = match arguments {
+        CopyArgs { dry_run: true, .. } => copy.preview().await,
+        CopyArgs { finish: true, .. } => copy.finish(arguments.ignore_holds).await,
+        CopyArgs { check: true, .. } => copy.check().await,
+        CopyArgs { abort: true, .. } => copy.abort(arguments.destination_lost).await,
+        _ => copy.copy().await,
+    };
+    *display.lock() = None;
+    if result.is_err() && is_fencing.into_inner() {
+        eprintln!(
+            "warning: archiving may be paused until you run this command again, with --finish or with --abort"
+        );
+    }
+    let (report, seconds) = (result?, source.clock().monotonic().saturating_sub(start).as_secs_f64());
+    if json {
+        let mut document = serde_json::to_value(&report)?;
+        (document["dry_run"], document["seconds"]) = (arguments.dry_run.into(), seconds.into());
+        return print_line(&document.to_string());
+    }
+    for path in &report.ignored {
+        print_line(&format!("{path:?} is not part of the archive, and is not copied"))?;
+    }
+    print_line(&summary(source, destination, arguments, &report, seconds))
+}
+
+fn check_usage(source: &Store, destination: &Store, arguments: &CopyArgs) -> anyhow::Result<()> {
+    let usage = |message: &str| UsageError(message.to_owned());
+    ensure!(
+        !destination.url().starts_with("memory:"),
+        usage("a destination in memory would be lost when this command exits")
+    );
+    let decrypts = source.key().is_some() && destination.key().is_none();
+    ensure!(
+        !decrypts || arguments.decrypt || arguments.abort,
+        usage("the source is encrypted, but the destination has no key; add --to-key KEY, or --decrypt")
+    );
+    ensure!(
+        decrypts || !arguments.decrypt,
+        usage("--decrypt needs an encrypted source, and a destination without a key")
+    );
+    Ok(())
+}
+
+fn show(display: &mut Option<ProgressDisplay>, progress: Progress, json: bool) {
+    if !matches!(progress, Progress::Copied(_)) {
+        *display = None;
+    }
+    match progress {
+        Progress::Planned(totals) => {
+            display.insert(ProgressDisplay::new("copying")).plan(totals.objects, totals.bytes)
+        }
+        Progress::Copied(bytes) => display.iter().for_each(|display| display.advance(1, bytes)),
+        Progress::Listing if !json => eprintln!("comparing the source with the destination"),
+        Progress::Fencing if !json => eprintln!("stopping all writes to the source"),
+        _ => {}
+    }
+}
+
+fn summary(
+    source: &Store,
+    destination: &Store,
+    arguments: &CopyArgs,
+    report: &CopyReport,
+    seconds: f64,
+) -> String {
+    let amount = format!("{} ({})", counted(report.copied.objects, "object"), ByteSize(report.copied.bytes));
+    let form = if destination.key().is_some() { "encrypted" } else { "not encrypted" };
+    let (from, to) = (source.url(), destination.url());
+    if arguments.abort {
+        return format!("{from} is not fenced; restart any node that still reports that it has moved");
+    }
+    if arguments.check {
+        return format!(
+            "{from} is fenced, and {to} has its whole history; you can delete the former once \
+             `duramen-restore verify --full` passes on the latter"
+        );
+    }
+    if arguments.dry_run {
+        return format!("would copy {amount} to {to}, {form}; nothing was changed (dry run)");
+    }
+    let next = match report {
+        CopyReport { finished: true, .. } => next_steps(destination, arguments, report),
+        CopyReport { fenced: true, .. } => {
+            "archiving is paused until you run this command with --finish".to_owned()
+        }
+        _ => "repeat this command until little is left, and then add --finish".to_owned(),
+    };
+    format!("copied {amount} to {to}, {form}, in {seconds:.1} s\n{next}")
+}
+
+fn next_steps(destination: &Store, arguments: &CopyArgs, report: &CopyReport) -> String {
+    let mut lines = vec![
+        "the move has finished; restart the nodes one by one with these settings, and give them to the tools:".to_owned(),
+        format!("  DURAMEN_ARCHIVE={:?}", without_secrets(&arguments.to)),
+    ];
+    lines.extend(arguments.to_key.as_ref().map(|key| format!("  DURAMEN_ARCHIVE__KEY={key:?}")));
+    if report.key_id.is_some() || arguments.decrypt {
+        lines.push(format!("  DURAMEN_ARCHIVE__KEY_ID={}", ExpectedKeyId(report.key_id)));
+    }
+    lines.extend(destination.key().map(|_| {
+        "the new archive needs its own recovery file, from `duramen-archiver key export FILE`".to_owned()
+    }));
+    lines.push(
+        "before you delete the source, run `duramen-restore verify --full`, and this command with --check"
+            .to_owned(),
+    );
+    lines.join("\n")
+}

@@ -1,0 +1,121 @@
+//! The `key` commands.
+
+use std::io::{ErrorKind, Write as _};
+use std::path::Path;
+
+use anyhow::{Context as _, ensure};
+use duramen_archive::Store;
+use duramen_archive::encryption::{self, KeyFile, KeySource};
+use duramen_text::when;
+use duramen_wal::{RealDisk, datadir, durable};
+use serde_json::{Value, json};
+
+use crate::cli::UsageError;
+use crate::print_line;
+
+const STANDARD_OUTPUT: &str = "-";
+
+pub fn generate(file: &Path, json: bool) -> anyhow::Result<()> {
+    let (key, file) = (KeyFile::generate(), without_scheme(file));
+    save(&key, file)?;
+    let path = std::path::absolute(file)?.display().to_string();
+    let text = format!("wrote a new key ({key}); to use it, set archive.key or --key to file:{path}");
+    report_file(file, json, &json!({ "file": path, "key": key.to_string() }), &text)
+}
+
+pub async fn list(store: &Store, json: bool) -> anyhow::Result<()> {
+    let list = encryption::list_keys(store).await?;
+    if json {
+        return print_line(&serde_json::to_string(&list)?);
+    }
+    let Some(key_id) = list.key_id else { return print_line(&format!("{} is not encrypted", store.url())) };
+    print_line(&format!("{} is encrypted, and has the key id {key_id}", store.url()))?;
+    for entry in &list.keys {
+        let current = if entry.current { "  (the given key)" } else { "" };
+        print_line(&format!("  {}  {}{current}", when::format(entry.added), entry.key))?;
+    }
+    for path in &list.unreadable {
+        print_line(&format!("  {path:?} is unreadable, and is ignored"))?;
+    }
+    match list.keys.len() {
+        0 => print_line("no key is stored, so only the recovery file opens it; use that file to add a key"),
+        _ if list.has_spare => Ok(()),
+        _ => print_line("losing this key would lose the archive; run `duramen-archiver key export FILE`"),
+    }
+}
+
+pub async fn add(store: &Store, new: &str, json: bool) -> anyhow::Result<()> {
+    let new = new.parse::<KeySource>().map_err(|error| UsageError(error.to_string()))?;
+    new.path().map_or(Ok(()), check_location)?;
+    let is_added = encryption::add_key(store, &new).await?;
+    if json {
+        return print_line(
+            &json!({ "key": new.to_string(), "added": is_added, "key_id": store.key_id() }).to_string(),
+        );
+    }
+    print_line(&format!("{new} {} opens {}", if is_added { "now" } else { "already" }, store.url()))
+}
+
+pub async fn export(store: &Store, file: &Path, json: bool) -> anyhow::Result<()> {
+    let file = without_scheme(file);
+    // The file is durable before the archive records it, so a crash can't leave a healthy archive without a recovery file.
+    save(&encryption::recovery_file(store).await?, file)?;
+    encryption::record_export(store)
+        .await
+        .context("the recovery file is written and valid, but the archive has no record of it")?;
+    let path = std::path::absolute(file)?.display().to_string();
+    let text = format!("wrote the recovery file; store it offline, and use it as the key file:{path}");
+    report_file(file, json, &json!({ "file": path, "key_id": store.key_id() }), &text)
+}
+
+/// Accepts a file that is written as the `--key` option takes it.
+fn without_scheme(file: &Path) -> &Path {
+    file.to_str().and_then(|text| text.strip_prefix("file:")).map_or(file, Path::new)
+}
+
+fn save(key: &KeyFile, file: &Path) -> anyhow::Result<()> {
+    if file == STANDARD_OUTPUT {
+        // Unlike other output, this must not be lost to a closed pipe.
+        return std::io::stdout()
+            .write_all(key.encode().as_bytes())
+            .context("cannot write to standard output");
+    }
+    check_location(file)?;
+    match durable::create_private(&RealDisk, file, key.encode().as_bytes()) {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => Err(UsageError(format!(
+            "{} exists, and may be a key that is in use; choose another name",
+            file.display()
+        ))
+        .into()),
+        written => written.with_context(|| format!("cannot write {}", file.display())),
+    }
+}
+
+/// Rejects a file in an archive, where it would protect nothing, or in a data directory, with which it would be lost.
+fn check_location(file: &Path) -> anyhow::Result<()> {
+    let absolute = std::path::absolute(file)?;
+    let resolved = absolute.ancestors().find_map(|existing| existing.canonicalize().ok()).unwrap_or_default();
+    // A file name alone could be a coincidence.
+    let signs = [("archive.json", "branches"), ("pending.json", "_keys"), (datadir::NODE, "wal")];
+    for directory in resolved.ancestors() {
+        ensure!(
+            !signs
+                .iter()
+                .any(|(file, folder)| directory.join(file).is_file() && directory.join(folder).is_dir()),
+            UsageError(format!(
+                "{} is an archive or a data directory; keep keys outside it",
+                directory.display()
+            ))
+        );
+    }
+    Ok(())
+}
+
+/// Prints the result, unless the output holds the secret.
+fn report_file(file: &Path, json: bool, document: &Value, text: &str) -> anyhow::Result<()> {
+    match json {
+        _ if file == STANDARD_OUTPUT => Ok(()),
+        true => print_line(&document.to_string()),
+        false => print_line(text),
+    }
+}
