@@ -64,6 +64,15 @@ kafka *arguments:
     cargo build --release --locked --workspace --bins
     DURAMEN_KAFKA_KILLS="${DURAMEN_KAFKA_KILLS:-50}" tests/kafka/check "${CARGO_TARGET_DIR:-target}/release" {{ arguments }}
 
+# Run the recovery tests and the simulations with encrypted archives: `just encrypted`, or `just encrypted 100` for fewer seeds
+encrypted seeds="1000":
+    #!/usr/bin/env bash
+    set -euo pipefail
+    export DURAMEN_TEST_KEY=file:$PWD/tests/tests/golden/encrypted/test.key
+    cargo test --workspace --test system -- recovery::
+    DURAMEN_SIM_COUNT={{ seeds }} DURAMEN_SIM_CLUSTERS={{ seeds }} cargo test --release -p duramen-simulation \
+        --test histories --test clusters --test expiry --test salvage --test power_cuts --test store_faults
+
 # Run the demo: append records, delete a stream, lose the disk and restore both
 demo *arguments:
     cargo run --profile quick -- demo {{ arguments }}

@@ -91,8 +91,29 @@ impl Cluster {
     }
 
     pub fn start(&mut self, machine: usize) {
+        self.create_archive_below_encryption_level(machine);
         if let Some(machine) = self.machines.get_mut(machine).filter(|machine| !machine.is_up()) {
             machine.start(self.now, &self.wires, &self.random);
+        }
+    }
+
+    /// A node doesn't create an encrypted archive below that feature's level, but it uses one, as it does after a restore to that level.
+    fn create_archive_below_encryption_level(&self, machine: usize) {
+        let store = self.operator_store();
+        let Some(Machine { config, release, .. }) =
+            self.machines.get(machine).filter(|_| store.key().is_some())
+        else {
+            return;
+        };
+        if config.cluster.level.map_or(*release, FeatureLevel::new) < FeatureLevel::ENCRYPTION {
+            let shards = config.cluster.shards.unwrap_or(duramen_config::DEFAULT_SHARDS);
+            let runtime = tokio::runtime::Builder::new_current_thread()
+                .enable_time()
+                .build()
+                .expect("a runtime needs nothing here");
+            runtime
+                .block_on(duramen_archive::Identity::open_or_create(&store, shards))
+                .expect("the operator's store has no faults");
         }
     }
 

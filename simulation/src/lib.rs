@@ -15,6 +15,7 @@ mod model;
 pub mod observe;
 mod player;
 mod store;
+mod test_key;
 mod world;
 
 pub use clock::SimClock;
@@ -23,4 +24,5 @@ pub use driver::driver;
 pub use model::{Log, Past, Seen, Stream};
 pub use player::{Player, local_append, stream_ref};
 pub use store::{FaultyStore, Weather};
+pub use test_key::with_test_key;
 pub use world::{World, config};

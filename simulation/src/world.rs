@@ -67,7 +67,7 @@ impl World {
     pub fn store(&self) -> Store {
         let direct = || Arc::clone(&self.objects) as Arc<dyn ObjectStore>;
         let objects = self.store_wrapper.clone().unwrap_or_else(direct);
-        Store::new(objects, Path::default(), self.clock(), self.random.clone())
+        crate::with_test_key(Store::new(objects, Path::default(), self.clock(), self.random.clone()))
     }
 
     /// Returns the environment for a node on this machine.

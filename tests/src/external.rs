@@ -55,7 +55,7 @@ fn tool_cache_directories() -> Vec<PathBuf> {
         _ => return Vec::new(),
     };
     let tools = cache.join("duramen/tools");
-    vec![tools.join("bin"), tools.join("python/bin")]
+    vec![tools.join("bin"), tools.join("python/bin"), tools.join("moto/bin")]
 }
 
 /// Runs a command to completion and returns its stdout followed by its stderr. If the command fails, the error contains that output.

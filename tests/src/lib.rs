@@ -56,7 +56,7 @@ pub use proxy::Proxy;
 pub use repository::{text, workspace};
 pub use s3::{Bucket, S3Server, ServerKind, minio_program, object_store_used, s3_server};
 pub use session::Session;
-pub use setting::setting;
+pub use setting::{setting, test_key_variables};
 pub use shell::{Block, Shell, shell_blocks};
 pub use small_disk::SmallDisk;
 pub use tool::{Ran, Tool};

@@ -114,6 +114,9 @@ impl NodeSettings {
                 command.env_remove(name);
             }
         }
+        if self.environment.iter().any(|(name, _)| *name == variable_of("archive.url")) {
+            command.envs(crate::test_key_variables());
+        }
         command.envs(self.environment.iter().map(|(name, value)| (name, value)));
         Process::start("duramen serve", &mut command)
     }

@@ -10,3 +10,10 @@ pub fn setting<T: FromStr>(name: &str) -> Result<Option<T>> {
         Err(_) => bail!("{name}={value} is not what it should be"),
     }
 }
+
+/// The variables that make a node or tool use the key in `DURAMEN_TEST_KEY`. There are none if that is unset.
+pub fn test_key_variables() -> Vec<(&'static str, String)> {
+    let variables =
+        |key| vec![("DURAMEN_ARCHIVE__KEY", key), ("DURAMEN_ARCHIVE__SINGLE_KEY", "true".to_owned())];
+    std::env::var("DURAMEN_TEST_KEY").map(variables).unwrap_or_default()
+}

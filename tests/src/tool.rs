@@ -100,6 +100,9 @@ impl Tool {
                 command.env_remove(name);
             }
         }
+        if !self.program.ends_with("duramen") {
+            command.envs(crate::test_key_variables());
+        }
         let mut child = command
             .args(&self.arguments)
             // Hide the developer's saved `duramenctl` contexts.

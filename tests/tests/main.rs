@@ -7,6 +7,7 @@ mod cluster;
 mod compatibility;
 mod docs;
 mod embedded;
+mod encryption;
 mod observability;
 mod packaging;
 mod process;

@@ -87,8 +87,10 @@ impl Archive {
         Ok(Self { bucket: server.bucket()?, prefix: "bench".to_owned() })
     }
 
+    /// The archive is encrypted if `DURAMEN_TEST_KEY` names a key.
     pub fn url(&self) -> String {
-        self.bucket.archive_url(&self.prefix)
+        let key = std::env::var("DURAMEN_TEST_KEY").map(|key| format!("&key={key}"));
+        self.bucket.archive_url(&self.prefix) + &key.unwrap_or_default()
     }
 
     /// Returns the environment variables that a process needs to access the bucket.

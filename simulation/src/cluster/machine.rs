@@ -141,7 +141,7 @@ impl Machine {
             disk: Arc::new(self.disk.of_process()),
             clock: Arc::clone(&clock),
             random: random.clone(),
-            store: Some(Store::new(objects, Path::default(), clock, random.clone())),
+            store: Some(crate::with_test_key(Store::new(objects, Path::default(), clock, random.clone()))),
             driver: Some(driver(move || *latency.lock())),
         };
         let state = Arc::new(Mutex::new(ProcessState::Starting));

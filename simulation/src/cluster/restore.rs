@@ -30,7 +30,12 @@ impl Cluster {
     /// The archive as an operator's tool sees it: without faults, and with a clock that shows the true time.
     pub fn operator_store(&self) -> Store {
         let clock = Arc::new(SimClock::stopped_at(self.now));
-        Store::new(Arc::clone(&self.objects) as _, Path::default(), clock, self.random.clone())
+        crate::with_test_key(Store::new(
+            Arc::clone(&self.objects) as _,
+            Path::default(),
+            clock,
+            self.random.clone(),
+        ))
     }
 
     /// Destroys every node and its disk, and restores `target` as a new branch. No node runs afterwards.

@@ -175,12 +175,12 @@ fn turn(
 
 /// Opens the cluster's archive as an external tool would.
 pub fn store(cluster: &Cluster) -> Store {
-    Store::new(
+    duramen_simulation::with_test_key(Store::new(
         Arc::clone(&cluster.objects) as _,
         Path::default(),
         Arc::new(SimClock::default()),
         Random::from_seed(0),
-    )
+    ))
 }
 
 /// Returns the closed timestamp, up to which the archive is complete for all shards. Fails if one refers to unarchived entries.

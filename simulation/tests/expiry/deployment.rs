@@ -105,7 +105,12 @@ impl<'a> Deployment<'a> {
     /// Returns the archive as the expiry machine sees it, but without the model's checks.
     pub fn store_ahead(&self) -> Store {
         let clock = Arc::new(SkewedClock(Arc::clone(&self.world.clock), self.ahead));
-        Store::new(Arc::clone(&self.world.objects) as _, "".into(), clock, self.world.random.clone())
+        duramen_simulation::with_test_key(Store::new(
+            Arc::clone(&self.world.objects) as _,
+            "".into(),
+            clock,
+            self.world.random.clone(),
+        ))
     }
 
     pub async fn expire(&self, options: Options<'_>) -> Result<Report, expiry::Error> {

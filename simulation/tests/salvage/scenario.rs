@@ -250,7 +250,12 @@ impl Rescue {
     }
 
     pub fn store(&self) -> Store {
-        Store::new(Arc::clone(&self.objects) as _, Default::default(), self.clock(), Random::from_system())
+        duramen_simulation::with_test_key(Store::new(
+            Arc::clone(&self.objects) as _,
+            Default::default(),
+            self.clock(),
+            Random::from_system(),
+        ))
     }
 
     pub fn shared_disk(&self) -> Arc<dyn Disk> {

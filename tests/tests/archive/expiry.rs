@@ -57,8 +57,9 @@ impl Clock for OffsetClock {
 pub fn expire_through(url: &str, last: HybridTime) -> Result<u64> {
     tokio::runtime::Runtime::new()?.block_on(async {
         let clock = Arc::new(OffsetClock::default());
-        let store =
-            Store::open(url, &Default::default(), Arc::clone(&clock) as _, Random::from_system()).await?;
+        let store = duramen_simulation::with_test_key(
+            Store::open(url, &Default::default(), Arc::clone(&clock) as _, Random::from_system()).await?,
+        );
         // Resume from the simulated time that an earlier call reached, because the same days don't count twice.
         clock.advance(
             Floor::newest(&store).await?.map_or(Duration::ZERO, |floor| floor.written.since(clock.now())),

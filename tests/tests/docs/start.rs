@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use anyhow::{Result, bail, ensure};
-use duramen_tests::{Shell, free_addresses, minio_program, shell_blocks, text, workspace};
+use duramen_tests::{Deadline, Shell, free_addresses, minio_program, shell_blocks, text, workspace};
 
 use super::session::Session;
 
@@ -47,6 +47,27 @@ fn stream_restore_page_prints_the_shown_output() -> Result<()> {
     let session = Session::parse(&text("docs/operations/stream-restore.md"))?;
     let directory = tempfile::tempdir()?;
     session.check(&session.run(shell_in(directory.path())?.0)?)
+}
+
+/// Follows the page on encryption, and then moves that archive to a new archive key.
+#[test]
+fn encryption_and_move_commands_succeed() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let (mut shell, _) = shell_in(directory.path())?;
+    shell.variable("NEW", "./moved").variable("KEY", "file:replacement.key");
+    for (page, section) in [
+        ("encryption", "Switch it on"),
+        ("encryption", "Rotate a key"),
+        ("encryption", "If a key is lost"),
+        ("move-archive", "Copy and switch over"),
+    ] {
+        for block in shell_blocks(&text(&format!("docs/operations/{page}.md")), section) {
+            shell.block(&block);
+        }
+    }
+    let output = shell.run(Deadline::after_secs(300))?;
+    ensure!(directory.path().join("moved/archive.json").exists(), "{output}");
+    Ok(())
 }
 
 /// Runs the tutorial with a temporary directory and free ports. Returns the output of each command.

@@ -90,6 +90,7 @@ impl Machine {
     /// Runs a command that exits by itself. `node` takes the place of the default addresses.
     fn run_command(&self, command: &str, node: Option<&NodeProcess>) -> Result<Ran> {
         let mut bash = Command::new("bash");
+        bash.envs(duramen_tests::test_key_variables());
         let built = programs()?.duramen.parent().context("a program is in a directory")?;
         let path = std::env::var_os("PATH").unwrap_or_default();
         let path = std::iter::once(built.to_owned()).chain(std::env::split_paths(&path));

@@ -50,6 +50,7 @@ fn archive(directory: &Path, bucket: &Bucket) -> Result<()> {
 
 fn hydrate(bucket: &Bucket, to: &Path, branch: &str) -> Result<Process> {
     let mut command = Command::new(&programs()?.duramen_restore);
+    command.envs(duramen_tests::test_key_variables());
     for (name, _) in std::env::vars_os() {
         if name.to_str().is_some_and(|name| name.starts_with("DURAMEN_") || name.starts_with("AWS_")) {
             command.env_remove(name);

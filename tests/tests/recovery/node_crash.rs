@@ -138,12 +138,12 @@ async fn node_killed_under_load_keeps_every_acknowledged_record() -> Result<()> 
         ureq::post(&format!("{admin}/admin/archive/flush")).send_empty().context("flushing the archive")
     })?;
 
-    let store = Store::new(
+    let store = duramen_simulation::with_test_key(Store::new(
         bucket.store(),
         object_store::path::Path::from("log"),
         Arc::new(SystemClock::new()),
         Random::from_seed(1),
-    );
+    ));
     let report =
         duramen_restore::verify(&store, &BranchName::parse("main")?, &VerifyOptions::new(Depth::Full))
             .await?;

@@ -62,7 +62,9 @@ async fn state_at_200_random_timestamps_matches_the_model() -> Result<()> {
     }
 
     let clock = Arc::new(SystemClock::new());
-    let store = Store::open(&url, &StoreOptions::default(), clock, Random::from_seed(seed)).await?;
+    let store = duramen_simulation::with_test_key(
+        Store::open(&url, &StoreOptions::default(), clock, Random::from_seed(seed)).await?,
+    );
     let main = BranchName::parse("main")?;
     let ways = target_times.iter().flat_map(|time| [(*time, false), (*time, true)]);
     for (number, (time, hydrated)) in ways.enumerate() {

@@ -71,6 +71,7 @@ fn corrupt_wal_blocks_startup_until_repaired_from_the_archive() -> Result<()> {
 
     let url = format!("file://{}", archive.display());
     let repair = Command::new(&programs()?.duramen_restore)
+        .envs(duramen_tests::test_key_variables())
         .args(["repair", "--archive", &url, "--data"])
         .arg(&data)
         .output()?;
