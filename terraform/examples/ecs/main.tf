@@ -3,7 +3,8 @@
 module "archive" {
   source = "../../modules/archive"
 
-  bucket_name = var.bucket_name
+  bucket_name        = var.bucket_name
+  create_archive_key = var.encrypt
 }
 
 module "node" {
@@ -13,6 +14,8 @@ module "node" {
   nodes              = { "1" = { subnet_id = var.subnet_id } }
   image              = var.image
   archive_url        = module.archive.url
+  archive_key        = module.archive.key
+  archive_key_id     = var.archive_key_id
   policy_arns        = { archive = module.archive.node_policy_arn }
   verify_policy_arns = { archive = module.archive.verify_policy_arn }
   log_group          = module.monitoring.log_group

@@ -17,3 +17,8 @@ output "kafka_bootstrap_servers" {
   description = "Value of `bootstrap.servers` for Kafka clients. It is null without `kafka`."
   value       = module.node.kafka_bootstrap_servers
 }
+
+output "archive_key" {
+  description = "Key of the archive, for `--key` of the tools. It is null without `encrypt`."
+  value       = module.archive.key
+}

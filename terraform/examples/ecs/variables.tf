@@ -180,3 +180,20 @@ variable "kafka" {
   type        = bool
   default     = false
 }
+
+variable "encrypt" {
+  description = "Whether to encrypt the archive with a new KMS key. Set it before the first apply, or not at all. See terraform/README.md."
+  type        = bool
+  default     = false
+}
+
+variable "archive_key_id" {
+  description = "Key id that the archive must have (`archive.key_id`), as printed by `duramen-archiver key list`. Set it after the first start."
+  type        = string
+  default     = null
+
+  validation {
+    condition     = var.archive_key_id == null || can(regex("^([0-9a-f]{32}|none)$", var.archive_key_id))
+    error_message = "The value must be 32 hexadecimal digits, or none for a plain archive. It is not the ID of the KMS key."
+  }
+}

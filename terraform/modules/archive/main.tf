@@ -63,7 +63,7 @@ locals {
         Action   = "s3:PutObject"
         Resource = "${local.objects}/deleted.json"
       },
-    ], local.key_statements)
+    ], local.key_statements, local.archive_key_statements.Decrypt, local.archive_key_statements.Encrypt)
   }
 
   expiry_policy = {
@@ -84,12 +84,12 @@ locals {
         Action   = "s3:DeleteObject"
         Resource = local.objects
       },
-    ], local.key_statements)
+    ], local.key_statements, local.archive_key_statements.Decrypt)
   }
 
   restore_policy = {
     Version   = "2012-10-17"
-    Statement = concat(local.read_statements, local.hold_statements, local.key_statements)
+    Statement = concat(local.read_statements, local.hold_statements, local.key_statements, local.archive_key_statements.Decrypt)
   }
 
   verify_policy = {
@@ -103,7 +103,7 @@ locals {
         Resource  = "${local.bucket_arn}/${var.prefix}/verdicts/*"
         Condition = { Null = { "s3:if-none-match" = "false" } }
       },
-    ], local.key_statements)
+    ], local.key_statements, local.archive_key_statements.Decrypt)
   }
 }
 
@@ -226,6 +226,14 @@ resource "aws_s3_bucket_policy" "archive" {
         Action    = "s3:*"
         Resource  = [local.bucket_arn, "${local.bucket_arn}/*"]
         Condition = { Bool = { "aws:SecureTransport" = "false" } }
+      },
+      {
+        # These objects hold the wrapped key of an encrypted archive. A plain archive has none.
+        Sid       = "NeverDeleteKeys"
+        Effect    = "Deny"
+        Principal = "*"
+        Action    = ["s3:DeleteObject", "s3:DeleteObjectVersion"]
+        Resource  = "${local.bucket_arn}/${var.prefix}/_keys/*"
       },
     ]
   })

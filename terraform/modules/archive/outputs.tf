@@ -3,6 +3,11 @@ output "url" {
   value       = "s3://${aws_s3_bucket.archive.bucket}/${var.prefix}"
 }
 
+output "key" {
+  description = "Value for `archive.key`: the first of `archive_key_arns`, or else the created key. It is null for a plain archive."
+  value       = local.is_encrypted ? "aws-kms:${local.archive_key_arns[0]}" : null
+}
+
 output "bucket_name" {
   description = "Name of the bucket."
   value       = aws_s3_bucket.archive.bucket

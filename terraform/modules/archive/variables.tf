@@ -30,6 +30,28 @@ variable "kms_key_arn" {
   }
 }
 
+variable "create_archive_key" {
+  description = "Whether to create a KMS key with which Duramen encrypts the archive. Set it only for a new archive. See terraform/README.md."
+  type        = bool
+  default     = false
+}
+
+variable "archive_key_arns" {
+  description = "ARNs of existing KMS keys with which Duramen encrypts the archive. The policies allow all of them, and the `key` output names the first."
+  type        = list(string)
+  default     = []
+
+  validation {
+    condition     = alltrue([for arn in var.archive_key_arns : can(regex("^arn:[a-z-]+:kms:[a-z0-9-]+:[0-9]{12}:key/[A-Za-z0-9-]+$", arn))])
+    error_message = "Each value must be the ARN of a KMS key, not of an alias."
+  }
+
+  validation {
+    condition     = alltrue([for arn in var.archive_key_arns : arn != var.kms_key_arn])
+    error_message = "The keys must differ from kms_key_arn, because every reader of the bucket may use that key."
+  }
+}
+
 variable "old_version_days" {
   description = "Number of days for which S3 keeps deleted or overwritten objects as noncurrent versions. Duramen itself never overwrites an object."
   type        = number

@@ -25,6 +25,9 @@ locals {
 
   subnets_by_zone = { for subnet in data.aws_subnet.node : subnet.availability_zone => subnet.id... }
 
+  # An empty value is an error, so unset ones are left out.
+  encryption_settings = { for key, value in { "archive.key" = var.archive_key, "archive.key_id" = var.archive_key_id } : key => value if value != null }
+
   settings = merge({
     "node.data"            = "/var/lib/duramen"
     "listen.clients"       = "0.0.0.0:7700"
@@ -35,7 +38,7 @@ locals {
     # The monitoring module's alarms and dashboard use these metrics.
     "cloudwatch.emf"     = "true"
     "cloudwatch.cluster" = var.name
-  }, local.access_settings, local.expiry_settings, var.settings)
+  }, local.access_settings, local.encryption_settings, local.expiry_settings, var.settings)
 
   # Attaching an encrypted volume requires access to its key. EC2 receives a grant and uses it to generate the data key.
   key_statements = [for statement in [
@@ -77,11 +80,14 @@ locals {
   # duramen-restore reads these variables instead of the node's settings.
   restore = {
     entryPoint = ["/usr/bin/duramen-restore"]
-    environment = [
+    environment = concat([
       { name = "DURAMEN_ARCHIVE", value = var.archive_url },
       { name = "DURAMEN_BRANCH", value = var.restore_branch },
       { name = "AWS_REGION", value = local.settings["archive.region"] },
-    ]
+      ], [
+      for key, value in local.settings : { name = "DURAMEN_${upper(replace(key, ".", "__"))}", value = value }
+      if contains(["archive.key", "archive.key_id"], key)
+    ])
   }
   # Log configuration by log stream prefix.
   logs = { for prefix in concat([for number, _ in var.nodes : "node-${number}"], ["hydrate", "verify", "drill", "expire", "check"]) : prefix => {

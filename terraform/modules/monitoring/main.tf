@@ -20,6 +20,7 @@ locals {
     archive-lag-entries = { metric = "archive_lag_entries", statistic = "Minimum", above = 10000, minutes = 3, missing = "notBreaching", about = "has more than 10,000 unarchived entries: RUNBOOK.md#archive-lag" }
     upload-slow         = { metric = "archive_upload_duration_p99", statistic = "Maximum", above = 30, minutes = 5, missing = "notBreaching", about = "has a p99 upload latency above 30 s: RUNBOOK.md#archive-lag" }
     archive-failing     = { metric = "archive_failing", statistic = "Minimum", above = 0, minutes = 5, missing = "notBreaching", about = "can't access its archive: RUNBOOK.md#object-store-outage" }
+    archive-key-failing = { metric = "archive_key_failing", statistic = "Minimum", above = 0, minutes = 5, missing = "notBreaching", about = "can't open its archive with its key: RUNBOOK.md#archive-key-failing" }
     snapshot-old        = { metric = "snapshot_age", statistic = "Minimum", above = 86400, minutes = 3, missing = "notBreaching", about = "has changed shards with no snapshot in the last day: RUNBOOK.md#snapshot-old" }
     verification-failed = { metric = "verification_findings", statistic = "Minimum", above = 0, minutes = 1, missing = "notBreaching", about = "reports altered or missing archive objects: RUNBOOK.md#verification-failed" }
     expiry-stalled      = { metric = "expiry_age", statistic = "Minimum", above = 259200, minutes = 3, missing = "notBreaching", about = "reports no successful archive expiry run in three days: RUNBOOK.md#nothing-expires" }
@@ -63,7 +64,7 @@ locals {
     { title = "Archive lag (RPO), seconds", metrics = ["archive_lag_age", "archive_segment_age", "recovery_point_age"], statistic = "Maximum" },
     { title = "Unarchived entries", metrics = ["archive_lag_entries"], statistic = "Maximum" },
     { title = "Unarchived bytes", metrics = ["archive_lag_bytes"], statistic = "Maximum" },
-    { title = "Health and failures (0 is healthy)", metrics = ["health", "archive_failing", "disk_full", "verification_findings", "drill_failed"], statistic = "Maximum" },
+    { title = "Health and failures (0 is healthy)", metrics = ["health", "archive_failing", "archive_key_failing", "disk_full", "verification_findings", "drill_failed"], statistic = "Maximum" },
     { title = "Age of the last snapshot, verification and drill, seconds", metrics = ["snapshot_age", "verification_age", "drill_age"], statistic = "Maximum" },
     { title = "Disk used, percent", metrics = ["disk_used"], statistic = "Maximum" },
     { title = "Memory, bytes", metrics = ["resident_memory"], statistic = "Maximum" },

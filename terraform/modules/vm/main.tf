@@ -43,6 +43,9 @@ locals {
   # Whether the journal is shipped to CloudWatch.
   ships = var.log_group != null
 
+  # An empty value is an error, so unset ones are left out.
+  encryption_settings = { for key, value in { "archive.key" = var.archive_key, "archive.key_id" = var.archive_key_id } : key => value if value != null }
+
   settings = merge({
     "listen.clients" = "0.0.0.0:7700"
     "listen.admin"   = "0.0.0.0:7702"
@@ -52,7 +55,7 @@ locals {
     # The monitoring module's alarms and dashboard use these metrics.
     "cloudwatch.emf"     = "true"
     "cloudwatch.cluster" = var.name
-  } : {}, local.access_settings, var.settings)
+  } : {}, local.access_settings, local.encryption_settings, var.settings)
 
   # Attaching an encrypted volume requires access to its key. EC2 receives a grant and uses it to generate the data key.
   key_statements = [for statement in [

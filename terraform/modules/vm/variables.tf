@@ -58,6 +58,28 @@ variable "archive_url" {
   }
 }
 
+variable "archive_key" {
+  description = "Key of an encrypted archive (`archive.key`), for the nodes and all jobs. Pass the `key` output of the archive module. A node exits if its existing archive is plain."
+  type        = string
+  default     = null
+
+  validation {
+    condition     = var.archive_key == null || can(regex("^aws-kms:arn:[a-z-]+:kms:[a-z0-9-]+:[0-9]{12}:key/[A-Za-z0-9-]+$", var.archive_key))
+    error_message = "The value must be null, or aws-kms: followed by the ARN of a KMS key, not of an alias."
+  }
+}
+
+variable "archive_key_id" {
+  description = "Key id that the archive must have (`archive.key_id`), as printed by `duramen-archiver key list`. Set it after the first start."
+  type        = string
+  default     = null
+
+  validation {
+    condition     = var.archive_key_id == null || can(regex("^([0-9a-f]{32}|none)$", var.archive_key_id))
+    error_message = "The value must be 32 hexadecimal digits, or none for a plain archive. It is not the ID of the KMS key."
+  }
+}
+
 variable "policy_arns" {
   description = "IAM policy ARNs for the node, keyed by any name. Include the `node_policy_arn` output of the archive module."
   type        = map(string)

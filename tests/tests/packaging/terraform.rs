@@ -9,6 +9,7 @@ mod cloudwatch;
 mod cluster;
 mod drill;
 mod ecs;
+mod encryption;
 mod examples;
 mod instances;
 mod kafka;

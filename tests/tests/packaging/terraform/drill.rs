@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::user_data::user_data_files;
 use super::{Terraform, only};
 
-/// With TLS and Kafka too, so that the user data is as large as it gets. The Kafka tests share these applies.
+/// With TLS and Kafka too, so that the user data is as large as it gets. The Kafka and encryption tests share these applies.
 const VARIABLES: &str = r#"
 drill_scratch_gib = 70
 kafka = true
@@ -17,6 +17,7 @@ access_secret_arn = "arn:aws:secretsmanager:eu-central-1:123456789012:secret:dur
 pub(super) fn apply(example: &str) -> Result<Option<Vec<Value>>> {
     let Some(terraform) = Terraform::find()? else { return Ok(None) };
     std::fs::write(terraform.example(example).join("terraform.tfvars"), VARIABLES)?;
+    super::encryption::enable(&terraform, example)?;
     terraform.apply(example, "acme-duramen").map(Some)
 }
 

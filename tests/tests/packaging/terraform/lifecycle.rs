@@ -170,7 +170,8 @@ fn upgrade_examples(options: &[(&str, &str)]) -> Result<()> {
 
 #[test]
 fn examples_with_tls_apply_converge_and_destroy() -> Result<()> {
-    build_and_remove_examples(&OPTIONS)
+    // Encryption is not in `OPTIONS`, because an upgrade can't switch it on.
+    build_and_remove_examples(&[&OPTIONS[..], &[("encrypt", "true")]].concat())
 }
 
 #[test]

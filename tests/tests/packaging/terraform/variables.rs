@@ -142,6 +142,8 @@ fn invalid_values(module: &str) -> Vec<(&'static str, String, &'static str)> {
         text("kms_key_arn", "arn:aws:kms:eu-central-1:123456789012:alias/volumes", "not of an alias"),
         text("settings", "{ \"shutdown.timeout\" = \"soon\" }", "must be a duration"),
         text("name", "acme-", "not ending with a hyphen"),
+        text("archive_key", "aws-kms:arn:aws:kms:eu-central-1:123456789012:alias/a", "aws-kms: followed by"),
+        text("archive_key_id", "1234abcd-12ab-34cd-56ef-1234567890ab", "32 hexadecimal digits"),
         text("archive_url", "s3://acme-duramen/it's", "an s3:// URL of a bucket and a prefix"),
         text("nodes", "{ \"1\" = { subnet_id = \"vpc-1\" } }", "must be a subnet ID"),
         text("settings", "{ \"node.id\" = \"1\\nDURAMEN_X=2\" }", "must be a single line"),
@@ -210,4 +212,19 @@ fn modules_reject_invalid_arns_and_script_breaking_values() -> Result<()> {
         expect_rejections(&invalid_values(module), plan).context(module)?;
     }
     Ok(())
+}
+
+#[test]
+fn archive_key_is_neither_an_alias_nor_the_buckets_key() -> Result<()> {
+    let Some(terraform) = Terraform::find()? else { return Ok(()) };
+    let kms = "arn:aws:kms:eu-central-1:123456789012";
+    let plan = ["plan", "-var=bucket_name=acme-duramen", &format!("-var=kms_key_arn={kms}:key/bucket")];
+    let invalid_values = [
+        ("archive_key_arns", format!("[\"{kms}:alias/archive\"]"), "not of an alias"),
+        ("archive_key_arns", format!("[\"{kms}:key/bucket\"]"), "must differ from kms_key_arn"),
+    ];
+    terraform.run_in("modules/archive", &["init"])?;
+    expect_rejections(&invalid_values, |options| {
+        terraform.run_in("modules/archive", &[&plan[..], options].concat())
+    })
 }
