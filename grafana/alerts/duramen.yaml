@@ -244,6 +244,32 @@ groups:
           description: "Archiving has failed for five minutes, or the archive can't be opened. Run `duramenctl archive status` to see the last error."
           runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#object-store-outage
 
+      - alert: DuramenArchiveKeyFailing
+        # A node repeats a failed check every 30 s, so a brief KMS outage doesn't fire this.
+        expr: max by (cluster) (duramen_archive_key_failing) > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: >-
+            The configured key{{ with $labels.cluster }} in cluster {{ . }}{{ end }} does not open the archive
+            (reported by{{ range printf "duramen_archive_key_failing{cluster=%q} > 0" $labels.cluster | query | sortByLabel "instance" }} {{ .Labels.instance }}{{ end }})
+          description: "Restores with this key would fail. Do not restart the node, because it may still have the archive key in memory."
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#archive-key-failing
+
+      - alert: DuramenArchiveSingleKey
+        # The hour leaves time to export the recovery file of a new archive.
+        expr: max by (cluster) (duramen_archive_single_key) > 0
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            Only one key opens the archive{{ with $labels.cluster }} in cluster {{ . }}{{ end }}
+            (reported by{{ range printf "duramen_archive_single_key{cluster=%q} > 0" $labels.cluster | query | sortByLabel "instance" }} {{ .Labels.instance }}{{ end }})
+          description: "Losing that key would lose the backup. Run `duramen-archiver key export FILE`, and store the file offline."
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#archive-key-failing
+
       - alert: DuramenSnapshotOld
         # Each node takes the snapshots of the shards that it leads, so the oldest run counts.
         expr: time() - min by (cluster) (duramen_archive_snapshot_timestamp_seconds > 0) > 86400

@@ -76,6 +76,19 @@ SCENARIOS = [
         {'duramen_cluster_peer_silent_seconds{peer="3"}': "60 61", 'duramen_cluster_peer_behind_entries{peer="3"}': "20 30"},
         {"overview/Unreachable nodes": [{'peer="3"': 61}], "overview/Replication lag": [{'peer="3"': 50}]},
     ),
+    *(
+        Scenario(
+            f"an encrypted archive has {keys}",
+            {
+                "duramen_archive_segment_age_seconds": "5 5",
+                "duramen_archive_encrypted": "1 1",
+                "duramen_archive_single_key": single,
+                "duramen_archive_key_failing": failing,
+            },
+            {"archive/Encryption": [{"": state}]},
+        )
+        for keys, single, failing, state in [("two keys", "0 0", "0 0", 1), ("one key", "1 1", "0 0", 2), ("a lost key", "1 1", "0 1", 3)]
+    ),
     Scenario(
         "one node has faults, and the archive is corrupt",
         {

@@ -321,6 +321,7 @@ EXPECTATIONS: dict[str, list[Expectation]] = {
     "archive/Drill result": [if_archived(once(lambda w: 0))],
     "archive/Last passed drill": [if_archived(once(lambda w: w.age(w.load.drilled)))],
     "archive/Drill duration": [if_archived(once(lambda w: w.load.drill_seconds))],
+    "archive/Encryption": [if_archived(once(lambda w: 0))],
     "archive/Lag in seconds": [archive_lag("lag"), if_archived(once(lambda w: 5 * SEGMENT_AGE_SECONDS, "limit"))],
     "archive/Lag in entries": [if_archived(once(unarchived_entries, "lag"))],
     "archive/Lag in bytes": [if_archived(once(lambda w: ENCODED_BYTES * RECORDS_PER_APPEND * w.load.unarchived_appends, "lag"))],

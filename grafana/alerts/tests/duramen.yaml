@@ -1012,3 +1012,47 @@ tests:
       - eval_time: 5m
         alertname: DuramenStreamRestoreStalled
         exp_alerts: []
+  - name: DuramenArchiveKeyFailing fires
+    interval: 1m
+    input_series:
+      - { series: 'duramen_archive_key_failing{cluster="prod", instance="n1"}', values: 0x5 }
+      - { series: 'duramen_archive_key_failing{cluster="prod", instance="n2"}', values: 1x5 }
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: DuramenArchiveKeyFailing
+        exp_alerts:
+          - exp_labels: { severity: critical, cluster: prod }
+            exp_annotations:
+              summary: "The configured key in cluster prod does not open the archive (reported by n2)"
+              description: "Restores with this key would fail. Do not restart the node, because it may still have the archive key in memory."
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#archive-key-failing
+  - name: DuramenArchiveKeyFailing is silent
+    interval: 1m
+    input_series:
+      - { series: 'duramen_archive_key_failing{instance="n1"}', values: 0 1x5 }
+    alert_rule_test:
+      - eval_time: 5m54s
+        alertname: DuramenArchiveKeyFailing
+        exp_alerts: []
+  - name: DuramenArchiveSingleKey fires
+    interval: 1m
+    input_series:
+      - { series: 'duramen_archive_single_key{cluster="prod", instance="n1"}', values: 0x60 }
+      - { series: 'duramen_archive_single_key{cluster="prod", instance="n2"}', values: 1x60 }
+    alert_rule_test:
+      - eval_time: 60m
+        alertname: DuramenArchiveSingleKey
+        exp_alerts:
+          - exp_labels: { severity: warning, cluster: prod }
+            exp_annotations:
+              summary: "Only one key opens the archive in cluster prod (reported by n2)"
+              description: "Losing that key would lose the backup. Run `duramen-archiver key export FILE`, and store the file offline."
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#archive-key-failing
+  - name: DuramenArchiveSingleKey is silent
+    interval: 1m
+    input_series:
+      - { series: 'duramen_archive_single_key{instance="n1"}', values: 0 1x60 }
+    alert_rule_test:
+      - eval_time: 60m54s
+        alertname: DuramenArchiveSingleKey
+        exp_alerts: []

@@ -64,11 +64,18 @@ fn is_kafka_query(query: &str) -> bool {
     query.contains("duramen_kafka_") || query.contains("port=\"kafka\"")
 }
 
-/// Whether the query only has data on nodes with certificates, tokens or archive expiry.
+/// Whether the query only has data on nodes with certificates, tokens, archive expiry or encryption.
 fn is_optional(query: &str) -> bool {
-    ["duramen_certificate_", "duramen_token_", "duramen_audit_", "duramen_archive_floor_"]
-        .iter()
-        .any(|part| query.contains(part))
+    [
+        "duramen_certificate_",
+        "duramen_token_",
+        "duramen_audit_",
+        "duramen_archive_floor_",
+        "_key_failing",
+        "_single_key",
+    ]
+    .iter()
+    .any(|part| query.contains(part))
 }
 
 /// Returns every name in the query that has the prefix of a node metric.

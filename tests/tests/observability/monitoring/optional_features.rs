@@ -10,15 +10,20 @@ use super::is_optional;
 use super::prometheus::Prometheus;
 
 #[test]
-fn certificate_token_audit_and_expiry_alerts_fire() -> Result<()> {
+fn certificate_token_audit_expiry_and_key_alerts_fire() -> Result<()> {
     let (Some(program), Some(disk)) = (tool("prometheus")?, SmallDisk::mount(64 << 20)?) else {
         return Ok(());
     };
     let (directory, authority) = (tempfile::tempdir()?, Authority::new()?);
     let (pair, archive, rules) =
         (authority.for_loopback()?, directory.path().join("archive"), directory.path().join("rules.yaml"));
+    let key_file = directory.path().join("archive.key");
+    std::fs::write(&key_file, "0123456789abcdef".repeat(4))?;
+    let key = format!("file:{}", key_file.display());
     let node = NodeSettings::in_directory(&disk.path().join("data"))
         .archive_in_directory(&archive)
+        .set("archive.key", &key)
+        .set("archive.key_check_interval", "1s")
         .set("cluster.shards", "1")
         .set("log.batch_limit", "1MiB")
         .set("wal.segment_size", "4MiB")
@@ -32,9 +37,16 @@ fn certificate_token_audit_and_expiry_alerts_fire() -> Result<()> {
     let token = ctl("token create brief --allow observe --expires 1d").succeed()?;
     ctl("status").variable("DURAMEN_TOKEN", token.trim()).succeed()?;
     Tool::archiver(&format!("file://{}", archive.display()))?
+        .variable("DURAMEN_ARCHIVE__KEY", &key)
         .line("expire --window 30d --delete --yes")
         .succeed()?;
     ctl("snapshot").succeed()?;
+    // The key must fail while the archive is still reachable, because a store failure says nothing about the key.
+    std::fs::remove_file(&key_file)?;
+    Deadline::after_secs(60).wait(|| {
+        ensure!(ctl("metrics").succeed()?.contains("\nduramen_archive_key_failing 1"));
+        Ok(())
+    })?;
     // With access to its archive, the node could free disk space.
     std::fs::rename(&archive, directory.path().join("away"))?;
     std::fs::write(&pair.key, "")?;
@@ -56,7 +68,7 @@ fn certificate_token_audit_and_expiry_alerts_fire() -> Result<()> {
         seen.extend(
             alerts.iter().filter(|rule| rule["state"] == "firing").map(|rule| rule["name"].to_string()),
         );
-        ensure!(seen.len() == alerts.len().max(5), "only {seen:?} fired");
+        ensure!(seen.len() == alerts.len().max(7), "only {seen:?} fired");
         Ok(())
     })
 }
