@@ -99,9 +99,16 @@ def test_installation_with_the_url_in_duramen_toml_archives(machine: Machine) ->
     """)
 
 
-def test_timers_drill_verify_and_expire_the_nodes_archive(node: Machine) -> None:
-    node.run("duramenctl archive flush")
-    node.run("set -a; . /etc/duramen/expiry.env; duramen-archiver expire --window 30d --delete --yes")
+@pytest.mark.parametrize("is_encrypted", [False, True])
+def test_timers_drill_verify_and_expire_the_nodes_archive(machine: Machine, is_encrypted: bool) -> None:
+    node, key = machine, ""
+    if is_encrypted:
+        node.run(code_blocks("docs/operations/deploy.md")["Archive encryption"][0])
+        node.run("sed -i '/^# DURAMEN_ARCHIVE__KEY=/s/^# //' /etc/duramen/*.env")
+        key = "--key file:/etc/duramen/archive.key"
+    node.run(RUNBOOK["Install"][0].replace("duramenctl health", "duramenctl health --degraded-ok"))
+    node.run("echo one | duramenctl append orders; duramenctl archive flush")
+    node.run(f"set -a; . /etc/duramen/expiry.env; duramen-archiver expire --window 30d --delete --yes {key}")
     node.run("systemctl enable --now duramen-drill.timer duramen-expire.timer")
     timers = json.loads(node.run("systemctl list-timers --output=json 'duramen-*'"))
     services = sorted(timer["activates"] for timer in timers if timer["next"])
