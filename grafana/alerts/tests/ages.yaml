@@ -150,3 +150,25 @@ tests:
           - { labels: '{alertname="DuramenExpiryStalled", cluster="prod"}', value: 1 }
           - { labels: '{alertname="DuramenSnapshotOld", cluster="prod"}', value: 1 }
           - { labels: '{alertname="DuramenVerificationOld", cluster="prod"}', value: 1 }
+  - name: DuramenArchiveSingleKey fires
+    interval: 1m
+    input_series:
+      - { series: 'duramen_archive_single_key{cluster="prod", instance="n1"}', values: 0x60 }
+      - { series: 'duramen_archive_single_key{cluster="prod", instance="n2"}', values: 1x60 }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: DuramenArchiveSingleKey
+        exp_alerts:
+          - exp_labels: { severity: warning, cluster: prod }
+            exp_annotations:
+              summary: "Only one key opens the archive in cluster prod (reported by n2)"
+              description: "Losing that key would lose the backup. Run `duramen-archiver key export FILE`, and store the file offline."
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#archive-key-failing
+  - name: DuramenArchiveSingleKey is silent
+    interval: 1m
+    input_series:
+      - { series: 'duramen_archive_single_key{instance="n1"}', values: 0 1x60 }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: DuramenArchiveSingleKey
+        exp_alerts: []

@@ -1034,25 +1034,3 @@ tests:
       - eval_time: 5m54s
         alertname: DuramenArchiveKeyFailing
         exp_alerts: []
-  - name: DuramenArchiveSingleKey fires
-    interval: 1m
-    input_series:
-      - { series: 'duramen_archive_single_key{cluster="prod", instance="n1"}', values: 0x60 }
-      - { series: 'duramen_archive_single_key{cluster="prod", instance="n2"}', values: 1x60 }
-    alert_rule_test:
-      - eval_time: 60m
-        alertname: DuramenArchiveSingleKey
-        exp_alerts:
-          - exp_labels: { severity: warning, cluster: prod }
-            exp_annotations:
-              summary: "Only one key opens the archive in cluster prod (reported by n2)"
-              description: "Losing that key would lose the backup. Run `duramen-archiver key export FILE`, and store the file offline."
-              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#archive-key-failing
-  - name: DuramenArchiveSingleKey is silent
-    interval: 1m
-    input_series:
-      - { series: 'duramen_archive_single_key{instance="n1"}', values: 0 1x60 }
-    alert_rule_test:
-      - eval_time: 60m54s
-        alertname: DuramenArchiveSingleKey
-        exp_alerts: []
