@@ -41,7 +41,7 @@ def release(kubelet: Kubelet, store: Store) -> Iterator[Release]:
 
 @pytest.fixture(scope="module")
 def cluster(kubelet: Kubelet, store: Store) -> Iterator[Release]:
-    """Three ready nodes with TLS and tokens. Tests leave them that way."""
+    """Three ready nodes with TLS, tokens and an encrypted archive. Tests leave them that way."""
     release = Release(f"cluster-{secrets.token_hex(3)}", kubelet, store)
     release.apply()
     release.wait_until_ready(3)

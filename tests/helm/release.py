@@ -31,7 +31,7 @@ class Release:
         self.server_tls = tls_secret(self.service, f"*.duramen-nodes.{namespace}.svc.cluster.local", "*.kafka.test")
         self.token = f"duramen_{secrets.token_hex(32)}"
         self.values = documented_values() | {"settings": SETTINGS}
-        self.values["archive"] |= {"url": store.url(namespace), "caSecret": "store-ca"}
+        self.values["archive"] |= {"url": store.url(namespace), "caSecret": "store-ca", "keySecret": "duramen-archive-key"}
         self.values["kafka"] = {"enabled": True, "externalDomain": "kafka.test"}
         self.values["drill"] = {"enabled": True, "scratchSize": "2Gi"}
         self.values["expiry"] = {"enabled": True, "windowDays": 7, "credentialsSecret": "duramen-expiry"}
@@ -44,6 +44,7 @@ class Release:
             "store-ca": {"ca.crt": store.authority.cert_pem.bytes().decode()},
             "duramen-server-tls": self.server_tls,
             "duramen-peer-tls": tls_secret("duramen-peer"),
+            "duramen-archive-key": {"archive.key": secrets.token_hex(32) + "\n"},
             "duramen-bootstrap": {"token": self.token},
         }.items():
             self.api.create(f"/api/v1/namespaces/{namespace}/secrets", {"metadata": {"name": name}, "stringData": data})

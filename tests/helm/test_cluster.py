@@ -71,7 +71,7 @@ def test_cronjobs_drill_verify_and_expire_the_archive(cluster: Release, store: S
     pods = [cluster.run_cronjob(name) for name in ["expire", "verify", "verify-all", "drill"]]
     identities = [(pod.environment["AWS_ACCESS_KEY_ID"], pod.spec["serviceAccountName"]) for pod in pods]
     assert identities == [("expiry", "duramen-expire"), *[("node", "duramen")] * 3]
-    for folder in ["/verdicts/0", "/verdicts/drills/", "/_floors/"]:
+    for folder in ["/verdicts/0", "/verdicts/drills/", "/_floors/", "/_keys/"]:
         assert any(folder in key for key in store.keys(cluster.namespace))
     assert cluster.pod(1).environment["DURAMEN_ARCHIVE__RECOVERY_WINDOW"] == "7d"
     assert "--window=7d" in pods[0].container["command"]
@@ -95,6 +95,10 @@ def test_upgrade_restarts_one_pod_at_a_time(cluster: Release, tmp_path: Path) ->
             assert cluster.pod(replaced) not in old_pods and cluster.pod(replaced).has_started
         cluster.ctl("append upgrade", writer, stdin=f"{index}\n")
     cluster.wait_until_ready(3)
+
+    # The single key has blocked neither the installation nor the upgrade.
+    assert "duramen_archive_single_key 1" in cluster.ctl("metrics").splitlines()
+    assert json.loads(cluster.pod(1).exec("duramen-archiver", "key", "export", "-"))["key_id"]
 
     assert [pod.exit_code for pod in old_pods] == [0, 0, 0]
     for index in (1, 2, 3):

@@ -11,12 +11,14 @@ from control_plane import Object
 from kubelet import Kubelet
 from processes import CommandError, run
 
+KMS_KEY = "arn:aws:kms:eu-west-1:111122223333:key/0123"
+KEY_ID = "5a" * 16
 # Each optional value has a marker that must appear in the manifests.
 MARKED_VALUES = [
     *"image.tag image.pullSecret archive.caSecret archive.restoredBranch storage.className storage.name service.annotations.a".split(),
     *"clusterDomain serviceAccountAnnotations.a expiry.credentialsSecret expiry.serviceAccountAnnotations.a extraEnv[0].name".split(),
     *"podLabels.a podAnnotations.a nodeSelector.a tolerations[0].key priorityClassName settings.node.zone".split(),
-    *"kafka.externalDomain kafka.externalAnnotations.a".split(),
+    *"kafka.externalDomain kafka.externalAnnotations.a archive.keySecret".split(),
 ]
 ALL_OPTIONS = [
     "drill.enabled=true",
@@ -73,6 +75,28 @@ def test_kafka_is_off_by_default_and_its_values_may_be_missing() -> None:
     assert render("kafka=null") == manifests
 
 
+def test_encryption_is_off_by_default_and_its_values_may_be_missing() -> None:
+    manifests = render()
+    assert "DURAMEN_ARCHIVE__" not in json.dumps(manifests)
+    assert render(*(f"archive.{name}=null" for name in ["keySecret", "kmsKeyArn", "keyId", "singleKey"])) == manifests
+
+
+@pytest.mark.parametrize("is_file", [False, True])
+def test_nodes_and_all_jobs_get_the_archive_key(is_file: bool) -> None:
+    options = ["archive.keySecret=key" if is_file else f"archive.kmsKeyArn={KMS_KEY}", f"archive.keyId={KEY_ID}", "archive.singleKey=true"]
+    options += ["drill.enabled=true", "expiry.enabled=true", "expiry.credentialsSecret=own"]
+    manifests = render(*options) + render(*options, "restore.args={list}")
+    workloads = [each["spec"].get("jobTemplate", each) for each in manifests if each["kind"] in ("StatefulSet", "CronJob", "Job")]
+    assert len(workloads) == 6
+    for workload in workloads:
+        (container,) = workload["spec"]["template"]["spec"]["containers"]
+        variables = {entry["name"]: entry.get("value") for entry in container["env"]}
+        assert variables["DURAMEN_ARCHIVE__KEY"] == ("file:/etc/duramen/archive-key/archive.key" if is_file else f"aws-kms:{KMS_KEY}")
+        assert variables["DURAMEN_ARCHIVE__KEY_ID"] == KEY_ID
+        assert variables.get("DURAMEN_ARCHIVE__SINGLE_KEY") == ("true" if container["name"] == "duramen" else None)
+        assert any(mount["name"] == "archive-key" for mount in container.get("volumeMounts", [])) == is_file
+
+
 def test_settings_keep_their_exact_values() -> None:
     settings = {"limits": {"streams": 10_000_000}, "log": {"auto_create_streams": False}, "access": {"tokens": "accept"}}
     pod = node_pod(render(values={"settings": settings}))
@@ -100,6 +124,11 @@ def test_timeouts_allow_slow_starts_stores_and_stops() -> None:
         ("image.repository=", "image.repository"),
         ("archive.url=", "archive.url"),
         ("archive.url=file:///archive", "archive.url"),
+        (f"archive.keySecret=key,archive.kmsKeyArn={KMS_KEY}", "only one of archive.keySecret"),
+        (f"archive.kmsKeyArn={KMS_KEY.replace('key/', 'alias/')}", "kmsKeyArn"),
+        (f"archive.keyId={KEY_ID}", "archive.keySecret"),
+        ("archive.singleKey=true", "archive.keySecret"),
+        ("settings.archive.key=file:/key", "archive.keySecret"),
         ("tls.serverSecret=", "tls.serverSecret"),
         ("tls.peerSecret=", "tls.peerSecret"),
         ("settings.node.data=/tmp", "settings.node.data"),

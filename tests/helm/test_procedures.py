@@ -26,7 +26,12 @@ def test_single_node_is_rebuilt_from_the_archive(release: Release) -> None:
     assert len(release.healthy_nodes()) == 1
     assert release.may_evict(1)
     release.ctl("append orders", stdin="one\n")
+    recovery = release.pod(1).exec("duramen-archiver", "key", "export", "-")
     release.uninstall()
+    release.kubectl("delete secret duramen-archive-key")
+    secret = {"metadata": {"name": "recovery"}, "stringData": {"archive.key": recovery}}
+    release.api.create(f"/api/v1/namespaces/{release.namespace}/secrets", secret)
+    release.values["archive"] |= {"keySecret": "recovery", "keyId": json.loads(recovery)["key_id"]}
     restore(release, "hydrate,--latest-per-shard")
     assert release.records("orders") == ["one"]
     assert release.kubectl("get pvc -o jsonpath={.items[*].metadata.name}") == "data-duramen-1 restored-duramen-1"
@@ -117,7 +122,7 @@ def test_two_zones_leave_the_third_pod_pending(release: Release) -> None:
 
 @pytest.mark.slow
 def test_finalize_works_with_generated_bootstrap_tokens(release: Release) -> None:
-    release.apply("settings.cluster.level=1", "bootstrapTokenSecret=", "listenAddress=[::]")
+    release.apply("settings.cluster.level=1", "archive.keySecret=", "bootstrapTokenSecret=", "listenAddress=[::]")
     release.wait_until_ready(3)
     release.healthy_nodes()
     release.ctl("cluster finalize")

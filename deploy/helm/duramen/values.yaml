@@ -22,6 +22,14 @@ archive:
   caSecret: ""
   # After a restore, the branch that is now in use. Verification and later restores start from it (DURAMEN_BRANCH).
   restoredBranch: ""
+  # Encrypts a new archive with a key file. An existing plain archive must be moved instead. Key: archive.key.
+  keySecret: ""
+  # Encrypts it with this AWS KMS key instead. Aliases are rejected.
+  kmsKeyArn: ""
+  # After the first start, the key id that `duramen-archiver key list` prints. Nodes and jobs then reject a substituted archive.
+  keyId: ""
+  # Accepts an encrypted archive that has neither a second key nor a recovery file. Otherwise the nodes are degraded.
+  singleKey: false
 
 tls:
   # Enables TLS and tokens on the client port and the admin port. Keys: tls.crt, tls.key.

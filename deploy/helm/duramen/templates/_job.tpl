@@ -3,7 +3,7 @@ The spec of a Job. Takes `root`, `component`, `command`, `account`, `credentials
 `claims`, each with a `name`, a `path` and `readOnly`. An optional `scratchSize` mounts a temporary volume at /scratch.
 */}}
 {{- define "duramen.jobSpec" -}}
-{{- $secrets := dict "store-ca" .root.Values.archive.caSecret -}}
+{{- $secrets := dict "store-ca" .root.Values.archive.caSecret "archive-key" .root.Values.archive.keySecret -}}
 podFailurePolicy:
   rules:
     - action: Ignore
@@ -28,7 +28,7 @@ template:
         resources: {{ toJson .root.Values.jobResources }}
         env:
           {{- include "duramen.sharedEnv" .root | nindent 10 }}
-    {{- if or .claims .scratchSize .root.Values.archive.caSecret }}
+    {{- if or .claims .scratchSize .root.Values.archive.caSecret .root.Values.archive.keySecret }}
         volumeMounts:
           {{- include "duramen.secretMounts" $secrets | indent 10 }}
           {{- if .scratchSize }}

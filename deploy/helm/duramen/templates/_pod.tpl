@@ -47,6 +47,14 @@ envFrom:
 {{- with .Values.archive.restoredBranch }}
 - { name: DURAMEN_BRANCH, value: {{ quote . }} }
 {{- end }}
+{{- if .Values.archive.keySecret }}
+- { name: DURAMEN_ARCHIVE__KEY, value: "file:/etc/duramen/archive-key/archive.key" }
+{{- else if .Values.archive.kmsKeyArn }}
+- { name: DURAMEN_ARCHIVE__KEY, value: "aws-kms:{{ .Values.archive.kmsKeyArn }}" }
+{{- end }}
+{{- with .Values.archive.keyId }}
+- { name: DURAMEN_ARCHIVE__KEY_ID, value: {{ quote . }} }
+{{- end }}
 {{- if .Values.archive.caSecret }}
 - { name: AWS_CA_BUNDLE, value: /etc/duramen/store-ca/ca.crt }
 {{- end }}
@@ -60,7 +68,7 @@ Takes a map from volume names to Secret names, and skips the empty ones. The key
 so that a CA's private key in the same Secret stays out of the pod.
 */}}
 {{- define "duramen.secretVolumes" -}}
-{{- $keys := dict "store-ca" "ca.crt" "server-tls" "tls.crt tls.key" "peer-tls" "tls.crt tls.key ca.crt" "bootstrap" "token" }}
+{{- $keys := dict "store-ca" "ca.crt" "server-tls" "tls.crt tls.key" "peer-tls" "tls.crt tls.key ca.crt" "bootstrap" "token" "archive-key" "archive.key" }}
 {{- range $volume, $secret := . }}
 {{- if $secret }}
 - name: {{ $volume }}

@@ -36,6 +36,9 @@ listen.key: /etc/duramen/server-tls/tls.key
 {{- if .Values.bootstrapTokenSecret }}
 access.admin_token_file: /etc/duramen/bootstrap/token
 {{- end }}
+{{- if .Values.archive.singleKey }}
+archive.single_key: true
+{{- end }}
 {{- if .Values.expiry.enabled }}
 # A node is degraded while its recovery window is longer than the retention window.
 archive.recovery_window: {{ int .Values.expiry.windowDays }}d
@@ -53,6 +56,9 @@ archive.recovery_window: {{ int .Values.expiry.windowDays }}d
 {{- end }}
 {{- if has $name (list "archive.url" "archive.endpoint" "archive.region" "archive.path_style" "archive.allow_http") }}
 {{- fail (printf "settings.%s would not reach the jobs; put it in archive.url, as in s3://bucket/prefix?region=eu-west-1" $name) }}
+{{- end }}
+{{- if has $name (list "archive.key" "archive.key_id") }}
+{{- fail (printf "settings.%s would not reach the jobs; use archive.keySecret, archive.kmsKeyArn or archive.keyId" $name) }}
 {{- end }}
 {{- $_ := set $all $name $value }}
 {{- end }}

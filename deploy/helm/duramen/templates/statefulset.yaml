@@ -2,6 +2,7 @@
 {{- $name := include "duramen.name" . }}
 {{- $isCluster := gt (int .Values.replicas) 1 }}
 {{- $secrets := dict "store-ca" .Values.archive.caSecret "server-tls" .Values.tls.serverSecret "bootstrap" .Values.bootstrapTokenSecret }}
+{{- $_ := set $secrets "archive-key" .Values.archive.keySecret }}
 {{- if $isCluster }}
 {{- $_ := set $secrets "peer-tls" .Values.tls.peerSecret }}
 {{- end }}

@@ -8,6 +8,14 @@
 {{- if not .Values.archive.url }}
 {{- $errors = append $errors "archive.url is required, such as s3://bucket/prefix" }}
 {{- end }}
+{{- if and .Values.archive.keySecret .Values.archive.kmsKeyArn }}
+{{- $errors = append $errors "set only one of archive.keySecret and archive.kmsKeyArn; `duramen-archiver key add` adds a second key" }}
+{{- end }}
+{{- if not (or .Values.archive.keySecret .Values.archive.kmsKeyArn) }}
+{{- if or .Values.archive.singleKey (ne (.Values.archive.keyId | default "none") "none") }}
+{{- $errors = append $errors "archive.singleKey and archive.keyId require archive.keySecret or archive.kmsKeyArn" }}
+{{- end }}
+{{- end }}
 {{- if not (or .Values.tls.serverSecret .Values.allowInsecure) }}
 {{- $errors = append $errors "tls.serverSecret is required, unless you set allowInsecure" }}
 {{- end }}
