@@ -8,6 +8,7 @@ use duramen_archive::copy::{ArchiveCopy, CopyReport, Progress};
 use duramen_archive::encryption::ExpectedKeyId;
 use duramen_archive::{Store, without_secrets};
 use duramen_text::progress::ProgressDisplay;
+use duramen_text::shell::quoted;
 use duramen_types::counted;
 use parking_lot::Mutex;
 
@@ -118,21 +119,33 @@ fn summary(
     format!("copied {amount} to {to}, {form}, in {seconds:.1} s\n{next}")
 }
 
+/// The commands name the destination in full, because the shell's variables still name the source.
 fn next_steps(destination: &Store, arguments: &CopyArgs, report: &CopyReport) -> String {
-    let mut lines = vec![
-        "the move has finished; restart the nodes one by one with these settings, and give them to the tools:".to_owned(),
-        format!("  DURAMEN_ARCHIVE={:?}", without_secrets(&arguments.to)),
-    ];
-    lines.extend(arguments.to_key.as_ref().map(|key| format!("  DURAMEN_ARCHIVE__KEY={key:?}")));
-    if report.key_id.is_some() || arguments.decrypt {
-        lines.push(format!("  DURAMEN_ARCHIVE__KEY_ID={}", ExpectedKeyId(report.key_id)));
+    let url = without_secrets(&arguments.to);
+    let (location, query) = url.split_once('?').unwrap_or((&url, ""));
+    let query: Vec<_> = query.split('&').filter(|parameter| !parameter.starts_with("key")).collect();
+    let url = format!("{location}?{}", query.join("&")).trim_end_matches('?').to_owned();
+    let key = destination.key().map(|key| match key.path().map(std::path::absolute) {
+        Some(Ok(path)) => format!("file:{}", path.display()),
+        _ => key.to_string(),
+    });
+    let key_id =
+        (report.key_id.is_some() || arguments.decrypt).then(|| ExpectedKeyId(report.key_id).to_string());
+    let mut text = "the move has finished; restart the nodes one by one with these settings, and give them to the tools:".to_owned();
+    let mut options = String::new();
+    for (variable, option, value) in [
+        ("DURAMEN_ARCHIVE", "archive", Some(url)),
+        ("DURAMEN_ARCHIVE__KEY", "key", key),
+        ("DURAMEN_ARCHIVE__KEY_ID", "key-id", key_id),
+    ] {
+        let Some(value) = value.as_deref().map(quoted) else { continue };
+        text += &format!("\n  {variable}={value}");
+        options += &format!(" --{option} {value}");
     }
-    lines.extend(destination.key().map(|_| {
-        "the new archive needs its own recovery file, from `duramen-archiver key export FILE`".to_owned()
-    }));
-    lines.push(
-        "before you delete the source, run `duramen-restore verify --full`, and this command with --check"
-            .to_owned(),
-    );
-    lines.join("\n")
+    if report.key_id.is_some() {
+        text += "\nexport the new archive's own recovery file, unless you have done so already:";
+        text += &format!("\n  duramen-archiver key export new-recovery.json{options}");
+    }
+    text += "\nbefore you delete the source, run this command with --check, and verify the new archive:";
+    text + &format!("\n  duramen-restore verify --full{options}")
 }

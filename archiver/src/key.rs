@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, ensure};
 use duramen_archive::Store;
-use duramen_archive::encryption::{self, KeyFile, KeySource};
+use duramen_archive::encryption::{self, KeyFile, KeyList, KeySource};
 use duramen_text::when;
 use duramen_wal::{RealDisk, datadir, durable};
 use serde_json::{Value, json};
@@ -23,10 +23,18 @@ pub fn generate(file: &Path, json: bool) -> anyhow::Result<()> {
     report_file(file, json, &json!({ "file": path, "key": key.to_string() }), &text)
 }
 
+/// Prints the list, and then fails if a key was given that doesn't open the archive.
 pub async fn list(store: &Store, json: bool) -> anyhow::Result<()> {
-    let list = encryption::list_keys(store).await?;
+    print_list(store, &encryption::list_keys(store).await?, json)?;
+    if store.key().is_some() {
+        encryption::check_key(store).await?;
+    }
+    Ok(())
+}
+
+fn print_list(store: &Store, list: &KeyList, json: bool) -> anyhow::Result<()> {
     if json {
-        return print_line(&serde_json::to_string(&list)?);
+        return print_line(&serde_json::to_string(list)?);
     }
     let Some(key_id) = list.key_id else { return print_line(&format!("{} is not encrypted", store.url())) };
     print_line(&format!("{} is encrypted, and has the key id {key_id}", store.url()))?;
@@ -64,7 +72,8 @@ pub async fn export(store: &Store, file: &Path, json: bool) -> anyhow::Result<()
         .await
         .context("the recovery file is written and valid, but the archive has no record of it")?;
     let path = std::path::absolute(file)?.display().to_string();
-    let text = format!("wrote the recovery file; store it offline, and use it as the key file:{path}");
+    let text =
+        format!("wrote the recovery file of {}; store it offline, and use it as file:{path}", store.url());
     report_file(file, json, &json!({ "file": path, "key_id": store.key_id() }), &text)
 }
 

@@ -73,6 +73,10 @@ pub async fn meant(store: &Store, from: &BranchName) -> Result<Meant> {
         let problem = branches.unreadable.get(&name).cloned();
         meant.open.push(Candidate::of(store, name, resolution.since.as_ref(), problem).await?);
     }
+    if meant.open.iter().any(|candidate| candidate.problem.is_some()) {
+        // A fence makes every branch unreadable, which is not corruption.
+        duramen_archive::check_not_moved(store).await?;
+    }
     if meant.open.is_empty() {
         let begins = |name: &BranchName| Some(branches.known.get(name)?.fork.as_ref()?.time);
         let unused = branches.unused(&meant.branch).into_iter();

@@ -96,7 +96,7 @@ pub async fn check(store: &Store) -> Result<CheckedStore> {
         Err(duramen_archive::Error::NoArchive { .. }) => None,
         // The check covers the key of an unfinished copy, so that the nodes' settings can be tried before the switch.
         Err(error) if error.access_problem() == Some(AccessProblem::CopyUnfinished) => {
-            check_key(store).await.map(|()| None)?
+            check_key(store).await?
         }
         Err(error) if error.access_problem().is_some() => return Err(error.into()),
         // Other errors are left to the check, whose report describes what is wrong with the store.

@@ -68,7 +68,7 @@ Examples:
   duramen-archiver key generate /etc/duramen/archive.key";
 
 pub(super) const KEY_LIST: &str = "\
-This needs no key. It doesn't check that the keys still exist; `duramen-restore check` tries one.
+This needs no key. If one is given, the command fails unless that key opens the archive. The other keys are not tried.
 
 Examples:
   duramen-archiver key list --archive s3://bucket/prefix";

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::document::{Document, MAX_DOCUMENT_BYTES};
-use crate::relocation::Relocation;
+use crate::relocation::check_not_moved;
 use crate::{Error, FormatError, HistoryPoint, Identity, ObjectKey, Result, Store, paths};
 
 const DOCUMENT: Document = Document { format: "duramen-branch", oldest: 1, version: 1 };
@@ -118,11 +118,8 @@ impl Branch {
     ///
     /// After a retryable error the outcome is unknown. Call this again with the same value to resolve it.
     pub async fn create(&self, store: &Store) -> Result<()> {
-        // A restore places its hold before this read, and a move writes this object before it lists the holds. So one sees the other.
-        if self.cut.is_some()
-            && let Some(relocation) = Relocation::read(store).await?
-        {
-            return Err(relocation.error(store));
+        if self.cut.is_some() {
+            check_not_moved(store).await?;
         }
         match store.create(&ObjectKey::Branch(self.name.clone()), self.encode()).await {
             Err(Error::Exists(_)) => {

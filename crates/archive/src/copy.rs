@@ -197,6 +197,7 @@ impl<'a> ArchiveCopy<'a> {
             return Ok(CopyReport::default());
         }
         if !is_destination_lost {
+            destination::check_present(self.destination).await?;
             match self.destination.create(&ObjectKey::Archive, Bytes::from_static(ABORTED)).await {
                 Err(Error::Exists(_)) => return Err(CopyError::AlreadyFinished),
                 written => written?,
@@ -215,7 +216,9 @@ impl<'a> ArchiveCopy<'a> {
                 Stage::Finished
             }
             Some(_) => return Err(CopyError::Occupied { found: ObjectKey::Archive.to_string() }),
-            None if self.is_fenced => Stage::Fenced,
+            None if self.is_fenced => {
+                destination::check_present(self.destination).await.map(|()| Stage::Fenced)?
+            }
             None => Stage::Live,
         };
         Ok((stage, self.fence.ends().await?))

@@ -79,11 +79,13 @@ impl DeletionMarker {
 
     /// Writes the marker. Fails with [`Error::Exists`](crate::Error::Exists) if the branch has another one.
     pub async fn write(&self, store: &Store) -> Result<()> {
+        crate::check_not_moved(store).await?;
         store.create_document(&DocumentKey::DeletionMarker(self.branch.clone()), self.encode()).await
     }
 
     /// Removes the marker. The caller must have made sure that expiry has deleted none of the branch's data, and is not about to.
     pub async fn remove(&self, store: &Store) -> Result<()> {
+        crate::check_not_moved(store).await?;
         store.delete_document(&DocumentKey::DeletionMarker(self.branch.clone())).await
     }
 

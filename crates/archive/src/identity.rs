@@ -32,7 +32,11 @@ impl Identity {
     pub async fn open(store: &Store) -> Result<Self> {
         match Self::read(store).await? {
             Some(identity) => Ok(identity),
-            None => Err(Self::explain_absence(store).await?),
+            None => match Self::explain_absence(store).await? {
+                // Another node may have created the archive and its branch since the first read.
+                error @ Error::MissingIdentity { .. } => Self::read(store).await?.ok_or(error),
+                error => Err(error),
+            },
         }
     }
 

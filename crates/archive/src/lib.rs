@@ -51,6 +51,7 @@ pub use manifest::{
 pub use owner::Owner;
 pub use paths::ObjectKey;
 pub use random::Random;
+pub use relocation::check_not_moved;
 pub use retention_horizon::{Floor, Kept, Witness};
 pub use segment_presence::{Present, uncommitted};
 pub use store::{

@@ -1,7 +1,7 @@
 //! The objects that `copy --finish` leaves in the old archive.
 //!
-//! `moved.json` decides between destinations, and stops new branches. A **fence marker** takes a shard's next manifest number, and stops
-//! its writer. It is a manifest frame with a reserved version, so every older release stops at it too.
+//! `moved.json` decides between destinations, and stops changes to branches. A **fence marker** takes a shard's next manifest number, and
+//! stops its writer. It is a manifest frame with a reserved version, so every older release stops at it too.
 
 use bytes::Bytes;
 use duramen_types::DecodeError;
@@ -68,4 +68,11 @@ impl Relocation {
 /// Returns whether a manifest could not be decoded because it is a fence marker.
 pub(crate) fn is_marker_error(error: &DecodeError) -> bool {
     matches!(error, DecodeError::Version { what: "manifest", found, .. } if *found == MARKER.version)
+}
+
+/// Fails with [`AccessProblem::Moved`] if the archive has been fenced for a move. Costs one request.
+///
+/// A move writes `moved.json` before it lists the holds. So if a command checks this under its hold, one of the two sees the other.
+pub async fn check_not_moved(store: &Store) -> Result<()> {
+    Relocation::read(store).await?.map_or(Ok(()), |relocation| Err(relocation.error(store)))
 }

@@ -329,7 +329,7 @@ impl Store {
 
     /// Like [`Store::get_range`], but returns the chunks as they arrived. This saves a copy for callers that only forward the bytes.
     pub async fn get_pieces(&self, key: &ObjectKey, range: Range<u64>) -> Result<Vec<Bytes>> {
-        match self.encrypted(&key.to_string()).await? {
+        match self.encrypted_for_read(&key.to_string()).await? {
             Some(object) if !range.is_empty() => Ok(vec![object.get_range(range).await?]),
             _ => requests::get_range(self, key, range).await,
         }
@@ -407,7 +407,7 @@ impl Store {
 
     /// Like [`Store::get`], for any path.
     pub(crate) async fn get_at(&self, path: &str, limit: u64) -> Result<Bytes> {
-        match self.encrypted(path).await? {
+        match self.encrypted_for_read(path).await? {
             Some(encrypted) => encrypted.get(limit).await,
             None => requests::get(self, &path, limit).await,
         }
@@ -419,6 +419,14 @@ impl Store {
             return Ok(None);
         }
         Ok(self.keyring().key(self).await?.map(|key| EncryptedObject { store: self, key, path }))
+    }
+
+    /// An object of an archive that doesn't exist yet is missing, as it is without a key.
+    async fn encrypted_for_read<'a>(&'a self, path: &'a str) -> Result<Option<EncryptedObject<'a>>> {
+        self.encrypted(path).await.map_err(|error| match error {
+            Error::NoArchive { .. } => Error::Missing(self.at(Operation::Read, path)),
+            error => error,
+        })
     }
 
     /// The plaintext size of an object. It is not authenticated.

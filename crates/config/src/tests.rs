@@ -244,6 +244,7 @@ fn encryption_setting_is_never_ignored() {
         (plain, "KMS_KEY_ID", "hunter2"),
         (plain, "ARCHIVE_KEY", "file:/k"),
         (plain, "ARCHIVE_KEY_FILE", "/k"),
+        (plain, "KEY", "file:/k"),
         (plain, "ARCHIVE__ENCRYPT", "true"),
         (plain, "ARCHIVE__KEY", ""),
         (plain, "ARCHIVE__KEY", "hunter2"),

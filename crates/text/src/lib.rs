@@ -4,5 +4,6 @@ pub mod encoding;
 pub mod jsonl;
 #[cfg(feature = "progress")]
 pub mod progress;
+pub mod shell;
 pub mod variables;
 pub mod when;

@@ -14,7 +14,10 @@ pub struct UnknownEncryptionVariable(String);
 /// Whether a variable seems to configure encryption, although nothing reads it. Ignoring it would leave an archive plain.
 pub fn is_unknown_encryption_variable(name: &str, value: &str) -> bool {
     name.to_ascii_uppercase().strip_prefix("DURAMEN_").is_some_and(|rest| {
-        ENCRYPTION_WORDS.iter().any(|word| rest.contains(word)) && !is_service_link(rest, value)
+        let names_key =
+            rest.starts_with("KEY") && (value.starts_with("file:") || value.starts_with("aws-kms:"));
+        (names_key || ENCRYPTION_WORDS.iter().any(|word| rest.contains(word)))
+            && !is_service_link(rest, value)
     })
 }
 

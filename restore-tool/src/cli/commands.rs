@@ -204,7 +204,7 @@ pub(crate) fn archive(common: &CommonArgs, plan: &Plan) -> String {
         _ => plan.url.clone(),
     };
     match &common.archive_key {
-        Some(key) => format!("{url} --set 'archive.key={}'", key.trim().replace('\'', r"'\''")),
+        Some(key) => format!("{url} --set archive.key={}", duramen_text::shell::quoted(key.trim())),
         None => url,
     }
 }

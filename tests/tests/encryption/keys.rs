@@ -27,6 +27,7 @@ fn wrong_or_missing_key_stops_archiving_but_not_appends() -> Result<()> {
         }
         Tool::archiver(&url)?.line("expire --window 1min --delete --yes").fail(1, &[reason])?;
         ensure!(site.node("new", &url).start_expecting_failure()?.1.contains(reason));
+        ensure!(Tool::archiver(&url)?.line("key list").run()?.code == i32::from(!key.is_empty()));
         let node = site.node("data", &url).start()?;
         append(&node, "local", reason)?;
         wait_for_check(&node, "archive", "degraded", reason)?;

@@ -1,6 +1,6 @@
 //! `duramen-archiver copy` under running nodes.
 
-use duramen_tests::{Bucket, Load, Signal, released_programs};
+use duramen_tests::{Block, Bucket, Load, Shell, Signal, released_programs};
 
 use super::*;
 use crate::cluster::Cluster;
@@ -37,7 +37,7 @@ fn cluster_moves_under_load_with_copy_killed_at_every_step() -> Result<()> {
         kill_at(point)?;
     }
     let restore = Tool::restore(&new)?.bucket(&bucket).args(["--key", &key]);
-    restore.clone().line("check").succeed()?;
+    ensure!(json(restore.clone().line("check"))?["archive"]["shards"] == 2);
     fails_with(restore.clone().line("list"), 1, "copy_unfinished")?;
     wait_for_progress(&loads)?;
 
@@ -51,6 +51,10 @@ fn cluster_moves_under_load_with_copy_killed_at_every_step() -> Result<()> {
     cluster.nodes[paused].process().signal(Signal::Continue)?;
     ensure!(json(copy.clone().line("--finish"))?["finished"] == true);
 
+    // A member with the wrong settings must not be advised to give up its files.
+    cluster.nodes[0].kill_9()?;
+    let (_, log) = cluster.settings[0].clone().set("archive.key", &key).start_expecting_failure()?;
+    ensure!(log.contains("not_encrypted") && !log.contains("corrupt"), "{log}");
     for (node, name) in cluster.nodes.iter_mut().zip(["d", "e", "f"]) {
         node.set("archive.url", &new);
         node.set("archive.key", &key);
@@ -92,11 +96,21 @@ fn fenced_node_keeps_its_records_and_resumes_after_an_abort() -> Result<()> {
     let (old, new) = (site.url("old", ""), site.url("new", &site.generate("key")?));
     let mut node = site.node("data", &old).set("archive.segment_age", "1s").start()?;
     append(&node, "archived", "before")?;
+    Tool::ctl(&node)?.line("archive flush").succeed()?;
+    for command in ["branch unused --latest", "branch gone --latest --branch main", "branch delete gone"] {
+        Tool::restore(&old)?.line(command).succeed()?;
+    }
     let copy = Tool::archiver(&old)?.args(["copy", "--to", &new]);
     copy.clone().line("--finish").variable("FAILPOINTS", "copy.checked=return").fail(-1, &[])?;
     append(&node, "local", "fenced")?;
     wait_for_check(&node, "archive", "degraded", "(moved)")?;
-    for command in ["verify", "branch b --latest", "plan --latest-per-shard", "export orders --latest"] {
+    for command in [
+        "verify",
+        "branch undelete gone",
+        "branch b --latest",
+        "plan --latest-per-shard",
+        "export orders --latest",
+    ] {
         fails_with(Tool::restore(&old)?.line(command), 1, "moved").context(command)?;
     }
     for command in ["expire --window 1min --delete --yes", "orphans --delete"] {
@@ -136,5 +150,29 @@ fn released_node_is_fenced_and_rejects_an_encrypted_archive() -> Result<()> {
     for (url, code) in [(encrypted.clone(), 2), (site.url("encrypted", ""), 1)] {
         Tool::at(&released.duramen_restore).args(["verify", "--archive", &url]).fail(code, &[])?;
     }
+    Ok(())
+}
+
+#[test]
+fn printed_commands_apply_to_the_new_archive() -> Result<()> {
+    let site = Site::new()?;
+    let (old_key, new_key) = (site.generate("old.key")?, site.generate("it's new.key")?);
+    archive_one(site.node("data", &site.url("old", &old_key)), "first")?;
+    let copy = Tool::archiver(&site.url("old", &old_key))?.args([
+        "copy",
+        "--finish",
+        "--to",
+        &site.url("new", ""),
+        "--to-key",
+        &new_key,
+    ]);
+    let output = copy.succeed()?;
+    let commands: Vec<_> = output.lines().filter(|line| line.starts_with("  duramen")).collect();
+    let mut shell = Shell::new(&site.path(""))?;
+    shell.variable("DURAMEN_ARCHIVE", site.url("old", "")).variable("DURAMEN_ARCHIVE__KEY", &old_key);
+    shell.block(&Block { name: "printed".to_owned(), commands: commands.join("\n") + "\n" });
+    shell.run(Deadline::after_secs(120))?;
+    ensure!(exported(Tool::restore(&site.url("new", &site.key("new-recovery.json")))?)? == ["first"]);
+    ensure!(site.path("new/verdicts").exists());
     Ok(())
 }

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use duramen_tests::{copy_directory, workspace};
+use duramen_tests::{copy_directory, python, workspace};
 use duramen_types::{Clock as _, SystemClock};
 
 use super::*;
@@ -45,7 +45,10 @@ fn no_record_name_hash_or_key_is_stored_or_logged() -> Result<()> {
         .variable("FAILPOINTS", "checkpoint.small=return")
         .start()?;
     let ctl = |line: &str| Tool::ctl(&node)?.line(line).input(record).succeed();
-    ctl("append gone --ack archived")?;
+    // Expiry keeps the first segment and the last two snapshots.
+    for _ in 0..3 {
+        ctl("append gone --ack archived")?;
+    }
     ctl("stream delete gone")?;
     ctl("archive flush")?;
     ctl("archive snapshot")?;
@@ -117,4 +120,21 @@ fn golden_archive_opens_and_verify_finds_tampering() -> Result<()> {
         fs::write(&files[0], good)?;
     }
     verify.succeed().map(drop)
+}
+
+#[test]
+fn python_reader_decrypts_the_golden_archive() -> Result<()> {
+    let (site, Some(python)) = (Site::new()?, python()?) else { return Ok(()) };
+    let (reader, golden) =
+        (workspace().join("tests/format/decrypt.py"), workspace().join("tests/tests/golden/encrypted"));
+    let records = fs::read_to_string(golden.join("orders.txt"))?;
+    for key in ["test.key", "recovery.json"] {
+        Tool::at(&python)
+            .args([&reader, &golden.join("archive"), &golden.join(key), &site.path(key)])
+            .succeed()?;
+        let plain = Tool::restore(&site.url(key, ""))?;
+        plain.clone().line("verify --full").succeed()?;
+        ensure!(exported(plain)? == records.lines().collect::<Vec<_>>());
+    }
+    Ok(())
 }

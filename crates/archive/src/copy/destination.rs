@@ -27,12 +27,27 @@ pub(super) fn check_separate(source: &Store, destination: &Store) -> Result<()> 
     }
 }
 
+/// Checks that the destination of a fenced source is still there. An empty one may be an unmounted volume that holds newer records.
+pub(super) async fn check_present(destination: &Store) -> Result<()> {
+    // A concurrent run writes the second object before it deletes the first.
+    for path in [DocumentKey::Pending.to_string(), ObjectKey::Archive.to_string()] {
+        if read(destination, &path).await?.is_some() {
+            return Ok(());
+        }
+    }
+    Err(CopyError::Vanished)
+}
+
 /// Checks that a copy can begin or continue, and returns whether it has begun. Nothing is written.
 pub(super) async fn inspect(destination: &Store, identity: Identity, ends: &[ShardEnd]) -> Result<bool> {
     // Listed first, because a concurrent run writes `pending.json` before any object that would count as foreign.
     let foreign = first_foreign_object(destination).await?;
     match (Descriptor::read_pending(destination).await?, foreign) {
         (Some(pending), _) if pending.identity == identity => {
+            let is_encrypted = pending.key_id.is_some();
+            if is_encrypted != destination.key().is_some() {
+                return Err(CopyError::OtherEncryption { is_encrypted });
+            }
             destination.keyring().unlock(destination, pending).await?;
             Ok(true)
         }

@@ -15,6 +15,16 @@ pub enum CopyError {
         "the destination has {found:?}, and is not a copy of this archive in progress; choose an empty prefix"
     )]
     Occupied { found: String },
+    #[error(
+        "the copy at the destination was begun {} a key; use the same --to-key as before, or an empty prefix",
+        if *.is_encrypted { "with" } else { "without" }
+    )]
+    OtherEncryption { is_encrypted: bool },
+    #[error(
+        "the source was fenced for this destination, but the copy is not there; check the endpoint or the mount. \
+         If the copy is lost for good, reopen the source with --abort --destination-lost"
+    )]
+    Vanished,
     #[error("the destination can't hold an archive: the check \"{probe}\" failed: {reason}")]
     Unsuitable { probe: &'static str, reason: String },
     #[error("cannot encrypt the archive: {0} and `duramenctl archive flush`")]

@@ -239,6 +239,18 @@ async fn abort_reopens_the_source_until_the_move_has_finished() {
 }
 
 #[tokio::test]
+async fn unmounted_destination_is_neither_aborted_nor_copied_again() {
+    let (source, log, destination) = setup(1).await;
+    finish(&source, &destination).await.unwrap();
+    let unmounted = empty("new");
+    assert!(matches!(open(&source, &unmounted).await.abort(false).await, Err(CopyError::Vanished)));
+    assert!(matches!(finish(&source, &unmounted).await, Err(CopyError::Vanished)));
+    assert!(archive(&log).await.is_err());
+    open(&source, &unmounted).await.abort(true).await.unwrap();
+    archive(&log).await.unwrap();
+}
+
+#[tokio::test]
 async fn writer_is_fenced_despite_lost_and_stray_objects() {
     let (source, log, destination) = setup(5).await;
     let manifest = |number| ObjectKey::Manifest {
@@ -274,6 +286,9 @@ async fn unsuitable_destinations_are_rejected_before_the_fence() {
     let preview = open(&source, &destination).await.preview().await.unwrap();
     assert_eq!(destination.list("", None).try_next().await.unwrap(), None);
     assert_eq!(open(&source, &destination).await.copy().await.unwrap().copied, preview.copied);
+    let plain = empty("plain");
+    open(&source, &plain).await.copy().await.unwrap();
+    assert!(matches!(finish(&source, &plain).await, Err(CopyError::OtherEncryption { is_encrypted: false })));
     destination.delete(&segment).await.unwrap();
     destination.create(&segment, "short").await.unwrap();
     assert!(matches!(finish(&source, &destination).await, Err(CopyError::Conflict { .. })));

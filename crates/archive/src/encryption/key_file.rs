@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
+use base64::prelude::BASE64_STANDARD_NO_PAD;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
@@ -77,7 +77,7 @@ impl KeyFile {
         }
         let text =
             Zeroizing::new(duramen_text::encoding::to_text(bytes).ok_or(InvalidKeyFile::Unrecognised)?);
-        if let Some(secret) = parse_secret(text.trim()) {
+        if let Some(secret) = parse_secret(&text) {
             return Ok(Self(Content::Key(secret)));
         }
         let fields = serde_json::from_str::<RecoveryFields>(&text)
@@ -110,8 +110,14 @@ impl fmt::Display for KeyFile {
     }
 }
 
-fn parse_secret(text: &str) -> Option<Secret> {
-    Secret::from_vec(hex::decode(text).ok().or_else(|| BASE64_STANDARD.decode(text).ok())?)
+/// Parses hexadecimal or base64. Line breaks and padding are ignored.
+pub(super) fn parse_secret(text: &str) -> Option<Secret> {
+    let text = Zeroizing::new(text.lines().map(str::trim).collect::<String>());
+    Secret::from_vec(
+        hex::decode(&*text)
+            .ok()
+            .or_else(|| BASE64_STANDARD_NO_PAD.decode(text.trim_end_matches('=')).ok())?,
+    )
 }
 
 /// Returns whether `path` is `directory` or lies below it, after symbolic links are resolved. Neither has to exist.

@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use duramen_types::ArchiveId;
 
-use super::key_file::Content;
+use super::key_file::{Content, parse_secret};
 use super::{KeyFile, Secret, cobblestone};
 use crate::store::kms::{KeyArn, KmsKey};
 use crate::{AccessProblem, Blocking, Result, Store};
@@ -28,6 +28,8 @@ enum Provider {
 pub enum InvalidKeySource {
     #[error("the key must be file:PATH or aws-kms:ARN")]
     Provider,
+    #[error("file: must be followed by the path of a key file, and not by the key itself")]
+    Pasted,
     #[error(
         "a KMS alias can be pointed at another key; use the key's own ARN, which `aws kms describe-key` shows"
     )]
@@ -41,6 +43,12 @@ impl FromStr for KeySource {
 
     fn from_str(text: &str) -> Result<Self, InvalidKeySource> {
         match text.trim().split_once(':') {
+            // A path can look like base64 without padding.
+            Some(("file", text))
+                if parse_secret(text).is_some() && (text.ends_with('=') || !text.contains('/')) =>
+            {
+                Err(InvalidKeySource::Pasted)
+            }
             Some(("file", path)) if !path.is_empty() => Ok(Self(Provider::File(path.into()))),
             Some(("aws-kms", arn)) if arn.contains("alias/") => Err(InvalidKeySource::Alias),
             Some(("aws-kms", arn)) => {

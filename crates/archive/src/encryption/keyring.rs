@@ -121,19 +121,25 @@ impl Keyring {
         identity: Identity,
     ) -> BoxFuture<'a, Result<Descriptor>> {
         Box::pin(async move {
-            if let Some(id) = self.required_id() {
-                let reason = format!(
-                    "an archive with the key id {id} was expected, but the location is empty; check the URL, or \
-                     remove archive.key_id to create a new archive"
-                );
-                return Err(AccessProblem::KeyIdMismatch.error(store, reason));
-            }
+            self.check_may_create(store)?;
             let Some(source) = &self.source else { return Ok(Descriptor { identity, key_id: None }) };
             let (key, new) = (source.load(store).await?, ArchiveKey { identity, secret: Secret::generate() });
             let wrapped = key.wrap(store, identity.archive, &new.secret).await?;
             Wrapping::write(store, new.id(), key.name(), &wrapped).await?;
             Ok(new.descriptor())
         })
+    }
+
+    /// Fails if an existing archive is expected, because a new one would have another key id.
+    pub(super) fn check_may_create(&self, store: &Store) -> Result<()> {
+        if let Some(id) = self.required_id() {
+            let reason = format!(
+                "an archive with the key id {id} was expected, but the location is empty; check the URL, or \
+                 remove archive.key_id to create a new archive"
+            );
+            return Err(AccessProblem::KeyIdMismatch.error(store, reason));
+        }
+        Ok(())
     }
 
     fn required_id(&self) -> Option<super::KeyId> {

@@ -8,7 +8,7 @@ use super::key_file::{Content, RECOVERY_NAME};
 use super::key_source::WrappingKey;
 use super::{ArchiveKey, KeyFile, KeyId, KeySource, Secret, Wrapping};
 use crate::descriptor::Descriptor;
-use crate::{AccessProblem, Result, Store};
+use crate::{AccessProblem, Identity, Result, Store};
 
 /// The keys that an archive's wrappings name. Whether they still exist is unknown.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -60,15 +60,19 @@ pub async fn list_keys(store: &Store) -> Result<KeyList> {
     Ok(KeyList { archive: identity.archive, key_id, keys, unreadable, has_spare })
 }
 
-/// Checks that a new process with the store's key could open the archive, or could create it if there is none.
-pub async fn check_key(store: &Store) -> Result<()> {
-    match (Descriptor::read_any(store).await?, &store.keyring().source) {
-        (Some(descriptor), _) => store.keyring().unwrap(store, descriptor).await.map(drop),
+/// Checks that a new process with the store's key could open the archive, and returns its identity. If there is no archive, checks that
+/// the key could create one.
+pub async fn check_key(store: &Store) -> Result<Option<Identity>> {
+    let found = Descriptor::read_any(store).await?;
+    match (found, store.key()) {
+        (Some(descriptor), _) => _ = store.keyring().unwrap(store, descriptor).await?,
         (None, Some(source)) => {
-            wrap_test_key(store, &source.load(store).await?, ArchiveId::from_bytes([0; 16])).await
+            store.keyring().check_may_create(store)?;
+            wrap_test_key(store, &source.load(store).await?, ArchiveId::from_bytes([0; 16])).await?;
         }
-        (None, None) => Ok(()),
+        (None, None) => {}
     }
+    Ok(found.map(|descriptor| descriptor.identity))
 }
 
 /// Lets `new` open the archive too. Returns false, and writes nothing, if it already does.

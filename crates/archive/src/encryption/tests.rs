@@ -22,6 +22,11 @@ fn key(number: u8) -> KeySource {
 /// Creates an archive with the first key. `raw` keeps showing the stored bytes.
 async fn encrypt(raw: &Store) -> Store {
     let store = raw.with_key(key(1));
+    assert_eq!(
+        store.get_if_present(&floor_key(1), 1).await.unwrap(),
+        None,
+        "a bootstrapping cluster reads first"
+    );
     Identity::open_or_create(&store, 1).await.unwrap();
     store
 }
@@ -219,7 +224,9 @@ async fn key_files_survive_editors_and_reject_passwords() {
         }
     }
     let binary = hex::decode(key.trim()).unwrap();
-    for saved in [&binary, base64::prelude::BASE64_STANDARD.encode(&binary).as_bytes()] {
+    let (base64, wrapped) =
+        (base64::prelude::BASE64_STANDARD.encode(&binary), format!("{}\n{}", &key[..60], &key[60..]));
+    for saved in [&binary, base64.as_bytes(), base64.trim_end_matches('=').as_bytes(), wrapped.as_bytes()] {
         assert_eq!(decode(saved).unwrap(), *key);
     }
     for invalid in [&b""[..], &binary[1..], b"correct horse battery staple 12\n", &key.as_bytes()[2..]] {
@@ -242,6 +249,7 @@ fn misplaced_and_malformed_keys_are_errors_and_are_not_quoted() {
     for (url, key) in [
         ("s3://b/p?key=", None),
         ("s3://b/p?key=hunter2", None),
+        (&format!("s3://b/p?key=file:{}", "5e".repeat(32)), None),
         ("s3://b/p&key=file:/k", None),
         ("s3://b/p#key=file:/k", None),
         ("s3://b/p?region=x?key=file:/k", None),

@@ -77,7 +77,7 @@ impl ManifestLog {
             return Err(self.gap(format!("manifest {} has disappeared", state.next)));
         }
         let found = state.next.since(before);
-        // The rows before a fence marker stay readable, so that a node serves cold reads until it is restarted with the new archive.
+        // A fence is not remembered, so that the rows before it stay readable, and the writer resumes if the move is aborted.
         let moved = state.obstacle.take_if(|error| error.access_problem() == Some(AccessProblem::Moved));
         self.publish(state);
         self.check_whole()?;

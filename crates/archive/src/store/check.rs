@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::TryStreamExt;
 use futures::future::BoxFuture;
+use futures::{TryFutureExt as _, TryStreamExt};
 use serde::Serialize;
 use uuid::Uuid;
 
@@ -79,7 +79,7 @@ pub(super) fn check(store: &Store) -> BoxFuture<'_, CheckReport> {
             run.skip(DELETE_PROBE_NAME);
         }
         if store.key().is_some() {
-            run.probe("use the encryption key", crate::encryption::check_key(store)).await;
+            run.probe("use the encryption key", crate::encryption::check_key(store).map_ok(drop)).await;
         }
         CheckReport { url: store.url().to_string(), probes: run.probes }
     })

@@ -1,11 +1,11 @@
 //! Reads and writes one encrypted object, on top of the plain [`requests`]. Sizes and ranges refer to the plaintext.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use duramen_types::DecodeError;
-use foyer_memory::{Cache, CacheBuilder};
 use futures::future::BoxFuture;
 use object_store::PutPayload;
 use parking_lot::Mutex;
@@ -18,25 +18,26 @@ use crate::{Blocking, Error, Operation, Result};
 
 /// More bytes than this are encrypted or decrypted on a thread that may block.
 const MAX_INLINE_BYTES: u64 = 256 << 10;
-const CACHED_HEADERS: usize = 8192;
+const HEADERS_PER_GENERATION: usize = 4096;
 
 /// The headers of the objects that were read in ranges. Concurrent readers of an object share one request for its header.
+///
+/// It has two generations. When the recent one is full, the older one is dropped.
 #[derive(Default)]
-pub(super) struct HeaderCache(OnceLock<Mutex<Cache<String, HeaderSlot>>>);
+pub(super) struct HeaderCache(Mutex<[BTreeMap<String, HeaderSlot>; 2]>);
 
 type HeaderSlot = Arc<OnceCell<Header>>;
 
 impl HeaderCache {
     fn slot(&self, path: &str, is_stale: bool) -> HeaderSlot {
-        let cache = self
-            .0
-            .get_or_init(|| Mutex::new(CacheBuilder::new(CACHED_HEADERS).with_shards(1).build()))
-            .lock();
-        let entry = cache
-            .get(path)
-            .filter(|_| !is_stale)
-            .unwrap_or_else(|| cache.insert(path.to_owned(), Arc::default()));
-        Arc::clone(entry.value())
+        let [recent, older] = &mut *self.0.lock();
+        let slot =
+            recent.remove(path).or_else(|| older.remove(path)).filter(|_| !is_stale).unwrap_or_default();
+        if recent.len() >= HEADERS_PER_GENERATION {
+            *older = std::mem::take(recent);
+        }
+        recent.insert(path.to_owned(), Arc::clone(&slot));
+        slot
     }
 }
 

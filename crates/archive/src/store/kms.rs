@@ -9,7 +9,7 @@ use base64::prelude::BASE64_STANDARD;
 use duramen_types::ArchiveId;
 use futures::{FutureExt as _, TryStreamExt as _};
 use http::StatusCode;
-use object_store::aws::AwsAuthorizer;
+use object_store::aws::{AwsAuthorizer, AwsCredential};
 use object_store::client::{HttpClient, HttpConnector as _};
 use object_store::{ClientOptions, CredentialProvider as _};
 use serde_json::{Value, json};
@@ -21,10 +21,11 @@ use super::open::{configured_endpoint, credential_chain, environment};
 use super::options::is_loopback_url;
 use super::tls::{self, CaBundle};
 use crate::encryption::Secret;
-use crate::{AccessProblem, Error, Operation, Result, Store, StoreOptions};
+use crate::{AccessProblem, Error, Limits, Operation, Result, Store, StoreOptions};
 
-/// A restarting node waits for all attempts before it accepts appends, so this is shorter than the store's timeout.
-const MAX_ATTEMPT_TIME: Duration = Duration::from_secs(5);
+/// A restarting node waits for all attempts before it accepts appends, so these are lower than the store's limits.
+const MAX_ATTEMPT_TIME: Duration = Duration::from_secs(3);
+const MAX_ATTEMPTS: u32 = 3;
 const MAX_RESPONSE_BYTES: usize = 64 << 10;
 const MAX_MESSAGE_CHARS: usize = 400;
 
@@ -159,28 +160,39 @@ impl KmsKey {
             "EncryptionContext": { "duramen:archive": archive },
             input: BASE64_STANDARD.encode(bytes),
         });
+        let limits = store.inner.limits;
         let attempt = || async {
-            let limit = store.inner.limits.request_timeout.min(MAX_ATTEMPT_TIME);
-            match tokio::time::timeout(limit, self.send(action, &body)).await {
-                Ok(Ok((status, response))) => self.interpret(store, status, &response, output),
-                Ok(Err(cause)) => Err(match cause.source().and_then(|source| source.downcast_ref()) {
+            let exchange = async {
+                let credential = within(limits.request_timeout, self.credentials.get_credential()).await??;
+                within(limits.request_timeout.min(MAX_ATTEMPT_TIME), self.send(action, &body, &credential))
+                    .await?
+            };
+            match exchange.await {
+                Ok((status, response)) => self.interpret(store, status, &response, output),
+                Err(cause) => Err(match cause.source().and_then(|source| source.downcast_ref()) {
                     Some(NoCredentials { reason, is_transient: false }) => self.denied(store, reason),
                     _ => self.unavailable(store, &causes(&*cause)),
                 }),
-                Err(_) => Err(self.unavailable(store, &format!("no response within {limit:?}"))),
             }
         };
-        store.retry(Operation::Read, || attempt().boxed()).await
+        store
+            .with_limits(Limits { attempts: limits.attempts.min(MAX_ATTEMPTS), ..limits })
+            .retry(Operation::Read, || attempt().boxed())
+            .await
     }
 
     /// Returns the response's status and its JSON, which is null if it is malformed.
-    async fn send(&self, action: &str, body: &Value) -> Result<(StatusCode, Value), Cause> {
+    async fn send(
+        &self,
+        action: &str,
+        body: &Value,
+        credential: &AwsCredential,
+    ) -> Result<(StatusCode, Value), Cause> {
         let mut request = http::Request::post(self.endpoint.as_str())
             .header("content-type", "application/x-amz-json-1.1")
             .header("x-amz-target", format!("TrentService.{action}"))
             .body(body.to_string().into())?;
-        let credential = self.credentials.get_credential().await?;
-        AwsAuthorizer::new(&credential, "kms", &self.arn.region).try_authorize(&mut request, None)?;
+        AwsAuthorizer::new(credential, "kms", &self.arn.region).try_authorize(&mut request, None)?;
         let (head, body) = self.client.execute(request).await?.into_parts();
         let (mut pieces, mut bytes) = (body.bytes_stream(), Vec::new());
         while bytes.len() < MAX_RESPONSE_BYTES
@@ -204,7 +216,7 @@ impl KmsKey {
         {
             return Ok(Some(bytes));
         }
-        let code = response["__type"].as_str().and_then(|name| name.rsplit('#').next());
+        let code = response["__type"].as_str();
         let message = response["message"].as_str().or(response["Message"].as_str()).unwrap_or_default();
         let reason = format!(
             "{} (HTTP {}) {message}",
@@ -213,10 +225,9 @@ impl KmsKey {
         );
         let reason: String =
             reason.trim_end().chars().filter(|c| !c.is_control()).take(MAX_MESSAGE_CHARS).collect();
-        match code {
-            Some("InvalidCiphertextException" | "IncorrectKeyException") => Ok(None),
-            Some("ThrottlingException") => Err(self.unavailable(store, &reason)),
-            _ if matches!(status.as_u16(), 400 | 401 | 403) => Err(self.denied(store, &reason)),
+        match classify(status, code) {
+            AccessProblem::KeyWrong => Ok(None),
+            AccessProblem::KeyDenied => Err(self.denied(store, &reason)),
             _ => Err(self.unavailable(store, &reason)),
         }
     }
@@ -238,5 +249,49 @@ impl KmsKey {
             self.arn.arn()
         );
         AccessProblem::KeyDenied.error(store, reason)
+    }
+}
+
+async fn within<T>(limit: Duration, future: impl Future<Output = T>) -> Result<T, Cause> {
+    tokio::time::timeout(limit, future).await.map_err(|_| format!("no response within {limit:?}").into())
+}
+
+/// Classifies an error response. Its code may be prefixed with a namespace.
+fn classify(status: StatusCode, code: Option<&str>) -> AccessProblem {
+    match (status.as_u16(), code.and_then(|code| code.rsplit('#').next())) {
+        (_, Some("InvalidCiphertextException" | "IncorrectKeyException")) => AccessProblem::KeyWrong,
+        (400 | 401 | 403, code) if code != Some("ThrottlingException") => AccessProblem::KeyDenied,
+        _ => AccessProblem::KmsUnavailable,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_outages_and_throttling_are_retried() {
+        for (status, code, expected) in [
+            (400, Some("DisabledException"), AccessProblem::KeyDenied),
+            (400, Some("KMSInvalidStateException"), AccessProblem::KeyDenied),
+            (400, Some("InvalidCiphertextException"), AccessProblem::KeyWrong),
+            (400, Some("com.amazon.coral.availability#ThrottlingException"), AccessProblem::KmsUnavailable),
+            (500, Some("KeyUnavailableException"), AccessProblem::KmsUnavailable),
+            (200, None, AccessProblem::KmsUnavailable),
+        ] {
+            assert_eq!(classify(StatusCode::from_u16(status).unwrap(), code), expected, "{code:?}");
+        }
+    }
+
+    #[test]
+    fn only_a_multi_region_key_matches_across_regions() {
+        let matches = |own: &str, other: &str| {
+            let own = KeyArn::parse(&format!("arn:aws:kms:eu-west-1:1:key/{own}")).unwrap();
+            own.is_replica_of(&format!("aws-kms:arn:aws:kms:us-east-1:1:key/{other}"))
+        };
+        assert_eq!(
+            [matches("mrk-a", "mrk-a"), matches("mrk-a", "mrk-b"), matches("a", "a")],
+            [true, false, false]
+        );
     }
 }

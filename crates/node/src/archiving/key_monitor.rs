@@ -70,7 +70,7 @@ impl KeyMonitor {
         while self.store.key().is_some() {
             let checked = check_key(&self.store).await;
             match &checked {
-                Ok(()) => {
+                Ok(_) => {
                     if self.state.lock().error.take().is_some() {
                         tracing::info!("the archive's key works again");
                     }

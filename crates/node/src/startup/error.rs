@@ -81,6 +81,11 @@ impl StartError {
                 matches!(error, datadir::Error::Foreign { .. } | datadir::Error::Shards { .. })
             }
             Self::Log(error) => matches!(error, duramen_wal::Error::Foreign { .. }),
+            Self::Archive(error) | Self::Claim(crate::archiving::ClaimError::Archive(error))
+                if error.access_problem().is_some() =>
+            {
+                false
+            }
             Self::Archive(error) => !error.is_retryable(),
             Self::Claim(_) | Self::OtherBranch { .. } | Self::NoBranch(_) => true,
             _ => false,

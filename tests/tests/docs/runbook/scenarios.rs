@@ -80,6 +80,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario::inline("Token leaked or expiring"),
     Scenario::inline("Noisy tenant"),
     Scenario::inline("Audit failing"),
+    Scenario::inline("Archive key failing"),
     Scenario::linked("Single node to three", "cluster-membership.md", &["Grow a single node to three"]),
     Scenario::linked("Cluster restart", "cluster.md", &["Rolling restart"]),
     Scenario::linked("Cluster upgrade", "upgrade.md", &["Upgrade a cluster", "Finalize the upgrade"]),

@@ -22,7 +22,7 @@ fn python_examples_pass_ruff_and_mypy() -> Result<()> {
 }
 
 #[test]
-fn kafka_benchmark_passes_ruff_and_mypy() -> Result<()> {
+fn python_scripts_pass_ruff_and_mypy() -> Result<()> {
     let (Some(python), Some(_), Some(_)) = (python()?, tool("ruff")?, tool("mypy")?) else { return Ok(()) };
     for arguments in [
         "ruff check --no-cache --config tests/pyproject.toml",
@@ -33,7 +33,7 @@ fn kafka_benchmark_passes_ruff_and_mypy() -> Result<()> {
             .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
             .arg("-m")
             .args(arguments.split(' '))
-            .arg("bench/beside/kafka_protocol.py"))?;
+            .args(["bench/beside/kafka_protocol.py", "bench/encryption.py", "tests/format/decrypt.py"]))?;
     }
     Ok(())
 }
