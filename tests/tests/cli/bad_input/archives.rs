@@ -73,12 +73,12 @@ fn newer_archive_format_is_rejected_by_every_binary() -> Result<()> {
     ensure!(node.terminate()?.code() == Some(0), "{}", node.process().output());
     let file = at.join("archive/archive.json");
     let mut identity: Value = serde_json::from_slice(&std::fs::read(&file)?)?;
-    identity["version"] = 2.into();
+    identity["version"] = 3.into();
     identity["a_later_idea"] = true.into();
     std::fs::remove_file(&file)?;
     #[expect(clippy::disallowed_methods, reason = "a test changes an archive behind its back")]
     std::fs::write(&file, identity.to_string())?;
-    let parts = ["archive.json", "version 2", "newer"];
+    let parts = ["archive.json", "version 3", "newer"];
     expect_start_failure(settings(at, "node", "archive"), &parts)?;
     expect_start_failure(settings(at, "new-node", "archive"), &parts)?;
     let url = format!("file://{}", at.join("archive").display());
