@@ -114,7 +114,12 @@ impl NodeSettings {
                 command.env_remove(name);
             }
         }
-        if self.environment.iter().any(|(name, _)| *name == variable_of("archive.url")) {
+        let is_set = |variable: &str| self.environment.iter().any(|(name, _)| name == variable);
+        let has_archive = is_set("DURAMEN_ARCHIVE__URL")
+            || is_set("DURAMEN_ARCHIVE")
+            || self.arguments.iter().any(|word| word == "--archive");
+        // A node at an older feature level can't create an encrypted archive.
+        if has_archive && !is_set("DURAMEN_CLUSTER__LEVEL") {
             command.envs(crate::test_key_variables());
         }
         command.envs(self.environment.iter().map(|(name, value)| (name, value)));

@@ -26,6 +26,7 @@ fn config(data: &std::path::Path, archive: &str) -> Config {
     config.wal.segment_size = bytesize::ByteSize::mib(1);
     config.wal.reserve = bytesize::ByteSize::mib(1);
     config.archive.url = Some(archive.to_owned());
+    config.archive.key = std::env::var("DURAMEN_TEST_KEY").ok();
     config.archive.segment_age = std::time::Duration::from_secs(1);
     config
 }
