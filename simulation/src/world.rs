@@ -143,6 +143,7 @@ impl fmt::Debug for World {
 /// Returns a node configuration with files so small and thresholds so low that a short workload exercises everything that a node does.
 pub fn config() -> Config {
     let mut config = Config::default();
+    config.archive.single_key = std::env::var_os(crate::test_key::VARIABLE).is_some();
     config.node.data = "/simulated/node".into();
     config.cluster.shards = Some(2);
     config.wal.segment_size = bytesize::ByteSize::kib(48);

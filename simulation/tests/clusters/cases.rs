@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use duramen_api as api;
 use duramen_node::Node;
 use duramen_replication::shard::{Checkpoint, NotProposed};
-use duramen_simulation::cluster::{Cluster, DISK_LATENCY, End, Machine};
+use duramen_simulation::cluster::{Cluster, DISK_LATENCY, End, FileKind, Machine};
 use duramen_simulation::{Weather, observe, stream_ref};
 use duramen_types::ShardId;
 use duramen_types::batch::Record;
@@ -202,12 +202,18 @@ fn corrupt_checkpoint() -> Result<Harness> {
 
 fn corrupt_wal() -> Result<Harness> {
     let mut harness = three_nodes()?;
+    // A new segment may have no frame to corrupt, or only one, which would look like a torn write.
+    let newest = loop {
+        let machine = &harness.cluster.machines[1];
+        let newest = machine.files(FileKind::NewestSegment).pop().context("it has a log")?;
+        if machine.frames(&newest)?.len() > 2 {
+            break newest;
+        }
+        harness.append()?;
+    };
     harness.cluster.end(1, End::Killed);
-    let disk = &harness.cluster.machines[1].disk;
-    let newest =
-        disk.files().into_iter().filter(|file| file.extension().is_some_and(|end| end == "wal")).max();
     // Corrupt the first frame, which follows the segment header.
-    disk.flip_bit(&newest.context("it has a log")?, 4096 + 50, 0)?;
+    harness.cluster.machines[1].disk.flip_bit(&newest, 4096 + 50, 0)?;
     wait_for_rejoin(&mut harness.cluster, 1)?;
     Ok(harness)
 }
