@@ -198,6 +198,18 @@ impl Reader {
         }
     }
 
+    /// Returns the batches of the node's next response, or `None` at the end of the read. A response without batches updates
+    /// [`tail`](Self::tail) and [`first_readable`](Self::first_readable).
+    ///
+    /// Unlike the other methods, this one never reconnects, and any error ends the read. It is for consumers that check for a restore of the
+    /// whole cluster before they resume. Don't mix it with [`next`](Self::next).
+    pub async fn next_response(&mut self) -> Result<Option<Vec<ReadBatch>>, Error> {
+        if self.waiting.is_empty() && !self.advance_retrying_for(Duration::ZERO).await? {
+            return Ok(None);
+        }
+        Ok(Some(self.waiting.drain(..).collect()))
+    }
+
     /// Waits for the node's first response, which says where the read begins, and returns the [`position`](Self::position).
     pub async fn start(&mut self) -> Result<Offset, Error> {
         loop {
@@ -254,6 +266,10 @@ impl Reader {
 
     /// Processes one response, or backs off after a retryable error. Returns `false` at the end of the read.
     async fn advance(&mut self) -> Result<bool, Error> {
+        self.advance_retrying_for(self.client.options().retry_for).await
+    }
+
+    async fn advance_retrying_for(&mut self, retry_for: Duration) -> Result<bool, Error> {
         if self.finished || self.is_complete() {
             self.finish();
             return Ok(false);
@@ -284,10 +300,11 @@ impl Reader {
                 self.try_again(
                     Error::lost(CALL, Effect::None, "the node closed the call before the read was complete"),
                     began,
+                    retry_for,
                 )
                 .await
             }
-            Err(error) => self.try_again(error, began).await,
+            Err(error) => self.try_again(error, began, retry_for).await,
         }
     }
 
@@ -419,7 +436,7 @@ impl Reader {
     }
 
     /// Backs off before the next attempt, or returns the error if it can't be retried. `began` is the start time of the failed attempt.
-    async fn try_again(&mut self, error: Error, began: Duration) -> Result<bool, Error> {
+    async fn try_again(&mut self, error: Error, began: Duration, retry_for: Duration) -> Result<bool, Error> {
         self.call = None;
         self.client.fail_over_after(&error, self.failovers);
         let RetryState { since, backoff } = self.retry_state.get_or_insert_with(|| RetryState {
@@ -427,7 +444,7 @@ impl Reader {
             backoff: retry::backoff(self.client.clock()).build(),
         });
         let throttling = self.client.throttling();
-        if !error.is_retryable() || throttling.time_spent(since, &error) >= self.client.options().retry_for {
+        if !error.is_retryable() || throttling.time_spent(since, &error) >= retry_for {
             self.finish();
             return Err(error);
         }
