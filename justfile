@@ -73,6 +73,12 @@ encrypted seeds="1000":
     DURAMEN_SIM_COUNT={{ seeds }} DURAMEN_SIM_CLUSTERS={{ seeds }} cargo test --release -p duramen-simulation \
         --test histories --test clusters --test expiry --test salvage --test power_cuts --test store_faults
 
+# Compare tables with their topics in longer histories of kills, trims, failovers and full disks (needs root)
+tables seeds="10":
+    for seed in $(seq {{ seeds }}); do \
+        DURAMEN_REQUIRE_TOOLS=1 DURAMEN_TABLE_SEED=$seed DURAMEN_TABLE_ROUNDS=5 cargo test --workspace --test system tables::faults || exit; \
+    done
+
 # Run the demo: append records, delete a stream, lose the disk and restore both
 demo *arguments:
     cargo run --profile quick -- demo {{ arguments }}

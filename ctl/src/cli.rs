@@ -6,6 +6,8 @@ mod config;
 mod context;
 mod records;
 mod restore;
+#[cfg(feature = "table")]
+mod table;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -17,6 +19,8 @@ pub use self::catalog::{AsOfArg, CursorCommand, RestorePointCommand, StreamComma
 pub use self::context::{AddContextArgs, ContextCommand};
 pub use self::records::{AppendArgs, ReadArgs, ReadFormat};
 pub use self::restore::{RestoreArgs, StreamRestoreArgs, TenantRestoreArgs};
+#[cfg(feature = "table")]
+pub use self::table::{CheckArgs, FollowArgs, QueryArgs, TableCommand};
 use crate::access::{AuditArgs, TokenCommand};
 use crate::connection::{AdminArg, BeforeArgs, COMMON_OPTIONS_HEADING, EndpointArg, TenantArg, timeout};
 use crate::context::ContextName;
@@ -150,6 +154,22 @@ pub enum Command {
         tenant: TenantArg,
         #[command(subcommand)]
         command: CursorCommand,
+    },
+    /// Keep the latest value of each key of a stream in a SQLite file.
+    ///
+    /// A record sets its key, and a null value deletes it. SQL clients query the view `latest`.
+    #[cfg(feature = "table")]
+    #[command(after_help = concat!(examples![
+        "duramenctl table follow users.db --stream users",
+        "duramenctl table get users.db ada",
+    ], "\n\n", include_str!("cli/table_schema.txt")))]
+    Table {
+        #[command(flatten)]
+        endpoint: EndpointArg,
+        #[command(flatten)]
+        tenant: TenantArg,
+        #[command(subcommand)]
+        command: TableCommand,
     },
     /// Create, list and restore tenants, and set their limits.
     #[command(after_help = examples![

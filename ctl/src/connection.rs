@@ -208,7 +208,8 @@ fn repeated_flags(cli: &Cli) -> String {
     values.into_iter().filter_map(|(flag, value)| Some(format!(" {flag} {}", quoted(&value?)))).collect()
 }
 
-fn quoted(word: &str) -> String {
+/// Quotes an argument for a shell, if necessary.
+pub fn quoted(word: &str) -> String {
     if word.chars().all(|c| c.is_ascii_alphanumeric() || "/._-:,".contains(c)) {
         word.to_owned()
     } else {

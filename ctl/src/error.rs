@@ -158,6 +158,12 @@ impl CommandError {
         Self { what: format!("{place}: {}", self.what), ..self }
     }
 
+    /// Sets whether the same command may succeed later.
+    #[cfg(feature = "table")]
+    pub fn with_retryable(self, retryable: bool) -> Self {
+        Self { retryable, ..self }
+    }
+
     /// Replaces the exit code.
     pub fn with_exit(self, exit: u8) -> Self {
         Self { exit, ..self }

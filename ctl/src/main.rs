@@ -24,6 +24,8 @@ mod released_client_api;
 mod rescued;
 mod restore;
 mod status;
+#[cfg(feature = "table")]
+mod table;
 mod topic;
 mod wait;
 
@@ -127,6 +129,8 @@ async fn run(cli: &Cli, to: &Connection) -> Result<(), CommandError> {
             };
             wait_for_response(waiter, new.is_some(), catalog::tenant(&connect(to).await?, new, json)).await
         }
+        #[cfg(feature = "table")]
+        Command::Table { command, .. } => table::run(command, to).await,
         Command::Token { command, .. } => access::token(to, command).await,
         Command::Audit { args, .. } => access::audit(&connect(to).await?, to, args).await,
         Command::Diagnostics { file, .. } => diagnostics::collect(to, file).await,

@@ -202,7 +202,7 @@ async fn print(client: &Client, request: &Request, waiter: ResponseWaiter) -> Re
 }
 
 /// Writes a value and a newline. A null value is an empty line. The bytes are unchanged, unless they could control a terminal.
-fn write_value(out: &mut impl io::Write, value: Option<&[u8]>, is_terminal: bool) -> io::Result<()> {
+pub fn write_value(out: &mut impl io::Write, value: Option<&[u8]>, is_terminal: bool) -> io::Result<()> {
     let value = value.unwrap_or_default();
     if is_terminal {
         out.write_all(output::escaped(&String::from_utf8_lossy(value)).as_bytes())
@@ -227,7 +227,7 @@ fn write_line(out: &mut impl io::Write, record: &RecordRef<'_>) -> io::Result<()
 }
 
 /// Writes `-` for null, and otherwise escapes the bytes so that no two values look the same.
-fn write_bytes(out: &mut impl io::Write, bytes: Option<&[u8]>) -> io::Result<()> {
+pub fn write_bytes(out: &mut impl io::Write, bytes: Option<&[u8]>) -> io::Result<()> {
     match bytes {
         None => out.write_all(b"-"),
         Some(b"-") => out.write_all(br"\-"),

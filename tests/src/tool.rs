@@ -1,4 +1,4 @@
-//! Runs a command-line binary to completion.
+//! Runs a command-line binary.
 
 use std::ffi::OsString;
 use std::io::Write as _;
@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 
-use crate::{Bucket, NodeProcess, programs};
+use crate::{Bucket, NodeProcess, Process, programs};
 
 /// A binary with its arguments; [`Tool::run`] runs it.
 #[derive(Debug, Clone)]
@@ -92,8 +92,12 @@ impl Tool {
         self
     }
 
-    /// Runs the command to completion.
-    pub fn run(&self) -> Result<Ran> {
+    /// Starts the command in the background, without input.
+    pub fn spawn(&self) -> Result<Process> {
+        Process::start(&format!("{:?}", self.arguments), &mut self.command())
+    }
+
+    fn command(&self) -> Command {
         let mut command = Command::new(&self.program);
         for (name, _) in std::env::vars_os() {
             if name.to_str().is_some_and(|name| name.starts_with("DURAMEN_") || name.starts_with("AWS_")) {
@@ -103,11 +107,18 @@ impl Tool {
         if !self.program.ends_with("duramen") {
             command.envs(crate::test_key_variables());
         }
-        let mut child = command
+        command
             .args(&self.arguments)
             // Hide the developer's saved `duramenctl` contexts.
             .env("XDG_CONFIG_HOME", "/dev/null")
-            .envs(self.environment.iter().map(|(name, value)| (name, value)))
+            .envs(self.environment.iter().map(|(name, value)| (name, value)));
+        command
+    }
+
+    /// Runs the command to completion.
+    pub fn run(&self) -> Result<Ran> {
+        let mut child = self
+            .command()
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())

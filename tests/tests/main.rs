@@ -13,3 +13,4 @@ mod packaging;
 mod process;
 mod recovery;
 mod security;
+mod tables;

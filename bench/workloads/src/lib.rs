@@ -153,6 +153,7 @@ async fn run_workloads(cli: &Cli, workloads: &[Workload], version: &'static str)
         local_bytes: cli.local_bytes.as_u64(),
         archive_bytes: cli.archive_bytes.as_u64(),
         kills: cli.kills.get(),
+        table_keys: cli.table_keys.get() as u64,
         old_program: cli.old_program.clone(),
     };
     for workload in workloads {

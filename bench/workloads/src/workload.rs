@@ -10,6 +10,7 @@ mod replication;
 mod resources;
 mod secure;
 mod soak;
+mod table;
 
 use std::time::Duration;
 
@@ -83,6 +84,10 @@ pub enum Workload {
     Archiver,
     /// Mixed load with an archive and tailing and lagging consumers, for --soak-seconds; fails if memory, lag or disk usage keeps growing
     Soak,
+    /// Build rate, memory, lag and lookups of a table with --table-keys ascending keys; needs duramenctl beside this binary
+    Table,
+    /// Like table, with keys in random order
+    TableRandom,
     /// Append pauses of one producer on three nodes, while the leader is killed and restarted --kills times
     Failover,
     /// Like failover, for the first append after the leader of an idle shard is killed
@@ -132,7 +137,11 @@ pub fn named(names: &[String]) -> Result<Vec<Workload>> {
     }
     if names.iter().any(|name| name == "all") {
         let all = Workload::value_variants().iter().copied();
-        return Ok(all.filter(|workload| *workload != Workload::RollingUpgrade).collect());
+        return Ok(all
+            .filter(|workload| {
+                !matches!(workload, Workload::RollingUpgrade | Workload::Table | Workload::TableRandom)
+            })
+            .collect());
     }
     let find = |name: &String| {
         Workload::from_str(name, false)
@@ -165,6 +174,7 @@ pub struct Bench {
     pub archive_bytes: u64,
     /// How many times the failover workload kills the leader.
     pub kills: usize,
+    pub table_keys: u64,
     /// The binary of the previous release.
     pub old_program: Option<std::path::PathBuf>,
 }
@@ -242,6 +252,7 @@ impl Workload {
             Self::HydrateTrimmed => archive::hydrate_trimmed(bench, self).await,
             Self::Archiver => archive::archiver(bench, self).await,
             Self::Soak => soak::run(bench, self).await,
+            Self::Table | Self::TableRandom => table::run(bench, self).await,
             Self::Failover => cluster::failover(bench, self).await,
             Self::QuietFailover => replication::quiet_failover(bench, self).await,
             Self::ClusterBatches => replication::batches(bench, self).await,

@@ -6,6 +6,7 @@ use std::path::Path;
 use anyhow::{Result, bail, ensure};
 use duramen_tests::{Deadline, Shell, free_addresses, minio_program, shell_blocks, text, workspace};
 
+use super::markdown::Document;
 use super::session::Session;
 
 const TUTORIAL: &str = "docs/start/tutorial-pitr.md";
@@ -46,6 +47,24 @@ fn quick_start_prints_the_shown_output() -> Result<()> {
 fn stream_restore_page_prints_the_shown_output() -> Result<()> {
     let session = Session::parse(&text("docs/operations/stream-restore.md"))?;
     let directory = tempfile::tempdir()?;
+    session.check(&session.run(shell_in(directory.path())?.0)?)
+}
+
+#[test]
+fn tables_page_prints_the_shown_output() -> Result<()> {
+    let Some(_) = duramen_tests::tool("sqlite3")? else { return Ok(()) };
+    let (page, directory) = (text("docs/develop/tables.md"), tempfile::tempdir()?);
+    let schema = Document::parse(&page).blocks.into_iter().filter(|block| block.language == "toml");
+    #[expect(clippy::disallowed_methods, reason = "the page asks the reader to save this file")]
+    std::fs::write(
+        directory.path().join("quakes.toml"),
+        schema.flat_map(|block| block.lines).collect::<Vec<_>>().join("\n"),
+    )?;
+    std::fs::copy(
+        workspace().join("service/data/earthquakes.jsonl"),
+        directory.path().join("earthquakes.jsonl"),
+    )?;
+    let session = Session::parse(&page)?;
     session.check(&session.run(shell_in(directory.path())?.0)?)
 }
 

@@ -1,0 +1,73 @@
+//! Questions to the cluster that change no rows: a table's lag, and how well a schema fits real records.
+
+use std::time::Duration;
+
+use duramen_client::{Client, ErrorCode, ReadFrom, ReadOptions};
+use duramen_types::{Clock as _, Offset, StreamName, SystemClock};
+
+use crate::partition_reader::{PartitionReader, ReadEnd};
+use crate::source::Partition;
+use crate::{Counters, Error, Schema, Source, extract};
+
+/// How far a table is behind its stream.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Lag {
+    pub records: u64,
+    /// The age of the oldest record that is not applied.
+    pub time: Duration,
+    /// The streams of rescued records, which a table never applies.
+    pub rescued: Vec<StreamName>,
+}
+
+/// Measures the lag. Fails with [`Error::Stale`] if a partition has another history than the table.
+pub async fn lag(client: &Client, partitions: &[Partition]) -> Result<Lag, Error> {
+    let mut lag = Lag::default();
+    for partition in partitions.iter().filter(|partition| !partition.is_current()) {
+        lag.records += partition.backlog();
+        let mut reader = PartitionReader::new(client, partition, ReadEnd::FirstRecords);
+        while let Some(update) = reader.next().await? {
+            if let Some(time) = update.time_at(partition.position.next) {
+                lag.time = lag.time.max(SystemClock::new().now().since(time));
+            }
+        }
+    }
+    for name in partitions.iter().filter_map(|partition| partition.name.rescued()) {
+        match client.describe_stream(&name).await {
+            Ok(info) if info.tail > info.first_readable => lag.rescued.push(name),
+            Err(error) if error.code() != ErrorCode::UnknownStream => return Err(error.into()),
+            _ => {}
+        }
+    }
+    Ok(lag)
+}
+
+/// Tries a schema on up to `count` of the newest records, which are spread evenly over the partitions.
+pub async fn sample(
+    client: &Client,
+    source: &Source,
+    schema: &Schema,
+    count: u64,
+) -> Result<Counters, Error> {
+    let client = client.with_tenant(source.tenant.clone());
+    let mut partitions = source.partitions(&client, &[]).await?;
+    // Longer partitions make up for the records that shorter ones lack.
+    partitions.sort_by_key(Partition::backlog);
+    let mut counters = Counters::default();
+    for (partition, remaining) in partitions.iter().zip((1..=partitions.len() as u64).rev()) {
+        let share = (count - counters.records).div_ceil(remaining).min(partition.backlog());
+        let from = ReadFrom::Offset(Offset::new(partition.info.tail.get() - share));
+        let options =
+            ReadOptions { from, limit_records: Some(share), as_of: source.as_of, ..ReadOptions::default() };
+        let mut reader = client.reader(&partition.name, options);
+        while let Some(batch) = reader.next_batch().await? {
+            for record in &batch.decode()? {
+                let record = record.map_err(duramen_client::Error::from)?;
+                if batch.wanted().contains(&record.offset) {
+                    extract::change(schema, &record, &mut counters);
+                }
+            }
+        }
+    }
+    Ok(counters)
+}
