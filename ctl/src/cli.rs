@@ -157,7 +157,7 @@ pub enum Command {
     },
     /// Keep the latest value of each key of a stream in a SQLite file.
     ///
-    /// A record sets its key, and a null value deletes it. SQL clients query the view `latest`.
+    /// A record sets its key, and a tombstone (a record without a value) deletes it. SQL clients query the view `latest`.
     #[cfg(feature = "table")]
     #[command(after_help = concat!(examples![
         "duramenctl table follow users.db --stream users",

@@ -1,5 +1,6 @@
 //! One attempt to bring a generation up to date. It starts from the stored positions, and ends at the first error.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_client::Client;
@@ -18,6 +19,11 @@ use crate::{Error, Event, Lag, Source, inspect};
 const DESCRIBE_INTERVAL: Duration = Duration::from_secs(5);
 /// A follower reads all partitions at once only if its backlog is at most this size, because every read needs a buffer.
 const MAX_TAILING_BACKLOG_BYTES: u64 = 8 << 20;
+/// While no rows are served, a transaction empties the queue up to this many times. With keys in random order, every commit rewrites much
+/// of the index, so fewer commits make a large build much faster.
+const BULK_QUEUES: usize = 8;
+/// Such a transaction must still end before another writer stops waiting for the lock.
+const BULK_DURATION: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Goal {
@@ -115,13 +121,13 @@ impl<'a> Attempt<'a> {
             has_retention: partitions.iter().any(Partition::has_retention),
         });
         let mut feed = Feed::start(self.client, partitions, ReadEnd::Tail);
-        while let Some(updates) = feed.next().await? {
-            self.commit(generation, updates, false).await?;
+        while feed.wait().await? {
+            self.commit(generation, &feed, false).await?;
         }
-        self.commit(generation, Vec::new(), true).await
+        self.commit(generation, &feed, true).await
     }
 
-    /// Applies new records as they arrive, until the topic gets more partitions or a rebuild has overtaken the old rows.
+    /// Applies new records as they arrive, until the topic gets more partitions, the feed falls behind, or a rebuild has overtaken the old rows.
     async fn tail(&mut self, goal: Goal, generation: i64, partitions: Vec<Partition>) -> Result<(), Error> {
         let (client, source, count) = (self.client, self.source, partitions.len());
         let new_partition = async {
@@ -137,8 +143,8 @@ impl<'a> Attempt<'a> {
         }
         let mut feed = Feed::start(client, partitions, ReadEnd::Never);
         let records = async {
-            while let Some(updates) = feed.next().await? {
-                if self.commit(generation, updates, true).await? && goal != Goal::Follow {
+            while feed.wait().await? {
+                if self.commit(generation, &feed, true).await? && goal != Goal::Follow {
                     break;
                 }
             }
@@ -150,25 +156,29 @@ impl<'a> Attempt<'a> {
         }
     }
 
-    /// Applies updates in one transaction. Returns whether the generation is served afterwards.
-    async fn commit(
-        &mut self,
-        generation: i64,
-        updates: Vec<Update>,
-        has_caught_up: bool,
-    ) -> Result<bool, Error> {
-        let records = updates.iter().map(Update::records).sum();
+    /// Applies the queued updates in one transaction. Returns whether the generation is served afterwards.
+    async fn commit(&mut self, generation: i64, feed: &Feed, has_caught_up: bool) -> Result<bool, Error> {
+        let queue = Arc::clone(&feed.queue);
         // Deleting an expired row can't be undone, so the cluster's clock must agree with this machine's.
         let now = self.source.as_of.unwrap_or_else(|| SystemClock::new().now().min(self.client.seen()));
         let transaction = move |sql: &_| {
             let mut generation = Generation::load(sql, generation)?.unless_stale()?;
-            apply(sql, &mut generation, &updates, now)?;
+            let is_bulk = !generation.is_built && !Generation::served(sql)?.serves_rows();
+            let (clock, mut records) = (SystemClock::new(), 0);
+            for _ in 0..if is_bulk { BULK_QUEUES } else { 1 } {
+                let updates = queue.take();
+                apply(sql, &mut generation, &updates, now)?;
+                records += updates.iter().map(Update::records).sum::<u64>();
+                if updates.is_empty() || clock.monotonic() > BULK_DURATION {
+                    break;
+                }
+            }
             if has_caught_up {
                 generation.publish(sql)?;
             }
-            Ok(generation)
+            Ok((generation, records))
         };
-        let generation = self.database.write(transaction).await?;
+        let (generation, records) = self.database.write(transaction).await?;
         if records > 0 {
             self.has_progressed = true;
             (self.listener)(Event::Applied { records, counters: &generation.counters });

@@ -1,7 +1,8 @@
 //! The SQLite file: creating it, opening it, and running transactions.
 
+use std::fs::Permissions;
 use std::io::ErrorKind;
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,7 +50,9 @@ impl Database {
         }
         let database = Self::connect(path)?;
         if database.read(is_empty)? {
-            database.write(|sql| if is_empty(sql)? { initialise(sql, source, schema) } else { Ok(()) })?;
+            std::fs::set_permissions(path, Permissions::from_mode(0o600))?;
+            let initialise = |sql: &_| if is_empty(sql)? { initialise(sql, source, schema) } else { Ok(()) };
+            database.transaction(TransactionBehavior::Immediate, initialise)?;
         }
         Ok(database)
     }
@@ -77,15 +80,22 @@ impl Database {
 
     /// Runs `work` with the file's write lock, and commits if it succeeds.
     pub fn write<T>(&self, work: impl FnOnce(&Connection) -> Result<T, Error>) -> Result<T, Error> {
-        self.enable_wal()?;
-        self.transaction(TransactionBehavior::Immediate, work)
+        if self.sql.pragma_query_value(None, "journal_mode", |row| row.get::<_, String>(0))? != "wal" {
+            self.check_not_replaced()?;
+            enable_wal(&self.path)?;
+        }
+        self.transaction(TransactionBehavior::Immediate, |sql| {
+            sql.prepare_cached("UPDATE duramen_table SET transactions = transactions + 1")?.execute([])?;
+            work(sql)
+        })
     }
 
-    /// Lets readers and the writer work concurrently. New files and snapshots are not in WAL mode yet.
-    fn enable_wal(&self) -> Result<(), Error> {
-        // If two processes switch at once, one of them fails without waiting.
-        let switch = || self.sql.pragma_update(None, "journal_mode", "WAL");
-        Ok(switch().or_else(|_| switch())?)
+    fn check_not_replaced(&self) -> Result<(), Error> {
+        self.path
+            .metadata()
+            .is_ok_and(|metadata| metadata.ino() == self.inode)
+            .then_some(())
+            .ok_or(Error::Replaced)
     }
 
     fn transaction<T>(
@@ -93,9 +103,7 @@ impl Database {
         behavior: TransactionBehavior,
         work: impl FnOnce(&Connection) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        if !self.path.metadata().is_ok_and(|metadata| metadata.ino() == self.inode) {
-            return Err(Error::Replaced);
-        }
+        self.check_not_replaced()?;
         let transaction = Transaction::new_unchecked(&self.sql, behavior)?;
         let result = work(&transaction)?;
         transaction.commit()?;
@@ -119,6 +127,20 @@ impl Database {
     }
 }
 
+/// Seals a new file or a snapshot (see `layout.sql`), and then lets readers and the writer work concurrently.
+fn enable_wal(path: &Path) -> Result<(), Error> {
+    let sql = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
+    // This waits for open reads and blocks new ones meanwhile, so it gives up soon.
+    Ok(sql.execute_batch(
+        "PRAGMA busy_timeout = 500;
+         BEGIN IMMEDIATE;
+         UPDATE duramen_seal SET seal = random() WHERE seal = 0;
+         UPDATE duramen_table SET seal = (SELECT seal FROM duramen_seal);
+         COMMIT;
+         PRAGMA journal_mode = WAL;",
+    )?)
+}
+
 fn wait_for_lock(attempts: i32) -> bool {
     std::thread::sleep(LOCK_POLL_INTERVAL);
     attempts < LOCK_ATTEMPTS
@@ -130,7 +152,12 @@ fn is_empty(sql: &Connection) -> Result<bool, Error> {
         "SELECT *, (SELECT count(*) FROM sqlite_master) FROM pragma_application_id, pragma_user_version";
     match sql.query_row(select, [], |row| <(i32, u32, u32)>::try_from(row))? {
         (0, 0, 0) => Ok(true),
-        (APPLICATION_ID, FORMAT_VERSION, _) => Ok(false),
+        (APPLICATION_ID, FORMAT_VERSION, _) => {
+            if sql.query_row("SELECT state = 'corrupt' FROM table_status", [], |row| row.get(0))? {
+                return Err(Error::Corrupt("it was mixed with the -wal file of another copy".to_owned()));
+            }
+            Ok(false)
+        }
         (APPLICATION_ID, version, _) if version > FORMAT_VERSION => Err(Error::NewerFormat(version)),
         _ => Err(Error::NotATable),
     }

@@ -37,7 +37,7 @@ pub enum Error {
     Replaced,
     #[error("the disk is full")]
     DiskFull,
-    #[error("another process is holding the file's write lock")]
+    #[error("another process has locked the file")]
     Locked,
     #[error("the file or its directory is read-only")]
     ReadOnly,

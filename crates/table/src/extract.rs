@@ -67,7 +67,9 @@ fn expiry(header: &[u8], timestamp: i64) -> Option<i64> {
         return PLAUSIBLE_MILLIS.contains(&number).then_some(number);
     }
     when::parse_millis(text).ok().or_else(|| {
-        let duration = humantime::parse_duration(text).ok().filter(|_| timestamp > 0)?;
+        // `M` would mean months, but is more likely a typo for minutes.
+        let duration =
+            humantime::parse_duration(text).ok().filter(|_| timestamp > 0 && !text.contains('M'))?;
         timestamp.checked_add(duration.as_millis().try_into().ok()?)
     })
 }
@@ -94,6 +96,10 @@ fn columns(columns: &[Column], value: &[u8], counters: &mut Counters) -> Vec<Val
 fn convert(json: &str, kind: ColumnType) -> Option<Value> {
     match kind {
         ColumnType::Text => serde_json::from_str(json).ok().map(Value::Text),
+        ColumnType::Integer if json.contains(['e', 'E']) => {
+            let exact = json.parse().ok().filter(|real: &f64| real.fract() == 0.0 && real.abs() < 1e15);
+            exact.map(|real| Value::Integer(real as i64))
+        }
         ColumnType::Integer => {
             // Many encoders write a whole number as `5.0`.
             let whole = json.trim_end_matches('0').strip_suffix('.').unwrap_or(json);
@@ -118,6 +124,8 @@ mod tests {
             ("500", Integer, Some(Value::Integer(500))),
             ("50.00", Integer, Some(Value::Integer(50))),
             ("5.5", Integer, None),
+            ("1.0E7", Integer, Some(Value::Integer(10_000_000))),
+            ("1e-1", Integer, None),
             ("\"5\"", Integer, None),
             ("5", Real, Some(Value::Real(5.0))),
             ("1e999", Real, None),
@@ -139,6 +147,7 @@ mod tests {
             ("1800000000", None),
             ("1800000000000000", None),
             ("0", None),
+            ("15M", None),
             ("2001-09-09T01:46:40", None),
             ("400000000years", None),
             ("", None),

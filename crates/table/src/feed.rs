@@ -4,8 +4,10 @@ use std::sync::Arc;
 
 use duramen_client::Client;
 use duramen_types::{Clock as _, SystemClock};
-use tokio::sync::{Semaphore, mpsc};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
 
 use crate::apply::Update;
 use crate::partition_reader::{PartitionReader, ReadEnd};
@@ -22,64 +24,93 @@ const CONCURRENT_READS: usize = 2;
 /// Dropping the feed ends its reads.
 #[derive(Debug)]
 pub struct Feed {
-    updates: mpsc::UnboundedReceiver<Update>,
-    free_bytes: Arc<Semaphore>,
+    pub queue: Arc<Queue>,
     reads: JoinSet<Result<(), Error>>,
 }
 
-#[derive(Debug, Clone)]
-struct Sender {
-    updates: mpsc::UnboundedSender<Update>,
-    free_bytes: Arc<Semaphore>,
-}
-
 impl Feed {
+    /// With [`ReadEnd::Never`], all partitions are read at once. If there are many, the feed ends as soon as it falls behind, because each
+    /// read would fill its own buffer.
     pub fn start(client: &Client, partitions: Vec<Partition>, end: ReadEnd) -> Self {
-        let (sender, updates) = mpsc::unbounded_channel();
-        let free_bytes = Arc::new(Semaphore::new(QUEUE_BYTES as usize));
-        let sender = Sender { updates: sender, free_bytes: Arc::clone(&free_bytes) };
         let slots = if end == ReadEnd::Never { partitions.len() } else { CONCURRENT_READS };
+        let queue = Arc::new(Queue {
+            updates: Mutex::default(),
+            pushed: Notify::new(),
+            free_bytes: Semaphore::new(QUEUE_BYTES as usize),
+            has_been_full: CancellationToken::new(),
+        });
+        let ends_if_full = slots > CONCURRENT_READS;
         let (slots, mut reads) = (Arc::new(Semaphore::new(slots)), JoinSet::new());
         for partition in partitions {
-            let (client, sender, slots) = (client.clone(), sender.clone(), Arc::clone(&slots));
+            let (client, queue, slots) = (client.clone(), Arc::clone(&queue), Arc::clone(&slots));
             reads.spawn(async move {
-                if end != ReadEnd::Never && partition.is_current() {
-                    let after = Position { current_at: SystemClock::new().now(), ..partition.position };
-                    sender.send(Update { before: partition.position, after, batches: Vec::new() }).await;
-                    return Ok(());
-                }
                 let _slot = slots.acquire().await;
-                let mut reader = PartitionReader::new(&client, &partition, end);
-                while let Some(update) = reader.next().await? {
-                    sender.send(update).await;
+                tokio::select! {
+                    biased;
+                    () = queue.has_been_full.cancelled(), if ends_if_full => Ok(()),
+                    result = read(&client, &partition, end, &queue) => result,
                 }
-                Ok(())
             });
         }
-        Self { updates, free_bytes, reads }
+        Self { queue, reads }
     }
 
-    /// Waits for an update, and returns all that are queued. Returns `None` once every read has ended successfully.
-    pub async fn next(&mut self) -> Result<Option<Vec<Update>>, Error> {
-        let mut updates = Vec::new();
-        while updates.is_empty() {
+    /// Waits until the queue has an update. Returns `false` once it is empty and every read has ended successfully.
+    pub async fn wait(&mut self) -> Result<bool, Error> {
+        loop {
+            // A busy partition must not hide the error of another one.
+            while let Some(read) = self.reads.try_join_next() {
+                read.map_err(std::io::Error::from)??;
+            }
+            let has_updates = !self.queue.updates.lock().is_empty();
+            if has_updates || self.reads.is_empty() {
+                return Ok(has_updates);
+            }
             tokio::select! {
-                biased;
                 Some(read) = self.reads.join_next() => read.map_err(std::io::Error::from)??,
-                1.. = self.updates.recv_many(&mut updates, usize::MAX) => {}
-                else => return Ok(None),
+                () = self.queue.pushed.notified() => {}
             }
         }
-        self.free_bytes.add_permits(updates.iter().map(|update| cost(update) as usize).sum());
-        Ok(Some(updates))
     }
 }
 
-impl Sender {
-    async fn send(&self, update: Update) {
-        self.free_bytes.acquire_many(cost(&update)).await.expect("the semaphore is never closed").forget();
-        // This fails only if the feed was dropped, which also aborts the calling task.
-        let _ = self.updates.send(update);
+async fn read(client: &Client, partition: &Partition, end: ReadEnd, queue: &Queue) -> Result<(), Error> {
+    if end != ReadEnd::Never && partition.is_current() {
+        let after = Position { current_at: SystemClock::new().now(), ..partition.position };
+        queue.push(Update { before: partition.position, after, batches: Vec::new() }).await;
+        return Ok(());
+    }
+    let mut reader = PartitionReader::new(client, partition, end);
+    while let Some(update) = reader.next().await? {
+        queue.push(update).await;
+    }
+    Ok(())
+}
+
+/// The updates that wait for a transaction, which takes them once it has the write lock.
+#[derive(Debug)]
+pub struct Queue {
+    updates: Mutex<Vec<Update>>,
+    pushed: Notify,
+    free_bytes: Semaphore,
+    has_been_full: CancellationToken,
+}
+
+impl Queue {
+    async fn push(&self, update: Update) {
+        let cost = cost(&update);
+        if self.free_bytes.available_permits() < cost as usize {
+            self.has_been_full.cancel();
+        }
+        self.free_bytes.acquire_many(cost).await.expect("the semaphore is never closed").forget();
+        self.updates.lock().push(update);
+        self.pushed.notify_one();
+    }
+
+    pub fn take(&self) -> Vec<Update> {
+        let updates = std::mem::take(&mut *self.updates.lock());
+        self.free_bytes.add_permits(updates.iter().map(|update| cost(update) as usize).sum());
+        updates
     }
 }
 

@@ -71,7 +71,7 @@ impl Follower {
         schema: Option<Schema>,
     ) -> Result<Self, Error> {
         let (client, path) = (client.with_tenant(source.tenant.clone()), path.as_ref().to_owned());
-        if !path.exists() {
+        if !path.metadata().is_ok_and(|file| file.len() > 0) {
             source.partitions(&client, &[]).await?;
         }
         blocking(move || {

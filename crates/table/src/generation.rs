@@ -101,6 +101,10 @@ impl Generation {
         self.stale.map_or(Ok(self), |reason| Err(reason.into()))
     }
 
+    pub const fn serves_rows(&self) -> bool {
+        self.is_built && self.stale.is_none()
+    }
+
     pub fn save(&self, sql: &Connection) -> Result<(), Error> {
         sql.prepare_cached(
             "UPDATE duramen_generations SET is_built = ?, stale = ?, counters = ? WHERE generation = ?",
@@ -129,7 +133,9 @@ impl Generation {
         }
         let served = Self::served(sql)?;
         if served.number != self.number {
-            for theirs in served.positions(sql)?.iter().filter(|_| served.stale.is_none()) {
+            let is_live: bool =
+                sql.query_row("SELECT as_of IS NULL FROM duramen_table", [], |row| row.get(0))?;
+            for theirs in served.positions(sql)?.iter().filter(|_| is_live && served.stale.is_none()) {
                 let ours = self.position(sql, theirs.partition)?;
                 if ours.is_none_or(|ours| ours.next < theirs.next || ours.trimmed < theirs.trimmed) {
                     return Ok(());
@@ -148,7 +154,7 @@ impl Generation {
         for (number, column) in self.schema.columns().iter().enumerate() {
             columns += &format!("r.c{number} AS \"{}\", ", column.name.replace('"', "\"\""));
         }
-        let (rows, number) = (self.rows_table(), self.number);
+        let rows = self.rows_table();
         let unexpired = match self.schema.expiry_header() {
             Some(_) => format!(" AND (r.expires_at IS NULL OR +r.expires_at > {EXPIRY_CLOCK})"),
             None => String::new(),
@@ -156,7 +162,7 @@ impl Generation {
         let view = format!(
             "CREATE VIEW latest AS SELECT r.key AS key, r.value AS value, {columns}r.partition AS _partition, \
                 r.id & {OFFSET_MASK} AS _offset, r.timestamp AS _timestamp, r.expires_at AS _expires_at FROM {rows} r \
-             WHERE (SELECT is_built AND stale IS NULL FROM duramen_generations WHERE generation = {number}){unexpired}"
+             WHERE (SELECT state FROM table_status LIMIT 1) = 'ready'{unexpired}"
         );
         sql.execute("DROP VIEW IF EXISTS latest", [])?;
         sql.execute(&view, [])?;

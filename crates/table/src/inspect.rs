@@ -4,10 +4,12 @@ use std::time::Duration;
 
 use duramen_client::{Client, ErrorCode, ReadFrom, ReadOptions};
 use duramen_types::{Clock as _, Offset, StreamName, SystemClock};
+use rusqlite::types::Value;
 
+use crate::extract::{self, Change};
 use crate::partition_reader::{PartitionReader, ReadEnd};
 use crate::source::Partition;
-use crate::{Counters, Error, Schema, Source, extract};
+use crate::{Counters, Error, Schema, Source};
 
 /// How far a table is behind its stream.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -42,18 +44,23 @@ pub async fn lag(client: &Client, partitions: &[Partition]) -> Result<Lag, Error
     Ok(lag)
 }
 
+/// How well a schema fits some records.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Sample {
+    pub counters: Counters,
+    /// The columns that are NULL for all of those records, which suggests a wrong path.
+    pub empty_columns: Vec<String>,
+}
+
 /// Tries a schema on up to `count` of the newest records, which are spread evenly over the partitions.
-pub async fn sample(
-    client: &Client,
-    source: &Source,
-    schema: &Schema,
-    count: u64,
-) -> Result<Counters, Error> {
+pub async fn sample(client: &Client, source: &Source, schema: &Schema, count: u64) -> Result<Sample, Error> {
     let client = client.with_tenant(source.tenant.clone());
     let mut partitions = source.partitions(&client, &[]).await?;
     // Longer partitions make up for the records that shorter ones lack.
     partitions.sort_by_key(Partition::backlog);
     let mut counters = Counters::default();
+    let mut is_empty = vec![true; schema.columns().len()];
     for (partition, remaining) in partitions.iter().zip((1..=partitions.len() as u64).rev()) {
         let share = (count - counters.records).div_ceil(remaining).min(partition.backlog());
         let from = ReadFrom::Offset(Offset::new(partition.info.tail.get() - share));
@@ -63,11 +70,17 @@ pub async fn sample(
         while let Some(batch) = reader.next_batch().await? {
             for record in &batch.decode()? {
                 let record = record.map_err(duramen_client::Error::from)?;
-                if batch.wanted().contains(&record.offset) {
-                    extract::change(schema, &record, &mut counters);
+                if batch.wanted().contains(&record.offset)
+                    && let Change::Put { columns, .. } = extract::change(schema, &record, &mut counters)
+                {
+                    is_empty
+                        .iter_mut()
+                        .zip(columns)
+                        .for_each(|(is_empty, cell)| *is_empty &= cell == Value::Null);
                 }
             }
         }
     }
-    Ok(counters)
+    let empty = schema.columns().iter().zip(is_empty).filter(|(_, is_empty)| *is_empty);
+    Ok(Sample { counters, empty_columns: empty.map(|(column, _)| column.name.clone()).collect() })
 }

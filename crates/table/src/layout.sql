@@ -8,8 +8,15 @@ CREATE TABLE duramen_table (
     stream TEXT NOT NULL,
     as_of INTEGER,
     last_error TEXT,
-    last_error_at INTEGER
+    last_error_at INTEGER,
+    seal INTEGER NOT NULL DEFAULT 0,
+    transactions INTEGER NOT NULL DEFAULT 0
 );
+
+-- SQLite applies any FILE-wal to FILE, even one that a killed follower has left beside another copy of the table. That would combine one
+-- copy's position with the other's rows. Every WAL contains the page of `duramen_table`, but never this one, so the two seals then differ.
+CREATE TABLE duramen_seal (seal INTEGER NOT NULL);
+INSERT INTO duramen_seal VALUES (0);
 
 CREATE TABLE duramen_generations (
     generation INTEGER PRIMARY KEY AUTOINCREMENT,
@@ -33,7 +40,12 @@ CREATE TABLE duramen_positions (
 
 CREATE VIEW table_status AS
 SELECT
-    CASE WHEN stale IS NOT NULL THEN 'stale' WHEN is_built THEN 'ready' ELSE 'building' END AS state,
+    CASE
+        WHEN NOT EXISTS (SELECT 1 FROM duramen_table JOIN duramen_seal USING (seal)) THEN 'corrupt'
+        WHEN stale IS NOT NULL THEN 'stale'
+        WHEN is_built THEN 'ready'
+        ELSE 'building'
+    END AS state,
     partition,
     next AS next_offset,
     nullif(current_at, 0) / 1000 AS current_at,

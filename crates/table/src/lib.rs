@@ -32,7 +32,7 @@ mod tests;
 pub use error::Error;
 pub use extract::Counters;
 pub use follower::{Event, Follower};
-pub use inspect::{Lag, sample};
+pub use inspect::{Lag, Sample, sample};
 pub use position::{Position, StaleReason};
 pub use schema::{Column, ColumnType, Schema, SchemaChange, SchemaError};
 pub use source::Source;

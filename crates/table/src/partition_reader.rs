@@ -63,11 +63,10 @@ impl PartitionReader {
             if self.position.next >= self.reader.tail() {
                 self.position.current_at = SystemClock::new().now();
             }
-            let batches = batches.iter().map(|read| TimedBatch {
-                base: read.base(),
-                time: read.time(),
-                batch: read.batch().clone(),
-            });
+            let batches = batches
+                .iter()
+                .filter(|read| read.wanted().end > before.next)
+                .map(|read| TimedBatch { base: read.base(), time: read.time(), batch: read.batch().clone() });
             return Ok(Some(Update { before, after: self.position, batches: batches.collect() }));
         }
         Ok(None)

@@ -80,6 +80,8 @@ struct ColumnEntry {
     path: Option<String>,
     #[serde(default)]
     index: bool,
+    /// In TOML, a key at the end of the file belongs to the last column.
+    expiry_header: Option<String>,
 }
 
 impl Schema {
@@ -94,7 +96,10 @@ impl Schema {
             return Err(SchemaError(vec![format!("it has more than {MAX_COLUMNS} columns")]));
         }
         let (mut columns, mut problems) = (Vec::new(), Vec::new());
-        for ColumnEntry { name, kind, path, index } in file.columns {
+        for ColumnEntry { name, kind, path, index, expiry_header } in file.columns {
+            problems.extend(
+                expiry_header.map(|_| "expiry_header must come before the first [[columns]]".to_owned()),
+            );
             problems
                 .extend(name_problem(&name, &columns).map(|problem| format!("column {name:?} {problem}")));
             match path.map_or_else(|| Some(JsonPath::member(&name)), |path| JsonPath::parse(&path)) {

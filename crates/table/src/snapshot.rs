@@ -37,6 +37,7 @@ pub fn write(database: &Database, destination: &Path) -> Result<(), Error> {
 fn detach(path: &Path) -> Result<(), Error> {
     let copy = Database::open(path)?;
     let sql = copy.connection();
-    sql.execute("UPDATE duramen_table SET id = NULL, last_error = NULL, last_error_at = NULL", [])?;
+    sql.execute("UPDATE duramen_table SET id = NULL, seal = 0, last_error = NULL, last_error_at = NULL", [])?;
+    sql.execute("UPDATE duramen_seal SET seal = 0", [])?;
     Generation::pending(sql)?.map_or(Ok(()), |pending| pending.delete(sql))
 }

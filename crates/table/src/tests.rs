@@ -320,3 +320,25 @@ fn concurrent_creators_share_one_table() {
         assert_eq!(Table::open(&path).unwrap().status().unwrap().rebuilt_records, None);
     }
 }
+
+#[test]
+fn leftover_wal_beside_a_snapshot_is_detected() {
+    let stream = [put("a", "old"), put("a", "new")];
+    let fixture = Fixture::with("", &stream[..1]);
+    let copy = fixture.path.with_file_name("copy");
+    fixture.table.snapshot(&copy).unwrap();
+    fixture.commit(1, update(&stream, 0, 1..2), AFTER_PAST).unwrap();
+    fixture.query::<i64>("PRAGMA wal_checkpoint(TRUNCATE)");
+    // The WAL now gets the position, but none of the rows.
+    let mut heartbeat = update(&stream, 0, 2..2);
+    heartbeat.after.current_at = AFTER_PAST;
+    fixture.commit(1, heartbeat, AFTER_PAST).unwrap();
+    std::fs::copy(fixture.path.with_extension("db-wal"), copy.with_file_name("copy-wal")).unwrap();
+
+    let rows =
+        rusqlite::Connection::open(&copy)
+            .unwrap()
+            .query_row("SELECT count(*) FROM latest", [], |row| row.get(0));
+    assert_eq!(rows.ok(), Some(0));
+    assert!(matches!(Table::open(&copy), Err(Error::Corrupt(_))));
+}

@@ -12,8 +12,8 @@ use super::examples;
 pub enum TableCommand {
     /// Create a table file or continue it, and keep it current.
     ///
-    /// The command runs until you stop it, and retries through outages and a full disk. It exits with code 1 if a restore makes the table
-    /// stale. It is safe to kill it, or to run it twice on one file.
+    /// Once it has connected, the command retries through outages and a full disk until you stop it. It exits with code 1 if a restore
+    /// makes the table stale. It is safe to kill it, or to run it twice on one file.
     #[command(after_help = examples![
         "duramenctl table follow users.db --stream users --schema users.toml",
         "# Apply the new records, and exit",

@@ -1,6 +1,6 @@
 //! `table check`, which compares two schemas and tries the new one on real records.
 
-use duramen_table::{Counters, Error, SchemaChange, Source, Table};
+use duramen_table::{Error, Sample, SchemaChange, Source, Table};
 use duramen_types::counted;
 use serde_json::json;
 
@@ -38,7 +38,7 @@ pub async fn run(old: TableFile<'_>, args: &CheckArgs) -> Result<(), CommandErro
             "the new schema removes or retypes a column",
             "keep the old column, or update its queries before you rebuild",
         ))
-    } else if !sample.iter().all(Counters::fit_schema) {
+    } else if !sample.iter().all(|sample| sample.counters.fit_schema()) {
         Some((
             "some sampled records don't fit the new schema",
             "correct the schema, or use the type json for a field whose type varies",
@@ -47,7 +47,10 @@ pub async fn run(old: TableFile<'_>, args: &CheckArgs) -> Result<(), CommandErro
         None
     };
     if old.to.as_json {
-        output::json(&json!({ "compatible": failure.is_none(), "changes": changes, "sample": sample }))?;
+        let (counters, empty) = sample.map(|sample| (sample.counters, sample.empty_columns)).unzip();
+        output::json(
+            &json!({ "compatible": failure.is_none(), "changes": changes, "sample": counters, "empty_columns": empty }),
+        )?;
     } else {
         print(&changes, sample.as_ref())?;
     }
@@ -58,12 +61,15 @@ pub async fn run(old: TableFile<'_>, args: &CheckArgs) -> Result<(), CommandErro
     }
 }
 
-fn print(changes: &[SchemaChange], sample: Option<&Counters>) -> Result<(), CommandError> {
+fn print(changes: &[SchemaChange], sample: Option<&Sample>) -> Result<(), CommandError> {
     for change in changes {
         output::line(&format!("{change}{}", if change.is_breaking() { " (incompatible)" } else { "" }))?;
     }
-    let Some(sample) = sample else { return Ok(()) };
+    let Some(Sample { counters: sample, empty_columns, .. }) = sample else { return Ok(()) };
     output::line(&format!("sampled {}", counted(sample.records, "record")))?;
+    for column in empty_columns {
+        output::line(&format!("warning: column {column:?} is NULL in every sampled record; check its path"))?;
+    }
     problems(sample).try_for_each(|(count, problem)| {
         output::line(&format!("{count} of {} records {problem}", sample.records))
     })

@@ -45,7 +45,8 @@ impl TableFile<'_> {
     pub fn explain<T>(self, result: Result<T, Error>) -> Result<T, CommandError> {
         result.map_err(|error| {
             if let Error::Client(error) = error {
-                return error.into();
+                let advice = "check the name and any --as-of with `duramenctl stream history NAME`; `stream restore` brings a deleted stream back";
+return CommandError::from(error).with_advice_for(duramen_client::ErrorCode::UnknownStream, advice);
             }
             let what = format!("{self}: {}", output::visible(&error.to_string()));
             match self.code_and_advice(&error) {
@@ -66,14 +67,18 @@ impl TableFile<'_> {
             )
         };
         let (code, advice): (_, &str) = match error {
-            Error::Stale(_) => ("stale_table", &format!("run {}", command("rebuild", ""))),
+            Error::Stale(_) => (
+                "stale_table",
+                &format!("check that this is the right cluster, then run {}", command("rebuild", "")),
+            ),
             Error::Incomplete => (
                 "incomplete_table",
                 &format!("wait for its follower, or run {}", command("follow", " --once")),
             ),
-            Error::Ambiguous(_) => {
-                ("ambiguous_key", "append a null value for the key to each partition whose row is outdated")
-            }
+            Error::Ambiguous(_) => (
+                "ambiguous_key",
+                "delete the outdated row with a tombstone: pipe {\"key\":KEY} to `duramenctl append TOPIC~N --import` (omit ~0)",
+            ),
             Error::OtherSource(_) => (
                 "usage",
                 &format!("choose another file, or continue this one with {}", command("follow", "")),
@@ -91,12 +96,15 @@ impl TableFile<'_> {
             Error::NewerFormat(_) => ("table_file", "upgrade duramenctl"),
             Error::Corrupt(_) => (
                 "table_file",
-                &format!("delete the file, and build it again with {}", command("follow", " --stream NAME")),
+                &format!(
+                    "delete the file with its -wal and -shm files, and build it again with {}",
+                    command("follow", " --stream NAME")
+                ),
             ),
             Error::Replaced => ("table_file", "run the command again"),
             Error::DiskFull => ("table_file", "free some space, and run the command again"),
             Error::Locked => {
-                ("table_file", "end the write transaction of any SQL client, or read with --offline")
+                ("table_file", "end the open transactions of SQL clients, or read with --offline")
             }
             Error::ReadOnly => ("table_file", "make both writable, or read a snapshot with --offline"),
             Error::Io(error) if error.kind() == io::ErrorKind::AlreadyExists => {

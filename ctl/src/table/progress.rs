@@ -37,6 +37,8 @@ struct Reporter {
     as_json: bool,
     bar: Option<ProgressBar>,
     next_line: Duration,
+    /// Whether the last message about the backlog said that it is gone.
+    is_following: bool,
     partitions: Option<usize>,
     /// The warnings that are not repeated.
     warned: BTreeSet<String>,
@@ -66,11 +68,14 @@ impl Reporter {
             }
             Event::Following => {
                 (self.bar, self.last_error) = (None, None);
-                self.print("note", "the table has caught up, and is following new records");
+                if !std::mem::replace(&mut self.is_following, true) {
+                    self.print("note", "the table has caught up, and is following new records");
+                }
             }
             Event::Retrying(error) if self.last_error != Some(error.to_string()) => {
                 self.last_error = Some(error.to_string());
-                self.print("warning", &format!("{error}; retrying"));
+                self.is_following = false;
+                self.print("warning", &format!("retrying automatically after an error: {error}"));
             }
             Event::CursorFailed(error) => {
                 self.print(
@@ -86,6 +91,7 @@ impl Reporter {
         (self.bar, self.next_line) = (None, LINE_INTERVAL);
         let is_large = records >= LARGE_BACKLOG;
         if (is_large && self.last_error.is_none()) || (is_first && self.is_full && records > 0) {
+            self.is_following = false;
             self.print("note", &format!("reading {}, about {}", counted(records, "record"), ByteSize(bytes)));
         }
         if is_large && !self.as_json {
@@ -125,7 +131,7 @@ impl Reporter {
 /// The counters that are above zero, each with a phrase that completes "some records …".
 pub fn problems(counters: &Counters) -> impl Iterator<Item = (u64, String)> {
     let general = [
-        (counters.keyless, "have no key, and are skipped"),
+        (counters.keyless, "have no key, and are skipped (see `append --key-field`)"),
         (counters.not_json, "are not JSON, so their columns are NULL"),
         (counters.invalid_expiry, "have an invalid expiry header, and never expire"),
     ];

@@ -110,6 +110,7 @@ fn schema_is_checked_and_changed_under_a_running_follower() -> Result<()> {
 
     table.run("table snapshot FILE FILE.copy")?;
     table.append("users", "d=4")?;
+    assert_eq!(table.json("table check FILE FILE.integer --sample 1")?["empty_columns"], json!(["n"]));
     table.fail("table get FILE.copy d --offline", 1, "unknown_key")?;
     assert_eq!(table.run("table get FILE.copy d")?, "4\n");
     Ok(())
@@ -135,4 +136,36 @@ fn library_example_looks_up_keys() -> Result<()> {
         example.variable("DURAMEN_ENDPOINT", &table.node.client_url()).input("ada\nbob\n").succeed()?;
     assert_eq!(output, "lamp\nno order\n");
     Ok(())
+}
+
+#[test]
+fn empty_file_of_an_early_sql_client_is_treated_as_new() -> Result<()> {
+    let table = Fixture::new()?;
+    table.append("users", "a=1")?;
+    std::fs::write(&table.file, "")?;
+    table.fail("table follow FILE --stream typo --once", 1, "unknown_stream")?;
+    table.run("table follow FILE --stream users --once")?;
+    assert_eq!(std::os::unix::fs::MetadataExt::mode(&table.file.metadata()?) & 0o777, 0o600);
+    Ok(())
+}
+
+#[test]
+fn burst_in_many_partitions_is_applied_completely() -> Result<()> {
+    let table = Fixture::new()?;
+    table.run("topic create users --partitions 4")?;
+    let mut follower = table.follow()?;
+    follower.wait_for_line(Deadline::after_secs(60), |line| line.starts_with("note:").then_some(()))?;
+    // While the file is locked, the follower's queue overflows.
+    let sql = open(&table.file)?;
+    sql.execute_batch("BEGIN IMMEDIATE")?;
+    let records: Vec<_> = (0..8).map(|key| format!("{key}={}", "x".repeat(600_000))).collect();
+    for partition in ["users", "users~1", "users~2", "users~3"] {
+        table.append(partition, &records.join(" "))?;
+    }
+    drop(sql);
+    Deadline::after_secs(60).wait(|| {
+        let status = table.json("table status FILE --offline")?;
+        ensure!(status["rows"] == 32 && status["counters"]["records"] == 32, "{status}");
+        Ok(())
+    })
 }

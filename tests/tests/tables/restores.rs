@@ -100,3 +100,15 @@ fn cluster_restore_that_keeps_every_row_needs_no_rebuild() -> Result<()> {
     table.append("users", "c=3")?;
     table.wait_for_view("a=1 b=2 c=3")
 }
+
+#[test]
+fn table_of_the_past_is_rebuilt_from_a_restored_cluster() -> Result<()> {
+    let (mut table, _) = following()?;
+    table.append("users", "a=wrong")?;
+    table.run("table follow FILE.past --stream users --as-of now")?;
+    restore_cluster(&mut table)?;
+    assert_eq!(table.run("table get FILE.past a")?, "wrong\n");
+    ensure!(table.ctl("table rebuild FILE.past")?.spawn()?.wait(Deadline::after_secs(30))?.success());
+    assert_eq!(table.run("table get FILE.past a")?, "1\n");
+    Ok(())
+}
