@@ -23,7 +23,7 @@ const LOAD_BATCH_RECORDS: u64 = 5_000;
 const LOOKUPS: u64 = 100_000;
 /// Updates are appended in one batch per tick, and each measurement uses one of these batch sizes.
 const TICK: Duration = Duration::from_millis(10);
-const RECORDS_PER_TICK: [u64; 3] = [10, 100, 500];
+const RECORDS_PER_TICK: [u64; 3] = [10, 50, 500];
 const TIMEOUT_SECS: u64 = 1800;
 
 /// The records of the stream: `keys` distinct keys, and then updates of those keys.
@@ -114,9 +114,9 @@ const fn totals(records: u64, latency: Option<crate::latency::Summary>) -> Total
     Totals { records, bytes: records * VALUE_BYTES, latency }
 }
 
-/// The rate at which SQLite alone inserts the same keys and values, with the same cache and durability.
+/// The rate at which SQLite alone inserts the same keys and values, with the same cache, durability and largest transaction.
 fn plain_sqlite_rate(file: &Path, input: Input) -> Result<f64> {
-    const TRANSACTION_ROWS: u64 = 65_536;
+    const TRANSACTION_ROWS: u64 = 524_288;
     let (mut sql, clock) = (rusqlite::Connection::open(file)?, SystemClock::new());
     sql.execute_batch("PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; PRAGMA cache_size = -49152;")?;
     sql.execute("CREATE TABLE plain (key TEXT UNIQUE, value TEXT)", [])?;
