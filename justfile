@@ -73,6 +73,11 @@ encrypted seeds="1000":
     DURAMEN_SIM_COUNT={{ seeds }} DURAMEN_SIM_CLUSTERS={{ seeds }} cargo test --release -p duramen-simulation \
         --test histories --test clusters --test expiry --test salvage --test power_cuts --test store_faults
 
+# Run all tests of the web console on an optimised build, and save screenshots in target/screenshots
+console *arguments:
+    cargo build --release --locked --workspace --bins
+    SCREENSHOTS=target/screenshots tests/console/check "${CARGO_TARGET_DIR:-target}/release" -s {{ arguments }}
+
 # Compare tables with their topics in longer histories of kills, trims, failovers and full disks (needs root)
 tables seeds="10":
     for seed in $(seq {{ seeds }}); do \

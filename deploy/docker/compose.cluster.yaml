@@ -27,6 +27,7 @@ x-environment: &environment
   DURAMEN_LISTEN__CLIENTS: 0.0.0.0:7700
   DURAMEN_LISTEN__ADMIN: 0.0.0.0:7702
   DURAMEN_LISTEN__ALLOW_INSECURE: "true"
+  DURAMEN_LISTEN__CONSOLE: "true"
   DURAMEN_LISTEN__KAFKA: 0.0.0.0:9092
   DURAMEN_LISTEN__KAFKA_EXTERNAL: 0.0.0.0:9094
   DURAMEN_ARCHIVE__URL: s3://duramen/compose?endpoint=http://minio:9000&path_style=true&allow_http=true

@@ -1,7 +1,7 @@
 # One node with its archive on MinIO, monitored by Prometheus and Grafana:
 #   docker compose -f deploy/docker/compose.yaml up --build
 # The first start compiles Duramen and MinIO, which takes several minutes.
-# Client port: http://127.0.0.1:7700. Admin port: http://127.0.0.1:7702. Grafana: http://127.0.0.1:3000 (admin, admin).
+# Client port: http://127.0.0.1:7700. Admin port: http://127.0.0.1:7702 (web console: /ui). Grafana: http://127.0.0.1:3000 (admin, admin).
 # Kafka bootstrap address: 127.0.0.1:9092 from the host, and duramen:9092 from other containers.
 # For evaluation only: the passwords are public, and everything is on one disk.
 name: duramen
@@ -38,6 +38,7 @@ services:
       DURAMEN_LISTEN__CLIENTS: 0.0.0.0:7700
       DURAMEN_LISTEN__ADMIN: 0.0.0.0:7702
       DURAMEN_LISTEN__ALLOW_INSECURE: "true"
+      DURAMEN_LISTEN__CONSOLE: "true"
       # Kafka clients connect to the address that a port advertises, so containers and the host each need their own port.
       DURAMEN_LISTEN__KAFKA: 0.0.0.0:9092
       DURAMEN_LISTEN__ADVERTISE_KAFKA: duramen:9092

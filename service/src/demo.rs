@@ -3,6 +3,7 @@
 //! The demo uses only public interfaces: a node with its ports, the client, and the restore library. Each step prints what it does, how
 //! long it took, and the equivalent shell commands. Those commands work unchanged in a directory that `--keep` has preserved.
 
+mod console;
 mod content;
 mod input;
 mod node;
@@ -17,6 +18,9 @@ use clap::Args;
 /// The arguments of `duramen demo`.
 #[derive(Debug, Clone, Args)]
 pub struct DemoArgs {
+    /// Web console mode, which leaves a node running with data and mistakes to undo, until you press Ctrl-C
+    #[arg(long)]
+    ui: bool,
     /// New or empty directory in which to keep the demo's files [default: a temporary directory, which is removed]
     #[arg(long, value_name = "DIR")]
     keep: Option<PathBuf>,
@@ -59,7 +63,11 @@ pub fn run(args: &DemoArgs) -> anyhow::Result<()> {
         directory.display()
     );
     let directory = directory.canonicalize().with_context(|| format!("{}", directory.display()))?;
-    runtime.block_on(script::play(args, &directory))?;
+    if args.ui {
+        runtime.block_on(console::run(args, &directory))?;
+    } else {
+        runtime.block_on(script::play(args, &directory))?;
+    }
     match temporary {
         Some(temporary) => temporary.close().context("cannot remove the demo's directory"),
         None => Ok(()),

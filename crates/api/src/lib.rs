@@ -1,5 +1,6 @@
 //! A node's requests, responses and errors. gRPC, HTTP, the admin port and applications that embed a node all use these types.
 
+mod backups;
 mod encoder;
 mod error;
 mod requests;
@@ -7,6 +8,7 @@ mod restores;
 pub mod status;
 mod topics;
 
+pub use backups::{ArchiveBranch, Recovery};
 pub use encoder::{Encoder, NO_TIMESTAMP};
 pub use error::{Code, Error, More, Result, invalid_batch};
 pub use requests::{
@@ -15,6 +17,6 @@ pub use requests::{
 };
 pub use restores::{
     CursorChange, RestorePlan, RestoreRequest, StreamEvent, StreamEvents, StreamRestore, TenantRestorePage,
-    TenantRestoreRequest,
+    TenantRestoreRequest, Timeline,
 };
 pub use topics::TopicDescription;

@@ -154,3 +154,16 @@ pub struct StreamEvents {
     /// The token of the next page.
     pub next: Option<String>,
 }
+
+/// The recent trims, deletions and restores of a tenant's streams.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Timeline {
+    /// The start of the recovery window.
+    pub earliest: HybridTime,
+    pub now: HybridTime,
+    /// Newest first.
+    pub events: Vec<StreamEvent>,
+    /// Events up to this time may be missing. It is `None` if no event in the recovery window is missing.
+    pub complete_since: Option<HybridTime>,
+}

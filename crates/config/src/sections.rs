@@ -102,6 +102,12 @@ section! {
         /// Whether the node may listen on a non-loopback address without TLS or without requiring tokens. Use it only on a trusted network,
         /// or behind a proxy that terminates TLS.
         allow_insecure: bool = false;
+        /// Whether the admin port serves the [web console](../operations/console.md), including the routes that read records and restore
+        /// streams. If unset, those routes are served only if tokens are required or the admin port listens on loopback.
+        console: Option<bool> = None;
+        /// Comma-separated host names under which browsers may use the node over plain HTTP, in addition to IP addresses and `localhost`.
+        /// Other names are [open to DNS rebinding](../../SECURITY.md#requests-from-browsers).
+        browser_hosts: Option<String> = None;
         /// The maximum number of open connections on each port. When another connection arrives, the node closes the most idle connection
         /// of the host that has the most connections.
         connections: usize = 4096, in 1 => 1_000_000;

@@ -25,6 +25,7 @@ pub(super) fn validate(config: &mut Config) -> Vec<(&'static str, String)> {
     listeners(config, &mut found);
     peer_addresses(config, &mut found);
     kafka_addresses(config, &mut found);
+    browser_hosts(config, &mut found);
     access(config, &mut found);
     collector(config, &mut found);
     sizes(config, &mut found);
@@ -36,6 +37,17 @@ pub(super) fn validate(config: &mut Config) -> Vec<(&'static str, String)> {
         found.push(("telemetry.cursors", message));
     }
     found
+}
+
+fn browser_hosts(config: &Config, found: &mut Vec<(&'static str, String)>) {
+    for host in config.listen.browser_hosts.iter().flat_map(|hosts| hosts.split(',')).map(str::trim) {
+        if host.is_empty() || !host.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c)) {
+            found.push((
+                "listen.browser_hosts",
+                format!("{host:?} is not a host name; omit the scheme, the port and any wildcard"),
+            ));
+        }
+    }
 }
 
 fn access(config: &Config, found: &mut Vec<(&'static str, String)>) {

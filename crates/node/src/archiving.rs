@@ -1,5 +1,6 @@
 //! The node's archiver. It uploads the shards in the background, and serves reads of data that is no longer local.
 
+mod backups;
 mod cold;
 mod cycles;
 mod deleted_branch;
@@ -163,6 +164,7 @@ struct Shared {
     schedule: schedule::Schedule,
     errors: errors::Errors,
     key: key_monitor::KeyMonitor,
+    backups: backups::BackupCache,
     watermarks: watermarks::WatermarkCache,
     /// The history that a restore put into the data directory.
     restored: OnceCell<Option<restored::Readable>>,
@@ -226,6 +228,7 @@ impl ArchiveTask {
                 settings.id,
                 settings.branch.clone(),
             ),
+            backups: backups::BackupCache::default(),
             restored: OnceCell::new(),
             settings,
             wal,

@@ -3,12 +3,13 @@
 //! The current state has a shard's latest events. Each further thousand events costs one past state, so the cost depends on the number of
 //! events and not on the size of the archive.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_api::{Code, Error, Result, StreamEvent, StreamEvents, StreamRef, StreamRestore};
+use duramen_api::{Code, Error, Result, StreamEvent, StreamEvents, StreamRef, StreamRestore, Timeline};
 use duramen_replication::shard::Shard;
 use duramen_state::{Change, Event, Restore};
 use duramen_types::kafka::RestoreTotals;
@@ -68,6 +69,39 @@ impl StreamHistory {
         };
         let since = self.walk(self.local.shards.of_stream(stream), &stream.tenant, visit).await?;
         Ok(first_page(events, limit, since, |last| last.time.as_micros().to_string()))
+    }
+
+    /// The newest events that changed which records exist. It loads no past state, so it is cheap enough to poll.
+    pub(crate) async fn timeline(
+        &self,
+        tenant: &TenantName,
+        names: NameFilter<'_>,
+        limit: usize,
+    ) -> Result<Timeline> {
+        self.catalog.check_tenant(tenant).await?;
+        let shards = self.local.shards.data();
+        try_join_all(shards.iter().map(|shard| self.cluster.read_barrier(shard))).await?;
+        let mut timeline = Timeline::default();
+        timeline.now = self.local.clock.cluster_time();
+        timeline.earliest = timeline.now.before(self.local.settings.recovery_window);
+        for shard in shards {
+            let journal = shard.view.state.read().journal().clone();
+            let selected = journal.events().filter(|event| {
+                matches!(event.change, Change::Trimmed { .. } | Change::Deleted | Change::Restored(_))
+                    && event.time > timeline.earliest
+                    && event.tenant == *tenant
+                    && names(&event.name)
+            });
+            timeline.events.extend(selected.map(describe_event));
+            timeline.events.sort_by_key(|event| Reverse(event.time));
+            let dropped = timeline.events.get(limit).map(|event| event.time);
+            timeline.events.truncate(limit);
+            // A shard has no journal before the cluster is finalized.
+            let missing = journal.opened().map_or(Some(timeline.now), |_| journal.evicted());
+            timeline.complete_since = timeline.complete_since.max(dropped).max(missing);
+        }
+        timeline.complete_since.take_if(|time| *time <= timeline.earliest);
+        Ok(timeline)
     }
 
     /// The newest event of a name for which `select` returns a value.

@@ -17,6 +17,7 @@ use duramen_api::status::{
     AcceptedTailLoss, ArchiveStatus, ClusterReport, ClusterStatus, Condition, Finalization, Health, Status,
     WindowStatus,
 };
+use duramen_api::{ArchiveBranch, Recovery};
 use duramen_node::access::Guard;
 use serde::Serialize;
 use serde_json::Value;
@@ -39,10 +40,10 @@ pub(crate) fn router(edge: &Arc<Edge>) -> Router {
 }
 
 /// Responds with 404. The message points to the OpenAPI document, which the client port serves.
-async fn unknown_path(uri: axum::http::Uri) -> HttpError {
+pub(crate) async fn unknown_path(uri: axum::http::Uri) -> HttpError {
     not_found(
         &uri,
-        "this is the admin port, which serves /health, /ready, /live, /metrics, /status and /admin/. The API for \
+        "this is the admin port, which serves /health, /ready, /live, /metrics, /status, /ui and /admin/. The API for \
          streams is on the client port (default 7700), which describes it at /v1/openapi.json",
     )
 }
@@ -177,6 +178,14 @@ async fn snapshot(Extension(guard): Extension<Guard>) -> Result<Json<Value>, Htt
 
 async fn archive_status(Extension(guard): Extension<Guard>) -> Result<Json<ArchiveStatus>, HttpError> {
     Ok(Json(guard.archive_status().await?))
+}
+
+async fn archive_recovery(Extension(guard): Extension<Guard>) -> Result<Json<Recovery>, HttpError> {
+    Ok(Json(guard.archive_recovery().await?))
+}
+
+async fn archive_branches(Extension(guard): Extension<Guard>) -> Result<Json<Vec<ArchiveBranch>>, HttpError> {
+    Ok(Json(guard.archive_branches().await?))
 }
 
 async fn archive_flush(Extension(guard): Extension<Guard>) -> Result<Json<ArchiveStatus>, HttpError> {

@@ -106,6 +106,7 @@ fn parts() -> (Router<Arc<Edge>>, utoipa::openapi::OpenApi) {
         .routes(routes!(restores::restore_tenant, restores::list_stream_restores))
         .routes(routes!(history::get_stream_history))
         .routes(routes!(history::list_deleted_streams))
+        .routes(routes!(history::get_timeline))
         .split_for_parts()
 }
 

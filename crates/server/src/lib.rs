@@ -6,6 +6,8 @@
 //! A connection to a Kafka port is authenticated once, and `kafka` translates its requests.
 
 mod admin;
+mod browser;
+mod console;
 mod edge;
 mod grpc;
 mod http;

@@ -179,7 +179,9 @@ impl Listeners {
                 unwritten: UnwrittenBytes::default(),
             };
             let admin_routers = Routers {
-                http: served(crate::admin::router(&edge), Port::Admin, Protocol::Http),
+                http: served(crate::admin::router(&edge), Port::Admin, Protocol::Http)
+                    .merge(served(crate::console::api(&edge), Port::Clients, Protocol::Http))
+                    .merge(with_request_metrics(crate::console::assets(&config), Protocol::Http, &metrics)),
                 grpc: None,
                 receive_budget,
                 unwritten: UnwrittenBytes::default(),

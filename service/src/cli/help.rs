@@ -31,6 +31,8 @@ archive. It prints the equivalent shell commands for each step.
 
 Examples:
   duramen demo
+  # Undo the mistakes yourself, in the web console
+  duramen demo --ui
   # Use your own records, and keep the files to experiment with
   duramen demo --input orders.jsonl --stream-field shop --keep ./demo";
 

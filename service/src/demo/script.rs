@@ -25,14 +25,14 @@ use super::{DemoArgs, input};
 use crate::NO_TIMESTAMP;
 
 /// The number of records per append.
-const RECORDS_PER_APPEND: usize = 100;
+pub const RECORDS_PER_APPEND: usize = 100;
 /// The branch that the demo creates for its point-in-time recovery.
 const BRANCH: &str = "before-the-incident";
 /// The first record that is appended after the disaster recovery.
 const RECORD_AFTER_RECOVERY: &str = "first record after recovery";
 
 /// Prints a line and ignores errors. If standard output is closed, the demo still finishes and its exit code reports the result.
-fn say(line: &str) {
+pub fn say(line: &str) {
     let _ = writeln!(std::io::stdout().lock(), "{line}");
 }
 
@@ -395,11 +395,11 @@ pub async fn play(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn main_branch() -> anyhow::Result<BranchName> {
+pub fn main_branch() -> anyhow::Result<BranchName> {
     Ok(BranchName::parse("main")?)
 }
 
-fn record(text: &str) -> Record {
+pub fn record(text: &str) -> Record {
     Record {
         value: Some(Bytes::copy_from_slice(text.as_bytes())),
         timestamp: NO_TIMESTAMP,

@@ -123,6 +123,31 @@ async fn cross_site_mutations_are_rejected() {
 }
 
 #[tokio::test]
+async fn timeline_lists_the_newest_events_and_says_if_it_is_cut_off() {
+    let node = TestNode::start().await;
+    for stream in ["a", "b", "c"] {
+        node.append(stream, &["x"]).await;
+        expect(node.client.delete(node.stream(stream)), StatusCode::NO_CONTENT).await;
+    }
+    let timeline =
+        async |query: &str| node.get(node.url(&format!("/v1/tenants/default/timeline?{query}"))).await;
+    let oldest = timeline("").await["events"][2]["time"].clone();
+    for (query, streams, complete_since) in
+        [("", "cba", Value::Null), ("limit=2", "cb", oldest), ("stream=b", "b", Value::Null)]
+    {
+        let found = timeline(query).await;
+        let names: String = found["events"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|event| event["stream"].as_str().unwrap())
+            .collect();
+        assert_eq!((names.as_str(), &found["complete_since"]), (streams, &complete_since), "{query}");
+    }
+    node.stop().await;
+}
+
+#[tokio::test]
 async fn read_starts_at_the_from_position() {
     let node = TestNode::start().await;
     node.append("s", &["a", "b", "c"]).await;

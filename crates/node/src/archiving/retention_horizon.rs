@@ -21,7 +21,7 @@ pub(super) struct Expiry {
     pub written: HybridTime,
     window: Duration,
     /// The earliest point in time that is retained.
-    earliest: HybridTime,
+    pub earliest: HybridTime,
     /// The branch is a copy, and a horizon has retained nothing for it at some time since this node started.
     has_lapsed: bool,
 }

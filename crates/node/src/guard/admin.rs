@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use duramen_api::status::{
     AcceptedTailLoss, ArchiveStatus, ClusterReport, ClusterStatus, Finalization, Health, Status, WindowStatus,
 };
-use duramen_api::{Code, Error, Result};
+use duramen_api::{ArchiveBranch, Code, Error, Recovery, Result};
 use duramen_types::{TenantName, TokenName};
 use serde_json::{Value, json};
 
@@ -51,6 +51,14 @@ impl Guard {
 
     pub async fn archive_status(&self) -> Result<ArchiveStatus> {
         self.observe()?.archive_status().await
+    }
+
+    pub async fn archive_recovery(&self) -> Result<Recovery> {
+        self.observe()?.0.local.archive()?.recovery().await
+    }
+
+    pub async fn archive_branches(&self) -> Result<Vec<ArchiveBranch>> {
+        self.observe()?.0.local.archive()?.branches().await
     }
 
     pub fn config(&self) -> Result<BTreeMap<&'static str, Option<String>>> {

@@ -2,7 +2,7 @@
 
 use duramen_api::{
     RestorePlan, RestoreRequest, Result, StreamEvents, StreamRef, StreamRestore, TenantRestorePage,
-    TenantRestoreRequest,
+    TenantRestoreRequest, Timeline,
 };
 use duramen_types::access::is_reserved;
 use duramen_types::{StreamId, StreamName, TenantName};
@@ -143,6 +143,31 @@ impl Guard {
                 name.as_str().starts_with(prefix) && name.as_str() > after && self.may_list(tenant, name)
             };
             self.node().0.restores.history.deleted(tenant, &names, limit).await
+        })
+    }
+
+    /// The timeline of all streams that the token covers, or of one stream and its partitions.
+    pub fn timeline<'a>(
+        &'a self,
+        tenant: &'a TenantName,
+        stream: Option<&'a StreamName>,
+        limit: usize,
+    ) -> BoxFuture<'a, Result<Timeline>> {
+        Box::pin(async move {
+            self.check_tenant(&[Read, Admin], tenant)?;
+            self.count_call(tenant)?;
+            let names = |name: &StreamName| {
+                stream.is_none_or(|stream| {
+                    name == stream || name.as_partition().is_some_and(|(topic, _)| topic == *stream)
+                }) && self.may_list(tenant, name)
+            };
+            let mut timeline = self.node().0.restores.history.timeline(tenant, &names, limit).await?;
+            timeline
+                .events
+                .iter_mut()
+                .filter_map(|event| event.restore.as_mut())
+                .for_each(|restore| self.redact(restore));
+            Ok(timeline)
         })
     }
 

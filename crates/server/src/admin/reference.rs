@@ -13,12 +13,13 @@ const INTRODUCTION: &str = "\
 
 The admin port (`listen.admin`, 7702 by default) serves health checks, metrics and administrative operations over HTTP. `duramenctl` uses
 this API. The API for streams and records is on the client port, and is described in [openapi.json](openapi.json).
+For the [web console](../operations/console.md) at `/ui`, the admin port also serves that API's `GET` routes and its stream restores.
 
 Send a token as `Authorization: Bearer TOKEN`. Permissions are enforced only if `access.tokens` is `require`; see
 [Security](../operations/security.md). In the table below, `admin` means a token with the `admin` permission that is not restricted to a
 tenant or to streams. Such a token also has the `observe` permission.
 
-Request and response bodies are JSON unless a route says otherwise. No route takes query parameters. Hybrid times are integers, in
+Request and response bodies are JSON unless a route says otherwise. No route on this page takes query parameters. Hybrid times are integers, in
 microseconds since the Unix epoch. The arrays and maps in the example responses are shortened.
 
 This page is generated from `crates/server/src/admin/routes.rs`. To update it, run `DURAMEN_REGENERATE_DOCS=1 cargo test -p duramen-server`.

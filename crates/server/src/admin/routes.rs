@@ -153,6 +153,22 @@ routes! {
   "lag_entries":0,"lag_bytes":0,"lag_seconds":0.0,"closed_through":1798376234097733,
   "shards":[{"shard":1,"archived":7,"committed":8,"manifest":0,"snapshot":null}]}"#,
     }
+    get "/admin/archive/recovery" => super::archive_recovery, {
+        permission: Permission::Observe,
+        summary: "Get the restorable range, and the last verification and drill.",
+        details: "The node reads them from the archive at most every 10 seconds.",
+        response: "A [Recovery](#recovery) object.",
+        errors: &[(Code::InvalidArgument, "The node has no archive.")],
+        example_response: r#"{"earliest":1798376230851525,"latest":1798376234097733,"verified":null,"findings":0,"drilled":null,"drill_failure":null}"#,
+    }
+    get "/admin/archive/branches" => super::archive_branches, {
+        permission: Permission::Observe,
+        summary: "List the archive's branches.",
+        details: "The node reads them from the archive at most every 10 seconds. `duramen-restore list` has more details.",
+        response: "An array of [ArchiveBranch](#archivebranch) objects.",
+        errors: &[(Code::InvalidArgument, "The node has no archive.")],
+        example_response: r#"[{"name":"main","current":true,"parent":null,"forked":null,"created":1798376230851525,"creator":"node 1","deleted":null,"error":null}]"#,
+    }
     post "/admin/archive/flush" => super::archive_flush, {
         summary: "Archive all committed records now.",
         details: "It covers all shards of the cluster and advances the closed timestamp, so a restore with `--latest` includes these records.",

@@ -1,9 +1,9 @@
-//! The history of a stream, and the list of deleted streams.
+//! The history of a stream, the list of deleted streams, and a tenant's timeline.
 
 use axum::{Extension, Json};
 use duramen_api::{StreamEvent, StreamEvents};
 use duramen_node::access::Guard;
-use duramen_types::{HybridTime, Offset, StreamEventKind, TenantName};
+use duramen_types::{HybridTime, Offset, StreamEventKind, StreamName, TenantName};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -46,9 +46,9 @@ pub(crate) struct StreamEventsJson {
     next_page: Option<String>,
 }
 
-impl From<StreamEvents> for StreamEventsJson {
-    fn from(page: StreamEvents) -> Self {
-        let event = |event: StreamEvent| StreamEventJson {
+impl From<StreamEvent> for StreamEventJson {
+    fn from(event: StreamEvent) -> Self {
+        Self {
             stream: event.stream.into(),
             id: event.id.get(),
             kind: event.kind,
@@ -59,9 +59,14 @@ impl From<StreamEvents> for StreamEventsJson {
             trimmed_from: event.trimmed_from.map(Offset::get),
             config: event.config.as_ref().map(Into::into),
             restore: event.restore.map(Into::into),
-        };
+        }
+    }
+}
+
+impl From<StreamEvents> for StreamEventsJson {
+    fn from(page: StreamEvents) -> Self {
         Self {
-            events: page.events.into_iter().map(event).collect(),
+            events: page.events.into_iter().map(Into::into).collect(),
             complete_since: page.complete_since.map(HybridTime::as_micros),
             next_page: page.next,
         }
@@ -119,4 +124,53 @@ pub(super) async fn list_deleted_streams(
 ) -> Result<Json<StreamEventsJson>, HttpError> {
     let (tenant, after) = (TenantName::parse(&tenant)?, query.page.unwrap_or_default());
     Ok(Json(guard.deleted_streams(&tenant, &query.prefix, &after, page_size(query.limit)?).await?.into()))
+}
+
+/// The query parameters of a timeline.
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct TimelineQuery {
+    /// Lists only the events of this stream and its partitions.
+    stream: Option<String>,
+    /// The maximum number of events. The default is 100 and the maximum is 1,000.
+    limit: Option<usize>,
+}
+
+/// The recent events of a tenant's streams.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct TimelineJson {
+    /// The start of the recovery window, in microseconds since 1970.
+    earliest: u64,
+    /// The cluster's current time, in microseconds since 1970.
+    now: u64,
+    events: Vec<StreamEventJson>,
+    /// If it is set, events up to this time were left out. The history of each stream reaches further back.
+    complete_since: Option<u64>,
+}
+
+/// Lists the most recent trims, deletions and restores of a tenant's streams, newest first.
+///
+/// It covers about the last thousand events of each shard, and never reads the archive.
+#[utoipa::path(
+    get, path = "/v1/tenants/{tenant}/timeline", tag = "restores",
+    params(("tenant" = String, Path), TimelineQuery),
+    responses(
+        (status = 200, description = "The timeline", body = TimelineJson),
+        (status = "default", description = "Any error", body = ErrorBody),
+    )
+)]
+pub(super) async fn get_timeline(
+    Extension(guard): Extension<Guard>,
+    Path(tenant): Path<String>,
+    Query(query): Query<TimelineQuery>,
+) -> Result<Json<TimelineJson>, HttpError> {
+    let (tenant, stream) =
+        (TenantName::parse(&tenant)?, query.stream.as_deref().map(StreamName::parse).transpose()?);
+    let timeline = guard.timeline(&tenant, stream.as_ref(), page_size(query.limit)?).await?;
+    Ok(Json(TimelineJson {
+        earliest: timeline.earliest.as_micros(),
+        now: timeline.now.as_micros(),
+        events: timeline.events.into_iter().map(Into::into).collect(),
+        complete_since: timeline.complete_since.map(HybridTime::as_micros),
+    }))
 }

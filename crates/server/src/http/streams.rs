@@ -307,7 +307,7 @@ pub(super) struct ListQuery {
     prefix: String,
     /// The maximum number of streams. The default is 100 and the maximum is 1,000.
     limit: Option<usize>,
-    /// The `next_page` of the previous page.
+    /// The `next_page` of the previous page, or any stream name. The page starts after that name.
     page: Option<String>,
     /// Lists the streams as they were at this point in time, including those that have since been deleted. Accepts RFC 3339, microseconds
     /// since 1970 (like `time` in responses), or a relative time such as `-15m`. Use an absolute time when you paginate.

@@ -4,9 +4,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::{StatusCode, Uri};
+use axum::Json;
+use axum::extract::Request;
+use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use axum::{Json, Router};
 use duramen_api::status::{Check, Condition, Health};
 use duramen_api::{Code, Error};
 use duramen_config::{Config, Tokens};
@@ -22,6 +23,7 @@ use super::request_body::ReceiveBudget;
 use super::response_body::UnwrittenBytes;
 use super::{Listeners, files};
 use crate::http::HttpError;
+use crate::{browser, console};
 
 /// How long connections are left in the kernel's backlog. A node that bootstraps with its peers has started by then, and serves them
 /// normally.
@@ -42,11 +44,15 @@ impl Listeners {
             let socket = socket2::SockRef::from(&self.admin.0).try_clone()?;
             // Tokens can't be checked yet, so no details are disclosed if tokens are required.
             let status = (config.access.tokens != Some(Tokens::Require)).then(|| status.clone());
-            let respond =
-                async move |uri: Uri| respond(uri.path(), status.as_ref().and_then(StartupStatus::reason));
+            let shared = Arc::new(config.clone());
+            let console = console::assets(&shared);
+            let respond = async move |request: Request| {
+                browser::check(&shared, &request)
+                    .map(|()| respond(request.uri().path(), status.as_ref().and_then(StartupStatus::reason)))
+            };
             let (metrics, [_, limits]) = (Arc::new(Metrics::new()), files::fit(&config.listen));
             let routers = Routers {
-                http: Router::new().fallback(respond),
+                http: console.fallback(respond),
                 grpc: None,
                 receive_budget: ReceiveBudget::new(
                     BODY_BUDGET,

@@ -12,7 +12,7 @@ fn allowed(call: &str) -> Result<&'static str> {
         "allocateproducer" => "append stranger",
         "read" | "readrecords" | "commitcursor" => "read",
         "describestream" | "describetopic" => "read append admin",
-        "liststreams" | "getcursor" | "listcursors" => "read admin",
+        "gettimeline" | "liststreams" | "getcursor" | "listcursors" => "read admin",
         "listtenants" => "read admin stranger",
         "createstream" => "append admin",
         "createtopic" | "configuretopic" => "admin",
@@ -151,11 +151,23 @@ fn every_http_route_requires_its_permission() -> Result<()> {
                 _ => "{}",
             };
             walk(method, node.client_url() + path, body, allowed(name)?)?;
+            // The admin port serves only what the web console needs.
+            if method == "get" || path.ends_with("/restore") {
+                walk(method, node.admin_url() + path, body, allowed(name)?)?;
+            } else {
+                let url = node.admin_url() + &path.replace(['{', '}'], "");
+                let response = send(&node.first_token(), &method.to_uppercase(), &url, body)?;
+                ensure!(
+                    response.body().contains(r#""code":"unimplemented""#),
+                    "{method} {url}: {response:?}"
+                );
+            }
         }
     }
     const ALL: &str = "read append admin observe stranger";
     walk("get", node.client_url() + "/v1/openapi.json", "", ALL)?;
     walk("get", node.client_url() + "/health", "", ALL)?;
+    walk("get", node.admin_url() + "/unknown", "", ALL)?;
     // The reference page is generated from the same table as the router, so it lists every admin route.
     let page = duramen_tests::text("docs/reference/admin-api.md");
     let routes: Vec<_> =

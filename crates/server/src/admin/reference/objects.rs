@@ -147,6 +147,24 @@ pub(super) const ALL: &[(&str, &str, &[Field])] = &[
         ("closed_through", "integer or null", "The closed timestamp, which is the hybrid time that `--latest` restores to."),
         ("shards", "array of [ArchivedShard](#archivedshard)", "The progress of each shard."),
     ]),
+    ("Recovery", "The restorable range of the node's branch, and its last checks.", &[
+        ("earliest", "integer or null", "The start of the history or the retention horizon, whichever is later. It is `null` until something is archived."),
+        ("latest", "integer or null", "The closed timestamp, which is the end of the restorable range."),
+        ("verified", "integer or null", "The time of the last full verification."),
+        ("findings", "integer", "The number of objects that verifications found altered or missing."),
+        ("drilled", "integer or null", "The time of the last restore drill."),
+        ("drill_failure", "string or null", "Why the last drill failed, if it did."),
+    ]),
+    ("ArchiveBranch", "A branch of the archive.", &[
+        ("name", "string", "The branch's name."),
+        ("current", "boolean", "Whether this node writes to the branch."),
+        ("parent", "string or null", "The branch that it was restored from."),
+        ("forked", "integer or null", "The point in time of the parent at which the branch begins."),
+        ("created", "integer or null", "The time at which the branch was created."),
+        ("creator", "string or null", "A description of the node or command that created the branch."),
+        ("deleted", "integer or null", "The time at which the branch was marked as deleted."),
+        ("error", "string or null", "Why the branch is unreadable. The other optional fields are then `null`."),
+    ]),
     ("ArchiveTrouble", "An archiving error.", &[
         ("part", "string", "The activity that is failing, such as `opening`, `store`, `closing`, `shard 2` or `snapshot of shard 2`."),
         ("message", "string", "A human-readable description."),
@@ -239,4 +257,6 @@ fn documented_fields_match_the_status_types() {
     assert_fields::<status::ArchiveStatus>(&[]);
     assert_fields::<status::ArchiveTrouble>(&[]);
     assert_fields::<status::ArchivedShard>(&[]);
+    assert_fields::<duramen_api::Recovery>(&[]);
+    assert_fields::<duramen_api::ArchiveBranch>(&[]);
 }

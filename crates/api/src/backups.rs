@@ -1,0 +1,30 @@
+//! What an archive can restore. Times are in microseconds since 1970.
+
+use serde::Serialize;
+use utoipa::ToSchema;
+
+/// The restorable range of the node's branch, and the evidence that it can be restored.
+#[derive(Debug, Clone, Default, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct Recovery {
+    pub earliest: Option<u64>,
+    pub latest: Option<u64>,
+    pub verified: Option<u64>,
+    pub findings: u64,
+    pub drilled: Option<u64>,
+    pub drill_failure: Option<String>,
+}
+
+/// A branch of the archive.
+#[derive(Debug, Clone, Default, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct ArchiveBranch {
+    pub name: String,
+    pub current: bool,
+    pub parent: Option<String>,
+    pub forked: Option<u64>,
+    pub created: Option<u64>,
+    pub creator: Option<String>,
+    pub deleted: Option<u64>,
+    pub error: Option<String>,
+}

@@ -1,0 +1,103 @@
+//! Describes the archive for operators: its restorable range, its reports and its branches.
+
+use std::time::Duration;
+
+use duramen_api::{ArchiveBranch, Recovery, Result};
+use duramen_archive::{Branch, ClosedTimes, DeletionMarker, Store};
+use duramen_types::{BranchName, HybridTime, ShardId};
+use futures::future::BoxFuture;
+use futures::{StreamExt as _, TryStreamExt as _};
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use super::ArchiveTask;
+
+/// How long a result is reused, so that the number of store requests doesn't depend on the number of callers.
+const MAX_AGE: Duration = Duration::from_secs(10);
+const CONCURRENT_BRANCHES: usize = 16;
+
+#[derive(Debug, Default)]
+pub(super) struct BackupCache {
+    recovery: Cached<Recovery>,
+    branches: Cached<Vec<ArchiveBranch>>,
+}
+
+#[derive(Debug, Default)]
+struct Cached<T>(Mutex<Option<(Instant, Result<T>)>>);
+
+impl<T: Clone> Cached<T> {
+    async fn get_or(&self, load: impl Future<Output = Result<T>>) -> Result<T> {
+        let mut cached = self.0.lock().await;
+        if let Some((_, result)) = cached.as_ref().filter(|(loaded, _)| loaded.elapsed() < MAX_AGE) {
+            return result.clone();
+        }
+        let result = load.await;
+        *cached = Some((Instant::now(), result.clone()));
+        result
+    }
+}
+
+impl ArchiveTask {
+    pub(crate) fn recovery(&self) -> BoxFuture<'_, Result<Recovery>> {
+        Box::pin(async move {
+            let (shared, opened) = (&self.shared, self.opened().await?);
+            let load = async {
+                shared.refresh_reports().await;
+                let first = opened.view.shard(ShardId::META).await?.first_after(HybridTime::ZERO).await?;
+                // The first entries of a shard may have no time. This node's view lacks them if another node has just archived them.
+                let first = first.map(|first| first.row.first_time).filter(|time| *time > HybridTime::ZERO);
+                let first = match (first, opened.view.branch().ancestry.first()) {
+                    (Some(time), _) => time,
+                    (None, Some(root)) => Branch::open(&shared.store, &root.branch).await?.created,
+                    (None, None) => opened.view.branch().created,
+                };
+                let latest = match shared.closing.through() {
+                    Some(time) => time,
+                    None => ClosedTimes::of(&opened.view).await?.latest(),
+                };
+                let (reports, mut recovery) = (shared.schedule.outcome(), Recovery::default());
+                let earliest = reports.expiry.map_or(first, |expiry| expiry.earliest.max(first));
+                let range = (latest > HybridTime::ZERO)
+                    .then(|| (earliest.min(latest).as_micros(), latest.as_micros()));
+                (recovery.earliest, recovery.latest) = range.unzip();
+                (recovery.verified, recovery.findings) =
+                    (reports.verified.map(HybridTime::as_micros), reports.findings);
+                recovery.drilled = reports.drills.last.as_ref().map(|drill| drill.time.as_micros());
+                recovery.drill_failure = reports.drills.last.and_then(|drill| drill.failure);
+                Ok(recovery)
+            };
+            shared.backups.recovery.get_or(self.bounded(load)).await
+        })
+    }
+
+    pub(crate) fn branches(&self) -> BoxFuture<'_, Result<Vec<ArchiveBranch>>> {
+        let (store, current) = (&self.shared.store, &self.shared.settings.branch);
+        let load = async move {
+            let described = futures::stream::iter(Branch::list(store).await?)
+                .map(|name| describe_branch(store, name, current));
+            Ok(described.buffered(CONCURRENT_BRANCHES).try_collect().await?)
+        };
+        Box::pin(self.shared.backups.branches.get_or(self.bounded(load)))
+    }
+}
+
+/// An unreadable branch is described by its error, so that it doesn't hide the other branches.
+async fn describe_branch(
+    store: &Store,
+    name: BranchName,
+    current: &BranchName,
+) -> duramen_archive::Result<ArchiveBranch> {
+    let mut described = ArchiveBranch::default();
+    (described.name, described.current) = (name.to_string(), name == *current);
+    match futures::try_join!(Branch::open(store, &name), DeletionMarker::read(store, &name)) {
+        Ok((branch, marker)) => {
+            described.parent = branch.ancestry.last().map(|parent| parent.branch.to_string());
+            described.forked = branch.cut.map(|cut| cut.time.as_micros());
+            (described.created, described.creator) = (Some(branch.created.as_micros()), Some(branch.creator));
+            described.deleted = marker.map(|marker| marker.deleted.as_micros());
+        }
+        Err(error) if error.is_retryable() => return Err(error),
+        Err(error) => described.error = Some(error.to_string()),
+    }
+    Ok(described)
+}

@@ -1,0 +1,67 @@
+/** @import { Tone } from "../components.js" */
+/** @import { Page } from "../route.js" */
+/** @import { Restore } from "../types.js" */
+import { Api, ApiError, orError, tenantPath } from "../api.js";
+import { card, command, facts, heading, linkButton, notice, toolbar } from "../components.js";
+import { h } from "../dom.js";
+import { counted, dateTime, exactTime, number, sentence } from "../format.js";
+
+/** @type {Record<Restore["state"], [Tone, string, string]>} */
+const STATES = {
+  planned: ["info", "The restore has not started.", ""],
+  running: ["info", "The restore is running.", "It continues if you close this page."],
+  stalled: ["danger", "The restore has stalled.", "It resumes by itself once the cause is fixed."],
+  finished: ["ok", "The restore has finished.", "Restart any producers and consumers that have stopped with an error."],
+  cancelled: ["warning", "The restore was cancelled.", "The stream is as it was before."],
+};
+
+/** @type {Page} */
+export async function restoreProgress(api, route) {
+  const path = tenantPath(route.tenant, "streams", route.name, "restore");
+  /** @type {Restore} */
+  const restore = await api.get(path, { id: route.query.id });
+  const isActive = ["running", "stalled"].includes(restore.state);
+  const [copied, total] = [restore.position - restore.first_readable, restore.tail - restore.first_readable];
+  const cancel = async () => {
+    if (!confirm(`Cancel the restore of ${restore.stream}?`)) return;
+    const result = await orError(new Api().send("DELETE", path, { id: restore.id }));
+    if (result instanceof ApiError) alert(sentence(result.message));
+  };
+  const bar = h("progress", { value: restore.state === "finished" ? 1 : copied / Math.max(1, total), "aria-label": "Copied records" });
+  const body = [
+    heading(`Restore ${route.name}`),
+    h("div", { role: "status" }, notice(...STATES[restore.state])),
+    card(
+      "Progress",
+      facts([
+        ["Copied", restore.state !== "cancelled" && [`${number(copied)} of ${counted(total, "record")}`, bar]],
+        ["As of", exactTime(restore.as_of)],
+        ["Started", restore.started !== null && dateTime(restore.started)],
+        ["Discarded", restore.state === "finished" && restore.discarded_records > 0 && counted(restore.discarded_records, "record")],
+        ["New fencing token", restore.fencing_token],
+        ["Error", restore.error && sentence(restore.error)],
+      ]),
+      toolbar(
+        isActive
+          ? h("button", { onclick: cancel }, "Cancel the restore")
+          : linkButton(route.to("stream", { name: route.name, at: null }), "Open the stream", "primary"),
+      ),
+    ),
+    equivalentCommand(route.tenant, restore),
+  ];
+  return { body, refreshMs: isActive ? 1000 : undefined };
+}
+
+/**
+ * @param {string} tenant
+ * @param {Pick<Restore, "mode" | "as_of" | "source" | "stream">} restore
+ */
+export function equivalentCommand(tenant, { mode, as_of, source, stream }) {
+  const option = (/** @type {string} */ flag, /** @type {string} */ value) =>
+    value.startsWith("-") ? [`${flag}=${value}`] : [flag, value];
+  const how = { undelete: [], replace: ["--replace"], untrim: ["--untrim"], copy: option("--as", stream) }[mode];
+  const options = [...option("--tenant", tenant), "--as-of", exactTime(as_of), ...how];
+  const words = source.startsWith("-") ? [...options, "--", source] : [source, ...options];
+  const quoted = words.map((word) => (/^[\w.:=-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`));
+  return card("Equivalent command", command(`duramenctl stream restore ${quoted.join(" ")}`));
+}

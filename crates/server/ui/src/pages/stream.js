@@ -1,0 +1,193 @@
+// One stream or topic, with its tabs.
+
+/** @import { Api } from "../api.js" */
+/** @import { Page, Route } from "../route.js" */
+/** @import { EventList, Stream, StreamEvent, Topic } from "../types.js" */
+import { ApiError, orError, tenantPath, unless } from "../api.js";
+import {
+  age,
+  badge,
+  card,
+  failure,
+  heading,
+  link,
+  linkButton,
+  muted,
+  notice,
+  pager,
+  select,
+  stat,
+  state,
+  table,
+  tabs,
+} from "../components.js";
+import { h } from "../dom.js";
+import { counted, dateTime, number, size } from "../format.js";
+import { describeBoth, differences, partitionOf, runningRestore, setting, totals } from "../topics.js";
+import { consumers } from "./consumers.js";
+import { records } from "./records.js";
+
+/** @type {Page} */
+export async function stream(api, route) {
+  const { name, at } = route;
+  const [{ shown, current }, running] = await Promise.all([describeBoth(api, route), restoreNotice(api, route)]);
+  const title = [link(route.to("streams"), "Streams"), muted(" / "), name];
+  if (!shown) {
+    const missing = state(
+      at === null ? "This stream does not exist now" : "This stream did not exist at that time",
+      "Move the slider, or choose a moment from its history.",
+    );
+    return {
+      body: [heading(title), running, card("", missing), card("History", await history(api, route, name))],
+      refreshMs: running && 5000,
+    };
+  }
+  const partition = shown.streams.find((stream) => partitionOf(stream.name)[1] === route.number("partition")) ?? shown.streams[0];
+  const contents = new Map([
+    ["records", () => records(api, route, partition)],
+    ["consumers", () => consumers(api, route, partition, current !== null)],
+    ["partitions", async () => [partitions(route, shown, current)]],
+    ["settings", async () => [settings(route, shown, current)]],
+    ["history", () => history(api, route, partition.name)],
+  ]);
+  if (shown.streams.length === 1) contents.delete("partitions");
+  const tab = route.query.tab && contents.has(route.query.tab) ? route.query.tab : "records";
+  const content = await orError(Promise.resolve(contents.get(tab)?.()));
+  const sections = tabs(
+    "Stream",
+    [...contents.keys()].map((key) => [
+      key.charAt(0).toUpperCase() + key.slice(1),
+      route.to("stream", { name, tab: key, partition: route.query.partition }),
+      key === tab,
+    ]),
+  );
+  const body = [
+    heading(
+      title,
+      at !== null && [
+        h("span", {}, muted("Since then: "), differences(shown.streams, current?.streams ?? [])),
+        linkButton(route.to("restore", { name }), "Restore to this time…", "primary"),
+      ],
+    ),
+    running,
+    summary(shown),
+    card(
+      "",
+      h("div.tab-bar", {}, sections, !["settings", "partitions"].includes(tab) && partitionSelect(route, shown, partition)),
+      content instanceof ApiError ? failure(content) : content,
+    ),
+  ];
+  // Records stay still while they are being read, and the history may have to be read from the archive.
+  const isSteady = ["records", "history"].includes(tab) && !running && !(content instanceof ApiError);
+  return { body, refreshMs: route.query.live && at === null ? 1000 : isSteady ? undefined : 5000 };
+}
+
+/**
+ * @param {Api} api
+ * @param {Route} route
+ */
+async function restoreNotice(api, route) {
+  const restore = await runningRestore(api, route.tenant, route.name);
+  return (
+    restore &&
+    notice(
+      "info",
+      "This stream is being restored.",
+      link(route.to("progress", { name: route.name, id: restore.id, at: null }), "Show the progress"),
+    )
+  );
+}
+
+/** @param {Topic} topic */
+function summary({ streams }) {
+  const sums = totals(streams);
+  return h(
+    "div.stats.compact",
+    { "data-key": "summary" },
+    stat("Records", number(sums.records)),
+    stat("Bytes appended", size(sums.bytes)),
+    stat("Created", age(streams[0].created)),
+    stat("Last append", sums.tail ? age(sums.lastAppend) : "never"),
+  );
+}
+
+/**
+ * @param {Route} route
+ * @param {Topic} topic
+ * @param {Stream} selected
+ */
+function partitionSelect(route, { streams }, selected) {
+  const index = (/** @type {Stream} */ stream) => String(partitionOf(stream.name)[1]);
+  const choose = (/** @type {string} */ partition) => route.to("stream", { name: route.name, tab: route.query.tab, partition }).go();
+  return (
+    streams.length > 1 &&
+    select(
+      "Partition",
+      streams.map((stream) => [index(stream), `Partition ${index(stream)}`]),
+      index(selected),
+      choose,
+    )
+  );
+}
+
+/**
+ * @param {Route} route
+ * @param {Topic} shown
+ * @param {Topic | null} current
+ */
+function partitions(route, shown, current) {
+  return table(shown.streams, [
+    [
+      "Partition",
+      ({ name }) => link(route.to("stream", { name: route.name, partition: partitionOf(name)[1] }), `Partition ${partitionOf(name)[1]}`),
+    ],
+    route.at !== null && ["Since then", (past) => differences([past], current?.streams.filter(({ name }) => name === past.name) ?? [])],
+    ["First offset", ({ first_readable }) => number(first_readable), "number"],
+    ["Next offset", ({ tail }) => number(tail), "number"],
+    ["Bytes appended", ({ appended_bytes }) => size(appended_bytes), "number"],
+    ["Shard", ({ shard }) => String(shard), "number"],
+  ]);
+}
+
+/**
+ * @param {Route} route
+ * @param {Topic} shown
+ * @param {Topic | null} current
+ */
+function settings(route, shown, current) {
+  const all = (/** @type {Topic} */ topic) => ({ ...topic.streams[0].effective_config, ...topic.settings });
+  const [before, after] = [all(shown), all(current ?? shown)];
+  return table(Object.keys({ ...before, ...after }), [
+    ["Setting", (name) => name, "mono"],
+    ["Value", (name) => setting(before, name), "wrap"],
+    route.at !== null &&
+      current !== null && ["Now", (name) => (before[name] === after[name] ? muted("Same") : badge("info", setting(after, name)))],
+  ]);
+}
+
+/**
+ * @param {Api} api
+ * @param {Route} route
+ * @param {string} name
+ */
+async function history(api, route, name) {
+  /** @type {EventList | null} */
+  const list = await unless(api.get(tenantPath(route.tenant, "streams", name, "history"), { page: route.query.after }), "unknown_stream");
+  if (!list?.events.length) return [state("There are no events in the recovery window", "Appends and trims by retention are not listed.")];
+  const view = (/** @type {StreamEvent} */ { kind, time, just_before }) =>
+    link(
+      route.to("stream", { name: route.name, partition: route.query.partition, at: kind === "created" ? time : just_before }),
+      kind === "created" ? "View at that time" : "View just before",
+    );
+  const events = table(list.events, [
+    ["Time", ({ time }) => [dateTime(time), " · ", muted(age(time))]],
+    ["Event", ({ kind }) => badge(kind === "deleted" ? "danger" : kind === "trimmed" ? "warning" : "neutral", kind.replace("_", " "))],
+    [
+      "Records",
+      ({ trimmed_from, first_readable, tail }) =>
+        trimmed_from === null ? counted(tail - first_readable, "record") : `${number(first_readable - trimmed_from)} removed`,
+    ],
+    ["Go to", view, "number"],
+  ]);
+  return [events, pager(route, list.next_page)];
+}

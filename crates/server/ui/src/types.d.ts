@@ -1,0 +1,154 @@
+// The fields that the console uses of docs/reference/openapi.json and docs/reference/admin-api.md. Times are in microseconds since 1970.
+
+export type Settings = Record<string, string | number | null>;
+export interface Stream {
+  name: string;
+  id: number;
+  shard: number;
+  first_readable: number;
+  tail: number;
+  appended_bytes: number;
+  cursors: number;
+  created: number;
+  last_append: number;
+  effective_config: Settings;
+}
+export interface StreamList {
+  streams: Stream[];
+  next_page: string | null;
+}
+export interface Topic {
+  settings: Settings;
+  streams: [Stream, ...Stream[]];
+}
+export interface Cursor {
+  cursor: string;
+  offset: number;
+  committed: number;
+  lag_records: number;
+  lag_seconds: number;
+}
+
+export type Bytes = string | { base64: string } | null;
+export interface LogRecord {
+  offset: number;
+  time: number;
+  timestamp: number;
+  key: Bytes;
+  value: Bytes;
+  headers: { name: string; value: Bytes }[];
+}
+export interface RecordPage {
+  records: LogRecord[];
+  next_offset: number;
+}
+
+export interface StreamEvent {
+  stream: string;
+  kind: string;
+  time: number;
+  just_before: number;
+  first_readable: number;
+  tail: number;
+  trimmed_from: number | null;
+}
+export interface EventList {
+  events: StreamEvent[];
+  next_page: string | null;
+  complete_since: number | null;
+}
+export interface Timeline {
+  earliest: number;
+  now: number;
+  events: StreamEvent[];
+  complete_since: number | null;
+}
+export interface RestorePoint {
+  name: string;
+  time: number;
+  kept_until?: number | null;
+}
+
+export type RestoreMode = "undelete" | "replace" | "untrim" | "copy";
+export interface Restore {
+  id: number | null;
+  stream: string;
+  source: string;
+  mode: RestoreMode;
+  state: "planned" | "running" | "stalled" | "finished" | "cancelled";
+  as_of: number;
+  first_readable: number;
+  position: number;
+  tail: number;
+  bytes: number;
+  partitions: number;
+  discarded_records: number;
+  started: number | null;
+  config: Settings;
+  error: string | null;
+  fencing_token: string | null;
+}
+export interface RestorePlan {
+  restore: Restore;
+  rescued: Restore | null;
+  warnings: string[];
+  cursors: { cursor: string; before: number | null; after: number | null }[];
+}
+
+export interface Token {
+  name: string;
+  allow: string[];
+  tenant: string | null;
+}
+export interface Health {
+  condition: "ok" | "degraded" | "unhealthy";
+  checks: { name: string; condition: string; detail: string }[];
+}
+export interface NodeStatus {
+  node: number;
+  version: string;
+  shards: { streams: number }[];
+}
+export interface Member {
+  node: number;
+  address: string;
+  zone: string | null;
+  state: string;
+  voter: boolean;
+  version: string | null;
+  behind: number;
+  available_bytes: number | null;
+}
+export interface Cluster {
+  healthy: boolean;
+  nodes: Member[];
+  shards: { shard: number; leader: number | null }[];
+  problems: { message: string }[];
+  warnings: { message: string }[];
+}
+export interface ArchiveStatus {
+  url: string;
+  branch: string;
+  reachable: boolean;
+  troubles: { message: string }[];
+  lag_bytes: number;
+  lag_seconds: number;
+}
+export interface Recovery {
+  earliest: number | null;
+  latest: number | null;
+  verified: number | null;
+  findings: number;
+  drilled: number | null;
+  drill_failure: string | null;
+}
+export interface Branch {
+  name: string;
+  current: boolean;
+  parent: string | null;
+  forked: number | null;
+  created: number | null;
+  creator: string | null;
+  deleted: number | null;
+  error: string | null;
+}

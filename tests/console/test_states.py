@@ -1,0 +1,100 @@
+"""The backup's state, failures, and the demo."""
+
+import re
+import signal
+import subprocess
+
+import pytest
+from cluster import Cluster
+from node import BINARIES, Node
+from playwright.sync_api import expect
+from processes import CommandError, run, start
+
+from console import append, orders, restore_point
+
+
+def test_empty_loading_and_error_states_explain_themselves(console, tmp_path):
+    with Node(tmp_path, {"archive.url": None}) as node:
+        console.open(node)
+        for name, view, text in [
+            ("no-archive", "backups", "has no archive"),
+            ("no-audit", "audit", "no audit log"),
+            ("no-streams", "streams", "has no streams"),
+            ("too-early", "streams?at=-40d", "too far back"),
+            ("bad-time", "streams?at=2026-02-30T00:00Z", "not valid"),
+            ("bad-name", "stream?name=..", "not a valid name"),
+        ]:
+            console.visit(view)
+            console.shows(text)
+            console.review(name)
+        node.process.send_signal(signal.SIGSTOP)
+        console.link("Streams").click()
+        console.shows("Loading")
+        console.review("loading")
+        node.kill()
+        console.shows("not responding")
+        console.review("unreachable")
+        node.start()
+        console.shows("has no streams")
+
+
+def test_lost_majority_is_announced_on_every_page_until_it_returns(console, tmp_path):
+    with Cluster(tmp_path, {"cluster.lease": "1s"}) as cluster:
+        first, second, third = cluster.nodes
+        first.append("orders", ["one"])
+        console.open(first)
+        third.kill()
+        console.shows("Degraded", "2 of 3 nodes up")
+        console.review("degraded")
+        second.kill()
+        expect(console.page.locator("#alerts")).to_contain_text("No majority")
+        console.shows("1 of 3 nodes up", "Paused")
+        console.review("no-majority")
+        console.follow("Streams")
+        console.shows("No majority", "Temporarily unavailable")
+        console.review("no-majority-streams")
+        second.spawn()
+        expect(console.link("orders")).to_be_visible()
+        expect(console.page.locator("#alerts")).to_be_empty()
+
+
+def test_backups_show_branches_checks_and_corruption(console, node):
+    def restore_tool(*arguments, branch="main"):
+        run(node.directory, BINARIES / "duramen-restore", *arguments, "--archive", node.archive, "--branch", branch)
+
+    append(node, "orders", orders(2000))
+    restore_point(node, "before-migration")
+    node.ctl("archive", "flush")
+    restore_tool("verify", "--full")
+    restore_tool("drill", "--scratch", node.directory, "--latest")
+    for name, parent in ("copy-a", "main"), ("copy-b", "copy-a"), ("copy-c", "main"):
+        restore_tool("branch", name, "--latest", branch=parent)
+    console.open(node, "backups")
+    console.shows("found no corruption", "A test restore succeeded", "before-migration")
+    expect(console.page.locator(".tree .tree .tree strong")).to_have_text("copy-b")
+    console.review("backups")
+
+    max((file for file in node.archive.rglob("*") if file.is_file()), key=lambda file: file.stat().st_size).unlink()
+    with pytest.raises(CommandError):
+        restore_tool("verify", "--full")
+    console.follow("Overview")
+    console.shows("Corrupt", "altered or missing")
+    node.archive.rename(node.directory / "unmounted")
+    console.shows("Failing")
+    console.review("backup-failing")
+
+
+def test_demo_leaves_a_node_with_mistakes_to_undo(console, tmp_path):
+    demo = start(tmp_path / "demo.log", BINARIES / "duramen", "demo", "--ui", stdout=subprocess.PIPE)
+    try:
+        console.base = next(found[1] for line in demo.stdout if (found := re.search(r"(http\S+)/ui/", line)))
+        console.visit("streams")
+        console.page.get_by_title("Restore point before-the-deploy").click()
+        console.shows("149 trimmed", "3 appended")
+        console.review("demo")
+        console.follow("ci", "Restore to this time…")
+        console.enter("To confirm", "ci")
+        console.shows("The restore has finished", "386 of 386 records")
+    finally:
+        demo.terminate()
+    assert demo.wait() == 0
