@@ -17,7 +17,13 @@ def test_records_are_paged_sought_and_tailed(console, node):
         console.follow("Older")
         seen += console.first_column()
     assert seen == [str(offset) for offset in range(129, 9, -1)]
-    for position, offset in ("42", "42"), ("3", "10"), ("2023-11-14 22:15:00", "100"), ("2023-11-14T23:14:00+01:00", "40"):
+    for position, offset in (
+        ("42", "42"),
+        ("3", "10"),
+        ("1700000077000", "77"),
+        ("2023-11-14 22:15:00", "100"),
+        ("2023-11-14T23:14:00+01:00", "40"),
+    ):
         console.enter("Offset or timestamp", position)
         assert console.first_column()[0] == offset
     console.page.go_back()
@@ -26,6 +32,25 @@ def test_records_are_paged_sought_and_tailed(console, node):
     node.append("orders", ["fresh"])
     expect(console.rows.first).to_contain_text("fresh")
     console.review("records-live")
+    node.ctl("stream", "delete", "orders")
+    console.shows("does not exist now")
+    node.append("orders", ["again"])
+    console.follow("Pause")
+    node.append("orders", ["unseen"])
+    console.shows("Offsets 0 to 1")
+    assert console.first_column() == ["0"]
+
+
+def test_consumers_of_a_topic_cover_all_partitions(console, node):
+    node.ctl("topic", "create", "events", "--partitions", "3")
+    for partition in 1, 2:
+        append(node, f"events~{partition}", orders(partition))
+        node.ctl("cursor", "commit", f"events~{partition}", f"group-{partition}", "0")
+    console.open(node, "stream?name=events&tab=consumers")
+    assert console.first_column() == ["group-2", "group-1"]
+    console.review("topic-consumers")
+    console.page.get_by_label("Partition").select_option("1")
+    assert console.first_column() == ["group-1"]
 
 
 def test_values_are_shown_exactly(console, node):

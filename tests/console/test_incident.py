@@ -173,3 +173,40 @@ def test_running_restore_shows_progress_and_can_be_cancelled(console, node):
     console.page.once("dialog", lambda dialog: dialog.accept())
     console.button("Cancel the restore").click()
     console.shows("was cancelled")
+
+
+def test_bad_append_is_undone_after_a_trim_and_its_restore(console, node):
+    append(node, "mixed", orders(10))
+    node.append("mixed", ["bad"])
+    node.ctl("stream", "trim", "mixed", "4")
+    trimmed = restore_point(node, "trimmed")
+    console.open(node, "stream?name=mixed&record=10")
+    console.follow("View just before this append", "Restore to this time…")
+    console.shows("Choose the kind of restore")
+    console.follow(re.compile("^Undo the trim"))
+    console.enter("To confirm", "mixed")
+    console.shows("The restore has finished")
+    console.page.go_back()
+    console.shows("no longer possible", "Choose the kind of restore")
+    console.review("restore-choice")
+    console.visit(f"restore?name=mixed&at={trimmed}&mode=replace")
+    expect(console.page.locator("#plan .danger")).to_have_text("4 records")
+
+    console.visit("stream?name=mixed&record=10")
+    console.follow("View the original record", "View just before this append", "Restore to this time…", re.compile("^Roll back"))
+    console.enter("To confirm", "mixed")
+    console.shows("The restore has finished")
+    assert [record["offset"] for record in node.ctl_json("read", "mixed")] == list(range(10))
+
+
+def test_shared_link_names_its_tenant_and_a_copy_its_new_name(console, node):
+    node.append("shared", ["one"])
+    console.open(node, f"streams?at={restore_point(node, 'shared')}")
+    console.follow("shared", "Restore to this time…", re.compile("^Copy"))
+    assert "tenant=default" in console.page.url
+    console.page.get_by_label("Name of the copy").fill("mine")
+    expect(console.page.get_by_label("To confirm")).to_be_disabled()
+    console.page.keyboard.press("Enter")
+    console.enter("To confirm", "mine")
+    console.shows("The restore has finished")
+    assert len(node.ctl_json("read", "mine")) == 1

@@ -10,7 +10,7 @@ import { ago, exactTime, sentence } from "./format.js";
 
 /** @type {Partial<Record<string, [string, string]>>} */
 const ERRORS = {
-  unreachable: ["The node is not responding", "The console keeps trying. Every other node serves the console too."],
+  unreachable: ["The node is not responding", "The console keeps trying. In a cluster, every other node serves the console too."],
   unavailable: ["Temporarily unavailable", "The console keeps trying. The overview shows the state of the cluster and the archive."],
   permission_denied: ["Your token doesn't allow this", ""],
   not_covered: ["This time is too far back", "An earlier time may still be restorable with duramen-restore."],

@@ -87,8 +87,8 @@ export function parseTime(text) {
   const [, amount, letter] = /^-(\d{1,4})([dhms])$/.exec(text) ?? [];
   const unit = UNITS.find(([name]) => name[0] === letter);
   if (unit) return now() - Number(amount) * unit[1] * SECOND;
-  const [, day, clock, fraction = "", zone = "Z"] =
-    /^(\d{4}-\d\d-\d\d)[T ](\d\d:\d\d(?::\d\d)?)(?:\.(\d+))? ?(?:Z|UTC|([+-]\d\d:\d\d))?$/i.exec(text) ?? [];
+  const [, day, clock = "00:00", fraction = "", zone = "Z"] =
+    /^(\d{4}-\d\d-\d\d)(?:[T ](\d\d:\d\d(?::\d\d)?))?(?:\.(\d+))? ?(?:Z|UTC|([+-]\d\d:\d\d))?$/i.exec(text) ?? [];
   const time = Date.parse(`${day}T${clock}${zone}`) * 1000 + Number(fraction.padEnd(6, "0").slice(0, 6));
   // `Date` would turn 30 February into a day in March.
   return day && time > 0 && Number.isSafeInteger(time) && new Date(day).toISOString().startsWith(day) ? time : null;

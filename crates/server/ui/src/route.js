@@ -66,7 +66,8 @@ export class Route {
    * @param {Query} query
    */
   to(page, query = {}) {
-    const tenant = this.tenant === "default" ? null : this.tenant;
+    // A shared link must name its tenant, because another token may have another default.
+    const { tenant } = this;
     return new Route(page + encodeQuery({ tenant, at: this.at, ...query }));
   }
 

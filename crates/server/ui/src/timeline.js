@@ -153,6 +153,7 @@ export class TimeSlider {
     const enterTime = (/** @type {string} */ text) => {
       const time = parseTime(text);
       if (time === null && !["", "now"].includes(text)) return "Enter a time such as -15m or 2026-11-21 14:29:59, which is in UTC.";
+      if (time !== null && time > now() + SECOND) return "That time is in the future. Times without a zone are in UTC.";
       return route.atTime(time).go();
     };
     const zoom = (/** @type {string} */ span) => {

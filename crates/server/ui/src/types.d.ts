@@ -44,6 +44,8 @@ export interface RecordPage {
 }
 
 export interface StreamEvent {
+  id: number;
+  restore: Restore | null;
   stream: string;
   kind: string;
   time: number;

@@ -29,7 +29,9 @@ function hex(bytes) {
  */
 export function preview(value) {
   if (value === null || value === "") return h("em.muted", {}, value === null ? "null" : "empty");
-  if (typeof value === "string") return h("bdi", {}, visible(value.slice(0, PREVIEW_LENGTH)), value.length > PREVIEW_LENGTH && "…");
+  if (typeof value === "string" && !value.trim()) return h("em.muted", {}, "whitespace");
+  if (typeof value === "string")
+    return h("bdi", {}, visible(value.slice(0, PREVIEW_LENGTH)).replaceAll("\n", "↵"), value.length > PREVIEW_LENGTH && "…");
   const start = bytesOf({ base64: value.base64.slice(0, PREVIEW_LENGTH) });
   return h("span", {}, h("em.muted", {}, "hex "), hex(start), value.base64.length > PREVIEW_LENGTH && "…");
 }

@@ -65,7 +65,7 @@ function tree(branches) {
     h(
       "p.footnote",
       {},
-      "A restore of the whole log, with ",
+      "A restore of the whole cluster, with ",
       h("code", {}, "duramen-restore branch"),
       ", starts a new branch and overwrites nothing.",
     ),

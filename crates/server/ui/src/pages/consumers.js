@@ -1,47 +1,67 @@
-// The cursors of one partition. The offsets of Kafka consumer groups are cursors too.
+// The cursors of a stream or topic. The offsets of Kafka consumer groups are cursors too.
 
 /** @import { Api } from "../api.js" */
 /** @import { Child } from "../dom.js" */
 /** @import { Route } from "../route.js" */
-/** @import { Cursor, Stream } from "../types.js" */
+/** @import { Cursor, Stream, Topic } from "../types.js" */
 import { tenantPath, unless } from "../api.js";
 import { age, badge, link, muted, pager, state, table } from "../components.js";
 import { h } from "../dom.js";
 import { counted, duration, number, visible } from "../format.js";
+import { partitionOf } from "../topics.js";
 
 const PAGE_SIZE = 100;
+
+/** @typedef {{ name: string, partition: number, shown?: Cursor, current?: Cursor }} Row */
 
 /**
  * @param {Api} api
  * @param {Route} route
- * @param {Stream} stream
- * @param {boolean} existsNow
+ * @param {Stream[]} partitions
+ * @param {Topic | null} topicNow
  * @returns {Promise<Child>}
  */
-export async function consumers(api, route, stream, existsNow) {
-  const list = async (/** @type {number | null} */ as_of) => {
+export async function consumers(api, route, partitions, topicNow) {
+  const list = async (/** @type {Stream | undefined} */ stream, /** @type {number | null} */ as_of) => {
     /** @type {{ cursors: Cursor[] } | null} */
-    const found = await unless(api.get(tenantPath(route.tenant, "streams", stream.name, "cursors"), { as_of }), "unknown_stream");
+    const found = stream?.cursors
+      ? await unless(api.get(tenantPath(route.tenant, "streams", stream.name, "cursors"), { as_of }), "unknown_stream")
+      : null;
     return new Map(found?.cursors.map((cursor) => [cursor.cursor, cursor]));
   };
-  const shown = await list(route.at);
-  const current = route.at === null ? shown : existsNow ? await list(null) : new Map();
-  const lag = (/** @type {string} */ name) => shown.get(name)?.lag_records ?? -1;
-  const names = [...new Set([...shown.keys(), ...current.keys()])].sort((one, other) => lag(other) - lag(one));
-  if (!names.length) return state("There are no consumers", "A consumer or a Kafka group appears here once it has committed an offset.");
-  const of = (/** @type {(cursor: Cursor) => Child} */ cell) => (/** @type {string} */ name) => {
-    const cursor = shown.get(name);
-    return cursor ? cell(cursor) : muted("–");
-  };
+  /** @type {Row[]} */
+  const rows = [];
+  for (const stream of partitions) {
+    const shown = await list(stream, route.at);
+    const current =
+      route.at === null
+        ? shown
+        : await list(
+            topicNow?.streams.find(({ name }) => name === stream.name),
+            null,
+          );
+    for (const name of new Set([...shown.keys(), ...current.keys()])) {
+      rows.push({ name, partition: partitionOf(stream.name)[1], shown: shown.get(name), current: current.get(name) });
+    }
+  }
+  if (!rows.length) return state("There are no consumers here", "A consumer or a Kafka group appears once it has committed a cursor.");
+  rows.sort((one, other) => (other.shown?.lag_records ?? -1) - (one.shown?.lag_records ?? -1));
+  const of =
+    (/** @type {(cursor: Cursor, partition: number) => Child} */ cell) =>
+    (/** @type {Row} */ { shown, partition }) =>
+      shown ? cell(shown, partition) : muted("–");
   const start = route.number("after") ?? 0;
-  const rows = table(
-    names.slice(start, start + PAGE_SIZE),
+  const page = table(
+    rows.slice(start, start + PAGE_SIZE),
     [
-      ["Consumer", (name) => h("bdi", {}, visible(name)), "name"],
-      route.at !== null && ["Since then", (name) => movement(shown.get(name), current.get(name))],
+      ["Cursor or group", ({ name }) => h("bdi", {}, visible(name)), "name"],
+      partitions.length > 1 && ["Partition", ({ partition }) => String(partition)],
+      route.at !== null && ["Since then", ({ shown, current }) => movement(shown, current)],
       [
         "Next offset",
-        of(({ offset }) => link(route.with({ tab: null, after: null, from: offset, order: "oldest" }), number(offset))),
+        of(({ offset }, partition) =>
+          link(route.to("stream", { name: route.name, partition, from: offset, order: "oldest" }), number(offset)),
+        ),
         "number",
       ],
       [
@@ -53,9 +73,9 @@ export async function consumers(api, route, stream, existsNow) {
       ],
       ["Last commit", of(({ committed }) => age(committed)), "number.optional"],
     ],
-    { key: (name) => name },
+    { key: ({ name, partition }) => `${partition} ${name}` },
   );
-  return [rows, pager(route, names.length > start + PAGE_SIZE ? start + PAGE_SIZE : null)];
+  return [page, pager(route, rows.length > start + PAGE_SIZE ? start + PAGE_SIZE : null)];
 }
 
 /**

@@ -3,10 +3,10 @@
 /** @import { Page, Route } from "../route.js" */
 /** @import { EventList, RestoreMode, RestorePlan, Topic } from "../types.js" */
 import { Api, ApiError, orError, tenantPath } from "../api.js";
-import { badge, card, facts, failure, heading, link, linkButton, muted, notice, state, textForm, toolbar } from "../components.js";
+import { badge, card, facts, failure, heading, link, linkButton, muted, notice, state, textForm } from "../components.js";
 import { byId, control, h, render } from "../dom.js";
 import { ago, counted, exactTime, number, sentence, size, visible } from "../format.js";
-import { describe, describeBoth, setting, totals } from "../topics.js";
+import { describe, describeBoth, differences, partitionOf, setting, totals } from "../topics.js";
 import { equivalentCommand } from "./restore_progress.js";
 
 const SHOWN_CURSORS = 20;
@@ -22,7 +22,7 @@ const MODES = {
 /** @type {Page} */
 export async function restore(api, route) {
   const { name, at } = route;
-  const title = heading(["Restore ", link(route.to("stream", { name }), name)]);
+  const title = heading(["Restore ", link(route.to("stream", { name }), name), route.tenant !== "default" && muted(` in ${route.tenant}`)]);
   const { shown, current } = await describeBoth(api, route);
   if (at === null || !shown) {
     return {
@@ -33,7 +33,30 @@ export async function restore(api, route) {
     };
   }
   const modes = possibleModes(shown, current);
-  const mode = modes.find((mode) => mode === route.query.mode) ?? modes[0];
+  // If the stream has changed since the link was made, a harmless restore must not turn into a rollback.
+  const mode = modes.find((mode) => mode === (route.query.mode ?? "undelete"));
+  const intro = [
+    title,
+    h(
+      "nav.choices",
+      { "aria-label": "Kind of restore" },
+      modes.map((choice) =>
+        link(route.with({ mode: choice }), [h("strong", {}, MODES[choice][0]), muted(MODES[choice][1])], {
+          "aria-current": choice === mode && "true",
+        }),
+      ),
+    ),
+    trimNotice(shown, current, mode),
+  ];
+  if (!mode) {
+    const why = route.query.mode && "The stream has changed, so the restore in this link is no longer possible.";
+    return {
+      body: [
+        ...intro,
+        card("", state("Choose the kind of restore", why, ["Since then: ", ...differences(shown.streams, current?.streams ?? [])])),
+      ],
+    };
+  }
   const target = mode === "copy" ? (route.query.copy ?? `${name.replaceAll("~", ".")}-copy`) : name;
   const request = { mode, as_of: at, new_name: mode === "copy" ? target : undefined };
   const send = (/** @type {Api} */ through, /** @type {boolean} */ dry_run) =>
@@ -43,27 +66,24 @@ export async function restore(api, route) {
       ),
     );
   const plan = await send(api, true);
-  const choices = modes.map((choice) =>
-    link(route.with({ mode: choice }), [h("strong", {}, MODES[choice][0]), muted(MODES[choice][1])], {
-      "aria-current": choice === mode && "true",
-    }),
-  );
+  const explain = (/** @type {RestorePlan} */ plan) => describePlan(route, plan, shown, current);
   const body = [
-    title,
-    h("nav.choices", { "aria-label": "Kind of restore" }, choices),
+    ...intro,
     mode === "undelete" && !(plan instanceof ApiError) && (await omittedRecords(api, route, shown)),
     card(
       "Plan",
       mode === "copy" &&
-        toolbar(
+        h(
+          "div.toolbar",
+          { oninput: () => void document.getElementById("confirmation")?.toggleAttribute("disabled", true) },
           muted("Name of the copy"),
           textForm({ "aria-label": "Name of the copy", value: target }, "Update the plan", (copy) => route.with({ copy }).go()),
         ),
       plan instanceof ApiError
         ? failure(plan)
         : [
-            h("div", { id: "plan", "data-key": "plan" }, describePlan(route, plan)),
-            confirmation(route, plan, (isDryRun) => send(new Api(), isDryRun)),
+            h("div", { id: "plan", "data-key": "plan" }, explain(plan)),
+            confirmation(route, plan, explain, (isDryRun) => send(new Api(), isDryRun)),
           ],
     ),
     equivalentCommand(route.tenant, { mode, as_of: at, source: name, stream: target }),
@@ -103,22 +123,74 @@ async function omittedRecords(api, route, shown) {
 }
 
 /**
- * The first mode is the default.
  * @param {Topic} past
  * @param {Topic | null} current
- * @returns {[RestoreMode, ...RestoreMode[]]}
+ * @returns {RestoreMode[]}
  */
 function possibleModes(past, current) {
+  if (partitionOf(past.streams[0].name)[1] > 0) return ["copy"];
   if (!current) return ["undelete", "copy"];
   const wasTrimmed = past.streams[0].id === current.streams[0].id && totals(current.streams).first > totals(past.streams).first;
   return wasTrimmed ? ["untrim", "replace", "copy"] : ["replace", "copy"];
 }
 
 /**
+ * The mode that undoes what has happened, unless the user has to choose.
+ * @param {Topic} past
+ * @param {Topic | null} current
+ */
+export function obviousMode(past, current) {
+  const [mode] = possibleModes(past, current);
+  if (current && current.streams[0].id !== past.streams[0].id) return null;
+  return current && mode === "untrim" && totals(current.streams).tail > totals(past.streams).tail ? null : mode;
+}
+
+/**
+ * Explains that an untrim can't reach back past another restore.
+ * @param {Topic} past
+ * @param {Topic | null} current
+ * @param {RestoreMode | undefined} mode
+ */
+function trimNotice(past, current, mode) {
+  const { first } = totals(past.streams);
+  if (mode === "untrim" && first > 0)
+    return notice(
+      "warning",
+      `Earlier trims had removed ${counted(first, "record")}.`,
+      "To undo those too, choose an earlier time now. Afterwards, they can only be copied.",
+    );
+  const isBlocked = current && current.streams[0].id !== past.streams[0].id && totals(current.streams).first > first;
+  return (
+    isBlocked &&
+    notice(
+      "info",
+      "The trim can't be undone in place, because the stream was restored or recreated since.",
+      "A copy has the trimmed records.",
+    )
+  );
+}
+
+/**
+ * Counts the records of `topic` that are below the trim points of `other`.
+ * @param {Topic | null} topic
+ * @param {Topic | null} other
+ */
+function trimmedIn(topic, other) {
+  const starts = new Map(other?.streams.map(({ name, first_readable }) => [name, first_readable]));
+  return (topic?.streams ?? []).reduce(
+    (sum, { name, first_readable, tail }) => sum + Math.max(0, Math.min(tail, starts.get(name) ?? 0) - first_readable),
+    0,
+  );
+}
+
+/**
  * @param {Route} route
  * @param {RestorePlan} plan
+ * @param {Topic} past
+ * @param {Topic | null} current
  */
-function describePlan(route, { restore, rescued, cursors, warnings }) {
+function describePlan(route, { restore, rescued, cursors, warnings }, past, current) {
+  const [trimmed, untrimmed] = [trimmedIn(current, past), trimmedIn(past, current)];
   const { first_readable: first, tail, partitions, discarded_records: discarded, config } = restore;
   const where = partitions > 1 ? ` in ${partitions} partitions` : tail > first ? ` (offsets ${number(first)} to ${number(tail - 1)})` : "";
   const changes = cursors.slice(0, SHOWN_CURSORS).map(({ cursor, before, after }) => {
@@ -137,6 +209,12 @@ function describePlan(route, { restore, rescued, cursors, warnings }) {
     ["Stream", h("code", {}, `${route.tenant}/${restore.stream}`)],
     ["As of", [exactTime(restore.as_of), muted(` · ${ago(restore.as_of)}`)]],
     ["Restores", `${counted(tail - first, "record")}${where}, about ${size(restore.bytes)}`],
+    ["Untrims", restore.mode === "untrim" && untrimmed > 0 && `${counted(untrimmed, "record")} of that time`],
+    [
+      "Trims",
+      restore.mode === "replace" &&
+        trimmed > 0 && [badge("danger", counted(trimmed, "record")), "at the start, as the stream was trimmed at that time."],
+    ],
     [
       "Discards",
       restore.mode === "replace"
@@ -148,7 +226,13 @@ function describePlan(route, { restore, rescued, cursors, warnings }) {
     ],
     [
       partitions > 1 ? "Consumers of partition 0" : "Consumers",
-      cursors.length ? [changes, cursors.length > SHOWN_CURSORS && `and ${number(cursors.length - SHOWN_CURSORS)} more`] : "No change",
+      cursors.length
+        ? [changes, cursors.length > SHOWN_CURSORS && `and ${number(cursors.length - SHOWN_CURSORS)} more`]
+        : "No offset changes",
+    ],
+    [
+      "Other partitions",
+      partitions > 1 && restore.mode === "replace" && "Consumers that have read discarded records move back to the new end.",
     ],
     ["Settings", settings.join(", ") || "The cluster's defaults"],
     ["Also restores", rescued?.stream],
@@ -160,9 +244,10 @@ function describePlan(route, { restore, rescued, cursors, warnings }) {
 /**
  * @param {Route} route
  * @param {RestorePlan} plan
+ * @param {(plan: RestorePlan) => Node} explain
  * @param {(isDryRun: boolean) => Promise<RestorePlan | ApiError>} send
  */
-function confirmation(route, { restore }, send) {
+function confirmation(route, { restore }, explain, send) {
   const progress = (/** @type {number | null} */ id) => route.to("progress", { name: restore.stream, id, at: null });
   // The plan is checked only once, because a running producer would change it every time.
   let needsCheck = restore.mode === "replace";
@@ -174,7 +259,7 @@ function confirmation(route, { restore }, send) {
         return { canRetry: true, message: notice("danger", "The restore was not started.", sentence(latest.message)) };
       needsCheck = false;
       if (latest.restore.discarded_records !== restore.discarded_records) {
-        render(byId("plan"), describePlan(route, latest));
+        render(byId("plan"), explain(latest));
         return {
           canRetry: true,
           message: notice("warning", "The plan has changed.", "A producer may still be running. Check the plan, and confirm again."),

@@ -11,7 +11,7 @@ const STATES = {
   planned: ["info", "The restore has not started.", ""],
   running: ["info", "The restore is running.", "It continues if you close this page."],
   stalled: ["danger", "The restore has stalled.", "It resumes by itself once the cause is fixed."],
-  finished: ["ok", "The restore has finished.", "Restart any producers and consumers that have stopped with an error."],
+  finished: ["ok", "The restore has finished.", ""],
   cancelled: ["warning", "The restore was cancelled.", "The stream is as it was before."],
 };
 
@@ -39,6 +39,7 @@ export async function restoreProgress(api, route) {
         ["Started", restore.started !== null && dateTime(restore.started)],
         ["Discarded", restore.state === "finished" && restore.discarded_records > 0 && counted(restore.discarded_records, "record")],
         ["New fencing token", restore.fencing_token],
+        ["Next step", restore.state === "finished" && restore.mode !== "copy" && "Restart any clients that have stopped with an error."],
         ["Error", restore.error && sentence(restore.error)],
       ]),
       toolbar(

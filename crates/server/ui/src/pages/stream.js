@@ -26,6 +26,10 @@ import { counted, dateTime, number, size } from "../format.js";
 import { describeBoth, differences, partitionOf, runningRestore, setting, totals } from "../topics.js";
 import { consumers } from "./consumers.js";
 import { records } from "./records.js";
+import { obviousMode } from "./restore.js";
+
+/** The consumers of a larger topic are shown for one partition at a time, because each partition needs its own request. */
+const MAX_COMBINED_PARTITIONS = 32;
 
 /** @type {Page} */
 export async function stream(api, route) {
@@ -39,13 +43,14 @@ export async function stream(api, route) {
     );
     return {
       body: [heading(title), running, card("", missing), card("History", await history(api, route, name))],
-      refreshMs: running && 5000,
+      refreshMs: running || route.query.live ? 3000 : undefined,
     };
   }
   const partition = shown.streams.find((stream) => partitionOf(stream.name)[1] === route.number("partition")) ?? shown.streams[0];
+  const canCombine = route.query.tab === "consumers" && shown.streams.length <= MAX_COMBINED_PARTITIONS;
   const contents = new Map([
     ["records", () => records(api, route, partition)],
-    ["consumers", () => consumers(api, route, partition, current !== null)],
+    ["consumers", () => consumers(api, route, canCombine && !route.query.partition ? shown.streams : [partition], current)],
     ["partitions", async () => [partitions(route, shown, current)]],
     ["settings", async () => [settings(route, shown, current)]],
     ["history", () => history(api, route, partition.name)],
@@ -66,19 +71,19 @@ export async function stream(api, route) {
       title,
       at !== null && [
         h("span", {}, muted("Since then: "), differences(shown.streams, current?.streams ?? [])),
-        linkButton(route.to("restore", { name }), "Restore to this time…", "primary"),
+        linkButton(route.to("restore", { name, mode: obviousMode(shown, current) }), "Restore to this time…", "primary"),
       ],
     ),
     running,
     summary(shown),
     card(
       "",
-      h("div.tab-bar", {}, sections, !["settings", "partitions"].includes(tab) && partitionSelect(route, shown, partition)),
+      h("div.tab-bar", {}, sections, !["settings", "partitions"].includes(tab) && partitionSelect(route, shown, partition, canCombine)),
       content instanceof ApiError ? failure(content) : content,
     ),
   ];
-  // Records stay still while they are being read, and the history may have to be read from the archive.
-  const isSteady = ["records", "history"].includes(tab) && !running && !(content instanceof ApiError);
+  // These would have to be read from the archive again.
+  const isSteady = (tab === "history" || (tab === "consumers" && at !== null)) && !running && !(content instanceof ApiError);
   return { body, refreshMs: route.query.live && at === null ? 1000 : isSteady ? undefined : 5000 };
 }
 
@@ -115,19 +120,15 @@ function summary({ streams }) {
  * @param {Route} route
  * @param {Topic} topic
  * @param {Stream} selected
+ * @param {boolean} canCombine
  */
-function partitionSelect(route, { streams }, selected) {
+function partitionSelect(route, { streams }, selected, canCombine) {
   const index = (/** @type {Stream} */ stream) => String(partitionOf(stream.name)[1]);
   const choose = (/** @type {string} */ partition) => route.to("stream", { name: route.name, tab: route.query.tab, partition }).go();
-  return (
-    streams.length > 1 &&
-    select(
-      "Partition",
-      streams.map((stream) => [index(stream), `Partition ${index(stream)}`]),
-      index(selected),
-      choose,
-    )
-  );
+  /** @type {[string, string][]} */
+  const options = streams.map((stream) => [index(stream), `Partition ${index(stream)}`]);
+  if (canCombine) options.unshift(["", "All partitions"]);
+  return streams.length > 1 && select("Partition", options, canCombine && !route.query.partition ? "" : index(selected), choose);
 }
 
 /**
@@ -189,5 +190,9 @@ async function history(api, route, name) {
     ],
     ["Go to", view, "number"],
   ]);
-  return [events, pager(route, list.next_page)];
+  return [
+    events,
+    h("p.footnote", {}, `For a topic, the trims and counts are those of partition ${partitionOf(name)[1]}.`),
+    pager(route, list.next_page),
+  ];
 }

@@ -30,7 +30,11 @@ export async function streams(api, route) {
       ["Records", total(({ records }) => number(records)), "number"],
       ["Bytes appended", total(({ bytes }) => size(bytes)), "number.optional"],
       ["Partitions", ({ shown }) => (shown.length ? number(shown.length) : muted("–")), "number.optional"],
-      ["Consumers", total(({ consumers }) => number(consumers)), "number.optional"],
+      [
+        "Consumers",
+        (row) => total(({ consumers }) => `${row.shown.filter(({ cursors }) => cursors).length > 1 ? "≥ " : ""}${number(consumers)}`)(row),
+        "number.optional",
+      ],
       ["Last append", total(({ tail, lastAppend }) => (tail ? age(lastAppend) : muted("never"))), "number.optional"],
     ],
     { key: ({ name }) => name },
