@@ -201,8 +201,8 @@ impl Reader {
     /// Returns the batches of the node's next response, or `None` at the end of the read. A response without batches updates
     /// [`tail`](Self::tail) and [`first_readable`](Self::first_readable).
     ///
-    /// Unlike the other methods, this one never reconnects, and any error ends the read. It is for consumers that check for a restore of the
-    /// whole cluster before they resume. Don't mix it with [`next`](Self::next).
+    /// Unlike the other methods, this one never reconnects, and any error ends the read. It is for consumers that check for a restore of
+    /// the whole cluster before they resume. Don't mix it with [`next`](Self::next).
     pub async fn next_response(&mut self) -> Result<Option<Vec<ReadBatch>>, Error> {
         if self.waiting.is_empty() && !self.advance_retrying_for(Duration::ZERO).await? {
             return Ok(None);

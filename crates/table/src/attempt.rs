@@ -127,7 +127,7 @@ impl<'a> Attempt<'a> {
         self.commit(generation, &feed, true).await
     }
 
-    /// Applies new records as they arrive, until the topic gets more partitions, the feed falls behind, or a rebuild has overtaken the old rows.
+    /// Applies new records as they arrive, until the topic gets more partitions, the feed falls behind, or a rebuild is served.
     async fn tail(&mut self, goal: Goal, generation: i64, partitions: Vec<Partition>) -> Result<(), Error> {
         let (client, source, count) = (self.client, self.source, partitions.len());
         let new_partition = async {

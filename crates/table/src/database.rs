@@ -25,7 +25,8 @@ const LOCK_ATTEMPTS: i32 = 10_000;
 
 /// In WAL mode, `synchronous = NORMAL` lets a power cut undo the last transactions, but only as a whole. The follower then applies their
 /// records again. The page cache of 48 MiB bounds the memory use.
-const SETTINGS: &str = "PRAGMA synchronous = NORMAL; PRAGMA cache_size = -49152; PRAGMA journal_size_limit = 268435456; PRAGMA trusted_schema = OFF;";
+const SETTINGS: &str = "PRAGMA synchronous = NORMAL; PRAGMA cache_size = -49152; \
+    PRAGMA journal_size_limit = 268435456; PRAGMA trusted_schema = OFF;";
 
 #[derive(Debug)]
 pub struct Database {

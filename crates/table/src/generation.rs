@@ -13,7 +13,8 @@ const OFFSET_BITS: u32 = 53;
 pub const OFFSET_MASK: u64 = (1 << OFFSET_BITS) - 1;
 
 /// The time against which the view checks expiry, in milliseconds. Julian day 2440587.5 is the start of 1970.
-pub const EXPIRY_CLOCK: &str = "(SELECT coalesce(as_of / 1000, CAST(round((julianday('now') - 2440587.5) * 86400000) AS INTEGER)) FROM duramen_table)";
+pub const EXPIRY_CLOCK: &str = "(SELECT coalesce(as_of / 1000, \
+    CAST(round((julianday('now') - 2440587.5) * 86400000) AS INTEGER)) FROM duramen_table)";
 
 pub fn row_id(partition: u32, offset: Offset) -> Result<i64, Error> {
     let id = i64::try_from(u128::from(partition) << OFFSET_BITS | u128::from(offset.get())).ok();

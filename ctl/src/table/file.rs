@@ -45,8 +45,10 @@ impl TableFile<'_> {
     pub fn explain<T>(self, result: Result<T, Error>) -> Result<T, CommandError> {
         result.map_err(|error| {
             if let Error::Client(error) = error {
-                let advice = "check the name and any --as-of with `duramenctl stream history NAME`; `stream restore` brings a deleted stream back";
-return CommandError::from(error).with_advice_for(duramen_client::ErrorCode::UnknownStream, advice);
+                let advice = "check the name and any --as-of with `duramenctl stream history NAME`; \
+                    `stream restore` brings a deleted stream back";
+                return CommandError::from(error)
+                    .with_advice_for(duramen_client::ErrorCode::UnknownStream, advice);
             }
             let what = format!("{self}: {}", output::visible(&error.to_string()));
             match self.code_and_advice(&error) {
