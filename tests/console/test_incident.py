@@ -202,11 +202,19 @@ def test_bad_append_is_undone_after_a_trim_and_its_restore(console, node):
 def test_shared_link_names_its_tenant_and_a_copy_its_new_name(console, node):
     node.append("shared", ["one"])
     console.open(node, f"streams?at={restore_point(node, 'shared')}")
-    console.follow("shared", "Restore to this time…", re.compile("^Copy"))
+    console.follow("shared", "Restore to this time…")
+    # The rollback can't be confirmed while the plan of the copy is loading.
+    held = []
+    console.page.route("**/restore", lambda route: held.append(route))
+    console.link(re.compile("^Copy")).click()
+    expect(console.content).to_have_attribute("inert", "")
+    wait_for("the request for the plan", lambda: console.page.title() and held)[0].continue_()
+    console.page.unroute_all()
     assert "tenant=default" in console.page.url
     console.page.get_by_label("Name of the copy").fill("mine")
     expect(console.page.get_by_label("To confirm")).to_be_disabled()
     console.page.keyboard.press("Enter")
+    console.settle()
     console.enter("To confirm", "mine")
     console.shows("The restore has finished")
     assert len(node.ctl_json("read", "mine")) == 1

@@ -36,6 +36,8 @@ const FILES: &[(&str, &str)] = files![
     "pages/overview.js",
     "pages/records.js",
     "pages/restore.js",
+    "pages/restore_confirmation.js",
+    "pages/restore_plan.js",
     "pages/restore_progress.js",
     "pages/sign_in.js",
     "pages/stream.js",

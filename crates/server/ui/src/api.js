@@ -6,6 +6,7 @@ const TIMEOUT_MS = 20_000;
 /** A read of the past may have to replay the archive. */
 const PAST_TIMEOUT_MS = 300_000;
 const CACHED_PAST_RESPONSES = 8;
+const PAST_MAX_AGE_MS = 60_000;
 
 /** @typedef {Record<string, string | number | null | undefined>} Query */
 
@@ -36,8 +37,8 @@ export const token = {
 };
 
 /**
- * The past doesn't change.
- * @type {Map<string, unknown>}
+ * The past changes only if the whole cluster is restored, so it is cached for a while.
+ * @type {Map<string, { response: unknown, expires: number }>}
  */
 const pastResponses = new Map();
 /**
@@ -65,10 +66,12 @@ export class Api {
   async get(path, query = {}) {
     const url = urlOf(path, query);
     if (denials.has(path)) throw denials.get(path);
-    const response = pastResponses.get(url) ?? (await this.send("GET", path, query));
+    const cached = pastResponses.get(url);
+    if (cached && cached.expires > Date.now()) return /** @type {T} */ (cached.response);
+    const response = await this.send("GET", path, query);
     if (query.as_of) {
       pastResponses.delete(url);
-      pastResponses.set(url, response);
+      pastResponses.set(url, { response, expires: Date.now() + PAST_MAX_AGE_MS });
       for (const oldest of [...pastResponses.keys()].slice(0, -CACHED_PAST_RESPONSES)) pastResponses.delete(oldest);
     }
     return /** @type {T} */ (response);

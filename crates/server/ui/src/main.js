@@ -74,12 +74,12 @@ function enter(next, isNewPage = next.page !== route.page || next.name !== route
 }
 
 /**
- * Content of another time than the slider's is dimmed, and can't be used to start a restore.
+ * Content of another time than the slider's, or the plan of another restore, is dimmed and can't be used to start a restore.
  * @param {boolean} isLoading
  */
 function markOutdated(isLoading) {
   content.ariaBusy = String(isLoading);
-  content.inert = shown.at !== route.at;
+  content.inert = shown.at !== route.at || (route.page === "restore" && shown !== route);
 }
 
 /** @param {AbortSignal} signal */

@@ -1,0 +1,136 @@
+// Describes what a restore would do, and warns about what it would leave out.
+
+/** @import { Api } from "../api.js" */
+/** @import { Route } from "../route.js" */
+/** @import { EventList, RestoreMode, RestorePlan, Topic } from "../types.js" */
+import { tenantPath } from "../api.js";
+import { badge, facts, link, muted, notice } from "../components.js";
+import { h } from "../dom.js";
+import { ago, counted, exactTime, number, sentence, size, visible } from "../format.js";
+import { describe, setting, totals } from "../topics.js";
+
+const SHOWN_CURSORS = 20;
+
+/**
+ * @param {Route} route
+ * @param {RestorePlan} plan
+ * @param {Topic} past
+ * @param {Topic | null} current
+ */
+export function describePlan(route, { restore, rescued, cursors, warnings }, past, current) {
+  const [trimmed, untrimmed] = [trimmedIn(current, past), trimmedIn(past, current)];
+  const { first_readable: first, tail, partitions, discarded_records: discarded, config } = restore;
+  const where = partitions > 1 ? ` in ${partitions} partitions` : tail > first ? ` (offsets ${number(first)} to ${number(tail - 1)})` : "";
+  const changes = cursors.slice(0, SHOWN_CURSORS).map(({ cursor, before, after }) => {
+    const change =
+      after === null
+        ? "is deleted"
+        : before === null || before === after
+          ? `continues at ${number(after)}`
+          : `moves from ${number(before)} to ${number(after)}`;
+    return h("div", {}, h("bdi.mono", {}, visible(cursor)), ` ${change}`);
+  });
+  const settings = Object.keys(config)
+    .filter((name) => config[name] !== null)
+    .map((name) => `${name} = ${setting(config, name)}`);
+  return facts([
+    ["Stream", h("code", {}, `${route.tenant}/${restore.stream}`)],
+    ["As of", [exactTime(restore.as_of), muted(` · ${ago(restore.as_of)}`)]],
+    ["Restores", `${counted(tail - first, "record")}${where}, about ${size(restore.bytes)}`],
+    ["Untrims", restore.mode === "untrim" && untrimmed > 0 && `${counted(untrimmed, "record")} of that time`],
+    [
+      "Trims",
+      restore.mode === "replace" &&
+        trimmed > 0 && [badge("danger", counted(trimmed, "record")), "at the start, as the stream was trimmed at that time."],
+    ],
+    [
+      "Discards",
+      restore.mode === "replace"
+        ? [
+            badge(discarded ? "danger" : "neutral", counted(discarded, "record")),
+            "and any that arrive before the restore starts. They stay readable in the past, within the recovery window.",
+          ]
+        : "Nothing",
+    ],
+    [
+      partitions > 1 ? "Consumers of partition 0" : "Consumers",
+      cursors.length
+        ? [changes, cursors.length > SHOWN_CURSORS && `and ${number(cursors.length - SHOWN_CURSORS)} more`]
+        : "No offset changes",
+    ],
+    [
+      "Other partitions",
+      partitions > 1 && restore.mode === "replace" && "Consumers that have read discarded records move back to the new end.",
+    ],
+    ["Settings", settings.join(", ") || "The cluster's defaults"],
+    ["Also restores", rescued?.stream],
+    ["Meanwhile", `Appends to ${restore.stream} are rejected until the records are copied.`],
+    ["Warnings", warnings.length > 0 && warnings.map((warning) => h("p", {}, badge("warning", "Warning"), sentence(warning)))],
+  ]);
+}
+
+/**
+ * Counts the records of `topic` that are below the trim points of `other`.
+ * @param {Topic | null} topic
+ * @param {Topic | null} other
+ */
+function trimmedIn(topic, other) {
+  const starts = new Map(other?.streams.map(({ name, first_readable }) => [name, first_readable]));
+  return (topic?.streams ?? []).reduce(
+    (sum, { name, first_readable, tail }) => sum + Math.max(0, Math.min(tail, starts.get(name) ?? 0) - first_readable),
+    0,
+  );
+}
+
+/**
+ * Offers the right time if the slider was dragged further back than the last append.
+ * @param {Api} api
+ * @param {Route} route
+ * @param {Topic} shown
+ */
+export async function omittedRecords(api, route, shown) {
+  /** @type {EventList} */
+  const { events } = await api.get(tenantPath(route.tenant, "streams", route.name, "history"), { limit: 10 });
+  const deletion = events.find(({ kind }) => kind === "deleted");
+  const last = deletion && (await describe(api, route.tenant, route.name, deletion.just_before));
+  if (!last) return notice("warning", "Records that were appended after this time are not restored.");
+  const isSame = last.streams[0].id === shown.streams[0].id;
+  const omitted = isSame ? totals(last.streams).tail - totals(shown.streams).tail : totals(last.streams).records;
+  const why = isSame
+    ? "They were appended between this time and the deletion. "
+    : "The stream was recreated or restored before its last deletion. ";
+  return (
+    omitted > 0 &&
+    notice(
+      "warning",
+      `This plan leaves out ${counted(omitted, "record")}.`,
+      why,
+      link(route.atTime(deletion.just_before), "Restore to just before the deletion"),
+    )
+  );
+}
+
+/**
+ * Explains that an untrim can't reach back past another restore.
+ * @param {Topic} past
+ * @param {Topic | null} current
+ * @param {RestoreMode | undefined} mode
+ */
+export function trimNotice(past, current, mode) {
+  const { first } = totals(past.streams);
+  if (mode === "untrim" && first > 0)
+    return notice(
+      "warning",
+      `Earlier trims had removed ${counted(first, "record")}.`,
+      "To undo those too, choose an earlier time now. Afterwards, they can only be copied.",
+    );
+  const isBlocked = current && current.streams[0].id !== past.streams[0].id && totals(current.streams).first > first;
+  return (
+    isBlocked &&
+    notice(
+      "info",
+      "The trim can't be undone in place, because the stream was restored or recreated since.",
+      "A copy has the trimmed records.",
+    )
+  );
+}
