@@ -99,15 +99,31 @@ fn expect_start_failure(settings: &NodeSettings, parts: &[&str]) -> Result<()> {
     Ok(())
 }
 
+/// Removes the newest segment that holds records, and every later segment. Returns their paths.
+///
+/// A killed node may just have opened a segment for an unsynced commit position. Nothing is lost if only that segment is missing.
+fn remove_newest_records(wal: &Path) -> Result<BTreeSet<PathBuf>> {
+    let mut removed = BTreeSet::new();
+    for segment in files(wal, ".wal")?.into_iter().rev() {
+        let has_records = std::fs::read(&segment)?.chunks(64).any(|chunk| chunk == [b'x'; 64]);
+        std::fs::remove_file(&segment)?;
+        removed.insert(segment);
+        if has_records {
+            return Ok(removed);
+        }
+    }
+    anyhow::bail!("no segment holds records")
+}
+
 #[test]
 fn missing_newest_segment_is_reported_and_repaired() -> Result<()> {
     for archived in [false, true] {
         let (directory, settings, _) = stopped_node(Setup { archived, killed: true })?;
         let data = directory.path().join("data");
-        let newest = files(&data.join("wal"), ".wal")?.pop().context("there are segments")?;
-        std::fs::remove_file(&newest)?;
+        let removed = remove_newest_records(&data.join("wal"))?;
         let diagnosis = expect_doctor_finding(&directory, "duramen-restore repair")?;
-        ensure!(reported_files(&diagnosis) == [newest].into(), "{diagnosis:#}");
+        let reported = reported_files(&diagnosis);
+        ensure!(reported.len() == 1 && reported.is_subset(&removed), "{diagnosis:#}");
         expect_start_failure(&settings, &["missing", "newest", "duramen-restore repair"])?;
         if archived {
             let url = format!("file://{}", directory.path().join("archive").display());
