@@ -19,6 +19,8 @@ use duramen_wal::sim::SimDisk;
 
 use crate::embedded;
 
+mod missing_index;
+
 async fn append(node: &Node, name: &str, batches: usize) -> Result<()> {
     for _ in 0..batches {
         embedded::append(node, name, vec![b'x'; 1000]).await?;
@@ -174,74 +176,6 @@ async fn archive_only_records_are_trimmed_by_size_and_age() -> Result<()> {
     append(&node, "size", 3).await?;
     let more = wait_for_stream(&node, "size", |info| info.first > size.first).await?;
     ensure!(more.next.since(more.first) == size.next.since(size.first), "{more:?} after {size:?}");
-    node.shutdown(Duration::from_secs(20)).await?;
-    Ok(())
-}
-
-/// An index file of unarchived entries is missing. Their contents are unknown, but they are recent, so retention must keep them.
-#[tokio::test(flavor = "multi_thread")]
-async fn unindexed_unarchived_records_are_not_trimmed_or_skipped() -> Result<()> {
-    let disk = SimDisk::new(2);
-    let archive = tempfile::tempdir()?;
-    let mut config = Config::default();
-    config.node.data = PathBuf::from("/data");
-    config.cluster.shards = Some(1);
-    config.wal.segment_size = bytesize::ByteSize::mib(1);
-    config.local_retention.bytes = bytesize::ByteSize::mib(1);
-    config.archive.url = Some(format!("file://{}", archive.path().display()));
-    config.archive.segment_age = Duration::from_millis(200);
-    let start = async |config: &Config| {
-        let environment = Environment { disk: Arc::new(disk.clone()), ..Environment::machine() };
-        Node::start_in(environment, config).await
-    };
-    let node = start(&config).await?;
-    let purged = async {
-        while !index_was_purged(&disk) {
-            append(&node, "noise", 100).await?;
-        }
-        anyhow::Ok(())
-    };
-    tokio::time::timeout(Duration::from_secs(120), purged).await.context("nothing local is purged")??;
-    node.shutdown(Duration::from_secs(20)).await?;
-
-    config.archive.segment_age = Duration::from_secs(3600);
-    let node = start(&config).await?;
-    let hour = RetentionPolicy { bytes: None, age_seconds: Some(3600) };
-    node.create_stream(&stream_ref("young"), StreamConfig { retention: hour, ..StreamConfig::default() })
-        .await?;
-    append(&node, "young", 10).await?;
-    node.shutdown(Duration::ZERO).await?;
-    drop(node);
-    let index = Path::new("/data/index");
-    let newest = disk.list(index)?.into_iter().filter(|name| name.starts_with("0001-")).max();
-    disk.remove(&index.join(newest.context("there are index files")?))?;
-
-    let node = start(&config).await?;
-    let status = node.status().await;
-    let shard = status.shards.iter().find(|shard| shard.shard == 1).context("there is shard 1")?;
-    ensure!(shard.archived < shard.committed, "all was archived: {shard:?}");
-    append(&node, "young", 1).await?;
-    let from = |from| ReadRequest {
-        stream: stream_ref("young"),
-        from,
-        max_records: None,
-        max_bytes: None,
-        follow: false,
-        as_of: None,
-        seen: HybridTime::ZERO,
-    };
-    match node.read(from(ReadFrom::Timestamp(1))).await {
-        Err(error) => ensure!(error.code == duramen::api::Code::Unavailable, "{error:?}"),
-        Ok(_) => anyhow::bail!("records are passed over"),
-    }
-    // Retention visits streams in order. Once "z" is trimmed, "young" has been checked.
-    let little = RetentionPolicy { bytes: Some(2000), age_seconds: None };
-    node.create_stream(&stream_ref("z"), StreamConfig { retention: little, ..StreamConfig::default() })
-        .await?;
-    append(&node, "z", 10).await?;
-    wait_for_stream(&node, "z", |info| info.first.get() > 0).await?;
-    let young = node.describe_stream(&stream_ref("young")).await?;
-    ensure!((young.first.get(), young.next.get()) == (0, 11), "{young:?}");
     node.shutdown(Duration::from_secs(20)).await?;
     Ok(())
 }

@@ -334,10 +334,16 @@ impl ReadSession {
             let mut candidate = hit.found.map(|row| row.base.max(first));
             if local > first {
                 let Extent { shard, stream, .. } = &self.extent;
-                match self.reads.cold_timestamp(shard, *stream, first, local, timestamp).await? {
-                    Some(cold) => candidate = Some(cold),
-                    None if shard.has_gap() => return Err(self.not_indexed(first)),
-                    None => {}
+                loop {
+                    let had_gap = shard.has_gap();
+                    match self.reads.cold_timestamp(shard, *stream, first, local, timestamp).await? {
+                        Some(cold) => candidate = Some(cold),
+                        None if shard.has_gap() => return Err(self.not_indexed(first)),
+                        // The unindexed entries were archived during the search, which may not have seen them.
+                        None if had_gap => continue,
+                        None => {}
+                    }
+                    break;
                 }
             }
             let Some(candidate) = candidate else { return Ok(None) };
