@@ -20,8 +20,10 @@ impl FeatureLevel {
     pub const KAFKA: Self = Self(2);
     /// The level from which an archive may be encrypted.
     pub const ENCRYPTION: Self = Self(2);
+    /// The level from which a restore may keep newer records and reset cursors, and shards record the time that a cluster restore skips.
+    pub const TOPIC_RECOVERY: Self = Self(3);
     /// The highest level that this release supports.
-    pub const NEWEST: Self = Self(2);
+    pub const NEWEST: Self = Self(3);
 
     /// A level that this release may not support, such as one that a peer announces.
     pub const fn new(level: u16) -> Self {
@@ -54,7 +56,8 @@ impl FeatureLevel {
         match self.0 {
             0 | 1 => "any release",
             2 => "release 0.3.0 or newer",
-            _ => "a release that is newer than 0.3.0",
+            3 => "release 0.4.0 or newer",
+            _ => "a release that is newer than 0.4.0",
         }
     }
 
