@@ -1,6 +1,7 @@
 //! The `append` command, which appends each input line as a record and reports progress.
 
 mod outcomes;
+mod partition_notes;
 mod plan;
 mod progress;
 mod targets;
@@ -19,11 +20,12 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc::{self, error::TryRecvError};
 
 use self::outcomes::{LineOutcome, LineOutcomes};
+use self::partition_notes::PartitionNotes;
 pub use self::plan::Plan;
 use self::progress::Progress;
 use self::targets::{QualifiedStream, Targets};
 use self::topic::ensure_topic;
-use crate::catalog::{ensure_stream, ensure_tenant};
+use crate::catalog::{DESCRIBE_TIMEOUT, ensure_stream, ensure_tenant};
 use crate::error::CommandError;
 use crate::input::{Chunk, Input, LineContent, LineMode};
 use crate::output;
@@ -66,6 +68,9 @@ struct AppendRun<'a> {
     input: String,
     clock: SystemClock,
     targets: Targets,
+    /// The stream that was named on the command line, until a line without a partition goes to it.
+    unchecked_stream: Option<QualifiedStream>,
+    notes: PartitionNotes,
     in_flight: VecDeque<InFlightRecord>,
     /// The total input size of the records in `in_flight`, in bytes.
     in_flight_bytes: u64,
@@ -102,6 +107,8 @@ pub async fn run(
         input: input.name,
         clock: SystemClock::new(),
         targets: Targets::default(),
+        unchecked_stream: plan.stream.clone().map(|stream| (client.tenant().clone(), stream)),
+        notes: PartitionNotes::default(),
         in_flight: VecDeque::new(),
         in_flight_bytes: 0,
         waiter: waiter.allowing_throttling(client),
@@ -138,6 +145,9 @@ pub async fn run(
             "note: skipped {}, because tokens and the audit trail are never imported",
             counted(run.reserved, "line")
         );
+    }
+    if run.notes.has_failed && run.records > 0 && !as_json {
+        eprintln!("note: failed to check for partitions; an append to a topic covers only partition 0");
     }
     run.summarise(as_json)?;
     run.outcomes.into_result((!is_end).then_some(run.line + 1))
@@ -192,6 +202,7 @@ impl AppendRun<'_> {
                 }
             }
         }
+        self.notes.print(self.client, DESCRIBE_TIMEOUT.min(self.waiter.timeout / 4)).await;
         let named = records.iter().filter_map(|(line, next)| Some((*line, next.as_ref()?.to.as_ref()?)));
         let new = self.targets.unknown(named);
         // If a stream can't be created, stop at the first line that names it. That line precedes any malformed line.
@@ -229,9 +240,16 @@ impl AppendRun<'_> {
                 return Box::pin(self.create_topic(topic, definition)).await.map(|()| None);
             }
         };
+        let has_partition = named.partition.is_some();
         let to = self.plan.destination(named, self.client.tenant())?;
         let is_skipped = to.as_ref().is_some_and(|(tenant, stream)| is_reserved(tenant, stream));
         self.reserved += u64::from(is_skipped);
+        match &to {
+            None => self.unchecked_stream.take().iter().for_each(|stream| self.notes.add(stream)),
+            // An input may name very many streams, and a record without a key is right in any partition.
+            Some(stream) if record.key.is_some() && !has_partition && !is_skipped => self.notes.add(stream),
+            Some(_) => {}
+        }
         Ok((!is_skipped).then_some(ParsedRecord { bytes, to, record }))
     }
 

@@ -81,8 +81,12 @@ async fn trim(
     if let Some(note) = before.as_ref().and_then(|before| topic::only_first_partition(stream, before)) {
         eprintln!("{note}");
     }
+    let passed = passed_cursors(client, stream, first, to).await;
     if to.as_json {
-        let trimmed = json!({ "stream": stream.as_str(), "first_readable": first.get() });
+        let mut trimmed = json!({ "stream": stream.as_str(), "first_readable": first.get() });
+        if !passed.is_empty() {
+            trimmed["passed_cursors"] = passed.iter().map(|cursor| cursor.name.as_str()).collect();
+        }
         return output::json(&with_time(trimmed, time));
     }
     let count = before.map(|before| first.since(before.streams[0].first_readable));
@@ -90,6 +94,14 @@ async fn trim(
         return output::line(&format!(
             "nothing to trim: the first readable offset of {stream} is already {first}"
         ));
+    }
+    for cursor in &passed {
+        let name = output::visible(&cursor.name);
+        let missed = counted(first.since(cursor.offset), "record");
+        eprintln!(
+            "warning: cursor {name} is at offset {}, so its consumer will miss {missed}",
+            cursor.offset
+        );
     }
     let records = count.map_or_else(|| "the records".to_owned(), |count| counted(count, "record"));
     let restored = stream.as_partition().map_or_else(|| stream.clone(), |(topic, _)| topic);
@@ -101,6 +113,22 @@ async fn trim(
         suggested("read", stream, &format!("{}{limit}", as_of_just_before(time)), to),
         suggested("stream restore", &restored, &format!("{} --untrim", as_of_just_before(time)), to),
     ))
+}
+
+/// The cursors before the offset `first`. The trim has happened, so a failure is only a warning.
+async fn passed_cursors(
+    client: &Client,
+    stream: &StreamName,
+    first: Offset,
+    to: &Connection,
+) -> Vec<CursorInfo> {
+    let list =
+        all_pages(async |page: Option<String>| client.list_cursors(stream, PAGE_SIZE, page.as_deref()).await);
+    let Ok(Ok(cursors)) = tokio::time::timeout(describe_timeout(to), list).await else {
+        eprintln!("warning: failed to check whether the trim has passed a cursor");
+        return Vec::new();
+    };
+    cursors.into_iter().filter(|cursor| cursor.offset < first).collect()
 }
 
 async fn delete(client: &Client, stream: &StreamName, to: &Connection) -> Result<(), CommandError> {
@@ -123,11 +151,12 @@ async fn delete(client: &Client, stream: &StreamName, to: &Connection) -> Result
         },
     );
     let as_of = as_of_just_before(time);
+    let (what, partition) = if is_topic { ("each partition", " --partition 0") } else { ("it", "") };
     output::line(&format!(
         "deleted {deleted}\n\
-         Within the recovery window, you can still read it:\n  {}\n\
-         To bring it back with its offsets, cursors and settings:\n  {}",
-        suggested("read", stream, &as_of, to),
+         Within the recovery window, you can still read {what}:\n  {}\n\
+         To bring it back with its offsets, cursors and settings (add --keep-new if clients create it again):\n  {}",
+        suggested("read", stream, &format!("{as_of}{partition}"), to),
         // The other partitions are deleted a moment later. Only a restore without a time includes the records of that moment.
         suggested("stream restore", stream, if is_topic { "" } else { &as_of }, to),
     ))

@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal as _, Write as _};
 
 use duramen_client::{Client, Error, ErrorCode, ReadFrom, ReadOptions, Reader, jsonl, when};
 use duramen_types::batch::RecordRef;
-use duramen_types::{Clock as _, CursorName, HybridTime, Offset, StreamName, SystemClock};
+use duramen_types::{Clock as _, CursorName, HybridTime, Offset, StreamName, SystemClock, counted};
 
 use crate::catalog::DESCRIBE_TIMEOUT;
 use crate::cli::{ReadArgs, ReadFormat};
@@ -169,6 +169,13 @@ async fn print(client: &Client, request: &Request, waiter: ResponseWaiter) -> Re
         waiter.wait(AwaitedResponse { what: &what, why: &why, is_change: false }, opened).await??;
     if let Some(note) = note {
         eprintln!("{note}. Select a partition with --partition N");
+    }
+    if reader.skipped_records() > 0 {
+        eprintln!(
+            "warning: skipped {} that a trim or the retention has deleted after the cursor; to bring trimmed \
+             records back, use `duramenctl stream restore --untrim`",
+            counted(reader.skipped_records(), "record")
+        );
     }
     let is_terminal = io::stdout().is_terminal();
     let mut out = io::BufWriter::with_capacity(64 << 10, io::stdout());

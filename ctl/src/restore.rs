@@ -46,6 +46,9 @@ async fn start(client: &Client, stream: &StreamName, args: &StreamRestoreArgs, t
         args.replace.then_some(RestoreMode::Replace).or(args.untrim.then_some(RestoreMode::Untrim));
     (options.new_name, options.from_offset, options.rate) =
         (args.new_name.clone(), args.from, args.common.rate);
+    options.keep_new = args.keep_new;
+    options.partitioner = args.partitioner;
+    options.restore_cursors = args.restore_cursors;
     let must_confirm = args.replace && !args.common.yes;
     options.dry_run = args.common.dry_run || must_confirm;
     let send = async |options: &RestoreOptions| {
@@ -84,11 +87,12 @@ async fn start(client: &Client, stream: &StreamName, args: &StreamRestoreArgs, t
 fn advise(error: CommandError, args: &StreamRestoreArgs) -> CommandError {
     let taken = match args.new_name {
         Some(_) => "choose another name with --as",
-        None if args.replace || args.untrim => {
+        None if args.replace || args.untrim || args.keep_new => {
             "check the running restore with --status, or end it with --cancel"
         }
         None => {
-            "restore a copy with --as NEW, or roll the stream back with --replace --as-of TIME; `duramenctl stream history` shows the times"
+            "if clients have created it again, add --keep-new; otherwise restore a copy with --as NEW, or roll \
+             it back with --replace --as-of TIME; `duramenctl stream history` shows the times"
         }
     };
     let unknown = "look for the stream with `duramenctl stream list --deleted` or `duramenctl stream list --as-of TIME`";
@@ -136,7 +140,8 @@ pub async fn tenant(client: &Client, args: &TenantRestoreArgs, to: &Connection) 
             "incomplete",
             format!("{} could not be restored", counted(failed as u64, "stream")),
             format!(
-                "find each one's time with `duramenctl stream history NAME --tenant {}`, and use `stream restore --as-of`",
+                "check each one with `duramenctl stream history NAME --tenant {}`, and use `stream restore` \
+                 with --keep-new or --as-of",
                 args.name
             ),
         )),

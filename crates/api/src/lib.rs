@@ -17,6 +17,6 @@ pub use requests::{
 };
 pub use restores::{
     CursorChange, RestorePlan, RestoreRequest, StreamEvent, StreamEvents, StreamRestore, TenantRestorePage,
-    TenantRestoreRequest, Timeline,
+    TenantRestoreRequest, Timeline, TopicRestorePlan,
 };
 pub use topics::TopicDescription;

@@ -4,8 +4,8 @@ use std::num::NonZeroU64;
 use std::ops::Range;
 
 use duramen_types::{
-    CursorName, FencingToken, HybridTime, Offset, RestoreMode, RestoreState, StreamConfig, StreamEventKind,
-    StreamId, StreamName, TenantName,
+    CursorName, FencingToken, HybridTime, Offset, Partitioner, RestoreMode, RestoreState, StreamConfig,
+    StreamEventKind, StreamId, StreamName, TenantName,
 };
 
 use crate::{Error, StreamRef};
@@ -22,6 +22,9 @@ pub struct RestoreRequest {
     /// Bytes per second. `None` selects the default, and 0 means no limit.
     pub rate: Option<u64>,
     pub dry_run: bool,
+    pub keep_new: bool,
+    pub partitioner: Option<Partitioner>,
+    pub restore_cursors: bool,
 }
 
 impl RestoreRequest {
@@ -33,6 +36,9 @@ impl RestoreRequest {
             mode: None,
             new_name: None,
             from_offset: None,
+            keep_new: false,
+            partitioner: None,
+            restore_cursors: false,
             rate: None,
             dry_run: false,
         }
@@ -119,6 +125,25 @@ pub struct RestorePlan {
     pub rescued: Option<StreamRestore>,
     pub cursors: Vec<CursorChange>,
     pub warnings: Vec<String>,
+}
+
+/// The effects of a restore on every partition of a topic.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct TopicRestorePlan {
+    /// Its cursors are those of partition 0. Everything else in it covers the whole topic.
+    pub plan: RestorePlan,
+    /// Each change with the number of its partition.
+    pub partition_cursors: Vec<(u32, CursorChange)>,
+    pub kept_records: u64,
+    pub partitioner: Option<Partitioner>,
+}
+
+impl From<RestorePlan> for TopicRestorePlan {
+    fn from(plan: RestorePlan) -> Self {
+        let partition_cursors = plan.cursors.iter().map(|change| (0, change.clone())).collect();
+        Self { plan, partition_cursors, kept_records: 0, partitioner: None }
+    }
 }
 
 /// One page of a tenant restore.

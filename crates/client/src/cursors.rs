@@ -1,6 +1,6 @@
 //! Cursors: named consumer positions of a stream.
 
-use duramen_proto::{STREAM_ID_HEADER, v1};
+use duramen_proto::v1;
 use duramen_types::{CursorName, HybridTime, Offset, StreamName};
 
 use crate::retry::Effect;
@@ -25,12 +25,10 @@ impl Client {
             cursor: cursor.to_string(),
             offset: offset.get(),
         };
-        let stream_id = self.stream_ids().for_commit(self.tenant(), stream, cursor);
+        let origin = self.stream_ids().for_commit(self.tenant(), stream, cursor).unwrap_or_default();
         let info = self
             .call("committing a cursor", Effect::Idempotent, request, |mut log, mut request| async move {
-                if let Some(id) = stream_id {
-                    request.metadata_mut().insert(STREAM_ID_HEADER, id.into());
-                }
+                origin.add_to_request(request.metadata_mut());
                 log.commit_cursor(request).await
             })
             .await?;

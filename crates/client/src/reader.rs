@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use backon::{BackoffBuilder as _, ExponentialBackoff};
 use bytes::Bytes;
-use duramen_proto::{STREAM_ID_HEADER, v1};
+use duramen_proto::{SKIPPED_RECORDS_HEADER, v1};
 use duramen_types::batch::{self, Batch, Record};
 use duramen_types::{CursorName, HybridTime, Offset, StreamName};
 use futures::Stream;
@@ -14,6 +14,7 @@ use tonic::Streaming;
 
 use crate::connections::CallSlot;
 use crate::retry::{self, Effect};
+use crate::stream_ids::{Origin, numeric_header};
 use crate::{Client, Error};
 
 const CALL: &str = "the read";
@@ -123,8 +124,9 @@ pub struct Reader {
     is_fresh: bool,
     /// The offset at which to resume. It is `None` until the node has reported where the read begins.
     next: Option<Offset>,
-    /// The id of the stream that `next` refers to.
-    stream_id: Option<u64>,
+    /// The stream that `next` refers to.
+    origin: Origin,
+    skipped_records: u64,
     /// The offset at which the read ends. Without `follow`, this is the tail in the first response.
     end: Option<Offset>,
     waiting: VecDeque<ReadBatch>,
@@ -157,7 +159,8 @@ impl Client {
             call: None,
             is_fresh: false,
             next: None,
-            stream_id: None,
+            origin: Origin::default(),
+            skipped_records: 0,
             end: None,
             waiting: VecDeque::new(),
             records: VecDeque::new(),
@@ -243,15 +246,34 @@ impl Reader {
     /// The id of the stream that [`position`](Self::position) refers to. It is `None` before the node has responded, and with nodes of
     /// release 0.2.0. If you store the position yourself, store this id with it, and pass it to [`resuming`](Self::resuming).
     pub const fn stream_id(&self) -> Option<u64> {
-        self.stream_id
+        self.origin.id
     }
 
     /// Declares that the start offset comes from a reader with this [`stream_id`](Self::stream_id). The read then fails with
     /// `unknown_stream` if a restore has since discarded records before that offset.
     #[must_use]
     pub const fn resuming(mut self, stream_id: u64) -> Self {
-        self.stream_id = Some(stream_id);
+        self.origin.id = Some(stream_id);
         self
+    }
+
+    /// An opaque number to store with the [`stream_id`](Self::stream_id). It is `None` before the node has responded, and with nodes before
+    /// release 0.4.0.
+    pub const fn stream_epoch(&self) -> Option<u64> {
+        self.origin.epoch
+    }
+
+    /// Like [`resuming`](Self::resuming), with the [`stream_epoch`](Self::stream_epoch). This also detects a restore of the whole cluster.
+    #[must_use]
+    pub const fn resuming_in_epoch(mut self, stream_id: u64, stream_epoch: u64) -> Self {
+        self.origin.epoch = Some(stream_epoch);
+        self.resuming(stream_id)
+    }
+
+    /// The number of records that a read from a cursor has missed, because they were trimmed. It is known once the read has
+    /// [started](Self::start), and is always 0 with nodes before release 0.4.0.
+    pub const fn skipped_records(&self) -> u64 {
+        self.skipped_records
     }
 
     /// The stream's tail, according to the last response.
@@ -330,9 +352,7 @@ impl Reader {
         if self.call.is_none() {
             let rotations = self.client.token().rotations();
             let mut request = self.client.streaming_request(self.request());
-            if let Some(id) = self.stream_id {
-                request.metadata_mut().insert(STREAM_ID_HEADER, id.into());
-            }
+            self.origin.add_to_request(request.metadata_mut());
             self.failovers = self.client.failovers();
             let (mut log, slot) = self.client.reserve_slot();
             let opened = within(self.client.options().request_timeout, log.read(request)).await?;
@@ -340,14 +360,17 @@ impl Reader {
                 self.client.token().reload_after(self.client.error(CALL, Effect::None, &status), rotations)
             })?;
             self.client.note_metadata(response.metadata());
-            self.stream_id =
-                response.metadata().get(STREAM_ID_HEADER).and_then(|id| id.to_str().ok()?.parse().ok());
-            if let Some(id) = self.stream_id.filter(|_| self.options.as_of.is_none()) {
+            self.origin = Origin::of_response(response.metadata());
+            if let Some(skipped) = numeric_header(response.metadata(), SKIPPED_RECORDS_HEADER) {
+                tracing::warn!(stream = %self.stream, skipped, "records after the cursor were trimmed");
+                self.skipped_records = skipped;
+            }
+            if self.origin.id.is_some() && self.options.as_of.is_none() {
                 self.client.stream_ids().note_read(
                     self.client.tenant(),
                     &self.stream,
                     &self.options.from,
-                    id,
+                    self.origin,
                 );
             }
             self.call = Some((response.into_inner(), slot));

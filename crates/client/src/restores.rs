@@ -4,7 +4,11 @@ use std::ops::Range;
 use std::time::Duration;
 
 use duramen_proto::v1;
-use duramen_types::{HybridTime, Offset, RestoreMode, RestoreState, StreamConfig, StreamId, StreamName};
+use duramen_proto::v1::log_client::LogClient;
+use duramen_types::{
+    HybridTime, Offset, Partitioner, RestoreMode, RestoreState, StreamConfig, StreamId, StreamName,
+};
+use tonic::transport::Channel;
 
 use crate::retry::Effect;
 use crate::{Client, Error, Page};
@@ -30,6 +34,12 @@ pub struct RestoreOptions {
     pub rate: Option<u64>,
     /// Only return the plan.
     pub dry_run: bool,
+    /// For an undelete: if the stream was created again, appends its new records to the restored ones. Requires feature level 3.
+    pub keep_new: bool,
+    /// The partitioner for those records. By default, it is inferred from the restored records.
+    pub partitioner: Option<Partitioner>,
+    /// For a rollback: gives cursors and consumer groups their offsets of the restored time. Requires feature level 3.
+    pub restore_cursors: bool,
 }
 
 /// The options of [`Client::restore_tenant`]. The default undeletes every stream that was deleted within the recovery window.
@@ -89,6 +99,7 @@ pub struct StreamRestore {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CursorChange {
+    pub partition: u32,
     pub cursor: String,
     pub before: Option<Offset>,
     pub after: Option<Offset>,
@@ -101,7 +112,14 @@ pub struct RestorePlan {
     pub restore: StreamRestore,
     /// The restore of the stream's `~rescued` stream, if that is missing too.
     pub rescued: Option<StreamRestore>,
+    /// The changed cursors of partition 0.
     pub cursors: Vec<CursorChange>,
+    /// The changed cursors of all partitions. A warning says so if the list is incomplete.
+    pub partition_cursors: Vec<CursorChange>,
+    /// The number of [new records](RestoreOptions::keep_new) when the restore was planned. The restore's offsets include them.
+    pub kept_records: u64,
+    /// The partitioner for those records.
+    pub partitioner: Option<Partitioner>,
     /// Consequences that a person should know about.
     pub warnings: Vec<String>,
 }
@@ -149,23 +167,14 @@ impl Client {
         // A retry after the first attempt has finished would roll the stream back again.
         let (call, effect) =
             ("restoring a stream", if options.dry_run { Effect::None } else { Effect::Once });
-        let plan = self
-            .call(call, effect, request, |mut log, request| async move { log.restore_stream(request).await })
-            .await?;
-        let cursor = |change: v1::CursorChange| CursorChange {
-            cursor: change.cursor,
-            before: change.before.map(Offset::new),
-            after: change.after.map(Offset::new),
+        let extended = v1::RestoreTopicRequest {
+            restore: Some(request),
+            keep_new: options.keep_new,
+            partitioner: v1::Partitioner::from(options.partitioner).into(),
+            restore_cursors: options.restore_cursors,
         };
-        Ok(RestorePlan {
-            restore: StreamRestore::from_proto(call, effect, plan.restore.unwrap_or_default())?,
-            rescued: plan
-                .rescued
-                .map(|rescued| StreamRestore::from_proto(call, effect, rescued))
-                .transpose()?,
-            cursors: plan.cursors.into_iter().map(cursor).collect(),
-            warnings: plan.warnings,
-        })
+        let plan = self.call(call, effect, extended, send_restore).await?;
+        RestorePlan::from_proto(call, effect, plan)
     }
 
     /// Starts to undelete one page of the tenant's missing streams. Streams that exist are never changed.
@@ -278,6 +287,69 @@ impl Client {
             id: id.map(StreamId::get),
         }
     }
+}
+
+impl RestorePlan {
+    fn from_proto(call: &'static str, effect: Effect, topic: v1::TopicRestorePlan) -> Result<Self, Error> {
+        let cursor = |partition, change: v1::CursorChange| CursorChange {
+            partition,
+            cursor: change.cursor,
+            before: change.before.map(Offset::new),
+            after: change.after.map(Offset::new),
+        };
+        let partitioner = topic.partitioner().into();
+        let plan = topic.plan.unwrap_or_default();
+        Ok(Self {
+            restore: StreamRestore::from_proto(call, effect, plan.restore.unwrap_or_default())?,
+            rescued: plan
+                .rescued
+                .map(|rescued| StreamRestore::from_proto(call, effect, rescued))
+                .transpose()?,
+            cursors: plan.cursors.into_iter().map(|change| cursor(0, change)).collect(),
+            partition_cursors: topic
+                .partition_cursors
+                .into_iter()
+                .filter_map(|item| Some(cursor(item.partition, item.change?)))
+                .collect(),
+            kept_records: topic.kept_records,
+            partitioner,
+            warnings: plan.warnings,
+        })
+    }
+}
+
+/// Falls back to the method of release 0.3.0, unless that would ignore an option.
+async fn send_restore(
+    mut log: LogClient<Channel>,
+    request: tonic::Request<v1::RestoreTopicRequest>,
+) -> Result<tonic::Response<v1::TopicRestorePlan>, tonic::Status> {
+    let message = request.get_ref();
+    let is_plain =
+        *message == v1::RestoreTopicRequest { restore: message.restore.clone(), ..Default::default() };
+    let plain = tonic::Request::from_parts(
+        request.metadata().clone(),
+        request.extensions().clone(),
+        message.restore.clone().unwrap_or_default(),
+    );
+    match log.restore_topic(request).await {
+        Err(status) if status.code() == tonic::Code::Unimplemented => match is_plain {
+            true => Ok(log.restore_stream(plain).await?.map(first_partition_only)),
+            false => Err(tonic::Status::unimplemented("these options require nodes of release 0.4.0")),
+        },
+        response => response,
+    }
+}
+
+/// Converts the plan of release 0.3.0.
+fn first_partition_only(mut plan: v1::RestorePlan) -> v1::TopicRestorePlan {
+    if plan.restore.as_ref().is_some_and(|restore| restore.partitions > 1) {
+        plan.warnings.push("The node's release lists only the cursors of partition 0.".to_owned());
+    }
+    let cursors = plan
+        .cursors
+        .iter()
+        .map(|change| v1::PartitionCursorChange { partition: 0, change: Some(change.clone()) });
+    v1::TopicRestorePlan { partition_cursors: cursors.collect(), plan: Some(plan), ..Default::default() }
 }
 
 impl StreamRestore {

@@ -3,8 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use duramen_proto::{STREAM_EPOCH_HEADER, STREAM_ID_HEADER};
 use duramen_types::{CursorName, StreamName, TenantName};
 use parking_lot::Mutex;
+use tonic::metadata::MetadataMap;
 
 use crate::ReadFrom;
 
@@ -13,6 +15,34 @@ const GENERATION_SIZE: usize = 50_000;
 
 /// A stream, and the cursor at which the read began, if any.
 type Key = (TenantName, StreamName, Option<CursorName>);
+
+/// The stream that a position refers to. Nodes of earlier releases report only the id, or nothing.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Origin {
+    pub(crate) id: Option<u64>,
+    pub(crate) epoch: Option<u64>,
+}
+
+impl Origin {
+    pub(crate) fn of_response(headers: &MetadataMap) -> Self {
+        Self {
+            id: numeric_header(headers, STREAM_ID_HEADER),
+            epoch: numeric_header(headers, STREAM_EPOCH_HEADER),
+        }
+    }
+
+    pub(crate) fn add_to_request(self, headers: &mut MetadataMap) {
+        for (name, value) in [(STREAM_ID_HEADER, self.id), (STREAM_EPOCH_HEADER, self.epoch)] {
+            if let Some(value) = value {
+                headers.insert(name, value.into());
+            }
+        }
+    }
+}
+
+pub(crate) fn numeric_header(headers: &MetadataMap, name: &str) -> Option<u64> {
+    headers.get(name)?.to_str().ok()?.parse().ok()
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct StreamIds(Mutex<Generations>);
@@ -29,7 +59,7 @@ struct Generations {
 struct Read {
     /// Orders the reads of a client.
     number: u64,
-    stream_id: u64,
+    origin: Origin,
 }
 
 impl StreamIds {
@@ -38,12 +68,12 @@ impl StreamIds {
         tenant: &TenantName,
         stream: &StreamName,
         from: &ReadFrom,
-        stream_id: u64,
+        origin: Origin,
     ) {
         let cursor = if let ReadFrom::Cursor(cursor) = from { Some(cursor.clone()) } else { None };
         let mut map = self.0.lock();
         map.reads += 1;
-        let read = Read { number: map.reads, stream_id };
+        let read = Read { number: map.reads, origin };
         map.insert((tenant.clone(), stream.clone(), cursor), read);
     }
 
@@ -53,7 +83,7 @@ impl StreamIds {
         tenant: &TenantName,
         stream: &StreamName,
         cursor: &CursorName,
-    ) -> Option<u64> {
+    ) -> Option<Origin> {
         let keys = [None, Some(cursor.clone())].map(|cursor| (tenant.clone(), stream.clone(), cursor));
         let mut map = self.0.lock();
         let read =
@@ -61,7 +91,7 @@ impl StreamIds {
         // A consumer may read once and then commit for months.
         let [_, own] = keys;
         map.insert(own, read);
-        Some(read.stream_id)
+        Some(read.origin)
     }
 }
 

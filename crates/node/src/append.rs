@@ -1,5 +1,7 @@
 //! The write path: admits appends, and waits for their acknowledgement.
 
+mod prerequisites;
+
 use std::any::Any;
 use std::ops::Range;
 use std::sync::Arc;
@@ -19,10 +21,11 @@ use duramen_types::{
     TimestampPolicy,
 };
 use duramen_wal::{Keep, Reservation};
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError, oneshot};
 use tracing::{Instrument as _, Span, field};
 
+use self::prerequisites::Prerequisites;
 use crate::catalog::{Catalog, producer_id};
 use crate::cluster::Cluster;
 use crate::errors::{not_proposed, reject_system_stream, rejected, restoring, unknown_stream};
@@ -92,9 +95,8 @@ impl PendingAppend {
             let appended = appended(&stream, &outcome, records)?;
             if acknowledgement == Acknowledgement::Archived {
                 committed = Some(appended.first..appended.next);
-                appends
-                    .cluster
-                    .wait_until_archived(&shard, outcome.id.index.next())
+                let own = appends.cluster.wait_until_archived(&shard, outcome.id.index.next());
+                join(own, Box::pin(appends.prerequisites.wait_until_archived(&stream)))
                     .instrument(traced!("archived"))
                     .await;
             }
@@ -142,12 +144,14 @@ pub(crate) struct Appends {
     cluster: Arc<Cluster>,
     catalog: Arc<Catalog>,
     budget: Arc<Semaphore>,
+    prerequisites: Prerequisites,
 }
 
 impl Appends {
     pub(crate) fn new(local: Arc<LocalNode>, cluster: Arc<Cluster>, catalog: Arc<Catalog>) -> Self {
         let budget = Arc::new(Semaphore::new(local.settings.byte_budget.min(Semaphore::MAX_PERMITS)));
-        Self { local, cluster, catalog, budget }
+        let prerequisites = Prerequisites::new(local.clone(), cluster.clone());
+        Self { local, cluster, catalog, budget, prerequisites }
     }
 
     /// The bytes of the budget that appends in flight take.
@@ -398,7 +402,7 @@ impl Appends {
         }
     }
 
-    pub(crate) fn stamp(&self, batch: Batch, timestamps: TimestampPolicy) -> Batch {
+    fn stamp(&self, batch: Batch, timestamps: TimestampPolicy) -> Batch {
         let unstamped = batch.max_timestamp() == NO_TIMESTAMP && batch.base_timestamp() == NO_TIMESTAMP;
         match timestamps {
             TimestampPolicy::ClientPreferred if !unstamped => batch,

@@ -11,6 +11,7 @@
 //! | [`tail_recovery`] | recovery from a cut WAL tail |
 //! | [`windows`] | the rescue of provisionally acknowledged records |
 //! | [`brokers`] | the Kafka addresses of the nodes |
+//! | [`majority_time`] | ordering a commit after earlier acknowledgements |
 //! | [`rpc`] | the requests of peers |
 
 mod activation;
@@ -21,6 +22,7 @@ mod exchange;
 mod findings;
 mod leadership;
 mod levels;
+mod majority_time;
 mod member;
 mod membership;
 mod reachability;

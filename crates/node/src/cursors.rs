@@ -8,14 +8,15 @@ use std::time::Duration;
 use duramen_api::{Code, CursorInfo, Error, Result, StreamRef};
 use duramen_replication::time::rfc3339;
 use duramen_state::{Cursor, Stream};
-use duramen_types::{ControlOp, CursorName, HybridTime, Offset, StreamId};
+use duramen_types::{ControlOp, CursorName, HybridTime, Offset};
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use crate::catalog::Catalog;
+use crate::cluster::Cluster;
 use crate::local::LocalNode;
-use crate::positions;
+use crate::positions::ReadOrigin;
 use crate::read::{PastStream, Reads};
 
 /// How long a cursor lookup waits for the archive to provide the age of the cursor's next record.
@@ -29,13 +30,19 @@ const LAG_CONCURRENCY: usize = 64;
 #[derive(Debug)]
 pub(crate) struct Cursors {
     local: Arc<LocalNode>,
+    cluster: Arc<Cluster>,
     catalog: Arc<Catalog>,
     reads: Arc<Reads>,
 }
 
 impl Cursors {
-    pub(crate) const fn new(local: Arc<LocalNode>, catalog: Arc<Catalog>, reads: Arc<Reads>) -> Self {
-        Self { local, catalog, reads }
+    pub(crate) const fn new(
+        local: Arc<LocalNode>,
+        cluster: Arc<Cluster>,
+        catalog: Arc<Catalog>,
+        reads: Arc<Reads>,
+    ) -> Self {
+        Self { local, cluster, catalog, reads }
     }
 
     pub(crate) async fn commit_cursor(
@@ -43,11 +50,14 @@ impl Cursors {
         stream: &StreamRef,
         cursor: &CursorName,
         offset: Offset,
-        read_from: Option<StreamId>,
+        origin: Option<ReadOrigin>,
     ) -> Result<CursorInfo> {
         let (shard, id, before) = self.catalog.locate(stream, bounds).await?;
         // The operation names `id`, so it is rejected if another restore finishes after this check.
-        positions::check(&shard.view.state.read(), stream, read_from.unwrap_or(id), id, offset)?;
+        if let Some(origin) = origin {
+            origin.check(&shard.view.state.read(), self.local.history(), stream, id, offset)?;
+        }
+        self.cluster.learn_majority_time().await?;
         let op = ControlOp::CommitCursor { stream: id, cursor: cursor.clone(), offset };
         let committed = self.catalog.control(&shard, op, stream).await?.0.applied.time;
         // The cursor is committed, so nothing may fail the request any more. That rules out a read barrier.
@@ -94,6 +104,18 @@ impl Cursors {
             .into_iter()
             .map(|(cursor, position)| self.cursor_info(stream, cursor, position, bounds, deadline));
         Ok(futures::stream::iter(infos).buffered(LAG_CONCURRENCY).collect().await)
+    }
+
+    /// The cursors before the stream's first readable offset, in this node's replica.
+    pub(crate) fn passed(&self, stream: &StreamRef) -> Vec<CursorName> {
+        let state = self.local.shards.of_stream(stream).view.state.read();
+        let Some((_, found)) = state.find(&stream.tenant, &stream.name) else { return Vec::new() };
+        found
+            .cursors
+            .iter()
+            .filter(|(_, cursor)| cursor.offset < found.trimmed)
+            .map(|(name, _)| name.clone())
+            .collect()
     }
 
     pub(crate) async fn delete_cursor(&self, stream: &StreamRef, cursor: &CursorName) -> Result<HybridTime> {

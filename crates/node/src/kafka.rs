@@ -7,9 +7,11 @@
 //! | `maintenance` | the periodic jobs |
 //! | `offsets` | committed offsets, which are cursors |
 //! | `coordinator`, `group` | group membership: its storage and timers, and its rules |
+//! | `subscriptions` | the topics of groups, and whether a restore has replaced one |
 //! | `produce`, `sequence_gate`, `fetch`, `list_offsets` | records |
 //! | `metadata` | brokers and leaders |
 //! | `topics`, `reconciler`, `settings` | creating, changing and deleting topics |
+//! | `repair` | topics whose shards disagree after a cluster restore |
 //! | `lookup`, `past` | finding a partition, now or at a point in time |
 
 pub(crate) mod coordinator;
@@ -24,8 +26,10 @@ pub(crate) mod offsets;
 pub(crate) mod past;
 pub(crate) mod produce;
 pub(crate) mod reconciler;
+mod repair;
 pub(crate) mod sequence_gate;
-mod settings;
+pub(crate) mod settings;
+pub(crate) mod subscriptions;
 pub(crate) mod topics;
 
 use std::sync::Arc;
@@ -38,7 +42,7 @@ pub use self::fetch::{FetchLimits, FetchPosition, Fetched, FetchedPartition};
 pub use self::group::{Assigned, GroupState, JoinOutcome, JoinRequest, Joined, MemberRef, SyncRequest};
 pub use self::list_offsets::{FoundOffset, OffsetQuery};
 pub use self::metadata::{Broker, ClusterMetadata, Listener, PartitionMetadata, TopicMetadata};
-pub use self::offsets::OffsetCommit;
+pub use self::offsets::{FetchedOffset, OffsetCommit};
 pub use self::produce::{Acks, Produced};
 pub use self::settings::{Setting, SettingChange, SettingType};
 pub use self::topics::{NewTopic, TopicChange, TopicInfo};

@@ -63,6 +63,7 @@ pub use self::cluster::{Position, has_had_peers};
 pub use self::environment::{Environment, LogDriver};
 pub use self::failure::Failure;
 pub use self::node::Node;
+pub use self::positions::ReadOrigin;
 pub use self::read::{Extent, ReadSession};
 pub use self::startup::{StartError, StartupStatus};
 

@@ -11,6 +11,7 @@ use duramen_replication::shard::DiskSpace;
 use duramen_replication::time::HybridClock;
 use duramen_telemetry::Metrics;
 use duramen_types::batch::Limits;
+use duramen_types::kafka::HistoryId;
 use duramen_types::{Acknowledgement, Compression, HybridTime, TimestampPolicy};
 use duramen_wal::datadir::{DataDir, NodeDescription};
 use duramen_wal::{Disk, Wal};
@@ -60,6 +61,10 @@ pub(crate) struct LocalNode {
 }
 
 impl LocalNode {
+    pub(crate) fn history(&self) -> HistoryId {
+        HistoryId { cluster: self.description.cluster, start: self.description.cut.unwrap_or_default() }
+    }
+
     pub(crate) const fn id(&self) -> ReplicaId {
         ReplicaId::new(self.description.node.get())
     }

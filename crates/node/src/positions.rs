@@ -1,8 +1,63 @@
-//! Checks whether a consumer's position is still valid after a stream restore, which may have reused offsets for other records.
+//! Checks whether a consumer's position is still valid (ADR 37). A restore or a new stream of the same name may have reused its offsets.
 
 use duramen_api::{Code, Error, Result, StreamRef};
 use duramen_state::{Change, ShardState};
-use duramen_types::{Offset, StreamId};
+use duramen_types::kafka::HistoryId;
+use duramen_types::{FeatureLevel, Offset, StreamId};
+
+/// What a read has told a consumer about the stream that its position refers to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ReadOrigin {
+    stream: StreamId,
+    epoch: Option<u64>,
+}
+
+impl ReadOrigin {
+    /// `epoch` comes from [`ReadSession::stream_epoch`](crate::ReadSession::stream_epoch). Without it, a cluster restore goes unnoticed.
+    pub const fn new(stream: StreamId, epoch: Option<u64>) -> Self {
+        Self { stream, epoch }
+    }
+
+    /// Fails if the consumer would skip records of the stream `current` by continuing at `position`.
+    pub(crate) fn check(
+        self,
+        state: &ShardState,
+        history: HistoryId,
+        name: &StreamRef,
+        current: StreamId,
+        position: Offset,
+    ) -> Result<()> {
+        let Some(epoch) = self.epoch.filter(|epoch| epoch >> 32 != fingerprint(history)) else {
+            return check(state, name, self.stream, current, position);
+        };
+        // Stream ids are log indexes, so another history may have given the id to another stream. Its epochs then start at offset 0.
+        let leader_epoch = (epoch as u32).cast_signed();
+        let tail = state.stream(current).map_or(Offset::ZERO, |stream| stream.next);
+        let (found, end) = state.kafka().epochs.of(current).end_of(leader_epoch, tail);
+        let has_survived =
+            self.stream == current && leader_epoch > 0 && found == leader_epoch && position <= end;
+        if has_survived || position == Offset::ZERO {
+            return Ok(());
+        }
+        Err(reused(name, "was restored with its cluster"))
+    }
+}
+
+/// The upper half identifies the cluster's history. The lower half is the stream's leader epoch, or 0 if it has none in that history yet.
+pub(crate) fn stream_epoch(state: &ShardState, history: HistoryId, stream: StreamId) -> u64 {
+    let epochs = &state.kafka().epochs;
+    let has_epoch = state.level() >= FeatureLevel::KAFKA && !epochs.is_due(history);
+    let leader_epoch = if has_epoch { epochs.of(stream).current() } else { 0 };
+    fingerprint(history) << 32 | u64::from(leader_epoch.cast_unsigned())
+}
+
+/// It has 31 bits, so that clients can store an epoch as a signed number.
+fn fingerprint(history: HistoryId) -> u64 {
+    let mut hasher = crc32fast::Hasher::new();
+    hasher.update(history.cluster.as_bytes());
+    hasher.update(&history.start.as_micros().to_le_bytes());
+    u64::from(hasher.finalize() >> 1)
+}
 
 /// Fails if a consumer that has reached `position` in the stream `previous` would skip records of the stream `current` by continuing there.
 pub(crate) fn check(
@@ -12,13 +67,15 @@ pub(crate) fn check(
     current: StreamId,
     position: Offset,
 ) -> Result<()> {
-    if previous == current || is_valid(state, previous, current, position) {
+    if previous == current || position == Offset::ZERO || is_valid(state, previous, current, position) {
         return Ok(());
     }
-    let message = format!(
-        "stream {name} was replaced by a restore, so offsets may have been reused; read again from a cursor"
-    );
-    Err(Error::new(Code::UnknownStream, message))
+    Err(reused(name, "was replaced by a restore or created again"))
+}
+
+fn reused(name: &StreamRef, cause: &str) -> Error {
+    let message = format!("stream {name} {cause}, so offsets may have been reused; read again from a cursor");
+    Error::new(Code::UnknownStream, message)
 }
 
 /// Follows the restores that led to `current` backwards. Each of them must have kept the records before `position`.
@@ -37,6 +94,6 @@ fn is_valid(state: &ShardState, previous: StreamId, current: StreamId, position:
             return true;
         }
     }
-    // Either no restore was involved, or the journal has evicted it.
-    ancestor == current && state.restores().successor(previous).is_none()
+    // The stream was created again, or the journal has evicted the restore.
+    false
 }

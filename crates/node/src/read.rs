@@ -25,7 +25,7 @@ use crate::access_control::Throttle;
 use crate::archiving::{ColdReader, ReadPurpose};
 use crate::call::{Call, attended};
 use crate::errors::{corrupt, not_proposed, restoring};
-use crate::positions;
+use crate::positions::{self, ReadOrigin};
 
 pub(crate) use as_of::PastStream;
 pub(crate) use chunks::{Chunk, ChunkReader, RawBatch};
@@ -106,6 +106,7 @@ pub struct ReadSession {
     reads: Arc<Reads>,
     extent: Extent,
     next: Offset,
+    skipped_records: u64,
     follow: bool,
     records_left: u64,
     bytes_left: u64,
@@ -276,8 +277,27 @@ impl ReadSession {
 
     /// Fails if this read resumes a read of the stream `previous`, and a restore has made its start position invalid.
     pub fn check_resumes(&self, previous: StreamId) -> Result<()> {
+        self.check_origin(ReadOrigin::new(previous, None))
+    }
+
+    /// Like [`Self::check_resumes`], and also detects a restore of the whole cluster.
+    pub fn check_origin(&self, origin: ReadOrigin) -> Result<()> {
         let Extent { shard, name, stream, .. } = &self.extent;
-        positions::check(&shard.view.state.read(), name, previous, *stream, self.next)
+        origin.check(&shard.view.state.read(), self.reads.local.history(), name, *stream, self.next)
+    }
+
+    /// An opaque number for the [`ReadOrigin`] of later reads and commits.
+    pub fn stream_epoch(&self) -> u64 {
+        positions::stream_epoch(
+            &self.extent.shard.view.state.read(),
+            self.reads.local.history(),
+            self.extent.stream,
+        )
+    }
+
+    /// For a read from a cursor: the number of records between the cursor and the start of the read, which were trimmed.
+    pub const fn skipped_records(&self) -> u64 {
+        self.skipped_records
     }
 
     /// What the read may see of its stream.

@@ -3,8 +3,11 @@
 //! Retention is never computed while entries are applied. The leader searches its hot index and proposes a `Trim`, which becomes part of
 //! the history like any other entry. Age is measured in hybrid time, so records with old timestamps that are appended today do not expire
 //! today. The clock ignores recent forward jumps ([`Age`]). Records that are older than the hot index are searched for in the archive.
+//!
+//! Records don't age between the target of a cluster restore and the restored cluster's first start.
 
 use std::collections::HashMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,19 +21,31 @@ use duramen_types::{ControlOp, FeatureLevel, HybridTime, Offset, RetentionPolicy
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
 use crate::errors::corrupt;
+use crate::kafka::settings::is_size_limit_a_minimum;
 use crate::local::LocalNode;
+use crate::read::Reads;
 
 /// How often the streams are checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// For each stream whose size limit falls in the archive: the last position found, from which the next search continues.
-type SearchPositions = HashMap<StreamId, BytesBefore>;
+/// The last results for each stream that has a size limit.
+type SearchPositions = HashMap<StreamId, SearchPosition>;
+
+#[derive(Debug, Default)]
+struct SearchPosition {
+    /// If the limit falls in the archive: the position from which the next search continues.
+    archived: Option<BytesBefore>,
+    /// If the limit is a minimum: the offsets of the batch in which it falls.
+    batch: Range<Offset>,
+}
 
 /// A snapshot of a stream that has a retention limit.
 struct LimitedStream {
     id: StreamId,
     name: StreamRef,
     policy: RetentionPolicy,
+    /// The size limit was set through Kafka.
+    size_is_minimum: bool,
     trimmed: Offset,
     next: Offset,
     bytes: u64,
@@ -42,11 +57,17 @@ pub(crate) struct Retention {
     local: Arc<LocalNode>,
     cluster: Arc<Cluster>,
     catalog: Arc<Catalog>,
+    reads: Arc<Reads>,
 }
 
 impl Retention {
-    pub(crate) const fn new(local: Arc<LocalNode>, cluster: Arc<Cluster>, catalog: Arc<Catalog>) -> Self {
-        Self { local, cluster, catalog }
+    pub(crate) const fn new(
+        local: Arc<LocalNode>,
+        cluster: Arc<Cluster>,
+        catalog: Arc<Catalog>,
+        reads: Arc<Reads>,
+    ) -> Self {
+        Self { local, cluster, catalog, reads }
     }
 
     /// Checks all streams with a retention limit regularly. It never returns.
@@ -54,14 +75,15 @@ impl Retention {
         let mut found: HashMap<ShardId, SearchPositions> = HashMap::new();
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
-            let now = age.now();
+            // The clock needs regular samples, even while this node leads nothing.
+            age.now();
             for shard in self.local.shards.data().iter().filter(|shard| shard.is_leader()) {
-                self.retain_streams(shard, now, found.entry(shard.id).or_default()).await;
+                self.retain_streams(shard, &mut age, found.entry(shard.id).or_default()).await;
             }
         }
     }
 
-    async fn retain_streams(&self, shard: &Arc<Shard>, now: HybridTime, found: &mut SearchPositions) {
+    async fn retain_streams(&self, shard: &Arc<Shard>, age: &mut Age, found: &mut SearchPositions) {
         let limited: Vec<LimitedStream> = {
             let state = shard.view.state.read();
             found.retain(|stream, _| state.stream(*stream).is_some());
@@ -77,14 +99,32 @@ impl Retention {
                     id,
                     name: StreamRef { tenant: stream.tenant.clone(), name: stream.name.clone() },
                     policy: stream.config.retention,
+                    size_is_minimum: is_size_limit_a_minimum(
+                        &state.kafka().topics.of(id, stream).config,
+                        &stream.config,
+                    ),
                     trimmed: stream.trimmed,
                     next: stream.next,
                     bytes: stream.appended_bytes,
                 })
                 .collect()
         };
+        // In a restored shard, this entry records the end of the downtime.
+        if let Some(op) = shard.view.pending_epoch().filter(|_| !limited.is_empty())
+            && let Err(error) = self.catalog.control_shard(shard, op, "leader epoch").await
+        {
+            return tracing::warn!(shard = %shard.id, %error, "failed to start retention; retrying");
+        }
+        let downtime = shard.view.state.read().downtime();
+        if let Some(end) = downtime.end().filter(|end| *end > age.now()) {
+            // The clock has taken the downtime for a jump, which must not be subtracted twice.
+            *age = Age::new(Arc::clone(self.local.clock.wall()), end);
+        }
+        let now = age.now();
         for stream in limited {
-            if let Err(error) = self.retain_stream(shard, &stream, now, found).await {
+            let cutoff =
+                stream.policy.age_seconds.map(|age| downtime.time_at_age(now, Duration::from_secs(age)));
+            if let Err(error) = self.retain_stream(shard, &stream, cutoff, found).await {
                 tracing::warn!(
                     shard = %shard.id, stream = %stream.name, %error,
                     "failed to enforce the stream's retention; retrying"
@@ -97,17 +137,20 @@ impl Retention {
         &self,
         shard: &Arc<Shard>,
         stream: &LimitedStream,
-        now: HybridTime,
+        cutoff: Option<HybridTime>,
         found: &mut SearchPositions,
     ) -> Result<()> {
         let mut to = stream.trimmed;
         let excess = stream.policy.bytes.map_or(0, |limit| stream.bytes.saturating_sub(limit));
-        if excess > 0 {
+        if excess > 0 && stream.size_is_minimum {
+            // Keep every batch that reaches into the newest `limit` bytes.
+            let within = self.first_kept(shard, stream, Limit::Bytes(excess + 1), found).await?;
+            to = to.max(self.previous_batch(stream, within, found.entry(stream.id).or_default()).await?);
+        } else if excess > 0 {
             // Keep the batches that lie entirely within the newest `limit` bytes.
             to = to.max(self.first_kept(shard, stream, Limit::Bytes(excess), found).await?);
         }
-        if let Some(age) = stream.policy.age_seconds.filter(|_| !self.cluster.has_wrong_clock()) {
-            let cutoff = now.before(Duration::from_secs(age));
+        if let Some(cutoff) = cutoff.filter(|_| !self.cluster.has_wrong_clock()) {
             to = to.max(self.first_kept(shard, stream, Limit::Later(cutoff), found).await?);
         }
         if to > stream.trimmed {
@@ -118,8 +161,26 @@ impl Retention {
                 ControlOp::TrimStream { stream: stream.id, to }
             };
             self.catalog.control(shard, op, &stream.name).await?;
+            warn_of_passed_cursors(shard, stream, to);
         }
         Ok(())
+    }
+
+    /// The first offset of the batch that ends at `end`.
+    async fn previous_batch(
+        &self,
+        stream: &LimitedStream,
+        end: Offset,
+        known: &mut SearchPosition,
+    ) -> Result<Offset> {
+        let Some(last) = end.previous().filter(|last| *last > stream.trimmed) else {
+            return Ok(stream.trimmed);
+        };
+        if known.batch.end != end {
+            let batch = self.reads.range(&stream.name, stream.id, last..end).next().await.transpose()?;
+            known.batch = batch.map_or(stream.trimmed, |batch| batch.base)..end;
+        }
+        Ok(known.batch.start)
     }
 
     /// The first offset that the limit keeps. If that can't be determined, it returns the current trim point, so nothing is trimmed.
@@ -139,7 +200,7 @@ impl Retention {
             // An age limit may trim everything. A batch that alone exceeds the size limit stays until the next one arrives.
             Kept::Nothing { last } => {
                 return Ok(match (limit, last) {
-                    (Limit::Bytes(_), Some(last)) => last.base,
+                    (Limit::Bytes(_), Some(last)) if !stream.size_is_minimum => last.base,
                     (Limit::Bytes(_) | Limit::Later(_), _) => next,
                 });
             }
@@ -157,13 +218,26 @@ impl Retention {
             Limit::Bytes(bytes) => {
                 let behind =
                     BytesBefore { offset: local, bytes: first.map_or(stream.bytes, |row| row.before) };
-                let known =
-                    found.get(&id).copied().filter(|known| known.bytes <= bytes && known.offset >= trimmed);
+                let position = &mut found.entry(id).or_default().archived;
+                let known = position.filter(|known| known.bytes <= bytes && known.offset >= trimmed);
                 let kept = archive.first_within(shard.id, id, trimmed, known, behind, bytes).await?;
-                found.insert(id, kept);
+                *position = Some(kept);
                 // Only a batch that alone exceeds the limit could leave nothing.
-                Ok(if kept.offset < next { kept.offset } else { trimmed })
+                Ok(if kept.offset < next || stream.size_is_minimum { kept.offset } else { trimmed })
             }
         }
+    }
+}
+
+/// Names each cursor once, when it falls behind the first readable offset.
+fn warn_of_passed_cursors(shard: &Shard, stream: &LimitedStream, to: Offset) {
+    let state = shard.view.state.read();
+    let all = state.stream(stream.id).into_iter().flat_map(|found| &found.cursors);
+    let cursors: Vec<_> = all
+        .filter(|(_, cursor)| (stream.trimmed..to).contains(&cursor.offset))
+        .map(|(name, _)| name.as_str())
+        .collect();
+    if !cursors.is_empty() {
+        tracing::warn!(stream = %stream.name, ?cursors, "retention has deleted unconsumed records");
     }
 }

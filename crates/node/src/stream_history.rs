@@ -3,9 +3,11 @@
 //! The current state has a shard's latest events. Each further thousand events costs one past state, so the cost depends on the number of
 //! events and not on the size of the archive.
 
+mod partitions;
+
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +16,8 @@ use duramen_replication::shard::Shard;
 use duramen_state::{Change, Event, Restore};
 use duramen_types::kafka::RestoreTotals;
 use duramen_types::{
-    FeatureLevel, HybridTime, Offset, RestoreSpec, RestoreState, StreamId, StreamName, TenantName,
+    FeatureLevel, HybridTime, Offset, RestoreSpec, RestoreState, StreamEventKind, StreamId, StreamName,
+    TenantName,
 };
 use futures::future::try_join_all;
 
@@ -48,7 +51,7 @@ impl StreamHistory {
         Self { local, cluster, catalog, reads }
     }
 
-    /// One page of the events of a name, newest first.
+    /// One page of the events of a name, newest first. Those of a topic cover all of its partitions.
     pub(crate) async fn events(
         &self,
         stream: &StreamRef,
@@ -59,16 +62,65 @@ impl StreamHistory {
         let before = before.map_err(|_| {
             Error::new(Code::InvalidArgument, "invalid page token; use the token of the previous page")
         })?;
-        let (mut events, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut events = Vec::new();
+        let mut seen = BTreeSet::new();
+        let mut listed = 0;
+        let mut start = HybridTime::ZERO;
         let visit = |event: &Event| {
             // An older state has an earlier version of a merged trim.
-            if event.name == stream.name && seen.insert(event.began()) && event.time < before {
+            if event.name == stream.name && seen.insert(event.began()) {
                 events.push(describe_event(event));
+                listed += usize::from(event.time < before);
             }
-            if events.len() > limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            if listed <= limit {
+                return ControlFlow::Continue(());
+            }
+            start = event.time;
+            ControlFlow::Break(())
         };
-        let since = self.walk(self.local.shards.of_stream(stream), &stream.tenant, visit).await?;
+        let shard = self.local.shards.of_stream(stream);
+        let mut since = self.walk(shard, &stream.tenant, HybridTime::ZERO, visit).await?;
+        if may_have_had_partitions(shard, stream, &events) {
+            for shard in self.local.shards.data() {
+                let (found, complete_since) = self.walk_topic(shard, stream, start).await?;
+                events.extend(found.iter().filter(|event| event.name != stream.name).map(describe_event));
+                since = since.max(complete_since);
+            }
+            events = partitions::merge(events);
+        }
+        events.retain(|event| event.time < before);
+        // Events of different shards can have the same time, and must then share a page.
+        let last = events.get(limit.saturating_sub(1));
+        let limit = last.map_or(limit, |last| events.partition_point(|event| event.time >= last.time));
         Ok(first_page(events, limit, since, |last| last.time.as_micros().to_string()))
+    }
+
+    /// The events of a topic's partitions in one shard, newest first. Those before `since` may be incomplete.
+    pub(crate) async fn topic_events(
+        &self,
+        shard: &Arc<Shard>,
+        topic: &StreamRef,
+        since: HybridTime,
+    ) -> Result<Vec<Event>> {
+        Ok(self.walk_topic(shard, topic, since).await?.0)
+    }
+
+    async fn walk_topic(
+        &self,
+        shard: &Arc<Shard>,
+        topic: &StreamRef,
+        since: HybridTime,
+    ) -> Result<(Vec<Event>, HybridTime)> {
+        let mut events = Vec::new();
+        let mut seen = BTreeSet::new();
+        let visit = |event: &Event| {
+            if (event.name == topic.name || event.name.topic() == topic.name) && seen.insert(event.began()) {
+                events.push(event.clone());
+            }
+            ControlFlow::Continue(())
+        };
+        let complete_since = self.walk(shard, &topic.tenant, since, visit).await?;
+        Ok((events, complete_since))
     }
 
     /// The newest events that changed which records exist. It loads no past state, so it is cheap enough to poll.
@@ -93,13 +145,16 @@ impl StreamHistory {
                     && names(&event.name)
             });
             timeline.events.extend(selected.map(describe_event));
-            timeline.events.sort_by_key(|event| Reverse(event.time));
-            let dropped = timeline.events.get(limit).map(|event| event.time);
-            timeline.events.truncate(limit);
+
             // A shard has no journal before the cluster is finalized.
             let missing = journal.opened().map_or(Some(timeline.now), |_| journal.evicted());
-            timeline.complete_since = timeline.complete_since.max(dropped).max(missing);
+            timeline.complete_since = timeline.complete_since.max(missing);
         }
+        partitions::share_times(&mut timeline.events);
+        timeline.events.sort_by_key(|event| Reverse(event.time));
+        let dropped = timeline.events.get(limit).map(|event| event.time);
+        timeline.events.truncate(limit);
+        timeline.complete_since = timeline.complete_since.max(dropped);
         timeline.complete_since.take_if(|time| *time <= timeline.earliest);
         Ok(timeline)
     }
@@ -115,7 +170,7 @@ impl StreamHistory {
             found = (event.name == stream.name).then(|| describe_event(event)).and_then(&select);
             if found.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         };
-        self.walk(self.local.shards.of_stream(stream), &stream.tenant, visit).await?;
+        self.walk(self.local.shards.of_stream(stream), &stream.tenant, HybridTime::ZERO, visit).await?;
         Ok(found)
     }
 
@@ -127,43 +182,48 @@ impl StreamHistory {
         limit: usize,
     ) -> Result<StreamEvents> {
         let shards =
-            try_join_all(self.local.shards.data().iter().map(|shard| self.deleted_in(shard, tenant, names)))
-                .await?;
+            try_join_all(self.local.shards.data().iter().map(|shard| self.deleted_in(shard, tenant))).await?;
         let since = shards.iter().map(|(_, since)| *since).max().unwrap_or_default();
-        let events = merge_partitions(shards.into_iter().flat_map(|(events, _)| events));
+        let mut events = partitions::merge(shards.into_iter().flat_map(|(events, _)| events).collect());
+        events.retain(|event| event.kind == StreamEventKind::Deleted && names(&event.stream));
+        events.sort_unstable_by(|one, other| (&one.stream, one.time).cmp(&(&other.stream, other.time)));
         let last = events.get(limit.saturating_sub(1));
         let limit = last.map_or(limit, |last| events.partition_point(|event| event.stream <= last.stream));
         Ok(first_page(events, limit, since, |last| last.stream.to_string()))
     }
 
+    /// A shard's remaining deletions, and the restores of topics, which may explain the deletion of a partition.
     async fn deleted_in(
         &self,
         shard: &Arc<Shard>,
         tenant: &TenantName,
-        names: NameFilter<'_>,
     ) -> Result<(Vec<StreamEvent>, HybridTime)> {
         let (mut deleted, mut restored) = (Vec::new(), BTreeSet::new());
         let visit = |event: &Event| {
             match &event.change {
                 Change::Restored(job) if job.spec.source_name == event.name => {
-                    restored.extend([job.spec.source])
+                    restored.insert(job.spec.source);
+                    if job.spec.topic.as_ref().is_some_and(|topic| topic.decided.is_some()) {
+                        deleted.push(describe_event(event));
+                    }
                 }
-                Change::Deleted if names(&event.name) && !restored.contains(&event.stream) => {
-                    deleted.push(describe_event(event))
-                }
+                Change::Deleted if !restored.contains(&event.stream) => deleted.push(describe_event(event)),
                 _ => {}
             }
             ControlFlow::Continue(())
         };
-        let since = self.walk(shard, tenant, visit).await?;
+        let since = self.walk(shard, tenant, HybridTime::ZERO, visit).await?;
         Ok((deleted, since))
     }
 
     /// Visits a tenant's events in a shard, newest first. Unless `visit` breaks, all events after the returned time were visited.
+    ///
+    /// No past state is loaded for the events up to `since`.
     async fn walk(
         &self,
         shard: &Arc<Shard>,
         tenant: &TenantName,
+        since: HybridTime,
         mut visit: impl FnMut(&Event) -> ControlFlow<()>,
     ) -> Result<HybridTime> {
         self.catalog.check_tenant(tenant).await?;
@@ -178,7 +238,7 @@ impl StreamHistory {
             let Some(evicted) = journal.evicted().filter(|evicted| *evicted > window_start) else {
                 return Ok(journal.opened().unwrap_or_default().max(window_start));
             };
-            if is_done || past_states == MAX_PAST_STATES {
+            if is_done || evicted <= since || past_states == MAX_PAST_STATES {
                 return Ok(evicted);
             }
             past_states += 1;
@@ -188,6 +248,23 @@ impl StreamHistory {
             };
         }
     }
+}
+
+/// The last log time before `time`.
+pub(crate) fn just_before(time: HybridTime) -> HybridTime {
+    time.before(Duration::from_micros(1))
+}
+
+/// A deletion doesn't record the partition count, so any deleted name may have been a topic.
+fn may_have_had_partitions(shard: &Shard, stream: &StreamRef, events: &[StreamEvent]) -> bool {
+    let state = shard.view.state.read();
+    let live = state.stream_id(&stream.tenant, &stream.name).and_then(|id| state.kafka().topics.get(id));
+    let is_sign = |event: &StreamEvent| {
+        event.kind == StreamEventKind::Deleted
+            || event.restore.as_ref().is_some_and(|restore| restore.partitions > 1)
+    };
+    !stream.name.is_system()
+        && (live.is_some_and(|topic| topic.config.partitions > 1) || events.iter().any(is_sign))
 }
 
 fn first_page(
@@ -220,7 +297,7 @@ fn describe_event(event: &Event) -> StreamEvent {
         id: event.stream,
         kind: event.kind(),
         time: event.time,
-        just_before: event.began().before(Duration::from_micros(1)),
+        just_before: just_before(event.began()),
         offsets: event.first..event.tail,
         trimmed_from,
         config,
@@ -230,21 +307,30 @@ fn describe_event(event: &Event) -> StreamEvent {
 
 /// Describes a running job whose copy ends at `position`.
 pub(crate) fn describe_job(id: StreamId, job: &Restore, position: Offset) -> StreamRestore {
+    let planned = describe_spec(&job.spec, job.live_first..job.live_tail);
+    let is_copied = job.spec.topic.as_ref().is_some_and(|topic| topic.decided.is_some());
     StreamRestore {
         id: Some(id),
         state: if job.error.is_some() { RestoreState::Stalled } else { RestoreState::Running },
-        position: position.max(job.spec.first).plus(decided(&job.spec).records),
+        position: if is_copied { planned.offsets.end } else { position.max(job.spec.first) },
         started: Some(job.started),
         error: job.error.clone(),
         fencing_token: job.new_token.clone(),
-        ..describe_spec(&job.spec, job.live_first, job.live_tail)
+        ..planned
     }
 }
 
+/// Those of the `live` offsets whose records the source lacks. The restore discards them, or keeps them at other offsets.
+pub(crate) fn replaced_offsets(spec: &RestoreSpec, live: Range<Offset>) -> Range<Offset> {
+    if spec.continues_live { spec.end.max(live.start).min(live.end)..live.end } else { live }
+}
+
 /// Describes a restore that has not begun, given the offsets of the stream that it would replace.
-pub(crate) fn describe_spec(spec: &RestoreSpec, live_first: Offset, live_tail: Offset) -> StreamRestore {
+pub(crate) fn describe_spec(spec: &RestoreSpec, live: Range<Offset>) -> StreamRestore {
     let others = decided(spec);
-    let kept_until = if spec.continues_live { spec.end.max(live_first).min(live_tail) } else { live_first };
+    let mut discarded = replaced_offsets(spec, live);
+    let kept =
+        if spec.extension.keep_new.is_some() { std::mem::take(&mut discarded) } else { Range::default() };
     StreamRestore {
         stream: StreamRef { tenant: spec.tenant.clone(), name: spec.name.clone() },
         source: spec.source_name.clone(),
@@ -252,11 +338,11 @@ pub(crate) fn describe_spec(spec: &RestoreSpec, live_first: Offset, live_tail: O
         mode: spec.mode,
         state: RestoreState::Planned,
         as_of: spec.as_of,
-        offsets: spec.first..spec.end.plus(others.records),
+        offsets: spec.first..spec.end.plus(kept.end.since(kept.start)).plus(others.records),
         partitions: spec.topic.as_ref().filter(|topic| topic.parent.is_none()).map_or(1, |topic| topic.jobs),
         position: spec.first,
         bytes: spec.bytes.saturating_add(others.bytes),
-        discarded: kept_until..live_tail.plus(others.discarded),
+        discarded: discarded.start..discarded.end.plus(others.discarded),
         rate: spec.rate,
         config: spec.config.clone(),
         started: None,
@@ -283,19 +369,4 @@ fn without_partial_totals(restore: StreamRestore) -> StreamRestore {
 /// The totals of a topic's other partitions, once they are copied.
 fn decided(spec: &RestoreSpec) -> RestoreTotals {
     spec.topic.as_ref().and_then(|topic| topic.decided).unwrap_or_default()
-}
-
-/// Sorts deletions by name and time, and adds the records of each deleted partition to the deletion of its topic.
-fn merge_partitions(events: impl Iterator<Item = StreamEvent>) -> Vec<StreamEvent> {
-    let (partitions, mut events): (Vec<_>, Vec<_>) =
-        events.partition(|event| event.stream.as_partition().is_some());
-    events.sort_unstable_by(|one, other| (&one.stream, one.time).cmp(&(&other.stream, other.time)));
-    for partition in partitions {
-        let Some((name, _)) = partition.stream.as_partition() else { continue };
-        let end = events.partition_point(|event| (&event.stream, event.time) <= (&name, partition.time));
-        if let Some(topic) = events[..end].last_mut().filter(|topic| topic.stream == name) {
-            topic.offsets.end = topic.offsets.end.plus(partition.offsets.end.since(partition.offsets.start));
-        }
-    }
-    events
 }

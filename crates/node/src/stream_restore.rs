@@ -1,18 +1,27 @@
 //! Restores streams into the running cluster (ADR 28).
 //!
-//! Any node plans a restore ([`plan`]), protects its source from expiry ([`holds`]) and commits the job. The leader of the target's shard
+//! Any node plans a restore ([`planner`]), protects its source from expiry ([`holds`]) and commits the job. The leader of the target's shard
 //! then schedules it ([`scheduler`]) and copies the records ([`copier`]). The `Node` methods document the operations.
 
 mod copier;
+mod effects;
+mod groups;
 mod holds;
+mod keep_new;
+mod lineage;
+mod partitioner;
 mod plan;
+mod planner;
+mod router;
 mod scheduler;
 mod tenant;
 mod topic;
 
 use std::sync::Arc;
 
-use duramen_api::{Code, Error, RestorePlan, RestoreRequest, Result, StreamRef, StreamRestore};
+use duramen_api::{
+    Code, Error, RestorePlan, RestoreRequest, Result, StreamEvent, StreamRef, StreamRestore, TopicRestorePlan,
+};
 use duramen_replication::time::rfc3339;
 use duramen_state::ShardState;
 use duramen_types::{
@@ -22,16 +31,17 @@ use futures::future::try_join_all;
 use tokio_util::sync::CancellationToken;
 
 use self::holds::Holds;
-use self::plan::{Plan, Source};
+use self::plan::Source;
+use self::planner::{Detail, Planner, before_swaps};
 pub(crate) use self::scheduler::Scheduler;
 pub(crate) use self::tenant::restore_tenant;
 use self::topic::Partitions;
 use crate::access_control::Access;
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
-use crate::kafka::coordinator::active_group;
 use crate::kafka::lookup::Directory;
 use crate::kafka::reconciler::reconcile;
+use crate::kafka::subscriptions::subscribed_group;
 use crate::local::LocalNode;
 use crate::read::Reads;
 use crate::stream_history::{NameFilter, StreamHistory, describe_job};
@@ -70,23 +80,35 @@ impl StreamRestores {
         }
     }
 
-    pub(crate) async fn restore(&self, request: &RestoreRequest) -> Result<RestorePlan> {
+    pub(crate) async fn restore(&self, request: &RestoreRequest) -> Result<TopicRestorePlan> {
         plan::check_request(request)?;
         self.catalog.check_tenant(&request.stream.tenant).await?;
+        if request.keep_new || request.restore_cursors {
+            self.require_topic_recovery().await?;
+        }
         if let Some(restore) = self.find_same_restore(request).await? {
             let rescued = self.running_rescued(&restore);
             let warnings = vec!["This restore is already running, and keeps its rate.".to_owned()];
-            return Ok(RestorePlan { restore, rescued, cursors: Vec::new(), warnings });
+            return Ok(RestorePlan { restore, rescued, cursors: Vec::new(), warnings }.into());
         }
         let shard = self.local.shards.of_stream(&request.stream);
         let source = match request.as_of {
             Some(time) => Source { time, state: self.reads.as_of.state_as_of(shard, time).await? },
             None => self.source_at_log_time(&request.stream, self.default_time(request).await?).await?,
         };
-        let mut plan = self.start(request, &source).await?;
+        let source = before_swaps(self, &request.stream, source).await?;
+        let existed = self.exists(&request.stream);
+        let mut effects = match self.start(request, &source, Detail::WithWarnings).await {
+            // A client has created the topic again while the restore was planned.
+            Err(error) if error.code == Code::StreamExists && request.keep_new && !existed => {
+                self.start(request, &source, Detail::WithWarnings).await?
+            }
+            started => started?,
+        };
+        let plan = &mut effects.plan;
         if let Some(rescued) = self.request_for_rescued(request, &source) {
-            match self.start(&rescued, &source).await {
-                Ok(started) => plan.rescued = Some(started.restore),
+            match self.start(&rescued, &source, Detail::TotalsOnly).await {
+                Ok(started) => plan.rescued = Some(started.plan.restore),
                 // The first restore has begun, so the request must not fail any more.
                 Err(error) => plan.warnings.push(format!(
                     "The restore of {} did not start ({}). Restore that stream separately.",
@@ -94,7 +116,15 @@ impl StreamRestores {
                 )),
             }
         }
-        Ok(plan)
+        Ok(effects)
+    }
+
+    /// Fails unless every shard has the feature level for extended jobs. The shards are raised one by one.
+    async fn require_topic_recovery(&self) -> Result<()> {
+        for shard in self.local.shards.data() {
+            self.cluster.require_level(shard, FeatureLevel::TOPIC_RECOVERY).await?;
+        }
+        Ok(())
     }
 
     /// The running restore that the request repeats. Fails if a different restore has the same target.
@@ -104,7 +134,16 @@ impl StreamRestores {
         self.cluster.require_level(shard, FeatureLevel::STREAM_RESTORE).await?;
         self.cluster.read_barrier(shard).await?;
         let Some(running) = self.running(&target) else { return Ok(None) };
+        let extension = running
+            .id
+            .and_then(|id| Some(shard.view.state.read().restores().jobs().get(&id)?.spec.extension.clone()))
+            .unwrap_or_default();
         if (&running.source, running.mode) == (&request.stream.name, request.effective_mode())
+            && request.keep_new == extension.keep_new.is_some()
+            && request
+                .partitioner
+                .is_none_or(|given| extension.keep_new.is_some_and(|keep| keep.partitioner == Some(given)))
+            && request.restore_cursors == extension.restores_cursors
             && request.as_of.is_none_or(|time| time == running.as_of)
             && request.from_offset.is_none_or(|offset| offset == running.offsets.start)
         {
@@ -126,22 +165,20 @@ impl StreamRestores {
     /// The time just before the event that the request undoes.
     async fn default_time(&self, request: &RestoreRequest) -> Result<HybridTime> {
         let (stream, mode) = (&request.stream, request.effective_mode());
-        if mode == RestoreMode::Untrim && self.partition_count(stream) > 1 {
-            let message = format!(
-                "give the time to restore, because each partition of topic {stream} is trimmed at its own time"
-            );
-            return Err(Error::new(Code::InvalidArgument, message));
-        }
         let kind =
             if mode == RestoreMode::Untrim { StreamEventKind::Trimmed } else { StreamEventKind::Deleted };
-        let found =
-            self.history.find(stream, |event| (event.kind == kind).then_some(event.just_before)).await?;
+        let select = |event: StreamEvent| (event.kind == kind).then_some(event.just_before);
+        let found = if mode == RestoreMode::Untrim && self.partition_count(stream) > 1 {
+            self.history.events(stream, None, usize::MAX).await?.events.into_iter().find_map(select)
+        } else {
+            self.history.find(stream, select).await?
+        };
         found.ok_or_else(|| {
             let message = format!(
                 "give the time to restore, because the history of stream {stream} has no `{kind}` event"
             );
             match self.exists(stream) {
-                true if mode == RestoreMode::Undelete => plan::name_taken(stream),
+                true if mode == RestoreMode::Undelete && !request.keep_new => plan::name_taken(stream),
                 true => Error::new(Code::InvalidArgument, message),
                 false => Error::new(Code::UnknownStream, format!("check the name, or {message}")),
             }
@@ -164,48 +201,49 @@ impl StreamRestores {
     }
 
     /// Plans the restore of one stream, and commits the job unless this is a dry run.
-    async fn start(&self, request: &RestoreRequest, source: &Source) -> Result<RestorePlan> {
+    async fn start(
+        &self,
+        request: &RestoreRequest,
+        source: &Source,
+        detail: Detail,
+    ) -> Result<TopicRestorePlan> {
         let target = request.target();
         let shard = self.local.shards.of_stream(&target);
         // The partitions must match their topic first. That includes the deletion of a deleted topic's partitions.
         reconcile(&self.directory, &request.stream).await?;
         reconcile(&self.directory, &target).await?;
-        let mut plan = Plan::new(request, source, &shard.view.state.read())?;
-        self.align(&request.stream, &mut plan).await?;
-        let mut effects =
-            plan.effects(source, &self.local.shards.of_stream(&request.stream).view.state.read());
-        let mut partitions = Partitions::of(self, &plan.spec);
-        if partitions.is_some() || plan.spec.mode == RestoreMode::Replace {
-            self.sync_all_shards().await?;
-        }
-        if let Some(partitions) = &mut partitions {
-            partitions.preview(&plan, &mut effects).await?;
-        }
+        let mut planner = Planner::new(self, request.stream.clone(), source.time);
+        let (mut plan, mut effects) = planner.preview(request, source, detail).await?;
         if plan.spec.mode == RestoreMode::Replace
-            && let Some(group) = active_group(&self.directory, &target)
+            && let Some(group) = subscribed_group(&self.directory, &target)
         {
-            let reason =
-                format!("consumer group {:?} has members that use it; stop them first", group.name.as_str());
+            let reason = format!(
+                "consumer group {:?} has members that subscribe to it; stop them first",
+                group.name.as_str()
+            );
             if !request.dry_run {
                 return Err(Error::new(
                     Code::InvalidArgument,
                     format!("cannot replace topic {target}, because {reason}"),
                 ));
             }
-            effects.warnings.push(format!("The topic can't be replaced now, because {reason}."));
+            effects.plan.warnings.push(format!("The topic can't be replaced now, because {reason}."));
         }
-        let added = effects.restore.partitions.saturating_sub(self.partition_count(&target));
+        let added = effects.plan.restore.partitions.saturating_sub(self.partition_count(&target));
         let _reservation = self.access.quotas.reserve_streams(&target.tenant, added).await?;
         if request.dry_run {
             return Ok(effects);
         }
         plan.spec.hold = self.holds.protect(source.time).await?;
+        let partitions = Partitions::of(self, &plan.spec);
         let (outcome, _) = self.catalog.control(shard, ControlOp::Restore(plan.into_op()), &target).await?;
         let id = StreamId::new(outcome.id.index.get());
-        if let Some(partitions) = &mut partitions {
-            self.block_partitions(partitions, &target, id).await?;
+        if let Some(mut partitions) = partitions {
+            // It has the past states already.
+            partitions.planner = planner;
+            self.block_partitions(&mut partitions, &target, id).await?;
         }
-        effects.restore = self.describe_changed(&target, id).await?;
+        effects.plan.restore = self.describe_changed(&target, id).await?;
         Ok(effects)
     }
 
@@ -230,15 +268,6 @@ impl StreamRestores {
                 ),
             )
         })
-    }
-
-    /// Makes the plan start with the whole batch that holds its first record.
-    async fn align(&self, source: &StreamRef, plan: &mut Plan) -> Result<()> {
-        let spec = &plan.spec;
-        if let Some(batch) = self.reads.range(source, spec.source, spec.first..spec.end).next().await {
-            plan.align_with(&batch?);
-        }
-        Ok(())
     }
 
     async fn sync_all_shards(&self) -> Result<()> {

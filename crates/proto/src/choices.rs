@@ -32,6 +32,7 @@ choice!(Compression: Zstd, None);
 choice!(TimestampPolicy: ClientPreferred, Arrival);
 choice!(RescuePolicy: Separate, Append);
 choice!(RestoreMode: Undelete, Replace, Untrim, Copy);
+choice!(Partitioner: Java, Librdkafka, Unchanged);
 choice!(RestoreState: Planned, Running, Stalled, Finished, Cancelled);
 choice!(StreamEventKind: Created, Configured, Trimmed, Deleted, Restored, RestoreCancelled);
 

@@ -37,6 +37,12 @@ pub const LEADS_HEADER: &str = "duramen-leads";
 /// Response header of reads with the stream's id. A read or cursor commit that sends it back fails if a restore has made its offset invalid.
 pub const STREAM_ID_HEADER: &str = "duramen-stream-id";
 
+/// Response header of reads with an opaque number. Sent back with [`STREAM_ID_HEADER`], it also detects a restore of the whole cluster.
+pub const STREAM_EPOCH_HEADER: &str = "duramen-stream-epoch";
+
+/// Response header of a read from a cursor, with the number of records after the cursor that were trimmed. It is absent if there are none.
+pub const SKIPPED_RECORDS_HEADER: &str = "duramen-skipped-records";
+
 /// Response header with the commit time of a change whose response has no body, in decimal digits.
 pub const COMMITTED_HEADER: &str = "duramen-committed";
 

@@ -4,9 +4,11 @@ use std::fmt::Display;
 
 use axum::http::HeaderMap;
 use duramen_api::{Code, Error, ReadFrom, ReadRequest, Result};
-use duramen_node::ReadSession;
 use duramen_node::access::Guard;
-use duramen_proto::{SEEN_HEADER, STREAM_ID_HEADER, TIME_HEADER};
+use duramen_node::{ReadOrigin, ReadSession};
+use duramen_proto::{
+    SEEN_HEADER, SKIPPED_RECORDS_HEADER, STREAM_EPOCH_HEADER, STREAM_ID_HEADER, TIME_HEADER,
+};
 use duramen_telemetry::continue_trace;
 use duramen_types::{HybridTime, StreamId};
 use tracing::{Span, field};
@@ -40,26 +42,48 @@ pub(crate) fn seen(headers: &HeaderMap) -> Result<HybridTime> {
     })
 }
 
-/// The id of the stream that the client has last read. An empty header means that it has not read yet.
-pub(crate) fn last_stream_id(headers: &HeaderMap) -> Result<Option<StreamId>> {
-    let Some(value) = headers.get(STREAM_ID_HEADER).filter(|value| !value.is_empty()) else {
-        return Ok(None);
-    };
+/// The stream that the client has last read. An empty header means that it has not read yet.
+pub(crate) fn read_origin(headers: &HeaderMap) -> Result<Option<ReadOrigin>> {
+    let epoch = returned_header(headers, STREAM_EPOCH_HEADER, "a stream epoch")?;
+    match returned_header(headers, STREAM_ID_HEADER, "a stream id")? {
+        None if epoch.is_some() => Err(Error::new(
+            Code::InvalidArgument,
+            format!("the header {STREAM_EPOCH_HEADER} requires the header {STREAM_ID_HEADER}"),
+        )),
+        id => Ok(id.map(|id| ReadOrigin::new(StreamId::new(id), epoch))),
+    }
+}
+
+fn returned_header(headers: &HeaderMap, name: &str, what: &str) -> Result<Option<u64>> {
+    let Some(value) = headers.get(name).filter(|value| !value.is_empty()) else { return Ok(None) };
     value.to_str().ok().and_then(|text| text.parse().ok()).map(Some).ok_or_else(|| {
-        let message = format!("the header {STREAM_ID_HEADER} is not a stream id; use its value from the response to your last read");
+        let message =
+            format!("the header {name} is not {what}; use its value from the response to your last read");
         Error::new(Code::InvalidArgument, message)
     })
+}
+
+/// The response headers of a read.
+pub(crate) fn read_headers(session: &ReadSession) -> Vec<(&'static str, u64)> {
+    let mut headers = vec![
+        (STREAM_ID_HEADER, session.extent().stream_id().get()),
+        (STREAM_EPOCH_HEADER, session.stream_epoch()),
+    ];
+    if session.skipped_records() > 0 {
+        headers.push((SKIPPED_RECORDS_HEADER, session.skipped_records()));
+    }
+    headers
 }
 
 /// Opens a read. If it starts at an offset from the stream `previous`, checks that no restore has made the offset invalid.
 pub(crate) async fn open_read(
     guard: &Guard,
     read: ReadRequest,
-    previous: Option<StreamId>,
+    previous: Option<ReadOrigin>,
 ) -> Result<ReadSession> {
     let previous = previous.filter(|_| matches!(read.from, ReadFrom::Offset(_)) && read.as_of.is_none());
     let session = guard.read(read).await?;
-    previous.map(|previous| session.check_resumes(previous)).transpose()?;
+    previous.map(|previous| session.check_origin(previous)).transpose()?;
     Ok(session)
 }
 

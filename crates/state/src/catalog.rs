@@ -2,10 +2,11 @@
 
 use duramen_types::{
     ControlOp, CursorName, EntryId, FeatureLevel, HybridTime, Offset, ProducerId, ShardId, StreamId,
+    StreamName, TenantName,
 };
 
 use crate::{
-    Change, ControlResult, Cursor, MAX_CURSORS_PER_STREAM, MAX_RESTORE_POINTS, MAX_STREAMS_PER_SHARD,
+    Change, ControlResult, Cursor, Event, MAX_CURSORS_PER_STREAM, MAX_RESTORE_POINTS, MAX_STREAMS_PER_SHARD,
     MAX_TENANTS, Rejection, ShardState, Stream, kafka, restore,
 };
 
@@ -125,6 +126,9 @@ impl ShardState {
             return Err(Rejection::Restoring(copy));
         }
         check_limit(self.streams.len(), "streams in the shard", MAX_STREAMS_PER_SHARD)?;
+        if let Some(deleted) = self.deleted_namesake(&stream.tenant, &stream.name) {
+            self.kafka.epochs.follow(deleted, id, Offset::ZERO, stream.created);
+        }
         self.insert_stream(id, stream);
         Ok(())
     }
@@ -163,9 +167,8 @@ impl ShardState {
         let stream = self.streams.remove(&id).ok_or(Rejection::UnknownStream(id))?;
         self.kafka.topics.note_deleted(id, &stream, time);
         self.kafka.forget(id);
-        // The rescue records are no longer needed, because a rescue into a deleted stream is rejected anyway.
-        for origin in self.restores.forget_predecessors(id).into_iter().chain([id]) {
-            self.forget_rescues(origin);
+        if self.level < FeatureLevel::TOPIC_RECOVERY {
+            self.forget_deleted(id);
         }
         if let Some(names) = self.names.get_mut(&stream.tenant) {
             names.remove(&stream.name);
@@ -176,6 +179,32 @@ impl ShardState {
         Ok(ControlResult::Done)
     }
 
+    /// The last deleted stream of this name, while the state remembers its epochs, predecessors and rescues. From feature level 3 on, it
+    /// does so until the journal evicts the deletion.
+    pub(crate) fn deleted_namesake(&self, tenant: &TenantName, name: &StreamName) -> Option<StreamId> {
+        if self.level < FeatureLevel::TOPIC_RECOVERY {
+            return None;
+        }
+        self.journal.last_deletion(tenant, name).map(|deletion| deletion.stream)
+    }
+
+    fn forget_deleted(&mut self, id: StreamId) {
+        self.kafka.epochs.forget(id);
+        // A rescue into a deleted stream is rejected anyway, unless an undelete has given it a successor.
+        if self.restores.successor(id).is_none() {
+            for origin in self.restores.forget_predecessors(id).into_iter().chain([id]) {
+                self.forget_rescues(origin);
+            }
+        }
+    }
+
+    /// Call it with the result of every [`Journal::record`](crate::Journal::record).
+    pub(crate) fn note_evicted(&mut self, event: Option<Event>) {
+        if let Some(Event { change: Change::Deleted, stream, .. }) = event {
+            self.forget_deleted(stream);
+        }
+    }
+
     pub(crate) fn insert_stream(&mut self, id: StreamId, stream: Stream) {
         self.names.entry(stream.tenant.clone()).or_default().insert(stream.name.clone(), id);
         self.streams.insert(id, stream);
@@ -184,7 +213,8 @@ impl ShardState {
     /// Adds an event of an existing stream to the journal.
     pub(crate) fn record(&mut self, time: HybridTime, id: StreamId, change: Change) {
         if let Some(stream) = self.streams.get(&id) {
-            self.journal.record(time, id, stream, change);
+            let evicted = self.journal.record(time, id, stream, change);
+            self.note_evicted(evicted);
         }
     }
 

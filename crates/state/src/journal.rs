@@ -53,6 +53,14 @@ impl Event {
         }
     }
 
+    /// The restore that this event has finished.
+    pub fn restored(&self) -> Option<&Restore> {
+        match &self.change {
+            Change::Restored(job) => Some(job),
+            _ => None,
+        }
+    }
+
     pub const fn kind(&self) -> StreamEventKind {
         match self.change {
             Change::Created(_) => StreamEventKind::Created,
@@ -89,17 +97,44 @@ impl Journal {
         self.events.iter().rev()
     }
 
-    pub(crate) fn record(&mut self, time: HybridTime, id: StreamId, stream: &Stream, mut change: Change) {
-        if self.opened.is_none() {
-            return;
-        }
+    /// The restore that has produced this stream.
+    pub fn restore_of(&self, stream: StreamId) -> Option<&Restore> {
+        self.events().filter(|event| event.stream == stream).find_map(Event::restored)
+    }
+
+    pub fn last_deletion(&self, tenant: &TenantName, name: &StreamName) -> Option<&Event> {
+        self.events().find(|event| {
+            matches!(event.change, Change::Deleted) && event.name == *name && event.tenant == *tenant
+        })
+    }
+
+    /// Whether a creation, a change or a finished restore has given this version to the topic.
+    pub fn has_version(&self, tenant: &TenantName, name: &StreamName, version: HybridTime) -> bool {
+        self.events().any(|event| {
+            event.restored().map_or(event.time, |job| job.started) == version
+                && event.name == *name
+                && event.tenant == *tenant
+        })
+    }
+
+    /// Adds an event, and returns the event that it evicts.
+    pub(crate) fn record(
+        &mut self,
+        time: HybridTime,
+        id: StreamId,
+        stream: &Stream,
+        mut change: Change,
+    ) -> Option<Event> {
+        self.opened?;
         if let Change::Trimmed { .. } = change
             && let Some(earlier) = self.take_mergeable_trim(time, id)
         {
             change = earlier.change;
         }
+        let mut evicted = None;
         if self.events.len() >= MAX_JOURNAL_EVENTS {
-            self.evicted = self.events.pop_front().map(|event| event.time);
+            evicted = self.events.pop_front();
+            self.evicted = evicted.as_ref().map(|event| event.time);
         }
         let (tenant, name) = (stream.tenant.clone(), stream.name.clone());
         self.events.push_back(Event {
@@ -111,6 +146,7 @@ impl Journal {
             tail: stream.next,
             change,
         });
+        evicted
     }
 
     /// Removes the stream's last event, if a trim at `time` continues it.

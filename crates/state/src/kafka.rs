@@ -6,8 +6,8 @@ mod groups;
 mod producers;
 mod topics;
 
-use duramen_types::kafka::{HistoryId, KafkaOp};
-use duramen_types::{DecodeError, EntryId, HybridTime, Reader, RestoreSpec, StreamId, Writer};
+use duramen_types::kafka::{GroupChange, HistoryId, KafkaOp};
+use duramen_types::{DecodeError, EntryId, FeatureLevel, HybridTime, Reader, RestoreSpec, StreamId, Writer};
 
 pub use self::commit_metadata::CommitMetadata;
 pub use self::epochs::{EpochHistory, Epochs};
@@ -27,38 +27,45 @@ pub struct KafkaState {
 }
 
 impl KafkaState {
-    /// Forgets a stream that was deleted or replaced.
+    /// Forgets a stream that was deleted or replaced, except for its epochs.
     pub(crate) fn forget(&mut self, id: StreamId) {
         self.topics.by_stream.remove(&id);
         self.metadata.replace(id, Default::default());
-        self.epochs.forget(id);
+
         self.producers.streams.remove(&id);
     }
 
     /// Describes the `copy` that a restore swaps in. Its cursors must not be moved back to its tail yet.
+    ///
+    /// `deleted` is the stream that had the name last, if there is no live stream.
     pub(crate) fn swap_in(
         &mut self,
         copy: StreamId,
         stream: &Stream,
         spec: &mut RestoreSpec,
+        deleted: Option<StreamId>,
         time: HybridTime,
     ) {
         let mut metadata = Default::default();
         if let Some(restore) = &mut spec.topic {
             self.topics.by_stream.insert(copy, restore.topic.clone());
             metadata = std::mem::take(&mut restore.metadata);
-            self.epochs.swap_in(copy, spec, time);
+            self.epochs.swap_in(copy, spec, deleted, time);
         }
-        if let Some(live) = spec.live.filter(|_| spec.continues_live) {
-            metadata = self.metadata.of_stream(live);
-            if self.producers.streams.contains(&live) {
+        if let Some(live) = spec.live {
+            if spec.keeps_live_cursors() {
+                metadata = self.metadata.of_stream(live);
+            }
+            let keeps_producers = spec.continues_live || spec.extension.keep_new.is_some();
+            if keeps_producers && self.producers.streams.contains(&live) {
                 self.producers.streams.insert(copy);
             }
+            self.forget(live);
+            self.epochs.forget(live);
         }
         // Metadata describes one position, so a cursor that moves loses it.
         metadata.retain(|name, _| stream.cursors.get(name).is_some_and(|cursor| cursor.offset <= spec.end));
         self.metadata.replace(copy, metadata);
-        spec.live.into_iter().for_each(|live| self.forget(live));
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -117,6 +124,19 @@ pub(crate) fn apply(
                 state.delete_stream(time, *stream)?;
             }
         }
+        KafkaOp::AdoptPartition { stream, config, topic } => {
+            if state.kafka.topics.get(*stream).is_some_and(|stored| stored.version < topic.version) {
+                state.unblocked_stream(*stream)?.config = config.clone();
+                state.kafka.topics.by_stream.insert(*stream, topic.clone());
+            }
+        }
+        KafkaOp::AddGroupTopic { group, topic } => {
+            let mut topics =
+                state.kafka.groups.get(group).map(|stored| stored.topics.clone()).unwrap_or_default();
+            if topics.insert(topic.clone()) {
+                state.kafka.groups.change(group, &GroupChange::SetTopics(topics), time)?;
+            }
+        }
         KafkaOp::RemoveTombstone { tenant, name, version } => {
             state.kafka.topics.remove_tombstone(tenant, name, *version)
         }
@@ -137,6 +157,10 @@ pub(crate) fn apply(
 
 pub(crate) fn begin_epoch(state: &mut ShardState, history: HistoryId, time: HybridTime) {
     if state.kafka.epochs.is_due(history) {
+        if state.level >= FeatureLevel::TOPIC_RECOVERY {
+            state.downtime = state.downtime();
+            state.downtime.add(history.start..time);
+        }
         let visible = state.streams.iter().filter(|(_, stream)| !stream.name.is_restoring());
         state.kafka.epochs.begin(history, time, visible.map(|(id, stream)| (*id, stream.next)));
         state.kafka.groups.drop_members(time);

@@ -9,6 +9,8 @@
 
 mod append;
 mod catalog;
+mod disagreement;
+mod downtime;
 mod journal;
 mod kafka;
 mod limits;
@@ -20,6 +22,8 @@ mod snapshot;
 mod stream;
 mod window;
 
+pub use disagreement::{Disagreement, DisagreementKind, find_disagreements};
+pub use downtime::Downtime;
 pub use journal::{Change, Event, Journal};
 pub use kafka::{
     CommitMetadata, EpochHistory, Epochs, Groups, KafkaProducers, KafkaState, StoredGroup, Topics,

@@ -4,7 +4,7 @@
 //! shard, or to the origin itself if its rescue policy says so. The rules are:
 //!
 //! - If the origin no longer exists, the batches are rejected, because deleting a stream deletes its records.
-//! - If a restore is replacing the origin or has replaced it, the batches go to `~rescued`, whatever the policy.
+//! - If a restore is replacing or undeleting the origin, or has done so, the batches go to `~rescued`, whatever the policy.
 //! - An entry that is in the Raft log or was already rescued is not appended again. Rescues are remembered for as long as the origin
 //!   exists, even if `~rescued` is deleted.
 //! - `~rescued` is created by the first entry that needs it, and that entry's index becomes its id. It copies the origin's current
@@ -16,6 +16,7 @@ use duramen_types::{
     BatchHeader, EntryId, HybridTime, Index, RescueOrigin, RescuePolicy, StreamConfig, StreamId, Term,
 };
 
+use crate::restore::undeleted_by;
 use crate::{BatchOutcome, Change, Rejection, ShardState, Stream};
 
 impl ShardState {
@@ -29,7 +30,11 @@ impl ShardState {
     ) -> Vec<BatchOutcome> {
         let Some(origin_stream) = batches.first().map(|batch| batch.stream) else { return Vec::new() };
         let all = |outcome: BatchOutcome| vec![outcome; batches.len()];
-        let current = self.restores.successor(origin_stream).unwrap_or(origin_stream);
+        let last = self.restores.successor(origin_stream).unwrap_or(origin_stream);
+        let undelete = self.restores.jobs.iter().find(|(_, job)| {
+            undeleted_by(self, &job.spec) == Some(last) && job.spec.name.rescued().is_some()
+        });
+        let current = undelete.map_or(last, |(copy, _)| *copy);
         let Some(tail) = self
             .streams
             .get(&current)
@@ -42,7 +47,7 @@ impl ShardState {
         if self.term_at(origin.index) == Some(origin.term) || self.rescued.contains(&key) {
             return all(BatchOutcome::Duplicate { base: tail, time });
         }
-        let may_append = self.restores.check_writable(origin_stream).is_ok();
+        let may_append = current == origin_stream && self.restores.check_writable(origin_stream).is_ok();
         let target = self.rescue_target(id, time, current, may_append);
         let Some(stream) = self.streams.get_mut(&target) else {
             return all(BatchOutcome::Rejected(Rejection::UnknownStream(target)));
@@ -77,8 +82,9 @@ impl ShardState {
         may_append: bool,
     ) -> StreamId {
         let Some(origin) = self.streams.get(&origin_stream) else { return origin_stream };
+        let name = self.restores.jobs.get(&origin_stream).map_or(&origin.name, |job| &job.spec.name);
         // Batches that were already rescued and are displaced again stay in their `~rescued` stream.
-        let Some(name) = origin.name.rescued() else { return origin_stream };
+        let Some(name) = name.rescued() else { return origin_stream };
         if may_append && origin.config.rescue_policy() == RescuePolicy::Append {
             return origin_stream;
         }

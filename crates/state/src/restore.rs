@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 
 use duramen_types::kafka::TopicId;
 use duramen_types::{
-    CursorName, FencingToken, HybridTime, Offset, RestoreMode, RestoreOp, RestoreSpec, StreamId, StreamName,
-    TenantName,
+    CursorName, FeatureLevel, FencingToken, HybridTime, Offset, RestoreMode, RestoreOp, RestoreSpec,
+    StreamId, StreamName, TenantName,
 };
 
 use crate::catalog::check_limit;
@@ -39,7 +39,7 @@ pub struct Restores {
     pub(crate) jobs: BTreeMap<StreamId, Restore>,
     by_name: BTreeMap<TenantName, BTreeMap<StreamName, StreamId>>,
     by_live: BTreeMap<StreamId, StreamId>,
-    /// For each replaced stream, the stream that has its name now. Late rescues and appends still carry the old id.
+    /// For each replaced or undeleted stream, the stream that continues it. Late rescues and appends still carry the old id.
     pub(crate) successors: BTreeMap<StreamId, StreamId>,
 }
 
@@ -137,7 +137,8 @@ pub(crate) fn apply(
             let (mut job, stream) = take(state, *copy)?;
             job.cursors.clear();
             job.spec.topic.iter_mut().for_each(|topic| topic.metadata.clear());
-            state.journal.record(time, *copy, &stream, Change::RestoreCancelled(Box::new(job)));
+            let evicted = state.journal.record(time, *copy, &stream, Change::RestoreCancelled(Box::new(job)));
+            state.note_evicted(evicted);
         }
         RestoreOp::Decide(copy, totals) => {
             let job = state.restores.jobs.get_mut(copy).ok_or(Rejection::UnknownStream(*copy))?;
@@ -214,7 +215,8 @@ fn expected_live<'a>(state: &'a ShardState, spec: &RestoreSpec) -> Result<Option
 fn finish(state: &mut ShardState, copy: StreamId, time: HybridTime) -> Result<(), Rejection> {
     let (job, stream) =
         state.restores.jobs.get(&copy).zip(state.stream(copy)).ok_or(Rejection::UnknownStream(copy))?;
-    if stream.next != job.spec.end {
+    let keeps_new = job.spec.extension.keep_new.is_some();
+    if stream.next < job.spec.end || (stream.next > job.spec.end && !keeps_new) {
         return Err(Rejection::OffsetMismatch { expected: job.spec.end, tail: stream.next });
     }
     // Nothing blocks a rescue, so one may have created or extended a `~rescued` target. Its records must not be discarded.
@@ -234,16 +236,25 @@ fn finish(state: &mut ShardState, copy: StreamId, time: HybridTime) -> Result<()
     stream.trimmed = first;
     let cursors = std::mem::take(&mut job.cursors).into_iter();
     stream.cursors = cursors.map(|(name, offset)| (name, Cursor { offset, committed: time })).collect();
+    if let Some(deleted) = undeleted_by(state, &job.spec) {
+        state.restores.note_replaced(deleted, copy);
+    }
     if let Some((id, live)) = job.spec.live.and_then(|id| state.streams.remove_entry(&id)) {
         state.restores.note_replaced(id, copy);
         stream.fencing_token = live.fencing_token;
+        if job.spec.keeps_live_cursors() {
+            stream.cursors = live.cursors;
+        }
+        if continues_live || keeps_new {
+            stream.producers = live.producers;
+        }
         if continues_live {
-            (stream.cursors, stream.producers) = (live.cursors, live.producers);
             // The retry of a discarded batch must not be acknowledged as a duplicate.
             stream.producers.retain(|_, producer| producer.batches.iter().all(|batch| batch.base < end));
         }
     }
-    state.kafka.swap_in(copy, &stream, &mut job.spec, time);
+    let deleted = state.deleted_namesake(&stream.tenant, &stream.name);
+    state.kafka.swap_in(copy, &stream, &mut job.spec, deleted, time);
     stream.cursors.values_mut().for_each(|cursor| cursor.offset = cursor.offset.min(end));
     if was_fenced && !continues_live && stream.fencing_token.is_none() {
         // The writer that had the source's token may have been deposed since.
@@ -251,9 +262,17 @@ fn finish(state: &mut ShardState, copy: StreamId, time: HybridTime) -> Result<()
         stream.fencing_token.clone_from(&job.new_token);
     }
     job.spec.bytes = stream.appended_bytes;
-    state.journal.record(time, copy, &stream, Change::Restored(Box::new(job)));
+    let evicted = state.journal.record(time, copy, &stream, Change::Restored(Box::new(job)));
+    state.note_evicted(evicted);
     state.insert_stream(copy, stream);
     Ok(())
+}
+
+/// The deleted stream that a job brings back, which is its source or the source's successor. Feature level 2 doesn't track that.
+pub(crate) fn undeleted_by(state: &ShardState, spec: &RestoreSpec) -> Option<StreamId> {
+    let last = state.restores.successor(spec.source).unwrap_or(spec.source);
+    let is_undelete = spec.source_name == spec.name && last != StreamId::ZERO && state.stream(last).is_none();
+    (is_undelete && state.level >= FeatureLevel::TOPIC_RECOVERY).then_some(last)
 }
 
 /// Removes a job and its copy from the state. The returned copy has the target name.

@@ -7,7 +7,9 @@ use duramen_types::{
     RestorePointName, ShardId, StreamId, StreamName, TenantName, Term, genesis, leaf,
 };
 
-use crate::{Applied, ApplyError, BatchOutcome, Journal, KafkaState, Rejection, Restores, Stream, Window};
+use crate::{
+    Applied, ApplyError, BatchOutcome, Downtime, Journal, KafkaState, Rejection, Restores, Stream, Window,
+};
 
 /// A shard's state after a prefix of its log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,6 +32,7 @@ pub struct ShardState {
     pub(crate) restores: Restores,
     pub(crate) journal: Journal,
     pub(crate) kafka: KafkaState,
+    pub(crate) downtime: Downtime,
 }
 
 impl ShardState {
@@ -52,6 +55,7 @@ impl ShardState {
             restores: Restores::default(),
             journal: Journal::default(),
             kafka: KafkaState::default(),
+            downtime: Downtime::default(),
         }
     }
 
@@ -191,6 +195,17 @@ impl ShardState {
 
     pub const fn kafka(&self) -> &KafkaState {
         &self.kafka
+    }
+
+    /// The periods that cluster restores have skipped. Below feature level 3, only the last one is known.
+    pub fn downtime(&self) -> Downtime {
+        let mut downtime = self.downtime.clone();
+        if downtime.end().is_none()
+            && let Some(period) = self.kafka.epochs.last_downtime(self.time)
+        {
+            downtime.add(period);
+        }
+        downtime
     }
 
     pub const fn journal(&self) -> &Journal {

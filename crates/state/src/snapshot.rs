@@ -5,7 +5,7 @@
 //! body = shard u16 | feature level u16 | applied option (index u64, term u64) | time u64 | chain 32 | user end u64
 //!      | terms: count, (term u64, first u64)…  | rescued: count, (stream u64, term u64, index u64)…
 //!      | tenants: count, (text, created u64)… | restore points: count, (text, time u64)…
-//!      | streams: count, stream… | windows: count, window… | restores and journal | Kafka state
+//!      | streams: count, stream… | windows: count, window… | restores and journal | Kafka state | downtime
 //! window = term u64 | scope | state u8 | ended option u64 | refused u64
 //!        | rescued: count, (stream u64, tenant text, name text, first u64, records u64)…
 //! stream = id u64 | tenant text | name text | config | created u64 | last append u64 | next u64 | trimmed u64
@@ -13,7 +13,7 @@
 //!        | producers: count, (id u64, epoch u16, last seen u64, batches: u8, (sequence u32, records u32, base u64, time u64)…)…
 //! ```
 //!
-//! That is version 5. A shard without Kafka state is written as version 4, which omits that part.
+//! That is version 6. A shard without downtime is written as version 5, and one without Kafka state as version 4, which omit those parts.
 //! A state at the base feature level is written as version 3, which has no level, restores or journal. If it has no
 //! windows, it is written as version 2, which has no window list either. Version 1 has no times for remembered batches. It can still be
 //! read, and each batch then gets the time at which its producer was last seen.
@@ -32,13 +32,14 @@ use duramen_types::{
 };
 
 use crate::{
-    Cursor, KafkaState, ProducerState, REMEMBERED_BATCHES, RememberedBatch, Rescued, ShardState, Stream,
-    Window, WindowState,
+    Cursor, Downtime, KafkaState, ProducerState, REMEMBERED_BATCHES, RememberedBatch, Rescued, ShardState,
+    Stream, Window, WindowState,
 };
 
 const FORMAT_NAME: &str = "shard state";
 const MAGIC: &[u8; 8] = b"DURSTATE";
-const VERSION: u32 = 5;
+const VERSION: u32 = 6;
+const VERSION_WITHOUT_DOWNTIME: u32 = 5;
 const VERSION_WITHOUT_KAFKA: u32 = 4;
 const VERSION_WITHOUT_LEVEL: u32 = 3;
 const VERSION_WITHOUT_WINDOWS: u32 = 2;
@@ -56,6 +57,7 @@ impl ShardState {
             FeatureLevel::BASE if self.windows.is_empty() => VERSION_WITHOUT_WINDOWS,
             FeatureLevel::BASE => VERSION_WITHOUT_LEVEL,
             _ if self.kafka.is_empty() => VERSION_WITHOUT_KAFKA,
+            _ if self.downtime.end().is_none() => VERSION_WITHOUT_DOWNTIME,
             _ => VERSION,
         };
         out.put(MAGIC).u32(version).u16(self.shard.get());
@@ -98,6 +100,9 @@ impl ShardState {
         }
         if version > VERSION_WITHOUT_KAFKA {
             self.kafka.encode(&mut out);
+        }
+        if version > VERSION_WITHOUT_DOWNTIME {
+            self.downtime.encode(&mut out);
         }
         let mut bytes = out.into_bytes();
         let crc = crc32fast::hash(&bytes);
@@ -180,6 +185,9 @@ fn decode_body(reader: &mut Reader<'_>, version: u32) -> Result<ShardState, Deco
     }
     if version > VERSION_WITHOUT_KAFKA {
         state.kafka = KafkaState::decode(reader)?;
+    }
+    if version > VERSION_WITHOUT_DOWNTIME {
+        state.downtime = Downtime::decode(reader)?;
     }
     Ok(state)
 }

@@ -261,6 +261,7 @@ fn stream_restores_match_golden_files() {
             rate: std::num::NonZeroU64::new(1 << 20),
             hold: Some((Default::default(), "00000000-0000-0000-0000-000000000007".parse().unwrap())),
             topic: None,
+            extension: Default::default(),
         };
         ControlOp::Restore(RestoreOp::Begin {
             spec: Box::new(spec),
@@ -353,6 +354,7 @@ fn kafka_state_matches_golden_files() {
         rate: None,
         hold: None,
         topic: Some(restore),
+        extension: Default::default(),
     };
     let producer = Some(Producer { id: ProducerId::new(9), epoch: 0, sequence: 7 });
     let append =
@@ -371,7 +373,7 @@ fn kafka_state_matches_golden_files() {
             topic: topic.config.clone(),
         }
         .into(),
-        ControlOp::Restore(RestoreOp::Begin { spec: Box::new(spec), cursors: Default::default() }),
+        ControlOp::Restore(RestoreOp::Begin { spec: Box::new(spec.clone()), cursors: Default::default() }),
         ControlOp::Restore(RestoreOp::Decide(
             StreamId::new(4),
             RestoreTotals { records: 1, bytes: 2, discarded: 3 },
@@ -401,6 +403,41 @@ fn kafka_state_matches_golden_files() {
     }
     GOLDEN.assert_golden("kafka-heads.bin", &heads);
     let bytes = GOLDEN.assert_golden("state-kafka.bin", &driver.state.encode());
+    assert_eq!(assert_resists_damage(&bytes, ShardState::decode), driver.state);
+    assert_total_behind_checksums(&bytes, seal, ShardState::decode);
+    check_level_3(driver, spec);
+}
+
+/// Continues the Kafka state with the operations of feature level 3.
+fn check_level_3(mut driver: Driver, mut spec: duramen_types::RestoreSpec) {
+    use duramen_types::kafka::*;
+    use duramen_types::{ClusterId, FeatureLevel, KeepNew, Partitioner, RestoreOp};
+    driver.control(ControlOp::SetLevel(FeatureLevel::TOPIC_RECOVERY));
+    let time = driver.state.time();
+    let stream = driver.state.stream_id(&spec.tenant, &"s~1".parse().unwrap()).unwrap();
+    let topic = Topic::new(time, TopicConfig { partitions: 2, ..TopicConfig::default() });
+    let group = GroupId { tenant: spec.tenant.clone(), name: "h".parse().unwrap() };
+    spec.name = "u~2".parse().unwrap();
+    spec.extension.keep_new = Some(KeepNew { partitioner: Some(Partitioner::Librdkafka) });
+    spec.extension.restores_cursors = true;
+    spec.extension.ancestors = vec![(Offset::new(5), stream)];
+    let mut heads = Vec::new();
+    for op in [
+        KafkaOp::AdoptPartition { stream, config: StreamConfig::default(), topic: topic.clone() }.into(),
+        KafkaOp::AddGroupTopic { group, topic: "s".parse().unwrap() }.into(),
+        ControlOp::Restore(RestoreOp::Begin { spec: Box::new(spec), cursors: Default::default() }),
+    ] {
+        let head = EntryHead { time, body: EntryBody::Control(op.clone()) };
+        assert_eq!(head.body.feature_level(), FeatureLevel::TOPIC_RECOVERY);
+        assert_eq!(EntryHead::decode(&head.encode()).as_ref(), Ok(&head));
+        heads.extend_from_slice(&head.encode());
+        driver.control(op);
+    }
+    driver.control(ControlOp::BeginEpoch(HistoryId { cluster: ClusterId::from_bytes([8; 16]), start: time }));
+    assert_eq!(driver.state.kafka().topics.get(stream), Some(&topic));
+    GOLDEN.assert_golden("level-3-heads.bin", &heads);
+    let bytes = GOLDEN.assert_golden("state-level-3.bin", &driver.state.encode());
+    assert_eq!(bytes[8], 6, "the version with downtime");
     assert_eq!(assert_resists_damage(&bytes, ShardState::decode), driver.state);
     assert_total_behind_checksums(&bytes, seal, ShardState::decode);
 }

@@ -39,5 +39,8 @@ pub use op::{
     WindowOp, WindowScope,
 };
 pub use plural::counted;
-pub use restore::{RestoreMode, RestoreOp, RestoreSpec, RestoreState, StreamEventKind};
+pub use restore::{
+    KeepNew, Partitioner, RestoreExtension, RestoreMode, RestoreOp, RestoreSpec, RestoreState,
+    StreamEventKind,
+};
 pub use time::{Clock, HybridTime, SystemClock};

@@ -238,6 +238,12 @@ impl StreamName {
         if index == 0 { self.clone() } else { Self(format!("{self}~{index}").into()) }
     }
 
+    /// The topic of a partition. Any other name is returned unchanged.
+    #[must_use]
+    pub fn topic(&self) -> Self {
+        self.as_partition().map_or_else(|| self.clone(), |(topic, _)| topic)
+    }
+
     /// The topic and the partition number, if this is `{topic}~{n}` with `n >= 1`.
     pub fn as_partition(&self) -> Option<(Self, u32)> {
         split_partition(self.as_str()).map(|(topic, index)| (Self(topic.into()), index))

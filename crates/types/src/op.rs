@@ -234,8 +234,12 @@ impl ControlOp {
             | Self::DeleteRestorePoint { .. }
             | Self::Window(_) => FeatureLevel::BASE,
             Self::SetLevel(level) => *level,
+            Self::Restore(RestoreOp::Begin { spec, .. }) if !spec.extension.is_empty() => {
+                FeatureLevel::TOPIC_RECOVERY
+            }
             Self::Restore(_) | Self::RetentionTrim { .. } => FeatureLevel::STREAM_RESTORE,
-            Self::Kafka(_) | Self::BeginEpoch(_) => FeatureLevel::KAFKA,
+            Self::Kafka(op) => op.feature_level(),
+            Self::BeginEpoch(_) => FeatureLevel::KAFKA,
         }
     }
 

@@ -1,10 +1,13 @@
 //! Stream restores: the control operations of a restore job, and the names that every interface shares (ADR 28).
 
+mod extension;
+
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
 use uuid::Uuid;
 
+pub use self::extension::{KeepNew, Partitioner, RestoreExtension};
 use crate::choice::choice;
 use crate::kafka::{RestoreTotals, TopicRestore};
 use crate::op::name;
@@ -66,6 +69,8 @@ choice! {
 
 /// The bit of an encoded mode that announces [`RestoreSpec::topic`].
 const HAS_TOPIC: u8 = 0x80;
+/// The bit that announces [`RestoreSpec::extension`].
+const HAS_EXTENSION: u8 = 0x40;
 
 /// Everything that any leader needs to carry out a restore.
 ///
@@ -88,7 +93,7 @@ pub struct RestoreSpec {
     pub base: Offset,
     /// The first readable offset of the restored stream.
     pub first: Offset,
-    /// The tail of the restored stream. For an untrim, the state machine sets it to the live stream's tail.
+    /// The tail of the restored stream. For an untrim, the state machine sets it to the live stream's tail. Kept records follow it.
     pub end: Offset,
     /// The estimated size of the batches to copy.
     pub bytes: u64,
@@ -101,6 +106,7 @@ pub struct RestoreSpec {
     pub hold: Option<(BranchName, Uuid)>,
     /// `None` for a `~rescued` stream, which belongs to no topic.
     pub topic: Option<TopicRestore>,
+    pub extension: RestoreExtension,
 }
 
 /// A step of a stream restore. A job is identified by the id of its hidden copy, so a late step can't affect a later job.
@@ -109,7 +115,7 @@ pub enum RestoreOp {
     /// Creates the copy, whose id is the index of this entry, and blocks writes to the target name.
     Begin {
         spec: Box<RestoreSpec>,
-        /// The restored stream's cursors, unless it continues the live stream.
+        /// The restored stream's cursors, unless it keeps those of the live stream.
         cursors: BTreeMap<CursorName, Offset>,
     },
     /// Gives the target name to the complete copy.
@@ -123,6 +129,11 @@ pub enum RestoreOp {
 }
 
 impl RestoreSpec {
+    /// Whether the restored stream gets the live stream's cursors, and not those of the job.
+    pub const fn keeps_live_cursors(&self) -> bool {
+        self.continues_live && !self.extension.restores_cursors
+    }
+
     /// Encodes the fields in the order of their declaration.
     pub fn encode(&self, out: &mut Writer) {
         out.short_bytes(self.tenant.as_str().as_bytes()).short_bytes(self.name.as_str().as_bytes());
@@ -132,6 +143,7 @@ impl RestoreSpec {
             RestoreMode::Untrim => 3,
             RestoreMode::Copy => 4,
         };
+        let mode = if self.extension.is_empty() { mode } else { mode | HAS_EXTENSION };
         out.u8(if self.topic.is_some() { mode | HAS_TOPIC } else { mode });
         out.option(self.live.as_ref(), |out, live| {
             out.u64(live.get());
@@ -145,6 +157,9 @@ impl RestoreSpec {
             out.short_bytes(branch.as_str().as_bytes()).put(id.as_bytes());
         });
         self.topic.iter().for_each(|topic| topic.encode(out));
+        if !self.extension.is_empty() {
+            self.extension.encode(out);
+        }
     }
 
     /// Reads what [`RestoreSpec::encode`] wrote.
@@ -153,7 +168,7 @@ impl RestoreSpec {
         let spec = Self {
             tenant,
             name: target,
-            mode: match mode & !HAS_TOPIC {
+            mode: match mode & !(HAS_TOPIC | HAS_EXTENSION) {
                 1 => RestoreMode::Undelete,
                 2 => RestoreMode::Replace,
                 3 => RestoreMode::Untrim,
@@ -175,6 +190,10 @@ impl RestoreSpec {
             hold: reader
                 .option(|reader| Ok((name(reader, BranchName::parse)?, Uuid::from_bytes(reader.array()?))))?,
             topic: (mode & HAS_TOPIC != 0).then(|| TopicRestore::decode(reader)).transpose()?,
+            extension: match mode & HAS_EXTENSION {
+                0 => RestoreExtension::default(),
+                _ => RestoreExtension::decode(reader)?,
+            },
         };
         if !(spec.base..=spec.end).contains(&spec.first) {
             return reader.invalid("the offsets of a stream restore are out of order");

@@ -103,7 +103,7 @@ pub enum StreamCommand {
     },
     /// Show when a stream was created, configured, trimmed, deleted and restored.
     ///
-    /// The history covers the recovery window. It omits appends, and trims by the stream's retention.
+    /// The history covers the recovery window and every partition. It omits appends, and trims by the stream's retention.
     #[command(after_help = examples!["duramenctl stream history orders"])]
     History {
         /// Name of the stream.
@@ -117,8 +117,12 @@ pub enum StreamCommand {
     #[command(alias = "undelete", after_help = examples![
         "# Undelete a stream",
         "duramenctl stream restore orders",
+        "# Undelete a topic that running clients have created again",
+        "duramenctl stream restore orders --keep-new",
         "# Discard everything that was appended in the last 15 minutes",
         "duramenctl stream restore orders --as-of -15m --replace",
+        "# Roll back the offsets of its consumer groups too",
+        "duramenctl stream restore orders --as-of -15m --replace --restore-cursors",
         "# Undo the last trim",
         "duramenctl stream restore orders --untrim",
         "# Copy yesterday's version, and leave the stream unchanged",

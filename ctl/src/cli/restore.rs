@@ -1,11 +1,25 @@
 //! The arguments of `stream restore` and `tenant restore`.
 
 use clap::Args;
-use duramen_types::{Offset, RestorePointName, StreamName, TenantName};
+use duramen_types::{Offset, Partitioner, RestorePointName, StreamName, TenantName};
+
+use super::config::one_of;
 
 /// The options that start a restore, which `--status` and `--cancel` reject.
-const START_OPTIONS: [&str; 9] =
-    ["as_of", "restore_point", "replace", "untrim", "new_name", "from", "rate", "dry_run", "no_wait"];
+const START_OPTIONS: [&str; 12] = [
+    "as_of",
+    "restore_point",
+    "replace",
+    "untrim",
+    "keep_new",
+    "partitioner",
+    "restore_cursors",
+    "new_name",
+    "from",
+    "rate",
+    "dry_run",
+    "no_wait",
+];
 
 #[derive(Debug, Args)]
 pub struct StreamRestoreArgs {
@@ -15,6 +29,16 @@ pub struct StreamRestoreArgs {
     /// Roll the stream back, and discard its later records.
     #[arg(long, group = "mode", requires = "time")]
     pub replace: bool,
+    /// Also give cursors and consumer groups their offsets of that time.
+    #[arg(long, requires = "replace", conflicts_with_all = ["keep_new", "untrim", "new_name"])]
+    pub restore_cursors: bool,
+    /// Undelete a stream that clients have created again, and append its new records to the restored ones.
+    #[arg(long, group = "mode")]
+    pub keep_new: bool,
+    /// Rule that assigns the new keyed records to partitions [default: inferred from the restored records].
+    #[arg(long, value_name = "NAME", value_parser = one_of::<Partitioner>())]
+    #[arg(requires = "keep_new", conflicts_with_all = ["replace", "untrim", "new_name"])]
+    pub partitioner: Option<Partitioner>,
     /// Bring back trimmed records, and keep the later ones.
     #[arg(long, group = "mode")]
     pub untrim: bool,

@@ -1,5 +1,6 @@
 //! The plans and results of restores, as text and as JSON.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -77,13 +78,24 @@ fn summary(restore: &StreamRestore) -> Vec<(&'static str, String)> {
 
 pub fn plan(plan: &RestorePlan) -> Result {
     let (restore, mut fields) = (&plan.restore, summary(&plan.restore));
-    fields
-        .extend(plan.cursors.iter().take(MAX_LISTED_CURSORS).map(|change| ("cursor", cursor_change(change))));
-    if plan.cursors.len() > MAX_LISTED_CURSORS {
-        fields.push((
-            "cursor",
-            format!("and {} more, which --json lists", plan.cursors.len() - MAX_LISTED_CURSORS),
-        ));
+    if plan.kept_records > 0 {
+        let kept = counted(plan.kept_records, "new record");
+        fields.push(("keeps", format!("{kept}, included above")));
+    }
+    fields.extend(plan.partitioner.map(|partitioner| ("partitioner", partitioner.to_string())));
+    let mut cursors = BTreeMap::<_, Vec<_>>::new();
+    for change in &plan.partition_cursors {
+        cursors.entry(&change.cursor).or_default().push(change);
+    }
+    let describe = |changes: &Vec<&CursorChange>| match changes[..] {
+        [only] if restore.partitions == 1 && only.partition == 0 => cursor_change(only),
+        [only] => format!("{} in partition {}", cursor_change(only), only.partition),
+        _ => cursor_changes(changes),
+    };
+    fields.extend(cursors.values().take(MAX_LISTED_CURSORS).map(|changes| ("cursor", describe(changes))));
+    if cursors.len() > MAX_LISTED_CURSORS {
+        fields
+            .push(("cursor", format!("and {} more, which --json lists", cursors.len() - MAX_LISTED_CURSORS)));
     }
     fields.extend(
         plan.rescued
@@ -116,6 +128,28 @@ fn cursor_change(change: &CursorChange) -> String {
     }
 }
 
+/// Sums up the changes to one cursor in several partitions.
+fn cursor_changes(changes: &[&CursorChange]) -> String {
+    let mut totals = BTreeMap::<_, (u64, u64)>::new();
+    for change in changes {
+        let (effect, distance) = match (change.before, change.after) {
+            (Some(before), Some(after)) if after < before => ("moves back", before.since(after)),
+            (Some(before), Some(after)) => ("moves forward", after.since(before)),
+            (None, Some(_)) => ("is restored", 0),
+            (_, None) => ("is removed", 0),
+        };
+        let (partitions, records) = totals.entry(effect).or_default();
+        *partitions += 1;
+        *records += distance;
+    }
+    let describe = |(effect, (partitions, records))| match records {
+        0 => format!("{effect} in {}", counted(partitions, "partition")),
+        _ => format!("{effect} by {} in {}", counted(records, "record"), counted(partitions, "partition")),
+    };
+    let effects: Vec<_> = totals.into_iter().map(describe).collect();
+    format!("{} {}", output::visible(&changes[0].cursor), effects.join(", and "))
+}
+
 /// Prints what has become of a plan.
 pub fn outcome(plan: &RestorePlan, args: &RestoreArgs, to: &Connection) -> Result {
     let (restore, stream) = (&plan.restore, &plan.restore.stream);
@@ -126,6 +160,10 @@ pub fn outcome(plan: &RestorePlan, args: &RestoreArgs, to: &Connection) -> Resul
             .map(|change| json!({ "cursor": change.cursor, "before": change.before, "after": change.after }));
         let mut document = restore_json(restore);
         document["cursors"] = cursors.collect();
+        let with_partition = |CursorChange { partition, cursor, before, after, .. }: &CursorChange| json!({ "partition": partition, "cursor": cursor, "before": before, "after": after });
+        document["partition_cursors"] = plan.partition_cursors.iter().map(with_partition).collect();
+        document["kept_records"] = json!(plan.kept_records);
+        document["partitioner"] = json!(plan.partitioner);
         document["warnings"] = json!(plan.warnings);
         document["rescued"] = plan.rescued.as_ref().map(restore_json).into();
         return output::json(&document);
@@ -147,10 +185,11 @@ pub fn outcome(plan: &RestorePlan, args: &RestoreArgs, to: &Connection) -> Resul
             let as_of = as_of_just_before(ended);
             let from = match restore.partitions {
                 1 => format!(" --from {}", restore.discarded.start),
-                _ => String::new(),
+                _ => " --partition 0".to_owned(),
             };
+            let each = if restore.partitions > 1 { " in each partition" } else { "" };
             output::line(&format!(
-                "Discarded {}. Within the recovery window, you can read them, or undo this restore:\n  {}\n  {}",
+                "Discarded {}. Within the recovery window, you can read them{each}, or undo this restore:\n  {}\n  {}",
                 records_of(restore, &restore.discarded),
                 suggested("read", stream, &format!("{as_of}{from}"), to),
                 suggested("stream restore", stream, &format!("{as_of} --replace"), to),

@@ -12,6 +12,7 @@ use duramen_types::{
 
 use super::Right::{Admin, Append, Read};
 use super::{Entry, Guard, Right, named};
+use crate::ReadOrigin;
 
 impl Guard {
     async fn change<T>(
@@ -113,6 +114,11 @@ impl Guard {
         self.change(entry, &[Admin], stream, self.node().trim_stream(stream, to)).await
     }
 
+    /// The cursors before the stream's first readable offset, in this node's replica. It is empty for a caller who may not trim.
+    pub fn passed_cursors(&self, stream: &StreamRef) -> Vec<CursorName> {
+        self.check_stream(&[Admin], stream).map(|()| self.node().0.cursors.passed(stream)).unwrap_or_default()
+    }
+
     pub async fn delete_stream(&self, stream: &StreamRef) -> Result<HybridTime> {
         self.change(Entry::on("delete_stream", stream), &[Admin], stream, self.node().delete_stream(stream))
             .await
@@ -146,9 +152,20 @@ impl Guard {
         offset: Offset,
         read_from: Option<StreamId>,
     ) -> Result<CursorInfo> {
+        self.commit_cursor_from(stream, cursor, offset, read_from.map(|id| ReadOrigin::new(id, None))).await
+    }
+
+    /// Like [`Self::commit_cursor_checked`], and also detects a restore of the whole cluster.
+    pub async fn commit_cursor_from(
+        &self,
+        stream: &StreamRef,
+        cursor: &CursorName,
+        offset: Offset,
+        origin: Option<ReadOrigin>,
+    ) -> Result<CursorInfo> {
         self.check_stream(&[Read], stream)?;
         self.count_operation(Some(&stream.tenant))?;
-        self.node().commit_cursor_checked(stream, cursor, offset, read_from).await
+        self.node().commit_cursor_from(stream, cursor, offset, origin).await
     }
 
     pub async fn cursor(

@@ -2,7 +2,7 @@
 
 use duramen_api::{
     RestorePlan, RestoreRequest, Result, StreamEvents, StreamRef, StreamRestore, TenantRestorePage,
-    TenantRestoreRequest, Timeline,
+    TenantRestoreRequest, Timeline, TopicRestorePlan,
 };
 use duramen_types::access::is_reserved;
 use duramen_types::{StreamId, StreamName, TenantName};
@@ -15,16 +15,29 @@ use crate::stream_restore::{audit_detail, restore_tenant};
 impl Guard {
     /// A restore exposes old records and replaces current ones, so it needs both `read` and `admin`, on both names.
     pub async fn restore_stream(&self, request: &RestoreRequest) -> Result<RestorePlan> {
+        Ok(self.restore_topic(request).await?.plan)
+    }
+
+    /// Like [`Self::restore_stream`], but the plan has the cursors of every partition.
+    pub async fn restore_topic(&self, request: &RestoreRequest) -> Result<TopicRestorePlan> {
         let target = request.target();
         let allowed = [&request.stream, &target].into_iter().try_for_each(|stream| {
             self.check_stream(&[Read], stream).and_then(|()| self.check_stream(&[Admin], stream))
         });
-        let restore = self.node().restore_stream(request);
-        let mut plan = if request.dry_run && allowed.is_ok() {
+        let restore = self.node().restore_topic(request);
+        let mut effects = if request.dry_run && allowed.is_ok() {
             self.count_operation(Some(&target.tenant))?;
             restore.await?
         } else {
-            let detail = |plan: &RestorePlan| Some(audit_detail(&plan.restore));
+            let detail = |effects: &TopicRestorePlan| {
+                let options = [
+                    (request.keep_new, " keep_new=true"),
+                    (request.restore_cursors, " restore_cursors=true"),
+                ];
+                let mut detail = audit_detail(&effects.plan.restore);
+                detail.extend(options.into_iter().filter_map(|(is_set, option)| is_set.then_some(option)));
+                Some(detail)
+            };
             self.act_with_detail(
                 Entry::on("restore_stream", &target),
                 Some(&target.tenant),
@@ -34,8 +47,9 @@ impl Guard {
             )
             .await?
         };
+        let plan = &mut effects.plan;
         plan.rescued.iter_mut().chain([&mut plan.restore]).for_each(|restore| self.redact(restore));
-        Ok(plan)
+        Ok(effects)
     }
 
     /// Restores only the streams that the token covers.

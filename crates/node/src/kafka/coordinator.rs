@@ -16,6 +16,7 @@ use tokio::sync::{MutexGuard, RwLock, oneshot};
 use super::group::{Group, Reply, subscribed_topics};
 use super::lookup::Directory;
 use super::past::View;
+use super::subscriptions::Subscriptions;
 use super::{
     Assigned, ErrorCode, GroupState, JoinOutcome, JoinRequest, KafkaError, KafkaResult, MemberRef,
     SyncRequest,
@@ -60,11 +61,16 @@ struct Loaded {
     /// The term in which the group was loaded. `None` if it must be loaded again.
     term: Option<Term>,
     group: Group<Waiter>,
+    subscriptions: Subscriptions,
 }
 
 impl Default for Loaded {
     fn default() -> Self {
-        Self { term: None, group: Group::load(Membership::default(), 0, Duration::ZERO) }
+        Self {
+            term: None,
+            group: Group::load(Membership::default(), 0, Duration::ZERO),
+            subscriptions: Subscriptions::default(),
+        }
     }
 }
 
@@ -214,8 +220,18 @@ impl OpenGroup<'_> {
         call: impl FnOnce(&mut Group<Waiter>, Duration) -> T,
     ) -> KafkaResult<T> {
         let mut loaded = self.lock().await?;
-        let result = call(&mut loaded.group, self.coordinator.directory.local.uptime());
+        let directory = &self.coordinator.directory;
+        let GroupId { tenant, name } = &self.key.id;
+        if let Some(topic) = loaded.subscriptions.take_replaced(directory) {
+            tracing::info!(
+                %tenant, group = name.as_str(), %topic,
+                "a topic was restored or created again, so the group's members must rejoin"
+            );
+            loaded.group.drop_members();
+        }
+        let result = call(&mut loaded.group, directory.local.uptime());
         if let Some(membership) = loaded.group.unsaved().filter(|_| self.key.as_of.is_none()).cloned() {
+            loaded.subscriptions.follow(directory, tenant, &membership);
             let (generation, members) = (membership.generation, membership.members.len());
             let is_new = self.stored(&View::Live, |stored| stored.membership.generation) != Some(generation);
             if let Err(error) = self.store(&loaded, GroupChange::Save(membership)).await {
@@ -223,9 +239,8 @@ impl OpenGroup<'_> {
                 return Err(error);
             }
             if is_new {
-                let GroupId { tenant, name } = &self.key.id;
                 tracing::info!(%tenant, group = name.as_str(), generation, members, "a consumer group has rebalanced");
-                self.coordinator.directory.local.metrics.kafka().rebalanced();
+                directory.local.metrics.kafka().rebalanced();
             }
         }
         for (waiter, reply) in loaded.group.take_replies() {
@@ -302,17 +317,24 @@ impl OpenGroup<'_> {
             return Err(ErrorCode::NotCoordinator.into());
         }
         if loaded.term != Some(term) {
-            let mut stored = Membership::default();
+            let mut membership = Membership::default();
+            let mut subscriptions = Subscriptions::default();
             if self.key.as_of.is_none() {
                 directory
                     .sync(self.shard)
                     .await
                     .map_err(|error| error.retried_as(ErrorCode::NotCoordinator))?;
-                stored = self.stored(&View::Live, |stored| stored.membership.clone()).unwrap_or_default();
+                if let Some(stored) = self.stored(&View::Live, StoredGroup::clone) {
+                    subscriptions = Subscriptions::load(directory, &self.key.id.tenant, &stored);
+                    membership = stored.membership;
+                }
             }
             let max_bytes = MAX_GROUP_BYTES.min(directory.local.settings.limits.max_batch_bytes);
-            *loaded =
-                Loaded { term: Some(term), group: Group::load(stored, max_bytes, directory.local.uptime()) };
+            *loaded = Loaded {
+                term: Some(term),
+                group: Group::load(membership, max_bytes, directory.local.uptime()),
+                subscriptions,
+            };
         }
         Ok(loaded)
     }
@@ -335,17 +357,4 @@ impl OpenGroup<'_> {
             KafkaError::from(error).retried_as(ErrorCode::NotCoordinator)
         })
     }
-}
-
-/// A stored group that has members and uses the topic, according to this node's replicas.
-pub(crate) fn active_group(directory: &Directory, topic: &duramen_api::StreamRef) -> Option<GroupId> {
-    let uses_topic = |(id, StoredGroup { membership, topics, .. }): &(&GroupId, &StoredGroup)| {
-        let subscribed = || subscribed_topics(&membership.protocol_type, membership.members.values());
-        id.tenant == topic.tenant
-            && !membership.members.is_empty()
-            && (topics.contains(&topic.name) || subscribed().contains(&topic.name))
-    };
-    let mut shards =
-        directory.local.shards.data().iter().filter(|shard| shard.view.pending_epoch().is_none());
-    shards.find_map(|shard| Some(shard.view.state.read().kafka().groups.iter().find(uses_topic)?.0.clone()))
 }

@@ -98,7 +98,7 @@ impl Fetching {
     pub(crate) async fn fetch(
         &self,
         view: &View,
-        items: &Items<FetchPosition>,
+        items: &Items<(FetchPosition, i32)>,
         limits: FetchLimits,
     ) -> Fetched {
         let deadline = Instant::now() + limits.max_wait.min(MAX_WAIT);
@@ -201,9 +201,9 @@ impl Fetching {
 
 async fn locate<'a>(
     lookup: &mut Lookup<'_>,
-    item: &'a KafkaResult<(Partition, FetchPosition)>,
+    item: &'a KafkaResult<(Partition, (FetchPosition, i32))>,
 ) -> KafkaResult<Source<'a>> {
-    let (partition, position) = item.as_ref().map_err(Clone::clone)?;
+    let (partition, (position, last_epoch)) = item.as_ref().map_err(Clone::clone)?;
     let from = u64::try_from(position.offset).map_or(Offset::MAX, Offset::new);
     let mut found = lookup.led(partition).await?;
     // A deposed leader must not make a consumer reset its position.
@@ -211,6 +211,12 @@ async fn locate<'a>(
         found = lookup.latest(partition).await?;
     }
     let found = found.in_epoch(position.leader_epoch)?;
+    // The client has learned the new epoch, but has not checked its position. This error makes it do so.
+    if (1..found.epochs.current()).contains(last_epoch)
+        && from > found.epochs.end_of(*last_epoch, found.tail).1
+    {
+        return Err(ErrorCode::FencedLeaderEpoch.into());
+    }
     if !(found.first..=found.tail).contains(&from) {
         return Err(ErrorCode::OffsetOutOfRange.into());
     }

@@ -282,6 +282,14 @@ impl<W> Group<W> {
         self.try_complete_join(now);
     }
 
+    /// Removes all members, which makes them give up their partitions without a commit.
+    pub(crate) fn drop_members(&mut self) {
+        self.reply_to_all(Duration::ZERO, |_, _| Err(ErrorCode::UnknownMemberId));
+        self.heard.clear();
+        self.current.clear();
+        self.complete_generation(GroupState::Empty);
+    }
+
     /// Restarts all sessions, because the members could not reach this coordinator.
     pub(crate) fn restart_sessions(&mut self, now: Duration) {
         self.heard.values_mut().for_each(|heard| *heard = now);

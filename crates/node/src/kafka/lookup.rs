@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use duramen_api::StreamRef;
 use duramen_replication::shard::Shard;
-use duramen_state::{EpochHistory, ShardState, Stream};
+use duramen_state::{EpochHistory, Restore, ShardState, Stream};
 use duramen_types::kafka::Topic;
 use duramen_types::{FeatureLevel, Offset, ShardId, StreamId, StreamName, TenantName};
 use futures::future::{BoxFuture, join_all};
@@ -250,6 +250,34 @@ impl Lookup<'_> {
         }
         self.require(self.directory.shard(&partition.topic)).await?;
         self.local(partition)
+    }
+
+    /// Fails while a restore has swapped the partition in, but not partition 0 yet. Otherwise this node has applied both swaps or neither.
+    pub(super) async fn require_whole_topic(
+        &mut self,
+        partition: &Partition,
+        found: &Located,
+    ) -> KafkaResult<()> {
+        let version = self.view.read(&found.shard, |state| Some(state.kafka().topics.get(found.id)?.version));
+        if version <= self.local_topic(&partition.topic, |_, _, topic| topic.version).ok() {
+            return Ok(());
+        }
+        self.require(self.directory.shard(&partition.topic)).await?;
+        match self.running_restore(&partition.topic, |job| Some(job.started)) == version {
+            true => Err(restoring(&partition.topic).into()),
+            false => Ok(()),
+        }
+    }
+
+    /// Looks at the job that is restoring a topic of the present, in this node's replica.
+    pub(super) fn running_restore<T>(
+        &self,
+        topic: &StreamRef,
+        look: impl FnOnce(&Restore) -> Option<T>,
+    ) -> Option<T> {
+        let state = self.directory.shard(topic).view.state.read();
+        let copy = state.restores().of_name(&topic.tenant, &topic.name).filter(|_| self.view.is_live())?;
+        look(state.restores().jobs().get(&copy)?)
     }
 
     /// Finds a partition that this node leads. It needs a read barrier only if the partition seems to be missing.

@@ -11,9 +11,9 @@ use duramen_telemetry::GroupSample;
 use duramen_types::{HybridTime, ShardId};
 use tokio::time::sleep;
 
-use super::Kafka;
 use super::past::View;
 use super::reconciler::reconcile;
+use super::{Kafka, repair};
 
 /// How often the sessions of members are checked, while a group is active and while none is.
 const ACTIVE_SWEEP_INTERVAL: Duration = Duration::from_millis(250);
@@ -27,6 +27,7 @@ pub(crate) async fn run(kafka: Arc<Kafka>, age: Age) {
     futures::join!(
         expire_members(&kafka),
         reconcile_topics(&kafka),
+        repair::run(&kafka.directory),
         expire_groups(&kafka, age),
         sample(&kafka)
     );

@@ -53,7 +53,7 @@ const fn broker_id(node: ReplicaId) -> i32 {
 #[non_exhaustive]
 pub struct PartitionMetadata {
     pub leader: Option<i32>,
-    /// `None` while the partition is being created, or waits for a new epoch.
+    /// `None` without a leader. librdkafka would store a new epoch, fail to check its position, and never try again.
     pub leader_epoch: Option<i32>,
     pub replicas: Vec<i32>,
     /// The replicas that this node has heard from recently.
@@ -132,6 +132,12 @@ impl ClusterMetadata {
         let found = lookup.local_topic(name, |_, _, topic| (topic.id, topic.config.partitions));
         let (id, count) =
             found.map_err(|error| synced.err().unwrap_or(error).retried_as(ErrorCode::LeaderNotAvailable))?;
+        // Blocked producers refresh their metadata, and should then partition their next records for the restored topic.
+        let restored = lookup.running_restore(name, |job| {
+            let topic = job.spec.extension.keep_new.and(job.spec.topic.as_ref())?;
+            Some(topic.topic.config.partitions)
+        });
+        let count = count.max(restored.unwrap_or_default());
         let partitions: Vec<_> = (0..count).map(|index| Partition::new(name, index)).collect();
         let missing: Vec<_> = partitions
             .iter()
@@ -142,7 +148,8 @@ impl ClusterMetadata {
         let describe = |partition: &Partition| {
             let shard = self.shards.get(&directory.shard(&partition.stream).id).cloned().unwrap_or_default();
             let leader_epoch = lookup.local(partition).ok().map(|found| found.epochs.current());
-            PartitionMetadata { leader: leader_epoch.and(shard.leader), leader_epoch, ..shard }
+            let (leader, leader_epoch) = shard.leader.zip(leader_epoch).unzip();
+            PartitionMetadata { leader, leader_epoch, ..shard }
         };
         Ok(TopicMetadata {
             id: topics::uuid(directory, name, id),

@@ -39,6 +39,23 @@ pub struct OffsetCommit {
     pub metadata: String,
 }
 
+/// A group's position in one partition.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct FetchedOffset {
+    pub committed: CommittedOffset,
+    /// The leader epoch of the record before the position, if that is the current epoch. Some clients repeat it in all later commits,
+    /// which would fail with an epoch that has ended.
+    pub leader_epoch: Option<i32>,
+}
+
+impl FetchedOffset {
+    fn new(committed: CommittedOffset, found: &Located) -> Self {
+        let epoch = committed.offset.previous().map(|last| found.epochs.at(last));
+        Self { committed, leader_epoch: epoch.filter(|epoch| *epoch == found.epochs.current()) }
+    }
+}
+
 /// A change to one cursor.
 struct Write {
     partition: Partition,
@@ -83,6 +100,8 @@ impl GroupOffsets {
                 })
                 .collect());
         }
+        // The lookups may have found a restored topic that this node didn't know at the first check.
+        group.step(|group, now| group.check_commit(member, now)).await??;
         // The topics are stored first, so that a crash leaves no cursor that the group's deletion would miss.
         self.add_topics(
             group,
@@ -143,6 +162,11 @@ impl GroupOffsets {
                 by_shard.entry(write.found.shard.id).or_default().push((position, write));
             }
         }
+        if !by_shard.is_empty()
+            && let Err(error) = self.directory.cluster.learn_majority_time().await
+        {
+            return vec![Err(retried(error.into())); writes.len()];
+        }
         let entries: Vec<_> = by_shard
             .values()
             .flat_map(|writes| writes.chunks(OFFSETS_PER_ENTRY))
@@ -182,7 +206,7 @@ impl GroupOffsets {
         view: &View,
         group: &OpenGroup<'_>,
         partitions: Option<Vec<Partition>>,
-    ) -> KafkaResult<Vec<(Partition, CommittedOffset)>> {
+    ) -> KafkaResult<Vec<(Partition, FetchedOffset)>> {
         // Any node serves stored offsets. librdkafka would retry at the former coordinator, and then stop consuming the partitions.
         if view.is_live() {
             self.directory.sync(self.coordinator.shard(&group.key.id)).await.map_err(retried)?;
@@ -209,7 +233,7 @@ impl GroupOffsets {
                 .get(&partition.stream.name)
                 .cloned()
                 .unwrap_or_else(stored)
-                .map(|offset| (partition, offset))
+                .map(|offset| (partition, FetchedOffset::new(offset, &found)))
         };
         let found = find_existing(&mut lookup, partitions).await?;
         let offsets = found.iter().cloned().filter_map(offset).collect();
@@ -316,6 +340,7 @@ async fn prepare_write(
 ) -> KafkaResult<Write> {
     let (partition, OffsetCommit { offset, leader_epoch, metadata }) = item?;
     let found = lookup.latest(&partition).await?;
+    lookup.require_whole_topic(&partition, &found).await?;
     if metadata.len() > MAX_METADATA_BYTES {
         return Err(ErrorCode::OffsetMetadataTooLarge.into());
     }

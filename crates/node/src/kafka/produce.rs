@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use duramen_api::{Code, Error, StreamRef, invalid_batch};
 use duramen_types::batch::{self, Batch, Codec, Limits, TimestampType};
-use duramen_types::{Acknowledgement, BatchHeader, Offset, StreamConfig};
+use duramen_types::{Acknowledgement, BatchHeader, Offset, StreamConfig, TimestampPolicy};
 use futures::future::{BoxFuture, join_all, ready};
 use tokio::sync::Semaphore;
 
@@ -145,7 +145,11 @@ impl Producing {
                 .map_err(|error| recode_invalid(error, ErrorCode::UnknownProducerId))?;
         }
         let batch = self.validate(stream, batch, &rules).await?;
-        let batch = self.appends.stamp(batch, rules.config.timestamps.unwrap_or(defaults.timestamps));
+        let batch = match rules.config.timestamps.unwrap_or(defaults.timestamps) {
+            TimestampPolicy::Arrival => batch.stamp_arrival(self.directory.local.now_millis()),
+            // Unlike a native append, a record without a timestamp keeps -1.
+            TimestampPolicy::ClientPreferred => batch,
+        };
         let arrival = (batch.timestamp_type() == TimestampType::Arrival).then(|| batch.max_timestamp());
         let level = match (acks, rules.config.acknowledgement.unwrap_or(defaults.acknowledgement)) {
             (Acks::All, Acknowledgement::Archived) => Acknowledgement::Archived,

@@ -6,11 +6,12 @@
 use duramen_api::StreamRef;
 use duramen_state::ShardState;
 use duramen_types::kafka::{KafkaOp, Topic};
-use duramen_types::{HybridTime, StreamConfig};
+use duramen_types::{HybridTime, Offset, StreamConfig};
 use futures::future::{BoxFuture, join_all};
 
 use super::KafkaResult;
 use super::lookup::{Directory, Partition};
+use super::past::View;
 
 /// The number of partitions that are changed at once, so that a large topic doesn't delay other writers for long.
 const CONCURRENCY: usize = 64;
@@ -20,7 +21,7 @@ const CONCURRENCY: usize = 64;
 struct Target {
     /// `None` if the topic is deleted.
     topic: Option<(Topic, StreamConfig)>,
-    has_tombstone: bool,
+    tombstone: Option<Topic>,
     version: HybridTime,
     /// The number of partitions that may exist.
     partitions: u32,
@@ -40,25 +41,47 @@ impl Target {
         let is_due = partitions > 1
             && !name.name.is_system()
             && state.restores().of_name(&name.tenant, &name.name).is_none();
-        is_due.then_some(Self { topic, has_tombstone: tombstone.is_some(), version, partitions })
+        is_due.then_some(Self { topic, tombstone: tombstone.cloned(), version, partitions })
     }
 
     /// The operations that bring one partition up to date, in order.
-    fn steps(&self, state: &ShardState, partition: &Partition) -> Vec<KafkaOp> {
+    fn steps(&self, directory: &Directory, partition: &Partition) -> Vec<KafkaOp> {
         let StreamRef { tenant, name } = partition.stream.clone();
         let wanted = self.topic.clone().filter(|(topic, _)| partition.index < topic.config.partitions);
+        let existing = View::Live.read(directory.shard(&partition.stream), |state| {
+            let (id, stream) = state.find(&tenant, &name)?;
+            Some((id, state.kafka().topics.of(id, stream).into_owned(), stream.next > Offset::ZERO))
+        });
         let mut steps = Vec::new();
-        if let Some((id, stream)) = state.find(&tenant, &name) {
-            let found = state.kafka().topics.of(id, stream);
+        if let Some((stream, found, has_records)) = existing {
             if found.version >= self.version {
                 return steps;
             }
             if wanted.as_ref().is_none_or(|(topic, _)| topic.id != found.id) {
-                steps.push(KafkaOp::DeletePartition { stream: id, version: self.version });
+                if has_records && !self.has_deleted(directory, partition, &found) {
+                    return Vec::from_iter(wanted.map(|(topic, config)| KafkaOp::AdoptPartition {
+                        stream,
+                        config,
+                        topic,
+                    }));
+                }
+                steps.push(KafkaOp::DeletePartition { stream, version: self.version });
             }
         }
         steps.extend(wanted.map(|(topic, config)| KafkaOp::SyncPartition { tenant, name, config, topic }));
         steps
+    }
+
+    /// Whether the topic that a leftover belongs to was deleted. Otherwise a cluster restore has merely lost its description.
+    fn has_deleted(&self, directory: &Directory, partition: &Partition, leftover: &Topic) -> bool {
+        let StreamRef { tenant, name } = &partition.topic;
+        self.tombstone.as_ref().is_some_and(|tombstone| {
+            partition.index < tombstone.config.partitions && leftover.version < tombstone.version
+        }) || directory.shard(&partition.topic).view.state.read().journal().has_version(
+            tenant,
+            name,
+            leftover.version,
+        )
     }
 }
 
@@ -79,7 +102,7 @@ pub(crate) fn reconcile<'a>(
                 some.iter().map(|partition| reconcile_partition(directory, &target, partition)).collect();
             join_all(changes).await.into_iter().collect::<KafkaResult<()>>()?;
         }
-        if target.has_tombstone {
+        if target.tombstone.is_some() {
             let op = KafkaOp::RemoveTombstone {
                 tenant: name.tenant.clone(),
                 name: name.name.clone(),
@@ -97,9 +120,9 @@ async fn reconcile_partition(
     partition: &Partition,
 ) -> KafkaResult<()> {
     let shard = directory.shard(&partition.stream);
-    let steps = || target.steps(&shard.view.state.read(), partition);
+    let steps = || target.steps(directory, partition);
     // A lagging replica may lack a partition that must be deleted, but it can't have a version too early.
-    if target.has_tombstone || !steps().is_empty() {
+    if target.tombstone.is_some() || !steps().is_empty() {
         directory.cluster.read_barrier(shard).await?;
         for op in steps() {
             directory.catalog.control(shard, op.into(), &partition.stream).await?;

@@ -10,7 +10,7 @@ use super::{ErrorCode, KafkaResult};
 
 const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
 const RETENTION_MS: &str = "retention.ms";
-const RETENTION_BYTES: &str = "retention.bytes";
+pub(super) const RETENTION_BYTES: &str = "retention.bytes";
 const TIMESTAMP_TYPE: &str = "message.timestamp.type";
 const CREATE_TIME: &str = "CreateTime";
 const LOG_APPEND_TIME: &str = "LogAppendTime";
@@ -222,6 +222,12 @@ pub(super) fn explicit(topic: &TopicConfig, config: &StreamConfig) -> Values {
         }
     }
     values
+}
+
+/// Whether the size limit was set as `retention.bytes`, which is a minimum. A native limit is a maximum, and is not a stored setting.
+pub(crate) fn is_size_limit_a_minimum(topic: &TopicConfig, config: &StreamConfig) -> bool {
+    let setting = topic.settings.get(RETENTION_BYTES).and_then(|value| value.parse().ok());
+    setting.is_some() && setting == config.retention.bytes
 }
 
 /// All settings, with the defaults of those that are not in `values`.

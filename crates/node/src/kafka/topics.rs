@@ -11,6 +11,7 @@ use uuid::Uuid;
 use super::lookup::{Directory, Lookup, Partition};
 use super::past::View;
 use super::reconciler::reconcile;
+use super::settings::{RETENTION_BYTES, is_size_limit_a_minimum};
 use super::{ErrorCode, KafkaResult, Setting, SettingChange, settings};
 use crate::access_control::Access;
 use crate::catalog::CONFIGURE_ATTEMPTS;
@@ -93,6 +94,9 @@ impl Topics {
         }
         let (config, shard) =
             (settings::stream_config(&topic.settings, &new.config), self.directory.shard(name));
+        if !new.settings.contains_key(RETENTION_BYTES) {
+            topic.settings.remove(RETENTION_BYTES);
+        }
         self.directory.catalog.check_tenant(&name.tenant).await?;
         self.directory.cluster.read_barrier(shard).await?;
         if shard.view.state.read().stream_id(&name.tenant, &name.name).is_some() {
@@ -132,7 +136,9 @@ impl Topics {
             .directory
             .lookup(&View::Live)
             .local_topic(name, |id, stream, topic| (id, stream.config.clone(), topic.clone()))?;
-        let current = TopicConfig { settings: settings::explicit(&stored, &expected), ..stored };
+        let has_native_size_limit =
+            expected.retention.bytes.is_some() && !is_size_limit_a_minimum(&stored, &expected);
+        let mut current = TopicConfig { settings: settings::explicit(&stored, &expected), ..stored };
         let mut topic = current.clone();
         if let Some(partitions) = change.partitions {
             check_partitions(name, current.partitions, partitions)?;
@@ -146,16 +152,17 @@ impl Topics {
         }
         let _reservation =
             self.access.quotas.reserve_streams(&name.tenant, topic.partitions - current.partitions).await?;
-        if change.dry_run || topic == current {
+        let config = settings::stream_config(&topic.settings, &expected);
+        if has_native_size_limit {
+            current.settings.remove(RETENTION_BYTES);
+            if change.settings.iter().all(|(setting, _)| setting != RETENTION_BYTES) {
+                topic.settings.remove(RETENTION_BYTES);
+            }
+        }
+        if change.dry_run || (topic == current && config == expected) {
             return Ok(false);
         }
-        let op = KafkaOp::ConfigureTopic {
-            stream,
-            version,
-            config: settings::stream_config(&topic.settings, &expected),
-            expected,
-            topic,
-        };
+        let op = KafkaOp::ConfigureTopic { stream, version, config, expected, topic };
         self.directory.catalog.control(shard, op.into(), name).await?;
         self.propagate(name).await;
         Ok(true)
@@ -164,9 +171,27 @@ impl Topics {
     /// Changes the native configuration of a stream and of all its partitions.
     pub(crate) async fn configure(&self, name: &StreamRef, patch: StreamConfigPatch) -> Result<StreamInfo> {
         self.reject_partition(name).await?;
+        if let Some(Some(bytes)) = patch.retention_bytes {
+            self.forget_size_setting(name, bytes).await?;
+        }
         let info = self.directory.catalog.configure_stream(name, patch).await?;
         self.propagate(name).await;
         Ok(info)
+    }
+
+    /// Removes a stored `retention.bytes` with this value, which would turn the same native limit into a minimum.
+    async fn forget_size_setting(&self, name: &StreamRef, bytes: u64) -> Result<()> {
+        let (shard, stream, config) =
+            self.directory.catalog.locate(name, |found| found.config.clone()).await?;
+        let stored = shard.view.state.read().kafka().topics.get(stream).cloned();
+        if let Some(Topic { version, config: mut topic, .. }) = stored
+            && !name.name.is_system()
+            && topic.settings.remove(RETENTION_BYTES).is_some_and(|value| value.parse() == Ok(bytes))
+        {
+            let op = KafkaOp::ConfigureTopic { stream, version, expected: config.clone(), config, topic };
+            self.directory.catalog.control(&shard, op.into(), name).await?;
+        }
+        Ok(())
     }
 
     /// Deletes a stream with all its partitions. With `id`, another topic of the same name is not deleted.
@@ -215,8 +240,15 @@ impl Topics {
         let Some((name, index)) = stream.name.as_partition() else { return Ok(()) };
         let topic = StreamRef { tenant: stream.tenant.clone(), name };
         self.directory.cluster.read_barrier(self.directory.shard(&topic)).await?;
-        match self.directory.lookup(&View::Live).local_topic(&topic, |_, _, topic| topic.config.partitions) {
-            Ok(count) if index < count => Err(Error::new(
+        let shard = self.directory.shard(stream);
+        self.directory.cluster.read_barrier(shard).await?;
+        let owner = View::Live.read(shard, |state| {
+            Some(state.kafka().topics.get(state.stream_id(&stream.tenant, &stream.name)?)?.id)
+        });
+        let is_member =
+            |topic: &Topic| index < topic.config.partitions && owner.is_none_or(|owner| owner == topic.id);
+        match self.directory.lookup(&View::Live).local_topic(&topic, |_, _, topic| is_member(topic)) {
+            Ok(true) => Err(Error::new(
                 Code::InvalidArgument,
                 format!(
                     "stream {stream} is a partition of topic {}; configure or delete the whole topic instead",

@@ -10,6 +10,7 @@ use duramen_types::{
 };
 
 use super::Node;
+use crate::ReadOrigin;
 
 impl Node {
     /// Creates a tenant; [`Code::TenantExists`](duramen_api::Code::TenantExists) if there is one of that name.
@@ -106,7 +107,18 @@ impl Node {
         offset: Offset,
         read_from: Option<StreamId>,
     ) -> Result<CursorInfo> {
-        self.0.cursors.commit_cursor(stream, cursor, offset, read_from).await
+        self.commit_cursor_from(stream, cursor, offset, read_from.map(|id| ReadOrigin::new(id, None))).await
+    }
+
+    /// Like [`Self::commit_cursor_checked`], and also detects a restore of the whole cluster.
+    pub async fn commit_cursor_from(
+        &self,
+        stream: &StreamRef,
+        cursor: &CursorName,
+        offset: Offset,
+        origin: Option<ReadOrigin>,
+    ) -> Result<CursorInfo> {
+        self.0.cursors.commit_cursor(stream, cursor, offset, origin).await
     }
 
     pub async fn cursor(&self, stream: &StreamRef, cursor: &CursorName) -> Result<CursorInfo> {

@@ -2,7 +2,7 @@
 
 use duramen_api::{
     RestorePlan, RestoreRequest, Result, StreamEvents, StreamRef, StreamRestore, TenantRestorePage,
-    TenantRestoreRequest,
+    TenantRestoreRequest, TopicRestorePlan,
 };
 use duramen_types::{StreamId, TenantName};
 use futures::future::BoxFuture;
@@ -15,6 +15,14 @@ impl Node {
     ///
     /// If the same restore is running already, this returns it.
     pub fn restore_stream<'a>(&'a self, request: &'a RestoreRequest) -> BoxFuture<'a, Result<RestorePlan>> {
+        Box::pin(async move { Ok(self.restore_topic(request).await?.plan) })
+    }
+
+    /// Like [`Self::restore_stream`], but the plan has the cursors of every partition.
+    pub fn restore_topic<'a>(
+        &'a self,
+        request: &'a RestoreRequest,
+    ) -> BoxFuture<'a, Result<TopicRestorePlan>> {
         Box::pin(self.0.restores.restore(request))
     }
 

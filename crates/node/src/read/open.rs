@@ -173,6 +173,7 @@ impl Reads {
             reads: Arc::clone(self),
             extent: Extent { shard, name: name.clone(), stream, scope },
             next,
+            skipped_records: 0,
             follow: false,
             records_left: u64::MAX,
             bytes_left: u64::MAX,
@@ -283,7 +284,10 @@ impl ReadSession {
             }
             ReadFrom::Cursor(name) => match cursor {
                 // If a trim has passed the cursor, the read starts at the first remaining record.
-                Some(offset) => offset.max(first),
+                Some(offset) => {
+                    self.skipped_records = first.since(offset);
+                    offset.max(first)
+                }
                 None => {
                     return Err(Error::new(
                         Code::UnknownCursor,

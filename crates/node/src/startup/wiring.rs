@@ -8,7 +8,7 @@ use duramen_replication::peers::{Peers, Port};
 use duramen_replication::shard::{Job, NotProposed, Waiter};
 use duramen_replication::time::Age;
 use duramen_telemetry::ShownCursors;
-use duramen_types::kafka::HistoryId;
+
 use duramen_types::{ControlOp, Index, TenantName};
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
@@ -64,13 +64,12 @@ pub(super) fn assemble(
         Arc::new(ReservedStreams::new(local.clone(), cluster.clone(), catalog.clone(), reads.clone()));
     let access =
         Arc::new(Access::new(local.clone(), cluster.peers().cloned(), catalog.clone(), reserved, tokens));
-    let history =
-        HistoryId { cluster: local.description.cluster, start: local.description.cut.unwrap_or_default() };
+    let history = local.history();
     local.shards.data().iter().for_each(|shard| shard.view.set_history(history));
     let directory =
         Arc::new(Directory { local: local.clone(), cluster: cluster.clone(), catalog: catalog.clone() });
     Node(Arc::new(Components {
-        cursors: Cursors::new(local.clone(), catalog.clone(), reads.clone()),
+        cursors: Cursors::new(local.clone(), cluster.clone(), catalog.clone(), reads.clone()),
         monitor: Monitor::new(local.clone(), cluster.clone(), corruption, access.clone()),
         restores: Arc::new(StreamRestores::new(directory.clone(), reads.clone(), access.clone())),
         kafka: Arc::new(Kafka::new(directory, appends.clone(), reads.clone(), access.clone(), config)),
@@ -147,7 +146,7 @@ pub(super) async fn activate(
         tasks.spawn("Kafka maintenance", maintenance::run(node.0.kafka.clone(), age.clone()));
         tasks.spawn(
             "stream retention",
-            Retention::new(local.clone(), cluster.clone(), catalog.clone()).run(age),
+            Retention::new(local.clone(), cluster.clone(), catalog.clone(), node.0.reads.clone()).run(age),
         );
         for shard in local.shards.data() {
             tasks.spawn_finite(

@@ -8,6 +8,7 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use duramen_api::{Code, Error, ReadBatch, Result, StreamRef};
 use duramen_replication::shard::{Job, NotProposed, Outcome, Shard, Waiter};
 use duramen_types::batch::{self, Batch};
@@ -17,7 +18,7 @@ use duramen_types::{
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::StreamRestores;
+use super::{StreamRestores, lineage};
 use crate::access_control::Throttle;
 use crate::append::appended;
 use crate::errors::corrupt;
@@ -26,7 +27,7 @@ use crate::errors::corrupt;
 const MAX_IN_FLIGHT_BYTES: u64 = 8 << 20;
 const MAX_IN_FLIGHT_BATCHES: usize = 4096;
 /// The length of a turn, if the shard has other jobs.
-const TURN_DURATION: Duration = Duration::from_secs(5);
+pub(super) const TURN_DURATION: Duration = Duration::from_secs(5);
 /// A turn ends if a rate limit delays it for longer than this.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 /// A job may run this far ahead of its rate or catch up this much, so that small batches don't need a timer each.
@@ -61,7 +62,7 @@ impl Pace {
         Self { rate, throttle, resume_at: Instant::now() }
     }
 
-    fn charge(&mut self, bytes: u64) {
+    pub(super) fn charge(&mut self, bytes: u64) {
         self.throttle.charge(bytes);
         if let Some(rate) = self.rate {
             self.resume_at += self.resume_at.elapsed().saturating_sub(PACE_TOLERANCE);
@@ -70,7 +71,7 @@ impl Pace {
     }
 
     /// Waits until the next batch may be copied. Returns false if that would take too long.
-    async fn wait(&mut self) -> bool {
+    pub(super) async fn wait(&mut self) -> bool {
         match self.resume_at.saturating_duration_since(Instant::now()) {
             delay if delay > MAX_PAUSE => return false,
             delay if delay > PACE_TOLERANCE => sleep_until(self.resume_at).await,
@@ -118,7 +119,8 @@ impl Copier {
         // The source may be in a shard whose replica on this node is lagging.
         restores.cluster.read_barrier(restores.local.shards.of_stream(&source)).await?;
         let Some(start) = self.position(copy) else { return Ok(Turn::Paused) };
-        let mut session = restores.reads.range(&source, spec.source, start..spec.end);
+        let (stream, offsets) = lineage::locate(spec, start);
+        let mut session = restores.reads.range(&source, stream, offsets);
         let (mut in_flight, started, mut next_check) = (InFlight::default(), Instant::now(), 0);
         let read = async {
             while session.position() < spec.end && !self.is_turn_over(started) && pace.wait().await {
@@ -152,7 +154,7 @@ impl Copier {
         while !in_flight.batches.is_empty() {
             self.commit_oldest(&mut in_flight, &target).await?;
         }
-        read.map(|()| if session.position() == spec.end { Turn::Complete } else { Turn::Paused })
+        read.map(|()| if session.position() >= spec.end { Turn::Complete } else { Turn::Paused })
     }
 
     fn is_turn_over(&self, started: Instant) -> bool {
@@ -185,9 +187,9 @@ impl Copier {
             while let Some(&(_, end)) =
                 self.checks.front().filter(|(copied, _)| self.copied - copied > MAX_UNARCHIVED_BYTES)
             {
-                timeout(CAPACITY_TIMEOUT, self.restores.cluster.wait_until_archived(&self.shard, end)).await.map_err(|_| {
-                    Error::new(Code::Unavailable, "the restore is paused, because the archive is lagging; see `duramenctl archive status`")
-                })?;
+                timeout(CAPACITY_TIMEOUT, self.restores.cluster.wait_until_archived(&self.shard, end))
+                    .await
+                    .map_err(|_| archive_is_lagging())?;
                 self.checks.pop_front();
             }
             if self.checks.back().is_none_or(|(copied, _)| self.copied - copied >= CHECK_BYTES) {
@@ -225,10 +227,22 @@ fn prepare(
         );
         return Err(Error::new(Code::NotCovered, message));
     }
-    let batch = batch::normalise(read.batch)
-        .and_then(|(_, bytes)| Batch::from_trusted(bytes))
-        .map_err(|error| corrupt(source, &error))?;
+    let batch = stored_batch(source, read.batch)?;
     let header =
         BatchHeader { producer: None, match_offset: Some(position), ..BatchHeader::of(copy, &batch) };
     Ok(AppendItem { header, batch: batch.into_bytes() })
+}
+
+/// Turns a batch that was read from `stream` back into its stored form.
+pub(super) fn stored_batch(stream: &StreamRef, served: Bytes) -> Result<Batch> {
+    batch::normalise(served)
+        .and_then(|(_, bytes)| Batch::from_trusted(bytes))
+        .map_err(|error| corrupt(stream, &error))
+}
+
+pub(super) fn archive_is_lagging() -> Error {
+    Error::new(
+        Code::Unavailable,
+        "the restore is paused, because the archive is lagging; see `duramenctl archive status`",
+    )
 }

@@ -1,23 +1,23 @@
-//! The rules that turn a request into a restore job, and that predict its effects. There is no I/O here.
+//! The rules that turn a request into the restore job of one stream or partition. There is no I/O here.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
+use std::ops::Range;
 use std::sync::Arc;
 
-use duramen_api::{
-    Code, CursorChange, Error, ReadBatch, RestorePlan, RestoreRequest, Result, StreamRef, StreamRestore,
-};
+use duramen_api::{Code, Error, ReadBatch, RestoreRequest, Result, StreamRef, StreamRestore};
 use duramen_replication::time::rfc3339;
 use duramen_state::{Change, Event, ShardState, Stream};
 use duramen_types::access::RESERVED_TENANT;
 use duramen_types::kafka::{Topic, TopicRestore};
 use duramen_types::{
-    CursorName, HybridTime, Offset, RestoreMode, RestoreOp, RestoreSpec, RetentionPolicy, StreamConfig,
-    StreamId, TenantName, counted,
+    CursorName, HybridTime, KeepNew, Offset, RestoreExtension, RestoreMode, RestoreOp, RestoreSpec,
+    RetentionPolicy, StreamConfig, StreamId, TenantName,
 };
 
+use super::lineage;
 use crate::errors::{missing_at, reject_system_stream};
-use crate::stream_history::describe_spec;
+use crate::stream_history::{describe_spec, just_before, replaced_offsets};
 
 /// The default limit of a restore, in bytes per second.
 const DEFAULT_RATE: u64 = 100 << 20;
@@ -34,9 +34,11 @@ pub(super) struct Source {
 pub(super) struct Plan {
     pub(super) spec: RestoreSpec,
     /// The cursors that the restored stream would have if the restore finished now.
-    cursors: BTreeMap<CursorName, Offset>,
+    pub(super) cursors: BTreeMap<CursorName, Offset>,
     /// The stream that the restore replaces.
-    live: Option<Stream>,
+    pub(super) live: Option<Stream>,
+    /// The events of the source's name, newest first.
+    pub(super) events: Vec<Event>,
 }
 
 fn invalid<T>(message: impl Into<String>) -> Result<T> {
@@ -46,7 +48,9 @@ fn invalid<T>(message: impl Into<String>) -> Result<T> {
 pub(super) fn name_taken(stream: &StreamRef) -> Error {
     Error::new(
         Code::StreamExists,
-        format!("stream {stream} exists, so a restore must replace it or use another name"),
+        format!(
+            "stream {stream} exists, so a restore must keep its new records (`keep_new`), replace it, or use another name"
+        ),
     )
 }
 
@@ -68,7 +72,17 @@ pub(super) fn check_request(request: &RestoreRequest) -> Result<()> {
             request.stream
         ));
     }
-    match (request.effective_mode(), &request.new_name) {
+    let mode = request.effective_mode();
+    if request.keep_new && (mode != RestoreMode::Undelete || request.stream.name.is_system()) {
+        return invalid("`keep_new` applies only to the undelete of an ordinary stream or a topic");
+    }
+    if request.partitioner.is_some() && !request.keep_new {
+        return invalid("`partitioner` requires `keep_new`");
+    }
+    if request.restore_cursors && mode != RestoreMode::Replace {
+        return invalid("`restore_cursors` requires the mode `replace`");
+    }
+    match (mode, &request.new_name) {
         (RestoreMode::Copy, Some(_)) => reject_system_stream(&request.target()),
         (RestoreMode::Copy, None) => invalid("the mode `copy` requires `new_name`"),
         (mode, Some(_)) => invalid(format!("`new_name` can't be combined with the mode `{mode}`")),
@@ -80,73 +94,86 @@ pub(super) fn check_request(request: &RestoreRequest) -> Result<()> {
 }
 
 impl Plan {
-    /// `now` is the current state of the target's shard.
-    pub(super) fn new(request: &RestoreRequest, source: &Source, now: &ShardState) -> Result<Self> {
-        Self::from_state(request, source.time, &source.state, now)
-    }
-
-    pub(super) fn from_state(
+    /// `source` is the state of the source's shard at `as_of`, and `now` is the current state of the target's shard. Without `source`, it
+    /// plans the untrim of a partition that was added after that time.
+    pub(super) fn new(
         request: &RestoreRequest,
         as_of: HybridTime,
-        source: &ShardState,
+        source: Option<&ShardState>,
         now: &ShardState,
+        events: Vec<Event>,
     ) -> Result<Self> {
-        let (mode, target, time) = (request.effective_mode(), request.target(), rfc3339(as_of));
+        let mode = request.effective_mode();
+        let target = request.target();
         let live = find(now, &target);
-        if live.is_some() && matches!(mode, RestoreMode::Undelete | RestoreMode::Copy) {
+        if live.is_some() && matches!(mode, RestoreMode::Undelete | RestoreMode::Copy) && !request.keep_new {
             return Err(name_taken(&target));
         }
-        let (id, past) = find(source, &request.stream).ok_or_else(|| missing_at(&request.stream, as_of))?;
+        let past_state = source.unwrap_or(now);
+        let (past_id, past) =
+            find(past_state, &request.stream).ok_or_else(|| missing_at(&request.stream, as_of))?;
         let live_topic = live.map(|(id, live)| now.kafka().topics.of(id, live));
-        let mut topic = restored_topic(request, &source.kafka().topics.of(id, past), live_topic.as_deref())?;
-        let first = request.from_offset.unwrap_or(past.trimmed);
+        let mut topic =
+            restored_topic(request, &past_state.kafka().topics.of(past_id, past), live_topic.as_deref())?;
+        topic.until_deletion |=
+            deletion_of(&events, past_id).is_some_and(|deletion| deletion.time == as_of.next());
+        let readable = source.map_or(Offset::ZERO, |_| past.trimmed);
+        let mut first = request.from_offset.unwrap_or(readable);
+        let mut extension = RestoreExtension::default();
+        extension.keep_new = request.keep_new.then_some(KeepNew { partitioner: request.partitioner });
+        extension.restores_cursors = request.restore_cursors;
         // The version of the source whose tail and settings the restored stream gets.
-        let latest = match live {
-            _ if mode != RestoreMode::Untrim => past,
+        let (id, latest) = match mode {
+            RestoreMode::Untrim => live.ok_or_else(|| cannot_untrim(&target, as_of))?,
+            _ => (past_id, past),
+        };
+        if mode == RestoreMode::Untrim {
+            extension.ancestors = lineage::ancestors(&events, id, source.map(|_| past_id), first)
+                .ok_or_else(|| cannot_untrim(&target, as_of))?;
             // The other partitions of a topic may have something to untrim.
-            Some((live_id, live)) if live_id == id && (first < live.trimmed || topic.jobs > 1) => live,
-            Some((live_id, _)) if live_id == id => {
+            if first >= latest.trimmed && topic.jobs == 1 {
                 return invalid(format!(
-                    "stream {target} is readable from offset {first}, so there is nothing to untrim as of {time}"
+                    "stream {target} is readable from offset {}, so there is nothing to untrim as of {}",
+                    latest.trimmed,
+                    rfc3339(as_of)
                 ));
             }
+            first = first.min(latest.trimmed);
+        }
+        // A partition may have acknowledged records between its topic's deletion and its own.
+        let deletion =
+            deletion_of(&events, id).filter(|deletion| topic.until_deletion && deletion.tail > latest.next);
+        let end = deletion.map_or(latest.next, |deletion| deletion.tail);
+        if request.from_offset.is_some() && !(readable..=end).contains(&first) {
+            let message =
+                format!("stream {}: offset {first} was not readable at {}", request.stream, rfc3339(as_of));
+            return Err(Error::new(Code::OutOfRange, message).with_first_readable(readable).with_tail(end));
+        }
+        let continues_live = target == request.stream
+            && live.is_some_and(|(live_id, _)| lineage::has_same_records(&events, live_id, id, end));
+        let cursors = match live {
+            Some((_, live)) if continues_live && !request.restore_cursors => &live.cursors,
             _ => {
-                return invalid(format!(
-                    "stream {target} was deleted or restored after {time}, so it can't be untrimmed; restore it under another name"
-                ));
+                topic.metadata = past_state.kafka().metadata.of_stream(past_id);
+                &past.cursors
             }
         };
-        let end = latest.next;
-        if !(past.trimmed..=end).contains(&first) {
-            let message = format!("stream {}: offset {first} was not readable at {time}", request.stream);
-            return Err(Error::new(Code::OutOfRange, message)
-                .with_first_readable(past.trimmed)
-                .with_tail(end));
-        }
-        let continued =
-            live.filter(|(live_id, _)| has_same_records(now, *live_id, id, end)).map(|(_, live)| live);
-        let cursors = continued
-            .unwrap_or(past)
-            .cursors
-            .iter()
-            .map(|(name, cursor)| (name.clone(), cursor.offset.min(end)));
-        if continued.is_none() {
-            topic.metadata = source.kafka().metadata.of_stream(id);
-        }
-        let topic = target.name.rescued().map(|_| topic);
+        let cursors = cursors.iter().map(|(name, cursor)| (name.clone(), cursor.offset.min(end))).collect();
+        let ancestor_bytes = if extension.ancestors.is_empty() { 0 } else { past.appended_bytes };
         let spec = RestoreSpec {
+            topic: target.name.rescued().map(|_| topic),
             tenant: target.tenant,
             name: target.name,
             mode,
             live: live.map(|(id, _)| id),
-            continues_live: continued.is_some(),
+            continues_live,
             source_name: request.stream.name.clone(),
             source: id,
-            as_of,
+            as_of: deletion.map_or(as_of, |deletion| just_before(deletion.time)),
             base: first,
             first,
             end,
-            bytes: if first < end { latest.appended_bytes } else { 0 },
+            bytes: if first < end { latest.appended_bytes.saturating_add(ancestor_bytes) } else { 0 },
             config: StreamConfig {
                 retention: looser(past.config.retention, latest.config.retention),
                 ..latest.config.clone()
@@ -154,14 +181,19 @@ impl Plan {
             was_fenced: past.fencing_token.is_some(),
             rate: NonZeroU64::new(request.rate.unwrap_or(DEFAULT_RATE)),
             hold: None,
-            topic,
+            extension,
         };
-        Ok(Self { spec, cursors: cursors.collect(), live: live.map(|(_, live)| live.clone()) })
+        Ok(Self { spec, cursors, live: live.map(|(_, live)| live.clone()), events })
     }
 
     /// The plan for a partition that didn't exist at the restored time. `now` is the current state of its shard.
-    pub(super) fn empty(request: &RestoreRequest, parent: &RestoreSpec, now: &ShardState) -> Self {
-        let (target, zero) = (request.target(), Offset::ZERO);
+    pub(super) fn empty(
+        request: &RestoreRequest,
+        parent: &RestoreSpec,
+        now: &ShardState,
+        events: Vec<Event>,
+    ) -> Self {
+        let target = request.target();
         let (id, live) = find(now, &target).unzip();
         let spec = RestoreSpec {
             name: target.name,
@@ -169,15 +201,23 @@ impl Plan {
             continues_live: false,
             source_name: request.stream.name.clone(),
             source: StreamId::ZERO,
-            base: zero,
-            first: zero,
-            end: zero,
+            base: Offset::ZERO,
+            first: Offset::ZERO,
+            end: Offset::ZERO,
             bytes: 0,
             was_fenced: false,
             topic: None,
             ..parent.clone()
         };
-        Self { spec, cursors: BTreeMap::new(), live: live.cloned() }
+        Self { spec, cursors: BTreeMap::new(), live: live.cloned(), events }
+    }
+
+    /// Gives the live stream's cursors and these groups an offset, unless the source has one for them. Without one, a consumer could start
+    /// at the tail, and skip the kept records.
+    pub(super) fn add_new_consumers(&mut self, groups: &BTreeSet<CursorName>) {
+        for name in self.live.iter().flat_map(|live| live.cursors.keys()).chain(groups) {
+            self.cursors.entry(name.clone()).or_insert(self.spec.first);
+        }
     }
 
     /// Whether the restore makes trimmed records readable again.
@@ -185,10 +225,17 @@ impl Plan {
         self.live.as_ref().is_some_and(|live| self.spec.first < live.trimmed)
     }
 
+    fn live_offsets(&self) -> Range<Offset> {
+        self.live.as_ref().map(|live| live.trimmed..live.next).unwrap_or_default()
+    }
+
+    /// The offsets of the live stream whose records the source lacks.
+    pub(super) fn replaced_offsets(&self) -> Range<Offset> {
+        replaced_offsets(&self.spec, self.live_offsets())
+    }
+
     pub(super) fn describe(&self) -> StreamRestore {
-        let (live_first, live_tail) =
-            self.live.as_ref().map(|live| (live.trimmed, live.next)).unwrap_or_default();
-        describe_spec(&self.spec, live_first, live_tail)
+        describe_spec(&self.spec, self.live_offsets())
     }
 
     /// Starts the copy with the whole batch that holds the first record. If that omits batches, its size gives the estimate.
@@ -202,112 +249,33 @@ impl Plan {
     }
 
     pub(super) fn into_op(self) -> RestoreOp {
-        let cursors = if self.spec.continues_live { BTreeMap::new() } else { self.cursors };
+        let cursors = if self.spec.keeps_live_cursors() { BTreeMap::new() } else { self.cursors };
         RestoreOp::Begin { spec: Box::new(self.spec), cursors }
     }
+}
 
-    /// `now` is the current state of the source's shard.
-    pub(super) fn effects(&self, source: &Source, now: &ShardState) -> RestorePlan {
-        let names: BTreeSet<_> =
-            self.live.iter().flat_map(|live| live.cursors.keys()).chain(self.cursors.keys()).collect();
-        let cursors = names.into_iter().map(|name| CursorChange {
-            cursor: name.clone(),
-            before: self.live.as_ref().and_then(|live| Some(live.cursors.get(name)?.offset)),
-            after: self.cursors.get(name).copied(),
-        });
-        RestorePlan {
-            restore: self.describe(),
-            rescued: None,
-            cursors: cursors.filter(|change| change.before != change.after).collect(),
-            warnings: self.warnings(source, now),
-        }
-    }
+fn cannot_untrim(stream: &StreamRef, time: HybridTime) -> Error {
+    let message = format!(
+        "stream {stream} was deleted after {}, or rolled back past that time, so it can't be untrimmed; restore it under another name",
+        rfc3339(time)
+    );
+    Error::new(Code::InvalidArgument, message)
+}
 
-    fn warnings(&self, source: &Source, now: &ShardState) -> Vec<String> {
-        let (spec, mut warnings) = (&self.spec, Vec::new());
-        let deletion = now
-            .journal()
-            .events()
-            .find(|event| event.stream == spec.source && event.change == Change::Deleted);
-        let omitted = deletion.map_or(0, |deletion| deletion.tail.since(spec.end));
-        if omitted > 0 {
-            warnings.push(format!(
-                "The restore omits {} appended between that time and the deletion.",
-                counted(omitted, "record")
-            ));
-        }
-        if spec.mode == RestoreMode::Replace || (spec.mode == RestoreMode::Undelete && omitted > 0) {
-            warnings.push(format!(
-                "Offsets from {} on will be reused. Stop any consumers that don't check the stream's id, reset any offsets that consumers keep themselves, and restart idempotent producers.",
-                if self.live.is_some() && !spec.continues_live { spec.first } else { spec.end }
-            ));
-        }
-        if let Some(live) = &self.live {
-            if !spec.continues_live && live.trimmed < live.next {
-                warnings.push("The stream was recreated or rolled back after that time, so all of its current records are replaced. To keep them, copy the stream to another name first.".to_owned());
-            } else if live.trimmed < spec.first.min(live.next) {
-                warnings.push(format!("The records before offset {} will be trimmed.", spec.first));
-            }
-            if live.config != spec.config {
-                warnings.push(
-                    "The restore undoes later changes to the stream's settings, as the plan shows."
-                        .to_owned(),
-                );
-            }
-        }
-        let passed = self.cursors.values().filter(|offset| **offset < spec.first).count();
-        if passed > 0 {
-            warnings.push(format!(
-                "The restored stream starts at offset {}, so the consumers of {} will skip records.",
-                spec.first,
-                counted(passed as u64, "cursor")
-            ));
-        }
-        let is_earlier_deletion = |event: &&Event| {
-            event.change == Change::Deleted
-                && event.time < source.time
-                && (&event.tenant, &event.name) == (&spec.tenant, &spec.name)
-        };
-        if let Some(earlier) =
-            now.journal().events().find(is_earlier_deletion).filter(|_| spec.mode == RestoreMode::Undelete)
-        {
-            warnings.push(format!(
-                "A stream of this name was also deleted at {}, with {}. Check the stream's history.",
-                rfc3339(earlier.time),
-                counted(earlier.tail.since(earlier.first), "record")
-            ));
-        }
-        if spec.config.retention.age_seconds.is_some() {
-            warnings.push("Retention by age starts again for the restored records.".to_owned());
-        }
-        if spec.config.retention.bytes.is_some_and(|limit| limit < spec.bytes) {
-            warnings.push("The records exceed the stream's retention by size, so the oldest ones will be trimmed again.".to_owned());
-        }
-        if spec.was_fenced
-            && !spec.continues_live
-            && self.live.as_ref().is_none_or(|live| live.fencing_token.is_none())
-        {
-            warnings.push(
-                "The stream gets a new fencing token, which the status of the finished restore shows."
-                    .to_owned(),
-            );
-        }
-        let rescued = spec.source_name.rescued().map(|name| StreamRef { tenant: spec.tenant.clone(), name });
-        if let Some(rescued) = rescued
-            .filter(|rescued| find(now, rescued).is_some_and(|(_, stream)| stream.last_append > source.time))
-        {
-            warnings.push(format!(
-                "Records that were rescued after that time are not restored. They are in {}.",
-                rescued.name
-            ));
-        }
-        warnings
-    }
+fn deletion_of(events: &[Event], stream: StreamId) -> Option<&Event> {
+    events.iter().find(|event| event.stream == stream && event.change == Change::Deleted)
 }
 
 /// The topic that the restored stream belongs to, given the topics of the source and of the live stream.
 fn restored_topic(request: &RestoreRequest, past: &Topic, live: Option<&Topic>) -> Result<TopicRestore> {
     let mode = request.effective_mode();
+    if request.keep_new && mode == RestoreMode::Undelete && live.is_some_and(|live| live.id == past.id) {
+        let message = format!(
+            "stream {} is not a new stream: it was restored already, or was not deleted after that time",
+            request.stream
+        );
+        return Err(Error::new(Code::StreamExists, message));
+    }
     let mut topic = live.filter(|_| mode == RestoreMode::Untrim).unwrap_or(past).clone();
     if !past.config.allows_deletion() {
         // An untrim must not keep the policy that has caused the trim.
@@ -338,19 +306,4 @@ fn looser(one: RetentionPolicy, other: RetentionPolicy) -> RetentionPolicy {
 
 fn find<'a>(state: &'a ShardState, stream: &StreamRef) -> Option<(StreamId, &'a Stream)> {
     state.find(&stream.tenant, &stream.name)
-}
-
-/// Whether the offsets below `end` are known to mean the same in both streams: `live` is `source`, or descends from it through restores.
-fn has_same_records(state: &ShardState, mut live: StreamId, source: StreamId, end: Offset) -> bool {
-    for event in state.journal().events() {
-        if let Change::Restored(job) = &event.change
-            && event.stream == live
-            && live != source
-            && job.spec.source_name == job.spec.name
-            && job.spec.end >= end
-        {
-            live = job.spec.source;
-        }
-    }
-    live == source
 }

@@ -13,8 +13,9 @@ use duramen_types::{ControlOp, RestoreOp, RestoreSpec, StreamId};
 use tokio::time::{Instant, sleep};
 
 use super::copier::{Copier, Pace, Turn};
+use super::keep_new::NewRecords;
 use super::topic::{Partitions, is_orphan};
-use super::{StreamRestores, audit_detail, describe_running};
+use super::{StreamRestores, audit_detail, describe_running, groups};
 use crate::access_control::{Entry, Limit};
 
 /// How often the leadership and the jobs are checked, while the shard has jobs.
@@ -37,6 +38,8 @@ struct JobState {
     failing_since: Option<Instant>,
     /// The code of the error that this leader has reported. Messages vary, and each report is an entry in the Raft log.
     reported: Option<Code>,
+    has_registered_groups: bool,
+    kept: Option<NewRecords>,
 }
 
 #[derive(Debug)]
@@ -120,6 +123,8 @@ impl Scheduler {
             ),
             failing_since: None,
             reported: None,
+            has_registered_groups: false,
+            kept: None,
         });
         let target = StreamRef { tenant: spec.tenant.clone(), name: spec.name.clone() };
         if is_orphan(&self.restores, &spec).await? {
@@ -136,14 +141,27 @@ impl Scheduler {
         } else if turn.is_err() {
             job.failing_since.get_or_insert(started);
         }
-        let pause = match (turn?, partitions) {
-            (Turn::Complete, Some(partitions)) if !partitions.finish(copy).await? => PARENT_POLL_INTERVAL,
+        let turn = turn?;
+        if turn == Turn::Complete && !job.has_registered_groups {
+            Box::pin(groups::register(&self.restores, &spec)).await?;
+            job.has_registered_groups = true;
+        }
+        let pause = match (turn, partitions) {
+            (Turn::Complete, Some(partitions))
+                if !partitions.finish(copy, &mut job.kept, &mut job.pace).await? =>
+            {
+                PARENT_POLL_INTERVAL
+            }
             (Turn::Complete, _) if spec.topic.is_some_and(|topic| topic.parent.is_some()) => {
                 PARTITION_POLL_INTERVAL
             }
             (turn, _) => return Ok(turn),
         };
-        (job.pace.resume_at, job.failing_since, job.reported) = (Instant::now() + pause, None, None);
+        // Kept records are still to be paid for. The last batch of a finished copy is not.
+        let earliest = if job.kept.is_some() { job.pace.resume_at } else { Instant::now() };
+        job.pace.resume_at = earliest.max(Instant::now() + pause);
+        job.failing_since = None;
+        job.reported = None;
         self.copier.clear_error(copy, &target).await.map(|()| Turn::Paused)
     }
 

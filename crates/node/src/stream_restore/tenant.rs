@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::StreamRestores;
 use super::plan::{Source, check_tenant, name_taken};
+use super::planner::{Detail, before_swaps};
 use crate::stream_history::NameFilter;
 
 /// A page ends after this many streams, or after this time.
@@ -69,7 +70,7 @@ async fn restore_one(
     }
     let source = match origin {
         _ if restores.exists(&request.stream) => return Err(name_taken(&request.stream)),
-        Origin::Loaded(source) => source,
+        Origin::Loaded(source) => before_swaps(restores, &request.stream, source).await?,
         Origin::Ambiguous => {
             let message = format!(
                 "stream {} was deleted more than once; choose a time from its history",
@@ -79,7 +80,7 @@ async fn restore_one(
         }
         Origin::BeforeDeletion(time) => restores.source_at_log_time(&request.stream, time).await?,
     };
-    let restore = restores.start(request, &source).await?.restore;
+    let restore = restores.start(request, &source, Detail::TotalsOnly).await?.plan.restore;
     if !request.dry_run {
         on_start(&restore);
     }

@@ -3,35 +3,65 @@
 //! The job of partition 0 is the parent. Each other partition gets a job in its own shard, which copies the records and then waits. When all
 //! are copied, the parent's leader commits the decision, swaps the other partitions in, and swaps partition 0 last. Every step can be
 //! repeated, so any leader can continue. A job whose parent is gone cancels itself.
+//!
+//! Each phase is archived before the next one begins. Wherever the archive's shards end, a cluster that is restored from it therefore
+//! continues the restore, or has none of it (ADR 36).
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::ops::Range;
+use std::time::Duration;
 
-use duramen_api::{Code, Error, RestorePlan, RestoreRequest, Result, StreamRef, StreamRestore};
-use duramen_state::ShardState;
+use duramen_api::{Code, Error, Result, StreamRef, StreamRestore};
 use duramen_types::kafka::{RestoreTotals, TopicRestore};
-use duramen_types::{
-    ControlOp, RestoreMode, RestoreOp, RestoreSpec, RestoreState, ShardId, StreamEventKind, StreamId,
-};
+use duramen_types::{ControlOp, Offset, RestoreOp, RestoreSpec, RestoreState, StreamId};
 use futures::future::{BoxFuture, join_all};
 
-use super::plan::Plan;
+use super::copier::{Pace, Turn, archive_is_lagging};
+use super::keep_new::NewRecords;
+use super::planner::Planner;
 use super::{StreamRestores, describe_running};
+use crate::stream_history::replaced_offsets;
+
+/// How long a turn waits for the archive before it fails.
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The running job of one partition.
+#[derive(Debug)]
+pub(super) struct PartitionJob {
+    pub(super) copy: StreamId,
+    /// The id of the parent job, which is `copy` for partition 0.
+    parent: StreamId,
+    pub(super) restore: StreamRestore,
+    /// The end of the source's records, and the tail of the copy.
+    pub(super) source_end: Offset,
+    pub(super) tail: Offset,
+    /// The live stream, and its offsets that the source lacks.
+    pub(super) live: Option<StreamId>,
+    pub(super) replaced: Range<Offset>,
+}
 
 /// The other partitions of one restore.
 pub(super) struct Partitions<'a> {
     restores: &'a StreamRestores,
     parent: RestoreSpec,
     topic: TopicRestore,
-    /// The states of the shards at the restored time, as far as they were needed.
-    sources: BTreeMap<ShardId, Arc<ShardState>>,
+    pub(super) planner: Planner<'a>,
 }
 
 impl<'a> Partitions<'a> {
-    /// `None` unless the job is a parent.
+    /// `None` unless the job is a parent. A single stream counts as one if it keeps new records.
     pub(super) fn of(restores: &'a StreamRestores, parent: &RestoreSpec) -> Option<Self> {
-        let topic = parent.topic.clone().filter(|topic| topic.parent.is_none() && topic.jobs > 1)?;
-        Some(Self { restores, parent: parent.clone(), topic, sources: BTreeMap::new() })
+        let is_parent = |topic: &&TopicRestore| {
+            topic.parent.is_none() && (topic.jobs > 1 || parent.extension.keep_new.is_some())
+        };
+        let topic = parent.topic.as_ref().filter(is_parent)?.clone();
+        let source = StreamRef { tenant: parent.tenant.clone(), name: parent.source_name.clone() };
+        Some(Self {
+            restores,
+            parent: parent.clone(),
+            topic,
+            planner: Planner::new(restores, source, parent.as_of),
+        })
     }
 
     /// Like [`Self::of`], for a running job in this node's replica.
@@ -46,59 +76,26 @@ impl<'a> Partitions<'a> {
         StreamRef { tenant: self.parent.tenant.clone(), name: self.parent.name.partition(index) }
     }
 
-    /// A partition's running job in this node's replica, with the id of its parent.
-    fn job(&self, index: u32) -> Option<(StreamId, StreamRestore)> {
+    /// A partition's running job in this node's replica.
+    fn job(&self, index: u32) -> Option<PartitionJob> {
         let target = self.target(index);
         let state = self.restores.local.shards.of_stream(&target).view.state.read();
         let copy = state.restores().of_name(&target.tenant, &target.name)?;
-        Some((
-            state.restores().jobs().get(&copy)?.spec.topic.as_ref()?.parent?,
-            describe_running(&state, copy)?,
-        ))
-    }
-
-    fn jobs(&self, id: StreamId) -> Vec<StreamRestore> {
-        (1..self.topic.jobs)
-            .filter_map(|index| self.job(index))
-            .filter(|(parent, _)| *parent == id)
-            .map(|(_, job)| job)
-            .collect()
-    }
-
-    /// Plans every partition before anything changes, and turns the effects on partition 0 into those on the topic.
-    pub(super) fn preview<'b>(
-        &'b mut self,
-        first: &'b Plan,
-        effects: &'b mut RestorePlan,
-    ) -> BoxFuture<'b, Result<()>> {
-        Box::pin(async move {
-            let mut untrims = first.untrims();
-            for index in 1..self.topic.jobs {
-                let plan = self.plan(index, StreamId::ZERO).await?;
-                untrims |= plan.untrims();
-                add(&mut effects.restore, &plan.describe());
-            }
-            if self.parent.mode == RestoreMode::Untrim && !untrims {
-                return Err(Error::new(
-                    Code::InvalidArgument,
-                    format!("no partition of topic {} was trimmed after that time", self.target(0)),
-                ));
-            }
-            let (kept, all) = (self.topic.topic.config.partitions, self.topic.jobs);
-            if !effects.warnings.is_empty() || !effects.cursors.is_empty() {
-                effects.warnings.push(format!(
-                    "The cursors and warnings describe partition 0. \
-                     All {all} partitions are restored in the same way."
-                ));
-            }
-            if kept < all {
-                effects.warnings.push(format!(
-                    "The partition count returns from {all} to {kept}, which deletes the later partitions. \
-                     Restart the topic's clients afterwards."
-                ));
-            }
-            Ok(())
+        let job = state.restores().jobs().get(&copy)?;
+        Some(PartitionJob {
+            copy,
+            parent: job.spec.topic.as_ref()?.parent.unwrap_or(copy),
+            restore: describe_running(&state, copy)?,
+            source_end: job.spec.end,
+            tail: state.stream(copy)?.next,
+            live: job.spec.live,
+            replaced: replaced_offsets(&job.spec, job.live_first..job.live_tail),
         })
+    }
+
+    /// The jobs of the other partitions.
+    fn jobs(&self, id: StreamId) -> Vec<PartitionJob> {
+        (1..self.topic.jobs).filter_map(|index| self.job(index)).filter(|job| job.parent == id).collect()
     }
 
     /// Starts the jobs that the parent `id` still lacks. A decided parent lacks none.
@@ -114,11 +111,14 @@ impl<'a> Partitions<'a> {
             let mut begins = Vec::new();
             for index in 1..self.topic.jobs {
                 match self.job(index) {
-                    Some((parent, _)) if parent >= id => continue,
-                    Some((_, orphan)) => self.end(&[orphan], RestoreOp::Cancel).await?,
+                    Some(job) if job.parent >= id => continue,
+                    Some(orphan) => self.end(&[orphan], RestoreOp::Cancel).await?,
                     None => {}
                 }
-                begins.push((self.target(index), self.plan(index, id).await?.into_op()));
+                begins.push((
+                    self.target(index),
+                    self.planner.partition(&self.parent, id, index).await?.into_op(),
+                ));
             }
             // The requesting node and the parent's leader may both be doing this.
             commit_all(self.restores, begins)
@@ -127,82 +127,73 @@ impl<'a> Partitions<'a> {
         })
     }
 
-    fn has_all(&self, jobs: &[StreamRestore]) -> bool {
+    fn has_all(&self, jobs: &[PartitionJob]) -> bool {
         jobs.len() + 1 == self.topic.jobs as usize
     }
 
-    async fn plan(&mut self, index: u32, id: StreamId) -> Result<Plan> {
-        let (restores, target, is_untrim) =
-            (self.restores, self.target(index), self.parent.mode == RestoreMode::Untrim);
-        let mut request = RestoreRequest::new(StreamRef {
-            name: self.parent.source_name.partition(index),
-            ..target.clone()
-        });
-        // A leftover of an earlier topic is replaced in any mode.
-        request.mode = Some(if is_untrim { RestoreMode::Untrim } else { RestoreMode::Replace });
-        request.new_name = Some(target.name.clone());
-        let (mut as_of, mut state) = (self.parent.as_of, self.source_state(&request.stream).await?);
-        let first = StreamRef { name: self.parent.source_name.clone(), ..target.clone() };
-        let source_topic =
-            self.source_state(&first).await?.kafka().topics.get(self.parent.source).map(|topic| topic.id);
-        let source = state.find(&target.tenant, &request.stream.name).map(|(id, stream)| (id, stream.next));
-        let source =
-            source.filter(|(id, _)| state.kafka().topics.get(*id).map(|topic| topic.id) == source_topic);
-        if let Some((source, tail)) = source.filter(|_| self.topic.until_deletion) {
-            let deletion = restores
-                .history
-                .find(&request.stream, |event| {
-                    (event.id == source && event.kind == StreamEventKind::Deleted).then_some(event)
-                })
-                .await?;
-            // The partition may have acknowledged records between the topic's deletion and its own.
-            if let Some(deletion) = deletion.filter(|deletion| deletion.offsets.end > tail) {
-                as_of = deletion.just_before;
-                state = restores.source_at_log_time(&request.stream, as_of).await?.state;
-            }
-        }
-        let mut plan = {
-            let now = restores.local.shards.of_stream(&target).view.state.read();
-            match source {
-                Some(_) => Plan::from_state(&request, as_of, &state, &now)?,
-                // An untrim keeps the partitions that were added later.
-                None if is_untrim => Plan::from_state(&request, as_of, &now, &now)?,
-                None => Plan::empty(&request, &self.parent, &now),
-            }
-        };
-        restores.align(&request.stream, &mut plan).await?;
-        let RestoreSpec { mode, config, rate, hold, .. } = self.parent.clone();
-        let metadata = plan.spec.topic.take().map(|topic| topic.metadata).unwrap_or_default();
-        let topic = Some(TopicRestore { parent: Some(id), metadata, ..self.topic.clone() });
-        plan.spec = RestoreSpec { mode, config, rate, hold, topic, ..plan.spec };
-        Ok(plan)
-    }
-
-    async fn source_state(&mut self, stream: &StreamRef) -> Result<Arc<ShardState>> {
-        let shard = self.restores.local.shards.of_stream(stream).id;
-        if let Some(state) = self.sources.get(&shard) {
-            return Ok(Arc::clone(state));
-        }
-        let state = self.restores.source_at_log_time(stream, self.parent.as_of).await?.state;
-        Ok(Arc::clone(self.sources.entry(shard).or_insert(state)))
-    }
-
     /// Swaps the partitions in if all of them are copied, and returns whether it did. Partition 0 must be copied already.
-    pub(super) async fn finish(&self, id: StreamId) -> Result<bool> {
+    ///
+    /// `kept` has this leader's progress with the new records between the calls.
+    pub(super) async fn finish(
+        &self,
+        id: StreamId,
+        kept: &mut Option<NewRecords>,
+        pace: &mut Pace,
+    ) -> Result<bool> {
         self.restores.sync_all_shards().await?;
-        let jobs = self.jobs(id);
         if self.topic.decided.is_none() {
-            if !self.has_all(&jobs) || jobs.iter().any(|job| job.position < job.offsets.end) {
+            let jobs = self.jobs(id);
+            if !self.has_all(&jobs) || jobs.iter().any(|job| job.tail < job.source_end) {
                 return Ok(false);
             }
-            let totals = RestoreTotals {
-                records: jobs.iter().map(|job| job.offsets.end.since(job.offsets.start)).sum(),
-                bytes: jobs.iter().map(|job| job.bytes).sum(),
-                discarded: jobs.iter().map(|job| job.discarded.end.since(job.discarded.start)).sum(),
-            };
+            let mut totals = RestoreTotals::default();
+            for StreamRestore { offsets, bytes, discarded, .. } in jobs.iter().map(|job| &job.restore) {
+                totals.records += offsets.end.since(offsets.start);
+                totals.bytes += bytes;
+                totals.discarded += discarded.end.since(discarded.start);
+            }
+            if let Some(keep) = self.parent.extension.keep_new {
+                let Some(own) = self.job(0).filter(|job| job.copy == id) else { return Ok(false) };
+                let all: Vec<_> = [own].into_iter().chain(jobs).collect();
+                // After the loss of all disks, no copy has a record that the live partitions lack.
+                self.archive(self.topic.jobs).await?;
+                let mut records = kept.take().unwrap_or_else(|| {
+                    NewRecords::new(self.restores, &all, self.topic.topic.config.partitions, keep)
+                });
+                let turn = Box::pin(records.append(self.restores, pace)).await?;
+                *kept = Some(records);
+                if turn == Turn::Paused {
+                    return Ok(false);
+                }
+            }
+            // After the loss of all disks, a decided restore has every copy.
+            self.archive(self.topic.jobs).await?;
             commit_all(self.restores, vec![(self.target(0), RestoreOp::Decide(id, totals))]).await?;
         }
-        self.end(&jobs, RestoreOp::Finish).await.map(|()| true)
+        // After the loss of all disks, a swapped partition has the decision, and a swapped partition 0 has all the others.
+        self.archive(1).await?;
+        self.end(&self.jobs(id), RestoreOp::Finish).await?;
+        self.archive(self.topic.jobs).await.map(|()| true)
+    }
+
+    /// Waits until the archive has everything that this node has applied in the shards of the first `partitions`.
+    async fn archive(&self, partitions: u32) -> Result<()> {
+        let StreamRestores { local, cluster, .. } = self.restores;
+        if !local.has_archive() || self.topic.jobs == 1 {
+            return Ok(());
+        }
+        let shards: BTreeMap<_, _> = (0..partitions)
+            .map(|index| local.shards.of_stream(&self.target(index)))
+            .map(|shard| (shard.id, shard))
+            .collect();
+        let uploads: Vec<_> = shards
+            .values()
+            .map(|shard| cluster.wait_until_archived(shard, shard.view.state.read().user_end()))
+            .collect();
+        tokio::time::timeout(ARCHIVE_TIMEOUT, join_all(uploads))
+            .await
+            .map(drop)
+            .map_err(|_| archive_is_lagging())
     }
 
     /// Unblocks the partitions of a cancelled parent. If this fails, their jobs cancel themselves.
@@ -212,18 +203,15 @@ impl<'a> Partitions<'a> {
         }
     }
 
-    async fn end(&self, jobs: &[StreamRestore], op: fn(StreamId) -> RestoreOp) -> Result<()> {
-        commit_all(
-            self.restores,
-            jobs.iter().filter_map(|job| Some((job.stream.clone(), op(job.id?)))).collect(),
-        )
-        .await
+    async fn end(&self, jobs: &[PartitionJob], op: fn(StreamId) -> RestoreOp) -> Result<()> {
+        commit_all(self.restores, jobs.iter().map(|job| (job.restore.stream.clone(), op(job.copy))).collect())
+            .await
     }
 
     /// Adds the progress of the partitions to that of their parent. A decided parent includes it already.
     pub(super) fn add_progress(&self, id: StreamId, parent: &mut StreamRestore) {
         if self.topic.decided.is_none() {
-            self.jobs(id).iter().for_each(|job| add(parent, job));
+            self.jobs(id).iter().for_each(|job| add_partition(parent, &job.restore));
         }
     }
 }
@@ -262,7 +250,8 @@ async fn commit_all(restores: &StreamRestores, steps: Vec<(StreamRef, RestoreOp)
     }
 }
 
-fn add(total: &mut StreamRestore, partition: &StreamRestore) {
+/// Adds the numbers of a partition to those of its topic.
+pub(super) fn add_partition(total: &mut StreamRestore, partition: &StreamRestore) {
     let StreamRestore { offsets, position, bytes, discarded, error, .. } = partition;
     total.offsets.end = total.offsets.end.plus(offsets.end.since(offsets.start));
     total.position = total.position.plus(position.since(offsets.start));

@@ -1029,12 +1029,54 @@ pub struct RestorePlan {
     /// The restore of its `~rescued` stream, if that is missing too.
     #[prost(message, optional, tag = "2")]
     pub rescued: ::core::option::Option<StreamRestore>,
-    /// The cursors that change, sorted by name.
+    /// The cursors that change, sorted by name. For a topic, these are the cursors of partition 0.
     #[prost(message, repeated, tag = "3")]
     pub cursors: ::prost::alloc::vec::Vec<CursorChange>,
     /// Consequences that a person should know about.
     #[prost(string, repeated, tag = "4")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// A request to restore a topic or a stream. Its own options require feature level 3.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreTopicRequest {
+    /// The topic, the time and the mode.
+    #[prost(message, optional, tag = "1")]
+    pub restore: ::core::option::Option<RestoreStreamRequest>,
+    /// If the deleted topic was created again, append its new records to the restored ones. Only for UNDELETE.
+    #[prost(bool, tag = "2")]
+    pub keep_new: bool,
+    /// The partitioner for the new records. Only with `keep_new`.
+    #[prost(enumeration = "Partitioner", tag = "3")]
+    pub partitioner: i32,
+    /// Give cursors and consumer groups their offsets of the restored time. Only for REPLACE.
+    #[prost(bool, tag = "4")]
+    pub restore_cursors: bool,
+}
+/// A change to a cursor in one partition.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PartitionCursorChange {
+    /// The partition's number.
+    #[prost(uint32, tag = "1")]
+    pub partition: u32,
+    /// The change.
+    #[prost(message, optional, tag = "2")]
+    pub change: ::core::option::Option<CursorChange>,
+}
+/// The effects of a restore on every partition.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TopicRestorePlan {
+    /// The totals and the warnings.
+    #[prost(message, optional, tag = "1")]
+    pub plan: ::core::option::Option<RestorePlan>,
+    /// The cursors that change, sorted by partition and name. A warning says so if there are too many to list.
+    #[prost(message, repeated, tag = "2")]
+    pub partition_cursors: ::prost::alloc::vec::Vec<PartitionCursorChange>,
+    /// The number of new records that `keep_new` appends, when the restore was planned. The restore's offsets include them.
+    #[prost(uint64, tag = "3")]
+    pub kept_records: u64,
+    /// The partitioner for those records.
+    #[prost(enumeration = "Partitioner", tag = "4")]
+    pub partitioner: i32,
 }
 /// A request to undelete a tenant's missing streams.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1159,7 +1201,7 @@ pub struct ListDeletedStreamsRequest {
 /// An event in a stream's history.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StreamEvent {
-    /// The stream's name.
+    /// The stream's name. In the history of a topic, a trim has the name of its partition.
     #[prost(string, tag = "1")]
     pub stream: ::prost::alloc::string::String,
     /// The stream's id.
@@ -1171,13 +1213,13 @@ pub struct StreamEvent {
     /// The hybrid time of the event.
     #[prost(uint64, tag = "4")]
     pub time: u64,
-    /// The last hybrid time before the event. Use it as `as_of` to undo the event.
+    /// The last hybrid time before the event. Use it as `as_of` to undo the event. For a topic, it precedes the event in every partition.
     #[prost(uint64, tag = "5")]
     pub just_before: u64,
     /// The first readable offset after the event, or before a deletion.
     #[prost(uint64, tag = "6")]
     pub first_readable: u64,
-    /// The tail at the time of the event.
+    /// The tail at the time of the event. For the deletion of a topic, `tail - first_readable` is the total of all partitions.
     #[prost(uint64, tag = "7")]
     pub tail: u64,
     /// For TRIMMED, the previous first readable offset.
@@ -1379,6 +1421,43 @@ impl RestoreState {
             "RESTORE_STATE_STALLED" => Some(Self::Stalled),
             "RESTORE_STATE_FINISHED" => Some(Self::Finished),
             "RESTORE_STATE_CANCELLED" => Some(Self::Cancelled),
+            _ => None,
+        }
+    }
+}
+/// The rule that assigns a keyed record to a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Partitioner {
+    /// In a request, the node infers the rule from the restored records.
+    Unspecified = 0,
+    /// Murmur2, the default of the Java client.
+    Java = 1,
+    /// CRC-32, the default of librdkafka.
+    Librdkafka = 2,
+    /// Keys are ignored, and each record keeps its partition number, modulo the partition count.
+    Unchanged = 3,
+}
+impl Partitioner {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "PARTITIONER_UNSPECIFIED",
+            Self::Java => "PARTITIONER_JAVA",
+            Self::Librdkafka => "PARTITIONER_LIBRDKAFKA",
+            Self::Unchanged => "PARTITIONER_UNCHANGED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "PARTITIONER_UNSPECIFIED" => Some(Self::Unspecified),
+            "PARTITIONER_JAVA" => Some(Self::Java),
+            "PARTITIONER_LIBRDKAFKA" => Some(Self::Librdkafka),
+            "PARTITIONER_UNCHANGED" => Some(Self::Unchanged),
             _ => None,
         }
     }
@@ -1609,8 +1688,11 @@ pub mod log_client {
         ///
         /// Without `follow`, the call ends at a limit, or at the tail that the stream had when the call started. With `follow`, it waits
         /// for new records until it is cancelled or reaches a limit, and an idle call gets an empty response at least every 5 s. After a
-        /// broken connection, resume from the last `next_offset` that you received. Also send the response header `duramen-stream-id`
-        /// back, so that the read fails with `unknown_stream` if a stream restore has reused the offsets.
+        /// broken connection, resume from the last `next_offset` that you received. Also send the response headers `duramen-stream-id`
+        /// and `duramen-stream-epoch` back, so that the read fails with `unknown_stream` if the offsets have been reused.
+        ///
+        /// A read from a cursor that a trim has passed starts at the first readable offset. The response header `duramen-skipped-records`
+        /// then has the number of records in between.
         pub async fn read(
             &mut self,
             request: impl tonic::IntoRequest<super::ReadRequest>,
@@ -2062,6 +2144,31 @@ pub mod log_client {
                 .insert(GrpcMethod::new("duramen.v1.Log", "RestoreStream"));
             self.inner.unary(req, path, codec).await
         }
+        /// Like RestoreStream, with further options and the cursors of every partition. An ordinary stream is a topic with one partition.
+        pub async fn restore_topic(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RestoreTopicRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TopicRestorePlan>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.Log/RestoreTopic",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.Log", "RestoreTopic"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Starts to undelete a tenant's missing streams. Each call starts one page of restores.
         pub async fn restore_tenant(
             &mut self,
@@ -2324,8 +2431,11 @@ pub mod log_server {
         ///
         /// Without `follow`, the call ends at a limit, or at the tail that the stream had when the call started. With `follow`, it waits
         /// for new records until it is cancelled or reaches a limit, and an idle call gets an empty response at least every 5 s. After a
-        /// broken connection, resume from the last `next_offset` that you received. Also send the response header `duramen-stream-id`
-        /// back, so that the read fails with `unknown_stream` if a stream restore has reused the offsets.
+        /// broken connection, resume from the last `next_offset` that you received. Also send the response headers `duramen-stream-id`
+        /// and `duramen-stream-epoch` back, so that the read fails with `unknown_stream` if the offsets have been reused.
+        ///
+        /// A read from a cursor that a trim has passed starts at the first readable offset. The response header `duramen-skipped-records`
+        /// then has the number of records in between.
         async fn read(
             &self,
             request: tonic::Request<super::ReadRequest>,
@@ -2497,6 +2607,16 @@ pub mod log_server {
             &self,
             request: tonic::Request<super::RestoreStreamRequest>,
         ) -> std::result::Result<tonic::Response<super::RestorePlan>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Like RestoreStream, with further options and the cursors of every partition. An ordinary stream is a topic with one partition.
+        async fn restore_topic(
+            &self,
+            request: tonic::Request<super::RestoreTopicRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TopicRestorePlan>,
+            tonic::Status,
+        > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Starts to undelete a tenant's missing streams. Each call starts one page of restores.
@@ -3577,6 +3697,49 @@ pub mod log_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RestoreStreamSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/duramen.v1.Log/RestoreTopic" => {
+                    #[allow(non_camel_case_types)]
+                    struct RestoreTopicSvc<T: Log>(pub Arc<T>);
+                    impl<T: Log> tonic::server::UnaryService<super::RestoreTopicRequest>
+                    for RestoreTopicSvc<T> {
+                        type Response = super::TopicRestorePlan;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RestoreTopicRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Log>::restore_topic(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RestoreTopicSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

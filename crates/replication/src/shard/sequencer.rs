@@ -102,6 +102,8 @@ fn kept(op: &ControlOp) -> Keep {
             KafkaOp::ConfigureTopic { .. }
             | KafkaOp::SyncPartition { .. }
             | KafkaOp::DeletePartition { .. }
+            | KafkaOp::AdoptPartition { .. }
+            | KafkaOp::AddGroupTopic { .. }
             | KafkaOp::RemoveTombstone { .. } => Keep::Quarter,
         },
         ControlOp::BeginEpoch(_) => Keep::Eighth,

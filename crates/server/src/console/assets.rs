@@ -37,6 +37,7 @@ const FILES: &[(&str, &str)] = files![
     "pages/records.js",
     "pages/restore.js",
     "pages/restore_confirmation.js",
+    "pages/restore_options.js",
     "pages/restore_plan.js",
     "pages/restore_progress.js",
     "pages/sign_in.js",

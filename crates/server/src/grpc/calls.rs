@@ -1,14 +1,15 @@
 //! The unary gRPC methods. Each converts its request, calls the node, and converts the result.
 
 use duramen_api::{Result, StreamRef};
+use duramen_node::ReadOrigin;
 use duramen_node::access::Guard;
 use duramen_proto::v1;
-use duramen_types::{CursorName, HybridTime, Offset, RestorePointName, StreamId, StreamName, TenantName};
+use duramen_types::{CursorName, HybridTime, Offset, RestorePointName, StreamName, TenantName};
 use tracing::Span;
 
 pub(super) use super::restores::{
     cancel_stream_restore, get_stream_history, get_stream_restore, list_deleted_streams,
-    list_stream_restores, restore_stream, restore_tenant,
+    list_stream_restores, restore_stream, restore_tenant, restore_topic,
 };
 pub(super) use super::topics::{configure_topic, create_topic, describe_topic};
 use super::{convert, page};
@@ -91,12 +92,12 @@ pub(super) async fn delete_stream(
 pub(super) async fn commit_cursor(
     guard: Guard,
     message: v1::CommitCursorRequest,
-    read_from: Result<Option<StreamId>>,
+    read_from: Result<Option<ReadOrigin>>,
 ) -> Result<v1::CursorInfo> {
     let stream = traced_stream(&message.tenant, &message.stream)?;
     let cursor = convert::name(CursorName::parse(&message.cursor))?;
     let committed =
-        guard.commit_cursor_checked(&stream, &cursor, Offset::new(message.offset), read_from?).await?;
+        guard.commit_cursor_from(&stream, &cursor, Offset::new(message.offset), read_from?).await?;
     Ok(convert::cursor_info(&committed))
 }
 

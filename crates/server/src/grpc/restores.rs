@@ -3,7 +3,8 @@
 use std::num::NonZeroU64;
 
 use duramen_api::{
-    CursorChange, RestoreRequest, Result, StreamEvent, StreamEvents, StreamRestore, TenantRestoreRequest,
+    CursorChange, RestorePlan, RestoreRequest, Result, StreamEvent, StreamEvents, StreamRestore,
+    TenantRestoreRequest,
 };
 use duramen_node::access::Guard;
 use duramen_proto::v1;
@@ -16,24 +17,56 @@ pub(super) async fn restore_stream(
     guard: Guard,
     message: v1::RestoreStreamRequest,
 ) -> Result<v1::RestorePlan> {
+    guard.restore_stream(&request(&message)?).await.map(plan)
+}
+
+pub(super) async fn restore_topic(
+    guard: Guard,
+    message: v1::RestoreTopicRequest,
+) -> Result<v1::TopicRestorePlan> {
+    let mut request = request(&message.restore.unwrap_or_default())?;
+    request.keep_new = message.keep_new;
+    request.partitioner = convert::optional_enum::<v1::Partitioner, _>(message.partitioner, "partitioner")?;
+    request.restore_cursors = message.restore_cursors;
+    let topic = guard.restore_topic(&request).await?;
+    let cursors = topic
+        .partition_cursors
+        .into_iter()
+        .map(|(partition, change)| v1::PartitionCursorChange { partition, change: Some(cursor(change)) });
+    Ok(v1::TopicRestorePlan {
+        plan: Some(plan(topic.plan)),
+        partition_cursors: cursors.collect(),
+        kept_records: topic.kept_records,
+        partitioner: v1::Partitioner::from(topic.partitioner).into(),
+    })
+}
+
+fn request(message: &v1::RestoreStreamRequest) -> Result<RestoreRequest> {
     let mut request = RestoreRequest::new(traced_stream(&message.tenant, &message.stream)?);
     request.as_of = message.as_of.map(HybridTime::from_micros);
     request.mode = convert::optional_enum::<v1::RestoreMode, _>(message.mode, "restore mode")?;
     request.new_name = convert::name(message.new_name.as_deref().map(StreamName::parse).transpose())?;
     request.from_offset = message.from_offset.map(Offset::new);
-    (request.rate, request.dry_run) = (message.rate, message.dry_run);
-    let plan = guard.restore_stream(&request).await?;
-    let cursor = |change: CursorChange| v1::CursorChange {
-        cursor: change.cursor.into(),
-        before: change.before.map(Offset::get),
-        after: change.after.map(Offset::get),
-    };
-    Ok(v1::RestorePlan {
+    request.rate = message.rate;
+    request.dry_run = message.dry_run;
+    Ok(request)
+}
+
+fn plan(plan: RestorePlan) -> v1::RestorePlan {
+    v1::RestorePlan {
         restore: Some(restore(plan.restore)),
         rescued: plan.rescued.map(restore),
         cursors: plan.cursors.into_iter().map(cursor).collect(),
         warnings: plan.warnings,
-    })
+    }
+}
+
+fn cursor(change: CursorChange) -> v1::CursorChange {
+    v1::CursorChange {
+        cursor: change.cursor.into(),
+        before: change.before.map(Offset::get),
+        after: change.after.map(Offset::get),
+    }
 }
 
 pub(super) async fn restore_tenant(

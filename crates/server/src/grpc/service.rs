@@ -9,7 +9,7 @@ use std::time::Duration;
 use duramen_api::Result;
 use duramen_node::access::Guard;
 use duramen_proto::v1::log_server::Log;
-use duramen_proto::{LEADS_HEADER, STREAM_ID_HEADER, THROTTLE_NOTICES_HEADER, TIME_HEADER, v1};
+use duramen_proto::{LEADS_HEADER, THROTTLE_NOTICES_HEADER, TIME_HEADER, v1};
 use futures::future::BoxFuture;
 use futures::{Stream, TryFutureExt as _};
 use tonic::metadata::{MetadataMap, MetadataValue};
@@ -19,7 +19,7 @@ use tracing::Instrument as _;
 use super::framing::Incoming;
 use super::{calls, convert, error_status, read, session};
 use crate::edge::{Edge, mutation_with_timeout, query_with_timeout};
-use crate::request::{last_stream_id, open_read, seen, span};
+use crate::request::{open_read, read_headers, read_origin, seen, span};
 
 type CallResult<T> = std::result::Result<Response<T>, Status>;
 
@@ -143,19 +143,21 @@ impl LogService {
         let follow = request.get_ref().follow;
         let seen = seen(request.metadata().as_ref())
             .map_err(|error| error_status(&self.edge, &guard_of(&request), error))?;
-        let previous = last_stream_id(request.metadata().as_ref());
+        let previous = read_origin(request.metadata().as_ref());
         let opened =
             unary(Arc::clone(&self.edge), "Read", Effect::ReadOnly, request, |guard, message| async move {
                 calls::traced_stream(&message.tenant, &message.stream)?;
                 let (read, format) = convert::read(message, seen)?;
                 let session = open_read(&guard, read, previous?).await?;
                 Ok((
-                    session.extent().stream_id(),
+                    read_headers(&session),
                     read::messages(edge, guard, session, format, follow, wants_notices),
                 ))
             });
-        let (mut metadata, (id, messages), extensions) = opened.await?.into_parts();
-        metadata.insert(STREAM_ID_HEADER, MetadataValue::from(id.get()));
+        let (mut metadata, (headers, messages), extensions) = opened.await?.into_parts();
+        for (name, value) in headers {
+            metadata.insert(name, MetadataValue::from(value));
+        }
         Ok(Response::from_parts(metadata, messages, extensions))
     }
 }
@@ -208,7 +210,7 @@ calls! {
     ConfigureStream: configure_stream(v1::ConfigureStreamRequest) -> v1::StreamInfo, Mutation;
     TrimStream: trim_stream(v1::TrimStreamRequest) -> v1::TrimStreamResponse, Mutation;
     DeleteStream: delete_stream(v1::DeleteStreamRequest) -> v1::DeleteStreamResponse, Mutation;
-    CommitCursor: commit_cursor(v1::CommitCursorRequest, last_stream_id) -> v1::CursorInfo, Mutation;
+    CommitCursor: commit_cursor(v1::CommitCursorRequest, read_origin) -> v1::CursorInfo, Mutation;
     GetCursor: get_cursor(v1::GetCursorRequest) -> v1::CursorInfo, ReadOnly;
     ListCursors: list_cursors(v1::ListCursorsRequest) -> v1::ListCursorsResponse, ReadOnly;
     DeleteCursor: delete_cursor(v1::DeleteCursorRequest) -> v1::DeleteCursorResponse, Mutation;
@@ -220,6 +222,7 @@ calls! {
     ListRestorePoints: list_restore_points(v1::ListRestorePointsRequest) -> v1::ListRestorePointsResponse, ReadOnly;
     DeleteRestorePoint: delete_restore_point(v1::DeleteRestorePointRequest) -> v1::DeleteRestorePointResponse, Mutation;
     RestoreStream: restore_stream(v1::RestoreStreamRequest) -> v1::RestorePlan, Mutation;
+    RestoreTopic: restore_topic(v1::RestoreTopicRequest) -> v1::TopicRestorePlan, Mutation;
     RestoreTenant: restore_tenant(v1::RestoreTenantRequest) -> v1::RestoreTenantResponse, Mutation;
     GetStreamRestore: get_stream_restore(v1::StreamRestoreRequest) -> v1::StreamRestore, ReadOnly;
     CancelStreamRestore: cancel_stream_restore(v1::StreamRestoreRequest) -> v1::StreamRestore, Mutation;

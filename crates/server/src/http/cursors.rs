@@ -17,7 +17,7 @@ use super::json_errors::{Example, example};
 use super::query::Query;
 use super::streams::{WhenQuery, stream_ref};
 use crate::edge::Edge;
-use crate::request::last_stream_id;
+use crate::request::read_origin;
 
 /// A cursor: a consumer's committed offset, with its lag.
 #[derive(Debug, Serialize, ToSchema)]
@@ -113,6 +113,7 @@ pub(super) async fn get_cursor(
     params(
         ("tenant" = String, Path), ("stream" = String, Path), ("cursor" = String, Path),
         ("duramen-stream-id" = Option<u64>, Header, description = "The same header from the response to your last read. If a restore has since made the offset invalid, the request fails with `unknown_stream`"),
+        ("duramen-stream-epoch" = Option<u64>, Header, description = "The same header from the response to your last read. With it, a restore of the whole cluster is detected too"),
     ),
     request_body = PositionJson,
     responses(
@@ -128,8 +129,8 @@ pub(super) async fn commit_cursor(
     JsonBody(position): JsonBody<PositionJson>,
 ) -> Result<Json<CursorJson>, HttpError> {
     let (stream, cursor) = (stream_ref(&tenant, &stream)?, CursorName::parse(&cursor)?);
-    let (offset, read_from) = (Offset::new(position.offset), last_stream_id(&headers)?);
-    Ok(Json(guard.commit_cursor_checked(&stream, &cursor, offset, read_from).await?.into()))
+    let (offset, read_from) = (Offset::new(position.offset), read_origin(&headers)?);
+    Ok(Json(guard.commit_cursor_from(&stream, &cursor, offset, read_from).await?.into()))
 }
 
 /// Deletes a cursor.

@@ -1,8 +1,8 @@
 //! OpenAPI schemas of the enums whose values clients choose by name.
 
 use duramen_types::{
-    Acknowledgement, Choice, Compression, RescuePolicy, RestoreMode, RestoreState, StreamEventKind,
-    TimestampPolicy,
+    Acknowledgement, Choice, Compression, Partitioner, RescuePolicy, RestoreMode, RestoreState,
+    StreamEventKind, TimestampPolicy,
 };
 use utoipa::openapi::RefOr;
 use utoipa::openapi::schema::{ObjectBuilder, Schema, SchemaType, Type};
@@ -31,5 +31,6 @@ schema!(CompressionJson: Compression, "The compression of a stream's blocks in t
 schema!(TimestampsJson: TimestampPolicy, "The source of a record's timestamp.");
 schema!(RescueJson: RescuePolicy, "Where to append `local` records that were displaced by a leader change and then rescued.");
 schema!(RestoreModeJson: RestoreMode, "The purpose of a stream restore.");
+schema!(PartitionerJson: Partitioner, "The rule that assigns a keyed record to a partition.");
 schema!(RestoreStateJson: RestoreState, "The progress of a stream restore.");
 schema!(EventKindJson: StreamEventKind, "The kind of an event in a stream's history.");

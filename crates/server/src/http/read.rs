@@ -11,11 +11,11 @@ use axum::Extension;
 use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::sse::{Event, KeepAlive, Sse};
-use axum::response::{IntoResponse, Response};
+use axum::response::{AppendHeaders, IntoResponse, Response};
 use duramen_api::{Code, Error, ReadFrom, ReadRequest};
 use duramen_node::ReadSession;
 use duramen_node::access::Guard;
-use duramen_proto::STREAM_ID_HEADER;
+
 use duramen_types::batch::RecordRef;
 use duramen_types::{CursorName, HybridTime, Offset};
 use futures::{Stream, StreamExt as _};
@@ -27,7 +27,7 @@ use super::json::{Encoding, RecordOut, parse_relative, parse_rfc3339};
 use super::query::Query;
 use super::streams::{parse_as_of, stream_ref};
 use crate::edge::{Edge, RecordChunks};
-use crate::request::{last_stream_id, open_read};
+use crate::request::{open_read, read_headers, read_origin};
 
 /// The number of records in a page if the request doesn't set a limit.
 const DEFAULT_PAGE_RECORDS: u64 = 100;
@@ -82,6 +82,9 @@ pub(crate) struct RecordsJson {
     tail: u64,
     /// The first readable offset. With `as_of`, this is the first readable offset at that time.
     first_readable: u64,
+    /// For a read from a cursor that a trim has passed: the number of records that the consumer has missed. It is absent otherwise.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    skipped_records: Option<u64>,
 }
 
 /// The start position of a tailing read.
@@ -90,6 +93,9 @@ pub(crate) struct PositionOut {
     next_offset: u64,
     tail: u64,
     first_readable: u64,
+    /// For a read from a cursor that a trim has passed: the number of records that the consumer has missed. It is absent otherwise.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    skipped_records: Option<u64>,
 }
 
 /// Reads a page of records, or tails the stream.
@@ -99,12 +105,17 @@ pub(crate) struct PositionOut {
         ("tenant" = String, Path), ("stream" = String, Path), ReadQuery,
         ("Last-Event-ID" = Option<u64>, Header, description = "The offset at which a read with `follow` resumes. It overrides `from`"),
         ("duramen-stream-id" = Option<u64>, Header, description = "The same header from the response to your last read. If a restore has since made the offset invalid, the request fails with `unknown_stream`"),
+        ("duramen-stream-epoch" = Option<u64>, Header, description = "The same header from the response to your last read. With it, a restore of the whole cluster is detected too"),
     ),
     responses(
         (status = 200, description = "A page of records, or server-sent events with `follow`", content(
             (RecordsJson = "application/json"),
             (RecordOut = "text/event-stream"),
-        ), headers(("duramen-stream-id" = u64, description = "The stream's id, to send with the next read and with cursor commits"))),
+        ), headers(
+            ("duramen-stream-id" = u64, description = "The stream's id, to send with the next read and with cursor commits"),
+            ("duramen-stream-epoch" = u64, description = "An opaque number, to send together with the stream's id"),
+            ("duramen-skipped-records" = u64, description = "The same number as `skipped_records`, if there is one"),
+        )),
         (status = 404, description = "`unknown_stream`, `unknown_tenant` or `unknown_cursor`", body = ErrorBody),
         (status = 416, description = "`out_of_range` with `first_readable` and `tail`, or `not_covered`", body = ErrorBody),
         (status = "default", description = "Any other error", body = ErrorBody),
@@ -143,17 +154,21 @@ pub(super) async fn read_records(
         seen: HybridTime::ZERO,
     };
     let from = request.from.clone();
-    let session = open_read(&guard, request, last_stream_id(&headers)?).await;
+    let session = open_read(&guard, request, read_origin(&headers)?).await;
     let session = session.map_err(|error| add_timestamp_hint(&from, error))?;
-    let stream_id = [(STREAM_ID_HEADER, session.extent().stream_id().get())];
+    let headers = AppendHeaders(read_headers(&session));
     if query.follow {
         let heartbeat = KeepAlive::new().interval(HEARTBEAT_INTERVAL).text("");
         let events = Sse::new(events(edge, guard, session, query.encoding)).keep_alive(heartbeat);
         // Without this header, nginx holds the events back until its buffer is full.
-        return Ok((stream_id, [("x-accel-buffering", "no")], events).into_response());
+        return Ok((headers, [("x-accel-buffering", "no")], events).into_response());
     }
     let bytes = query.max_bytes.unwrap_or(DEFAULT_PAGE_BYTES).min(MAX_PAGE_BYTES);
-    Ok((stream_id, page::respond(edge, session, query.encoding, bytes).await?).into_response())
+    Ok((headers, page::respond(edge, session, query.encoding, bytes).await?).into_response())
+}
+
+fn skipped_records(session: &ReadSession) -> Option<u64> {
+    Some(session.skipped_records()).filter(|count| *count > 0)
 }
 
 fn event(kind: &str, id: Option<u64>, data: &impl Serialize) -> Event {
@@ -177,7 +192,12 @@ fn events(
         let _follower = edge.metrics.follower();
         let (first, tail) = session.extent().bounds()?;
         let next_offset = session.position().get();
-        let position = PositionOut { next_offset, tail: tail.get(), first_readable: first.get() };
+        let position = PositionOut {
+            next_offset,
+            tail: tail.get(),
+            first_readable: first.get(),
+            skipped_records: skipped_records(&session),
+        };
         yield event("position", Some(next_offset), &position);
         loop {
             let next = tokio::select! {

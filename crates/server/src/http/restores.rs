@@ -6,13 +6,15 @@ use std::sync::Arc;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
-use duramen_api::{RestoreRequest, StreamRestore, TenantRestoreRequest};
+use duramen_api::{CursorChange, RestoreRequest, StreamRestore, TenantRestoreRequest};
 use duramen_node::access::Guard;
-use duramen_types::{HybridTime, Offset, RestoreMode, RestoreState, StreamId, StreamName, TenantName};
+use duramen_types::{
+    HybridTime, Offset, Partitioner, RestoreMode, RestoreState, StreamId, StreamName, TenantName,
+};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::enum_schemas::{RestoreModeJson, RestoreStateJson};
+use super::enum_schemas::{PartitionerJson, RestoreModeJson, RestoreStateJson};
 use super::error::{ErrorBody, HttpError, JsonBody, Path};
 use super::json::parse_point_in_time;
 use super::json_errors::{Example, example};
@@ -59,6 +61,13 @@ pub(crate) struct NewRestoreJson {
     rate: Option<u64>,
     /// Only return the plan.
     dry_run: bool,
+    /// For `undelete`: if the stream was created again, appends its new records to the restored ones. Requires feature level 3.
+    keep_new: bool,
+    /// The partitioner for those records. By default, it is inferred from the restored records.
+    #[schema(value_type = Option<PartitionerJson>)]
+    partitioner: Option<Partitioner>,
+    /// For `replace`: gives cursors and consumer groups their offsets of the restored time. Requires feature level 3.
+    restore_cursors: bool,
 }
 
 impl Example for NewRestoreJson {
@@ -138,13 +147,39 @@ struct CursorChangeJson {
     after: Option<u64>,
 }
 
+impl From<CursorChange> for CursorChangeJson {
+    fn from(change: CursorChange) -> Self {
+        Self {
+            cursor: change.cursor.into(),
+            before: change.before.map(Offset::get),
+            after: change.after.map(Offset::get),
+        }
+    }
+}
+
+/// A change to a cursor in one partition.
+#[derive(Debug, Serialize, ToSchema)]
+struct PartitionCursorJson {
+    partition: u32,
+    #[serde(flatten)]
+    change: CursorChangeJson,
+}
+
 /// The effects of a restore.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct RestorePlanJson {
     restore: RestoreJson,
     /// The restore of the stream's `~rescued` stream, if that is missing too.
     rescued: Option<RestoreJson>,
+    /// The changed cursors of partition 0.
     cursors: Vec<CursorChangeJson>,
+    /// The changed cursors of all partitions. A warning says so if there are too many to list.
+    partition_cursors: Vec<PartitionCursorJson>,
+    /// The number of new records that `keep_new` appends, when the restore was planned. The restore's offsets include them.
+    kept_records: u64,
+    /// The partitioner for those records.
+    #[schema(value_type = Option<PartitionerJson>)]
+    partitioner: Option<Partitioner>,
     /// Consequences that a person should know about.
     warnings: Vec<String>,
 }
@@ -179,17 +214,22 @@ pub(super) async fn restore_stream(
     request.new_name = body.new_name.as_deref().map(StreamName::parse).transpose()?;
     request.from_offset = body.from_offset.map(Offset::new);
     (request.mode, request.rate, request.dry_run) = (body.mode, body.rate, body.dry_run);
-    let plan = guard.restore_stream(&request).await?;
-    let cursors = plan.cursors.into_iter().map(|change| CursorChangeJson {
-        cursor: change.cursor.into(),
-        before: change.before.map(Offset::get),
-        after: change.after.map(Offset::get),
-    });
+    request.keep_new = body.keep_new;
+    request.partitioner = body.partitioner;
+    request.restore_cursors = body.restore_cursors;
+    let topic = guard.restore_topic(&request).await?;
+    let cursors = topic
+        .partition_cursors
+        .into_iter()
+        .map(|(partition, change)| PartitionCursorJson { partition, change: change.into() });
     let plan = RestorePlanJson {
-        restore: plan.restore.into(),
-        rescued: plan.rescued.map(Into::into),
-        cursors: cursors.collect(),
-        warnings: plan.warnings,
+        restore: topic.plan.restore.into(),
+        rescued: topic.plan.rescued.map(Into::into),
+        cursors: topic.plan.cursors.into_iter().map(Into::into).collect(),
+        partition_cursors: cursors.collect(),
+        kept_records: topic.kept_records,
+        partitioner: topic.partitioner,
+        warnings: topic.plan.warnings,
     };
     Ok((start_status(request.dry_run), Json(plan)))
 }

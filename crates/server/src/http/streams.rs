@@ -369,6 +369,9 @@ pub(crate) struct TrimmedJson {
     first_readable: u64,
     /// The commit time of the trim, in microseconds since 1970.
     time: u64,
+    /// The cursors that are now before the first readable offset, so that their consumers will miss records. It is absent if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    passed_cursors: Vec<String>,
 }
 
 /// Removes the records before an offset.
@@ -389,7 +392,8 @@ pub(super) async fn trim_stream(
 ) -> Result<Json<TrimmedJson>, HttpError> {
     let stream = stream_ref(&tenant, &stream)?;
     let (first, time) = guard.trim_stream(&stream, Offset::new(trim.to)).await?;
-    Ok(Json(TrimmedJson { first_readable: first.get(), time: time.as_micros() }))
+    let passed_cursors = guard.passed_cursors(&stream).into_iter().map(Into::into).collect();
+    Ok(Json(TrimmedJson { first_readable: first.get(), time: time.as_micros(), passed_cursors }))
 }
 
 /// A request to compare and set a stream's fencing token.

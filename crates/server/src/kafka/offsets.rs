@@ -88,6 +88,7 @@ pub(super) async fn fetch(
             OffsetFetchResponsePartition::default()
                 .with_partition_index(found.partition_index)
                 .with_committed_offset(found.committed_offset)
+                .with_committed_leader_epoch(found.committed_leader_epoch)
                 .with_metadata(found.metadata)
                 .with_error_code(found.error_code)
         });
@@ -96,7 +97,6 @@ pub(super) async fn fetch(
     OffsetFetchResponse::default().with_error_code(group.error_code).with_topics(topics.collect())
 }
 
-/// No leader epoch is returned. Some clients would repeat it in all later commits, which would then fail after a restore.
 async fn fetch_group(
     cx: &Context,
     client: &Client<'_>,
@@ -109,7 +109,7 @@ async fn fetch_group(
             .flat_map(|(topic, indexes)| indexes.iter().map(|&index| TopicPartition { topic, index }))
             .collect()
     });
-    let result = client.fetch_offsets(group, partitions).await;
+    let result = client.fetch_offsets_with_epochs(group, partitions).await;
     let response = OffsetFetchResponseGroup::default().with_error_code(cx.code(&result));
     let absent = |index, code| {
         OffsetFetchResponsePartitions::default()
@@ -133,8 +133,9 @@ async fn fetch_group(
     let topics = offsets.into_iter().map(|(name, partitions)| {
         let partitions = partitions.into_iter().map(|(index, result)| match result {
             Ok(Some(found)) => absent(index, 0)
-                .with_committed_offset(signed(found.offset))
-                .with_metadata(Some(found.metadata.into())),
+                .with_committed_offset(signed(found.committed.offset))
+                .with_committed_leader_epoch(found.leader_epoch.filter(|_| cx.version >= 5).unwrap_or(-1))
+                .with_metadata(Some(found.committed.metadata.into())),
             result => absent(index, cx.code(&result)),
         });
         topic(StrBytes::from(name).into(), partitions.collect())

@@ -109,12 +109,15 @@ pub(super) async fn fetch(
                 leader_epoch: wanted.current_leader_epoch,
                 max_bytes: size(wanted.partition_max_bytes),
             };
-            (TopicPartition { topic: &topic.topic, index: wanted.partition }, position)
+            (
+                TopicPartition { topic: &topic.topic, index: wanted.partition },
+                (position, wanted.last_fetched_epoch),
+            )
         }));
     }
     let max_wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or_default());
     let mut fetched = client
-        .fetch(
+        .fetch_checked(
             positions,
             FetchLimits { max_wait, min_bytes: size(request.min_bytes), max_bytes: size(request.max_bytes) },
         )
@@ -135,6 +138,17 @@ pub(super) async fn fetch(
     Ok(Response { reservation, ..cx.frame(encoder.finish())? })
 }
 
+/// The other negative timestamps are queries of later protocol versions.
+fn offset_query(timestamp: i64) -> Result<OffsetQuery, KafkaError> {
+    match timestamp {
+        0.. => Ok(OffsetQuery::Timestamp(timestamp)),
+        -1 => Ok(OffsetQuery::Latest),
+        -2 => Ok(OffsetQuery::Earliest),
+        -3 => Ok(OffsetQuery::MaxTimestamp),
+        _ => Err(ErrorCode::UnsupportedVersion.into()),
+    }
+}
+
 pub(super) async fn list_offsets(
     cx: &Context,
     client: &Client<'_>,
@@ -142,23 +156,17 @@ pub(super) async fn list_offsets(
 ) -> ListOffsetsResponse {
     let mut queries = Vec::new();
     for topic in &request.topics {
-        queries.extend(topic.partitions.iter().map(|wanted| {
-            let query = match wanted.timestamp {
-                -1 => OffsetQuery::Latest,
-                -2 => OffsetQuery::Earliest,
-                -3 => OffsetQuery::MaxTimestamp,
-                timestamp => OffsetQuery::Timestamp(timestamp),
-            };
-            (
+        queries.extend(topic.partitions.iter().filter_map(|wanted| {
+            Some((
                 TopicPartition { topic: &topic.name, index: wanted.partition_index },
-                (wanted.current_leader_epoch, query),
-            )
+                (wanted.current_leader_epoch, offset_query(wanted.timestamp).ok()?),
+            ))
         }));
     }
     let mut results = Results::new(client.list_offsets(queries).await);
     let topics = request.topics.into_iter().map(|topic| {
         let partitions = topic.partitions.iter().map(|wanted| {
-            let result = results.take();
+            let result = offset_query(wanted.timestamp).and_then(|_| results.take());
             let response = ListOffsetsPartitionResponse::default()
                 .with_partition_index(wanted.partition_index)
                 .with_error_code(cx.code(&result));

@@ -94,7 +94,22 @@ export interface RestorePlan {
   restore: Restore;
   rescued: Restore | null;
   warnings: string[];
-  cursors: { cursor: string; before: number | null; after: number | null }[];
+  partition_cursors: CursorChange[];
+  kept_records: number;
+  partitioner: string | null;
+}
+
+export interface CursorChange {
+  partition: number;
+  cursor: string;
+  before: number | null;
+  after: number | null;
+}
+
+export interface RestoreOptions {
+  keep_new?: boolean;
+  partitioner?: string;
+  restore_cursors?: boolean;
 }
 
 export interface Token {

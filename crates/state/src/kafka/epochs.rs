@@ -1,9 +1,11 @@
 //! Kafka leader epochs, from which a running consumer learns that a restore has reused offsets.
 //!
-//! An election truncates nothing that was readable, so only a restore or a repair starts an epoch. An epoch is a time in seconds,
-//! because it must also exceed the epochs of the history that the restore has discarded.
+//! An election truncates nothing that was readable, so only a restore, a repair or the reuse of a name starts an epoch. An epoch is a time
+//! in seconds, because it must also exceed the epochs of the history that the restore has discarded.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::Duration;
 
 use duramen_types::kafka::HistoryId;
 use duramen_types::{DecodeError, HybridTime, Offset, Reader, RestoreMode, RestoreSpec, StreamId, Writer};
@@ -84,19 +86,48 @@ impl Epochs {
     }
 
     /// Starts an epoch at the first offset that a stream restore may give to another record.
-    pub(super) fn swap_in(&mut self, copy: StreamId, spec: &RestoreSpec, time: HybridTime) {
-        let mut epochs = spec.live.map(|live| self.of(live)).unwrap_or_default();
-        let lowest = epoch_at(time).max(self.of(copy).current().saturating_add(1));
-        match spec.mode {
-            RestoreMode::Copy => return,
-            RestoreMode::Untrim => {}
-            _ if spec.live.is_some() && !spec.continues_live => epochs.begin(lowest, spec.base),
-            _ => epochs.begin(lowest, spec.end),
+    pub(super) fn swap_in(
+        &mut self,
+        copy: StreamId,
+        spec: &RestoreSpec,
+        deleted: Option<StreamId>,
+        time: HybridTime,
+    ) {
+        match (spec.mode, spec.live, deleted) {
+            (RestoreMode::Untrim, live, _) => {
+                self.by_stream.insert(copy, live.map(|live| self.of(live)).unwrap_or_default());
+            }
+            (mode, None, Some(deleted)) => {
+                let is_continued = mode != RestoreMode::Copy && deleted == spec.source;
+                self.follow(deleted, copy, if is_continued { spec.end } else { spec.base }, time);
+            }
+            (RestoreMode::Copy, ..) => {}
+            (_, Some(live), _) => {
+                self.follow(live, copy, if spec.continues_live { spec.end } else { spec.base }, time)
+            }
+            (_, None, None) => self.extend(EpochHistory::default(), copy, spec.end, time),
         }
-        self.by_stream.insert(copy, epochs);
     }
 
-    pub(super) fn forget(&mut self, stream: StreamId) {
+    /// Gives `stream` the epochs of the stream that had its name before, and a new one from the offset at which their records differ.
+    pub(crate) fn follow(&mut self, previous: StreamId, stream: StreamId, start: Offset, time: HybridTime) {
+        self.extend(self.of(previous), stream, start, time);
+    }
+
+    fn extend(&mut self, mut epochs: EpochHistory, stream: StreamId, start: Offset, time: HybridTime) {
+        epochs.begin(epoch_at(time).max(self.of(stream).current().saturating_add(1)), start);
+        self.by_stream.insert(stream, epochs);
+    }
+
+    /// The period from the last cluster restore's target to the start of its epoch, rounded up to a second. It is `None` if that epoch is
+    /// not a time, because the clock was behind.
+    pub(crate) fn last_downtime(&self, now: HybridTime) -> Option<Range<HybridTime>> {
+        let (history, epoch) = self.latest?;
+        let end = EPOCH_ORIGIN.after(Duration::from_secs(u64::from(epoch.cast_unsigned()) + 1));
+        (epoch <= epoch_at(now).saturating_add(1)).then_some(history.start..end)
+    }
+
+    pub(crate) fn forget(&mut self, stream: StreamId) {
         self.by_stream.remove(&stream);
     }
 

@@ -1,6 +1,6 @@
 use duramen_types::{
-    ControlOp, EntryBody, FencingToken, HybridTime, Offset, RescueOrigin, RescuePolicy, RestoreMode,
-    RestoreOp, RestoreSpec, StreamConfig, StreamId, Term,
+    ControlOp, EntryBody, FeatureLevel, FencingToken, HybridTime, Offset, RescueOrigin, RescuePolicy,
+    RestoreMode, RestoreOp, RestoreSpec, StreamConfig, StreamId, Term,
 };
 
 use super::{Driver, at, header, produced, stream_name, tenant};
@@ -26,6 +26,7 @@ pub(super) fn spec(mode: RestoreMode, live: Option<StreamId>) -> RestoreSpec {
         rate: None,
         hold: None,
         topic: None,
+        extension: Default::default(),
     }
 }
 
@@ -197,6 +198,24 @@ fn records_are_rescued_once_during_and_after_restores() {
     }
     driver.control(ControlOp::DeleteStream { stream: named(&driver, "s").unwrap() }).unwrap();
     assert!(driver.state.rescued.is_empty() && driver.state.restores.successors.is_empty());
+}
+
+#[test]
+fn records_are_rescued_during_and_after_an_undelete_from_level_3() {
+    for level in [FeatureLevel::KAFKA, FeatureLevel::TOPIC_RECOVERY] {
+        let (mut driver, stream) = live_stream();
+        driver.control(ControlOp::SetLevel(level)).unwrap();
+        driver.control(ControlOp::DeleteStream { stream }).unwrap();
+        let copy =
+            begin(&mut driver, RestoreSpec { source: stream, ..spec(RestoreMode::Undelete, None) }).unwrap();
+        rescue(&mut driver, stream, 100);
+        copy_and_finish(&mut driver, copy, 8).unwrap();
+        for index in [100, 101] {
+            rescue(&mut driver, stream, index);
+        }
+        let rescued = named(&driver, "s~rescued").map(|id| driver.state.stream(id).unwrap().next.get());
+        assert_eq!(rescued, (level == FeatureLevel::TOPIC_RECOVERY).then_some(2));
+    }
 }
 
 #[test]

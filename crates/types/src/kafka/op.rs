@@ -2,8 +2,8 @@
 
 use super::{GroupChange, GroupId, Topic, TopicConfig};
 use crate::{
-    ClusterId, CursorName, DecodeError, HybridTime, Offset, Reader, StreamConfig, StreamId, StreamName,
-    TenantName, Term, Writer,
+    ClusterId, CursorName, DecodeError, FeatureLevel, HybridTime, Offset, Reader, StreamConfig, StreamId,
+    StreamName, TenantName, Term, Writer,
 };
 
 /// Identifies a period in which no committed entry was lost. A restore changes the cluster id, and a repair raises `start`.
@@ -53,9 +53,26 @@ pub enum KafkaOp {
     CommitCursors { cursor: CursorName, offsets: Vec<(StreamId, Option<CommittedOffset>)> },
     /// Changes a group, if the entry belongs to the coordinator's `term`.
     ChangeGroup { group: GroupId, term: Term, change: GroupChange },
+    /// Gives a partition of another topic to this one, with its records, unless the partition has a later version.
+    AdoptPartition { stream: StreamId, config: StreamConfig, topic: Topic },
+    /// Adds a topic to those in which a group may have offsets, and creates the group if necessary.
+    AddGroupTopic { group: GroupId, topic: StreamName },
 }
 
 impl KafkaOp {
+    pub(crate) const fn feature_level(&self) -> FeatureLevel {
+        match self {
+            Self::AdoptPartition { .. } | Self::AddGroupTopic { .. } => FeatureLevel::TOPIC_RECOVERY,
+            Self::CreateTopic { .. }
+            | Self::ConfigureTopic { .. }
+            | Self::SyncPartition { .. }
+            | Self::DeletePartition { .. }
+            | Self::RemoveTombstone { .. }
+            | Self::CommitCursors { .. }
+            | Self::ChangeGroup { .. } => FeatureLevel::KAFKA,
+        }
+    }
+
     pub(crate) fn encode(&self, out: &mut Writer) {
         match self {
             Self::CreateTopic { tenant, name, config, topic } => {
@@ -86,6 +103,13 @@ impl KafkaOp {
             }
             Self::ChangeGroup { group, term, change } => {
                 change.encode(group.encode(out.u8(7)).u64(term.get()))
+            }
+            Self::AdoptPartition { stream, config, topic } => {
+                config.encode(out.u8(8).u64(stream.get()));
+                topic.encode(out);
+            }
+            Self::AddGroupTopic { group, topic } => {
+                group.encode(out.u8(9)).text(topic.as_str());
             }
         }
     }
@@ -130,6 +154,12 @@ impl KafkaOp {
                 term: Term::new(reader.u64()?),
                 change: GroupChange::decode(reader)?,
             },
+            8 => Self::AdoptPartition {
+                stream: StreamId::new(reader.u64()?),
+                config: StreamConfig::decode(reader)?,
+                topic: Topic::decode(reader)?,
+            },
+            9 => Self::AddGroupTopic { group: GroupId::decode(reader)?, topic: reader.parsed()? },
             other => return reader.invalid(format!("unknown Kafka operation {other}")),
         })
     }

@@ -10,12 +10,12 @@ use crate::kafka::coordinator::{GroupKey, OpenGroup};
 use crate::kafka::group::subscribed_topics;
 use crate::kafka::past::View;
 use crate::kafka::{
-    Assigned, Broker, ErrorCode, GroupState, GroupSummary, JoinOutcome, JoinRequest, KafkaError, KafkaResult,
-    MemberRef, OffsetCommit, SyncRequest,
+    Assigned, Broker, ErrorCode, FetchedOffset, GroupState, GroupSummary, JoinOutcome, JoinRequest,
+    KafkaError, KafkaResult, MemberRef, OffsetCommit, SyncRequest,
 };
 
 /// A group's offsets by topic and partition.
-type Offsets = BTreeMap<String, BTreeMap<i32, KafkaResult<Option<CommittedOffset>>>>;
+type Offsets<T = CommittedOffset> = BTreeMap<String, BTreeMap<i32, KafkaResult<Option<T>>>>;
 
 /// Converts an error about the client's rights or its point in time.
 fn of_group(error: impl Into<KafkaError>) -> KafkaError {
@@ -139,6 +139,21 @@ impl Client<'_> {
         name: &str,
         wanted: Option<BTreeSet<TopicPartition<'_>>>,
     ) -> KafkaResult<Offsets> {
+        let without_epoch = |(index, result): (i32, KafkaResult<Option<FetchedOffset>>)| {
+            (index, result.map(|found| found.map(|found| found.committed)))
+        };
+        let topics = self.fetch_offsets_with_epochs(name, wanted).await?.into_iter();
+        Ok(topics
+            .map(|(topic, partitions)| (topic, partitions.into_iter().map(without_epoch).collect()))
+            .collect())
+    }
+
+    /// Like [`Self::fetch_offsets`], with the leader epochs from which a consumer can detect a later restore.
+    pub async fn fetch_offsets_with_epochs(
+        &self,
+        name: &str,
+        wanted: Option<BTreeSet<TopicPartition<'_>>>,
+    ) -> KafkaResult<Offsets<FetchedOffset>> {
         let (view, group) = self.open_group(&[Read, Admin], name, true).await?;
         let (mut offsets, mut allowed) = (Offsets::new(), Vec::new());
         for named in wanted.iter().flatten() {

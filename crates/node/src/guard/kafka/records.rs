@@ -45,6 +45,16 @@ impl Client<'_> {
     pub async fn fetch(
         &self,
         positions: Vec<(TopicPartition<'_>, FetchPosition)>,
+        limits: FetchLimits,
+    ) -> KafkaResult<Fetched> {
+        let positions = positions.into_iter().map(|(partition, position)| (partition, (position, -1)));
+        self.fetch_checked(positions.collect(), limits).await
+    }
+
+    /// Each position comes with the leader epoch of the record before it, or -1. It is rejected if a restore has discarded that record.
+    pub async fn fetch_checked(
+        &self,
+        positions: Vec<(TopicPartition<'_>, (FetchPosition, i32))>,
         mut limits: FetchLimits,
     ) -> KafkaResult<Fetched> {
         let (view, positions) = (self.view().await?, self.items(&[Read], positions));

@@ -12,7 +12,7 @@ use duramen_node::ReadSession;
 use duramen_types::batch::RecordRef;
 use duramen_types::{HybridTime, Offset};
 
-use super::RecordsJson;
+use super::{RecordsJson, skipped_records};
 use crate::edge::{Edge, RecordChunks, size};
 use crate::http::json::{Encoding, RecordOut};
 
@@ -108,6 +108,7 @@ impl Page {
             next_offset: self.next.unwrap_or(self.session.position().get()),
             tail: tail.get(),
             first_readable: first.get(),
+            skipped_records: skipped_records(&self.session),
         });
         let at = page.find("[]").map_or(page.len(), |at| at.saturating_add(1));
         let (before, after) = page.split_at(at);

@@ -1,18 +1,19 @@
 // Offers the kinds of restore that are possible, and plans the chosen one.
 
-/** @import { Page } from "../route.js" */
-/** @import { RestoreMode, RestorePlan, Topic } from "../types.js" */
-import { Api, ApiError, orError, tenantPath } from "../api.js";
+/** @import { Page, Route } from "../route.js" */
+/** @import { EventList, RestoreMode, RestorePlan, Topic } from "../types.js" */
+import { Api, ApiError, orError, tenantPath, unless } from "../api.js";
 import { card, failure, heading, link, linkButton, muted, state, textForm } from "../components.js";
 import { h } from "../dom.js";
 import { describeBoth, differences, partitionOf, totals } from "../topics.js";
 import { confirmation } from "./restore_confirmation.js";
+import { chosenOptions, optionControls } from "./restore_options.js";
 import { describePlan, omittedRecords, trimNotice } from "./restore_plan.js";
 import { equivalentCommand } from "./restore_progress.js";
 
 /** @type {Record<RestoreMode, [title: string, effect: string]>} */
 const MODES = {
-  undelete: ["Undelete", "Brings the stream back with its offsets, consumers and settings."],
+  undelete: ["Undelete", "Brings the stream back with its offsets, consumers and settings, and keeps any new records."],
   untrim: ["Undo the trim", "Brings the trimmed records back, and keeps the records appended since."],
   replace: ["Roll back", "Returns the stream to that time, and discards the records appended since."],
   copy: ["Copy", "Creates a new stream, and changes nothing else."],
@@ -31,9 +32,9 @@ export async function restore(api, route) {
       ],
     };
   }
-  const modes = possibleModes(shown, current);
+  const modes = possibleModes(shown, current, await isRecreated(api, route, shown, current));
   // If the stream has changed since the link was made, a harmless restore must not turn into a rollback.
-  const mode = modes.find((mode) => mode === (route.query.mode ?? "undelete"));
+  const mode = modes.find((mode) => mode === (route.query.mode ?? (current ? null : "undelete")));
   const intro = [
     title,
     h(
@@ -45,7 +46,7 @@ export async function restore(api, route) {
         }),
       ),
     ),
-    trimNotice(shown, current, mode),
+    trimNotice(shown, mode),
   ];
   if (!mode) {
     const why = route.query.mode && "The stream has changed, so the restore in this link is no longer possible.";
@@ -57,7 +58,8 @@ export async function restore(api, route) {
     };
   }
   const target = mode === "copy" ? (route.query.copy ?? `${name.replaceAll("~", ".")}-copy`) : name;
-  const request = { mode, as_of: at, new_name: mode === "copy" ? target : undefined };
+  const options = chosenOptions(route, mode, current);
+  const request = { mode, as_of: at, new_name: mode === "copy" ? target : undefined, ...options };
   const send = (/** @type {Api} */ through, /** @type {boolean} */ dry_run) =>
     orError(
       /** @type {Promise<RestorePlan>} */ (
@@ -71,6 +73,7 @@ export async function restore(api, route) {
     mode === "undelete" && !(plan instanceof ApiError) && (await omittedRecords(api, route, shown)),
     card(
       "Plan",
+      optionControls(route, mode, shown, options),
       mode === "copy" &&
         h(
           "div.toolbar",
@@ -82,10 +85,10 @@ export async function restore(api, route) {
         ? failure(plan)
         : [
             h("div", { id: "plan", "data-key": "plan" }, explain(plan)),
-            confirmation(route, plan, explain, (isDryRun) => send(new Api(), isDryRun)),
+            confirmation(route, plan, explain, (isDryRun) => send(new Api(), isDryRun), options),
           ],
     ),
-    equivalentCommand(route.tenant, { mode, as_of: at, source: name, stream: target }),
+    equivalentCommand(route.tenant, { mode, as_of: at, source: name, stream: target }, options),
   ];
   return {
     body,
@@ -94,14 +97,29 @@ export async function restore(api, route) {
 }
 
 /**
+ * Whether the current stream was created anew after the shown time, and not restored.
+ * @param {Api} api
+ * @param {Route} route
+ * @param {Topic} past
+ * @param {Topic | null} current
+ */
+async function isRecreated(api, route, past, current) {
+  if (!current || current.streams[0].id === past.streams[0].id) return false;
+  /** @type {EventList | null} */
+  const list = await unless(api.get(tenantPath(route.tenant, "streams", route.name, "history"), { limit: 1000 }), "permission_denied");
+  return list?.events.find(({ kind }) => kind === "created" || kind === "restored")?.kind === "created";
+}
+
+/**
  * @param {Topic} past
  * @param {Topic | null} current
  * @returns {RestoreMode[]}
  */
-function possibleModes(past, current) {
+function possibleModes(past, current, wasRecreated = false) {
   if (partitionOf(past.streams[0].name)[1] > 0) return ["copy"];
   if (!current) return ["undelete", "copy"];
-  const wasTrimmed = past.streams[0].id === current.streams[0].id && totals(current.streams).first > totals(past.streams).first;
+  if (wasRecreated) return ["undelete", "replace", "copy"];
+  const wasTrimmed = totals(current.streams).first > totals(past.streams).first;
   return wasTrimmed ? ["untrim", "replace", "copy"] : ["replace", "copy"];
 }
 

@@ -1,7 +1,7 @@
 // Starts a restore once the user has typed the stream's name.
 
 /** @import { Route } from "../route.js" */
-/** @import { RestorePlan } from "../types.js" */
+/** @import { RestoreOptions, RestorePlan } from "../types.js" */
 import { ApiError } from "../api.js";
 import { link, linkButton, muted, notice } from "../components.js";
 import { byId, control, h, render } from "../dom.js";
@@ -12,9 +12,12 @@ import { sentence } from "../format.js";
  * @param {RestorePlan} plan
  * @param {(plan: RestorePlan) => Node} explain
  * @param {(isDryRun: boolean) => Promise<RestorePlan | ApiError>} send
+ * @param {RestoreOptions} options
  */
-export function confirmation(route, { restore }, explain, send) {
-  const progress = (/** @type {number | null} */ id) => route.to("progress", { name: restore.stream, id, at: null });
+export function confirmation(route, { restore }, explain, send, options) {
+  // The status of a restore lacks the options, which the progress page needs for its command.
+  const chosen = Object.fromEntries(Object.entries(options).map(([name, value]) => [name, value ? String(value) : null]));
+  const progress = (/** @type {number | null} */ id) => route.to("progress", { name: restore.stream, id, at: null, ...chosen });
   // The plan is checked only once, because a running producer would change it every time.
   let needsCheck = restore.mode === "replace";
   const start = async (/** @type {Element} */ form) => {

@@ -2,7 +2,7 @@
 
 /** @import { Api } from "../api.js" */
 /** @import { Route } from "../route.js" */
-/** @import { EventList, RestoreMode, RestorePlan, Topic } from "../types.js" */
+/** @import { CursorChange, EventList, RestoreMode, RestorePlan, Topic } from "../types.js" */
 import { tenantPath } from "../api.js";
 import { badge, facts, link, muted, notice } from "../components.js";
 import { h } from "../dom.js";
@@ -17,26 +17,24 @@ const SHOWN_CURSORS = 20;
  * @param {Topic} past
  * @param {Topic | null} current
  */
-export function describePlan(route, { restore, rescued, cursors, warnings }, past, current) {
+export function describePlan(route, { restore, rescued, partition_cursors, kept_records, partitioner, warnings }, past, current) {
   const [trimmed, untrimmed] = [trimmedIn(current, past), trimmedIn(past, current)];
   const { first_readable: first, tail, partitions, discarded_records: discarded, config } = restore;
   const where = partitions > 1 ? ` in ${partitions} partitions` : tail > first ? ` (offsets ${number(first)} to ${number(tail - 1)})` : "";
-  const changes = cursors.slice(0, SHOWN_CURSORS).map(({ cursor, before, after }) => {
-    const change =
-      after === null
-        ? "is deleted"
-        : before === null || before === after
-          ? `continues at ${number(after)}`
-          : `moves from ${number(before)} to ${number(after)}`;
-    return h("div", {}, h("bdi.mono", {}, visible(cursor)), ` ${change}`);
+  const cursors = [...new Set(partition_cursors.map(({ cursor }) => cursor))].sort();
+  const changes = cursors.slice(0, SHOWN_CURSORS).map((name) => {
+    const own = partition_cursors.filter(({ cursor }) => cursor === name);
+    return h("div", {}, h("bdi.mono", {}, visible(name)), ` ${describeCursor(own, partitions)}`);
   });
-  const settings = Object.keys(config)
+const settings = Object.keys(config)
     .filter((name) => config[name] !== null)
     .map((name) => `${name} = ${setting(config, name)}`);
   return facts([
     ["Stream", h("code", {}, `${route.tenant}/${restore.stream}`)],
     ["As of", [exactTime(restore.as_of), muted(` · ${ago(restore.as_of)}`)]],
     ["Restores", `${counted(tail - first, "record")}${where}, about ${size(restore.bytes)}`],
+    ["Keeps", kept_records > 0 && `${counted(kept_records, "new record")}, included above`],
+    ["Partitioner", partitions > 1 && partitioner],
     ["Untrims", restore.mode === "untrim" && untrimmed > 0 && `${counted(untrimmed, "record")} of that time`],
     [
       "Trims",
@@ -53,20 +51,40 @@ export function describePlan(route, { restore, rescued, cursors, warnings }, pas
         : "Nothing",
     ],
     [
-      partitions > 1 ? "Consumers of partition 0" : "Consumers",
+      "Consumers",
       cursors.length
         ? [changes, cursors.length > SHOWN_CURSORS && `and ${number(cursors.length - SHOWN_CURSORS)} more`]
         : "No offset changes",
-    ],
-    [
-      "Other partitions",
-      partitions > 1 && restore.mode === "replace" && "Consumers that have read discarded records move back to the new end.",
     ],
     ["Settings", settings.join(", ") || "The cluster's defaults"],
     ["Also restores", rescued?.stream],
     ["Meanwhile", `Appends to ${restore.stream} are rejected until the records are copied.`],
     ["Warnings", warnings.length > 0 && warnings.map((warning) => h("p", {}, badge("warning", "Warning"), sentence(warning)))],
   ]);
+}
+
+/**
+ * Sums up the changes to one cursor in all partitions.
+ * @param {CursorChange[]} changes
+ * @param {number} partitions
+ */
+function describeCursor(changes, partitions) {
+  if (changes.length === 1) {
+    const [{ partition, before, after }] = changes;
+    const where = partitions > 1 || partition > 0 ? ` in partition ${partition}` : "";
+    if (after === null) return `is deleted${where}`;
+    return before === null ? `continues at ${number(after)}${where}` : `moves from ${number(before)} to ${number(after)}${where}`;
+  }
+  /** @type {Map<string, [partitions: number, records: number]>} */
+  const effects = new Map();
+  for (const { before, after } of changes) {
+    const effect = after === null ? "is deleted" : before === null ? "is restored" : after < before ? "moves back" : "moves forward";
+    const [count, records] = effects.get(effect) ?? [0, 0];
+    effects.set(effect, [count + 1, records + (before === null || after === null ? 0 : Math.abs(after - before))]);
+  }
+  return [...effects]
+    .map(([effect, [count, records]]) => `${effect}${records ? ` by ${counted(records, "record")}` : ""} in ${counted(count, "partition")}`)
+    .join(", and ");
 }
 
 /**
@@ -111,26 +129,15 @@ export async function omittedRecords(api, route, shown) {
 }
 
 /**
- * Explains that an untrim can't reach back past another restore.
+ * Points out the trims that an untrim to this time leaves in place.
  * @param {Topic} past
- * @param {Topic | null} current
  * @param {RestoreMode | undefined} mode
  */
-export function trimNotice(past, current, mode) {
+export function trimNotice(past, mode) {
   const { first } = totals(past.streams);
-  if (mode === "untrim" && first > 0)
-    return notice(
-      "warning",
-      `Earlier trims had removed ${counted(first, "record")}.`,
-      "To undo those too, choose an earlier time now. Afterwards, they can only be copied.",
-    );
-  const isBlocked = current && current.streams[0].id !== past.streams[0].id && totals(current.streams).first > first;
   return (
-    isBlocked &&
-    notice(
-      "info",
-      "The trim can't be undone in place, because the stream was restored or recreated since.",
-      "A copy has the trimmed records.",
-    )
+    mode === "untrim" &&
+    first > 0 &&
+    notice("warning", `Earlier trims had removed ${counted(first, "record")}.`, "To undo those too, choose an earlier time.")
   );
 }

@@ -1,6 +1,6 @@
 /** @import { Tone } from "../components.js" */
 /** @import { Page } from "../route.js" */
-/** @import { Restore } from "../types.js" */
+/** @import { Restore, RestoreOptions } from "../types.js" */
 import { Api, ApiError, orError, tenantPath } from "../api.js";
 import { card, command, facts, heading, linkButton, notice, toolbar } from "../components.js";
 import { h } from "../dom.js";
@@ -48,7 +48,11 @@ export async function restoreProgress(api, route) {
           : linkButton(route.to("stream", { name: route.name, at: null }), "Open the stream", "primary"),
       ),
     ),
-    equivalentCommand(route.tenant, restore),
+    equivalentCommand(route.tenant, restore, {
+      keep_new: "keep_new" in route.query,
+      partitioner: route.query.partitioner,
+      restore_cursors: "restore_cursors" in route.query,
+    }),
   ];
   return { body, refreshMs: isActive ? 1000 : undefined };
 }
@@ -56,12 +60,16 @@ export async function restoreProgress(api, route) {
 /**
  * @param {string} tenant
  * @param {Pick<Restore, "mode" | "as_of" | "source" | "stream">} restore
+ * @param {RestoreOptions} chosen
  */
-export function equivalentCommand(tenant, { mode, as_of, source, stream }) {
+export function equivalentCommand(tenant, { mode, as_of, source, stream }, chosen) {
   const option = (/** @type {string} */ flag, /** @type {string} */ value) =>
     value.startsWith("-") ? [`${flag}=${value}`] : [flag, value];
   const how = { undelete: [], replace: ["--replace"], untrim: ["--untrim"], copy: option("--as", stream) }[mode];
   const options = [...option("--tenant", tenant), "--as-of", exactTime(as_of), ...how];
+  if (chosen.keep_new) options.push("--keep-new");
+  if (chosen.partitioner) options.push(...option("--partitioner", chosen.partitioner));
+  if (chosen.restore_cursors) options.push("--restore-cursors");
   const words = source.startsWith("-") ? [...options, "--", source] : [source, ...options];
   const quoted = words.map((word) => (/^[\w.:=-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`));
   return card("Equivalent command", command(`duramenctl stream restore ${quoted.join(" ")}`));

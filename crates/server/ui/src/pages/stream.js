@@ -185,14 +185,12 @@ async function history(api, route, name) {
     ["Event", ({ kind }) => badge(kind === "deleted" ? "danger" : kind === "trimmed" ? "warning" : "neutral", kind.replace("_", " "))],
     [
       "Records",
-      ({ trimmed_from, first_readable, tail }) =>
-        trimmed_from === null ? counted(tail - first_readable, "record") : `${number(first_readable - trimmed_from)} removed`,
+      ({ stream, trimmed_from, first_readable, tail }) =>
+        trimmed_from === null
+          ? counted(tail - first_readable, "record")
+          : `${number(first_readable - trimmed_from)} removed${stream === name ? "" : ` from partition ${partitionOf(stream)[1]}`}`,
     ],
     ["Go to", view, "number"],
   ]);
-  return [
-    events,
-    h("p.footnote", {}, `For a topic, the trims and counts are those of partition ${partitionOf(name)[1]}.`),
-    pager(route, list.next_page),
-  ];
+  return [events, pager(route, list.next_page)];
 }

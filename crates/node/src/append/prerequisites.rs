@@ -1,0 +1,76 @@
+//! The entries of other shards without which a restored record would be unreachable: its tenant and its topic's description (ADR 36).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use duramen_api::StreamRef;
+use duramen_replication::shard::Shard;
+use duramen_types::{HybridTime, ShardId, TenantName};
+use parking_lot::Mutex;
+
+use crate::cluster::Cluster;
+use crate::local::LocalNode;
+
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// Remembers what is archived, so that only the first appends after a change wait for another shard.
+#[derive(Debug)]
+pub(super) struct Prerequisites {
+    local: Arc<LocalNode>,
+    cluster: Arc<Cluster>,
+    tenants: Mutex<BTreeSet<TenantName>>,
+    /// The log time up to which each shard's changes are known to be archived.
+    archived: Mutex<BTreeMap<ShardId, HybridTime>>,
+}
+
+impl Prerequisites {
+    pub(super) fn new(local: Arc<LocalNode>, cluster: Arc<Cluster>) -> Self {
+        Self { local, cluster, tenants: Mutex::default(), archived: Mutex::default() }
+    }
+
+    /// Waits without a limit until the archive has what makes the stream reachable.
+    pub(super) async fn wait_until_archived(&self, stream: &StreamRef) {
+        futures::join!(self.archive_tenant(&stream.tenant), self.archive_topic(stream));
+    }
+
+    async fn archive_tenant(&self, tenant: &TenantName) {
+        // A restored cluster creates the default tenant by itself.
+        if tenant.as_str() == "default" || self.tenants.lock().contains(tenant) {
+            return;
+        }
+        let meta = self.local.shards.meta();
+        let created =
+            meta.view.state.read().tenants().find(|(name, _)| *name == tenant).map(|(_, time)| time);
+        self.archive(meta, created.unwrap_or(HybridTime::MAX)).await;
+        self.tenants.lock().insert(tenant.clone());
+    }
+
+    async fn archive_topic(&self, stream: &StreamRef) {
+        let Some((name, _)) = stream.name.as_partition() else { return };
+        let version = {
+            let state = self.local.shards.of_stream(stream).view.state.read();
+            state
+                .find(&stream.tenant, &stream.name)
+                .map(|(id, found)| state.kafka().topics.of(id, found).version)
+        };
+        let topic = StreamRef { tenant: stream.tenant.clone(), name };
+        // If the partition has been deleted meanwhile, an undelete still needs the description.
+        self.archive(self.local.shards.of_stream(&topic), version.unwrap_or(HybridTime::MAX)).await;
+    }
+
+    /// Waits until the archive has the shard's committed changes up to `time`.
+    async fn archive(&self, shard: &Shard, time: HybridTime) {
+        if self.archived.lock().get(&shard.id).is_some_and(|archived| *archived >= time) {
+            return;
+        }
+        while shard.view.progress().time < time && self.cluster.read_barrier(shard).await.is_err() {
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+        let applied = shard.view.progress();
+        self.cluster.wait_until_archived(shard, applied.user_end).await;
+        let mut archived = self.archived.lock();
+        let known = archived.entry(shard.id).or_default();
+        *known = applied.time.max(*known);
+    }
+}

@@ -1,0 +1,115 @@
+//! Relates groups to the topics that they consume.
+//!
+//! A member keeps its positions in memory, and many clients never check them. So when another stream takes the name of a subscribed topic,
+//! the coordinator drops the group's members. They then join again, and continue at the committed offsets (ADR 37).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::iter::successors;
+
+use duramen_api::StreamRef;
+use duramen_replication::time::LARGEST_SKEW;
+use duramen_state::{Change, Event, ShardState, StoredGroup};
+use duramen_types::kafka::{GroupId, Membership};
+use duramen_types::{CursorName, RestoreMode, StreamId, StreamName, TenantName};
+
+use super::group::subscribed_topics;
+use super::lookup::Directory;
+
+/// The topics of one group's members, each with the id that its partition 0 had when it was last seen.
+#[derive(Debug, Default)]
+pub(super) struct Subscriptions(BTreeMap<StreamRef, Option<StreamId>>);
+
+impl Subscriptions {
+    /// Continues a stored generation. Its coordinator may have missed anything that has happened since it was stored.
+    pub(super) fn load(directory: &Directory, tenant: &TenantName, stored: &StoredGroup) -> Self {
+        let mut subscriptions = Self::default();
+        subscriptions.follow(directory, tenant, &stored.membership);
+        let since = stored.updated.before(LARGEST_SKEW);
+        for (topic, seen) in &mut subscriptions.0 {
+            let state = directory.shard(topic).view.state.read();
+            let mut later = state.journal().events().take_while(|event| event.time >= since);
+            if later.any(|event| event.name == topic.name && event.tenant == *tenant && ends_positions(event))
+            {
+                *seen = Some(StreamId::ZERO);
+            }
+        }
+        subscriptions
+    }
+
+    /// Tracks the topics of a new generation.
+    pub(super) fn follow(&mut self, directory: &Directory, tenant: &TenantName, membership: &Membership) {
+        let known = std::mem::take(&mut self.0);
+        for name in topics_of(membership) {
+            let topic = StreamRef { tenant: tenant.clone(), name };
+            let current = || directory.shard(&topic).view.state.read().stream_id(tenant, &topic.name);
+            let seen = known.get(&topic).copied().unwrap_or_else(current);
+            self.0.insert(topic, seen);
+        }
+    }
+
+    /// A topic whose offsets have changed their meaning since the last call, according to this node's replicas.
+    pub(super) fn take_replaced(&mut self, directory: &Directory) -> Option<StreamName> {
+        let mut replaced = None;
+        for (topic, seen) in &mut self.0 {
+            let state = directory.shard(topic).view.state.read();
+            if let Some(current) = state.stream_id(&topic.tenant, &topic.name)
+                && let Some(previous) = seen.replace(current)
+                && previous != current
+                && !is_untrim_of(&state, current, previous)
+            {
+                replaced = Some(topic.name.clone());
+            }
+        }
+        replaced
+    }
+}
+
+fn ends_positions(event: &Event) -> bool {
+    matches!(event.change, Change::Deleted)
+        || event.restored().is_some_and(|job| job.spec.mode != RestoreMode::Untrim)
+}
+
+fn is_untrim_of(state: &ShardState, current: StreamId, previous: StreamId) -> bool {
+    let trimmed = |stream: &StreamId| {
+        state.journal().restore_of(*stream).filter(|job| job.spec.mode == RestoreMode::Untrim)?.spec.live
+    };
+    successors(Some(current), trimmed).any(|stream| stream == previous)
+}
+
+fn topics_of(membership: &Membership) -> BTreeSet<StreamName> {
+    subscribed_topics(&membership.protocol_type, membership.members.values())
+}
+
+/// A stored group whose members subscribe to the topic, according to this node's replicas.
+pub(crate) fn subscribed_group(directory: &Directory, topic: &StreamRef) -> Option<GroupId> {
+    // A restored shard is about to drop its members.
+    let mut shards =
+        directory.local.shards.data().iter().filter(|shard| shard.view.pending_epoch().is_none());
+    let subscribes = |(id, group): &(&GroupId, &StoredGroup)| {
+        id.tenant == topic.tenant && topics_of(&group.membership).contains(&topic.name)
+    };
+    shards.find_map(|shard| Some(shard.view.state.read().kafka().groups.iter().find(subscribes)?.0.clone()))
+}
+
+/// The stored groups that subscribe to the topic, or that have an offset in its partition 0.
+pub(crate) fn consuming_groups(directory: &Directory, topic: &StreamRef) -> BTreeSet<CursorName> {
+    let cursors = directory
+        .shard(topic)
+        .view
+        .state
+        .read()
+        .find(&topic.tenant, &topic.name)
+        .map(|(_, stream)| stream.cursors.clone())
+        .unwrap_or_default();
+    let mut names = BTreeSet::new();
+    for shard in directory.local.shards.data() {
+        let state = shard.view.state.read();
+        for (id, group) in state.kafka().groups.iter().filter(|(id, _)| id.tenant == topic.tenant) {
+            let has_offset = group.topics.contains(&topic.name) && cursors.contains_key(&id.name);
+            if has_offset || topics_of(&group.membership).contains(&topic.name) {
+                names.insert(id.name.clone());
+            }
+        }
+    }
+    names
+}

@@ -1,0 +1,146 @@
+//! Combines the events of a topic's partitions. One operation on a topic is a separate entry in each of them.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use duramen_api::StreamEvent;
+use duramen_types::StreamEventKind::{Deleted, RestoreCancelled, Restored, Trimmed};
+
+/// Trims of different partitions belong to one operation if each follows the previous one within this time.
+const MAX_TRIM_GAP: Duration = Duration::from_secs(5);
+
+/// Sets each event's `just_before` to the time before the first entry of its operation, and reorders the events.
+///
+/// Returns for each event the position of the event that stands for its operation.
+pub(super) fn share_times(events: &mut [StreamEvent]) -> Vec<usize> {
+    events.sort_by_cached_key(|event| (event.stream.topic(), event.time));
+    let mut operations = Vec::with_capacity(events.len());
+    for topic in events.chunk_by(|one, other| one.stream.topic() == other.stream.topic()) {
+        let start = operations.len();
+        operations.extend(find_operations(topic).into_iter().map(|position| start + position));
+    }
+    for (position, operation) in operations.iter().enumerate() {
+        events[*operation].just_before = events[*operation].just_before.min(events[position].just_before);
+    }
+    for (position, operation) in operations.iter().enumerate() {
+        events[position].just_before = events[*operation].just_before;
+    }
+    operations
+}
+
+/// Like the result of [`share_times`], for the events of one topic in order of time.
+fn find_operations(events: &[StreamEvent]) -> Vec<usize> {
+    let mut operations: Vec<_> = (0..events.len()).collect();
+    // A restore swaps in or deletes the other partitions before partition 0.
+    for (position, event) in
+        events.iter().enumerate().filter(|(_, event)| event.kind == Restored && !is_partition(event))
+    {
+        let Some(started) = event.restore.as_ref().and_then(|restore| restore.started) else { continue };
+        for earlier in (0..position).rev().take_while(|earlier| events[*earlier].time > started) {
+            if matches!(events[earlier].kind, Restored | Deleted) {
+                operations[earlier] = position;
+            }
+        }
+    }
+    // The latest deletion and the latest run of trims, each with the partitions that it has reached.
+    let mut deletion = None;
+    let mut trims = None;
+    for (position, event) in events.iter().enumerate() {
+        let continues_trims =
+            position.checked_sub(1).map(|previous| &events[previous]).is_some_and(|previous| {
+                previous.kind == Trimmed && event.time.since(previous.time) <= MAX_TRIM_GAP
+            });
+        let (operation, may_join) = match event.kind {
+            Deleted if operations[position] == position => (&mut deletion, is_partition(event)),
+            Trimmed => (&mut trims, continues_trims),
+            _ => continue,
+        };
+        let joined = operation.as_mut().filter(|_| may_join).and_then(
+            |(first, reached): &mut (usize, BTreeSet<_>)| reached.insert(&event.stream).then_some(*first),
+        );
+        match joined {
+            Some(first) => operations[position] = first,
+            None => *operation = Some((position, BTreeSet::from([&event.stream]))),
+        }
+    }
+    operations
+}
+
+/// Leaves one event for each deletion or restore of a topic, with the totals of its partitions, and returns all events newest first.
+///
+/// Trims stay separate, because each has its own offsets. So does the deletion of a partition whose topic was not deleted.
+pub(super) fn merge(mut events: Vec<StreamEvent>) -> Vec<StreamEvent> {
+    let operations = share_times(&mut events);
+    let mut is_listed = Vec::with_capacity(events.len());
+    for (position, operation) in operations.into_iter().enumerate() {
+        let event = &events[position];
+        let records = event.offsets.end.since(event.offsets.start);
+        let is_merged = is_partition(event)
+            && match event.kind {
+                Restored | RestoreCancelled => true,
+                Deleted => records == 0 || !is_partition(&events[operation]),
+                _ => false,
+            };
+        is_listed.push(!is_merged);
+        if is_merged && events[operation].kind == Deleted {
+            events[operation].offsets.end = events[operation].offsets.end.plus(records);
+        }
+    }
+    let mut listed: Vec<_> = events
+        .into_iter()
+        .zip(is_listed)
+        .filter_map(|(event, is_listed)| is_listed.then_some(event))
+        .collect();
+    listed.sort_by_key(|event| Reverse(event.time));
+    listed
+}
+
+fn is_partition(event: &StreamEvent) -> bool {
+    event.stream.as_partition().is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use duramen_types::{HybridTime, Offset, StreamEventKind, StreamId};
+
+    use super::*;
+
+    /// Merges events of ten records at these seconds. Returns each remaining name with the second to restore and its records, oldest first.
+    fn merged(kind: StreamEventKind, events: &[(&str, u64)]) -> Vec<String> {
+        let event = |(name, second): &(&str, u64)| {
+            let time = HybridTime::ZERO.after(Duration::from_secs(*second));
+            let offsets = Offset::ZERO..Offset::new(10);
+            StreamEvent {
+                stream: name.parse().unwrap(),
+                id: StreamId::ZERO,
+                kind,
+                time,
+                just_before: time,
+                offsets,
+                trimmed_from: None,
+                config: None,
+                restore: None,
+            }
+        };
+        let describe = |event: StreamEvent| {
+            format!("{} {} {}", event.stream, event.just_before.as_micros() / 1_000_000, event.offsets.end)
+        };
+        merge(events.iter().map(event).collect()).into_iter().rev().map(describe).collect()
+    }
+
+    #[test]
+    fn trims_share_a_time_until_a_partition_repeats_or_they_pause() {
+        let trims = [("t~2", 1), ("u", 2), ("t", 3), ("t~2", 4), ("t~1", 5), ("t", 20)];
+        assert_eq!(
+            merged(Trimmed, &trims),
+            ["t~2 1 10", "u 2 10", "t 1 10", "t~2 4 10", "t~1 4 10", "t 20 10"]
+        );
+    }
+
+    #[test]
+    fn deletion_counts_its_partitions_and_lists_the_others() {
+        let deletions = [("t~1", 1), ("t~2", 2), ("t", 3), ("t~2", 4), ("t~1", 60), ("t~1", 70)];
+        assert_eq!(merged(Deleted, &deletions), ["t~1 1 10", "t~2 1 10", "t 3 30", "t~1 70 10"]);
+    }
+}

@@ -1,0 +1,235 @@
+//! Describes the effects of a restore on all partitions of its topic. There is no I/O here.
+
+use std::collections::BTreeSet;
+
+use duramen_api::{CursorChange, RestorePlan, TopicRestorePlan};
+use duramen_replication::time::rfc3339;
+use duramen_state::{Change, Event};
+use duramen_types::{CursorName, HybridTime, RestoreMode, StreamName, counted};
+
+use super::plan::Plan;
+use super::topic::add_partition;
+
+/// This limit keeps a plan below the default size limit of a gRPC message.
+const MAX_LISTED_CURSORS: usize = 10_000;
+/// The number of cursors or streams that a warning names.
+const MAX_NAMES: usize = 5;
+
+/// What a restore would do.
+pub(super) struct Effects<'a> {
+    /// One plan for each partition, in order.
+    pub(super) plans: &'a [Plan],
+    /// The number of records that the source had at its deletion, and that the restore doesn't bring back.
+    pub(super) omitted: u64,
+    /// The `~rescued` streams that have received records after the restored time.
+    pub(super) rescued: Vec<StreamName>,
+}
+
+impl Effects<'_> {
+    pub(super) fn describe(&self) -> TopicRestorePlan {
+        let first = &self.plans[0];
+        let mut restore = first.describe();
+        for plan in &self.plans[1..] {
+            add_partition(&mut restore, &plan.describe());
+        }
+        let mut warnings = Vec::new();
+        self.warn_about_records(&mut warnings);
+        self.warn_about_consumers(&mut warnings);
+        self.warn_about_settings(&mut warnings);
+        let mut changes = (0..)
+            .zip(self.plans)
+            .flat_map(|(index, plan)| cursor_changes(plan).map(move |change| (index, change)));
+        let listed = changes.by_ref().take(MAX_LISTED_CURSORS).collect();
+        let unlisted = changes.count();
+        if unlisted > 0 {
+            warnings.push(format!("The plan doesn't list {}.", counted(unlisted, "further cursor change")));
+        }
+        let cursors = cursor_changes(first).collect();
+        let mut described = TopicRestorePlan::from(RestorePlan { restore, rescued: None, cursors, warnings });
+        described.partition_cursors = listed;
+        if let Some(keep) = first.spec.extension.keep_new {
+            described.kept_records =
+                self.plans.iter().map(Plan::replaced_offsets).map(|kept| kept.end.since(kept.start)).sum();
+            described.partitioner = keep.partitioner;
+        }
+        described
+    }
+
+    fn any(&self, test: impl Fn(&Plan) -> bool) -> bool {
+        self.plans.iter().any(test)
+    }
+
+    fn warn_about_records(&self, warnings: &mut Vec<String>) {
+        let Plan { spec, events, .. } = &self.plans[0];
+        if self.omitted > 0 {
+            warnings.push(format!(
+                "The restore omits {} appended between that time and the deletion.",
+                counted(self.omitted, "record")
+            ));
+        }
+        if spec.mode == RestoreMode::Replace
+            && spec.live.is_some()
+            && !spec.continues_live
+            && self.any(|plan| !plan.replaced_offsets().is_empty())
+        {
+            warnings.push("The stream was recreated or rolled back after that time, so all of its current records are replaced. \
+                 To keep them, undelete it with --keep-new instead, or copy it to another name first.".to_owned());
+        }
+        let continued = self.plans.iter().filter(|plan| plan.spec.continues_live);
+        let trimmed: u64 = continued
+            .filter_map(|plan| {
+                plan.live.as_ref().map(|live| plan.spec.first.min(live.next).since(live.trimmed))
+            })
+            .sum();
+        if trimmed > 0 {
+            warnings.push(format!("The restore trims {} that can be read now.", counted(trimmed, "record")));
+        }
+        if spec.mode == RestoreMode::Untrim
+            && let Some(trim) = self.plans.iter().flat_map(remaining_trims).max_by_key(|trim| trim.time)
+        {
+            warnings.push(format!(
+                "The trim of {} at {} is not undone. To undo it too, untrim again with an earlier time.",
+                trim.name,
+                rfc3339(trim.began())
+            ));
+        }
+        let own = deletion_after(events, spec.as_of).map(|deletion| deletion.time);
+        let other = events.iter().find(|event| event.change == Change::Deleted && Some(event.time) != own);
+        if let Some(other) = other.filter(|_| spec.mode == RestoreMode::Undelete) {
+            warnings.push(format!(
+                "A stream of this name was also deleted at {}. Check the stream's history.",
+                rfc3339(other.time)
+            ));
+        }
+        if let Some(streams) = list(self.rescued.iter().map(ToString::to_string)) {
+            warnings.push(format!(
+                "Records that were rescued after that time are not restored. They are in {streams}."
+            ));
+        }
+    }
+
+    fn warn_about_consumers(&self, warnings: &mut Vec<String>) {
+        let spec = &self.plans[0].spec;
+        if spec.extension.keep_new.is_some() && spec.live.is_some() {
+            warnings.push("The kept records get new offsets, and consumers read them again. Restart Kafka consumers that have no group, \
+                 and reset any offsets that consumers keep themselves.".to_owned());
+        } else if spec.mode == RestoreMode::Replace
+            || (spec.mode == RestoreMode::Undelete && self.omitted > 0)
+        {
+            let offsets = match self.plans {
+                [_] if spec.live.is_some() && !spec.continues_live => {
+                    format!("Offsets from {} on", spec.first)
+                }
+                [_] => format!("Offsets from {} on", spec.end),
+                _ => "The offsets of the later records".to_owned(),
+            };
+            warnings.push(format!("{offsets} will be reused. Stop any consumers that don't check the stream's id or leader epoch, \
+                 reset any offsets that consumers keep themselves, and restart idempotent producers."));
+        }
+        let mut before_start = BTreeSet::new();
+        let mut after_untrimmed = BTreeSet::new();
+        for plan in self.plans {
+            let live_first = plan
+                .live
+                .as_ref()
+                .filter(|_| plan.spec.continues_live && plan.untrims())
+                .map(|live| live.trimmed);
+            for (name, offset) in &plan.cursors {
+                if *offset < plan.spec.first {
+                    before_start.insert(name);
+                }
+                if plan.spec.keeps_live_cursors() && live_first.is_some_and(|first| *offset >= first) {
+                    after_untrimmed.insert(name);
+                }
+            }
+        }
+        if let Some(cursors) = list_cursors(before_start) {
+            warnings.push(format!("The restored records start after these cursors, so their consumers will skip records: {cursors}."));
+        }
+        if let Some(cursors) = list_cursors(after_untrimmed) {
+            warnings.push(format!("These cursors are past the records that come back: {cursors}. Move a cursor back if its consumer has skipped them."));
+        }
+    }
+
+    fn warn_about_settings(&self, warnings: &mut Vec<String>) {
+        let Plan { spec, live, .. } = &self.plans[0];
+        if live.as_ref().is_some_and(|live| live.config != spec.config) {
+            warnings.push(
+                "The restore undoes later changes to the stream's settings, as the plan shows.".to_owned(),
+            );
+        }
+        if let Some(topic) = spec.topic.as_ref().filter(|topic| topic.topic.config.partitions < topic.jobs) {
+            warnings.push(format!(
+                "The partition count returns from {} to {}, which deletes the later partitions. \
+                 Restart the topic's clients afterwards.",
+                topic.jobs, topic.topic.config.partitions
+            ));
+        }
+        if spec.config.retention.age_seconds.is_some() {
+            warnings.push("Retention by age starts again for the restored records.".to_owned());
+        }
+        let kept_bytes = self
+            .plans
+            .iter()
+            .filter(|plan| plan.spec.extension.keep_new.is_some())
+            .filter_map(|plan| plan.live.as_ref())
+            .map(|live| live.appended_bytes);
+        let share = kept_bytes.sum::<u64>() / self.plans.len() as u64;
+        if spec
+            .config
+            .retention
+            .bytes
+            .is_some_and(|limit| self.any(|plan| limit < plan.spec.bytes.saturating_add(share)))
+        {
+            warnings.push("The records exceed the stream's retention by size, so the oldest ones will be trimmed again.".to_owned());
+        }
+        let gets_token = |plan: &&Plan| {
+            plan.spec.was_fenced
+                && !plan.spec.continues_live
+                && plan.live.as_ref().is_none_or(|live| live.fencing_token.is_none())
+        };
+        if let Some(streams) =
+            list(self.plans.iter().filter(gets_token).map(|plan| plan.spec.name.to_string()))
+        {
+            warnings.push(format!("The restore sets a new fencing token for {streams}, which the status of the finished restore shows."));
+        }
+    }
+}
+
+/// The first deletion after `time`. The events are those of one name, newest first.
+pub(super) fn deletion_after(events: &[Event], time: HybridTime) -> Option<&Event> {
+    events.iter().rfind(|event| event.change == Change::Deleted && event.time > time)
+}
+
+/// The trims by clients whose records an untrim doesn't bring back.
+fn remaining_trims(plan: &Plan) -> impl Iterator<Item = &Event> {
+    let own = plan
+        .events
+        .iter()
+        .take_while(|event| event.change != Change::Deleted || event.time > plan.spec.as_of);
+    own.filter(|event| matches!(event.change, Change::Trimmed { from, .. } if from < plan.spec.first))
+}
+
+fn cursor_changes(plan: &Plan) -> impl Iterator<Item = CursorChange> {
+    let names: BTreeSet<_> =
+        plan.live.iter().flat_map(|live| live.cursors.keys()).chain(plan.cursors.keys()).collect();
+    let changes = names.into_iter().map(|name| CursorChange {
+        cursor: name.clone(),
+        before: plan.live.as_ref().and_then(|live| Some(live.cursors.get(name)?.offset)),
+        after: plan.cursors.get(name).copied(),
+    });
+    changes.filter(|change| change.before != change.after)
+}
+
+fn list_cursors(names: BTreeSet<&CursorName>) -> Option<String> {
+    list(names.into_iter().map(|name| format!("{:?}", name.as_str())))
+}
+
+/// Joins the first few names. Returns `None` if there are none.
+fn list(mut names: impl Iterator<Item = String>) -> Option<String> {
+    let shown = names.by_ref().take(MAX_NAMES).reduce(|all, next| format!("{all}, {next}"))?;
+    Some(match names.count() {
+        0 => shown,
+        more => format!("{shown} and {more} more"),
+    })
+}

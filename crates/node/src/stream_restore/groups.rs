@@ -1,0 +1,62 @@
+//! Brings back the consumer groups whose offsets a restore brings back, so that Kafka's tools list them and their offsets can expire.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use duramen_api::{Code, Result, StreamRef};
+use duramen_types::kafka::{GroupId, KafkaOp};
+use duramen_types::{FeatureLevel, RestoreMode, RestoreSpec};
+
+use super::StreamRestores;
+
+/// Adds the job's topic to every group that had a restored cursor's name at the restored time. The jobs of all partitions must have begun.
+pub(super) async fn register(restores: &StreamRestores, spec: &RestoreSpec) -> Result<()> {
+    let Some(topic) =
+        spec.topic.as_ref().filter(|topic| topic.parent.is_none() && spec.mode != RestoreMode::Copy)
+    else {
+        return Ok(());
+    };
+    let shards = &restores.local.shards;
+    let mut cursors = BTreeSet::new();
+    for index in 0..topic.jobs {
+        let partition = StreamRef { tenant: spec.tenant.clone(), name: spec.name.partition(index) };
+        let state = shards.of_stream(&partition).view.state.read();
+        let copy = state.restores().of_name(&partition.tenant, &partition.name);
+        let job = copy.and_then(|copy| state.restores().jobs().get(&copy));
+        cursors.extend(job.into_iter().flat_map(|job| job.cursors.keys().cloned()));
+    }
+    let mut by_shard = BTreeMap::<_, Vec<_>>::new();
+    for name in cursors {
+        let group = GroupId { tenant: spec.tenant.clone(), name };
+        by_shard.entry(shards.of_group(&group).id).or_default().push(group);
+    }
+    for mut groups in by_shard.into_values() {
+        let shard = shards.of_group(&groups[0]);
+        restores.cluster.read_barrier(shard).await?;
+        groups.retain(|group| {
+            shard
+                .view
+                .state
+                .read()
+                .kafka()
+                .groups
+                .get(group)
+                .is_none_or(|stored| !stored.topics.contains(&spec.name))
+        });
+        if groups.is_empty() || shard.view.level() < FeatureLevel::TOPIC_RECOVERY {
+            continue;
+        }
+        let past = match restores.reads.as_of.state_at_log_time(shard, spec.as_of).await {
+            // The time has just left the recovery window. The group's next commit registers it.
+            Err(error) if error.code == Code::NotCovered => continue,
+            past => past?,
+        };
+        groups.retain(|group| {
+            past.kafka().groups.get(group).is_some_and(|stored| stored.topics.contains(&spec.name))
+        });
+        for group in groups {
+            let op = KafkaOp::AddGroupTopic { group, topic: spec.name.clone() };
+            restores.catalog.control_shard(shard, op.into(), "consumer group").await?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,165 @@
+//! Appends the records of a recreated topic to the copies of its undelete (ADR 36).
+//!
+//! The parent's leader does this for all partitions, once they are copied and before it decides. The live partitions are blocked by then,
+//! so every leader reads the same records. It merges them by log time, which keeps the order of a key that has changed its partition.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::Range;
+
+use duramen_api::{Code, Error, ReadBatch, Result, StreamRef};
+use duramen_replication::shard::{Job, Waiter};
+use duramen_types::{AppendItem, BatchHeader, HybridTime, KeepNew, Offset, StreamId};
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::copier::{Pace, TURN_DURATION, Turn, stored_batch};
+use super::router::{Output, RouteError, Router};
+use super::topic::PartitionJob;
+use super::{StreamRestores, partitioner};
+use crate::append::appended;
+use crate::errors::corrupt;
+
+/// The bytes that are read ahead for all live partitions together, in addition to one batch for each.
+const READ_AHEAD_BYTES: usize = 32 << 20;
+/// The decompressed bytes that are routed before they are appended.
+const STEP_BYTES: usize = 4 << 20;
+/// Kafka consumers fetch 1 MiB from each partition by default.
+const BATCH_BYTES: usize = 256 << 10;
+
+/// The unrouted records of one live partition.
+#[derive(Debug)]
+struct Input {
+    name: StreamRef,
+    stream: StreamId,
+    unread: Range<Offset>,
+    read: VecDeque<ReadBatch>,
+}
+
+/// The progress of one leader. It must be dropped after an error or a cancellation.
+#[derive(Debug)]
+pub(super) struct NewRecords {
+    inputs: Vec<Input>,
+    /// The inputs that have records left, each with a lower bound for the log time of its next batch.
+    order: BTreeSet<(HybridTime, u32)>,
+    copies: Vec<StreamId>,
+    router: Router,
+}
+
+impl NewRecords {
+    /// `jobs` are those of all partitions in order, of which the restored topic has the first `partitions`.
+    pub(super) fn new(
+        restores: &StreamRestores,
+        jobs: &[PartitionJob],
+        partitions: u32,
+        keep: KeepNew,
+    ) -> Self {
+        let input = |job: &PartitionJob| Input {
+            name: job.restore.stream.clone(),
+            stream: job.live.unwrap_or_default(),
+            unread: job.replaced.clone(),
+            read: VecDeque::new(),
+        };
+        let restored = &jobs[..partitions as usize];
+        let with_records = (0..).zip(jobs).filter(|(_, job)| !job.replaced.is_empty());
+        Self {
+            inputs: jobs.iter().map(input).collect(),
+            order: with_records.map(|(index, _)| (HybridTime::ZERO, index)).collect(),
+            copies: restored.iter().map(|job| job.copy).collect(),
+            router: Router {
+                partitioner: keep.partitioner,
+                outputs: restored.iter().map(|job| Output::new(job.source_end, job.tail)).collect(),
+                batch_bytes: BATCH_BYTES.min(restores.local.settings.limits.max_batch_bytes),
+            },
+        }
+    }
+
+    /// Takes one turn.
+    pub(super) async fn append(&mut self, restores: &StreamRestores, pace: &mut Pace) -> Result<Turn> {
+        let started = Instant::now();
+        while !self.order.is_empty() {
+            if started.elapsed() > TURN_DURATION || !pace.wait().await {
+                return Ok(Turn::Paused);
+            }
+            let mut routed = 0;
+            while routed < STEP_BYTES
+                && let Some((index, read)) = self.next_batch(restores).await?
+            {
+                let batch = stored_batch(&self.inputs[index as usize].name, read.batch)?;
+                routed += self
+                    .router
+                    .route(index, &batch, read.from.since(read.base))
+                    .map_err(|error| self.describe(error))?;
+                tokio::task::consume_budget().await;
+            }
+            self.commit(restores, pace).await?;
+        }
+        if !self.router.covers_copies() {
+            let message = format!(
+                "topic {} no longer has the new records that the restore has kept; cancel it",
+                self.inputs[0].name
+            );
+            return Err(Error::new(Code::NotCovered, message));
+        }
+        Ok(Turn::Complete)
+    }
+
+    /// The unrouted batch with the lowest log time, and its partition.
+    async fn next_batch(&mut self, restores: &StreamRestores) -> Result<Option<(u32, ReadBatch)>> {
+        while let Some((time, index)) = self.order.pop_first() {
+            let input = &mut self.inputs[index as usize];
+            if input.read.is_empty() {
+                input.fill(restores, READ_AHEAD_BYTES / (self.order.len() + 1)).await?;
+            }
+            let Some(next) = input.read.front().map(|batch| batch.time) else { continue };
+            self.order.insert((next, index));
+            if next == time {
+                return Ok(input.read.pop_front().map(|batch| (index, batch)));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn commit(&mut self, restores: &StreamRestores, pace: &mut Pace) -> Result<()> {
+        let mut outcomes = Vec::new();
+        for (index, base, batch) in self.router.take_batches().map_err(|error| self.describe(error))? {
+            let name = &self.inputs[index].name;
+            let header =
+                BatchHeader { match_offset: Some(base), ..BatchHeader::of(self.copies[index], &batch) };
+            pace.charge(header.bytes.into());
+            let (sender, outcome) = oneshot::channel();
+            let item = AppendItem { header, batch: batch.into_bytes() };
+            restores.local.shards.of_stream(name).submit(Job::Append(item, Waiter::for_outcome(sender)));
+            outcomes.push((name, outcome));
+        }
+        for (name, outcome) in outcomes {
+            appended(name, &restores.catalog.outcome(name.name.as_str(), outcome).await?, 0)?;
+        }
+        Ok(())
+    }
+
+    fn describe(&self, error: RouteError) -> Error {
+        let topic = &self.inputs[0].name;
+        match error {
+            RouteError::UnknownPartitioner => {
+                let error = partitioner::unknown(topic);
+                Error::new(error.code, format!("{}, after you have cancelled this one", error.message))
+            }
+            RouteError::Batch(error) => corrupt(topic, &error),
+        }
+    }
+}
+
+impl Input {
+    /// Reads about `bytes`. The read is closed again, because an open one for each partition would take too much memory.
+    async fn fill(&mut self, restores: &StreamRestores, mut bytes: usize) -> Result<()> {
+        let mut session = restores.reads.range(&self.name, self.stream, self.unread.clone());
+        while bytes > 0
+            && let Some(batch) = session.next().await.transpose()?
+        {
+            bytes = bytes.saturating_sub(batch.batch.len() + size_of::<ReadBatch>());
+            self.unread.start = batch.end;
+            self.read.push_back(batch);
+        }
+        Ok(())
+    }
+}

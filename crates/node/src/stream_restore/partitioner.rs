@@ -1,0 +1,143 @@
+//! The partitioners of Kafka clients, and which of them a topic's producers have used.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use duramen_api::{Code, Error, Result, StreamRef};
+use duramen_types::{Offset, Partitioner, StreamId};
+
+use super::StreamRestores;
+use super::copier::stored_batch;
+use super::plan::Plan;
+use crate::errors::corrupt;
+
+/// A sample has the keys of the last records of the partitions that were appended to most.
+const SAMPLED_PARTITIONS: usize = 16;
+const SAMPLED_RECORDS: u64 = 200;
+/// Longer keys are not sampled.
+const MAX_KEY_BYTES: usize = 4096;
+/// The share of the sampled keys that a partitioner must explain, in percent. Tools such as `duramenctl append` ignore keys.
+const MIN_MATCHES_PERCENT: usize = 90;
+/// A custom partitioner must be at least this unlikely to give the same matches by chance.
+const MIN_ODDS: u64 = 200;
+
+/// Keys, each with a partition in which it was found.
+type Sample = BTreeMap<Vec<u8>, u32>;
+
+/// The partition of a key, or `None` if the partitioner doesn't hash it.
+pub(super) fn partition_of(partitioner: Partitioner, key: &[u8], partitions: u32) -> Option<u32> {
+    let hash = match partitioner {
+        Partitioner::Java => murmur2::murmur2(key, murmur2::KAFKA_SEED) & 0x7fff_ffff,
+        Partitioner::Librdkafka if !key.is_empty() => crc32fast::hash(key),
+        _ => return None,
+    };
+    Some(hash % partitions)
+}
+
+pub(super) fn unknown(topic: &StreamRef) -> Error {
+    let message = format!(
+        "topic {topic} has new records with keys, but the deleted topic's records don't show which partitioner its \
+         producers use; start the restore with the partitioner `java`, `librdkafka` or `unchanged` (--partitioner)"
+    );
+    Error::new(Code::InvalidArgument, message)
+}
+
+/// Chooses the partitioner for the kept records. Returns `None` if it is unknown, but the new records seem to have no keys.
+pub(super) async fn choose(restores: &StreamRestores, plans: &[Plan]) -> Result<Option<Partitioner>> {
+    let spec = &plans[0].spec;
+    let topic = StreamRef { tenant: spec.tenant.clone(), name: spec.name.clone() };
+    let partitions = spec.topic.as_ref().map_or(1, |restore| restore.topic.config.partitions);
+    let has_same_partitions = spec.live.is_none_or(|live| {
+        let state = restores.local.shards.of_stream(&topic).view.state.read();
+        // A topic that has grown to this count has older records in the wrong partitions.
+        state
+            .kafka()
+            .topics
+            .get(live)
+            .is_some_and(|live| live.config.partitions == partitions && live.version == live.id.0)
+    });
+    if partitions == 1 || has_same_partitions {
+        return Ok(Some(Partitioner::Unchanged));
+    }
+    let restored = plans.iter().map(|plan| (plan.spec.source, plan.spec.first..plan.spec.end)).collect();
+    if let Some(found) = infer(&sample(restores, &topic, restored).await?, partitions) {
+        return Ok(Some(found));
+    }
+    let new =
+        plans.iter().map(|plan| (plan.spec.live.unwrap_or_default(), plan.replaced_offsets())).collect();
+    if sample(restores, &topic, new).await?.is_empty() { Ok(None) } else { Err(unknown(&topic)) }
+}
+
+async fn sample(
+    restores: &StreamRestores,
+    topic: &StreamRef,
+    partitions: Vec<(StreamId, Range<Offset>)>,
+) -> Result<Sample> {
+    let mut partitions: Vec<(u32, _)> = (0..).zip(partitions).collect();
+    partitions.sort_by_key(|(_, (_, offsets))| std::cmp::Reverse(offsets.end.since(offsets.start)));
+    partitions.truncate(SAMPLED_PARTITIONS);
+    let mut keys = Sample::new();
+    for (index, (stream, offsets)) in partitions {
+        let name = StreamRef { tenant: topic.tenant.clone(), name: topic.name.partition(index) };
+        let start = offsets.start.max(Offset::new(offsets.end.get().saturating_sub(SAMPLED_RECORDS)));
+        let mut session = restores.reads.range(&name, stream, start..offsets.end);
+        while let Some(read) = session.next().await.transpose()? {
+            let records = stored_batch(&name, read.batch)?
+                .records(read.base)
+                .map_err(|error| corrupt(&name, &error))?;
+            for record in &records {
+                let record = record.map_err(|error| corrupt(&name, &error))?;
+                let key = record
+                    .key
+                    .filter(|key| record.offset >= start && (1..=MAX_KEY_BYTES).contains(&key.len()));
+                keys.extend(key.map(|key| (key.to_vec(), index)));
+            }
+        }
+    }
+    Ok(keys)
+}
+
+/// The only partitioner that explains the sample.
+fn infer(sample: &Sample, partitions: u32) -> Option<Partitioner> {
+    let mut fitting = [Partitioner::Java, Partitioner::Librdkafka].into_iter().filter(|partitioner| {
+        let matches = sample
+            .iter()
+            .filter(|(key, index)| partition_of(*partitioner, key, partitions) == Some(**index))
+            .count();
+        let odds = u64::from(partitions).saturating_pow(u32::try_from(matches).unwrap_or(u32::MAX));
+        matches * 100 >= sample.len() * MIN_MATCHES_PERCENT && odds >= MIN_ODDS
+    });
+    fitting.next().filter(|_| fitting.next().is_none())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn keys(numbers: Range<u32>, partitioner: Partitioner) -> Sample {
+        let placed = |key: Vec<u8>| {
+            let index = partition_of(partitioner, &key, 6).unwrap_or(0);
+            (key, index)
+        };
+        numbers.map(|number| placed(format!("key-{number}").into_bytes())).collect()
+    }
+
+    #[test]
+    fn partitioner_is_inferred_only_from_clear_evidence() {
+        use Partitioner::{Java, Librdkafka, Unchanged};
+        let mixed =
+            |java: u32, other| keys(0..java, Java).into_iter().chain(keys(java..100, other)).collect();
+        let samples = [
+            mixed(0, Librdkafka),
+            mixed(95, Unchanged),
+            mixed(50, Librdkafka),
+            mixed(0, Unchanged),
+            keys(0..2, Java),
+            Sample::new(),
+        ];
+        assert_eq!(
+            samples.map(|sample| infer(&sample, 6)),
+            [Some(Librdkafka), Some(Java), None, None, None, None]
+        );
+    }
+}

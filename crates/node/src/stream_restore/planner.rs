@@ -1,0 +1,265 @@
+//! Plans the restore of a whole topic. It loads the past states and the events that [`Plan`] needs, once for each shard.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use duramen_api::{Code, Error, RestoreRequest, Result, StreamRef, TopicRestorePlan};
+use duramen_state::{Change, Event, ShardState};
+use duramen_types::kafka::TopicRestore;
+use duramen_types::{
+    CursorName, HybridTime, KeepNew, Offset, RestoreMode, RestoreSpec, ShardId, StreamId, counted,
+};
+use futures::future::BoxFuture;
+
+use super::effects::{Effects, deletion_after};
+use super::plan::{Plan, Source};
+use super::{StreamRestores, lineage, partitioner};
+use crate::kafka::lookup::Partition;
+use crate::kafka::subscriptions::consuming_groups;
+use crate::stream_history::just_before;
+
+/// Whether a plan is shown to a person. Its warnings may need further past states, which would make a tenant restore slow.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Detail {
+    WithWarnings,
+    TotalsOnly,
+}
+
+pub(super) struct Planner<'a> {
+    restores: &'a StreamRestores,
+    /// The source's name.
+    topic: StreamRef,
+    as_of: HybridTime,
+    /// The states at the restored time.
+    states: BTreeMap<ShardId, Arc<ShardState>>,
+    /// The events of the source's partitions, newest first.
+    events: BTreeMap<ShardId, Vec<Event>>,
+    /// The groups that consume the live topic.
+    groups: Option<BTreeSet<CursorName>>,
+}
+
+impl<'a> Planner<'a> {
+    pub(super) const fn new(restores: &'a StreamRestores, topic: StreamRef, as_of: HybridTime) -> Self {
+        Self { restores, topic, as_of, states: BTreeMap::new(), events: BTreeMap::new(), groups: None }
+    }
+
+    /// Plans every partition before anything changes. Returns the plan of partition 0, and the effects on the topic.
+    pub(super) fn preview<'b>(
+        &'b mut self,
+        request: &'b RestoreRequest,
+        source: &'b Source,
+        detail: Detail,
+    ) -> BoxFuture<'b, Result<(Plan, TopicRestorePlan)>> {
+        Box::pin(async move {
+            let restores = self.restores;
+            let shard = restores.local.shards.of_stream(&self.topic);
+            self.states.insert(shard.id, Arc::clone(&source.state));
+            let events = match detail {
+                Detail::WithWarnings => self.events_of(&request.stream).await?,
+                Detail::TotalsOnly => {
+                    let state = shard.view.state.read();
+                    let is_own =
+                        |event: &&Event| event.name == self.topic.name && event.tenant == self.topic.tenant;
+                    state.journal().events().filter(is_own).cloned().collect()
+                }
+            };
+            let target = restores.local.shards.of_stream(&request.target());
+            let mut first =
+                Plan::new(request, self.as_of, Some(&source.state), &target.view.state.read(), events)?;
+            let jobs = first.spec.topic.as_ref().map_or(1, |topic| topic.jobs);
+            if jobs > 1 || request.keep_new || first.spec.mode == RestoreMode::Replace {
+                restores.sync_all_shards().await?;
+            }
+            self.align(&mut first).await?;
+            self.add_new_consumers(&mut first);
+            let mut plans = vec![first];
+            for index in 1..jobs {
+                let plan = self.partition(&plans[0].spec, StreamId::ZERO, index).await?;
+                plans.push(plan);
+            }
+            check(&plans)?;
+            if request.keep_new && request.partitioner.is_none() {
+                let partitioner = partitioner::choose(restores, &plans).await?;
+                plans[0].spec.extension.keep_new = Some(KeepNew { partitioner });
+            }
+            let omitted = if detail == Detail::WithWarnings { self.count_omitted(&plans).await? } else { 0 };
+            let rescued = plans.iter().filter_map(|plan| plan.spec.source_name.rescued());
+            let rescued = rescued
+                .filter(|name| {
+                    self.has_later_records(&StreamRef {
+                        tenant: self.topic.tenant.clone(),
+                        name: name.clone(),
+                    })
+                })
+                .collect();
+            let effects = Effects { plans: &plans, omitted, rescued }.describe();
+            Ok((plans.swap_remove(0), effects))
+        })
+    }
+
+    /// Plans a further partition of the job `parent`, which has this `id`.
+    pub(super) async fn partition(&mut self, parent: &RestoreSpec, id: StreamId, index: u32) -> Result<Plan> {
+        let topic = parent.topic.as_ref().expect("only a topic has partitions");
+        let is_untrim = parent.mode == RestoreMode::Untrim;
+        let mut request = RestoreRequest::new(Partition::new(&self.topic, index).stream);
+        // The partition may exist in any mode, as a leftover or as a part of the live topic.
+        request.mode = Some(if is_untrim { RestoreMode::Untrim } else { RestoreMode::Replace });
+        request.new_name = Some(parent.name.partition(index));
+        request.as_of = (!topic.until_deletion).then_some(self.as_of);
+        request.restore_cursors = parent.extension.restores_cursors;
+        let events = self.events_of(&request.stream).await?;
+        let deletion = deletion_after(&events, self.as_of)
+            .filter(|_| topic.until_deletion && index < topic.topic.config.partitions);
+        let source = self.source_of(&request.stream, deletion).await?;
+        let mut plan = {
+            let now = self.restores.local.shards.of_stream(&request.target()).view.state.read();
+            match source {
+                Some(Source { time, state }) => Plan::new(&request, time, Some(&state), &now, events)?,
+                None if is_untrim => Plan::new(&request, self.as_of, None, &now, events)?,
+                None => Plan::empty(&request, parent, &now, events),
+            }
+        };
+        // Offset 0 always starts a batch, and reading it would cost a request to the archive for each partition.
+        if plan.spec.first > Offset::ZERO {
+            self.align(&mut plan).await?;
+        }
+        let RestoreSpec { mode, config, rate, hold, .. } = parent.clone();
+        let metadata = plan.spec.topic.take().map(|topic| topic.metadata).unwrap_or_default();
+        let own = Some(TopicRestore { parent: Some(id), metadata, ..topic.clone() });
+        plan.spec = RestoreSpec { mode, config, rate, hold, topic: own, ..plan.spec };
+        plan.spec.extension.keep_new = parent.extension.keep_new;
+        if index < topic.topic.config.partitions {
+            self.add_new_consumers(&mut plan);
+        }
+        // The parent must not begin unless every partition can.
+        if !plan.spec.extension.ancestors.is_empty() {
+            self.restores.require_topic_recovery().await?;
+        }
+        Ok(plan)
+    }
+
+    /// The state in which the partition belongs to the source topic. It may have been created between the topic's deletion and its own.
+    async fn source_of(&mut self, partition: &StreamRef, deletion: Option<&Event>) -> Result<Option<Source>> {
+        let topic_of = |state: &ShardState, stream: &StreamRef| {
+            let (id, found) = state.find(&stream.tenant, &stream.name)?;
+            Some(state.kafka().topics.of(id, found).id)
+        };
+        let first = self.topic.clone();
+        let topic = topic_of(&*self.state_of(&first).await?, &first);
+        let mut source = Source { time: self.as_of, state: self.state_of(partition).await? };
+        if topic_of(&source.state, partition) != topic
+            && let Some(deletion) = deletion
+        {
+            source = self.restores.source_at_log_time(partition, just_before(deletion.time)).await?;
+        }
+        Ok((topic_of(&source.state, partition) == topic).then_some(source))
+    }
+
+    async fn state_of(&mut self, stream: &StreamRef) -> Result<Arc<ShardState>> {
+        let shard = self.restores.local.shards.of_stream(stream).id;
+        if let Some(state) = self.states.get(&shard) {
+            return Ok(Arc::clone(state));
+        }
+        let state = self.restores.source_at_log_time(stream, self.as_of).await?.state;
+        Ok(Arc::clone(self.states.entry(shard).or_insert(state)))
+    }
+
+    async fn events_of(&mut self, stream: &StreamRef) -> Result<Vec<Event>> {
+        let shard = self.restores.local.shards.of_stream(stream);
+        if !self.events.contains_key(&shard.id) {
+            let events = self.restores.history.topic_events(shard, &self.topic, self.as_of).await?;
+            self.events.insert(shard.id, events);
+        }
+        Ok(self.events[&shard.id].iter().filter(|event| event.name == stream.name).cloned().collect())
+    }
+
+    /// Makes the plan start with the whole batch that holds its first record.
+    async fn align(&self, plan: &mut Plan) -> Result<()> {
+        let name = StreamRef { tenant: plan.spec.tenant.clone(), name: plan.spec.source_name.clone() };
+        let (stream, offsets) = lineage::locate(&plan.spec, plan.spec.first);
+        if let Some(batch) = self.restores.reads.range(&name, stream, offsets).next().await {
+            plan.align_with(&batch?);
+        }
+        Ok(())
+    }
+
+    fn add_new_consumers(&mut self, plan: &mut Plan) {
+        if plan.spec.extension.keep_new.is_some() {
+            plan.add_new_consumers(
+                self.groups.get_or_insert_with(|| consuming_groups(&self.restores.directory, &self.topic)),
+            );
+        }
+    }
+
+    /// The number of records that the topic got between the restored time and its next deletion, including those of added partitions.
+    async fn count_omitted(&mut self, plans: &[Plan]) -> Result<u64> {
+        let first = &plans[0];
+        let Some(deleted) =
+            deletion_after(&first.events, self.as_of).filter(|_| first.spec.mode != RestoreMode::Untrim)
+        else {
+            return Ok(0);
+        };
+        let mut omitted = deleted.tail.since(first.spec.end);
+        if self.topic.name.is_system() || deleted.time == self.as_of.next() {
+            return Ok(omitted);
+        }
+        let state = self.restores.source_at_log_time(&self.topic, just_before(deleted.time)).await?.state;
+        for index in 1..state.kafka().topics.get(deleted.stream).map_or(1, |topic| topic.config.partitions) {
+            let events = self.events_of(&Partition::new(&self.topic, index).stream).await?;
+            let restored = plans.get(index as usize).map_or(Offset::ZERO, |plan| plan.spec.end);
+            omitted +=
+                deletion_after(&events, deleted.time).map_or(0, |deletion| deletion.tail.since(restored));
+        }
+        Ok(omitted)
+    }
+
+    fn has_later_records(&self, stream: &StreamRef) -> bool {
+        let state = self.restores.local.shards.of_stream(stream).view.state.read();
+        state.find(&stream.tenant, &stream.name).is_some_and(|(_, found)| found.last_append > self.as_of)
+    }
+}
+
+/// Rejects an untrim without an effect, and any restore except a rollback that would discard records.
+fn check(plans: &[Plan]) -> Result<()> {
+    let spec = &plans[0].spec;
+    if spec.mode == RestoreMode::Untrim && !plans.iter().any(Plan::untrims) {
+        let message =
+            format!("no partition of topic {}/{} was trimmed after that time", spec.tenant, spec.name);
+        return Err(Error::new(Code::InvalidArgument, message));
+    }
+    match plans.iter().map(Plan::describe).find(|restore| !restore.discarded.is_empty()) {
+        Some(leftover) if spec.mode != RestoreMode::Replace => {
+            let records = counted(leftover.discarded.end.since(leftover.discarded.start), "record");
+            let message = format!(
+                "partition {} exists without its topic, and the restore would discard {records} of it",
+                leftover.stream
+            );
+            Err(Error::new(Code::StreamExists, message))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Moves a time at which a restore was swapping the topic's partitions in to before the first swap. Otherwise the undo of a rollback, whose
+/// event is the last swap, would bring back only partition 0.
+pub(super) async fn before_swaps(
+    restores: &StreamRestores,
+    topic: &StreamRef,
+    source: Source,
+) -> Result<Source> {
+    let jobs = source.state.restores();
+    let job = jobs.of_name(&topic.tenant, &topic.name).and_then(|copy| jobs.jobs().get(&copy));
+    let Some(job) = job.filter(|job| job.spec.topic.as_ref().is_some_and(|topic| topic.decided.is_some()))
+    else {
+        return Ok(source);
+    };
+    let mut time = source.time;
+    for shard in restores.local.shards.data() {
+        let events = restores.history.topic_events(shard, topic, job.started).await?;
+        let swaps = events.iter().filter(|event| {
+            event.time > job.started && matches!(event.change, Change::Restored(_) | Change::Deleted)
+        });
+        time = swaps.map(|swap| just_before(swap.time)).fold(time, HybridTime::min);
+    }
+    restores.source_at_log_time(topic, time).await
+}

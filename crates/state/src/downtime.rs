@@ -1,0 +1,93 @@
+//! The periods between a cluster restore's target and the restored cluster's first start. Records don't age in them.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::Duration;
+
+use duramen_types::{DecodeError, HybridTime, Reader, Writer};
+
+/// Beyond this number, the two oldest periods are merged. That can only make records younger.
+const MAX_PERIODS: usize = 64;
+
+/// Disjoint periods, as a map from start to end.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Downtime(BTreeMap<HybridTime, HybridTime>);
+
+impl Downtime {
+    /// Adds the newest period, and merges it with those that it overlaps.
+    pub(crate) fn add(&mut self, mut period: Range<HybridTime>) {
+        if period.is_empty() {
+            return;
+        }
+        while let Some(last) = self.0.last_entry().filter(|last| *last.get() >= period.start) {
+            let (start, end) = last.remove_entry();
+            period = period.start.min(start)..period.end.max(end);
+        }
+        self.0.insert(period.start, period.end);
+        if self.0.len() > MAX_PERIODS
+            && let Some(((start, _), (_, end))) = self.0.pop_first().zip(self.0.pop_first())
+        {
+            self.0.insert(start, end);
+        }
+    }
+
+    /// The end of the newest period.
+    pub fn end(&self) -> Option<HybridTime> {
+        self.0.last_key_value().map(|(_, end)| *end)
+    }
+
+    /// The log time of a record that is exactly `age` old at `now`.
+    pub fn time_at_age(&self, mut now: HybridTime, mut age: Duration) -> HybridTime {
+        for (start, end) in self.0.iter().rev() {
+            let uptime = now.since(*end);
+            if age <= uptime {
+                break;
+            }
+            age -= uptime;
+            now = now.min(*start);
+        }
+        now.before(age)
+    }
+
+    pub(crate) fn encode(&self, out: &mut Writer) {
+        out.list(&self.0, |out, (start, end)| out.time(*start).time(*end));
+    }
+
+    pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let periods = reader.sorted(|reader| Ok((reader.time()?, reader.time()?)))?;
+        let is_ordered = periods.iter().flat_map(|(start, end)| [start, end]).is_sorted();
+        if periods.is_empty() || !is_ordered {
+            return reader.invalid("version 6 requires ordered periods of downtime");
+        }
+        Ok(Self(periods))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn downtime(periods: impl IntoIterator<Item = (u64, u64)>) -> Downtime {
+        let mut downtime = Downtime::default();
+        for (start, end) in periods {
+            downtime.add(HybridTime::from_micros(start)..HybridTime::from_micros(end));
+        }
+        downtime
+    }
+
+    #[test]
+    fn age_skips_every_period() {
+        let downtime = downtime([(100, 200), (210, 250), (240, 300)]);
+        for (now, age, expected) in [(320, 5, 315), (320, 25, 205), (320, 40, 90), (260, 5, 205), (50, 5, 45)]
+        {
+            let found = downtime.time_at_age(HybridTime::from_micros(now), Duration::from_micros(age));
+            assert_eq!(found.as_micros(), expected, "age {age} at {now}");
+        }
+    }
+
+    #[test]
+    fn oldest_periods_are_merged_at_the_limit() {
+        let periods = |numbers: Range<u64>| numbers.map(|number| (number * 10, number * 10 + 5));
+        assert_eq!(downtime(periods(0..65)), downtime([(0, 15)].into_iter().chain(periods(2..65))));
+    }
+}

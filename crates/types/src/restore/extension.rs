@@ -1,0 +1,78 @@
+//! The parts of a restore job that require feature level 3 (ADR 36).
+
+use crate::choice::choice;
+use crate::{DecodeError, Offset, Reader, StreamId, Writer};
+
+choice! {
+    /// The rule that assigns a keyed record to a partition.
+    #[non_exhaustive]
+    pub enum Partitioner {
+        /// Murmur2, the default of the Java client, kafka-python, KafkaJS and franz-go.
+        Java = "java",
+        /// CRC-32, the default of librdkafka, kcat and the confluent-kafka clients.
+        Librdkafka = "librdkafka",
+        /// Keys are ignored, and each record keeps its partition number, modulo the partition count.
+        Unchanged = "unchanged",
+    }
+}
+
+/// An undelete that appends the records of the live topic to the restored ones.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct KeepNew {
+    /// `None` if it is unknown. The job then stalls if it finds a keyed record.
+    pub partitioner: Option<Partitioner>,
+}
+
+/// The default describes a job that feature level 2 can run.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RestoreExtension {
+    pub keep_new: Option<KeepNew>,
+    /// The copy gets the job's cursors, even if it continues the live stream.
+    pub restores_cursors: bool,
+    /// The replaced streams that hold the records which the source lacks. Each comes with the offset at which the next one takes over, in
+    /// ascending order.
+    pub ancestors: Vec<(Offset, StreamId)>,
+}
+
+impl RestoreExtension {
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.keep_new.is_none() && !self.restores_cursors && self.ancestors.is_empty()
+    }
+
+    pub(super) fn encode(&self, out: &mut Writer) {
+        out.option(self.keep_new.as_ref(), |out, keep| {
+            out.u8(match keep.partitioner {
+                None => 0,
+                Some(Partitioner::Java) => 1,
+                Some(Partitioner::Librdkafka) => 2,
+                Some(Partitioner::Unchanged) => 3,
+            });
+        });
+        out.bool(self.restores_cursors);
+        out.list(&self.ancestors, |out, (end, stream)| out.u64(end.get()).u64(stream.get()));
+    }
+
+    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let partitioner = reader.option(|reader| match reader.u8()? {
+            0 => Ok(None),
+            1 => Ok(Some(Partitioner::Java)),
+            2 => Ok(Some(Partitioner::Librdkafka)),
+            3 => Ok(Some(Partitioner::Unchanged)),
+            other => reader.invalid(format!("unknown partitioner {other}")),
+        })?;
+        let extension = Self {
+            keep_new: partitioner.map(|partitioner| KeepNew { partitioner }),
+            restores_cursors: reader.bool()?,
+            ancestors: reader
+                .sorted(|reader| Ok((Offset::new(reader.u64()?), StreamId::new(reader.u64()?))))?
+                .into_iter()
+                .collect(),
+        };
+        if extension.is_empty() {
+            reader.invalid("a stream restore has an empty extension")
+        } else {
+            Ok(extension)
+        }
+    }
+}
