@@ -10,6 +10,7 @@ mod help;
 mod print;
 mod progress;
 mod salvage;
+mod topics;
 
 use std::io::IsTerminal as _;
 use std::process::ExitCode;

@@ -25,6 +25,7 @@ mod repair;
 mod restored;
 mod salvage;
 mod target;
+mod topics;
 mod verify;
 
 pub use branch::{BranchOptions, BranchReport, branch, branch_and_parent};
@@ -50,6 +51,7 @@ pub use repair::{Gone, RepairOptions, RepairReport, RepairedShard, repair};
 pub use restored::Restored;
 pub use salvage::{SalvageError, SalvageOptions, SalvageReport, SalvagedShard, SurvivorReport, salvage};
 pub use target::{Position, PositionShard, Target};
+pub use topics::{TopicDisagreement, topic_disagreements};
 pub use verify::{VerifyOptions, VerifyReport, verify};
 
 #[cfg(test)]

@@ -19,6 +19,7 @@ mod replica;
 mod report;
 mod selection;
 mod survivor;
+mod topics;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -86,7 +87,7 @@ pub(crate) const RERUN_HINT: &str =
 /// entry that a survivor knew to be committed, unless [`SalvageReport::is_complete`] says otherwise. Nothing in `from` or on the old
 /// branch changes. Killing the process is safe at any moment: call again with the same arguments.
 ///
-/// Reads each WAL twice. Memory: about 200 bytes per unarchived entry and survivor.
+/// Reads each WAL three times. Memory: the state of all shards, and about 200 bytes per unarchived entry and survivor.
 pub async fn salvage(
     store: Option<&Store>,
     from: &[PathBuf],
@@ -165,6 +166,7 @@ impl Salvage<'_> {
             }
         };
         let mut report = SalvageReport::new(&survivors, &tails, options.dry_run, self.begun.is_some());
+        topics::check(&mut report, Some(&archive.view), &tails, &survivors, self.options).await;
         if !options.dry_run {
             let dir = match &self.begun {
                 Some(dir) => dir.clone(),
@@ -203,7 +205,8 @@ impl Salvage<'_> {
         let survivors = survivors.read(Default::default(), options).await?;
         let bases = survivors.shard_ids().map(|shard| Base::empty(shard, survivors.all.len())).collect();
         let tails = Tails::select(&survivors, bases)?;
-        let report = SalvageReport::new(&survivors, &tails, options.dry_run, self.begun.is_some());
+        let mut report = SalvageReport::new(&survivors, &tails, options.dry_run, self.begun.is_some());
+        topics::check(&mut report, None, &tails, &survivors, self.options).await;
         if options.dry_run {
             return Ok(report);
         }

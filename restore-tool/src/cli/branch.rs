@@ -16,6 +16,7 @@ use serde_json::json;
 use super::args::{BranchArg, CommonArgs, TargetArgs, Verbosity, is_list_word};
 use super::commands::{TARGET_OPTIONS, archive, left_out, optional_target};
 use super::print::{self, PlanDetails, line};
+use super::topics::{self, WithTopics};
 use super::{CommandError, CommandOutcome, EXIT_FAILED, EXIT_NOT_COVERED, branch_selection, help};
 
 type Result<T = CommandOutcome> = std::result::Result<T, CommandError>;
@@ -123,7 +124,8 @@ async fn create(store: &Store, common: &CommonArgs, args: CreateArgs, now: Hybri
     if verbosity.verbose {
         details.content = duramen_restore::content(&view, &report.plan).await.ok();
     }
-    print::show(common, &report, || {
+    let topic_disagreements = topics::check(store, &report.plan).await;
+    print::show(common, &WithTopics { report: &report, topic_disagreements }, || {
         print::branch(&report, &details, &archive(common, &report.plan), dry_run)
     })?;
     Ok(CommandOutcome::Done)

@@ -14,6 +14,7 @@ use duramen_types::{Clock, HybridTime, SystemClock};
 use super::args::{Cli, Command, CommonArgs, HoldCommand, TargetArgs, Verbosity};
 use super::print::PlanDetails;
 use super::progress::Progress;
+use super::topics::{self, WithTopics};
 use super::{
     CommandError, CommandOutcome, EXIT_FAILED, branch, branch_selection, drill, export, print, salvage,
 };
@@ -84,6 +85,7 @@ async fn on_archive(store: Store, common: CommonArgs, command: Command, now: Hyb
             let plan = duramen_restore::plan(&view, &target).await?;
             let details = details(&view, &common, &plan, verbosity).await;
             print::show(&common, &plan, || print::plan(&plan, &details))?;
+            topics::check(&store, &plan).await;
             Ok(CommandOutcome::Done)
         }
         Command::Branch(args) => branch::run(&store, &common, args, now).await,
@@ -118,7 +120,8 @@ async fn on_archive(store: Store, common: CommonArgs, command: Command, now: Hyb
                 Ok(view) => details(&view, &common, &report.plan, verbosity).await,
                 Err(_) => PlanDetails { verbosity, ..PlanDetails::default() },
             };
-            print::show(&common, &report, || {
+            let topic_disagreements = topics::check(&store, &report.plan).await;
+            print::show(&common, &WithTopics { report: &report, topic_disagreements }, || {
                 print::hydrated(&report, &details, &archive(&common, &report.plan), &to)
             })?;
             Ok(CommandOutcome::Done)

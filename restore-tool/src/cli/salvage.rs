@@ -89,6 +89,9 @@ fn text(report: &SalvageReport, args: &SalvageArgs, common: &CommonArgs) -> Stri
     } else {
         line!(text, "records acknowledged after {} may be lost", when::format(report.complete_through));
     }
+    for topic in report.topic_disagreements.iter().flatten() {
+        line!(text, "warning: {}", topic.message);
+    }
     for note in &report.notes {
         line!(text, "note: {note}");
     }

@@ -101,18 +101,9 @@ pub(super) async fn write(
                 writer.push(id, &entry).await?;
             }
         }
-        let mut locations = selection.entries.iter().map(|(holder, slot)| {
-            (slot.id, survivors.all[*holder].segment(&slot.location).to_owned(), slot.location)
-        });
+        let mut locations = locations(selection, survivors);
         while let Some(batch) = next_batch(&mut locations) {
-            let disk = Arc::clone(dir.disk());
-            let read = move || {
-                let mut reader = EntryReader::default();
-                let entries =
-                    batch.iter().map(|(id, path, location)| Ok((*id, reader.read(&*disk, path, location)?)));
-                entries.collect::<Result<Vec<_>>>()
-            };
-            for (id, entry) in run(blocking, read).await? {
+            for (id, entry) in read_batch(batch, options).await? {
                 level = level.max(entry.body().feature_level());
                 writer.push(id, &entry).await?;
             }
@@ -124,7 +115,25 @@ pub(super) async fn write(
 
 type Located = (EntryId, PathBuf, Location);
 
-fn next_batch(locations: &mut impl Iterator<Item = Located>) -> Option<Vec<Located>> {
+pub(super) fn locations(selection: &Selection, survivors: &Survivors) -> impl Iterator<Item = Located> {
+    selection.entries.iter().map(|(holder, slot)| {
+        (slot.id, survivors.all[*holder].segment(&slot.location).to_owned(), slot.location)
+    })
+}
+
+pub(super) async fn read_batch(
+    batch: Vec<Located>,
+    options: &SalvageOptions,
+) -> Result<Vec<(EntryId, Entry)>> {
+    let disk = Arc::clone(&options.restore.disk);
+    let read = move || {
+        let mut reader = EntryReader::default();
+        batch.iter().map(|(id, path, location)| Ok((*id, reader.read(&*disk, path, location)?))).collect()
+    };
+    run(options.restore.blocking, read).await
+}
+
+pub(super) fn next_batch(locations: &mut impl Iterator<Item = Located>) -> Option<Vec<Located>> {
     let (mut batch, mut bytes) = (Vec::new(), 0);
     while bytes < BATCH_BYTES
         && batch.len() < BATCH_ENTRIES

@@ -8,7 +8,7 @@ use serde::Serialize;
 use super::copy::Tails;
 use super::selection::{Base, Selection};
 use super::survivor::Survivors;
-use crate::Plan;
+use crate::{Plan, TopicDisagreement};
 
 /// What [`salvage`](crate::salvage()) did, or would do.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -28,6 +28,8 @@ pub struct SalvageReport {
     pub shards: Vec<SalvagedShard>,
     /// The earliest [`SalvagedShard::complete_through`]: records acknowledged after this time may be lost.
     pub complete_through: HybridTime,
+    /// The topics whose shards disagree. It is `None` if they could not be compared, and a note then says why.
+    pub topic_disagreements: Option<Vec<TopicDisagreement>>,
     pub notes: Vec<String>,
 }
 
@@ -85,6 +87,7 @@ impl SalvageReport {
             survivors: reports.collect(),
             complete_through: shards.iter().map(|shard| shard.complete_through).min().unwrap_or_default(),
             shards,
+            topic_disagreements: None,
             notes: Vec::new(),
         }
     }

@@ -1,0 +1,29 @@
+//! Adds the topics whose shards disagree to the output of a restore.
+
+use duramen_archive::{BranchView, Store};
+use duramen_restore::{Plan, TopicDisagreement};
+use serde::Serialize;
+
+/// A report with the result of [`check`].
+#[derive(Debug, Serialize)]
+pub(super) struct WithTopics<'a, T> {
+    #[serde(flatten)]
+    pub(super) report: &'a T,
+    pub(super) topic_disagreements: Option<Vec<TopicDisagreement>>,
+}
+
+/// Prints a warning for each disagreement. Returns `None` if the comparison fails, which must not fail a restore that has succeeded.
+pub(super) async fn check(store: &Store, plan: &Plan) -> Option<Vec<TopicDisagreement>> {
+    if plan.consistent {
+        return Some(Vec::new());
+    }
+    let found = Box::pin(async {
+        duramen_restore::topic_disagreements(&BranchView::open(store, &plan.branch).await?, plan).await
+    })
+    .await;
+    match &found {
+        Ok(found) => found.iter().for_each(|topic| eprintln!("warning: {}", topic.message)),
+        Err(error) => eprintln!("warning: failed to check whether the restored topics are whole: {error}"),
+    }
+    found.ok()
+}

@@ -1,0 +1,100 @@
+//! Reports the topics whose shards disagree, because a restore ends each shard at a different time (ADR 36).
+
+use duramen_archive::BranchView;
+use duramen_state::{Disagreement, DisagreementKind, ShardState, find_disagreements};
+use duramen_text::when;
+use duramen_types::{FeatureLevel, ShardId, StreamName, TenantName, counted};
+use serde::Serialize;
+
+use crate::{Plan, Result, plan};
+
+/// A message names this many partitions.
+const MAX_LISTED_PARTITIONS: usize = 8;
+
+/// Partitions of a restored topic that disagree with its partition 0.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct TopicDisagreement {
+    pub tenant: TenantName,
+    pub topic: StreamName,
+    pub kind: &'static str,
+    pub partitions: Vec<u32>,
+    /// The number of records that these partitions have, or had when they were deleted.
+    pub records: u64,
+    /// What has happened, and what to do about it.
+    pub message: String,
+}
+
+/// Compares the partitions of all topics at the plan's restore position. A causally consistent plan needs no comparison.
+///
+/// It holds the states of all shards in memory, as a node does.
+pub async fn topic_disagreements(view: &BranchView, plan: &Plan) -> Result<Vec<TopicDisagreement>> {
+    if plan.consistent {
+        return Ok(Vec::new());
+    }
+    let history = plan::history(view);
+    let mut states = Vec::new();
+    for planned in plan.shards.iter().filter(|planned| planned.shard != ShardId::META) {
+        states.push(match view.highest_level(planned.shard).await? >= FeatureLevel::KAFKA {
+            true => history.state_at(&view.readable(planned.shard).await?, planned.cut.end).await?,
+            false => ShardState::new(planned.shard),
+        });
+    }
+    Ok(compare(&states))
+}
+
+/// `states` are those of all data shards, in order.
+pub(crate) fn compare(states: &[ShardState]) -> Vec<TopicDisagreement> {
+    find_disagreements(&states.iter().collect::<Vec<_>>()).into_iter().map(describe).collect()
+}
+
+fn describe(found: Disagreement) -> TopicDisagreement {
+    let Disagreement { tenant, topic, kind, partitions, records, .. } = found;
+    let restore = format!("duramenctl stream restore {topic} --tenant {tenant}");
+    let roll_back =
+        |time| format!("Before clients connect, run `{restore} --replace --as-of {}`", when::format(time));
+    let (kind, problem, remedy) = match kind {
+        DisagreementKind::NewerDescription(..) => (
+            "description_lost",
+            "the creation or last change of the topic is missing in partition 0, but not in",
+            "The cluster recovers the topic's description when it starts, and keeps these records".to_owned(),
+        ),
+        DisagreementKind::RestoredAlone(time) => {
+            ("restored_alone", "a stream restore is missing in partition 0, but not in", roll_back(time))
+        }
+        DisagreementKind::NotRestored(time) => {
+            ("not_restored", "a stream restore is missing in", roll_back(time))
+        }
+        DisagreementKind::DeletedAlone(time) => (
+            "deleted_alone",
+            "the topic's deletion is missing in partition 0, but not in",
+            roll_back(time.before(std::time::Duration::from_micros(1))) + ", or delete the topic again",
+        ),
+        DisagreementKind::NotDeleted(_) => (
+            "not_deleted",
+            "the topic's deletion is missing in",
+            format!("The cluster finishes the deletion when it starts, and `{restore}` undoes it"),
+        ),
+        DisagreementKind::NotCreated => (
+            "not_created",
+            "the log ends before the creation of",
+            "The cluster creates empty partitions; any records that they had are lost".to_owned(),
+        ),
+        _ => ("other", "partition 0 disagrees with", "Check its history".to_owned()),
+    };
+    let message = format!(
+        "topic {tenant}/{topic}: {problem} {} ({}). {remedy}",
+        name_partitions(&partitions),
+        counted(records, "record")
+    );
+    TopicDisagreement { tenant, topic, kind, partitions, records, message }
+}
+
+fn name_partitions(partitions: &[u32]) -> String {
+    let listed: Vec<_> = partitions.iter().take(MAX_LISTED_PARTITIONS).map(u32::to_string).collect();
+    match partitions.len() {
+        1 => format!("partition {}", listed[0]),
+        ..=MAX_LISTED_PARTITIONS => format!("partitions {}", listed.join(", ")),
+        count => format!("partitions {} and {} more", listed.join(", "), count - listed.len()),
+    }
+}
