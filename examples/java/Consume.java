@@ -15,8 +15,8 @@ class Consume {
 
     static String start = "cursor:billing", done = "", committed = "";
     static long lastCommit = System.nanoTime();
-    // With the id from the last read, the node rejects an offset that a rollback of the stream has made invalid.
-    static String streamId;
+    // With these headers from the last read, the node rejects an offset that a restore has made invalid.
+    static String streamId, streamEpoch;
 
     static void process(String record) {
         System.out.println("billed " + record);
@@ -29,6 +29,7 @@ class Consume {
         // The node sends a heartbeat every 10 s, so a longer silence means that the connection is dead.
         connection.setReadTimeout(30_000);
         if (streamId != null) connection.setRequestProperty("duramen-stream-id", streamId);
+        if (streamEpoch != null) connection.setRequestProperty("duramen-stream-epoch", streamEpoch);
         return connection;
     }
 
@@ -57,6 +58,9 @@ class Consume {
             throw new IOException(error);
         }
         streamId = connection.getHeaderField("duramen-stream-id");
+        streamEpoch = connection.getHeaderField("duramen-stream-epoch");
+        String skipped = connection.getHeaderField("duramen-skipped-records");
+        if (skipped != null) System.err.println("records that were trimmed before they were read: " + skipped);
         String event = "", next = "";
         try (var lines = new BufferedReader(new InputStreamReader(connection.getInputStream(), StandardCharsets.UTF_8))) {
             for (String line; (line = lines.readLine()) != null; ) {

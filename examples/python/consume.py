@@ -18,8 +18,8 @@ ORDERS = f"{NODE}/v1/tenants/default/streams/orders"
 CURSOR = f"{ORDERS}/cursors/billing"
 # The node sends a heartbeat every 10 s, so a longer silence means that the connection is dead.
 TIMEOUT_SECONDS = 30
-# With the id from the last read, the node rejects an offset that a rollback of the stream has made invalid.
-STREAM_ID = "duramen-stream-id"
+# With these headers from the last read, the node rejects an offset that a restore has made invalid.
+STREAM_HEADERS = ["duramen-stream-id", "duramen-stream-epoch"]
 headers = {"Content-Type": "application/json"}
 
 
@@ -38,7 +38,9 @@ def events(start: str) -> Iterator[tuple[str, Any]]:
     """Yields the type and data of each server-sent event, until the connection closes."""
     request = urllib.request.Request(f"{ORDERS}/records?follow=true&from={start}", headers=headers)
     with urllib.request.urlopen(request, timeout=TIMEOUT_SECONDS) as response:
-        headers[STREAM_ID] = response.headers.get(STREAM_ID, "")
+        headers.update({name: response.headers.get(name, "") for name in STREAM_HEADERS})
+        if skipped := response.headers.get("duramen-skipped-records"):
+            print("records that were trimmed before they were read:", skipped, file=sys.stderr)
         kind = ""
         for line in response:
             if not line.endswith(b"\n"):

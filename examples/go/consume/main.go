@@ -27,10 +27,11 @@ var (
 	cursor = orders + "/cursors/billing"
 )
 
-// With the id from the last read, the node rejects an offset that a rollback of the stream has made invalid.
+// With these headers from the last read, the node rejects an offset that a restore has made invalid.
 const streamIDHeader = "duramen-stream-id"
+const streamEpochHeader = "duramen-stream-epoch"
 
-var streamID string
+var streamID, streamEpoch string
 
 type record struct {
 	Offset uint64
@@ -49,6 +50,7 @@ func commit(ctx context.Context, offset uint64) error {
 	}
 	request.Header.Set("Content-Type", "application/json")
 	request.Header.Set(streamIDHeader, streamID)
+	request.Header.Set(streamEpochHeader, streamEpoch)
 	response, err := http.DefaultClient.Do(request)
 	if err != nil {
 		return err
@@ -77,6 +79,7 @@ func follow() error {
 		return err
 	}
 	request.Header.Set(streamIDHeader, streamID)
+	request.Header.Set(streamEpochHeader, streamEpoch)
 	response, err := http.DefaultClient.Do(request)
 	if err != nil {
 		return err
@@ -102,6 +105,10 @@ func follow() error {
 		return errors.Join(errors.New(response.Status+" "+failure.Error.Message), err)
 	}
 	streamID = response.Header.Get(streamIDHeader)
+	streamEpoch = response.Header.Get(streamEpochHeader)
+	if skipped := response.Header.Get("duramen-skipped-records"); skipped != "" {
+		log.Print("records that were trimmed before they were read: ", skipped)
+	}
 	for event := ""; ; {
 		line, err := lines.ReadBytes('\n')
 		if err != nil {
