@@ -7,7 +7,7 @@
 //! | `maintenance` | the periodic jobs |
 //! | `offsets` | committed offsets, which are cursors |
 //! | `coordinator`, `group` | group membership: its storage and timers, and its rules |
-//! | `subscriptions` | the topics of groups, and whether a restore has replaced one |
+//! | `subscriptions`, `position_reset` | making members forget their positions after a restore |
 //! | `produce`, `sequence_gate`, `fetch`, `list_offsets` | records |
 //! | `metadata` | brokers and leaders |
 //! | `topics`, `reconciler`, `settings` | creating, changing and deleting topics |
@@ -24,6 +24,7 @@ pub(crate) mod maintenance;
 pub(crate) mod metadata;
 pub(crate) mod offsets;
 pub(crate) mod past;
+pub(crate) mod position_reset;
 pub(crate) mod produce;
 pub(crate) mod reconciler;
 mod repair;

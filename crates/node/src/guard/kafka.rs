@@ -16,6 +16,7 @@ use super::{Action, Entry, Guard, Limit, Right, Token};
 use crate::access_control::Throttle;
 use crate::kafka::lookup::{Items, OFFSETS_TOPIC, Partition};
 use crate::kafka::past::{View, requested_time};
+use crate::kafka::position_reset::PositionReset;
 use crate::kafka::sequence_gate::SequenceGate;
 use crate::kafka::{ErrorCode, Kafka, KafkaError, KafkaResult, Listener};
 
@@ -39,6 +40,7 @@ pub struct Session {
     reads: Mutex<Throttle>,
     operations: Mutex<Throttle>,
     gate: tokio::sync::Mutex<SequenceGate>,
+    position_reset: Mutex<PositionReset>,
     /// An unusable time in the client id was logged already.
     has_warned: AtomicBool,
 }
@@ -64,12 +66,18 @@ impl Guard {
             reads,
             operations,
             gate: Default::default(),
+            position_reset: Mutex::default(),
             has_warned: AtomicBool::new(false),
         })
     }
 }
 
 impl Session {
+    /// Records the name of the client library, from the connection's ApiVersions request.
+    pub fn set_software(&self, name: &str) {
+        *self.position_reset.lock() = PositionReset::for_software(name);
+    }
+
     /// The interface for one request, whose client id may select a point in time.
     pub fn client<'a>(&'a self, id: &'a str) -> Client<'a> {
         Client { session: self, id, as_of: requested_time(id), delay: Mutex::default() }

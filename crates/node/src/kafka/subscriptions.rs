@@ -14,6 +14,8 @@ use duramen_types::{CursorName, RestoreMode, StreamId, StreamName, TenantName};
 
 use super::group::subscribed_topics;
 use super::lookup::Directory;
+use super::past::View;
+use super::{ErrorCode, JoinRequest, KafkaResult};
 
 /// The topics of one group's members, each with the id that its partition 0 had when it was last seen.
 #[derive(Debug, Default)]
@@ -78,6 +80,24 @@ fn is_untrim_of(state: &ShardState, current: StreamId, previous: StreamId) -> bo
 
 fn topics_of(membership: &Membership) -> BTreeSet<StreamName> {
     subscribed_topics(&membership.protocol_type, membership.members.values())
+}
+
+/// Makes a client wait while one of its topics is being rolled back, because it would read records that are about to be discarded.
+pub(super) fn check_no_rollback(
+    directory: &Directory,
+    tenant: &TenantName,
+    request: &JoinRequest,
+) -> KafkaResult<()> {
+    let lookup = directory.lookup(&View::Live);
+    for name in subscribed_topics(&request.protocol_type, [&request.member]) {
+        let topic = StreamRef { tenant: tenant.clone(), name };
+        if lookup.running_restore(&topic, |job| Some(job.spec.mode)) == Some(RestoreMode::Replace) {
+            return Err(
+                ErrorCode::CoordinatorLoadInProgress.with(format!("topic {topic} is being rolled back"))
+            );
+        }
+    }
+    Ok(())
 }
 
 /// A stored group whose members subscribe to the topic, according to this node's replicas.

@@ -8,8 +8,8 @@ use duramen_node::kafka::{ErrorCode, Listener, Session};
 use duramen_types::TenantName;
 use kafka_protocol::messages::api_versions_response::ApiVersion;
 use kafka_protocol::messages::{
-    ApiKey, ApiVersionsResponse, SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest,
-    SaslHandshakeResponse,
+    ApiKey, ApiVersionsRequest, ApiVersionsResponse, SaslAuthenticateRequest, SaslAuthenticateResponse,
+    SaslHandshakeRequest, SaslHandshakeResponse,
 };
 
 use super::apis::APIS;
@@ -30,11 +30,13 @@ pub(crate) struct Handshake<'a> {
     listener: Listener,
     /// The version of the accepted SaslHandshake request.
     sasl_version: Option<i16>,
+    /// The name of the client library, if the client has sent it.
+    software: String,
 }
 
 impl<'a> Handshake<'a> {
     pub(crate) const fn new(edge: &'a Edge, client: SocketAddr, lacks_tls: bool, listener: Listener) -> Self {
-        Self { edge, client, lacks_tls, listener, sasl_version: None }
+        Self { edge, client, lacks_tls, listener, sasl_version: None, software: String::new() }
     }
 
     /// After version 0 of SaslHandshake, the next frame holds the credentials without a request header.
@@ -63,6 +65,11 @@ impl<'a> Handshake<'a> {
         }
         let request = Request::parse(frame)?;
         let cx = Context::new(&request, self.edge, None);
+        if request.api.key == ApiKey::ApiVersions
+            && let Ok(versions) = request.decode::<ApiVersionsRequest>()
+        {
+            self.software = format!("{:.100}", versions.client_software_name.as_str());
+        }
         match (request.api.key, self.sasl_version) {
             (ApiKey::SaslHandshake, None) => {
                 let response = SaslHandshakeResponse::default().with_mechanisms(vec![MECHANISM.into()]);
@@ -119,7 +126,9 @@ impl<'a> Handshake<'a> {
                 "the SASL user name must be the name of a tenant, such as `default`",
             )
         })?;
-        guard.kafka_session(tenant, self.listener.clone()).await
+        let session = guard.kafka_session(tenant, self.listener.clone()).await?;
+        session.set_software(&self.software);
+        Ok(session)
     }
 }
 

@@ -9,6 +9,7 @@ use super::{Admin, Client, Entry, Read, Right, TopicPartition};
 use crate::kafka::coordinator::{GroupKey, OpenGroup};
 use crate::kafka::group::subscribed_topics;
 use crate::kafka::past::View;
+use crate::kafka::position_reset::{EMPTY_ASSIGNMENT, PositionReset};
 use crate::kafka::{
     Assigned, Broker, ErrorCode, FetchedOffset, GroupState, GroupSummary, JoinOutcome, JoinRequest,
     KafkaError, KafkaResult, MemberRef, OffsetCommit, SyncRequest,
@@ -91,7 +92,12 @@ impl Client<'_> {
         self.count_operation().await;
         request.member.client_id = format!("{:.250}", self.id);
         request.member.host = format!("/{}", self.session.guard.0.caller.from.ip().to_canonical());
-        group.join(request).await
+        self.observe(group.join(request).await)
+    }
+
+    fn observe<T>(&self, result: KafkaResult<T>) -> KafkaResult<T> {
+        self.session.position_reset.lock().observe(&result);
+        result
     }
 
     /// Waits until the generation's assignments are stored.
@@ -101,7 +107,14 @@ impl Client<'_> {
         member: MemberRef<'_>,
         request: SyncRequest,
     ) -> KafkaResult<Assigned> {
-        self.group(&[Read], name).await?.1.sync(member, request).await
+        let (_, group) = self.group(&[Read], name).await?;
+        let mut assigned = self.observe(group.sync(member, request).await)?;
+        if assigned.protocol_type == "consumer" && *self.session.position_reset.lock() == PositionReset::Due {
+            group.step(|group, now| group.leave(member.id, member.instance, now)).await??;
+            assigned.assignment = EMPTY_ASSIGNMENT;
+        }
+        self.session.position_reset.lock().assigned();
+        Ok(assigned)
     }
 
     pub async fn heartbeat(&self, name: &str, member: MemberRef<'_>) -> KafkaResult<()> {
@@ -130,7 +143,7 @@ impl Client<'_> {
     ) -> KafkaResult<Vec<KafkaResult<()>>> {
         self.count_operation().await;
         let (view, group) = self.group(&[Read], name).await?;
-        self.kafka().offsets.commit(&view, &group, member, self.items(&[Read], offsets)).await
+        self.observe(self.kafka().offsets.commit(&view, &group, member, self.items(&[Read], offsets)).await)
     }
 
     /// The group's offsets in the `wanted` partitions, or else all of its offsets.

@@ -26,7 +26,7 @@ export function describePlan(route, { restore, rescued, partition_cursors, kept_
     const own = partition_cursors.filter(({ cursor }) => cursor === name);
     return h("div", {}, h("bdi.mono", {}, visible(name)), ` ${describeCursor(own, partitions)}`);
   });
-const settings = Object.keys(config)
+  const settings = Object.keys(config)
     .filter((name) => config[name] !== null)
     .map((name) => `${name} = ${setting(config, name)}`);
   return facts([
