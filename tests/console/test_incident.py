@@ -218,3 +218,19 @@ def test_shared_link_names_its_tenant_and_a_copy_its_new_name(console, node):
     console.enter("To confirm", "mine")
     console.shows("The restore has finished")
     assert len(node.ctl_json("read", "mine")) == 1
+
+
+def test_recreated_topic_is_undeleted_with_its_new_records(console, node):
+    node.ctl("stream", "create", "recreated", "--partitions", "3")
+    for stream in "recreated~1", "recreated~2":
+        node.append(stream, ["old"] * 5)
+        node.ctl("cursor", "commit", stream, "billing", "2")
+    node.ctl("stream", "delete", "recreated")
+    node.append("recreated", ["new"] * 4)
+    console.open(node, token=token(node, "keeper", "--allow", "admin"))
+    console.follow("Streams", "recreated", "History", "View just before", "Restore to this time…")
+    console.page.get_by_role("link", name="Undelete").click()
+    console.shows("14 records in 3 partitions", "4 new records", "billing is restored in 2 partitions")
+    console.enter("To confirm", "recreated")
+    console.shows("The restore has finished", "--keep-new")
+    assert [len(node.ctl_json("read", "recreated", "--partition", index)) for index in "012"] == [4, 5, 5]

@@ -21,9 +21,9 @@ def produce_request(topic: str, batches: dict[int, bytes]) -> dict[str, Any]:
 
 
 def fetch_request(
-    topic: str, offsets: dict[int, int], epoch: int = -1, max_bytes: int = 1 << 30, partition_max_bytes: int = 1 << 20
+    topic: str, offsets: dict[int, int], epoch: int = -1, max_bytes: int = 1 << 30, partition_max_bytes: int = 1 << 20, last_epoch: int = -1
 ) -> dict[str, Any]:
-    common = {"current_leader_epoch": epoch, "partition_max_bytes": partition_max_bytes}
+    common = {"current_leader_epoch": epoch, "last_fetched_epoch": last_epoch, "partition_max_bytes": partition_max_bytes}
     partitions = [{"partition": index, "fetch_offset": offset} | common for index, offset in offsets.items()]
     return {"api": "Fetch", "version": 12, "max_bytes": max_bytes, "topics": [{"topic": topic, "partitions": partitions}]}
 
@@ -93,8 +93,8 @@ class RawClient:
     def grow(self, topic: str, partitions: int) -> None:
         self.call("CreatePartitions", 3, topics=[{"name": topic, "count": partitions, "assignments": None}], timeout_ms=TIMEOUT_MS)
 
-    def trim(self, topic: str, offset: int) -> None:
-        topics = [{"name": topic, "partitions": [{"partition_index": 0, "offset": offset}]}]
+    def trim(self, topic: str, offset: int, partition: int = 0) -> None:
+        topics = [{"name": topic, "partitions": [{"partition_index": partition, "offset": offset}]}]
         self.call("DeleteRecords", 2, topics=topics, timeout_ms=TIMEOUT_MS)
 
     def settings(self, topic: str) -> dict[str, str]:

@@ -66,3 +66,17 @@ def test_consumer_reads_from_the_archive_into_the_wal(tmp_path, topic, group):
             wait_until_equal(lambda: consumer.records(1), list(enumerate([*values, "local"]))[15:])
         assert sum(node.metric("duramen_read_bytes_total", source="archive")) > 0
         assert client.offset(topic, 1042, 1) == 42
+
+
+def test_missing_timestamp_is_kept(client, topic):
+    client.create(topic)
+    client.produce(topic, batch(["value"], timestamp=-1))
+    [found] = parse(client.fetch(topic, 0).records)
+    assert [(record.timestamp, record.timestamp_type) for record in found] == [(-1, 0)]
+
+
+def test_offset_queries_of_later_versions_are_rejected(client, topic):
+    client.create(topic)
+    for query in -4, -5:
+        with rejected(codes.UNSUPPORTED_VERSION):
+            client.offset(topic, query)

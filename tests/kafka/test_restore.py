@@ -9,6 +9,7 @@ from java_clients import JavaConsumer
 from librdkafka import GroupConsumer
 from node import Node
 from processes import wait_until_equal
+from python_client import PythonConsumer
 from raw import RawClient
 
 
@@ -98,6 +99,9 @@ def test_epoch_never_goes_backwards(node, client, topic, group):
             assert client.end_of_epoch(topic, old) == tail
             with rejected(codes.FENCED_LEADER_EPOCH):
                 client.fetch(topic, 0, epoch=old)
+            assert client.fetch(topic, tail, epoch=epoch, last_epoch=old).records
+            with rejected(codes.FENCED_LEADER_EPOCH):
+                client.fetch(topic, tail + 1, epoch=epoch, last_epoch=old)
             with rejected(codes.OFFSET_OUT_OF_RANGE):
                 client.commit(group, topic, tail + 1, epoch=old)
         with rejected(codes.UNKNOWN_LEADER_EPOCH):
@@ -105,3 +109,31 @@ def test_epoch_never_goes_backwards(node, client, topic, group):
         # Like -1, 0 means that the client has no epoch.
         assert client.fetch(topic, 0, epoch=0).records
         epochs.append(epoch)
+
+
+def test_kafka_python_member_follows_a_restore(node, client, topic, group):
+    """A changed partition count makes the client rejoin before its next heartbeat, and it then keeps its positions."""
+    streams = [topic, f"{topic}~1", f"{topic}~2"]
+
+    def append(prefix, count):
+        for stream in streams:
+            node.append(stream, numbered(prefix, count))
+
+    def missing(partition):
+        return set(numbered("new", 15)) - {value for _, value in member.records(partition)}
+
+    client.create(topic, 3)
+    append("kept", 5)
+    node.ctl("restore-point", "create", "good")
+    append("lost", 10)
+    client.grow(topic, 4)
+    # The member gets no record from partition 2, so it has no epoch with which to check that position.
+    client.commit(group, topic, 15, 2)
+    with PythonConsumer(node.kafka, group, topic, heartbeat_interval_ms=8000, enable_auto_commit=False) as member:
+        wait_until_equal(lambda: [len(member.records(partition)) for partition in range(3)], [15, 15, 0])
+        node.restore("good")
+        node.start({"listen.kafka": None})
+        append("new", 15)
+        node.kill()
+        node.start()
+        wait_until_equal(lambda: [missing(partition) for partition in range(3)], [set()] * 3)

@@ -90,3 +90,97 @@ def test_running_consumer_notices_a_replace(node, client, topic, tmp_path):
         for partition, values in enumerate(fill(client, topic, "new", 10)):
             expected[partition] += enumerate(values, len(kept[partition]))
         wait_until_equal(lambda: [consumer.records(index) for index in range(PARTITIONS)], expected)
+
+
+def test_member_that_joins_during_a_rollback_waits_for_its_end(node, client, topic, group):
+    client.create(topic, PARTITIONS)
+    for _ in range(8):
+        client.produce(topic, batch(["x" * 500_000]))
+    node.ctl("restore-point", "create", topic)
+    fill(client, topic, "bad", 3)
+    node.ctl("stream", "restore", topic, "--restore-point", topic, "--replace", "--yes", "--rate", "1MiB", "--no-wait")
+    member = StaticMember(client, group, topic)
+    assert node.ctl_json("stream", "restore", topic, "--status")[0]["state"] == "finished"
+    member.heartbeat()
+
+
+def test_member_survives_an_untrim_but_not_a_new_topic(node, client, topic, group):
+    client.create(topic, PARTITIONS)
+    fill(client, topic, "kept", 3)
+    member, epoch = StaticMember(client, group, topic), client.epoch(topic)
+    client.trim(topic, 2, 1)
+    node.ctl("stream", "restore", topic, "--untrim")
+    member.heartbeat()
+
+    client.delete(topic)
+    client.create(topic)
+    client.produce(topic, batch(numbered("new", 5)))
+    assert client.end_of_epoch(topic, epoch) == 0
+    with rejected(codes.UNKNOWN_MEMBER_ID):
+        member.heartbeat()
+
+
+@pytest.mark.parametrize("restores", [False, True], ids=["current", "restored"])
+def test_rollback_plans_and_sets_the_offsets_of_every_partition(node, client, topic, group, restores):
+    client.create(topic, PARTITIONS)
+    kept = fill(client, topic, "kept", 3)
+    for partition in range(PARTITIONS):
+        client.commit(group, topic, 1, partition, "then")
+    client.commit(f"{group}-gone", topic, 2, 3)
+    node.ctl("restore-point", "create", topic)
+    fill(client, topic, "bad", 10)
+    for partition in range(PARTITIONS):
+        client.commit(group, topic, 12, partition, "now")
+    client.delete_group(f"{group}-gone")
+    # Its old offsets don't block the rollback.
+    member = StaticMember(client, group, "another-topic")
+
+    [plan] = node.ctl_json("stream", "restore", topic, "--restore-point", topic, "--replace", "--yes", *["--restore-cursors"] * restores)
+    expected = {index: (1, "then") if restores else (len(kept[index]), "") for index in range(PARTITIONS)}
+    assert client.committed(group) == expected
+    planned = {change["partition"]: change["after"] for change in plan["partition_cursors"] if change["cursor"] == group}
+    assert planned == {index: offset for index, (offset, _) in expected.items()}
+    assert client.committed(f"{group}-gone") == ({3: (2, "")} if restores else {})
+    member.heartbeat()
+
+
+def test_undelete_brings_back_a_group_that_was_deleted_meanwhile(node, client, topic, group):
+    client.create(topic, PARTITIONS)
+    fill(client, topic, "kept", 3)
+    client.commit(group, topic, 2, 1)
+    client.delete(topic)
+    client.delete_group(group)
+    node.ctl("stream", "restore", topic)
+    assert group in client.groups()
+    assert client.committed(group) == {1: (2, "")}
+
+
+def test_history_covers_every_partition(node, client, topic):
+    client.create(topic, PARTITIONS)
+    values = fill(client, topic, "kept", 3)
+    for partition in reversed(range(PARTITIONS)):
+        client.trim(topic, 3, partition)
+    assert "12 records in 4 partitions" in node.ctl("stream", "history", topic)
+    [before] = {event["just_before"] for event in node.ctl_json("stream", "history", topic) if event["kind"] == "trimmed"}
+    node.ctl("stream", "restore", topic, "--untrim", "--as-of", before)
+    assert contents(client, topic) == values
+
+    client.delete(topic)
+    deletion = node.ctl_json("stream", "history", topic)[-1]
+    assert deletion["tail"] - deletion["first_readable"] == sum(map(len, values))
+
+
+def test_right_untrim_follows_a_wrong_one_and_covers_added_partitions(node, client, topic):
+    client.create(topic, 2)
+    node.ctl("restore-point", "create", "right")
+    client.grow(topic, PARTITIONS)
+    values = fill(client, topic, "kept", 3)
+    for name, offset in ("wrong", 1), ("too-late", 3):
+        for partition in range(PARTITIONS):
+            client.trim(topic, offset, partition)
+        node.ctl("restore-point", "create", name)
+
+    assert "is not undone" in node.ctl("stream", "restore", topic, "--untrim", "--restore-point", "wrong")
+    later = fill(client, topic, "later", 1)
+    node.ctl("stream", "restore", topic, "--untrim", "--restore-point", "right")
+    assert contents(client, topic) == [old + new for old, new in zip(values, later, strict=True)]

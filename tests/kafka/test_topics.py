@@ -57,3 +57,17 @@ def test_retention_does_not_trim_a_compact_only_topic(client, topic):
     with rejected(codes.POLICY_VIOLATION):
         client.trim(topic, 1)
     assert [client.values(topic, partition) for partition in range(3)] == [["old", "new"]] * 3
+
+
+def test_size_limit_is_a_minimum_only_if_kafka_has_set_it(node, client, topic):
+    kafka, native, overridden = names = [f"{topic}-{source}" for source in ("kafka", "native", "overridden")]
+    for name in kafka, overridden:
+        client.create(name, 2, {"retention.bytes": "1000000"})
+    node.ctl("stream", "create", native, "--partitions", "2", "--retention-bytes", "1000000")
+    node.ctl("stream", "set", overridden, "--retention-bytes", "1000000")
+    for name in names:
+        client.configure(name, {"segment.ms": "60000"})
+        assert client.settings(name)["retention.bytes"] == "1000000"
+        for _ in range(6):
+            client.produce(name, batch(["x" * 600_000]), 1)
+    wait_until_equal(lambda: [client.offset(name, EARLIEST, 1) for name in names], [4, 5, 5])

@@ -10,5 +10,6 @@ mod point_in_time;
 mod producer_ids;
 mod repair;
 mod salvage;
+mod skipped_records;
 mod stream_restore;
 mod trimmed;

@@ -1,0 +1,96 @@
+"""The loss of a disk while the shards of a topic are archived to different times."""
+
+import json
+import shutil
+from urllib.request import urlopen
+
+import pytest
+from batches import batch, numbered
+from node import BINARIES, CLIENT_PORT, Node
+from processes import run, wait_for, wait_until_equal
+
+PARTITIONS = 4
+
+
+@pytest.fixture
+def node(tmp_path):
+    with Node(tmp_path, {"archive.segment_age": "10m", "cluster.shards": 8}) as node:
+        node.ctl("archive", "flush")
+        yield node
+
+
+def shard_of(node, stream):
+    return json.load(urlopen(f"http://{node.host}:{CLIENT_PORT}/v1/tenants/default/streams/{stream}"))["shard"]
+
+
+def append_archived(node, stream, tenant="default"):
+    node.ctl("append", stream, "--ack", "archived", "--plain", "--tenant", tenant, stdin="archived\n")
+
+
+def archive_shard(node, shard):
+    """Archives one shard, by way of an unrelated stream."""
+    for name in numbered("other", 100):
+        node.append(name, ["x"])
+        if shard_of(node, name) == shard:
+            return append_archived(node, name)
+    raise AssertionError(f"no stream is in shard {shard}")
+
+
+def lose_disk(node):
+    """Returns the disagreements that the restore reports."""
+    node.kill()
+    shutil.rmtree(node.data)
+    options = ["--archive", node.archive, "--to", node.data, "--latest-per-shard", "--json"]
+    report = json.loads(run(node.directory, BINARIES / "duramen-restore", "hydrate", *options))
+    node.start()
+    return {found["kind"]: found for found in report["topic_disagreements"]}
+
+
+def filled_topic(client, topic):
+    client.create(topic, PARTITIONS, {"segment.ms": "60000"})
+    values = [numbered(f"p{index}", 3) for index in range(PARTITIONS)]
+    for index, added in enumerate(values):
+        client.produce(topic, batch(added), index)
+    return values
+
+
+def test_archived_record_includes_its_topic_and_tenant(node, topic):
+    node.ctl("tenant", "create", "acme")
+    node.ctl("stream", "create", topic, "--partitions", "4", "--tenant", "acme")
+    append_archived(node, f"{topic}~2", "acme")
+    assert set(lose_disk(node)) == {"not_created"}
+    assert node.ctl("read", topic, "--partition", "2", "--tenant", "acme", "--format", "value") == "archived\n"
+    assert "acme" in node.ctl("tenant", "list")
+
+
+def test_lost_description_is_reported_and_recovered(node, client, topic):
+    values = filled_topic(client, topic)
+    archive_shard(node, shard_of(node, f"{topic}~2"))
+    found = lose_disk(node)["description_lost"]
+    assert (found["topic"], found["partitions"], found["records"]) == (topic, [2], 3)
+    wait_for("the topic to return", lambda: topic in client.topics())
+    assert client.settings(topic)["segment.ms"] == "60000"
+    assert [client.values(topic, index) for index in range(PARTITIONS)] == [[], [], values[2], []]
+
+
+def test_undeleted_topic_is_whole(node, client, topic):
+    values = filled_topic(client, topic)
+    client.delete(topic)
+    node.ctl("archive", "flush")
+    node.ctl("stream", "restore", topic)
+    append_archived(node, topic)
+    values[0].append("archived")
+    assert lose_disk(node) == {}
+    assert [client.values(topic, index) for index in range(PARTITIONS)] == values
+
+
+@pytest.mark.parametrize("suffix, kind", [("", "not_deleted"), ("~2", "deleted_alone")])
+def test_partial_deletion_is_undone_by_the_suggested_command(node, client, topic, suffix, kind):
+    values = filled_topic(client, topic)
+    shard = shard_of(node, topic + suffix)
+    node.ctl("archive", "flush")
+    client.delete(topic)
+    archive_shard(node, shard)
+    _, *command = lose_disk(node)[kind]["message"].split("`")[1].split()
+    node.ctl(*command, "--yes")
+    wait_until_equal(lambda: [client.values(topic, index) for index in range(PARTITIONS)], values)

@@ -1,0 +1,120 @@
+"""`duramenctl stream restore --keep-new`, which undeletes a topic that clients have created again."""
+
+import itertools
+import threading
+import zlib
+from contextlib import contextmanager
+
+import pytest
+from batches import batch
+from cluster import Cluster
+from confluent_kafka import KafkaException
+from kafka.partitioner import murmur2
+from librdkafka import GroupConsumer, deliver, new_producer
+from processes import DEADLINE_SECONDS, CommandError, wait_for, wait_until_equal
+from python_client import PythonConsumer
+from raw import RawClient
+
+HASHES = {"java": lambda key: murmur2(key) & 0x7FFFFFFF, "librdkafka": zlib.crc32}
+KEYS = [f"key-{number}".encode() for number in range(30)]
+
+
+@pytest.mark.parametrize("partitioner", HASHES)
+def test_new_records_follow_their_keys(node, client, topic, group, partitioner):
+    expected = [[] for _ in range(6)]
+    for age, partitions in ("old", 6), ("new", 1):
+        client.create(topic, partitions)
+        for key in KEYS:
+            value, hashed = f"{age}-{key.decode()}", HASHES[partitioner](key)
+            client.produce(topic, batch([value], key=key), hashed % partitions)
+            expected[hashed % 6].append(value)
+        client.commit(group, topic, 1 if age == "old" else len(KEYS))
+        if age == "old":
+            client.delete(topic)
+
+    with pytest.raises(CommandError, match="--keep-new"):
+        node.ctl("stream", "restore", topic)
+    [plan] = node.ctl_json("stream", "restore", topic, "--keep-new")
+    assert (plan["partitioner"], plan["kept_records"], plan["records"], plan["discarded_records"]) == (partitioner, 30, 60, 0)
+    # The group must not reset its position in the partitions in which it had no offset.
+    assert client.committed(group)[0] == (1, "")
+    assert set(client.committed(group)) == set(range(6))
+    # A repetition would duplicate the restored records.
+    with pytest.raises(CommandError):
+        node.ctl("stream", "restore", topic, "--keep-new")
+    assert [client.values(topic, index) for index in range(6)] == expected
+
+
+def test_unknown_partitioner_must_be_given(node, client, topic):
+    client.create(topic, 6)
+    client.produce(topic, batch(["no-key"]), 5)
+    client.delete(topic)
+    client.create(topic)
+    client.produce(topic, batch(["new"], key=b"key"))
+    with pytest.raises(CommandError, match="--partitioner"):
+        node.ctl("stream", "restore", topic, "--keep-new")
+    node.ctl("stream", "restore", topic, "--keep-new", "--partitioner", "java")
+    assert client.values(topic, HASHES["java"](b"key") % 6)[-1] == "new"
+
+
+@contextmanager
+def running_producer(addresses, topic):
+    """Yields the growing list of acknowledged values."""
+    acknowledged, stop = [], threading.Event()
+    producer = new_producer(addresses, {"topic.metadata.refresh.interval.ms": 1000})
+
+    def report(error, message):
+        if not error:
+            acknowledged.append(message.value().decode())
+
+    def send():
+        for number in itertools.takewhile(lambda _: not stop.wait(0.01), itertools.count()):
+            try:
+                producer.produce(topic, str(number), str(number), on_delivery=report)
+            except KafkaException as error:
+                print(error)
+            producer.poll(0)
+        producer.flush(DEADLINE_SECONDS)
+
+    thread = threading.Thread(target=send, daemon=True)
+    thread.start()
+    try:
+        yield acknowledged
+    finally:
+        stop.set()
+        thread.join()
+
+
+def test_running_clients_lose_nothing_in_a_large_topic(tmp_path, topic):
+    partitions = range(100)
+    with Cluster(tmp_path, {"cluster.lease": "1s", "cluster.shards": 8}) as cluster, RawClient(cluster.kafka) as client:
+        client.create(topic, len(partitions))
+        deliver(new_producer(cluster.kafka), topic, ["first"])
+        with (
+            GroupConsumer(cluster.kafka, "librdkafka", topic, {"topic.metadata.refresh.interval.ms": 1000}) as librdkafka,
+            PythonConsumer(cluster.kafka, "python", topic, metadata_max_age_ms=1000) as python,
+        ):
+            with running_producer(cluster.kafka, topic) as acknowledged:
+
+                def wait_for_records():
+                    wanted = len(acknowledged) + 300
+                    wait_for("further acknowledgements", lambda: len(acknowledged) >= wanted)
+
+                wait_for_records()
+                client.delete(topic)
+                wait_for_records()
+                assert len(client.describe(topic).partitions) == 1
+                leader = client.leader(topic)
+                other = next(node for node in cluster.nodes if node.kafka != leader)
+                other.ctl("stream", "restore", topic, "--keep-new", "--no-wait")
+                with cluster.without(leader):
+                    wait_until_equal(lambda: other.ctl_json("stream", "restore", topic, "--status")[0]["state"], "finished")
+                wait_for_records()
+
+            assert set(acknowledged) <= {value for index in partitions for value in client.values(topic, index)}
+            for member in librdkafka, python:
+
+                def missing(member=member):
+                    return set(acknowledged) - {value for index in partitions for _, value in member.records(index)}
+
+                wait_until_equal(missing, set())

@@ -1,0 +1,159 @@
+//! A consumer gets every surviving record, or is told otherwise.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use duramen_tests::{Deadline, NodeProcess, NodeSettings, Tool, agent};
+use serde_json::{Value, json};
+
+const ORIGIN_HEADERS: [&str; 2] = ["duramen-stream-id", "duramen-stream-epoch"];
+
+fn start(scratch: &Path, data: &str) -> Result<NodeProcess> {
+    NodeSettings::in_directory(&scratch.join(data))
+        .archive_in_directory(&scratch.join("archive"))
+        .set("cluster.shards", "1")
+        .start()
+}
+
+/// Replaces the node with one that is restored to the restore point `good`, after `downtime`.
+fn restore(scratch: &Path, mut node: NodeProcess, downtime: Duration) -> Result<NodeProcess> {
+    ctl(&node, "archive flush")?;
+    node.kill_9()?;
+    std::thread::sleep(downtime);
+    let url = format!("file://{}", scratch.join("archive").display());
+    Tool::restore(&url)?
+        .line("hydrate --target-name good --to")
+        .args([scratch.join("restored")])
+        .succeed()?;
+    start(scratch, "restored")
+}
+
+fn ctl(node: &NodeProcess, line: &str) -> Result<String> {
+    Tool::ctl(node)?.line(line).succeed()
+}
+
+fn append(node: &NodeProcess, stream: &str, count: usize) -> Result<String> {
+    Tool::ctl(node)?.line("append").line(stream).input("record\n".repeat(count)).succeed()
+}
+
+fn url(node: &NodeProcess, rest: &str) -> String {
+    format!("{}/v1/tenants/default/streams/orders/{rest}", node.client_url())
+}
+
+fn origin(node: &NodeProcess) -> Result<[String; 2]> {
+    let response = agent().get(url(node, "records")).call()?;
+    Ok(ORIGIN_HEADERS.map(|name| {
+        response.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned()
+    }))
+}
+
+/// The statuses of a read and of a commit at this offset.
+fn resume(node: &NodeProcess, origin: &[String; 2], offset: u64) -> Result<[u16; 2]> {
+    let mut read = agent().get(url(node, &format!("records?from={offset}")));
+    let mut commit = agent().put(url(node, "cursors/billing"));
+    for (name, value) in ORIGIN_HEADERS.into_iter().zip(origin) {
+        read = read.header(name, value);
+        commit = commit.header(name, value);
+    }
+    Ok([read.call()?, commit.send(json!({ "offset": offset }).to_string())?]
+        .map(|response| response.status().as_u16()))
+}
+
+#[test]
+fn position_in_a_deleted_stream_is_rejected_by_its_namesake() -> Result<()> {
+    let scratch = tempfile::tempdir()?;
+    let node = start(scratch.path(), "data")?;
+    append(&node, "orders", 10)?;
+    let deleted = origin(&node)?;
+    ctl(&node, "stream delete orders")?;
+    append(&node, "orders", 20)?;
+    let recreated = origin(&node)?;
+    assert_eq!(resume(&node, &deleted, 10)?, [404; 2]);
+    assert_eq!(resume(&node, &deleted, 0)?, [200; 2]);
+    ctl(&node, "stream restore orders --keep-new")?;
+    assert_eq!(resume(&node, &deleted, 10)?, [200; 2]);
+    assert_eq!(resume(&node, &recreated, 5)?, [404; 2]);
+    Ok(())
+}
+
+#[test]
+fn position_survives_a_cluster_restore_only_if_its_records_do() -> Result<()> {
+    let scratch = tempfile::tempdir()?;
+    let node = start(scratch.path(), "data")?;
+    append(&node, "orders", 10)?;
+    ctl(&node, "restore-point create good")?;
+    append(&node, "orders", 5)?;
+    let before = origin(&node)?;
+    let node = restore(scratch.path(), node, Duration::ZERO)?;
+    let after = origin(&node)?;
+    append(&node, "orders", 20)?;
+    assert_eq!(resume(&node, &before, 10)?, [200; 2]);
+    assert_eq!(resume(&node, &before, 11)?, [404; 2]);
+    assert_eq!(resume(&node, &after, 30)?, [200; 2]);
+    Ok(())
+}
+
+#[test]
+fn trim_names_the_passed_cursor_and_the_read_counts_the_skipped_records() -> Result<()> {
+    let scratch = tempfile::tempdir()?;
+    let node = start(scratch.path(), "data")?;
+    append(&node, "orders", 100)?;
+    ctl(&node, "cursor commit orders billing 20")?;
+    ctl(&node, "cursor commit orders shipping 80")?;
+    let over_http = agent().post(url(&node, "trim")).send(r#"{"to":70}"#)?.body_mut().read_to_string()?;
+    for trimmed in [over_http, ctl(&node, "stream trim orders 80 --json")?] {
+        assert_eq!(serde_json::from_str::<Value>(&trimmed)?["passed_cursors"], json!(["billing"]));
+    }
+    for (cursor, skipped) in [("billing", json!(60)), ("shipping", Value::Null)] {
+        let page = agent()
+            .get(url(&node, &format!("records?from=cursor:{cursor}")))
+            .call()?
+            .body_mut()
+            .read_to_string()?;
+        assert_eq!(serde_json::from_str::<Value>(&page)?["skipped_records"], skipped);
+        let read = Tool::ctl(&node)?.line(&format!("read orders --from cursor:{cursor}")).run()?;
+        assert_eq!(read.stderr.contains("skipped 60 records"), skipped == 60, "{}", read.stderr);
+    }
+    Ok(())
+}
+
+#[test]
+fn append_to_a_topic_says_that_it_covers_only_partition_0() -> Result<()> {
+    let scratch = tempfile::tempdir()?;
+    let node = start(scratch.path(), "data")?;
+    ctl(&node, "stream create users --partitions 3")?;
+    for (target, has_note) in
+        [("users", true), ("--stream-field to", true), ("users~1", false), ("other", false)]
+    {
+        let append = Tool::ctl(&node)?
+            .line("append --key-field id")
+            .line(target)
+            .input(r#"{"id":"a","to":"users"}"#)
+            .run()?;
+        assert_eq!(append.stderr.contains("topic users has 3 partitions"), has_note, "{target}");
+    }
+    Ok(())
+}
+
+#[test]
+fn downtime_does_not_age_records_even_after_a_restart() -> Result<()> {
+    let scratch = tempfile::tempdir()?;
+    let node = start(scratch.path(), "data")?;
+    for (stream, age) in [("orders", 45), ("probe", 1)] {
+        ctl(&node, &format!("stream create {stream} --retention-age {age}s"))?;
+    }
+    append(&node, "orders", 10)?;
+    ctl(&node, "restore-point create good")?;
+    let mut node = restore(scratch.path(), node, Duration::from_secs(36))?;
+    append(&node, "probe", 1)?;
+    node.kill_9()?;
+    node.start_again()?;
+    // Retention first runs after 10 s, and visits the streams in the order of their creation.
+    Deadline::after_secs(60).wait(|| {
+        ensure!(ctl(&node, "read probe")?.is_empty(), "retention has not run");
+        Ok(())
+    })?;
+    assert_eq!(ctl(&node, "read orders")?.lines().count(), 10);
+    Ok(())
+}
