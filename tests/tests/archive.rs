@@ -12,6 +12,7 @@ mod fixture;
 mod minio_outages;
 mod object_store;
 mod orphans;
+mod provider_errors;
 mod self_hosted;
 mod store_outages;
 mod two_archivers;

@@ -305,6 +305,10 @@ fn any_word(reason: &str, predicate: impl Fn(&str) -> bool) -> bool {
     reason.split(|c: char| !c.is_ascii_alphanumeric()).any(predicate)
 }
 
+/// The hint for a denial that is not in the format of the service.
+pub(crate) const PROXY_HINT: &str =
+    "a proxy or firewall seems to block the request; check its rules, the endpoint, HTTPS_PROXY and NO_PROXY";
+
 /// Returns the hint for a permission error with this reason.
 fn denied_hint(operation: Operation, reason: &str) -> &'static str {
     if any_word(reason, |word| word.starts_with("ExpiredToken")) {
@@ -315,6 +319,8 @@ fn denied_hint(operation: Operation, reason: &str) -> &'static str {
          AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN, or in the credential source that you use"
     } else if any_word(reason, |word| word == "RequestTimeTooSkewed") {
         "this machine's clock differs too much from the object store's; correct this machine's clock"
+    } else if reason.to_ascii_lowercase().contains("<html") {
+        PROXY_HINT
     } else {
         permission_hint(operation)
     }

@@ -4,7 +4,7 @@
 #![expect(clippy::disallowed_methods, reason = "a test's own files")]
 
 mod error_messages;
-mod service;
+pub(super) mod service;
 
 use std::path::Path;
 use std::time::Duration;

@@ -19,8 +19,10 @@ use super::connector::Connector;
 use super::credentials::{CredentialChain, NoCredentials, causes};
 use super::open::{configured_endpoint, credential_chain, environment};
 use super::options::is_loopback_url;
+use super::response::ErrorClass;
 use super::tls::{self, CaBundle};
 use crate::encryption::Secret;
+use crate::error::{PROXY_HINT, is_about_credentials};
 use crate::{AccessProblem, Error, Limits, Operation, Result, Store, StoreOptions};
 
 /// A restarting node waits for all attempts before it accepts appends, so these are lower than the store's limits.
@@ -28,6 +30,10 @@ const MAX_ATTEMPT_TIME: Duration = Duration::from_secs(3);
 const MAX_ATTEMPTS: u32 = 3;
 const MAX_RESPONSE_BYTES: usize = 64 << 10;
 const MAX_MESSAGE_CHARS: usize = 400;
+
+const POLICY_HINT: &str =
+    "check that the key is enabled, and that the credentials have kms:Decrypt, and kms:Encrypt for a new key";
+const CREDENTIALS_HINT: &str = "check AWS_ACCESS_KEY_ID, or the credential source that you use";
 
 type Cause = Box<dyn std::error::Error + Send + Sync>;
 
@@ -131,7 +137,7 @@ impl KmsKey {
     ) -> Result<Vec<u8>> {
         let output =
             self.call(store, archive, ["Encrypt", "Plaintext", "CiphertextBlob"], secret.expose()).await?;
-        output.ok_or_else(|| self.denied(store, "it can't encrypt"))
+        output.ok_or_else(|| self.denied(store, "it can't encrypt", POLICY_HINT))
     }
 
     /// Returns `None` if the ciphertext doesn't belong to this key and archive.
@@ -170,7 +176,9 @@ impl KmsKey {
             match exchange.await {
                 Ok((status, response)) => self.interpret(store, status, &response, output),
                 Err(cause) => Err(match cause.source().and_then(|source| source.downcast_ref()) {
-                    Some(NoCredentials { reason, is_transient: false }) => self.denied(store, reason),
+                    Some(NoCredentials { reason, is_transient: false }) => {
+                        self.denied(store, reason, CREDENTIALS_HINT)
+                    }
                     _ => self.unavailable(store, &causes(&*cause)),
                 }),
             }
@@ -227,7 +235,7 @@ impl KmsKey {
             reason.trim_end().chars().filter(|c| !c.is_control()).take(MAX_MESSAGE_CHARS).collect();
         match classify(status, code) {
             AccessProblem::KeyWrong => Ok(None),
-            AccessProblem::KeyDenied => Err(self.denied(store, &reason)),
+            AccessProblem::KeyDenied => Err(self.denied(store, &reason, denial_hint(code))),
             _ => Err(self.unavailable(store, &reason)),
         }
     }
@@ -241,10 +249,9 @@ impl KmsKey {
         AccessProblem::KmsUnavailable.error(store, reason)
     }
 
-    fn denied(&self, store: &Store, reason: &str) -> Error {
+    fn denied(&self, store: &Store, reason: &str, hint: &str) -> Error {
         let reason = format!(
-            "the KMS at {} does not allow the use of {}: {reason}; check that the key is enabled, and that the \
-             credentials have kms:Decrypt, and kms:Encrypt for a new key",
+            "the KMS at {} does not allow the use of {}: {reason}; {hint}",
             self.endpoint.origin().ascii_serialization(),
             self.arn.arn()
         );
@@ -256,12 +263,35 @@ async fn within<T>(limit: Duration, future: impl Future<Output = T>) -> Result<T
     tokio::time::timeout(limit, future).await.map_err(|_| format!("no response within {limit:?}").into())
 }
 
-/// Classifies an error response. Its code may be prefixed with a namespace.
+fn without_namespace(code: Option<&str>) -> Option<&str> {
+    code?.rsplit('#').next()
+}
+
 fn classify(status: StatusCode, code: Option<&str>) -> AccessProblem {
-    match (status.as_u16(), code.and_then(|code| code.rsplit('#').next())) {
+    let code = without_namespace(code);
+    let is_retried =
+        matches!(code.and_then(ErrorClass::of), Some(ErrorClass::Transient | ErrorClass::Throttled));
+    match (status.as_u16(), code) {
         (_, Some("InvalidCiphertextException" | "IncorrectKeyException")) => AccessProblem::KeyWrong,
-        (400 | 401 | 403, code) if code != Some("ThrottlingException") => AccessProblem::KeyDenied,
+        (400 | 401 | 403, _) if !is_retried => AccessProblem::KeyDenied,
         _ => AccessProblem::KmsUnavailable,
+    }
+}
+
+fn denial_hint(code: Option<&str>) -> &'static str {
+    match without_namespace(code) {
+        None => PROXY_HINT,
+        Some("ExpiredToken" | "ExpiredTokenException") => {
+            "the session has expired, so get new credentials, including AWS_SESSION_TOKEN if you set it"
+        }
+        Some(
+            "InvalidSignatureException"
+            | "IncompleteSignatureException"
+            | "SignatureDoesNotMatch"
+            | "RequestExpired",
+        ) => "check the secret key (AWS_SECRET_ACCESS_KEY) and this machine's clock",
+        Some(code) if is_about_credentials(code) => CREDENTIALS_HINT,
+        Some(_) => POLICY_HINT,
     }
 }
 

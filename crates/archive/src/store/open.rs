@@ -82,7 +82,7 @@ pub(super) fn open<'a>(
                 )
                 .with_http_connector(connector(location, &CaBundle::default(), None)?)
                 .with_container_name(&location.bucket)
-                .with_client_options(client_options(location).with_allow_http(location.options.allow_http))
+                .with_client_options(client_options(location))
                 .with_retry(no_retries())
                 .build()
                 .map_err(|error| config_error(location, &error))?,
@@ -247,7 +247,7 @@ pub(super) fn configured_endpoint(environment: &SdkConfig, service: &str) -> Opt
 
 fn client_options(location: &StoreUrl) -> ClientOptions {
     let connect = location.options.request_timeout.min(Duration::from_secs(5));
-    ClientOptions::new().with_connect_timeout(connect)
+    ClientOptions::new().with_connect_timeout(connect).with_allow_http(location.options.allow_http)
 }
 
 /// Disables the library's retries. [`super::Store`] retries for every kind of store, and two nested loops would multiply the attempts.

@@ -2,6 +2,8 @@
 
 use std::borrow::Cow;
 
+use aws_runtime::retries::classifiers::{THROTTLING_ERRORS, TRANSIENT_ERRORS};
+
 /// How many characters of the body are shown if a response has neither a code nor a message.
 const MAX_BODY_CHARS: usize = 200;
 
@@ -37,7 +39,9 @@ impl ErrorResponse {
             }
             None => match text.split_once("Server returned error response: ") {
                 Some((_, body)) => (None, body),
-                None => return Self { status: None, code: None, summary: text.to_owned() },
+                None => {
+                    return Self { status: batch_item_status(text), code: None, summary: text.to_owned() };
+                }
             },
         };
         let number = status.and_then(|status| status.get(..3)?.parse().ok());
@@ -60,9 +64,17 @@ impl ErrorResponse {
 
     /// Returns the class of the error code, or `None` if the code adds nothing to the status.
     pub(super) fn class(&self) -> Option<ErrorClass> {
-        Some(match self.code.as_deref()? {
-            "RequestTimeout"
-            | "IncompleteBody"
+        ErrorClass::of(self.code.as_deref()?)
+    }
+}
+
+impl ErrorClass {
+    /// Classifies an error code of S3, Azure or AWS KMS.
+    pub(super) fn of(code: &str) -> Option<Self> {
+        Some(match code {
+            code if TRANSIENT_ERRORS.contains(&code) => Self::Transient,
+            code if THROTTLING_ERRORS.contains(&code) => Self::Throttled,
+            "IncompleteBody"
             | "BadDigest"
             | "XAmzContentSHA256Mismatch"
             | "XAmzContentChecksumMismatch"
@@ -70,23 +82,22 @@ impl ErrorResponse {
             | "InternalError"
             | "InternalFailure"
             | "ServiceUnavailable"
-            | "OperationTimedOut" => ErrorClass::Transient,
-            "SlowDown"
-            | "Throttling"
-            | "ThrottlingException"
-            | "ThrottledException"
-            | "RequestThrottled"
-            | "RequestLimitExceeded"
-            | "TooManyRequests"
-            | "TooManyRequestsException"
-            | "ServerBusy" => ErrorClass::Throttled,
+            | "OperationTimedOut" => Self::Transient,
+            "TooManyRequests" | "ServerBusy" => Self::Throttled,
             // S3 sends them with 400 or 403.
-            code if crate::error::is_about_credentials(code) => ErrorClass::Denied,
-            "RequestTimeTooSkewed" => ErrorClass::Denied,
-            "InvalidObjectState" => ErrorClass::Rejected,
+            code if crate::error::is_about_credentials(code) => Self::Denied,
+            "RequestTimeTooSkewed" => Self::Denied,
+            "InvalidObjectState" => Self::Rejected,
             _ => return None,
         })
     }
+}
+
+/// Returns the status of a failed Azure delete. It is an item of a Blob Batch, whose own status is always 202.
+fn batch_item_status(text: &str) -> Option<u16> {
+    let (_, item) = text.split_once("Bulk delete request failed")?;
+    let (_, status) = item.rsplit_once("(code: ")?;
+    status.split_once(')')?.0.parse().ok()
 }
 
 /// Returns the text of the first XML element called `name`. S3 and Azure responses are small and contain each element once.
