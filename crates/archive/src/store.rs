@@ -8,6 +8,7 @@
 //!
 //! A store with a key [encrypts](crate::encryption) its objects. Callers see only plaintext bytes, sizes and ranges.
 
+mod aws_endpoints;
 mod binding;
 mod check;
 mod classify;

@@ -15,6 +15,7 @@ use object_store::{ClientOptions, CredentialProvider as _};
 use serde_json::{Value, json};
 use url::Url;
 
+use super::aws_endpoints;
 use super::connector::Connector;
 use super::credentials::{CredentialChain, NoCredentials, causes};
 use super::open::{configured_endpoint, credential_chain, environment};
@@ -76,14 +77,6 @@ impl KeyArn {
         let Self { partition, region, account, id } = self;
         format!("arn:{partition}:kms:{region}:{account}:key/{id}")
     }
-
-    fn default_endpoint(&self) -> Option<String> {
-        match self.partition.as_str() {
-            "aws" | "aws-us-gov" => Some(format!("https://kms.{}.amazonaws.com", self.region)),
-            "aws-cn" => Some(format!("https://kms.{}.amazonaws.com.cn", self.region)),
-            _ => None,
-        }
-    }
 }
 
 impl fmt::Display for KeyArn {
@@ -112,9 +105,12 @@ impl KmsKey {
             let allows_http = |url: &Url| {
                 is_loopback_url(url) || store.location().is_some_and(|store| store.options.allow_http)
             };
-            let endpoint = configured_endpoint(&environment, "KMS")
-                .or_else(|| arn.default_endpoint())
-                .and_then(|text| Url::parse(&text).ok())
+            let endpoint = match configured_endpoint(&environment, "KMS") {
+                Some(configured) => configured,
+                None => aws_endpoints::kms(&environment, &arn.partition, &arn.region)?,
+            };
+            let endpoint = Url::parse(&endpoint)
+                .ok()
                 .filter(|url| url.scheme() == "https" || (url.scheme() == "http" && allows_http(url)))
                 .ok_or("the KMS endpoint is not an https:// URL; set AWS_ENDPOINT_URL_KMS")?;
             let client = Connector::new(bundle.client_config()?, Some(&endpoint))

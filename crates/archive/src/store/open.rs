@@ -18,6 +18,7 @@ use object_store::path::Path;
 use object_store::{BackoffConfig, ClientOptions, ObjectStore, RetryConfig};
 use url::Url;
 
+use super::aws_endpoints;
 use super::connector::Connector;
 use super::credentials::{CredentialChain, ProviderFactory, causes};
 use super::directory::Directory;
@@ -182,9 +183,10 @@ async fn s3(
         check_address(region, endpoint.as_deref()).map_err(|error| config_error(location, &error))?;
     let local = endpoint_url.as_ref().is_some_and(is_loopback_url);
     let path_style = options.path_style.unwrap_or(endpoint.is_some());
-    // `object_store` assumes one domain for all regions, but the Chinese regions use a different domain.
-    let endpoint = endpoint
-        .or_else(|| region.starts_with("cn-").then(|| format!("https://s3.{region}.amazonaws.com.cn")));
+    let endpoint = match endpoint {
+        None => aws_endpoints::s3(&environment, region).map_err(|error| config_error(location, &error))?,
+        configured => configured,
+    };
     let mut builder = AmazonS3Builder::new()
         .with_bucket_name(&location.bucket)
         .with_region(region)
