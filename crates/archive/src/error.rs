@@ -80,10 +80,7 @@ pub enum Error {
     /// The store rejected the request, or its TLS certificate is not trusted.
     #[error("{at}: {}", rejection(.reason))]
     Refused { at: At, reason: String },
-    #[error(
-        "{at}: the object store does not support this request: {reason}; an archive needs create-only PUT (`If-None-Match: *`), which \
-         S3, MinIO, GCS, Azure and local directories support"
-    )]
+    #[error("{at}: the object store does not support this request: {reason}{}", unsupported_hint(.at.operation))]
     Unsupported { at: At, reason: String },
     #[error("{at}: the object has {found} bytes instead of {expected}, so it was truncated or replaced")]
     WrongSize { at: At, expected: u64, found: u64 },
@@ -345,6 +342,15 @@ fn rejected_hint(reason: &str) -> &'static str {
         "; set the bucket's region"
     } else {
         ""
+    }
+}
+
+const fn unsupported_hint(operation: Operation) -> &'static str {
+    match operation {
+        Operation::Create => {
+            "; an archive needs create-only PUT (`If-None-Match: *`), which Amazon S3, MinIO, gs://, az:// and local directories support"
+        }
+        _ => "",
     }
 }
 

@@ -135,7 +135,7 @@ impl fmt::Display for DocumentKey {
 
 /// Returns the prefix of a branch's drill reports.
 pub(crate) fn drills_prefix(branch: &BranchName) -> String {
-    format!("{VERDICTS}drills/{branch}/")
+    format!("{DRILLS}{branch}/")
 }
 
 /// The prefix of all branch files.
@@ -144,6 +144,8 @@ pub const BRANCHES: &str = "branches/";
 pub const HOLDS: &str = "holds/";
 /// The prefix of all verification reports.
 pub const VERDICTS: &str = "verdicts/";
+/// The prefix of all drill reports. It sorts after every verification report.
+pub(crate) const DRILLS: &str = "verdicts/drills/";
 /// The prefix of the temporary objects that [`crate::Store::check`] writes.
 pub const CHECKS: &str = "checks/";
 /// The prefix of all retention horizons. It is not a valid branch name.
@@ -154,6 +156,11 @@ pub const KEYS: &str = "_keys/";
 /// Returns whether an object stays plain in an encrypted archive, because it is needed before the archive key is known.
 pub(crate) fn is_always_plain(path: &str) -> bool {
     matches!(path, "archive.json" | "pending.json") || path.starts_with(KEYS) || path.starts_with(CHECKS)
+}
+
+/// Returns whether there are folders below `folder` that are named after branches.
+pub(crate) fn spans_branches(folder: &str) -> bool {
+    matches!(folder, "" | VERDICTS | DRILLS)
 }
 
 /// Returns the prefix of a branch's own objects. Its branch file, holds and verification reports are elsewhere.

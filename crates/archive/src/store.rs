@@ -27,6 +27,7 @@ mod overlay;
 mod requests;
 mod response;
 mod tls;
+mod walk;
 
 use std::fmt;
 use std::ops::Range;
@@ -37,6 +38,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_types::{ArchiveId, Clock};
+use futures::stream::BoxStream;
 use futures::{Stream, TryStreamExt as _};
 use object_store::path::Path;
 use object_store::{ObjectStore, PutPayload};
@@ -366,13 +368,19 @@ impl Store {
     /// Lists the objects in `folder` whose paths sort after `after`, in path order.
     ///
     /// `folder` must consist of whole path components, such as `main/closed/`, or be empty to list everything. An interrupted listing
-    /// resumes where it stopped.
+    /// resumes where it stopped. On a store that lists folder by folder, a listing that spans the folders of several branches may fail.
     pub fn list(
         &self,
         folder: &str,
         after: Option<&str>,
     ) -> impl Stream<Item = Result<Listed>> + Send + Unpin + 'static + use<> {
         requests::list(self.clone(), folder.to_owned(), after.map(str::to_owned))
+    }
+
+    /// Lists all objects whose paths sort after `after`, in path order on every store. Costs a few listings more per branch than
+    /// [`Store::list`].
+    pub(crate) fn list_all<'a>(&'a self, after: Option<&'a str>) -> BoxStream<'a, Result<Listed>> {
+        walk::walk(self, after)
     }
 
     /// Returns the last valid archive key in a folder.
@@ -386,7 +394,7 @@ impl Store {
     ///
     /// Costs one request per thousand subfolders, however many objects they hold.
     pub async fn folders(&self, folder: &str) -> Result<Vec<String>> {
-        requests::folders(self, folder).await
+        Ok(requests::children(self, folder).await?.folders)
     }
 
     /// Deletes an object. Deleting a missing object succeeds.

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use super::*;
 use crate::encryption::KeySource;
 use crate::manifest::tests::{committer, row_after, rows};
-use crate::store::tests::{crashing, limits, memory, slowed};
+use crate::store::tests::{crashing, limits, listing_by_folder, memory, slowed};
 use crate::{AccessProblem, Branch, BranchView, Cut, Expired, Hold, LogOptions, ManifestLog, Noted, Owner};
 
 const SHARD: ShardId = ShardId::new(1);
@@ -293,4 +293,12 @@ async fn unsuitable_destinations_are_rejected_before_the_fence() {
     destination.create(&segment, "short").await.unwrap();
     assert!(matches!(finish(&source, &destination).await, Err(CopyError::Conflict { .. })));
     archive(&log).await.unwrap();
+}
+
+#[tokio::test]
+async fn restored_branch_moves_between_stores_that_list_by_folder() {
+    let (source, _, destination) = setup(2).await;
+    new_branch(&source, "main-2", 2).await;
+    finish(&listing_by_folder(&source), &listing_by_folder(&destination)).await.unwrap();
+    assert_eq!(history(&destination).await, history(&source).await);
 }

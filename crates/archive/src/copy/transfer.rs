@@ -150,7 +150,7 @@ impl Transfer<'_> {
         after: Option<String>,
     ) -> BoxStream<'a, Result<Listed>> {
         Box::pin(async_stream::try_stream! {
-            let [mut source, mut destination] = [self.source, self.destination].map(|store| store.list("", after.as_deref()));
+            let [mut source, mut destination] = [self.source, self.destination].map(|store| store.list_all(after.as_deref()));
             let (mut copy, mut note) = (destination.try_next().await?, None);
             while let Some(object) = source.try_next().await? {
                 while copy.as_ref().is_some_and(|copy| copy.path < object.path) {

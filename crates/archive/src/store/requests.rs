@@ -503,12 +503,15 @@ pub(super) fn list(
                     Ok(Some(object)) if last.as_ref().is_none_or(|last| object.location > *last) => {
                         last = Some(object.location.clone());
                         retry_state = store.retry_state();
-                        let path = below(&store, &object.location);
-                        yield Listed { key: ObjectKey::parse(&path), bytes: store.content_size(&path, object.size), path };
+                        yield listed(&store, &object);
                         continue;
                     }
-                    Ok(Some(_)) => {
-                        let reason = "the store lists keys out of order (S3 directory buckets do this, and are not supported)".to_owned();
+                    Ok(Some(object)) => {
+                        let reason = format!(
+                            "the store lists keys out of order, at {:?}. If that object is not part of the archive, move it \
+                             elsewhere; otherwise use a store with sorted listings, which S3 directory buckets lack",
+                            below(&store, &object.location)
+                        );
                         Error::Unsupported { at: at.clone(), reason }
                     }
                     Err(error) => error,
@@ -522,6 +525,11 @@ pub(super) fn list(
     Box::pin(stream)
 }
 
+fn listed(store: &Store, object: &object_store::ObjectMeta) -> Listed {
+    let path = below(store, &object.location);
+    Listed { key: ObjectKey::parse(&path), bytes: store.content_size(&path, object.size), path }
+}
+
 fn below(store: &Store, location: &Path) -> String {
     let prefix = store.inner.prefix.as_ref();
     let whole = location.as_ref();
@@ -531,14 +539,23 @@ fn below(store: &Store, location: &Path) -> String {
     }
 }
 
-/// The paths of the folders directly below a folder.
-pub(super) fn folders<'a>(store: &'a Store, folder: &'a str) -> BoxFuture<'a, Result<Vec<String>>> {
+/// The entries directly below a folder, in no particular order.
+pub(super) struct Children {
+    /// Paths without a trailing slash.
+    pub folders: Vec<String>,
+    pub objects: Vec<Listed>,
+}
+
+pub(super) fn children<'a>(store: &'a Store, folder: &'a str) -> BoxFuture<'a, Result<Children>> {
     Box::pin(async move {
         let at = store.at(Operation::List, folder);
         let prefix = store.path(&at, folder)?;
         let list =
             || store.counted_attempt(&at, 0, store.objects().list_with_delimiter(Some(&prefix))).boxed();
         let found = store.retry(at.operation, list).await?;
-        Ok(found.common_prefixes.iter().map(|path| below(store, path)).collect())
+        Ok(Children {
+            folders: found.common_prefixes.iter().map(|path| below(store, path)).collect(),
+            objects: found.objects.iter().map(|object| listed(store, object)).collect(),
+        })
     })
 }

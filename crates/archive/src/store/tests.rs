@@ -64,6 +64,15 @@ pub(crate) fn crashing(store: &Store, puts: usize) -> Store {
     })
 }
 
+/// The same store, except that it lists folder by folder.
+pub(crate) fn listing_by_folder(store: &Store) -> Store {
+    store.wrapped(|objects| {
+        let mut faults = FaultyStore::new(objects);
+        faults.lists_by_folder = true;
+        Arc::new(faults)
+    })
+}
+
 /// A store and its fault injector.
 pub(crate) fn faulty(script: &[Fault]) -> (Store, Arc<FaultyStore>) {
     let faulty = Arc::new(FaultyStore::new(Arc::new(InMemory::new())));
@@ -189,7 +198,13 @@ async fn a_real_minio_conforms() {
     conforms(&store.with_limits(limits())).await;
 }
 
+#[tokio::test]
+async fn store_that_lists_by_folder_is_listed_in_order() {
+    similar_branch_names_are_listed_in_order(&listing_by_folder(&memory())).await;
+}
+
 async fn conforms(store: &Store) {
+    similar_branch_names_are_listed_in_order(store).await;
     objects_conform(store).await;
     let encrypted = store.with_key(KeySource::from_bytes([1; 32]));
     Identity::open_or_create(&encrypted, 1).await.unwrap();
@@ -289,6 +304,29 @@ async fn listing_is_in_order(store: &Store) {
     assert!(everything.iter().all(|object| object.key.is_some()), "{everything:?}");
     for object in everything {
         store.delete(&object.key.unwrap()).await.unwrap();
+    }
+}
+
+async fn similar_branch_names_are_listed_in_order(store: &Store) {
+    let mut expected = vec!["main.txt".to_owned()];
+    for branch in ["main", "main-2", "main2"] {
+        expected
+            .extend(["closed/1", "owner.json", "shard-0001/pages/1"].map(|path| format!("{branch}/{path}")));
+        expected.push(format!("verdicts/drills/{branch}/1"));
+    }
+    expected.sort();
+    for path in &expected {
+        store.create_at(path, "x".into()).await.unwrap();
+    }
+    for skipped in 0..=expected.len() {
+        let objects = store.list_all(expected[..skipped].last().map(String::as_str));
+        let mut listed: Vec<_> = objects.map_ok(|object| object.path).try_collect().await.unwrap();
+        listed.retain(|path| !path.starts_with(crate::paths::CHECKS));
+        assert_eq!(listed, expected[skipped..]);
+    }
+    assert!(crate::Verdict::each(store).await.unwrap().is_empty());
+    for path in &expected {
+        super::requests::delete(store, path).await.unwrap();
     }
 }
 

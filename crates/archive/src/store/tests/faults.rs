@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::stream::BoxStream;
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt as _, TryStreamExt as _};
 use object_store::client::{HttpError, HttpErrorKind};
 use object_store::path::Path;
 use object_store::{
@@ -48,6 +49,8 @@ pub(crate) struct FaultyStore {
     pub gets: AtomicUsize,
     /// Whether create-only is ignored.
     pub overwrites: bool,
+    /// Whether `a/b` is listed before `a-2/b`, which is not byte order.
+    pub lists_by_folder: bool,
 }
 
 impl FaultyStore {
@@ -60,7 +63,23 @@ impl FaultyStore {
             puts: AtomicUsize::new(0),
             gets: AtomicUsize::new(0),
             overwrites: false,
+            lists_by_folder: false,
         }
+    }
+
+    fn ordered(
+        &self,
+        listing: BoxStream<'static, Result<ObjectMeta>>,
+    ) -> BoxStream<'static, Result<ObjectMeta>> {
+        if !self.lists_by_folder {
+            return listing;
+        }
+        let sorted = async {
+            let mut objects: Vec<_> = listing.try_collect().await.unwrap();
+            objects.sort_by(|a, b| a.location.parts().cmp(b.location.parts()));
+            stream::iter(objects).map(Ok)
+        };
+        stream::once(sorted).flatten().boxed()
     }
 
     fn alive(&self) -> Result<()> {
@@ -148,7 +167,7 @@ impl ObjectStore for FaultyStore {
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        self.inner.list(prefix)
+        self.ordered(self.inner.list(prefix))
     }
 
     fn list_with_offset(
@@ -156,7 +175,7 @@ impl ObjectStore for FaultyStore {
         prefix: Option<&Path>,
         offset: &Path,
     ) -> BoxStream<'static, Result<ObjectMeta>> {
-        self.inner.list_with_offset(prefix, offset)
+        self.ordered(self.inner.list_with_offset(prefix, offset))
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
