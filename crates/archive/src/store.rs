@@ -14,6 +14,7 @@ mod check;
 mod classify;
 mod connector;
 mod counters;
+mod create_only;
 mod credentials;
 mod directory;
 mod encrypted;
@@ -77,6 +78,8 @@ struct Inner {
     credentials: Option<Arc<credentials::CredentialChain>>,
     outage: Arc<Outage>,
     binding: Option<Arc<binding::Binding>>,
+    /// `None` unless writes go to a remote store that was opened from a URL.
+    create_only: Option<Arc<create_only::CreateOnlyCheck>>,
     ignores_floor: bool,
     /// `None` if the store was not opened from a URL.
     location: Option<Arc<options::StoreUrl>>,
@@ -152,12 +155,14 @@ impl Store {
         let new = Self::new(objects, prefix, clock, random);
         let (url, limits) = (Arc::clone(&location.display_url), Limits::from(&location.options));
         let keyring = Arc::new(Keyring::new(location.key.clone(), location.key_id));
+        let is_remote = !matches!(location.scheme, options::Scheme::Memory | options::Scheme::File);
         let location = Some(Arc::new(location));
         Ok(Self {
             inner: Arc::new(Inner {
                 url,
                 limits,
                 credentials,
+                create_only: is_remote.then(Arc::default),
                 location,
                 keyring,
                 ..Inner::clone(&new.inner)
@@ -185,6 +190,7 @@ impl Store {
             credentials: None,
             outage: Arc::default(),
             binding: None,
+            create_only: None,
             ignores_floor: false,
             location: None,
             keyring: Arc::new(Keyring::plain()),
@@ -269,7 +275,8 @@ impl Store {
     /// show only the archive.
     #[must_use]
     pub fn with_writes_in_memory(&self) -> Self {
-        self.wrapped(|archive| Arc::new(overlay::Overlay::new(archive)))
+        let objects = Arc::new(overlay::Overlay::new(Arc::clone(&self.inner.objects)));
+        Self { inner: Arc::new(Inner { objects, create_only: None, ..Inner::clone(&self.inner) }) }
     }
 
     /// The same store with its object access wrapped, for fault injection or measuring.
@@ -305,6 +312,7 @@ impl Store {
     ///
     /// - [`Error::Exists`]: an object with different bytes exists, and is left unchanged.
     /// - [`Error::AlteredInStore`]: the store acknowledged the write but does not have these bytes.
+    /// - [`Error::Unsupported`]: the store rejects or ignores create-only writes, and the object was not written.
     /// - After a retryable error, or if the future is dropped, the outcome is unknown. Call again with the same bytes to resolve it.
     pub async fn create(&self, key: &ObjectKey, object: impl Into<PutPayload>) -> Result<()> {
         self.create_at(&key.to_string(), object.into()).await

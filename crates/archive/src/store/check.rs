@@ -131,7 +131,12 @@ impl Prober<'_> {
 
 async fn rejects_overwrite(store: &Store, key: &ObjectKey, other: Bytes) -> Result<(), String> {
     match store.create(key, other).await {
-        Err(Error::Exists(_)) => Ok(()),
+        Err(Error::Exists(_)) => {
+            if let Some(check) = &store.inner.create_only {
+                check.note_passed();
+            }
+            Ok(())
+        }
         Err(error) => Err(error.to_string()),
         Ok(()) => Err(
             "a second create overwrote the object. The store ignores If-None-Match, so two writers could destroy each other's history; \

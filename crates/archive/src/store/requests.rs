@@ -17,6 +17,7 @@ use object_store::{
 use tokio::time::timeout;
 
 use super::classify::classify;
+use super::create_only::{PROBE_CONTENT, PROBE_KEY};
 use super::{Limits, Listed, Store};
 use crate::descriptor::Descriptor;
 use crate::document::MAX_DOCUMENT_BYTES;
@@ -277,12 +278,22 @@ async fn is_stored(store: &Store, key: Key<'_>, object: &PutPayload) -> Result<b
     }
 }
 
+async fn put_once(store: &Store, at: &At, path: &Path, object: PutPayload) -> Result<()> {
+    let size = size_of(&object);
+    let options = PutOptions { mode: PutMode::Create, ..PutOptions::default() };
+    store.counted_attempt(at, size, store.objects().put_opts(path, object, options)).await.map(drop)
+}
+
 async fn create_once(store: &Store, at: &At, path: &Path, object: &PutPayload) -> Result<()> {
     store.check_binding(at).await?;
-    let options = PutOptions { mode: PutMode::Create, ..PutOptions::default() };
-    let put = store.objects().put_opts(path, object.clone(), options);
-    let error = match store.counted_attempt(at, size_of(object), put).await {
-        Ok(_) => return Ok(()),
+    if let Some(check) = &store.inner.create_only
+        && check.is_due(&at.key)
+    {
+        let probe = store.path(at, &PROBE_KEY.to_string())?;
+        check.run(at, || put_once(store, at, &probe, PROBE_CONTENT.into())).await?;
+    }
+    let error = match put_once(store, at, path, object.clone()).await {
+        Ok(()) => return Ok(()),
         Err(error) => error,
     };
     if !matches!(error, Error::Exists(_) | Error::Unavailable { .. }) {

@@ -298,7 +298,7 @@ async fn listing_is_in_order(store: &Store) {
     let nothing: Vec<_> = store.list("main/nowhere/", None).collect().await;
     assert!(nothing.is_empty(), "{nothing:?}");
     let mut everything: Vec<_> = store.list("", None).try_collect().await.unwrap();
-    everything.retain(|object| store.key().is_none() || !crate::paths::is_always_plain(&object.path));
+    everything.retain(|object| !crate::paths::is_always_plain(&object.path));
     assert_eq!(everything.iter().map(|object| object.bytes).sum::<u64>(), 39);
     assert_eq!(everything.len(), 31);
     assert!(everything.iter().all(|object| object.key.is_some()), "{everything:?}");
