@@ -146,6 +146,9 @@ pub struct CopyArgs {
     /// Abort without contacting the destination; only safe if no node has archived to it
     #[arg(long, requires = "abort", conflicts_with_all = ["dry_run", "check", "finish"])]
     pub destination_lost: bool,
+    /// Number of an unfinished abort to continue; only safe if its process has exited
+    #[arg(long, value_name = "N", requires = "abort", conflicts_with_all = ["dry_run", "check", "finish"])]
+    pub take_over: Option<u64>,
 }
 
 #[derive(Debug, Subcommand)]

@@ -33,7 +33,9 @@ pub async fn run(
         CopyArgs { dry_run: true, .. } => copy.preview().await,
         CopyArgs { finish: true, .. } => copy.finish(arguments.ignore_holds).await,
         CopyArgs { check: true, .. } => copy.check().await,
-        CopyArgs { abort: true, .. } => copy.abort(arguments.destination_lost).await,
+        CopyArgs { abort: true, .. } => {
+            copy.abort_taking_over(arguments.destination_lost, arguments.take_over).await
+        }
         _ => copy.copy().await,
     };
     *display.lock() = None;

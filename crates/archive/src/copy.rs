@@ -6,6 +6,7 @@
 //! Invariant: the destination gets its `archive.json` only after every shard of the source is fenced, and everything before the fences is
 //! copied. So at most one of the two archives accepts manifests, and every `archived` acknowledgement is in the destination.
 
+mod abort_lock;
 mod destination;
 mod error;
 mod fence;
@@ -19,6 +20,8 @@ use bytes::Bytes;
 use duramen_failpoint::reached_named;
 use serde::Serialize;
 
+use self::abort_lock::AbortLock;
+pub(crate) use self::abort_lock::LockRecord;
 pub use self::error::CopyError;
 use self::fence::{Fence, ShardEnd};
 pub use self::transfer::Totals;
@@ -189,9 +192,20 @@ impl<'a> ArchiveCopy<'a> {
 
     /// Makes the destination unusable, and then lets the source accept writes again. Fails if the move has finished.
     ///
-    /// If `is_destination_lost`, the destination is not contacted. The caller must know that no node has archived to it. Two aborts
-    /// must not run at once, because stores have no conditional delete.
+    /// If `is_destination_lost`, the destination is not contacted. The caller must know that no node has archived to it.
+    ///
+    /// Fails with [`CopyError::AbortRunning`] while another abort runs, and after one that crashed or got no result for a delete.
     pub async fn abort(&self, is_destination_lost: bool) -> Result<CopyReport> {
+        self.abort_taking_over(is_destination_lost, None).await
+    }
+
+    /// Like [`Self::abort`], but the unfinished abort with the number `take_over` is no obstacle. The caller must know that its process has
+    /// exited, and that none of its requests is still in flight.
+    pub async fn abort_taking_over(
+        &self,
+        is_destination_lost: bool,
+        take_over: Option<u64>,
+    ) -> Result<CopyReport> {
         let ends = self.fence.ends().await?;
         if !self.is_fenced && !ends.iter().any(|end| end.is_fenced) {
             return Ok(CopyReport::default());
@@ -203,8 +217,14 @@ impl<'a> ArchiveCopy<'a> {
                 written => written?,
             }
         }
-        self.fence.remove(&ends).await?;
-        Ok(CopyReport::default())
+        let lock = AbortLock::acquire(self.source, take_over).await?;
+        match self.fence.remove(&lock).await {
+            // The store may still execute the delete, so the lock stays held.
+            Err(CopyError::Archive(error @ Error::Unavailable { .. })) if error.may_have_had_effect() => {
+                Err(error.into())
+            }
+            removed => removed.and(lock.release().await).map(|()| CopyReport::default()),
+        }
     }
 
     async fn survey(&self) -> Result<(Stage, Vec<ShardEnd>)> {

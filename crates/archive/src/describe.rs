@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use serde_json::{Value, json};
 
+use crate::copy::LockRecord;
 use crate::descriptor::Descriptor;
 use crate::encryption::Wrapping;
 use crate::manifest::{Checkpoint, Page};
@@ -42,6 +43,7 @@ pub async fn describe_document(store: &Store, key: &DocumentKey) -> crate::Resul
             marker.tokens = marker.tokens.map(|_| "***".to_owned());
             to_json(&marker)
         }),
+        DocumentKey::AbortLock(_) => LockRecord::decode(bytes).map(|record| to_json(&record)),
         DocumentKey::Pending => Descriptor::decode(bytes).map(|pending| to_json(&pending.body())),
         DocumentKey::Relocation => Relocation::decode(bytes).map(|relocation| to_json(&relocation)),
         DocumentKey::Wrapping(_) => Wrapping::decode(bytes).map(|wrapping| to_json(&wrapping)),

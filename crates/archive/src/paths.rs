@@ -4,6 +4,7 @@
 //! archive.json
 //! pending.json
 //! moved.json
+//! _aborts/{number:020}
 //! _keys/{id}
 //! branches/{branch}.json
 //! {branch}/owner.json
@@ -96,6 +97,8 @@ pub enum DocumentKey {
         branch: BranchName,
         number: u64,
     },
+    /// An acquisition or a release of the lock that `copy --abort` takes.
+    AbortLock(u64),
     /// The future `archive.json` of an unfinished copy.
     Pending,
     /// The new location of an archive that was moved.
@@ -108,6 +111,7 @@ impl DocumentKey {
     pub fn parse(key: &str) -> Option<Self> {
         let parsed = match key.strip_suffix(".json").unwrap_or(key).split('/').collect::<Vec<_>>().as_slice()
         {
+            ["_aborts", number] => Self::AbortLock(number.parse().ok()?),
             ["pending"] => Self::Pending,
             ["moved"] => Self::Relocation,
             ["_keys", id] => Self::Wrapping(id.parse().ok()?),
@@ -124,6 +128,7 @@ impl DocumentKey {
 impl fmt::Display for DocumentKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::AbortLock(number) => write!(f, "{ABORTS}{number:020}"),
             Self::Pending => f.write_str("pending.json"),
             Self::Relocation => f.write_str("moved.json"),
             Self::Wrapping(id) => write!(f, "{KEYS}{id}"),
@@ -140,6 +145,8 @@ pub(crate) fn drills_prefix(branch: &BranchName) -> String {
 
 /// The prefix of all branch files.
 pub const BRANCHES: &str = "branches/";
+/// The prefix of the records of the abort lock. It is not a valid branch name.
+pub(crate) const ABORTS: &str = "_aborts/";
 /// The prefix of all holds.
 pub const HOLDS: &str = "holds/";
 /// The prefix of all verification reports.

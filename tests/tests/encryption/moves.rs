@@ -116,7 +116,11 @@ fn fenced_node_keeps_its_records_and_resumes_after_an_abort() -> Result<()> {
     for command in ["expire --window 1min --delete --yes", "orphans --delete"] {
         Tool::archiver(&old)?.line(command).fail(1, &["(moved)"])?;
     }
-    copy.line("--abort").succeed()?;
+    let abort = copy.line("--abort");
+    abort.clone().variable("FAILPOINTS", "copy.unfenced=return").fail(-1, &[])?;
+    abort.fail(1, &["--take-over 1"])?;
+    ensure!(json(Tool::restore(&old)?.line("show _aborts/00000000000000000001"))?["running"] == true);
+    abort.line("--take-over 1").succeed()?;
     Tool::ctl(&node)?.line("archive flush").succeed()?;
     node.terminate()?;
     ensure!(exported(Tool::restore(&old)?)? == ["before", "fenced"]);

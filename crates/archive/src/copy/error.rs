@@ -59,4 +59,11 @@ pub enum CopyError {
         "the move has finished, so the destination may have newer records; to go back, copy it to an empty prefix"
     )]
     AlreadyFinished,
+    #[error(
+        "abort {number} has not finished, and a second one could delete archived records; wait for it. If its \
+         process exited at least 15 minutes ago, add --take-over {number}"
+    )]
+    AbortRunning { number: u64 },
+    #[error("another abort has taken over from this one; once it has finished, run `duramen-restore verify`")]
+    AbortTakenOver,
 }

@@ -9,6 +9,7 @@ use duramen_types::{BranchName, FeatureLevel, Index, ManifestNumber, ShardId};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::time::Instant;
 
+use super::abort_lock::AbortLock;
 use super::{CopyError, Result};
 use crate::manifest::MAX_MANIFEST_BYTES;
 use crate::paths::{DocumentKey, ShardFolder};
@@ -175,16 +176,28 @@ impl Fence<'_> {
     }
 
     /// Deletes the markers, and then `moved.json`.
-    pub(super) async fn remove(&self, ends: &[ShardEnd]) -> Result<()> {
+    pub(super) async fn remove(&self, lock: &AbortLock<'_>) -> Result<()> {
+        // Read under the lock, because another abort and another move may have run since this one was opened.
+        let relocation = Relocation::read(self.source).await?;
+        if let Some(other) = relocation.as_ref().filter(|found| **found != self.relocation) {
+            return Err(other.error(self.source).into());
+        }
+        let ends = self.ends().await?;
         // A writer may take the number as soon as it is free, so a repeated delete could remove a real manifest.
         let without_retries = self.source.with_limits(Limits { attempts: 1, ..Limits::default() });
         for end in ends.iter().filter(|end| end.is_fenced) {
             if self.source.get_if_present(&end.marker(), MAX_MANIFEST_BYTES).await?
                 == Some(self.relocation.marker())
             {
+                lock.check_held().await?;
                 without_retries.delete(&end.marker()).await?;
+                reached_named("copy.unfenced");
             }
         }
-        Ok(self.source.delete_document(&DocumentKey::Relocation).await?)
+        if relocation.is_some() {
+            lock.check_held().await?;
+            without_retries.delete_document(&DocumentKey::Relocation).await?;
+        }
+        Ok(())
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use duramen_types::{BranchName, ClusterId, FeatureLevel, Index, ManifestNumber, SegmentId, ShardId};
 use futures::TryStreamExt as _;
 use object_store::memory::InMemory;
+use object_store::throttle::{ThrottleConfig, ThrottledStore};
 use tokio::time::sleep;
 
 use super::*;
@@ -301,4 +302,62 @@ async fn restored_branch_moves_between_stores_that_list_by_folder() {
     new_branch(&source, "main-2", 2).await;
     finish(&listing_by_folder(&source), &listing_by_folder(&destination)).await.unwrap();
     assert_eq!(history(&destination).await, history(&source).await);
+}
+
+fn with_slow_deletes(store: &Store, delay: Duration) -> Store {
+    let config = ThrottleConfig { wait_delete_per_call: delay, ..ThrottleConfig::default() };
+    store.wrapped(|objects| Arc::new(ThrottledStore::new(objects, config)))
+}
+
+#[tokio::test(start_paused = true)]
+async fn second_abort_is_rejected_until_the_first_has_ended() {
+    let (source, log, destination) = setup(1).await;
+    let slow = with_slow_deletes(&source, Duration::from_secs(10));
+    for expected in [1, 3] {
+        open(&source, &destination).await.fence.raise(None).await.unwrap();
+        let first = open(&slow, &destination).await;
+        let second = open(&source, &destination).await;
+        let (first, second) = tokio::join!(biased; first.abort(true), second.abort(true));
+        first.unwrap();
+        assert!(
+            matches!(second, Err(CopyError::AbortRunning { number }) if number == expected),
+            "{second:?}"
+        );
+        archive(&log).await.unwrap();
+    }
+    assert_eq!(finish(&source, &destination).await.unwrap().ignored, [""; 0]);
+    assert_eq!(writer(&destination, "main").await.tip(), log.tip());
+}
+
+#[tokio::test(start_paused = true)]
+async fn abort_with_a_timed_out_delete_must_be_taken_over() {
+    let (source, log, destination) = setup(1).await;
+    open(&source, &destination).await.fence.raise(None).await.unwrap();
+    open(&with_slow_deletes(&source, HOUR), &destination).await.abort(true).await.unwrap_err();
+    let copy = open(&source, &destination).await;
+    for wrong in [None, Some(2)] {
+        assert!(matches!(
+            copy.abort_taking_over(true, wrong).await,
+            Err(CopyError::AbortRunning { number: 1 })
+        ));
+    }
+    copy.abort_taking_over(true, Some(1)).await.unwrap();
+    archive(&log).await.unwrap();
+}
+
+#[tokio::test]
+async fn outdated_abort_leaves_the_fence_in_place() {
+    let (source, log, destination) = setup(1).await;
+    open(&source, &destination).await.fence.raise(None).await.unwrap();
+    let outdated = open(&source, &destination).await;
+    let lock = AbortLock::acquire(&source, None).await.unwrap();
+    AbortLock::acquire(&source, Some(1)).await.unwrap().release().await.unwrap();
+    assert!(matches!(outdated.fence.remove(&lock).await, Err(CopyError::AbortTakenOver)));
+    assert!(archive(&log).await.is_err());
+
+    open(&source, &destination).await.abort(true).await.unwrap();
+    let next_move = Relocation::to(&empty("other"));
+    next_move.write(&source).await.unwrap();
+    outdated.abort(true).await.unwrap_err();
+    assert_eq!(Relocation::read(&source).await.unwrap(), Some(next_move));
 }

@@ -84,6 +84,7 @@ impl<'a> Selection<'a> {
                 self.stage == Stage::Fenced
             }
             (Some(ObjectKey::Archive | ObjectKey::Check { .. }), _)
+            | (None, Some(DocumentKey::AbortLock(_)))
             | (
                 None,
                 Some(DocumentKey::Pending | DocumentKey::Relocation | DocumentKey::Wrapping(_)) | None,
