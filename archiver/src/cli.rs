@@ -80,6 +80,16 @@ pub enum Command {
     /// Delete segments that no restore within the retention window needs
     #[command(after_help = help::EXPIRE)]
     Expire(Expire),
+    /// Rebuild a lost archive.json from the recovery file, or from the objects of a plain archive
+    #[command(after_help = help::REBUILD_IDENTITY)]
+    RebuildIdentity {
+        /// Value of cluster.shards; required for a plain archive that has never been restored or branched
+        #[arg(long, value_name = "N")]
+        shards: Option<u16>,
+        /// Show the identity, and change nothing
+        #[arg(long)]
+        dry_run: bool,
+    },
     /// Move a live archive to another location, and encrypt it if the destination has a key
     #[command(after_help = help::COPY)]
     Copy(CopyArgs),

@@ -4,6 +4,7 @@ mod cli;
 mod copy;
 mod expire;
 mod key;
+mod rebuild_identity;
 mod run;
 mod versioning;
 
@@ -100,6 +101,9 @@ async fn dispatch(cli: Cli) -> anyhow::Result<()> {
         Command::Run { data, snapshot } => run::run(&store, &data, snapshot, clock, random, json).await,
         Command::Orphans { branch, delete } => orphans(&store, &branch, delete, json).await,
         Command::Expire(arguments) => expire::run(&store, &arguments, json).await,
+        Command::RebuildIdentity { shards, dry_run } => {
+            rebuild_identity::run(&store, shards, dry_run, json).await
+        }
         Command::Copy(arguments) => {
             copy::run(&store, &open(&arguments.to, arguments.to_key.clone(), None).await?, &arguments, json)
                 .await

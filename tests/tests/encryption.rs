@@ -4,6 +4,7 @@
 
 mod keys;
 mod kms;
+mod lost_identity;
 mod moves;
 mod stored_bytes;
 

@@ -42,6 +42,15 @@ Examples:
   # The daily run, which uses the stored window
   duramen-archiver expire --archive s3://bucket/prefix --delete";
 
+pub(super) const REBUILD_IDENTITY: &str = "\
+An existing archive.json is never replaced. Afterwards, run `duramen-restore verify --full`.
+
+Examples:
+  # An encrypted archive
+  duramen-archiver rebuild-identity --archive s3://bucket/prefix --key file:recovery.json
+  # A plain archive
+  duramen-archiver rebuild-identity --archive s3://bucket/prefix --shards 8";
+
 pub(super) const COPY: &str = "\
 Each run copies what the destination lacks, so you can interrupt and repeat it. The destination can't be used until --finish has \
 succeeded. Archiving pauses from --finish until the nodes are restarted with the new URL.

@@ -104,7 +104,8 @@ pub enum Error {
     #[error("there is no archive at {url} (archive.json was not found); check the URL and its prefix{}", mount_hint(.url))]
     NoArchive { url: Arc<str> },
     #[error(
-        "archive.json is missing from {url}, although {found} exists; put it back from a copy of the archive"
+        "archive.json is missing from {url}, although {found} exists; put it back from a copy of the archive, or run \
+         `duramen-archiver rebuild-identity`"
     )]
     MissingIdentity { url: Arc<str>, found: Box<str> },
     #[error(

@@ -180,6 +180,11 @@ pub fn closed_prefix(branch: &BranchName) -> String {
     format!("{branch}/closed/")
 }
 
+/// Returns the shard of a folder such as `main/shard-0003`.
+pub(crate) fn shard_of_folder(folder: &str) -> Option<ShardId> {
+    folder.split_once("/shard-")?.1.parse().ok()
+}
+
 /// A folder of one shard of one branch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ShardFolder {

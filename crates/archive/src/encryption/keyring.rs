@@ -6,7 +6,8 @@
 use futures::future::BoxFuture;
 use tokio::sync::OnceCell;
 
-use super::key_file::RECOVERY_NAME;
+use super::key_file::{Content, KeyFile, RECOVERY_NAME};
+use super::key_source::WrappingKey;
 use super::{ArchiveKey, ExpectedKeyId, KeySource, Secret, Wrapping};
 use crate::descriptor::Descriptor;
 use crate::{AccessProblem, Identity, Result, Store};
@@ -127,6 +128,15 @@ impl Keyring {
             let wrapped = key.wrap(store, identity.archive, &new.secret).await?;
             Wrapping::write(store, new.id(), key.name(), &wrapped).await?;
             Ok(new.descriptor())
+        })
+    }
+
+    /// Returns the descriptor that the configured key records, if that key is a recovery file.
+    pub(crate) async fn recovered_descriptor(&self, store: &Store) -> Result<Option<Descriptor>> {
+        let Some(source) = &self.source else { return Ok(None) };
+        Ok(match source.load(store).await? {
+            WrappingKey::File(KeyFile(Content::Recovery(key))) => Some(key.descriptor()),
+            _ => None,
         })
     }
 
