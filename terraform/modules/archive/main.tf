@@ -63,6 +63,16 @@ locals {
         Action   = "s3:PutObject"
         Resource = "${local.objects}/deleted.json"
       },
+      {
+        # Only expiry and `copy` write these objects. With them, a node could block restores, or make expiry delete segments early.
+        Sid    = "NeverExpireOrMove"
+        Effect = "Deny"
+        Action = "s3:PutObject"
+        Resource = [
+          for key in ["_floors/*", "*/shard-*/expired/*", "moved.json", "pending.json", "_aborts/*"] :
+          "${local.bucket_arn}/${var.prefix}/${key}"
+        ]
+      },
     ], local.key_statements, local.archive_key_statements.Decrypt, local.archive_key_statements.Encrypt)
   }
 

@@ -221,6 +221,10 @@ async fn archive_policies_allow_only_each_roles_operations() -> Result<()> {
     expect_denied("the node's delete", mine.delete(&identity).await.map_err(Into::into))?;
     let elsewhere = Path::from("elsewhere/object");
     expect_denied("writing beside the archive", mine.put(&elsewhere, "x".into()).await.map_err(Into::into))?;
+    for key in ["_floors/1", "main/shard-0001/expired/1", "moved.json", "pending.json", "_aborts/1"] {
+        let path = Path::from(format!("duramen/{key}"));
+        expect_denied(key, mine.put(&path, "x".into()).await.map_err(Into::into))?;
+    }
 
     // A reader can run every read-only command, but can't create a branch.
     for arguments in [
