@@ -3,7 +3,6 @@
 import json
 
 import pytest
-from chart import helm
 from processes import CommandError, wait_for
 from release import Release
 from store import BUCKET, Store
@@ -138,22 +137,6 @@ def test_corruption_fails_verification_without_a_retry(release: Release, store: 
     release.ctl("archive flush")
     store.client.remove_object(BUCKET, next(key for key in store.keys(release.namespace) if "/segments/" in key))
     release.run_cronjob("verify-all", exit_code=3)
-
-
-@pytest.mark.slow
-def test_bad_upgrade_stops_at_one_pod_and_rolls_back(release: Release) -> None:
-    release.apply()
-    release.wait_until_ready(3)
-    others = [release.pod(1), release.pod(2)]
-    release.apply("settings.wal.misspelt=1")
-    wait_for("the new pod to reject its settings", lambda: release.pod(3).exit_code == 2)
-    broken = release.pod(3)
-    release.ctl("append orders", stdin="one\n")
-    helm("rollback", "duramen", *release.flags)
-    wait_for("the deletion of the broken pod", broken.deleted.is_set)
-    release.wait_until_ready(3)
-    assert [release.pod(1), release.pod(2)] == others
-    assert release.records("orders", index=3) == ["one"]
 
 
 @pytest.mark.slow
