@@ -59,6 +59,10 @@ deployments:
     tests/ecs/run target/debug
     tests/helm/check target/debug
 
+# Run the store conformance suite against Azurite and SeaweedFS, or one of them: `just stores azurite`
+stores *names:
+    tests/stores/check {{ names }}
+
 # Run all tests with real Kafka clients on an optimised build, with 50 leader kills: `just kafka`, `just kafka -k leader_kills`
 kafka *arguments:
     cargo build --release --locked --workspace --bins

@@ -445,6 +445,7 @@ fn scripts_pass_shellcheck() -> Result<()> {
         "tests/packages/check",
         "tests/helm/check",
         "tests/minio/build",
+        "tests/stores/check",
         "tests/systemd/check",
         "tests/systemd/install",
         "tests/terraform/apply",

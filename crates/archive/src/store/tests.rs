@@ -198,6 +198,15 @@ async fn a_real_minio_conforms() {
     conforms(&store.with_limits(limits())).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs an empty prefix in DURAMEN_TEST_STORE_URL; `just stores` runs it against Azurite and SeaweedFS"]
+async fn external_store_conforms() {
+    let url = std::env::var("DURAMEN_TEST_STORE_URL").expect("DURAMEN_TEST_STORE_URL is set");
+    let store = open(&url).await.with_limits(Limits::default());
+    assert_eq!(store.list("", None).try_next().await.unwrap(), None, "the suite deletes objects");
+    conforms(&store).await;
+}
+
 #[tokio::test]
 async fn store_that_lists_by_folder_is_listed_in_order() {
     similar_branch_names_are_listed_in_order(&listing_by_folder(&memory())).await;
