@@ -114,6 +114,7 @@ impl NodeSettings {
                 command.env_remove(name);
             }
         }
+        command.env("AWS_EC2_METADATA_DISABLED", "true");
         let is_set = |variable: &str| self.environment.iter().any(|(name, _)| name == variable);
         let has_archive = is_set("DURAMEN_ARCHIVE__URL")
             || is_set("DURAMEN_ARCHIVE")

@@ -72,6 +72,7 @@ impl Shell {
                 command.env_remove(name);
             }
         }
+        command.env("AWS_EC2_METADATA_DISABLED", "true");
         command.env("PATH", path);
         // Keep `duramenctl` from reading or changing the developer's saved contexts.
         command.env("XDG_CONFIG_HOME", directory.join(".config"));

@@ -104,6 +104,7 @@ impl Tool {
                 command.env_remove(name);
             }
         }
+        command.env("AWS_EC2_METADATA_DISABLED", "true");
         if !self.program.ends_with("duramen") {
             command.envs(crate::test_key_variables());
         }
