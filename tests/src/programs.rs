@@ -44,7 +44,7 @@ fn build() -> Result<Programs> {
     in_directory(&cargo_build("--bins")?)
 }
 
-/// The binaries of release 0.2.0, which `tests/released/build` builds from the Git history once and then caches.
+/// The binaries of the last release, which `tests/released/build` builds from the Git history once and then caches.
 ///
 /// Returns `None` if the checkout lacks that history. The caller should then skip the test (see [`pass_over`]).
 pub fn released_programs() -> Result<Option<Programs>> {

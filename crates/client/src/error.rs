@@ -355,6 +355,17 @@ mod tests {
 
     use super::*;
 
+    #[test]
+    fn producer_rejected_by_0_2_0_is_not_told_of_a_loss() {
+        let fact = "append to default/orders: producer 281474976710657 was never allocated";
+        let message = format!(
+            "{fact}: ask the node for an id (AllocateProducer, POST /v1/producers), and use that. If the \
+             cluster was restored to a time before it got this one, what it appended is gone"
+        );
+        let shown = Error::from_node(v1::Error { message, ..Default::default() }).to_string();
+        assert!(shown.contains(fact) && shown.contains("rolled back") && !shown.contains("is gone"), "{shown}");
+    }
+
     /// This happens when a node shuts down gracefully just before a session is opened.
     #[tokio::test]
     async fn request_queued_on_a_closed_connection_had_no_effect() {

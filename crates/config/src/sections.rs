@@ -63,7 +63,7 @@ section! {
         /// node.
         spread_leaders: bool = true;
         /// The [feature level](../operations/upgrade.md#feature-levels) at which a new cluster starts. If unset, it is the newest level of
-        /// this release. Set it to 1 to keep a new cluster compatible with release 0.2.0. It has no effect on an existing or restored
+        /// this release. Set it to 2 to keep a new cluster compatible with release 0.3.0. It has no effect on an existing or restored
         /// cluster, whose level only `duramenctl cluster finalize` raises.
         level: Option<u16> = None, in Some(FeatureLevel::BASE.get()) => Some(FeatureLevel::NEWEST.get());
     }

@@ -17,29 +17,39 @@ use crate::cases::{Case, SECOND, WAIT_TIMEOUT, bootstrap, cluster_without_rebala
 use crate::harness::{Harness, store};
 use crate::restores;
 
-const OLD: FeatureLevel = FeatureLevel::BASE;
+/// The level of the last release.
+const OLD: FeatureLevel = FeatureLevel::new(NEW.get() - 1);
 const NEW: FeatureLevel = FeatureLevel::NEWEST;
 /// After the last fault, finalizing must succeed within this time.
 const FINALIZE_TIMEOUT: Duration = Duration::from_secs(120);
 
-pub const ALL: [Case; 9] = [
+pub const ALL: [Case; 10] = [
     ("finalizing survives a crash at each step", crash_at_each_step),
     ("a single node survives a power cut at each write of finalizing", power_cut_at_each_write),
     ("finalizing changes nothing unless every node and the archive are ready", blocked),
     ("a node that is rolled back after the check stops finalizing", rolled_back_after_the_check),
     ("an old release can't use a pinned directory or join its cluster", old_release_is_turned_away),
     ("a pinned leader adds a node only once that is pinned too", pinned_leader_admits),
-    ("an old release on a disk snapshot from before finalizing fences itself", snapshot_from_before),
+    ("an old release on a disk snapshot from before finalizing fences itself", || snapshot_from_before(OLD)),
+    ("a release without levels on such a snapshot fences itself", || snapshot_from_before(FeatureLevel::BASE)),
     ("a single node that loses its node.json is not finalized", node_json_lost),
     ("a restored cluster has the level of its restore position", restored_level),
 ];
 
-/// Makes the cluster bootstrap at the old level, with a random mix of releases.
+/// Makes the cluster bootstrap at an earlier level, with a random mix of the releases that support it.
 pub fn mix_releases(cluster: &mut Cluster, random: &mut StdRng) {
+    let level = random.random_range(FeatureLevel::BASE.get()..NEW.get());
     for machine in &mut cluster.machines {
-        machine.config.cluster.level = Some(OLD.get());
-        machine.release = if random.random() { NEW } else { OLD };
+        machine.config.cluster.level = Some(level);
+        machine.release = FeatureLevel::new(random.random_range(level..=NEW.get()));
     }
+}
+
+/// Restarts a node with a random old release that supports the cluster's first level. See [`restart`].
+fn roll_back(harness: &mut Harness, at: usize) -> Result<bool> {
+    let level = harness.cluster.machines[at].config.cluster.level.context("the first level is set")?;
+    let release = FeatureLevel::new(harness.random.random_range(level..NEW.get()));
+    restart(harness, at, release)
 }
 
 /// Takes one step of an upgrade, whatever state the cluster is in. Returns the machine and the name of the step.
@@ -51,7 +61,7 @@ pub fn step(harness: &mut Harness) -> Result<(usize, &'static str)> {
             "was upgraded"
         }
         1 | 2 => {
-            if restart(harness, at, OLD)? {
+            if roll_back(harness, at)? {
                 "was rolled back"
             } else {
                 "could not be rolled back"
@@ -88,7 +98,7 @@ fn restart(harness: &mut Harness, at: usize, release: FeatureLevel) -> Result<bo
 
 pub fn upgrade_all(harness: &mut Harness) -> Result<()> {
     for at in 0..harness.cluster.machines.len() {
-        if harness.cluster.machines[at].release == OLD {
+        if harness.cluster.machines[at].release < NEW {
             restart(harness, at, NEW)?;
         }
     }
@@ -119,7 +129,7 @@ fn finalize_with_crash(harness: &mut Harness, driver: usize) -> Result<&'static 
             "finalized while a node was cut off"
         }
         3 => {
-            restart(harness, victim, OLD)?;
+            roll_back(harness, victim)?;
             "finalized while a node was rolled back"
         }
         _ => "finalized",
@@ -150,7 +160,7 @@ fn progress(cluster: &Cluster) -> usize {
 }
 
 fn pin(machine: &Machine) -> FeatureLevel {
-    machine.node_file().map_or(OLD, |file| file.pin)
+    machine.node_file().map_or(FeatureLevel::BASE, |file| file.pin)
 }
 
 /// The level of each shard's newest manifest.
@@ -203,8 +213,12 @@ pub fn finalize(harness: &mut Harness) -> Result<()> {
 
 /// Three nodes of the new release at the old level. The first leads all shards.
 fn upgraded_cluster() -> Result<Harness> {
+    upgraded_from(OLD)
+}
+
+fn upgraded_from(level: FeatureLevel) -> Result<Harness> {
     let mut cluster = cluster_without_rebalancing(3);
-    cluster.machines.iter_mut().for_each(|machine| machine.config.cluster.level = Some(OLD.get()));
+    cluster.machines.iter_mut().for_each(|machine| machine.config.cluster.level = Some(level.get()));
     bootstrap(cluster)
 }
 
@@ -218,7 +232,8 @@ fn finalize_error(cluster: &mut Cluster, at: usize) -> Result<duramen_api::Error
 fn restore_point(cluster: &mut Cluster) -> Result<Option<HybridTime>> {
     let points =
         cluster.ask(0, "the restore points", |node| async move { node.restore_points().await })??;
-    Ok(points.iter().find(|point| point.name.as_str() == "before-level-2").map(|point| point.time))
+    let name = format!("before-level-{NEW}");
+    Ok(points.iter().find(|point| point.name.as_str() == name).map(|point| point.time))
 }
 
 fn warnings(cluster: &Cluster, at: usize) -> Vec<&'static str> {
@@ -282,7 +297,7 @@ fn blocked() -> Result<Harness> {
     ensure!(warnings(&harness.cluster, 0) == ["finalize_available"]);
     let checked =
         harness.cluster.ask(1, "the dry run", |node| async move { node.check_finalize().await })??;
-    ensure!((checked.dry_run, checked.previous_level, checked.level) == (true, 1, 2), "{checked:?}");
+    ensure!((checked.dry_run, checked.previous_level, checked.level) == (true, OLD.get(), NEW.get()), "{checked:?}");
 
     harness.cluster.machines[0].store.set(Weather { down: true, ..Weather::clear() });
     harness.work(3 * SECOND)?;
@@ -383,14 +398,14 @@ fn pinned_leader_admits() -> Result<Harness> {
     Ok(harness)
 }
 
-fn snapshot_from_before() -> Result<Harness> {
-    let mut harness = upgraded_cluster()?;
+fn snapshot_from_before(old: FeatureLevel) -> Result<Harness> {
+    let mut harness = upgraded_from(old)?;
     let snapshot = harness.cluster.machines[1].disk.fork(1);
     finalize(&mut harness)?;
     harness.work(3 * SECOND)?;
     let cluster = &mut harness.cluster;
     cluster.end(1, End::Killed);
-    (cluster.machines[1].disk, cluster.machines[1].release, cluster.spoiled) = (snapshot, OLD, Some(1));
+    (cluster.machines[1].disk, cluster.machines[1].release, cluster.spoiled) = (snapshot, old, Some(1));
     cluster.start(1);
     cluster.until("it fences itself", 5 * SECOND, |cluster| Ok(cluster.machines[1].failure().is_some()))?;
     cluster.end(1, End::Wiped);

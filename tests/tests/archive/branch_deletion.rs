@@ -85,7 +85,7 @@ fn revocation_outlives_the_segments_of_a_deleted_branch() -> Result<()> {
 }
 
 #[test]
-fn last_release_ignores_markers_and_drill_reports() -> Result<()> {
+fn last_release_reads_markers_and_drill_reports() -> Result<()> {
     let Some(released) = released_programs()? else { return Ok(()) };
     let archive = Fixture::new()?;
     run_and_stop(archive.node("node").program(&released.duramen), &["append orders"])?;
@@ -102,7 +102,7 @@ fn last_release_ignores_markers_and_drill_reports() -> Result<()> {
     ] {
         Tool::at(binary).variable("DURAMEN_ARCHIVE", &archive.url()).line(line).succeed()?;
     }
-    // That run has retained the deleted branch again, which must not make it look whole.
+    // That run must not make the expired branch look whole.
     archive.restore("branch undelete side")?.fail(4, &[]).map(drop)
 }
 

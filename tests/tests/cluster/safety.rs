@@ -80,8 +80,6 @@ fn acknowledged_by_two_at(level: FeatureLevel) -> Result<Cluster> {
     let mut cluster = Cluster::with(|settings| {
         settings.set("archive.segment_age", "10m").set("cluster.level", &level.to_string())
     })?;
-    // Release 0.2.0 doesn't know the setting.
-    cluster.settings = cluster.settings.into_iter().map(|settings| settings.unset("cluster.level")).collect();
     append(&cluster, 0, "first")?;
     cluster.nodes[2].terminate()?;
     append(&cluster, 0, LAST_RECORD)?;
@@ -174,7 +172,7 @@ fn accept_tail_loss_resumes_and_is_audited() -> Result<()> {
 }
 
 #[test]
-fn ignored_node_keeps_its_records_among_nodes_of_0_2_0() -> Result<()> {
+fn ignored_node_keeps_its_records_among_old_nodes() -> Result<()> {
     let Some(release) = released_programs()? else { return Ok(()) };
     let cluster = acknowledged_by_two_at(FeatureLevel::BASE)?;
     cut_wal_tail(&cluster)?;
@@ -182,7 +180,7 @@ fn ignored_node_keeps_its_records_among_nodes_of_0_2_0() -> Result<()> {
     let (mut suspect, _stale) = (UnreadyNode::spawn(&cluster.settings[0])?, UnreadyNode::spawn(&old(2))?);
     Deadline::after_secs(60).wait(|| suspect.ctl("node accept-tail-loss")?.succeed())?;
     suspect.ctl("health --degraded-ok --wait 60s")?.succeed()?;
-    // Only the 0.2.0 node is left to propagate the exclusion.
+    // Only a node of the last release is left to propagate the exclusion.
     suspect.process.kill_9()?;
 
     let (status, output) = old(1).start_expecting_failure()?;

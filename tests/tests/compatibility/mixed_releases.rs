@@ -1,4 +1,4 @@
-//! Runs the real binaries of release 0.2.0 together with the current ones. A rolling upgrade and a rollback must lose no acknowledged
+//! Runs the real binaries of release 0.3.0 together with the current ones. A rolling upgrade and a rollback must lose no acknowledged
 //! record.
 
 mod finalize;
@@ -18,6 +18,8 @@ use self::producers::{IdPolicy, Producer};
 /// Equal to the number of nodes, so that each node of a healthy cluster leads one data shard.
 const DATA_SHARDS: usize = 3;
 const TIMEOUT_SECONDS: u64 = 180;
+/// The newest feature level of the old release.
+const OLD_LEVEL: u16 = 2;
 
 /// Nodes at fixed addresses, each of which can be restarted with another release.
 struct Deployment {
@@ -30,10 +32,10 @@ struct Deployment {
 
 impl Deployment {
     fn start(count: usize, release: &Programs) -> Result<Self> {
-        Self::start_secured(count, release, None)
+        Self::start_with(count, release, OLD_LEVEL, None)
     }
 
-    fn start_secured(count: usize, release: &Programs, authority: Option<&Authority>) -> Result<Self> {
+    fn start_with(count: usize, release: &Programs, level: u16, authority: Option<&Authority>) -> Result<Self> {
         let directory = tempfile::tempdir()?;
         let addresses = free_addresses::<6>()?.map(|address| address.to_string());
         let (peers, clients) = addresses.split_at(3);
@@ -42,6 +44,7 @@ impl Deployment {
                 .archive_in_directory(&directory.path().join("archive"))
                 .set("listen.clients", &clients[index])
                 .set("cluster.shards", &DATA_SHARDS.to_string())
+                .set("cluster.level", &level.to_string())
                 .set("cluster.lease", "2s")
                 .set("log.record_limit", "256KiB")
                 .set("log.batch_limit", "512KiB")
@@ -165,8 +168,6 @@ impl Deployment {
     }
 
     /// Makes every node send the admin requests that involve its peers.
-    ///
-    /// `snapshot` is left out: it fails on a node of 0.2.0 that has handed a shard over, whatever release its peers run.
     fn exchange_admin_requests(&self, release: &Programs) -> Result<()> {
         for index in 0..self.nodes.len() {
             let limit = 1000 + index;
@@ -174,6 +175,7 @@ impl Deployment {
             let limits = self.ctl(index + 1, release, "tenant limit default")?;
             ensure!(limits["limits"]["streams"] == limit, "{limits}");
             self.ctl(index, release, "archive flush")?;
+            self.ctl(index, release, "snapshot")?;
         }
         Ok(())
     }
@@ -236,8 +238,6 @@ fn cluster_upgrades_and_rolls_back_under_load() -> Result<()> {
     cluster.restart(1, new)?;
     cluster.exchange_admin_requests(new)?;
     wait_for_progress(&producers)?;
-    let rejected: u64 = producers.iter().map(Producer::rejected_ids).sum();
-    ensure!(rejected == 0, "{rejected} ids were issued that a running member rejects");
 
     // Finish the upgrade, and start a producer whose id comes from the new release alone.
     cluster.restart(2, new)?;
@@ -263,9 +263,9 @@ fn single_node_upgrades_and_rolls_back_under_load() -> Result<()> {
     node.restart(0, new)?;
     producers.push(Producer::start(node.urls(), "after-the-upgrade", IdPolicy::KeepOne));
     wait_for_progress(&producers)?;
-    node.exchange_admin_requests(old)?;
     let taken = node.ctl(0, old, "snapshot")?;
     ensure!(taken["snapshots"].as_array().is_some_and(|taken| !taken.is_empty()), "{taken}");
+    node.exchange_admin_requests(old)?;
     wait_for_progress(&producers)?;
 
     // Roll back after a crash, so that the old release recovers a WAL that the new one left open.

@@ -3,6 +3,7 @@
 mod cluster;
 mod restore_notes;
 mod rust_paths;
+mod topics;
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -11,7 +12,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use duramen_tests::{NodeProcess, NodeSettings, Tool, run, workspace};
-use duramen_types::{Clock as _, SystemClock};
+use duramen_types::{Clock as _, FeatureLevel, SystemClock};
 use serde_json::{Value, json};
 
 use crate::archive::expiry::expire_through;
@@ -75,6 +76,18 @@ fn earthquakes() -> Result<BTreeMap<String, Vec<Value>>> {
     Ok(streams)
 }
 
+fn json(node: &NodeProcess, line: &str) -> Result<Value> {
+    Ok(serde_json::from_str(&Tool::ctl(node)?.line(line).line("--json").succeed()?)?)
+}
+
+/// Raises the cluster from `level` to the newest one, and returns the name of the restore point before that.
+fn finalize(node: &NodeProcess, level: u16) -> Result<String> {
+    let finalized = json(node, "cluster finalize")?;
+    assert_eq!(finalized["previous_level"], level);
+    assert_eq!(finalized["level"], FeatureLevel::NEWEST.get());
+    Ok(format!("before-level-{}", FeatureLevel::NEWEST))
+}
+
 fn read(node: &NodeProcess, line: &str) -> Result<Vec<Value>> {
     let output = Tool::ctl(node)?.line("read --json").line(line).succeed()?;
     output.lines().map(|line| Ok(serde_json::from_str(line)?)).collect()
@@ -129,15 +142,20 @@ fn check_latest(node: &NodeProcess) -> Result<()> {
 
 #[test]
 fn node_and_archive_of_0_1_0_open_intact() -> Result<()> {
-    check_opens_intact(&release("fd6e155"))
+    check_opens_intact(&release("fd6e155"), 1)
 }
 
 #[test]
 fn node_and_archive_of_0_2_0_open_intact() -> Result<()> {
-    check_opens_intact(&release("2d78640"))
+    check_opens_intact(&release("2d78640"), 1)
 }
 
-fn check_opens_intact(release: &Path) -> Result<()> {
+#[test]
+fn node_and_archive_of_0_3_0_open_intact() -> Result<()> {
+    check_opens_intact(&release("1bfa5b5"), 2)
+}
+
+fn check_opens_intact(release: &Path, level: u16) -> Result<()> {
     let stored = ReleaseData::unpack(release)?;
     let mut node = stored.settings("node").start()?;
     check_latest(&node)?;
@@ -155,16 +173,14 @@ fn check_opens_intact(release: &Path) -> Result<()> {
         .succeed()?;
     check_before_incident(&stored.settings("again").start()?, "")?;
     check_before_incident(&stored.settings("branch").set("archive.branch", "old").start()?, "")?;
-    check_finalized(&ReleaseData::unpack(release)?)?;
+    check_finalized(&ReleaseData::unpack(release)?, level)?;
     check_expiry(&ReleaseData::unpack(release)?)
 }
 
 /// Finalizes the stored node, and checks reads and restores of the time before that and of the present.
-fn check_finalized(stored: &ReleaseData) -> Result<()> {
+fn check_finalized(stored: &ReleaseData, stored_level: u16) -> Result<()> {
     let mut node = stored.settings("node").start()?;
-    let finalized: Value =
-        serde_json::from_str(&Tool::ctl(&node)?.line("cluster finalize --json").succeed()?)?;
-    ensure!(finalized["previous_level"] == 1 && finalized["level"] == 2, "{finalized}");
+    let restore_point = finalize(&node, stored_level)?;
     Tool::ctl(&node)?.line("snapshot").succeed()?;
     node.kill_9()?;
     node.start_again()?;
@@ -173,7 +189,7 @@ fn check_finalized(stored: &ReleaseData) -> Result<()> {
     node.terminate()?;
 
     stored.restore("verify --full --branch main")?.succeed()?;
-    let restored = |name: &str, target: &str, level: u64| {
+    let restored = |name: &str, target: &str, level: u16| {
         let line = format!("hydrate --copy --branch main {target} --to");
         stored.restore(&line)?.args([stored.directory.path().join(name)]).succeed()?;
         let node = stored.settings(name).start()?;
@@ -181,9 +197,9 @@ fn check_finalized(stored: &ReleaseData) -> Result<()> {
         ensure!(levels["active"] == level && levels["nodes"][0]["pinned"] == level, "{target}: {levels}");
         Ok(node)
     };
-    check_before_incident(&restored("then", &format!("--target-time {}", stored.then), 1)?, "")?;
-    check_latest(&restored("before", "--target-name before-level-2", 1)?)?;
-    check_latest(&restored("latest", "--latest", 2)?)
+    check_before_incident(&restored("then", &format!("--target-time {}", stored.then), stored_level)?, "")?;
+    check_latest(&restored("before", &format!("--target-name {restore_point}"), stored_level)?)?;
+    check_latest(&restored("latest", "--latest", FeatureLevel::NEWEST.get())?)
 }
 
 /// Runs expiry with the retention horizon at the incident and then at the present, and checks restores after each run.

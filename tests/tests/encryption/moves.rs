@@ -128,12 +128,12 @@ fn fenced_node_keeps_its_records_and_resumes_after_an_abort() -> Result<()> {
 }
 
 #[test]
-fn released_node_is_fenced_and_rejects_an_encrypted_archive() -> Result<()> {
+fn released_node_is_fenced_and_level_1_rejects_encryption() -> Result<()> {
     let (site, Some(released)) = (Site::new()?, released_programs()?) else { return Ok(()) };
     let [old, moved, encrypted] =
         [site.url("old", ""), site.url("moved", ""), site.url("encrypted", &site.generate("key")?)];
     let old_node =
-        |url| site.node("data", url).unset("archive.key_check_interval").program(&released.duramen);
+        |url| site.node("data", url).set("cluster.level", "1").program(&released.duramen);
     let finish =
         |from, to| Ok::<_, anyhow::Error>(Tool::archiver(from)?.args(["copy", "--finish", "--to", to]));
     let node = old_node(&old).set("log.append_timeout", "5s").start()?;
@@ -151,10 +151,8 @@ fn released_node_is_fenced_and_rejects_an_encrypted_archive() -> Result<()> {
     node.kill_9()?;
     archive_one(site.node("data", &encrypted), "encrypted")?;
     ensure!(exported(Tool::restore(&encrypted)?)? == ["first", "fenced", "moved", "encrypted"]);
-    for (url, code) in [(encrypted.clone(), 2), (site.url("encrypted", ""), 1)] {
-        Tool::at(&released.duramen_restore).args(["verify", "--archive", &url]).fail(code, &[])?;
-    }
-    Ok(())
+    let old_verify = Tool::at(&released.duramen_restore).args(["verify", "--archive", &encrypted]);
+    old_verify.fail(1, &["newer release"]).map(drop)
 }
 
 #[test]

@@ -1,10 +1,10 @@
-//! Finalizing an upgrade from the real binaries of release 0.2.0, and what those binaries do afterwards.
+//! Finalizing an upgrade from the real binaries of release 0.3.0, and what those binaries do afterwards.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use duramen_client::{Client, ConnectOptions, Credentials, ErrorCode};
+use duramen_client::{Client, ConnectOptions, Credentials};
 use duramen_tests::Authority;
 use duramen_types::access::Secret;
 use tokio::sync::watch;
@@ -89,29 +89,25 @@ fn expect_exit_without_writing(settings: &NodeSettings, data: &Path, old: &Progr
 async fn secured_cluster_upgrades_rolls_back_and_finalizes() -> Result<()> {
     let Some(old) = &released_programs()? else { return Ok(()) };
     let (new, authority) = (programs()?, Authority::new()?);
-    let mut cluster = Deployment::start_secured(3, old, Some(&authority))?;
+    let mut cluster = Deployment::start_with(3, old, OLD_LEVEL, Some(&authority))?;
     let token = cluster.tool(0, old).line("token create shop --allow append").succeed()?;
     let mut load = Vec::new();
     for stream in cluster.stream_per_shard(old)? {
         load.push(Appender::start(&cluster, token.trim(), &stream).await?);
         load.last_mut().context("it was just added")?.wait_for_progress().await;
     }
-    cluster.tool(0, new).line("cluster finalize --json").fail(1, &["unimplemented", "upgrade"])?;
+    ensure!(cluster.ctl(0, new, "cluster finalize")?["level"] == OLD_LEVEL);
 
     restart_all(&mut cluster, new, &mut load).await?;
-    ensure!(cluster.ctl(1, new, "cluster finalize --dry-run")?["level"] == 2);
-    // Only a producer that got its id from the new release is stopped by the rollback.
+    ensure!(cluster.ctl(1, new, "cluster finalize --dry-run")?["level"] == 3);
+    // A producer that got its id from the new release continues after the rollback.
     let mut recent = Appender::start(&cluster, token.trim(), "after-the-upgrade").await?;
     recent.wait_for_progress().await;
+    load.push(recent);
     restart_all(&mut cluster, old, &mut load).await?;
-    let stopped = recent.task.await?.err().context("it only ends with an error")?;
-    let code = stopped.downcast_ref::<duramen_client::Error>().map(duramen_client::Error::code);
-    // The outcome is unknown if the restart has cut off an earlier attempt of the same append.
-    ensure!(matches!(code, Some(ErrorCode::InvalidArgument | ErrorCode::UnknownOutcome)), "{stopped:#}");
-    ensure!(stopped.to_string().contains("rolled back"), "{stopped:#}");
 
     cluster.restart(0, new)?;
-    cluster.tool(0, new).line("cluster finalize --json").fail(1, &["invalid_argument", "0.3.0"])?;
+    cluster.tool(0, new).line("cluster finalize --json").fail(1, &["invalid_argument", "0.4.0"])?;
     let snapshot = cluster.directory.path().join("snapshot");
     cluster.nodes[1].terminate()?;
     duramen_tests::copy_directory(cluster.nodes[1].data(), &snapshot)?;
@@ -121,11 +117,11 @@ async fn secured_cluster_upgrades_rolls_back_and_finalizes() -> Result<()> {
     cluster.restore(old).line("verify --full").succeed()?;
     let finalized = cluster.ctl(2, new, "cluster finalize")?;
     ensure!(
-        finalized["previous_level"] == 1 && finalized["restore_point"] == "before-level-2",
+        finalized["previous_level"] == OLD_LEVEL && finalized["restore_point"] == "before-level-3",
         "{finalized}"
     );
     let levels = &cluster.ctl(2, new, "cluster status")?["feature_level"];
-    ensure!(levels["active"] == 2 && levels["available"] == 2, "{levels}");
+    ensure!(levels["active"] == 3 && levels["available"] == 3, "{levels}");
 
     cluster.nodes[1].terminate()?;
     expect_exit_without_writing(&cluster.settings[1], cluster.nodes[1].data(), old)?;
@@ -138,7 +134,7 @@ async fn secured_cluster_upgrades_rolls_back_and_finalizes() -> Result<()> {
     ensure!(peers["barred"].is_string(), "the outdated copy is not fenced: {peers}");
     let empty = cluster.directory.path().join("empty");
     let mut joining = old_on(&empty).spawn()?;
-    let has_reason = |line: &str| (line.contains("feature level 2") && line.contains("0.3.0")).then_some(());
+    let has_reason = |line: &str| (line.contains("feature level 3") && line.contains("0.4.0")).then_some(());
     joining.wait_for_line(Deadline::after_secs(TIMEOUT_SECONDS), has_reason)?;
     joining.kill_9()?;
     ensure!(!empty.join("node.json").exists(), "the old release has joined");
@@ -165,17 +161,26 @@ async fn secured_cluster_upgrades_rolls_back_and_finalizes() -> Result<()> {
 
 #[test]
 fn old_release_serves_only_the_restore_point_of_finalize() -> Result<()> {
+    check_way_back(OLD_LEVEL)
+}
+
+#[test]
+fn finalize_that_skips_a_level_keeps_the_way_back() -> Result<()> {
+    check_way_back(1)
+}
+
+fn check_way_back(level: u16) -> Result<()> {
     let Some(old) = &released_programs()? else { return Ok(()) };
     let new = programs()?;
-    let mut node = Deployment::start(1, old)?;
+    let mut node = Deployment::start_with(1, old, level, None)?;
     node.tool(0, old).line("append orders").input("by the old release\n").succeed()?;
     node.restart(0, new)?;
     node.tool(0, new).line("append orders").input("before finalizing\n").succeed()?;
-    ensure!(node.ctl(0, new, "cluster finalize")?["previous_level"] == 1);
+    ensure!(node.ctl(0, new, "cluster finalize")?["previous_level"] == level);
     node.tool(0, new).line("append orders").input("after finalizing\n").succeed()?;
     node.ctl(0, new, "archive flush")?;
     node.ctl(0, new, "snapshot")?;
-    ensure!(node.ctl(0, new, "cluster finalize")?["previous_level"] == 2);
+    ensure!(node.ctl(0, new, "cluster finalize")?["previous_level"] == 3);
     node.nodes[0].kill_9()?;
     expect_exit_without_writing(&node.settings[0], node.nodes[0].data(), old)?;
 
@@ -200,7 +205,7 @@ fn old_release_serves_only_the_restore_point_of_finalize() -> Result<()> {
         old,
     )?;
 
-    node.restore(new).line("branch back --target-name before-level-2").succeed()?;
+    node.restore(new).line("branch back --target-name before-level-3").succeed()?;
     let data = node.directory.path().join("back");
     node.settings[0] =
         node.settings[0].clone().set("node.data", &data.display().to_string()).set("archive.branch", "back");

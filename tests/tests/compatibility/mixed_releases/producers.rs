@@ -11,8 +11,6 @@ use serde_json::Value;
 
 use super::TIMEOUT_SECONDS;
 
-/// Ids from this value on are time-based or random. Release 0.2.0 knows only ids that are log indexes, and rejects these.
-const FIRST_NEW_ID: u64 = 1 << 48;
 /// Limits the load, which shares its CPU with the nodes.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(50);
 /// Enough requests to go through each node twice.
@@ -21,7 +19,7 @@ const ACKS_PER_PROGRESS_CHECK: u64 = 6;
 /// When a producer asks for an id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum IdPolicy {
-    /// At the start, and again only if its id is rejected.
+    /// Only at the start.
     KeepOne,
     /// Every few records.
     Renew,
@@ -31,7 +29,6 @@ pub enum IdPolicy {
 struct Progress {
     stop: AtomicBool,
     acknowledged: AtomicU64,
-    rejected_ids: AtomicU64,
 }
 
 /// A thread that appends numbered records to one stream. It stops when this handle is dropped.
@@ -69,11 +66,6 @@ impl Producer {
         Ok(())
     }
 
-    /// Returns how many times a node has rejected this producer's id.
-    pub fn rejected_ids(&self) -> u64 {
-        self.progress.rejected_ids.load(Ordering::Relaxed)
-    }
-
     pub fn stop(mut self) -> Result<Written> {
         let thread = self.thread.take().context("it runs until now")?;
         drop(self);
@@ -99,11 +91,6 @@ fn produce(mut nodes: Nodes, stream: &str, ids: IdPolicy, progress: &Progress) -
             let path =
                 format!("/v1/tenants/default/streams/{stream}/records?ack=quorum&producer={id}:0:{sequence}");
             let response = nodes.post(&path, &number.to_string())?;
-            if response["error"]["code"] == "invalid_argument" && id >= FIRST_NEW_ID {
-                // An earlier attempt on another node may have appended the record, so it isn't sent again under the next id.
-                progress.rejected_ids.fetch_add(1, Ordering::Relaxed);
-                break;
-            }
             ensure!(response["first_offset"].is_u64(), "record {number} of producer {id}: {response}");
             written.acknowledged.insert(number);
             progress.acknowledged.fetch_add(1, Ordering::Relaxed);

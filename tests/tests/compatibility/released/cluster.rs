@@ -6,11 +6,20 @@ use anyhow::{Result, ensure};
 use duramen_tests::{NodeProcess, NodeSettings, Tool, free_addresses, start_together};
 use serde_json::Value;
 
-use super::{CENTURY, earthquakes, extract, read, release, values};
+use super::{CENTURY, earthquakes, extract, finalize, json, read, release, values};
 
 #[test]
 fn cluster_of_0_2_0_opens_intact_at_new_addresses() -> Result<()> {
-    let directory = extract(&release("2d78640").join("cluster.tar.zst"))?;
+    check_opens_intact("2d78640", 1)
+}
+
+#[test]
+fn cluster_of_0_3_0_opens_intact_at_new_addresses() -> Result<()> {
+    check_opens_intact("1bfa5b5", 2)
+}
+
+fn check_opens_intact(commit: &str, level: u16) -> Result<()> {
+    let directory = extract(&release(commit).join("cluster.tar.zst"))?;
     let root = directory.path();
     let peers = free_addresses::<3>()?.map(|address| address.to_string());
     let settings = peers.iter().zip(1..).map(|(peer, number)| {
@@ -30,8 +39,7 @@ fn cluster_of_0_2_0_opens_intact_at_new_addresses() -> Result<()> {
         check_records(node)?;
         check_access_rules(node, root)?;
     }
-    let finalized = json(&nodes[1], "cluster finalize")?;
-    ensure!(finalized["previous_level"] == 1 && finalized["level"] == 2, "{finalized}");
+    let restore_point = finalize(&nodes[1], level)?;
     check_records(&nodes[2])?;
     Tool::ctl(&nodes[0])?.line("append tail").input("more\n").succeed()?;
     Tool::ctl(&nodes[0])?.line("archive flush").succeed()?;
@@ -39,19 +47,14 @@ fn cluster_of_0_2_0_opens_intact_at_new_addresses() -> Result<()> {
 
     let restore = Tool::restore(&format!("file://{}", root.join("archive").display()))?;
     restore.clone().line("verify --full").succeed()?;
-    ensure!(
-        restore.clone().line("export tail --target-name before-level-2").succeed()?.lines().count() == 2000
-    );
+    let before = restore.clone().line("export tail --target-name").args([restore_point]).succeed()?;
+    ensure!(before.lines().count() == 2000);
     ensure!(restore.line("export tail --latest").succeed()?.lines().count() == 2001);
     Ok(())
 }
 
 fn numbered(prefix: &str, count: usize) -> Vec<String> {
     (1..=count).map(|number| format!("{prefix}{number}")).collect()
-}
-
-fn json(node: &NodeProcess, line: &str) -> Result<Value> {
-    Ok(serde_json::from_str(&Tool::ctl(node)?.line(line).line("--json").succeed()?)?)
 }
 
 fn check_records(node: &NodeProcess) -> Result<()> {
