@@ -235,7 +235,12 @@ impl StatusExchange {
                 return Err(Rejection::Removed(replica));
             }
         }
-        Ok(self.own_status())
+        let mut own = self.own_status();
+        if own.levels.active > levels.supported {
+            // Such a copy would discard a status with a level that it doesn't support, before it checks whether it is outdated.
+            own.levels = Levels::new(own.levels.supported, levels.pinned, levels.active);
+        }
+        Ok(own)
     }
 
     /// Processes a peer's status. If it was a response, `response` has the peer's address and the round-trip time.
