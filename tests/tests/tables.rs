@@ -2,6 +2,7 @@
 
 mod commands;
 mod faults;
+mod readers;
 mod restores;
 
 use std::path::{Path, PathBuf};

@@ -28,8 +28,12 @@ const BULK_DURATION: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Goal {
     CatchUp,
+    /// Like `CatchUp`, but a failure leaves no trace in the file.
+    Read,
     Follow,
-    Rebuild { generation: i64 },
+    Rebuild {
+        generation: i64,
+    },
 }
 
 pub struct Attempt<'a> {
@@ -55,8 +59,8 @@ impl<'a> Attempt<'a> {
     pub async fn run(&mut self, goal: Goal) -> Result<(), Error> {
         let generation = if let Goal::Rebuild { generation } = goal {
             // If the old rows are stale, they must be hidden now, and the new rows must not wait to overtake them.
-            match self.lag().await {
-                Ok(_) | Err(Error::Stale(_) | Error::Superseded) => generation,
+            match self.check_served().await {
+                Ok(()) | Err(Error::Stale(_) | Error::Superseded) => generation,
                 Err(error) => return Err(error),
             }
         } else {
@@ -64,13 +68,21 @@ impl<'a> Attempt<'a> {
             generation
         };
         let result = self.reach(goal, generation).await;
+        if goal == Goal::Read {
+            return result;
+        }
         self.mark_if_stale(generation, result).await
     }
 
     pub async fn lag(&self) -> Result<Lag, Error> {
         let Some(generation) = self.served_unless_final().await? else { return Ok(Lag::default()) };
-        let result = async { inspect::lag(self.client, &self.partitions(generation).await?).await }.await;
-        self.mark_if_stale(generation, result).await
+        inspect::lag(self.client, &self.partitions(generation).await?).await
+    }
+
+    async fn check_served(&self) -> Result<(), Error> {
+        let Some(generation) = self.served_unless_final().await? else { return Ok(()) };
+        let result = async { inspect::compare(self.client, &self.partitions(generation).await?).await }.await;
+        self.mark_if_stale(generation, result).await.map(drop)
     }
 
     /// The served generation, unless it is a complete table of a point in time.
@@ -92,6 +104,10 @@ impl<'a> Attempt<'a> {
     async fn reach(&mut self, goal: Goal, generation: i64) -> Result<(), Error> {
         let mut partitions = self.partitions(generation).await?;
         self.has_found_stream = true;
+        if goal == Goal::Read && partitions.len() > 1 {
+            // No partition may get records from a cluster in which another partition has a different history.
+            inspect::compare(self.client, &partitions).await?;
+        }
         loop {
             let is_built = self.catch_up(generation, partitions).await?;
             if is_built && goal != Goal::Follow {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use duramen_types::{HybridTime, StreamName, TenantName};
 use parking_lot::Mutex;
 use rusqlite::types::ValueRef;
-use rusqlite::{Connection, OpenFlags, Transaction, TransactionBehavior, params};
+use rusqlite::{Connection, FileControl, OpenFlags, Transaction, TransactionBehavior, params};
 
 use crate::generation::{Generation, corrupt};
 use crate::{Error, Schema, Source};
@@ -39,7 +39,7 @@ impl Database {
     /// Opens an existing table file. A file that can't be written is opened read-only.
     pub fn open(path: &Path) -> Result<Self, Error> {
         let database = Self::connect(path)?;
-        if database.read(is_empty)? { Err(Error::NotATable) } else { Ok(database) }
+        if database.read(is_empty)? { Err(Error::NotATable) } else { database.keeping_wal_files() }
     }
 
     /// Opens a table file, and initialises it first if it is missing or empty. Any other file is left untouched.
@@ -55,7 +55,13 @@ impl Database {
             let initialise = |sql: &_| if is_empty(sql)? { initialise(sql, source, schema) } else { Ok(()) };
             database.transaction(TransactionBehavior::Immediate, initialise)?;
         }
-        Ok(database)
+        database.keeping_wal_files()
+    }
+
+    /// Leaves `FILE-wal` and `FILE-shm` in place when the connection closes. A reader without write access needs them, and can't create them.
+    fn keeping_wal_files(self) -> Result<Self, Error> {
+        self.sql.file_control(Some(c"main"), FileControl::PersistWal(&mut 1))?;
+        Ok(self)
     }
 
     fn connect(path: &Path) -> Result<Self, Error> {
@@ -67,6 +73,7 @@ impl Database {
             Err(error) if error.kind() == ErrorKind::NotFound => return Err(Error::NotFound),
             Err(error) => return Err(error.into()),
         };
+        align_wal_permissions(&path)?;
         let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
         let mut sql = Connection::open_with_flags(&path, flags)?;
         sql.busy_handler(Some(wait_for_lock))?;
@@ -126,6 +133,22 @@ impl Database {
             as_of: as_of.map(HybridTime::from_micros),
         })
     }
+}
+
+/// Passes a change of the table's mode on to its WAL files, which SQLite does only when it creates them.
+fn align_wal_permissions(path: &Path) -> Result<(), Error> {
+    let wanted = path.metadata()?.permissions();
+    for suffix in ["-wal", "-shm"] {
+        let mut name = path.canonicalize()?.into_os_string();
+        name.push(suffix);
+        if std::fs::symlink_metadata(&name)
+            .is_ok_and(|found| found.is_file() && found.permissions() != wanted)
+        {
+            // Only the owner may do this, and other users continue without it.
+            let _ = std::fs::set_permissions(&name, wanted.clone());
+        }
+    }
+    Ok(())
 }
 
 /// Seals a new file or a snapshot (see `layout.sql`), and then lets readers and the writer work concurrently.

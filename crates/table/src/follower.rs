@@ -46,8 +46,8 @@ pub type Listener = dyn Fn(Event<'_>) + Send + Sync;
 
 /// Applies a stream's records to a table file. Dropping the future of any method is safe, and a later call resumes the work.
 ///
-/// Every method checks for a restore. If it finds one, it marks the table as stale and fails with [`Error::Stale`], except that
-/// [`rebuild`](Self::rebuild) repairs the table.
+/// Every method checks for a restore, and fails with [`Error::Stale`] if it finds one, except that [`rebuild`](Self::rebuild) repairs the
+/// table. [`follow`](Self::follow) and [`catch_up`](Self::catch_up) also mark the file as stale, which hides its rows from all readers.
 pub struct Follower {
     client: Client,
     source: Source,
@@ -116,6 +116,12 @@ impl Follower {
         self.run(Goal::CatchUp).await
     }
 
+    /// Like [`catch_up`](Self::catch_up), but never marks the file as stale or stores an error in it. A reader that has connected to the
+    /// wrong cluster therefore doesn't disturb the table's other users.
+    pub async fn catch_up_as_reader(&self) -> Result<(), Error> {
+        self.run(Goal::Read).await
+    }
+
     /// Keeps the table current, and commits its cursor. It retries through outages and a full disk for as long as they last.
     ///
     /// It returns successfully only for a table of a point in time, once that is built.
@@ -146,7 +152,7 @@ impl Follower {
         }
     }
 
-    /// Compares the table with the stream, without applying any records.
+    /// Compares the table with the stream, without writing to the file.
     pub async fn lag(&self) -> Result<Lag, Error> {
         loop {
             match self.attempt().lag().await {
@@ -175,7 +181,9 @@ impl Follower {
             };
             let has_time = goal == Goal::Follow || last_progress.elapsed() < self.retry_for;
             if !(needs_restart && has_time) {
-                self.record(&error).await;
+                if goal != Goal::Read {
+                    self.record(&error).await;
+                }
                 if !(error.is_retryable() && has_time) {
                     return Err(error);
                 }

@@ -23,7 +23,7 @@ pub struct Lag {
 }
 
 /// Measures the lag. Fails with [`Error::Stale`] if a partition has another history than the table.
-pub async fn lag(client: &Client, partitions: &[Partition]) -> Result<Lag, Error> {
+pub async fn compare(client: &Client, partitions: &[Partition]) -> Result<Lag, Error> {
     let mut lag = Lag::default();
     for partition in partitions.iter().filter(|partition| !partition.is_current()) {
         lag.records += partition.backlog();
@@ -34,6 +34,12 @@ pub async fn lag(client: &Client, partitions: &[Partition]) -> Result<Lag, Error
             }
         }
     }
+    Ok(lag)
+}
+
+/// Like [`compare`], but also looks for rescued records.
+pub async fn lag(client: &Client, partitions: &[Partition]) -> Result<Lag, Error> {
+    let mut lag = compare(client, partitions).await?;
     for name in partitions.iter().filter_map(|partition| partition.name.rescued()) {
         match client.describe_stream(&name).await {
             Ok(info) if info.tail > info.first_readable => lag.rescued.push(name),

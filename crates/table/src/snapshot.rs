@@ -12,11 +12,11 @@ use crate::generation::Generation;
 
 pub fn write(database: &Database, destination: &Path) -> Result<(), Error> {
     let destination = std::path::absolute(destination)?;
-    // SQLite would apply a leftover journal of an earlier file to the copy, and corrupt it.
+    // SQLite would apply a leftover journal of an earlier file to the copy, and corrupt it. A clean exit leaves an empty one, which is harmless.
     for suffix in ["", "-wal", "-journal"] {
         let mut name = destination.clone().into_os_string();
         name.push(suffix);
-        if Path::new(&name).exists() {
+        if std::fs::metadata(&name).is_ok_and(|found| suffix.is_empty() || found.len() > 0) {
             let message = format!("{} already exists", name.display());
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, message).into());
         }

@@ -71,7 +71,11 @@ impl TableFile<'_> {
         let (code, advice): (_, &str) = match error {
             Error::Stale(_) => (
                 "stale_table",
-                &format!("check that this is the right cluster, then run {}", command("rebuild", "")),
+                // The connection's flags are not repeated, because they may be the mistake.
+                &format!(
+                    "check --endpoint or the context; only if this is the table's own cluster, run `duramenctl table rebuild {}` against it",
+                    quoted(&self.to_string())
+                ),
             ),
             Error::Incomplete => (
                 "incomplete_table",
@@ -108,7 +112,9 @@ impl TableFile<'_> {
             Error::Locked => {
                 ("table_file", "end the open transactions of SQL clients, or read with --offline")
             }
-            Error::ReadOnly => ("table_file", "make both writable, or read a snapshot with --offline"),
+            Error::ReadOnly => {
+                ("table_file", "make both writable, or read the file or a snapshot with --offline")
+            }
             Error::Io(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                 ("usage", "choose a new file name")
             }

@@ -68,7 +68,7 @@ async fn open_current(file: TableFile<'_>, is_offline: bool) -> Result<Table, Co
     }
     if !is_offline {
         let caught_up =
-            async { file.explain(file.follower(Verbosity::Delays).await?.catch_up().await) }.await;
+            async { file.explain(file.follower(Verbosity::Delays).await?.catch_up_as_reader().await) }.await;
         let advice = "check the cluster and --endpoint, or read the file as it is with --offline";
         caught_up.map_err(|error| error.with_advice_for(duramen_client::ErrorCode::Unavailable, advice))?;
     } else if let Some(time) = status.current_at().filter(|_| !file.to.as_json) {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use duramen_client::when;
-use duramen_table::{Error, Lag, Source, Status};
+use duramen_table::{Error, Lag, Source, StaleReason, Status};
 use duramen_types::{Clock as _, HybridTime, SystemClock, counted};
 use serde_json::{Value, json};
 
@@ -19,16 +19,21 @@ struct Report<'a> {
     lag: Option<&'a Lag>,
 }
 
-/// Prints the file's status even if the cluster is unreachable, and then fails.
+/// Prints the file's status even if the cluster is unreachable, and then fails. It never writes to the file.
 pub async fn show(file: TableFile<'_>, is_offline: bool) -> Result<(), CommandError> {
     let table = file.open()?;
-    let lag = match is_offline || table.source().as_of.is_some() {
-        true => Ok(None),
-        false => async { file.explain(file.follower(Verbosity::Delays).await?.lag().await).map(Some) }.await,
-    };
+    let (lag, mismatch) =
+        if is_offline || table.source().as_of.is_some() { (Ok(None), None) } else { compare(file).await };
+    let mut status = file.explain(table.status())?;
+    if status.stale.is_none() && mismatch.is_some() && !file.to.as_json {
+        eprintln!(
+            "note: the table doesn't match this cluster; the file is unchanged, and still serves its rows"
+        );
+    }
+    status.stale = status.stale.or(mismatch);
     let report = Report {
         source: table.source(),
-        status: file.explain(table.status())?,
+        status,
         rows: file.explain(table.count())?,
         lag: lag.as_ref().ok().and_then(Option::as_ref),
     };
@@ -36,6 +41,18 @@ pub async fn show(file: TableFile<'_>, is_offline: bool) -> Result<(), CommandEr
     match report.status.stale {
         Some(reason) => file.explain(Err(Error::Stale(reason))),
         None => lag.map(drop),
+    }
+}
+
+/// Returns the lag, and the evidence if the table doesn't match the cluster.
+async fn compare(file: TableFile<'_>) -> (Result<Option<Lag>, CommandError>, Option<StaleReason>) {
+    let follower = match file.follower(Verbosity::Delays).await {
+        Ok(follower) => follower,
+        Err(error) => return (Err(error), None),
+    };
+    match follower.lag().await {
+        Err(Error::Stale(reason)) => (Ok(None), Some(reason)),
+        lag => (file.explain(lag).map(Some), None),
     }
 }
 
