@@ -14,6 +14,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+MAX_TIMESTAMP = 9_200_000_000_000_000
 
 
 def binary(value):
@@ -29,6 +30,8 @@ def expected_rows(case):
         if not case["text"]:
             row["key"], row["value"] = binary(row["key"]), binary(row["value"])
         row["headers"] = [{"name": name, "value": binary(value)} for name, value in row["headers"]]
+        if abs(row["timestamp"]) > MAX_TIMESTAMP:
+            row["timestamp"] = None
         yield row
 
 
@@ -55,8 +58,9 @@ def check(archive, case):
     metadata = {key.decode(): value.decode() for key, value in pq.read_metadata(case["file"]).metadata.items()}
     exported = (datetime.fromisoformat(metadata.pop("duramen.time")) - EPOCH) // timedelta(microseconds=1)
     assert exported == case["report"]["time"], (exported, case)
-    assert metadata == {"duramen.archive": archive["archive"], "duramen.branch": case["report"]["branch"]}, metadata
     expected = list(expected_rows(case))
+    assert int(metadata.pop("duramen.null_timestamps", 0)) == sum(row["timestamp"] is None for row in expected)
+    assert metadata == {"duramen.archive": archive["archive"], "duramen.branch": case["report"]["branch"]}, metadata
     for read in (read_with_pyarrow, read_with_duckdb):
         for found, wanted in zip(read(case), expected, strict=True):
             assert exported - 3_600_000_000 < found.pop("time") <= exported, (read.__name__, found)

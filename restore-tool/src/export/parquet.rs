@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use duramen_state::Stream;
 use duramen_text::jsonl::TopicLine;
-use duramen_types::HybridTime;
 use duramen_types::batch::RecordRef;
+use duramen_types::{HybridTime, counted};
 use parquet::basic::{Compression, ZstdLevel};
 use parquet::errors::ParquetError;
 use parquet::file::metadata::KeyValue;
@@ -20,6 +20,8 @@ use row_group::RowGroup;
 
 /// The uncompressed size at which a row group is closed.
 const ROW_GROUP_BYTES: usize = 64 << 20;
+/// About 290,000 years. Readers such as DuckDB convert timestamps to microseconds in 64 bits, and fail the whole query on an overflow.
+const MAX_TIMESTAMP_MILLIS: u64 = 9_200_000_000_000_000;
 
 pub(super) struct ParquetWriter<'a> {
     file: SerializedFileWriter<&'a mut (dyn Write + Send)>,
@@ -27,13 +29,26 @@ pub(super) struct ParquetWriter<'a> {
     topics: Vec<TopicLine>,
     /// Whether keys and values are strings.
     text: bool,
+    null_timestamps: Option<NullTimestamps>,
+}
+
+/// The records whose timestamps were out of range.
+struct NullTimestamps {
+    count: u64,
+    first: String,
 }
 
 impl<'a> ParquetWriter<'a> {
     pub(super) fn new(out: &'a mut (dyn Write + Send), plan: &Plan, text: bool) -> io::Result<Self> {
         let file =
             SerializedFileWriter::new(out, Arc::new(RowGroup::schema(text)), Arc::new(properties(plan)));
-        Ok(Self { file: file.map_err(io_error)?, rows: RowGroup::default(), topics: Vec::new(), text })
+        Ok(Self {
+            file: file.map_err(io_error)?,
+            rows: RowGroup::default(),
+            topics: Vec::new(),
+            text,
+            null_timestamps: None,
+        })
     }
 
     pub(super) fn push(
@@ -44,6 +59,11 @@ impl<'a> ParquetWriter<'a> {
     ) -> io::Result<()> {
         if self.text {
             check_text(stream, record)?;
+        }
+        if readable_timestamp(record).is_none() {
+            let first = || format!("offset {} of stream {}/{}", record.offset, stream.tenant, stream.name);
+            self.null_timestamps.get_or_insert_with(|| NullTimestamps { count: 0, first: first() }).count +=
+                1;
         }
         self.rows.push(stream, time, record);
         if self.rows.bytes() >= ROW_GROUP_BYTES {
@@ -66,6 +86,17 @@ impl<'a> ParquetWriter<'a> {
             let topics = serde_json::to_string(&self.topics)?;
             self.file.append_key_value_metadata(KeyValue::new("duramen.topics".to_owned(), topics));
         }
+        if let Some(NullTimestamps { count, first }) = self.null_timestamps {
+            tracing::warn!(
+                "wrote NULL for the out-of-range timestamp of {}, starting at {first}; the producer may have used \
+                 nanoseconds. An export as JSON lines has the exact values",
+                counted(count, "record")
+            );
+            self.file.append_key_value_metadata(KeyValue::new(
+                "duramen.null_timestamps".to_owned(),
+                count.to_string(),
+            ));
+        }
         self.file.close().map(drop).map_err(io_error)
     }
 
@@ -73,6 +104,10 @@ impl<'a> ParquetWriter<'a> {
         let rows = std::mem::take(&mut self.rows);
         self.file.next_row_group().and_then(|writer| rows.write(writer)).map_err(io_error)
     }
+}
+
+fn readable_timestamp(record: &RecordRef<'_>) -> Option<i64> {
+    (record.timestamp.unsigned_abs() <= MAX_TIMESTAMP_MILLIS).then_some(record.timestamp)
 }
 
 fn properties(plan: &Plan) -> WriterProperties {

@@ -12,7 +12,7 @@ use parquet::file::writer::{SerializedColumnWriter, SerializedRowGroupWriter};
 use parquet::schema::parser::parse_message_type;
 use parquet::schema::types::Type;
 
-use super::ROW_GROUP_BYTES;
+use super::{ROW_GROUP_BYTES, readable_timestamp};
 
 /// Roughly how much memory the values of one call to a column writer take.
 const WRITE_BYTES: usize = 256 << 10;
@@ -23,8 +23,12 @@ const LARGE_COLUMN_BYTES: usize = 1 << 20;
 pub(super) struct RowGroup {
     /// `tenant` and `stream`.
     names: [BinaryColumn; 2],
-    /// `offset`, `timestamp` and `time`.
-    numbers: [Vec<i64>; 3],
+    offsets: Vec<i64>,
+    /// The timestamps that are not null.
+    timestamps: Vec<i64>,
+    /// For each row, 1 if it has a timestamp, and otherwise 0.
+    timestamp_levels: Vec<i16>,
+    times: Vec<i64>,
     /// `key`, `value`, and the names and values of `headers`.
     contents: [BinaryColumn; 4],
 }
@@ -38,7 +42,7 @@ impl RowGroup {
                 required binary tenant (STRING);
                 required binary stream (STRING);
                 required int64 offset;
-                required int64 timestamp (TIMESTAMP(MILLIS, true));
+                optional int64 timestamp (TIMESTAMP(MILLIS, true));
                 required int64 time (TIMESTAMP(MICROS, true));
                 optional binary key {annotation};
                 optional binary value {annotation};
@@ -59,10 +63,11 @@ impl RowGroup {
         for (column, name) in self.names.iter_mut().zip([stream.tenant.as_str(), stream.name.as_str()]) {
             column.push(Some(name.as_bytes()), 0, 0);
         }
-        let numbers = [record.offset.get().cast_signed(), record.timestamp, time.as_micros().cast_signed()];
-        for (column, number) in self.numbers.iter_mut().zip(numbers) {
-            column.push(number);
-        }
+        let timestamp = readable_timestamp(record);
+        self.offsets.push(record.offset.get().cast_signed());
+        self.timestamps.extend(timestamp);
+        self.timestamp_levels.push(timestamp.is_some().into());
+        self.times.push(time.as_micros().cast_signed());
         let [keys, values, header_names, header_values] = &mut self.contents;
         keys.push(record.key, record.key.is_some().into(), 0);
         values.push(record.value, record.value.is_some().into(), 0);
@@ -80,7 +85,7 @@ impl RowGroup {
     /// The size of the buffered data. Nulls count too, so that this bounds the memory for any records.
     pub(super) fn bytes(&self) -> usize {
         let binary = self.names.iter().chain(&self.contents).map(BinaryColumn::bytes);
-        binary.chain(self.numbers.iter().map(|column| size_of_val(column.as_slice()))).sum()
+        binary.sum::<usize>() + self.offsets.len() * (3 * size_of::<i64>() + size_of::<i16>())
     }
 
     pub(super) fn write(self, mut writer: SerializedRowGroupWriter<'_, impl Write + Send>) -> Result<()> {
@@ -92,8 +97,9 @@ impl RowGroup {
         for column in self.names {
             write_column(&|out| column.write(out.typed()))?;
         }
-        for column in self.numbers {
-            write_column(&|out| out.typed::<Int64Type>().write_batch(&column, None, None).map(drop))?;
+        let levels = Some(self.timestamp_levels.as_slice());
+        for (column, levels) in [(self.offsets, None), (self.timestamps, levels), (self.times, None)] {
+            write_column(&|out| out.typed::<Int64Type>().write_batch(&column, levels, None).map(drop))?;
         }
         for column in self.contents {
             write_column(&|out| column.write(out.typed()))?;

@@ -15,13 +15,24 @@ fn duckdb_and_pyarrow_read_the_rows_of_the_json_export() -> Result<()> {
     // Enough rows for several pages in each column.
     let text = [0, 1, 2, 4, 5].map(|at| RECORDS[at]).repeat(4_200).join("\n");
     Tool::ctl(&node)?.line("append text --import").input(text).succeed()?;
+    let timestamps = [
+        1_730_176_462_000_000_000_i64,
+        9_200_000_000_000_000,
+        -9_200_000_000_000_000,
+        -9_300_000_000_000_000,
+    ];
+    let extreme = timestamps.map(|time| format!(r#"{{"timestamp":{time},"value":"x"}}"#)).join("\n");
+    Tool::ctl(&node)?.line("append extreme --import").input(extreme).succeed()?;
     fill(&node)?;
     node.terminate()?;
     let archive = directory.path().join("old-archive");
     let export = Tool::restore(&format!("file://{}", archive.display()))?.line("export --json");
+    let warned =
+        export.clone().line("extreme --output").args([directory.path().join("extreme.parquet")]).run()?;
+    ensure!(warned.code == 0 && warned.stderr.contains("default/extreme"), "{warned:?}");
     let mut cases = Vec::new();
     for (name, selection, options, records) in [
-        ("all.parquet", "--all", "", 21_131),
+        ("all.parquet", "--all", "", 21_135),
         ("text.parquet", "text --limit 7", "--text", 7),
         ("empty", "nothing", "--format parquet", 0),
     ] {
