@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use bytesize::ByteSize;
 use clap::Args;
-use duramen_archive::Store;
+use duramen_archive::{DrillReport, Store};
 use duramen_restore::{DrillError, DrillOptions, DrillOutcome};
 use duramen_text::when;
 use duramen_types::{BranchName, HybridTime, counted};
@@ -106,9 +106,21 @@ fn find_duramen() -> Option<PathBuf> {
     beside.into_iter().chain(on_path).find(|path| path.is_file())
 }
 
+/// Says so if a drill has passed without showing that any record can be restored.
+const fn warning(report: &DrillReport) -> Option<&'static str> {
+    if !report.passed() || report.records > 0 {
+        None
+    } else if report.latest {
+        Some("no record was compared, because the archive has none at its recovery point")
+    } else {
+        Some("no record was compared, because there was none at that time; run the drill with --latest")
+    }
+}
+
 fn to_json(outcome: &DrillOutcome) -> Value {
     let mut report = json!(outcome.report);
     report["key"] = outcome.key.as_str().into();
+    report["warning"] = warning(&outcome.report).into();
     report
 }
 
@@ -135,6 +147,9 @@ fn to_text(DrillOutcome { report, key, .. }: &DrillOutcome) -> String {
         line!(text, "  compared   {streams}, {records}, {}", counted(report.cursors, "cursor"));
     }
     line!(text, "  report     {key}");
+    if let Some(warning) = warning(report) {
+        line!(text, "warning: {warning}");
+    }
     text
 }
 
