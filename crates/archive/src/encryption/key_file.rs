@@ -33,7 +33,7 @@ struct RecoveryFields {
     archive_key: String,
 }
 
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum InvalidKeyFile {
     #[error(
         "it is neither a recovery file nor 32 random bytes in binary, hexadecimal or base64; \

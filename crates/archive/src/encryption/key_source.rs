@@ -3,10 +3,12 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
+use std::sync::Arc;
 
 use duramen_types::ArchiveId;
+use parking_lot::Mutex;
 
-use super::key_file::{Content, parse_secret};
+use super::key_file::{Content, InvalidKeyFile, parse_secret};
 use super::{KeyFile, Secret, cobblestone};
 use crate::store::kms::{KeyArn, KmsKey};
 use crate::{AccessProblem, Blocking, Result, Store};
@@ -17,9 +19,31 @@ pub struct KeySource(Provider);
 
 #[derive(Debug, Clone)]
 enum Provider {
-    File(PathBuf),
+    File(Arc<KeyPath>),
     Kms(KeyArn),
     Memory(KeyFile),
+}
+
+#[derive(Debug)]
+struct KeyPath {
+    path: PathBuf,
+    /// The content, if the path is a pipe or a device, which can be read only once.
+    piped: Mutex<Option<Result<KeyFile, InvalidKeyFile>>>,
+}
+
+impl KeyPath {
+    fn read(&self) -> std::io::Result<Result<KeyFile, InvalidKeyFile>> {
+        let mut piped = self.piped.lock();
+        if let Some(content) = &*piped {
+            return Ok(content.clone());
+        }
+        let is_regular = self.path.metadata()?.is_file();
+        let content = KeyFile::decode(duramen_text::encoding::read_small_bytes(&self.path)?);
+        if !is_regular {
+            *piped = Some(content.clone());
+        }
+        Ok(content)
+    }
 }
 
 /// The message never quotes the value, which may be a key that was pasted by mistake.
@@ -49,7 +73,9 @@ impl FromStr for KeySource {
             {
                 Err(InvalidKeySource::Pasted)
             }
-            Some(("file", path)) if !path.is_empty() => Ok(Self(Provider::File(path.into()))),
+            Some(("file", path)) if !path.is_empty() => {
+                Ok(Self(Provider::File(Arc::new(KeyPath { path: path.into(), piped: Mutex::default() }))))
+            }
             Some(("aws-kms", arn)) if arn.contains("alias/") => Err(InvalidKeySource::Alias),
             Some(("aws-kms", arn)) => {
                 KeyArn::parse(arn).map(|arn| Self(Provider::Kms(arn))).ok_or(InvalidKeySource::Arn)
@@ -62,7 +88,7 @@ impl FromStr for KeySource {
 impl fmt::Display for KeySource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
-            Provider::File(path) => write!(f, "file:{}", path.display()),
+            Provider::File(file) => write!(f, "file:{}", file.path.display()),
             Provider::Kms(arn) => arn.fmt(f),
             Provider::Memory(file) => file.fmt(f),
         }
@@ -78,28 +104,26 @@ impl KeySource {
     /// The path of a `file:` key.
     pub fn path(&self) -> Option<&Path> {
         match &self.0 {
-            Provider::File(path) => Some(path),
+            Provider::File(file) => Some(&file.path),
             Provider::Kms(_) | Provider::Memory(_) => None,
         }
     }
 
-    /// Reads the file or the AWS settings. Nothing is cached, so a key check sees what a restart would see.
+    /// Reads the file or the AWS settings. Only a pipe is cached, so a key check sees what a restart would see.
     pub(super) async fn load(&self, store: &Store) -> Result<WrappingKey> {
-        let path = match &self.0 {
-            Provider::File(path) => path.clone(),
+        let file = match &self.0 {
+            Provider::File(file) => Arc::clone(file),
             Provider::Kms(arn) => return Ok(WrappingKey::Kms(KmsKey::open(arn.clone(), store).await?)),
             Provider::Memory(file) => return Ok(WrappingKey::File(file.clone())),
         };
-        let read = Blocking::for_current_runtime()
-            .run(move || duramen_text::encoding::read_small_bytes(&path))
-            .await;
-        let bytes = read.unwrap_or_else(|error| Err(error.into())).map_err(|error| {
+        let read = Blocking::for_current_runtime().run(move || file.read()).await;
+        let content = read.unwrap_or_else(|error| Err(error.into())).map_err(|error| {
             AccessProblem::KeyMissing.error(
                 store,
                 format!("cannot read the key {self}: {error}; check the path and its permissions"),
             )
         })?;
-        KeyFile::decode(bytes).map(WrappingKey::File).map_err(|error| {
+        content.map(WrappingKey::File).map_err(|error| {
             AccessProblem::KeyWrong.error(store, format!("{self} is not a valid key: {error}"))
         })
     }
