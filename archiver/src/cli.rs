@@ -179,6 +179,13 @@ pub enum KeyCommand {
         #[arg(value_name = "NEW_KEY")]
         new: String,
     },
+    /// Record that a key is destroyed or lost, so that it no longer counts as a spare
+    #[command(after_help = help::KEY_RETIRE)]
+    Retire {
+        /// Key to retire: file:PATH, or a name that `key list` shows
+        #[arg(value_name = "OLD_KEY")]
+        old: String,
+    },
     /// Write the recovery file, which opens the archive without any other key
     #[command(after_help = help::KEY_EXPORT)]
     Export {

@@ -3,11 +3,11 @@
 use std::io::{ErrorKind, Write as _};
 use std::path::Path;
 
-use anyhow::{Context as _, ensure};
+use anyhow::Context as _;
 use duramen_archive::Store;
-use duramen_archive::encryption::{self, KeyFile, KeyList, KeySource};
-use duramen_text::when;
-use duramen_wal::{RealDisk, datadir, durable};
+use duramen_archive::encryption::{self, KeyFile, KeyList, KeySource, KeyState, RetireError};
+use duramen_text::{key_location, when};
+use duramen_wal::{RealDisk, durable};
 use serde_json::{Value, json};
 
 use crate::cli::UsageError;
@@ -40,7 +40,12 @@ fn print_list(store: &Store, list: &KeyList, json: bool) -> anyhow::Result<()> {
     print_line(&format!("{} is encrypted, and has the key id {key_id}", store.url()))?;
     for entry in &list.keys {
         let current = if entry.current { "  (the given key)" } else { "" };
-        print_line(&format!("  {}  {}{current}", when::format(entry.added), entry.key))?;
+        let state = match entry.state {
+            KeyState::Superseded => "  (superseded: added before the given key)",
+            KeyState::Retired => "  (retired)",
+            _ => "",
+        };
+        print_line(&format!("  {}  {}{current}{state}", when::format(entry.added), entry.key))?;
     }
     for path in &list.unreadable {
         print_line(&format!("  {path:?} is unreadable, and is ignored"))?;
@@ -48,7 +53,9 @@ fn print_list(store: &Store, list: &KeyList, json: bool) -> anyhow::Result<()> {
     match list.keys.len() {
         0 => print_line("no key is stored, so only the recovery file opens it; use that file to add a key"),
         _ if list.has_spare => Ok(()),
-        _ => print_line("losing this key would lose the archive; run `duramen-archiver key export FILE`"),
+        _ => print_line(
+            "there is no spare key, so losing one key would lose the archive; run `duramen-archiver key export FILE`",
+        ),
     }
 }
 
@@ -62,6 +69,23 @@ pub async fn add(store: &Store, new: &str, json: bool) -> anyhow::Result<()> {
         );
     }
     print_line(&format!("{new} {} opens {}", if is_added { "now" } else { "already" }, store.url()))
+}
+
+pub async fn retire(store: &Store, old: &str, json: bool) -> anyhow::Result<()> {
+    let is_changed = match encryption::retire_key(store, old).await {
+        Ok(is_changed) => is_changed,
+        Err(RetireError::Archive(error)) => return Err(error.into()),
+        Err(error) => return Err(UsageError(error.to_string()).into()),
+    };
+    let list = encryption::list_keys(store).await?;
+    if json {
+        let report =
+            json!({ "key": old, "retired": is_changed, "key_id": list.key_id, "has_spare": list.has_spare });
+        return print_line(&report.to_string());
+    }
+    let since = if is_changed { "now" } else { "already" };
+    print_line(&format!("{old} is {since} retired; it opens the archive until you destroy or disable it"))?;
+    print_list(store, &list, false)
 }
 
 pub async fn export(store: &Store, file: &Path, json: bool) -> anyhow::Result<()> {
@@ -100,24 +124,13 @@ fn save(key: &KeyFile, file: &Path) -> anyhow::Result<()> {
     }
 }
 
-/// Rejects a file in an archive, where it would protect nothing, or in a data directory, with which it would be lost.
 fn check_location(file: &Path) -> anyhow::Result<()> {
-    let absolute = std::path::absolute(file)?;
-    let resolved = absolute.ancestors().find_map(|existing| existing.canonicalize().ok()).unwrap_or_default();
-    // A file name alone could be a coincidence.
-    let signs = [("archive.json", "branches"), ("pending.json", "_keys"), (datadir::NODE, "wal")];
-    for directory in resolved.ancestors() {
-        ensure!(
-            !signs
-                .iter()
-                .any(|(file, folder)| directory.join(file).is_file() && directory.join(folder).is_dir()),
-            UsageError(format!(
-                "{} is an archive or a data directory; keep keys outside it",
-                directory.display()
-            ))
-        );
-    }
-    Ok(())
+    let Some(directory) = key_location::enclosing_storage(file) else { return Ok(()) };
+    Err(UsageError(format!(
+        "{} is an archive or a data directory; keep keys outside it",
+        directory.display()
+    ))
+    .into())
 }
 
 /// Prints the result, unless the output holds the secret.

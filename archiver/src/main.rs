@@ -110,6 +110,7 @@ async fn dispatch(cli: Cli) -> anyhow::Result<()> {
         }
         Command::Key(KeyCommand::List) => key::list(&store, json).await,
         Command::Key(KeyCommand::Add { new }) => key::add(&store, &new, json).await,
+        Command::Key(KeyCommand::Retire { old }) => key::retire(&store, &old, json).await,
         Command::Key(KeyCommand::Export { file }) => key::export(&store, &file, json).await,
         // Handled in `main`, before the store is opened.
         Command::Completions { .. } | Command::Version | Command::Key(KeyCommand::Generate { .. }) => Ok(()),

@@ -64,7 +64,7 @@ Examples:
   duramen-archiver copy --archive s3://old/log --to s3://new/log --to-key file:/etc/duramen/archive.key --check";
 
 pub(super) const KEY: &str = "\
-Keys are only ever added. To retire one, disable it in the KMS or destroy its file. After a leak, use `copy` to get a new archive key.
+A key opens the archive until you disable it in the KMS or destroy its file. After a leak, use `copy` to get a new archive key.
 
 Examples:
   duramen-archiver key generate /etc/duramen/archive.key
@@ -85,8 +85,18 @@ Examples:
 pub(super) const KEY_ADD: &str = "\
 To rotate, add the new key, restart the nodes with it, run a restore drill, and then retire the old key. No data is rewritten.
 
+A key that was added before the nodes' key doesn't count as a spare. If you keep such a key, add it again.
+
 Examples:
   duramen-archiver key add file:new.key --archive s3://bucket/prefix --key file:old.key";
+
+pub(super) const KEY_RETIRE: &str = "\
+This needs another key that works. It doesn't lock out anyone who has the retired key, and `key add` undoes it.
+
+Examples:
+  duramen-archiver key retire file:old.key --archive s3://bucket/prefix --key file:new.key
+  # Every copy of the recovery file is lost
+  duramen-archiver key retire recovery-file --archive s3://bucket/prefix --key file:new.key";
 
 pub(super) const KEY_EXPORT: &str = "\
 Whoever has the file and the bucket can read every record, so store it offline. It stays valid when keys are rotated.

@@ -8,6 +8,7 @@
 mod archive_key;
 pub(crate) mod cobblestone;
 mod key_file;
+mod key_list;
 mod key_source;
 mod keyring;
 mod keys;
@@ -19,8 +20,9 @@ mod wrapping;
 pub(crate) use archive_key::ArchiveKey;
 pub use archive_key::{ExpectedKeyId, InvalidKeyId, KeyId};
 pub use key_file::{KeyFile, is_inside};
+pub use key_list::{KeyEntry, KeyList, KeyState, list_keys};
 pub use key_source::{InvalidKeySource, KeySource};
 pub(crate) use keyring::Keyring;
-pub use keys::{KeyEntry, KeyList, add_key, check_key, list_keys, record_export, recovery_file};
+pub use keys::{RetireError, add_key, check_key, record_export, recovery_file, retire_key};
 pub(crate) use secret::Secret;
 pub(crate) use wrapping::Wrapping;

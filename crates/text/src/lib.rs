@@ -2,6 +2,7 @@
 
 pub mod encoding;
 pub mod jsonl;
+pub mod key_location;
 #[cfg(feature = "progress")]
 pub mod progress;
 pub mod shell;

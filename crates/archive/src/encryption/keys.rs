@@ -1,63 +1,25 @@
 //! Key management. It also works on the destination of an unfinished copy. Nothing here deletes or replaces an object.
 
-use duramen_types::{ArchiveId, HybridTime};
-use futures::TryStreamExt as _;
-use serde::Serialize;
+use duramen_types::ArchiveId;
 
 use super::key_file::{Content, RECOVERY_NAME};
 use super::key_source::WrappingKey;
-use super::{ArchiveKey, KeyFile, KeyId, KeySource, Secret, Wrapping};
+use super::{ArchiveKey, KeyFile, KeySource, KeyState, Secret, Wrapping, list_keys};
 use crate::descriptor::Descriptor;
 use crate::{AccessProblem, Identity, Result, Store};
 
-/// The keys that an archive's wrappings name. Whether they still exist is unknown.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+/// Why a key was not retired. No message quotes the key's name, which may be a secret that was pasted by mistake.
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub struct KeyList {
-    pub archive: ArchiveId,
-    /// `None` if the archive is not encrypted.
-    pub key_id: Option<KeyId>,
-    /// Oldest first.
-    pub keys: Vec<KeyEntry>,
-    /// The objects in `_keys/` that are corrupt or unknown.
-    pub unreadable: Vec<String>,
-    /// A recovery file was exported, or there are at least two keys.
-    pub has_spare: bool,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
-pub struct KeyEntry {
-    /// `key-file:FINGERPRINT`, `aws-kms:ARN` or `recovery-file`.
-    pub key: String,
-    pub added: HybridTime,
-    /// The path of the wrapping.
-    pub object: String,
-    /// This is the key that the store was opened with.
-    pub current: bool,
-}
-
-/// Lists the archive's keys. This needs no key, and sends no request to a KMS.
-pub async fn list_keys(store: &Store) -> Result<KeyList> {
-    let Descriptor { identity, key_id } = Descriptor::require(store).await?;
-    let current = match &store.keyring().source {
-        Some(source) => source.load(store).await.ok(),
-        None => None,
-    };
-    let (mut keys, mut unreadable, mut wrappings) = (Vec::new(), Vec::new(), Wrapping::each(store));
-    while let Some((object, wrapping)) = wrappings.try_next().await? {
-        match wrapping {
-            Some(found) if Some(found.key_id) == key_id => {
-                let current = current.as_ref().is_some_and(|key| key.has_name(&found.key));
-                keys.push(KeyEntry { key: found.key, added: found.created, object, current });
-            }
-            Some(_) => {}
-            None => unreadable.push(object),
-        }
-    }
-    keys.sort_by_key(|entry| entry.added);
-    let has_spare = keys.iter().any(|entry| entry.key == RECOVERY_NAME || entry.key != keys[0].key);
-    Ok(KeyList { archive: identity.archive, key_id, keys, unreadable, has_spare })
+pub enum RetireError {
+    #[error("the archive has no such key; use file:PATH, or a name that `duramen-archiver key list` shows")]
+    Unknown,
+    #[error("a key can't retire itself; pass a key that remains with --key, to show that it works")]
+    Current,
+    #[error("the given key is retired; pass a key that remains with --key, to show that it works")]
+    CurrentIsRetired,
+    #[error(transparent)]
+    Archive(#[from] crate::Error),
 }
 
 /// Checks that a new process with the store's key could open the archive, and returns its identity. If there is no archive, checks that
@@ -75,10 +37,11 @@ pub async fn check_key(store: &Store) -> Result<Option<Identity>> {
     Ok(found.map(|descriptor| descriptor.identity))
 }
 
-/// Lets `new` open the archive too. Returns false, and writes nothing, if it already does.
+/// Lets `new` open the archive too. Returns false, and writes nothing, if it already does and is [active](KeyState::Active).
 pub async fn add_key(store: &Store, new: &KeySource) -> Result<bool> {
     let (archive_key, new) = (archive_key(store).await?, new.load(store).await?);
-    if Wrapping::find(store, &new, archive_key.descriptor()).await?.is_some() {
+    let does_open = Wrapping::find(store, &new, archive_key.descriptor()).await?.is_some();
+    if does_open && (new.has_name(RECOVERY_NAME) || list_keys(store).await?.is_active(&new)) {
         return Ok(false);
     }
     let archive = archive_key.identity.archive;
@@ -88,9 +51,37 @@ pub async fn add_key(store: &Store, new: &KeySource) -> Result<bool> {
     Wrapping::write(store, archive_key.id(), new.name(), &wrapped).await.map(|()| true)
 }
 
+/// Records that a key no longer counts as a way to open the archive. Returns false, and writes nothing, if it is retired already.
+///
+/// `key` is a [`KeySource`] as text, or a name from [`list_keys`]. The store's own key must be another one, so one working key remains.
+pub async fn retire_key(store: &Store, key: &str) -> Result<bool, RetireError> {
+    let key_id = archive_key(store).await?.id();
+    let name = match key.parse::<KeySource>() {
+        Ok(source) if source.path().is_some() => source.load(store).await?.name(),
+        _ => key.trim().to_owned(),
+    };
+    let list = list_keys(store).await?;
+    match list.keys.iter().rfind(|entry| entry.key == name) {
+        None => Err(RetireError::Unknown),
+        Some(entry) if entry.state == KeyState::Retired => Ok(false),
+        Some(entry) if entry.current => Err(RetireError::Current),
+        Some(_) if list.is_current_retired() => Err(RetireError::CurrentIsRetired),
+        Some(_) => {
+            Wrapping::write_retirement(store, key_id, name).await?;
+            Ok(true)
+        }
+    }
+}
+
 /// Returns the recovery file. Call [`record_export`] once it is stored durably.
+///
+/// If the archive key is in memory, this needs neither the user's key nor the store.
 pub async fn recovery_file(store: &Store) -> Result<KeyFile> {
-    Ok(KeyFile(Content::Recovery(archive_key(store).await?.clone())))
+    let key = match store.keyring().cached() {
+        Some(key) => key,
+        None => archive_key(store).await?,
+    };
+    Ok(KeyFile(Content::Recovery(key.clone())))
 }
 
 /// Records in the archive that a recovery file exists.

@@ -19,6 +19,8 @@ use crate::{AccessProblem, FormatError, Result, Store};
 const DOCUMENT: Document = Document { format: "duramen-key", oldest: 1, version: 1 };
 const MAX_OBJECT_BYTES: u64 = 16 << 10;
 const MAX_NAME_BYTES: usize = 256;
+/// This is not valid base64, so every release skips the object when it looks for the archive key.
+const RETIRED: &str = "(retired)";
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -27,14 +29,29 @@ pub(crate) struct Wrapping {
     /// The public name of the wrapping key. It is only compared and displayed, and never used as an address.
     pub(super) key: String,
     pub(super) created: HybridTime,
-    /// Base64. It is empty in the record of an exported recovery file.
+    /// Base64. It is empty in the record of an exported recovery file, and [`RETIRED`] in the record of a retirement.
     wrapped: String,
 }
 
 impl Wrapping {
     pub(super) async fn write(store: &Store, key_id: KeyId, key: String, wrapped: &[u8]) -> Result<()> {
-        let wrapping =
-            Self { key_id, key, created: store.clock().now(), wrapped: BASE64_STANDARD.encode(wrapped) };
+        Self::append(store, key_id, key, BASE64_STANDARD.encode(wrapped)).await
+    }
+
+    pub(super) async fn write_retirement(store: &Store, key_id: KeyId, key: String) -> Result<()> {
+        Self::append(store, key_id, key, RETIRED.to_owned()).await
+    }
+
+    pub(super) fn is_retirement(&self) -> bool {
+        self.wrapped == RETIRED
+    }
+
+    async fn append(store: &Store, key_id: KeyId, key: String, wrapped: String) -> Result<()> {
+        // The order of the objects decides which keys count, so it must not depend on this machine's clock.
+        let earlier: Vec<_> = Self::each(store).try_collect().await?;
+        let times = earlier.into_iter().filter_map(|(_, wrapping)| Some(wrapping?.created.next()));
+        let created = times.fold(store.clock().now(), HybridTime::max);
+        let wrapping = Self { key_id, key, created, wrapped };
         let id = Uuid::from_bytes(store.random().bytes16());
         store.create_document(&DocumentKey::Wrapping(id), DOCUMENT.encode(&wrapping)).await?;
         duramen_failpoint::reached_named("key.wrapped");
