@@ -9,7 +9,7 @@ use serde_json::Value;
 
 pub use self::audit::{AuditArgs, audit};
 pub use self::limits::{LimitArgs, limit};
-pub use self::tokens::{TokenCommand, token};
+pub use self::tokens::{TokenCommand, generate_secret, token};
 use crate::error::CommandError;
 use crate::output::{self, items, text};
 

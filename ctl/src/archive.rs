@@ -1,5 +1,7 @@
 //! The `archive` commands.
 
+mod export_key;
+
 use serde_json::Value;
 
 use crate::admin::{self, ARCHIVE_CHECK_PATH};
@@ -8,12 +10,13 @@ use crate::connection::Connection;
 use crate::error::CommandError;
 use crate::output::{self, items, size, text, time};
 
-pub async fn run(to: &Connection, command: ArchiveCommand) -> Result<(), CommandError> {
+pub async fn run(to: &Connection, command: &ArchiveCommand) -> Result<(), CommandError> {
     match command {
         ArchiveCommand::Status => status(to).await,
         ArchiveCommand::Flush => flush(to).await,
         ArchiveCommand::Snapshot => snapshot(to).await,
         ArchiveCommand::Check => check(to, to.as_json).await,
+        ArchiveCommand::ExportKey { file, data } => export_key::run(to, file, data.as_deref()).await,
     }
 }
 

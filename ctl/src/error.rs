@@ -281,6 +281,12 @@ fn node_advice(error: &Error) -> Option<Box<str>> {
     message[..end].contains("exist").then(|| message[end..].into())
 }
 
+/// Whether a node's message has the code of a key problem that no retry fixes. These codes are stable, but have no field of their own.
+fn names_key_problem(error: &Error) -> bool {
+    let codes = ["(key_missing)", "(key_wrong)", "(key_denied)"];
+    error.node().is_some_and(|error| codes.iter().any(|code| error.message.contains(code)))
+}
+
 fn advice(error: &Error) -> String {
     let known = |what: &str, position: Option<duramen_types::Offset>| {
         position.map(|position| format!("; {what} is {position}")).unwrap_or_default()
@@ -338,6 +344,9 @@ fn advice(error: &Error) -> String {
         ErrorCode::DiskFull => "free space on the node's disk, or shorten its local retention",
         ErrorCode::Unavailable if error.node().is_some_and(|error| error.retry_after.is_some()) => {
             "wait for the restore; `duramenctl stream restore --status` shows its progress"
+        }
+        ErrorCode::Unavailable if names_key_problem(error) => {
+            "give the node a key that opens the archive; see \"Archive key failing\" in the runbook"
         }
         ErrorCode::Unavailable => "retry; if the error persists, check `duramenctl health`",
         ErrorCode::UnknownOutcome => UNKNOWN_OUTCOME_ADVICE,

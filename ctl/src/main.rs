@@ -169,8 +169,8 @@ async fn run(cli: &Cli, to: &Connection) -> Result<(), CommandError> {
         Command::Node { command: NodeCommand::AcceptTailLoss, .. } => {
             cluster::accept_tail_loss(to, json).await
         }
-        Command::Archive { command, .. } => archive::run(to, *command).await,
-        Command::Snapshot { .. } => archive::run(to, ArchiveCommand::Snapshot).await,
+        Command::Archive { command, .. } => archive::run(to, command).await,
+        Command::Snapshot { .. } => archive::run(to, &ArchiveCommand::Snapshot).await,
         Command::Version if json => {
             output::json(&serde_json::json!({ "version": duramen_build_info::VERSION }))
         }
@@ -188,7 +188,7 @@ async fn wait_for_response<T>(
     is_change: bool,
     command: impl Future<Output = Result<T, CommandError>>,
 ) -> Result<T, CommandError> {
-    let why = "a change needs a majority of the cluster's nodes";
+    let why = "the node may be waiting for its archive or for other nodes";
     let why = if is_change { why } else { "the node may be busy or unreachable" };
     let (what, why) = (|| "the node's response".to_owned(), || why.to_owned());
     waiter.wait(AwaitedResponse { what: &what, why: &why, is_change }, command).await?

@@ -2,10 +2,12 @@
 
 #![expect(clippy::disallowed_methods, reason = "the tests write their own files")]
 
+mod export_key;
 mod keys;
 mod kms;
 mod lost_identity;
 mod moves;
+mod retirement;
 mod stored_bytes;
 
 use std::path::PathBuf;

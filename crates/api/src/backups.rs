@@ -13,6 +13,19 @@ pub struct Recovery {
     pub findings: u64,
     pub drilled: Option<u64>,
     pub drill_failure: Option<String>,
+    pub drill_records: Option<u64>,
+}
+
+/// Whether the archive is encrypted, and whether its keys are at risk.
+#[derive(Debug, Clone, Default, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct Encryption {
+    pub encrypted: Option<bool>,
+    pub key_id: Option<String>,
+    pub key_error: Option<String>,
+    pub key_retired: bool,
+    pub has_spare: Option<bool>,
+    pub accepts_single_key: bool,
 }
 
 /// A branch of the archive.

@@ -8,7 +8,7 @@ mod restores;
 pub mod status;
 mod topics;
 
-pub use backups::{ArchiveBranch, Recovery};
+pub use backups::{ArchiveBranch, Encryption, Recovery};
 pub use encoder::{Encoder, NO_TIMESTAMP};
 pub use error::{Code, Error, More, Result, invalid_batch};
 pub use requests::{

@@ -1,5 +1,6 @@
 //! The node's archiver. It uploads the shards in the background, and serves reads of data that is no longer local.
 
+mod backup_health;
 mod backups;
 mod cold;
 mod cycles;
@@ -9,6 +10,7 @@ mod key_monitor;
 mod lag;
 mod log_throttle;
 mod open;
+mod recovery_file;
 mod restored;
 mod retention;
 mod retention_horizon;
@@ -165,6 +167,7 @@ struct Shared {
     errors: errors::Errors,
     key: key_monitor::KeyMonitor,
     backups: backups::BackupCache,
+    lookups: backup_health::Lookups,
     watermarks: watermarks::WatermarkCache,
     /// The history that a restore put into the data directory.
     restored: OnceCell<Option<restored::Readable>>,
@@ -229,6 +232,7 @@ impl ArchiveTask {
                 settings.branch.clone(),
             ),
             backups: backups::BackupCache::default(),
+            lookups: backup_health::Lookups::default(),
             restored: OnceCell::new(),
             settings,
             wal,
@@ -263,7 +267,7 @@ impl ArchiveTask {
         self.shared.store.url().to_string()
     }
 
-    /// The health check `archive_key`, or `None` if the node has no key.
+    /// The health check `archive_key`, or `None` if the node neither has nor needs a key.
     pub(crate) async fn key_condition(&self) -> Option<(Condition, String)> {
         self.shared.key.condition().await
     }

@@ -4,6 +4,7 @@ mod admin;
 mod catalog;
 pub(crate) mod kafka;
 mod records;
+mod recovery_file;
 mod restores;
 mod topics;
 

@@ -128,6 +128,7 @@ impl Monitor {
             checks.extend(
                 key.map(|(condition, detail)| timed(&self.local, "archive_key", start, condition, detail)),
             );
+            checks.extend(archive.report_conditions().map(|(name, result)| self.check(name, || result)));
         }
         let condition = checks.iter().map(|check| check.condition).max().unwrap_or(Condition::Ok);
         Health { condition, checks }

@@ -1,6 +1,7 @@
 //! The HTTP API of the admin port: health, metrics, status, tokens and archive operations.
 
 mod access;
+mod recovery_file;
 #[cfg(test)]
 mod reference;
 mod routes;
@@ -17,7 +18,7 @@ use duramen_api::status::{
     AcceptedTailLoss, ArchiveStatus, ClusterReport, ClusterStatus, Condition, Finalization, Health, Status,
     WindowStatus,
 };
-use duramen_api::{ArchiveBranch, Recovery};
+use duramen_api::{ArchiveBranch, Encryption, Recovery};
 use duramen_node::access::Guard;
 use serde::Serialize;
 use serde_json::Value;
@@ -90,7 +91,7 @@ async fn live(State(edge): State<Arc<Edge>>, Extension(guard): Extension<Guard>)
 
 /// Runs the node's health checks. Responds with 503 only if the node is unhealthy.
 async fn health(State(edge): State<Arc<Edge>>, Extension(guard): Extension<Guard>) -> (StatusCode, Response) {
-    let health = guard.health().await;
+    let health = guard.refreshed_health().await;
     (http_status(health.condition), health_response(&edge, &guard, Some(health)))
 }
 
@@ -182,6 +183,10 @@ async fn archive_status(Extension(guard): Extension<Guard>) -> Result<Json<Archi
 
 async fn archive_recovery(Extension(guard): Extension<Guard>) -> Result<Json<Recovery>, HttpError> {
     Ok(Json(guard.archive_recovery().await?))
+}
+
+async fn archive_encryption(Extension(guard): Extension<Guard>) -> Result<Json<Encryption>, HttpError> {
+    Ok(Json(guard.archive_encryption().await?))
 }
 
 async fn archive_branches(Extension(guard): Extension<Guard>) -> Result<Json<Vec<ArchiveBranch>>, HttpError> {

@@ -262,9 +262,9 @@ metrics! {
     ARCHIVE_ENCRYPTED = "duramen_archive_encrypted", MetricType::Gauge, "", [],
         "1 if the node has an archive key, so that it writes only encrypted objects, otherwise 0.";
     ARCHIVE_KEY_FAILING = "duramen_archive_key_failing", MetricType::Gauge, "", [],
-        "1 if `archive.key` did not open the archive at its last check, otherwise 0.";
+        "1 if `archive.key` is missing, is retired or did not open the archive at its last check, otherwise 0.";
     ARCHIVE_SINGLE_KEY = "duramen_archive_single_key", MetricType::Gauge, "", [],
-        "1 if an encrypted archive has neither a second key nor an exported recovery file, and \
+        "1 if an encrypted archive has neither a spare key nor an exported recovery file, and \
          `archive.single_key` doesn't accept that, otherwise 0.";
 
     CLUSTER_LEADERLESS = "duramen_cluster_shard_leaderless", MetricType::Gauge, "", [("shard", "the shard number")],

@@ -117,16 +117,8 @@ fn parse(name: &str) -> Result<TokenName, CommandError> {
 }
 
 async fn create(to: &Connection, args: &CreateArgs) -> Result<(), CommandError> {
-    let (name, mut random) = (parse(&args.name)?, [0; 32]);
-    let filled = rustls::crypto::ring::default_provider().secure_random.fill(&mut random);
-    filled.map_err(|_| {
-        CommandError::failed(
-            "runtime",
-            "can't generate a token: the system's random number generator failed",
-            "run the command on another machine",
-        )
-    })?;
-    let mut secret = Secret::from_random(random);
+    let name = parse(&args.name)?;
+    let mut secret = generate_secret()?;
     let made = secret.hash();
     if let Some(file) = &args.out {
         secret = load_or_store_secret(file, secret).map_err(|error| {
@@ -160,6 +152,19 @@ async fn create(to: &Connection, args: &CreateArgs) -> Result<(), CommandError> 
         None => {}
     }
     shown.map_or(Ok(()), output::line)
+}
+
+pub fn generate_secret() -> Result<Secret, CommandError> {
+    let mut random = [0; 32];
+    let filled = rustls::crypto::ring::default_provider().secure_random.fill(&mut random);
+    filled.map_err(|_| {
+        CommandError::failed(
+            "runtime",
+            "can't generate a secret: the system's random number generator failed",
+            "run the command on another machine",
+        )
+    })?;
+    Ok(Secret::from_random(random))
 }
 
 /// Returns the secret in `file`. If the file doesn't exist, creates it with the secret `new` and returns that.

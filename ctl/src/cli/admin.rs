@@ -1,5 +1,6 @@
 //! The subcommands for clusters, nodes and the archive.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -105,7 +106,7 @@ pub enum NodeCommand {
     AcceptTailLoss,
 }
 
-#[derive(Debug, Clone, Copy, Subcommand)]
+#[derive(Debug, Clone, Subcommand)]
 pub enum ArchiveCommand {
     /// Show the archive's recovery point, lag and errors.
     #[command(after_help = examples![
@@ -124,4 +125,23 @@ pub enum ArchiveCommand {
     /// Check that the object store supports every operation that archiving needs.
     #[command(after_help = examples!["duramenctl archive check"])]
     Check,
+    /// Write the recovery file of an encrypted archive, from the archive key in a node's memory.
+    ///
+    /// This works after every key is lost, as long as the node has not been restarted. Whoever has the file and the bucket can read every
+    /// record, so store it offline.
+    ///
+    /// If the node requires tokens, use a full administrator's token, over TLS or loopback. Otherwise, run the command on the node's machine
+    /// with --data.
+    #[command(after_help = examples![
+        "duramenctl archive export-key recovery.json",
+        "# On a node that doesn't require tokens, as root or as the node's user",
+        "duramenctl archive export-key recovery.json --data /var/lib/duramen",
+    ])]
+    ExportKey {
+        /// File to create, or - for standard output.
+        file: PathBuf,
+        /// Data directory of the node. The command creates a temporary file there, to prove that you administer the node.
+        #[arg(long, value_name = "DIR")]
+        data: Option<PathBuf>,
+    },
 }

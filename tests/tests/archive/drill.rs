@@ -284,3 +284,48 @@ fn node_of_a_drill_does_not_enforce_retention() -> Result<()> {
         Ok(())
     })
 }
+
+#[test]
+fn failed_checks_degrade_a_running_node_but_pass_its_probes() -> Result<()> {
+    let archive = Fixture::new()?;
+    let node = archive.node("node").start()?;
+    let expect_degraded = |expected: &[&str]| {
+        Deadline::after_secs(30).wait(|| {
+            let health = node.admin_page("/health")?;
+            let checks = health["checks"].as_array().context("no checks")?.iter();
+            let failing = checks.filter(|check| check["condition"] != "ok").map(|check| &check["name"]);
+            ensure!(failing.eq(expected), "{health}");
+            Ok(())
+        })
+    };
+    for line in ["archive flush", "append orders", "archive flush", "append orders", "archive flush"] {
+        ctl(&node, line)?;
+    }
+    let segment = early_segment(&archive)?;
+    archive.flip_bit(&segment)?;
+    archive.restore("verify --full")?.fail(3, &[])?;
+    command(&archive)?.fail(3, &[])?;
+    expect_degraded(&["verification", "drill"])?;
+    ensure!(node.admin_get("/ready")?.0 == 200);
+    for line in ["health --degraded-ok", "cluster wait-healthy", "cluster wait-caught-up"] {
+        ctl(&node, line)?;
+    }
+
+    archive.flip_bit(&segment)?;
+    command(&archive)?.succeed()?;
+    expect_degraded(&["verification"])?;
+    archive.restore("verify --full")?.succeed()?;
+    expect_degraded(&[])
+}
+
+#[test]
+fn drill_warns_if_it_compared_no_record() -> Result<()> {
+    let archive = Fixture::new()?;
+    run_and_stop(archive.node("node"), &["restore-point create empty", "append orders"])?;
+    for (target, records) in [("--target-name empty", 0), ("--latest", 3)] {
+        let printed: Value = serde_json::from_str(&command(&archive)?.line(target).succeed()?)?;
+        let report = &printed["drills"][0];
+        ensure!(report["records"] == records && report["warning"].is_string() == (records == 0), "{report}");
+    }
+    Ok(())
+}

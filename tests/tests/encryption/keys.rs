@@ -31,6 +31,8 @@ fn wrong_or_missing_key_stops_archiving_but_not_appends() -> Result<()> {
         let node = site.node("data", &url).start()?;
         append(&node, "local", reason)?;
         wait_for_check(&node, "archive", "degraded", reason)?;
+        wait_for_check(&node, "archive_key", "degraded", reason)?;
+        wait_for_metric(&node, "duramen_archive_key_failing 1")?;
     }
     ensure!(!site.path("archive/verdicts").exists());
 
@@ -140,5 +142,28 @@ fn node_rejects_another_archive_key_unless_it_is_named() -> Result<()> {
         archive_one(site.node("data", to), "remembered")?;
     }
     ensure!(exported(Tool::restore(&plain)?)? == ["a", "named", "remembered", "named", "remembered"]);
+    Ok(())
+}
+
+#[test]
+fn key_from_a_pipe_serves_a_whole_command() -> Result<()> {
+    let site = Site::new()?;
+    archive_one(site.node("data", &site.url("archive", &site.generate("key")?)), "first")?;
+    let url = site.url("archive", "file:/dev/stdin");
+    let key = fs::read(site.path("key"))?;
+    Tool::restore(&url)?.line("check").input(&key).succeed()?;
+    let list = json(Tool::archiver(&url)?.line("key list").input(&key))?;
+    ensure!(list["keys"][0]["current"] == true, "{list}");
+    Ok(())
+}
+
+#[test]
+fn stream_restore_without_the_key_names_the_cause_once() -> Result<()> {
+    let site = Site::new()?;
+    archive_one(site.node("data", &site.url("archive", &site.generate("key")?)), "first")?;
+    let node = site.node("data", &site.url("archive", &site.key("lost"))).start()?;
+    Tool::ctl(&node)?.line("stream delete orders").succeed()?;
+    let printed = Tool::ctl(&node)?.line("stream restore orders").fail(1, &["Archive key failing"])?;
+    ensure!(printed.matches("key_missing").count() == 1 && !printed.contains("majority"), "{printed}");
     Ok(())
 }

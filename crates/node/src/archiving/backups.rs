@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use duramen_api::{ArchiveBranch, Recovery, Result};
+use duramen_api::{ArchiveBranch, Encryption, Recovery, Result};
 use duramen_archive::{Branch, ClosedTimes, DeletionMarker, Store};
 use duramen_types::{BranchName, HybridTime, ShardId};
 use futures::future::BoxFuture;
@@ -60,14 +60,26 @@ impl ArchiveTask {
                 let range = (latest > HybridTime::ZERO)
                     .then(|| (earliest.min(latest).as_micros(), latest.as_micros()));
                 (recovery.earliest, recovery.latest) = range.unzip();
-                (recovery.verified, recovery.findings) =
-                    (reports.verified.map(HybridTime::as_micros), reports.findings);
-                recovery.drilled = reports.drills.last.as_ref().map(|drill| drill.time.as_micros());
-                recovery.drill_failure = reports.drills.last.and_then(|drill| drill.failure);
                 Ok(recovery)
             };
-            shared.backups.recovery.get_or(self.bounded(load)).await
+            let mut recovery = shared.backups.recovery.get_or(self.bounded(load)).await?;
+            // These bypass the cache, so that they never contradict the health checks.
+            self.refresh_evidence().await;
+            let reports = shared.schedule.outcome();
+            recovery.verified = reports.verified.map(HybridTime::as_micros);
+            recovery.findings = reports.findings;
+            if let Some(drill) = reports.drills.last {
+                recovery.drilled = Some(drill.time.as_micros());
+                recovery.drill_records = Some(drill.records);
+                recovery.drill_failure = drill.failure;
+            }
+            Ok(recovery)
         })
+    }
+
+    pub(crate) async fn encryption(&self) -> Encryption {
+        self.refresh_evidence().await;
+        self.shared.key.describe(self.shared.opening.opened().is_some())
     }
 
     pub(crate) fn branches(&self) -> BoxFuture<'_, Result<Vec<ArchiveBranch>>> {

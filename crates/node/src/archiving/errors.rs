@@ -142,8 +142,10 @@ impl Errors {
     /// All errors in one line, or `None` if there are none.
     pub(super) fn summary(&self) -> Option<String> {
         let parts = self.parts.lock();
-        let each: Vec<String> =
-            parts.iter().map(|(part, error)| format!("{part}: {}", error.message)).collect();
+        // One cause, such as a missing key, can fail several parts.
+        let mut seen = std::collections::BTreeSet::new();
+        let distinct = parts.iter().filter(|(_, error)| seen.insert(error.message.as_str()));
+        let each: Vec<String> = distinct.map(|(part, error)| format!("{part}: {}", error.message)).collect();
         (!each.is_empty()).then(|| each.join("; "))
     }
 

@@ -4,12 +4,14 @@
 
 use std::time::Duration;
 
+use duramen_api::Encryption;
 use duramen_api::status::Condition;
 use duramen_archive::encryption::{check_key, list_keys};
-use duramen_archive::{Blocking, Store};
+use duramen_archive::{AccessProblem, Blocking, Error, Store};
 use duramen_telemetry::Observed;
 use duramen_wal::datadir::KeyIdFile;
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Settings;
@@ -27,6 +29,7 @@ pub(super) struct KeyMonitor {
     interval: Duration,
     accepts_single_key: bool,
     state: Mutex<KeyState>,
+    failed: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -35,6 +38,7 @@ struct KeyState {
     error: Option<String>,
     /// `None` until the keys have been listed.
     has_spare: Option<bool>,
+    is_retired: bool,
     last_lookup: Option<Instant>,
 }
 
@@ -51,11 +55,15 @@ impl KeyMonitor {
             interval: settings.archive.key_check_interval,
             accepts_single_key: settings.archive.single_key,
             state: Mutex::default(),
+            failed: Notify::new(),
         }
     }
 
     /// Stores the key id of the archive, which must be open. A failure doesn't stop archiving, because that is what frees a full disk.
     pub(super) async fn remember_key_id(&self) {
+        if self.store.key().is_none() {
+            self.state.lock().error = None;
+        }
         let (Some(file), key_id) = (self.key_id_file.clone(), self.store.key_id()) else { return };
         if let Some(key_id) = key_id {
             tracing::info!(%key_id, "the archive is encrypted");
@@ -65,40 +73,73 @@ impl KeyMonitor {
         }
     }
 
+    /// Notes why the archive failed to open. That is how a node without a key learns that it needs one.
+    pub(super) fn note_open_error(&self, error: &Error) {
+        if self.store.key().is_none() && error.access_problem() == Some(AccessProblem::KeyMissing) {
+            self.state.lock().error = Some(error.to_string());
+        }
+    }
+
     /// Checks the key periodically. Returns at once if there is no key.
     pub(super) async fn run(&self) {
         while self.store.key().is_some() {
-            let checked = check_key(&self.store).await;
-            match &checked {
-                Ok(_) => {
-                    if self.state.lock().error.take().is_some() {
-                        tracing::info!("the archive's key works again");
-                    }
-                    self.look_for_spare().await;
-                }
-                Err(error) if error.access_problem().is_some() => {
-                    if self.state.lock().error.replace(error.to_string()).is_none() {
-                        tracing::error!(%error, "the archive's key failed its check; a restore with it would fail");
-                    }
-                }
-                // A failure of the store says nothing about the key, and has its own alert.
-                Err(_) => {}
+            if self.check().await {
+                // A refresh may find a failure in the meantime.
+                let _ = timeout(self.interval, self.failed.notified()).await;
+            } else {
+                sleep(self.interval.min(RETRY_INTERVAL)).await;
             }
-            sleep(if checked.is_ok() { self.interval } else { self.interval.min(RETRY_INTERVAL) }).await;
         }
+    }
+
+    /// Updates the state as far as that needs no request to a KMS.
+    pub(super) async fn refresh(&self) {
+        let Some(key) = self.store.key() else { return };
+        if key.path().is_none() {
+            self.look_for_spare().await;
+        } else if !self.check().await {
+            self.failed.notify_waiters();
+        }
+    }
+
+    /// Returns whether the key has opened the archive.
+    async fn check(&self) -> bool {
+        let checked = check_key(&self.store).await;
+        match &checked {
+            Ok(_) => {
+                if self.state.lock().error.take().is_some() {
+                    tracing::info!("the archive's key works again");
+                }
+                self.look_for_spare().await;
+            }
+            Err(error) if error.access_problem().is_some() => {
+                if self.state.lock().error.replace(error.to_string()).is_none() {
+                    tracing::error!(%error, "the archive's key failed its check; a restore with it would fail");
+                }
+            }
+            // A failure of the store says nothing about the key, and has its own alert.
+            Err(_) => {}
+        }
+        checked.is_ok()
     }
 
     async fn look_for_spare(&self) {
-        if !self.accepts_single_key
-            && let Ok(keys) = list_keys(&self.store).await
-        {
-            self.state.lock().has_spare = Some(keys.has_spare);
+        let Ok(list) = list_keys(&self.store).await else { return };
+        let mut state = self.state.lock();
+        // If the node's own key is unreadable, the list counts superseded keys too.
+        let is_reliable = list.keys.iter().any(|entry| entry.current);
+        if is_reliable || !list.has_spare {
+            state.has_spare = Some(list.has_spare);
+            state.is_retired = list.is_current_retired();
         }
     }
 
+    /// The health check `archive_key`, or `None` if the node neither has nor needs a key.
     pub(super) async fn condition(&self) -> Option<(Condition, String)> {
-        let key = self.store.key()?;
-        if self.state.lock().begin_lookup() {
+        let Some(key) = self.store.key() else {
+            return self.state.lock().error.clone().map(|error| (Condition::Degraded, error));
+        };
+        if !self.accepts_single_key && self.state.lock().begin_lookup() {
             // The previous result stands if the store is slow.
             let _ = timeout(SPARE_LOOKUP_TIME, self.look_for_spare()).await;
         }
@@ -106,8 +147,11 @@ impl KeyMonitor {
         Some(match (&state.error, self.store.key_id()) {
             (Some(error), _) => (Condition::Degraded, error.clone()),
             (None, None) => (Condition::Degraded, format!("{key} has not opened the archive yet")),
-            (None, Some(_)) if state.has_spare == Some(false) => {
-                let detail = "only one key opens the archive, so losing it would lose the backup; run \
+            (None, Some(_)) if state.is_retired => {
+                (Condition::Degraded, format!("the key {key} is retired; restart the node with another key"))
+            }
+            (None, Some(_)) if self.lacks_spare(&state) => {
+                let detail = "only one key is known to open the archive, so losing it would lose the backup; run \
                     `duramen-archiver key export FILE`, or set archive.single_key = true";
                 (Condition::Degraded, detail.to_owned())
             }
@@ -115,12 +159,29 @@ impl KeyMonitor {
         })
     }
 
+    fn lacks_spare(&self, state: &KeyState) -> bool {
+        !self.accepts_single_key && state.has_spare == Some(false)
+    }
+
+    pub(super) fn describe(&self, is_open: bool) -> Encryption {
+        let state = self.state.lock();
+        let needs_key = self.store.key().is_some() || state.error.is_some();
+        let mut described = Encryption::default();
+        described.encrypted = (is_open || needs_key).then_some(needs_key);
+        described.key_id = self.store.key_id().map(String::from);
+        described.key_error.clone_from(&state.error);
+        described.key_retired = state.is_retired;
+        described.has_spare = state.has_spare;
+        described.accepts_single_key = self.accepts_single_key;
+        described
+    }
+
     pub(super) fn observe(&self, observed: &Observed) {
         let state = self.state.lock();
         observed.archive_key(
             self.store.key().is_some(),
-            state.error.is_some(),
-            state.has_spare == Some(false),
+            state.error.is_some() || state.is_retired,
+            self.lacks_spare(&state),
         );
     }
 }

@@ -195,6 +195,9 @@ impl Shared {
                 }
                 Err(error) => {
                     self.opening.attempted.send_replace(true);
+                    if let OpenError::Claim(ClaimError::Archive(error)) = &error {
+                        self.key.note_open_error(error);
+                    }
                     tracing::error!(%error, "failed to open the archive; retrying in {pause:?}");
                     self.errors.set(Activity::Opening, error.to_string());
                     tokio::time::sleep(pause).await;

@@ -164,11 +164,15 @@ impl Shared {
             if let Err(error) = self.is_branch_deleted().await {
                 tracing::warn!(%error, "failed to check whether the branch is deleted");
             }
-            match DrillStatus::read(&self.store, &self.settings.branch).await {
-                Ok(drills) => self.schedule.outcome.lock().drills = drills,
-                Err(error) => tracing::warn!(%error, "failed to read the last drill report"),
-            }
+            self.refresh_drills().await;
         })
+    }
+
+    pub(super) async fn refresh_drills(&self) {
+        match DrillStatus::read(&self.store, &self.settings.branch).await {
+            Ok(drills) => self.schedule.outcome.lock().drills = drills,
+            Err(error) => tracing::warn!(%error, "failed to read the last drill report"),
+        }
     }
 
     /// Updates the branch's verification status, with one listing and a read of each new report since the last full verification.

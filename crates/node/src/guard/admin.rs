@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use duramen_api::status::{
     AcceptedTailLoss, ArchiveStatus, ClusterReport, ClusterStatus, Finalization, Health, Status, WindowStatus,
 };
-use duramen_api::{ArchiveBranch, Code, Error, Recovery, Result};
+use duramen_api::{ArchiveBranch, Code, Encryption, Error, Recovery, Result};
 use duramen_types::{TenantName, TokenName};
 use serde_json::{Value, json};
 
@@ -27,6 +27,15 @@ impl Guard {
         let mut health = self.node().health().await;
         health.checks.retain(|_| self.observes());
         health
+    }
+
+    /// Like [`Self::health`], but first looks for new verification reports, drill reports and keys.
+    pub async fn refreshed_health(&self) -> Health {
+        if let Some(archive) = &self.node().0.local.archive {
+            // The checks reuse this probe, so an unresponsive store delays the response only once.
+            futures::join!(archive.probe(), archive.refresh_evidence());
+        }
+        self.health().await
     }
 
     pub fn metrics(&self) -> Result<String> {
@@ -55,6 +64,10 @@ impl Guard {
 
     pub async fn archive_recovery(&self) -> Result<Recovery> {
         self.observe()?.0.local.archive()?.recovery().await
+    }
+
+    pub async fn archive_encryption(&self) -> Result<Encryption> {
+        Ok(self.observe()?.0.local.archive()?.encryption().await)
     }
 
     pub async fn archive_branches(&self) -> Result<Vec<ArchiveBranch>> {

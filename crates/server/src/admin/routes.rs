@@ -6,9 +6,9 @@ use axum::Router;
 #[cfg(test)]
 use duramen_api::Code;
 
-use super::access;
 #[cfg(test)]
 use super::reference::{Permission, Route};
+use super::{access, recovery_file};
 use crate::edge::Edge;
 
 /// Declares each route as `method "path" => handler, { fields of its description }`. The descriptions are only compiled for tests.
@@ -36,7 +36,8 @@ routes! {
     get "/health" => super::health, {
         permission: Permission::Public,
         summary: "Run the health checks.",
-        details: "A degraded node responds with 200, because it still serves requests.",
+        details: "A degraded node responds with 200, because it still serves requests. The node first looks for new \
+            [verification reports, drill reports and keys](../operations/monitoring.md#backup-checks).",
         response: "A [Health](#health) object.",
         unhealthy: "The node is unhealthy.",
         example_response: r#"{"status":"ok","version":"0.4.0","uptime_seconds":2.99,"condition":"ok","checks":[
@@ -156,10 +157,43 @@ routes! {
     get "/admin/archive/recovery" => super::archive_recovery, {
         permission: Permission::Observe,
         summary: "Get the restorable range, and the last verification and drill.",
-        details: "The node reads them from the archive at most every 10 seconds.",
+        details: "The response can be up to 10 seconds old.",
         response: "A [Recovery](#recovery) object.",
         errors: &[(Code::InvalidArgument, "The node has no archive.")],
-        example_response: r#"{"earliest":1798376230851525,"latest":1798376234097733,"verified":null,"findings":0,"drilled":null,"drill_failure":null}"#,
+        example_response: r#"{"earliest":1798376230851525,"latest":1798376234097733,"verified":null,"findings":0,"drilled":null,"drill_failure":null,
+  "drill_records":null}"#,
+    }
+    get "/admin/archive/encryption" => super::archive_encryption, {
+        permission: Permission::Observe,
+        summary: "Get the state of the archive's encryption and keys.",
+        response: "An [Encryption](#encryption) object.",
+        errors: &[(Code::InvalidArgument, "The node has no archive.")],
+        example_response: r#"{"encrypted":false,"key_id":null,"key_error":null,"key_retired":false,"has_spare":null,"accepts_single_key":false}"#,
+    }
+    post "/admin/archive/export-key" => recovery_file::export, {
+        summary: "Export the archive key from the node's memory.",
+        details: "The request needs `proof`, unless tokens are required and it arrives over TLS or loopback.",
+        request: &[("proof", "string, optional", "A random secret in the form of a token, for which the caller has created the file \
+            `proof-HASH` in the data directory, named after the secret's BLAKE3 hash.")],
+        response: "The [recovery file](../operations/encryption.md#if-a-key-is-lost), which is secret.",
+        errors: &[
+            (Code::InvalidArgument, "The node has no encrypted archive."),
+            (Code::PermissionDenied, "The proof is missing or wrong."),
+            (Code::Unavailable, "The node doesn't hold the archive key."),
+        ],
+        example_request: "{}",
+    }
+    post "/admin/archive/export-key/confirm" => recovery_file::confirm, {
+        summary: "Record in the archive that the exported recovery file is stored.",
+        details: "The file then counts as a spare key. The request is authorised like the export.",
+        request: &[("proof", "string, optional", "The same proof as for the export.")],
+        response: "An [Encryption](#encryption) object.",
+        errors: &[
+            (Code::InvalidArgument, "The node has no encrypted archive."),
+            (Code::PermissionDenied, "The proof is missing or wrong."),
+            (Code::Unavailable, "The archive can't be written."),
+        ],
+        example_request: "{}",
     }
     get "/admin/archive/branches" => super::archive_branches, {
         permission: Permission::Observe,

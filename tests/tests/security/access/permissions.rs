@@ -186,7 +186,8 @@ fn every_http_route_requires_its_permission() -> Result<()> {
             (_, "/admin/tokens" | "/admin/config") => walk(method, url, &new, "").map(|()| "`admin`")?,
             ("GET", _) => walk(method, url, "", "observe").map(|()| "`observe`")?,
             _ => {
-                walk(method, url, if path.ends_with("limits") { "{}" } else { "" }, "").map(|()| "`admin`")?
+                let has_body = path.ends_with("limits") || path.contains("export-key");
+                walk(method, url, if has_body { "{}" } else { "" }, "").map(|()| "`admin`")?
             }
         };
         assert!(row.contains(&format!("| {permission} |")), "{route} is documented with another permission");

@@ -154,6 +154,15 @@ pub(super) const ALL: &[(&str, &str, &[Field])] = &[
         ("findings", "integer", "The number of objects that verifications found altered or missing."),
         ("drilled", "integer or null", "The time of the last restore drill."),
         ("drill_failure", "string or null", "Why the last drill failed, if it did."),
+        ("drill_records", "integer or null", "The number of records that the last drill compared."),
+    ]),
+    ("Encryption", "The state of the archive's encryption and keys.", &[
+        ("encrypted", "boolean or null", "Whether the archive is encrypted, or `null` while that is unknown."),
+        ("key_id", "string or null", "The key id, if the node holds the archive key."),
+        ("key_error", "string or null", "Why the node's key didn't open the archive at its last check."),
+        ("key_retired", "boolean", "Whether the node's key is retired."),
+        ("has_spare", "boolean or null", "Whether there is a [spare key](../operations/encryption.md#spare-keys), if that is known."),
+        ("accepts_single_key", "boolean", "The value of `archive.single_key`."),
     ]),
     ("ArchiveBranch", "A branch of the archive.", &[
         ("name", "string", "The branch's name."),
@@ -258,5 +267,6 @@ fn documented_fields_match_the_status_types() {
     assert_fields::<status::ArchiveTrouble>(&[]);
     assert_fields::<status::ArchivedShard>(&[]);
     assert_fields::<duramen_api::Recovery>(&[]);
+    assert_fields::<duramen_api::Encryption>(&[]);
     assert_fields::<duramen_api::ArchiveBranch>(&[]);
 }
