@@ -1,11 +1,13 @@
 """Lists, records and the load that the console causes."""
 
 import json
+from urllib.request import Request, urlopen
 
+from node import CLIENT_PORT, Node
 from playwright.sync_api import expect
 from processes import wait_for
 
-from console import append, orders, restore_point
+from console import Console, append, orders, restore_point
 
 
 def test_records_are_paged_sought_and_tailed(console, node):
@@ -51,6 +53,28 @@ def test_consumers_of_a_topic_cover_all_partitions(console, node):
     console.review("topic-consumers")
     console.page.get_by_label("Partition").select_option("1")
     assert console.first_column() == ["group-1"]
+
+
+def test_group_is_caught_up_only_in_all_of_100_partitions(console: Console, node: Node) -> None:
+    node.ctl("topic", "create", "wide", "--partitions", "100")
+    append(node, "wide~77", orders(777))
+    for stream in "wide", *(f"wide~{partition}" for partition in range(1, 100)):
+        url = f"http://{node.host}:{CLIENT_PORT}/v1/tenants/default/streams/{stream}/cursors/billing"
+        urlopen(Request(url, b'{"offset":0}', {"content-type": "application/json"}, method="PUT")).close()
+    then = restore_point(node, "then")
+    view = "stream?name=wide&tab=consumers"
+    console.open(node, view)
+    expect(console.rows.first).to_contain_text("777 records")
+    assert "Caught up" not in console.content.inner_text()
+    console.review("wide-consumers")
+    node.ctl("cursor", "delete", "wide~77", "billing")
+    for query, text in (f"&at={then}", "777 records"), ("&partition=0", "None in this partition"), ("", "No commit in 1 other"):
+        console.visit(view + query)
+        console.shows(text)
+        assert "Caught up" not in console.content.inner_text()
+    node.ctl("cursor", "commit", "wide~77", "billing", "777")
+    console.page.reload()
+    expect(console.content.get_by_text("Caught up")).to_have_count(100)
 
 
 def test_values_are_shown_exactly(console, node):

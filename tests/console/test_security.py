@@ -8,10 +8,10 @@ from urllib.request import urlopen
 
 import pytest
 from node import ADMIN_PORT, CLIENT_PORT, Node
-from playwright.sync_api import Error, expect
+from playwright.sync_api import Browser, Error, expect
 from processes import start, wait_for
 
-from console import admin_url, append, launch, restore_point
+from console import Console, admin_url, append, launch, restore_point
 
 MARKUP = '"><img src=x onerror=alert(1)><script>alert(2)</script>'
 RECORDS = "/v1/tenants/default/streams/orders/records"
@@ -20,9 +20,11 @@ PROXY_PORT = 18710
 
 @pytest.fixture
 def proxy(node):
-    """nginx with the manual's configuration for the console, a bare proxy for the client port, and an empty page."""
+    """nginx with the manual's configuration for the console, also behind a password, a bare proxy for the client port, and an empty page."""
     manual = (Path(__file__).parents[2] / "docs/operations/console.md").read_text()
     location = re.search(r"```nginx\n(.*?)```", manual, re.DOTALL)[1].replace("http://127.0.0.1:7702", admin_url(node))
+    (node.directory / "passwords").write_text("ada:{PLAIN}secret\n")
+    guarded = location.replace("/duramen/ {", "/guarded/ { auth_basic console; auth_basic_user_file passwords;")
     temporary = "".join(f"{kind}_temp_path {kind};" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
     (node.directory / "nginx.conf").write_text(f"""
         daemon off; master_process off; pid nginx.pid; events {{}}
@@ -32,6 +34,7 @@ def proxy(node):
             server {{
                 listen {node.host}:{PROXY_PORT};
                 {location}
+                {guarded}
                 location /v1/ {{ proxy_pass http://duramen; proxy_http_version 1.1; }}
                 location = / {{ default_type text/html; return 200 "<p>page</p>"; }}
             }}
@@ -76,6 +79,22 @@ def test_console_restores_behind_a_path_prefix(console, node, proxy):
     console.follow("orders", "Restore to this time…")
     console.enter("To confirm", "orders")
     console.shows("The restore has finished")
+
+
+def test_sign_in_works_behind_basic_authentication(browser: Browser, node: Node, proxy: str) -> None:
+    node.append("orders", ["one"])
+    node.kill()
+    node.start({"access.tokens": "require"})
+    with browser.new_page(http_credentials={"username": "ada", "password": "secret"}) as page:
+        statuses: set[int] = set()
+        page.on("response", lambda response: statuses.add(response.status))
+        console = Console(page)
+        console.open(node, "streams", base=f"{proxy}/guarded")
+        console.enter("Access token", f"duramen_{'0' * 64}")
+        console.shows("unknown to this cluster")
+        console.enter("Access token", (node.data / "admin.token").read_text())
+        expect(console.link("orders")).to_be_visible()
+        assert 401 not in statuses, "the browser would ask for the proxy's password again"
 
 
 def test_other_site_can_neither_restore_nor_frame_the_console(browser, node, proxy):

@@ -3,6 +3,7 @@
 import re
 import signal
 import subprocess
+from pathlib import Path
 
 import pytest
 from cluster import Cluster
@@ -10,7 +11,7 @@ from node import BINARIES, Node
 from playwright.sync_api import expect
 from processes import CommandError, run, start
 
-from console import append, orders, restore_point
+from console import Console, append, orders, restore_point
 
 
 def test_empty_loading_and_error_states_explain_themselves(console, tmp_path):
@@ -70,7 +71,7 @@ def test_backups_show_branches_checks_and_corruption(console, node):
     for name, parent in ("copy-a", "main"), ("copy-b", "copy-a"), ("copy-c", "main"):
         restore_tool("branch", name, "--latest", branch=parent)
     console.open(node, "backups")
-    console.shows("found no corruption", "A test restore succeeded", "before-migration")
+    console.shows("found no corruption", "compared 2,000 records", "Not encrypted", "before-migration")
     expect(console.page.locator(".tree .tree .tree strong")).to_have_text("copy-b")
     console.review("backups")
 
@@ -78,10 +79,35 @@ def test_backups_show_branches_checks_and_corruption(console, node):
     with pytest.raises(CommandError):
         restore_tool("verify", "--full")
     console.follow("Overview")
-    console.shows("Corrupt", "altered or missing")
+    console.shows("Corrupt", "altered or missing", "In doubt", "RUNBOOK.md#verification-failed")
+    assert not re.search("Any moment|Every committed record", console.content.inner_text())
+    console.review("backup-corrupt")
     node.archive.rename(node.directory / "unmounted")
     console.shows("Failing")
     console.review("backup-failing")
+
+
+def test_single_and_missing_keys_are_announced_on_every_page(console: Console, tmp_path: Path) -> None:
+    key = tmp_path / "archive.key"
+    banner = console.page.locator("#alerts")
+    run(tmp_path, BINARIES / "duramen-archiver", "key", "generate", key)
+    with Node(tmp_path, {"archive.key": f"file:{key}"}) as node:
+        node.ctl("archive", "flush")
+        run(tmp_path, BINARIES / "duramen-restore", "drill", "--scratch", tmp_path, "--archive", node.archive, "--key", f"file:{key}")
+        console.open(node)
+        console.shows("One key", "Encrypted", "compared no record", "RUNBOOK.md#archive-key-failing")
+        console.review("one-key")
+        key.unlink()
+        console.page.reload()
+        console.shows("Degraded", "Key failing", "key_missing", "In doubt", "Don't restart")
+        console.review("key-missing")
+        console.follow("Streams")
+        expect(banner).to_contain_text("Don't restart")
+        node.kill()
+        node.start({"archive.key": None})
+        console.visit("overview")
+        console.shows("Key failing", "can't archive or restore")
+        console.review("key-missing-after-restart")
 
 
 def test_demo_leaves_a_node_with_mistakes_to_undo(console, tmp_path):

@@ -6,10 +6,11 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use axum::extract::{Request, State};
-use axum::http::{HeaderValue, header};
+use axum::http::{HeaderValue, StatusCode, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
 use axum::{Extension, Router};
+use duramen_api::Code;
 use duramen_node::access::{Caller, Entrance};
 use duramen_telemetry::{Port, Protocol};
 use http_body_util::BodyExt as _;
@@ -18,6 +19,8 @@ use super::Edge;
 use super::linger::UnreadBody;
 use crate::http::HttpError;
 
+/// The web console's `Authorization`, which leaves that header to a proxy's own login. Its value is `none` before the user signs in.
+const CONSOLE_AUTHORIZATION_HEADER: &str = "x-duramen-authorization";
 const REQUEST_ID_HEADER: &str = "x-request-id";
 /// The maximum length of a client-supplied request id. A longer id is replaced, because a session keeps its id for as long as it is open.
 const MAX_REQUEST_ID_BYTES: usize = 128;
@@ -60,8 +63,11 @@ async fn enter(
     let request_id =
         id.filter(|id| id.len() <= MAX_REQUEST_ID_BYTES).map_or_else(|| edge.request_id(), str::to_owned);
     let echoed = HeaderValue::from_str(&request_id).ok().filter(|_| protocol == Protocol::Http);
-    // Remove the header, so that no later layer can log the token.
-    let authorization = request.headers_mut().remove(header::AUTHORIZATION);
+    // Remove the headers, so that no later layer can log the token.
+    let standard = request.headers_mut().remove(header::AUTHORIZATION);
+    let console = request.headers_mut().remove(CONSOLE_AUTHORIZATION_HEADER);
+    let is_console = console.is_some();
+    let authorization = choose_authorization(standard, console);
     let caller = Caller { from: client, request_id, entrance, lacks_tls };
     let rest =
         (protocol == Protocol::Http && entrance != Entrance::Probe).then(|| UnreadBody::of(&mut request));
@@ -88,6 +94,10 @@ async fn enter(
             }
             match protocol {
                 Protocol::Grpc => crate::grpc::status(&error).into_http(),
+                // After a 401, the browser would forget its password for the proxy.
+                Protocol::Http if is_console && error.code == Code::Unauthenticated => {
+                    HttpError::from(error).with_status(StatusCode::FORBIDDEN).into_response()
+                }
                 Protocol::Http => HttpError::from(error).into_response(),
             }
         }
@@ -96,4 +106,13 @@ async fn enter(
         response.headers_mut().insert(REQUEST_ID_HEADER, id);
     }
     response
+}
+
+/// A token that a proxy has set takes precedence over the console's. Any other credentials were meant for the proxy.
+fn choose_authorization(standard: Option<HeaderValue>, console: Option<HeaderValue>) -> Option<HeaderValue> {
+    let has_token = |header: &HeaderValue| header.to_str().is_ok_and(|text| text.contains(" duramen_"));
+    match console {
+        Some(console) => standard.into_iter().chain([console]).find(has_token),
+        None => standard,
+    }
 }

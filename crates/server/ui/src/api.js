@@ -92,7 +92,11 @@ export class Api {
       response = await fetch(urlOf(path, query), {
         method,
         body: body && JSON.stringify(body),
-        headers: { ...(this.#token && { authorization: `Bearer ${this.#token}` }), ...(body && { "content-type": "application/json" }) },
+        // A proxy may need `Authorization` for its own login.
+        headers: {
+          "x-duramen-authorization": this.#token ? `Bearer ${this.#token}` : "none",
+          ...(body && { "content-type": "application/json" }),
+        },
         cache: "no-store",
         signal: AbortSignal.any([this.#signal, AbortSignal.timeout(query.as_of || isChange ? PAST_TIMEOUT_MS : TIMEOUT_MS)]),
       });

@@ -1,9 +1,11 @@
-// The sidebar, and the alert about the cluster that every page shows.
+// The sidebar, and the alerts about the cluster and its backup that every page shows.
 
 /** @import { Cluster, Token } from "./types.js" */
 import { Api, ApiError, orError, token } from "./api.js";
 import { link, notice, select } from "./components.js";
 import { byId, h, render } from "./dom.js";
+import { backupBanner } from "./pages/backup_problems.js";
+import { pollBackup } from "./pages/backup_state.js";
 import { Route } from "./route.js";
 import { Scheduler } from "./scheduler.js";
 
@@ -46,7 +48,8 @@ export class Shell {
     const cluster = await orError(/** @type {Promise<Cluster>} */ (api.get("cluster")));
     if (cluster instanceof ApiError && cluster.code === "unauthenticated") return undefined;
     const alert = cluster instanceof ApiError ? null : majorityAlert(cluster);
-    render(byId("alerts"), alert);
+    const problems = cluster instanceof ApiError || alert ? [] : (await pollBackup()).problems;
+    render(byId("alerts"), alert || backupBanner(problems, this.#route));
     if (!this.#tenants.length && !alert) {
       const list = await orError(/** @type {Promise<{ tenants: { name: string }[] }>} */ (api.get("v1/tenants")));
       // The reserved tenant has only the audit log.

@@ -158,6 +158,15 @@ export interface Recovery {
   findings: number;
   drilled: number | null;
   drill_failure: string | null;
+  drill_records: number | null;
+}
+export interface Encryption {
+  encrypted: boolean | null;
+  key_id: string | null;
+  key_error: string | null;
+  key_retired: boolean;
+  has_spare: boolean | null;
+  accepts_single_key: boolean;
 }
 export interface Branch {
   name: string;

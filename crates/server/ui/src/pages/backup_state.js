@@ -1,11 +1,12 @@
 // The state of the backup, in plain words.
 
 /** @import { Tone } from "../components.js" */
-/** @import { ArchiveStatus, Recovery } from "../types.js" */
+/** @import { ArchiveStatus, Encryption, Recovery } from "../types.js" */
 import { Api, ApiError, orError } from "../api.js";
 import { badge, card, facts, failure, muted, state } from "../components.js";
 import { h } from "../dom.js";
 import { SECOND, ago, counted, dateTime, duration, now, sentence, size } from "../format.js";
+import { backupProblems } from "./backup_problems.js";
 
 const LATE_SECONDS = 60;
 /** Verifications and drills normally run every week. */
@@ -44,14 +45,38 @@ export class SlowRequest {
 const statusRequest = new SlowRequest("admin/archive/status");
 /** @type {SlowRequest<Recovery>} */
 const recoveryRequest = new SlowRequest("admin/archive/recovery");
+/** @type {SlowRequest<Encryption>} */
+const encryptionRequest = new SlowRequest("admin/archive/encryption");
+
+/**
+ * @template T
+ * @param {T | ApiError | null} result
+ */
+function orNull(result) {
+  return result instanceof ApiError ? null : result;
+}
+
+/**
+ * A node without an archive rejects every request about it, and polling must not fill its metrics with those rejections.
+ * @type {ApiError | null}
+ */
+let noArchive = null;
+
+export async function pollBackup() {
+  if (noArchive) return { status: noArchive, recovery: null, keys: null, problems: [] };
+  const [status, recovery, encryption] = await Promise.all([statusRequest.poll(), recoveryRequest.poll(), encryptionRequest.poll()]);
+  if (status instanceof ApiError && status.code === "invalid_argument") noArchive = status;
+  const keys = orNull(encryption);
+  return { status, recovery, keys, problems: backupProblems(orNull(status), orNull(recovery), keys) };
+}
 
 /**
  * @param {boolean} hasMajority
  * @returns {Promise<{ tone: Tone, title: string, summary: string, card: Node }>}
  */
 export async function backupState(hasMajority = true) {
-  const [status, recovery] = await Promise.all([statusRequest.poll(), recoveryRequest.poll()]);
-  if (status instanceof ApiError && status.code === "invalid_argument") {
+  const { status, recovery, keys, problems } = await pollBackup();
+  if (noArchive) {
     const summary = "This node has no archive";
     return {
       tone: "danger",
@@ -68,36 +93,33 @@ export async function backupState(hasMajority = true) {
       card: card("Backup", status ? failure(status) : state("Waiting for the archive…")),
     };
   }
-  const known = recovery instanceof ApiError ? null : recovery;
-  const [tone, title] = assess(status, known, hasMajority);
+  const known = orNull(recovery);
+  const isDoubtful = problems.some(({ tone }) => tone === "danger");
+  const [tone, title] = assess(status, keys && known, hasMajority);
   const summary = status.lag_seconds > 0 ? `${duration(Math.ceil(status.lag_seconds))} behind` : "Up to date";
   const lag =
     status.lag_seconds > 0
       ? `The archive is ${summary}. ${size(status.lag_bytes)} is only on the nodes' disks.`
-      : "Every committed record is in the archive.";
-  const unknown = () => muted(recovery instanceof ApiError ? `Unknown. ${sentence(recovery.message)}` : "Waiting for the archive…");
+      : isDoubtful
+        ? "No record is waiting to be uploaded."
+        : "Every committed record is in the archive.";
+  const reason = recovery instanceof ApiError ? `Unknown. ${sentence(recovery.message)}` : "Waiting for the archive…";
+  const unknown = () => muted(status.reachable ? reason : "Unknown while the archive is failing.");
+  const errors = [...new Set(status.troubles.map(({ message }) => message))];
   const details = facts([
     [
       "Archive",
       status.reachable
         ? lag
-        : [
-            badge("danger", "Failing"),
-            status.lag_seconds > 0 && lag,
-            status.troubles.slice(0, 3).map(({ message }) => h("p", {}, sentence(message))),
-          ],
+        : [badge("danger", "Failing"), status.lag_seconds > 0 && lag, errors.slice(0, 3).map((message) => h("p", {}, sentence(message)))],
     ],
-    ["Restorable", known ? range(known) : unknown()],
+    ["Restorable", known ? range(known, isDoubtful) : unknown()],
     ["Last verification", known ? verification(known) : unknown()],
     ["Last drill", known ? drill(known) : unknown()],
+    ["Encryption", keys && keys.encrypted !== null ? encryption(keys) : unknown()],
     ["Location", [h("code", {}, status.url), ", branch ", h("code", {}, status.branch)]],
   ]);
-  return {
-    tone,
-    title,
-    summary: status.reachable || status.lag_seconds > 0 ? summary : "The archive has errors",
-    card: card("Backup", details),
-  };
+  return { tone, title, summary, ...problems[0], card: card("Backup", details) };
 }
 
 /**
@@ -107,18 +129,30 @@ export async function backupState(hasMajority = true) {
  * @returns {[Tone, string]}
  */
 function assess(status, recovery, hasMajority) {
-  if (!status.reachable) return ["danger", "Failing"];
-  if (recovery?.findings) return ["danger", "Corrupt"];
-  if (recovery?.drill_failure) return ["danger", "Drill failed"];
   if (!hasMajority) return ["warning", "Paused"];
   if (status.lag_seconds > LATE_SECONDS) return ["warning", "Behind"];
   if (recovery?.latest === null) return ["neutral", "Starting"];
   return recovery ? ["ok", "Healthy"] : ["neutral", "Unknown"];
 }
 
-/** @param {Recovery} recovery */
-function range({ earliest, latest }) {
-  return earliest && latest ? `Any moment from ${dateTime(earliest)} to ${dateTime(latest)}.` : "Nothing has been archived yet.";
+/**
+ * @param {Recovery} recovery
+ * @param {boolean} isDoubtful
+ */
+function range({ earliest, latest }, isDoubtful) {
+  if (!earliest || !latest) return "Nothing has been archived yet.";
+  const times = `from ${dateTime(earliest)} to ${dateTime(latest)}`;
+  return isDoubtful ? [badge("danger", "In doubt"), `The history runs ${times}, but a restore may fail.`] : `Any moment ${times}.`;
+}
+
+/** @param {Encryption} encryption */
+function encryption({ encrypted, key_id, key_error, key_retired, has_spare }) {
+  if (!encrypted) return [badge("neutral", "Not encrypted"), "Anyone who can read the archive's objects can read the records."];
+  const save = ["Save a recovery file with ", h("code", {}, "duramenctl archive export-key"), "."];
+  if (key_error) return [badge("danger", "Encrypted, key failing"), sentence(key_error), key_id && h("p", {}, save)];
+  if (key_retired) return [badge("warning", "Encrypted, key retired"), "Restart this node with another key."];
+  if (has_spare === false) return [badge("warning", "Encrypted, one key"), save];
+  return [badge("ok", "Encrypted"), has_spare && "A spare key or a recovery file is on record."];
 }
 
 /** @param {Recovery} recovery */
@@ -129,10 +163,14 @@ function verification({ verified, findings }) {
 }
 
 /** @param {Recovery} recovery */
-function drill({ drilled, drill_failure }) {
+function drill({ drilled, drill_failure, drill_records }) {
+  // A corrupt report counts as a failure, and has no time.
+  const when = drilled ? ` ${ago(drilled)}` : "";
+  if (drill_failure) return [badge("danger", "Failed"), `A test restore failed${when}. ${sentence(drill_failure)}`];
   if (!drilled) return [badge("warning", "Never"), "Test a restore with ", h("code", {}, "duramen-restore drill"), "."];
-  if (drill_failure) return [badge("danger", "Failed"), `A test restore failed ${ago(drilled)}. ${sentence(drill_failure)}`];
-  return [passed(drilled), `A test restore succeeded ${ago(drilled)}.`];
+  if (drill_records) return [passed(drilled), `A test restore succeeded${when}, and compared ${counted(drill_records, "record")}.`];
+  const command = h("code", {}, "duramen-restore drill --latest");
+  return [badge("warning", "No records"), `A test restore ran${when}, but compared no record. Run `, command, "."];
 }
 
 /** @param {number} time */

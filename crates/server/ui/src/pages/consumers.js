@@ -11,17 +11,20 @@ import { counted, duration, number, visible } from "../format.js";
 import { partitionOf } from "../topics.js";
 
 const PAGE_SIZE = 100;
+/** Each partition that has cursors needs its own request. */
+const CONCURRENT_REQUESTS = 4;
 
 /** @typedef {{ name: string, partition: number, shown?: Cursor, current?: Cursor }} Row */
 
 /**
  * @param {Api} api
  * @param {Route} route
- * @param {Stream[]} partitions
+ * @param {Topic} topic
+ * @param {Stream[]} partitions The partitions to show.
  * @param {Topic | null} topicNow
  * @returns {Promise<Child>}
  */
-export async function consumers(api, route, partitions, topicNow) {
+export async function consumers(api, route, topic, partitions, topicNow) {
   const list = async (/** @type {Stream | undefined} */ stream, /** @type {number | null} */ as_of) => {
     /** @type {{ cursors: Cursor[] } | null} */
     const found = stream?.cursors
@@ -31,7 +34,7 @@ export async function consumers(api, route, partitions, topicNow) {
   };
   /** @type {Row[]} */
   const rows = [];
-  for (const stream of partitions) {
+  const load = async (/** @type {Stream} */ stream) => {
     const shown = await list(stream, route.at);
     const current =
       route.at === null
@@ -43,9 +46,16 @@ export async function consumers(api, route, partitions, topicNow) {
     for (const name of new Set([...shown.keys(), ...current.keys()])) {
       rows.push({ name, partition: partitionOf(stream.name)[1], shown: shown.get(name), current: current.get(name) });
     }
+  };
+  for (let start = 0; start < partitions.length; start += CONCURRENT_REQUESTS) {
+    await Promise.all(partitions.slice(start, start + CONCURRENT_REQUESTS).map(load));
   }
   if (!rows.length) return state("There are no consumers here", "A consumer or a Kafka group appears once it has committed a cursor.");
-  rows.sort((one, other) => (other.shown?.lag_records ?? -1) - (one.shown?.lag_records ?? -1));
+  rows.sort((one, other) => (other.shown?.lag_records ?? -1) - (one.shown?.lag_records ?? -1) || one.partition - other.partition);
+  const groups = Map.groupBy(rows, ({ name }) => name);
+  const isWholeTopic = partitions.length === topic.streams.length && partitionOf(route.name)[1] === 0;
+  const withoutLag = (/** @type {string} */ name) =>
+    isWholeTopic ? groupProgress(groups.get(name) ?? [], partitions) : muted("None in this partition");
   const of =
     (/** @type {(cursor: Cursor, partition: number) => Child} */ cell) =>
     (/** @type {Row} */ { shown, partition }) =>
@@ -66,8 +76,8 @@ export async function consumers(api, route, partitions, topicNow) {
       ],
       [
         "Lag",
-        of(({ lag_records, lag_seconds }) =>
-          lag_records ? [counted(lag_records, "record"), muted(` · ${duration(lag_seconds)}`)] : badge("ok", "Caught up"),
+        of(({ cursor, lag_records, lag_seconds }) =>
+          lag_records ? [counted(lag_records, "record"), muted(` · ${duration(lag_seconds)}`)] : withoutLag(cursor),
         ),
         "number",
       ],
@@ -76,6 +86,19 @@ export async function consumers(api, route, partitions, topicNow) {
     { key: ({ name, partition }) => `${partition} ${name}` },
   );
   return [page, pager(route, rows.length > start + PAGE_SIZE ? start + PAGE_SIZE : null)];
+}
+
+/**
+ * The text for a partition without lag. A group has caught up only if it has done so in every partition.
+ * @param {Row[]} rows All rows of one group.
+ * @param {Stream[]} partitions
+ */
+function groupProgress(rows, partitions) {
+  const lag = rows.reduce((sum, { shown }) => sum + (shown?.lag_records ?? 0), 0);
+  if (lag) return muted(`None here, ${number(lag)} in other partitions`);
+  const committed = new Set(rows.filter(({ shown }) => shown).map(({ partition }) => partition));
+  const unread = partitions.filter(({ name, first_readable, tail }) => tail > first_readable && !committed.has(partitionOf(name)[1]));
+  return unread.length ? badge("warning", `No commit in ${counted(unread.length, "other partition")}`) : badge("ok", "Caught up");
 }
 
 /**

@@ -9,6 +9,8 @@ import { hasMajority } from "../shell.js";
 import { SlowRequest, backupState } from "./backup_state.js";
 import { Throughput } from "./throughput.js";
 
+const BACKUP_CHECKS = ["archive_key", "verification", "drill"];
+
 const throughput = new Throughput();
 /** @type {SlowRequest<Health>} */
 const healthRequest = new SlowRequest("health");
@@ -29,13 +31,15 @@ export async function overview(api, route) {
   const status = await api.get("status");
   throughput.add(status.node, await api.get("stats"));
   const [backup, health] = await Promise.all([backupState(hasMajority(cluster)), healthRequest.poll()]);
-  // The cluster's problems describe missing leaders too.
-  const isRepeated = (/** @type {string} */ check) => check === "shards" && cluster.shards.some(({ leader }) => leader === null);
+  // The backup has its own tile and banner. The cluster's problems describe missing leaders too.
+  const isRepeated = (/** @type {string} */ check) =>
+    BACKUP_CHECKS.includes(check) || (check === "shards" && cluster.shards.some(({ leader }) => leader === null));
   const failing =
     health instanceof ApiError ? [] : (health?.checks.filter(({ name, condition }) => condition !== "ok" && !isRepeated(name)) ?? []);
   const problems = [...new Set([...cluster.problems.map(({ message }) => message), ...failing.map(({ detail }) => detail)])];
+  const isDegraded = problems.length > 0 || (!(health instanceof ApiError) && health?.condition === "degraded");
   /** @type {[Tone, string]} */
-  const [tone, title] = !hasMajority(cluster) ? ["danger", "No majority"] : problems.length ? ["warning", "Degraded"] : ["ok", "Healthy"];
+  const [tone, title] = !hasMajority(cluster) ? ["danger", "No majority"] : isDegraded ? ["warning", "Degraded"] : ["ok", "Healthy"];
   const up = cluster.nodes.filter((node) => node.state === "up");
   const led = cluster.shards.filter(({ leader }) => hasMajority(cluster) && up.some(({ node }) => node === leader));
   const body = [

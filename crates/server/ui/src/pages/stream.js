@@ -28,9 +28,6 @@ import { consumers } from "./consumers.js";
 import { records } from "./records.js";
 import { obviousMode } from "./restore.js";
 
-/** The consumers of a larger topic are shown for one partition at a time, because each partition needs its own request. */
-const MAX_COMBINED_PARTITIONS = 32;
-
 /** @type {Page} */
 export async function stream(api, route) {
   const { name, at } = route;
@@ -47,10 +44,10 @@ export async function stream(api, route) {
     };
   }
   const partition = shown.streams.find((stream) => partitionOf(stream.name)[1] === route.number("partition")) ?? shown.streams[0];
-  const canCombine = route.query.tab === "consumers" && shown.streams.length <= MAX_COMBINED_PARTITIONS;
+  const canCombine = route.query.tab === "consumers";
   const contents = new Map([
     ["records", () => records(api, route, partition)],
-    ["consumers", () => consumers(api, route, canCombine && !route.query.partition ? shown.streams : [partition], current)],
+    ["consumers", () => consumers(api, route, shown, route.query.partition ? [partition] : shown.streams, current)],
     ["partitions", async () => [partitions(route, shown, current)]],
     ["settings", async () => [settings(route, shown, current)]],
     ["history", () => history(api, route, partition.name)],
@@ -62,7 +59,7 @@ export async function stream(api, route) {
     "Stream",
     [...contents.keys()].map((key) => [
       key.charAt(0).toUpperCase() + key.slice(1),
-      route.to("stream", { name, tab: key, partition: route.query.partition }),
+      route.to("stream", { name, tab: key, partition: key === "consumers" ? null : route.query.partition }),
       key === tab,
     ]),
   );
