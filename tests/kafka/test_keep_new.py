@@ -51,10 +51,11 @@ def test_unknown_partitioner_must_be_given(node, client, topic):
     client.delete(topic)
     client.create(topic)
     client.produce(topic, batch(["new"], key=b"key"))
+    client.produce(topic, batch(["no-key"] * 300))
     with pytest.raises(CommandError, match="--partitioner"):
         node.ctl("stream", "restore", topic, "--keep-new")
     node.ctl("stream", "restore", topic, "--keep-new", "--partitioner", "java")
-    assert client.values(topic, HASHES["java"](b"key") % 6)[-1] == "new"
+    assert "new" in client.values(topic, HASHES["java"](b"key") % 6)
 
 
 @contextmanager
@@ -118,3 +119,46 @@ def test_running_clients_lose_nothing_in_a_large_topic(tmp_path, topic):
                     return set(acknowledged) - {value for index in partitions for _, value in member.records(index)}
 
                 wait_until_equal(missing, set())
+
+
+def test_deletions_are_undone_from_the_last_to_the_first(node, client, topic, group):
+    for value, partitions in ("first", 4), ("second", 1), ("third", 2):
+        client.create(topic, partitions)
+        client.produce(topic, batch([value]))
+        if value != "third":
+            client.delete(topic)
+    client.commit(group, topic, 0, 1)
+    earlier = next(event["just_before"] for event in node.ctl_json("stream", "history", topic) if event["kind"] == "deleted")
+    restore = ["stream", "restore", topic, "--keep-new"]
+    assert "1 record that this restore omits" in node.ctl(*restore, "--as-of", earlier, "--dry-run")
+    node.ctl(*restore)
+    assert "omits" not in node.ctl(*restore, "--as-of", earlier)
+    with pytest.raises(CommandError, match="restored already"):
+        node.ctl(*restore)
+    assert client.values(topic) == ["first", "second", "third"]
+    assert client.committed(group) == dict.fromkeys(range(4), (0, ""))
+
+
+def test_first_commits_during_the_copy_are_not_lost(node, client, topic, group):
+    client.create(topic, 2)
+    for _ in range(8):
+        client.produce(topic, batch(["x" * 500_000]))
+    client.delete(topic)
+    client.create(topic)
+    node.ctl("stream", "restore", topic, "--keep-new", "--rate", "1MiB", "--no-wait")
+    node.ctl("cursor", "commit", topic, "native", "0")
+    client.commit(group, topic, 0)
+    assert node.ctl_json("stream", "restore", topic, "--status")[0]["state"] == "finished"
+    assert {cursor["cursor"] for cursor in node.ctl_json("cursor", "list", topic)} == {"native", group}
+
+
+def test_position_in_the_new_topic_is_invalid_even_before_the_first_restored_offset(node, client, topic):
+    client.create(topic)
+    for _ in range(3):
+        client.produce(topic, batch(["old"]))
+    client.trim(topic, 2)
+    client.delete(topic)
+    client.create(topic)
+    epoch = client.epoch(topic)
+    node.ctl("stream", "restore", topic, "--keep-new")
+    assert client.end_of_epoch(topic, epoch) == 0

@@ -363,7 +363,10 @@ mod tests {
              cluster was restored to a time before it got this one, what it appended is gone"
         );
         let shown = Error::from_node(v1::Error { message, ..Default::default() }).to_string();
-        assert!(shown.contains(fact) && shown.contains("rolled back") && !shown.contains("is gone"), "{shown}");
+        assert!(
+            shown.contains(fact) && shown.contains("rolled back") && !shown.contains("is gone"),
+            "{shown}"
+        );
     }
 
     /// This happens when a node shuts down gracefully just before a session is opened.

@@ -78,7 +78,7 @@ fn reused(name: &StreamRef, cause: &str) -> Error {
     Error::new(Code::UnknownStream, message)
 }
 
-/// Follows the restores that led to `current` backwards. Each of them must have kept the records before `position`.
+/// Follows the restores that led to `current` backwards. Each of them must have kept the records before `position`, and the cursors.
 fn is_valid(state: &ShardState, previous: StreamId, current: StreamId, position: Offset) -> bool {
     let mut ancestor = current;
     for event in state.journal().events() {
@@ -86,7 +86,7 @@ fn is_valid(state: &ShardState, previous: StreamId, current: StreamId, position:
             Change::Restored(job) if event.stream == ancestor => &job.spec,
             _ => continue,
         };
-        if position > spec.end || spec.source_name != spec.name {
+        if position > spec.end || spec.source_name != spec.name || spec.extension.restores_cursors {
             return false;
         }
         ancestor = spec.live.filter(|_| spec.continues_live).unwrap_or(spec.source);

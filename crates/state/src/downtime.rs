@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use duramen_types::{DecodeError, HybridTime, Reader, Writer};
 
+use crate::kafka::epoch_at;
+
 /// Beyond this number, the two oldest periods are merged. That can only make records younger.
 const MAX_PERIODS: usize = 64;
 
@@ -34,6 +36,11 @@ impl Downtime {
     /// The end of the newest period.
     pub fn end(&self) -> Option<HybridTime> {
         self.0.last_key_value().map(|(_, end)| *end)
+    }
+
+    /// Whether a leader epoch may have begun in a history that a cluster restore has discarded.
+    pub fn covers_epoch(&self, epoch: i32) -> bool {
+        self.0.iter().any(|(start, end)| (epoch_at(*start)..=epoch_at(*end)).contains(&epoch))
     }
 
     /// The log time of a record that is exactly `age` old at `now`.

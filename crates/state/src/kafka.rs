@@ -10,6 +10,7 @@ use duramen_types::kafka::{GroupChange, HistoryId, KafkaOp};
 use duramen_types::{DecodeError, EntryId, FeatureLevel, HybridTime, Reader, RestoreSpec, StreamId, Writer};
 
 pub use self::commit_metadata::CommitMetadata;
+pub(crate) use self::epochs::epoch_at;
 pub use self::epochs::{EpochHistory, Epochs};
 pub use self::groups::{Groups, StoredGroup};
 pub use self::producers::KafkaProducers;
@@ -44,13 +45,14 @@ impl KafkaState {
         stream: &Stream,
         spec: &mut RestoreSpec,
         deleted: Option<StreamId>,
+        level: FeatureLevel,
         time: HybridTime,
     ) {
         let mut metadata = Default::default();
         if let Some(restore) = &mut spec.topic {
             self.topics.by_stream.insert(copy, restore.topic.clone());
             metadata = std::mem::take(&mut restore.metadata);
-            self.epochs.swap_in(copy, spec, deleted, time);
+            self.epochs.swap_in(copy, spec, deleted, level, time);
         }
         if let Some(live) = spec.live {
             if spec.keeps_live_cursors() {

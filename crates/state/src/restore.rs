@@ -244,6 +244,11 @@ fn finish(state: &mut ShardState, copy: StreamId, time: HybridTime) -> Result<()
         stream.fencing_token = live.fencing_token;
         if job.spec.keeps_live_cursors() {
             stream.cursors = live.cursors;
+        } else if keeps_new {
+            // These cursors were created during the copy.
+            for name in live.cursors.into_keys() {
+                stream.cursors.entry(name).or_insert(Cursor { offset: first, committed: time });
+            }
         }
         if continues_live || keeps_new {
             stream.producers = live.producers;
@@ -254,7 +259,7 @@ fn finish(state: &mut ShardState, copy: StreamId, time: HybridTime) -> Result<()
         }
     }
     let deleted = state.deleted_namesake(&stream.tenant, &stream.name);
-    state.kafka.swap_in(copy, &stream, &mut job.spec, deleted, time);
+    state.kafka.swap_in(copy, &stream, &mut job.spec, deleted, state.level, time);
     stream.cursors.values_mut().for_each(|cursor| cursor.offset = cursor.offset.min(end));
     if was_fenced && !continues_live && stream.fencing_token.is_none() {
         // The writer that had the source's token may have been deposed since.

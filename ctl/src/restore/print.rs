@@ -160,7 +160,10 @@ pub fn outcome(plan: &RestorePlan, args: &RestoreArgs, to: &Connection) -> Resul
             .map(|change| json!({ "cursor": change.cursor, "before": change.before, "after": change.after }));
         let mut document = restore_json(restore);
         document["cursors"] = cursors.collect();
-        let with_partition = |CursorChange { partition, cursor, before, after, .. }: &CursorChange| json!({ "partition": partition, "cursor": cursor, "before": before, "after": after });
+        let with_partition = |change: &CursorChange| {
+            let CursorChange { partition, cursor, before, after, .. } = change;
+            json!({ "partition": partition, "cursor": cursor, "before": before, "after": after })
+        };
         document["partition_cursors"] = plan.partition_cursors.iter().map(with_partition).collect();
         document["kept_records"] = json!(plan.kept_records);
         document["partitioner"] = json!(plan.partitioner);

@@ -31,7 +31,9 @@ pub const ALL: [Case; 10] = [
     ("an old release can't use a pinned directory or join its cluster", old_release_is_turned_away),
     ("a pinned leader adds a node only once that is pinned too", pinned_leader_admits),
     ("an old release on a disk snapshot from before finalizing fences itself", || snapshot_from_before(OLD)),
-    ("a release without levels on such a snapshot fences itself", || snapshot_from_before(FeatureLevel::BASE)),
+    ("a release without levels on such a snapshot fences itself", || {
+        snapshot_from_before(FeatureLevel::BASE)
+    }),
     ("a single node that loses its node.json is not finalized", node_json_lost),
     ("a restored cluster has the level of its restore position", restored_level),
 ];
@@ -297,7 +299,10 @@ fn blocked() -> Result<Harness> {
     ensure!(warnings(&harness.cluster, 0) == ["finalize_available"]);
     let checked =
         harness.cluster.ask(1, "the dry run", |node| async move { node.check_finalize().await })??;
-    ensure!((checked.dry_run, checked.previous_level, checked.level) == (true, OLD.get(), NEW.get()), "{checked:?}");
+    ensure!(
+        (checked.dry_run, checked.previous_level, checked.level) == (true, OLD.get(), NEW.get()),
+        "{checked:?}"
+    );
 
     harness.cluster.machines[0].store.set(Weather { down: true, ..Weather::clear() });
     harness.work(3 * SECOND)?;

@@ -35,7 +35,12 @@ impl Deployment {
         Self::start_with(count, release, OLD_LEVEL, None)
     }
 
-    fn start_with(count: usize, release: &Programs, level: u16, authority: Option<&Authority>) -> Result<Self> {
+    fn start_with(
+        count: usize,
+        release: &Programs,
+        level: u16,
+        authority: Option<&Authority>,
+    ) -> Result<Self> {
         let directory = tempfile::tempdir()?;
         let addresses = free_addresses::<6>()?.map(|address| address.to_string());
         let (peers, clients) = addresses.split_at(3);

@@ -132,8 +132,7 @@ fn released_node_is_fenced_and_level_1_rejects_encryption() -> Result<()> {
     let (site, Some(released)) = (Site::new()?, released_programs()?) else { return Ok(()) };
     let [old, moved, encrypted] =
         [site.url("old", ""), site.url("moved", ""), site.url("encrypted", &site.generate("key")?)];
-    let old_node =
-        |url| site.node("data", url).set("cluster.level", "1").program(&released.duramen);
+    let old_node = |url| site.node("data", url).set("cluster.level", "1").program(&released.duramen);
     let finish =
         |from, to| Ok::<_, anyhow::Error>(Tool::archiver(from)?.args(["copy", "--finish", "--to", to]));
     let node = old_node(&old).set("log.append_timeout", "5s").start()?;

@@ -78,6 +78,19 @@ fn position_in_a_deleted_stream_is_rejected_by_its_namesake() -> Result<()> {
 }
 
 #[test]
+fn running_consumer_cannot_undo_restored_cursors() -> Result<()> {
+    let scratch = tempfile::tempdir()?;
+    let node = start(scratch.path(), "data")?;
+    append(&node, "orders", 10)?;
+    ctl(&node, "cursor commit orders billing 2")?;
+    ctl(&node, "restore-point create good")?;
+    let before = origin(&node)?;
+    ctl(&node, "stream restore orders --restore-point good --replace --restore-cursors --yes")?;
+    assert_eq!(resume(&node, &before, 8)?, [404; 2]);
+    Ok(())
+}
+
+#[test]
 fn position_survives_a_cluster_restore_only_if_its_records_do() -> Result<()> {
     let scratch = tempfile::tempdir()?;
     let node = start(scratch.path(), "data")?;

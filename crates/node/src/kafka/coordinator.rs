@@ -16,7 +16,7 @@ use tokio::sync::{MutexGuard, RwLock, oneshot};
 use super::group::{Group, Reply, subscribed_topics};
 use super::lookup::Directory;
 use super::past::View;
-use super::subscriptions::{Subscriptions, check_no_rollback};
+use super::subscriptions::{Subscriptions, check_may_join};
 use super::{
     Assigned, ErrorCode, GroupState, JoinOutcome, JoinRequest, KafkaError, KafkaResult, MemberRef,
     SyncRequest,
@@ -180,7 +180,7 @@ impl Drop for OpenGroup<'_> {
 impl OpenGroup<'_> {
     pub(crate) async fn join(&self, request: JoinRequest) -> KafkaResult<JoinOutcome> {
         if self.key.as_of.is_none() {
-            check_no_rollback(&self.coordinator.directory, &self.key.id.tenant, &request)?;
+            check_may_join(&self.coordinator.directory, &self.key.id, &request)?;
         }
         let loaded =
             self.coordinator.loaded_bytes.fetch_add(SLOT_BYTES + request.member.size(), Ordering::Relaxed);

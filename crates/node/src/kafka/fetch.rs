@@ -212,9 +212,7 @@ async fn locate<'a>(
     }
     let found = found.in_epoch(position.leader_epoch)?;
     // The client has learned the new epoch, but has not checked its position. This error makes it do so.
-    if (1..found.epochs.current()).contains(last_epoch)
-        && from > found.epochs.end_of(*last_epoch, found.tail).1
-    {
+    if (1..found.epochs.current()).contains(last_epoch) && from > found.end_of_epoch(*last_epoch).1 {
         return Err(ErrorCode::FencedLeaderEpoch.into());
     }
     if !(found.first..=found.tail).contains(&from) {

@@ -65,6 +65,14 @@ impl Located {
         Some(self.shard.view.state.read().stream(self.id)?.next)
     }
 
+    /// The latest epoch that is not after a client's `epoch`, and the offset up to which that client's records are the partition's.
+    pub(crate) fn end_of_epoch(&self, epoch: i32) -> (i32, Offset) {
+        let (known, end) = self.epochs.end_of(epoch, self.tail);
+        // A discarded epoch may have begun at any offset, for example with a new topic of the same name.
+        let is_discarded = known != epoch && self.shard.view.state.read().downtime().covers_epoch(epoch);
+        (known, if is_discarded { end.min(self.first) } else { end })
+    }
+
     /// Rejects a client that assumes another leader epoch, which makes it check its position. Below 1, it assumes none.
     pub(crate) fn in_epoch(self, assumed: i32) -> KafkaResult<Self> {
         match self.epochs.current() {

@@ -18,6 +18,7 @@ use self::past::PastOffsets;
 use super::coordinator::{Coordinator, GroupKey, OpenGroup};
 use super::lookup::{Directory, Items, Located, Lookup, Partition};
 use super::past::View;
+use super::subscriptions::overlooks;
 use super::{ErrorCode, GroupState, KafkaError, KafkaResult, MemberRef};
 use crate::errors::rejected;
 
@@ -91,6 +92,14 @@ impl GroupOffsets {
         let _in_flight = group.slot.commits.read().await;
         group.step(|group, now| group.check_commit(member, now)).await??;
         let writes = self.prepare(view, items).await;
+        let lookup = self.directory.lookup(view);
+        let is_overlooked = |write: &Write| {
+            lookup.running_restore(&write.partition.topic, |job| Some(overlooks(job, &group.key.id.name)))
+                == Some(true)
+        };
+        if writes.iter().flatten().any(is_overlooked) {
+            return Err(ErrorCode::CoordinatorLoadInProgress.into());
+        }
         if !view.is_live() {
             let mut past = self.past.lock();
             return Ok(writes
@@ -345,7 +354,7 @@ async fn prepare_write(
         return Err(ErrorCode::OffsetMetadataTooLarge.into());
     }
     // Kafka accepts any offset, but a consumer that has survived a restore must not overwrite the restored position.
-    let end = if leader_epoch < 1 { found.tail } else { found.epochs.end_of(leader_epoch, found.tail).1 };
+    let end = if leader_epoch < 1 { found.tail } else { found.end_of_epoch(leader_epoch).1 };
     match if offset == EARLIEST { Some(found.first) } else { u64::try_from(offset).ok().map(Offset::new) } {
         Some(offset) if offset > end => Err(ErrorCode::OffsetOutOfRange.into()),
         offset => {

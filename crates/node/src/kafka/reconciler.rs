@@ -6,7 +6,7 @@
 use duramen_api::StreamRef;
 use duramen_state::ShardState;
 use duramen_types::kafka::{KafkaOp, Topic};
-use duramen_types::{HybridTime, Offset, StreamConfig};
+use duramen_types::{FeatureLevel, HybridTime, Offset, StreamConfig};
 use futures::future::{BoxFuture, join_all};
 
 use super::KafkaResult;
@@ -87,7 +87,7 @@ impl Target {
 
 /// Reconciles a topic as this node's replica has it. If nothing differs, nothing is written.
 ///
-/// Returns false if the topic has no other partitions, or is being restored.
+/// Returns false if the topic has no other partitions, is being restored, or must adopt a partition below feature level 3.
 pub(crate) fn reconcile<'a>(
     directory: &'a Directory,
     name: &'a StreamRef,
@@ -97,10 +97,13 @@ pub(crate) fn reconcile<'a>(
             return Ok(false);
         };
         let partitions: Vec<_> = (1..target.partitions).map(|index| Partition::new(name, index)).collect();
+        let mut is_complete = true;
         for some in partitions.chunks(CONCURRENCY) {
             let changes: Vec<_> =
                 some.iter().map(|partition| reconcile_partition(directory, &target, partition)).collect();
-            join_all(changes).await.into_iter().collect::<KafkaResult<()>>()?;
+            for changed in join_all(changes).await {
+                is_complete &= changed?;
+            }
         }
         if target.tombstone.is_some() {
             let op = KafkaOp::RemoveTombstone {
@@ -110,7 +113,7 @@ pub(crate) fn reconcile<'a>(
             };
             directory.catalog.control(directory.shard(name), op.into(), name).await?;
         }
-        Ok(true)
+        Ok(is_complete)
     })
 }
 
@@ -118,15 +121,20 @@ async fn reconcile_partition(
     directory: &Directory,
     target: &Target,
     partition: &Partition,
-) -> KafkaResult<()> {
+) -> KafkaResult<bool> {
     let shard = directory.shard(&partition.stream);
     let steps = || target.steps(directory, partition);
     // A lagging replica may lack a partition that must be deleted, but it can't have a version too early.
     if target.tombstone.is_some() || !steps().is_empty() {
         directory.cluster.read_barrier(shard).await?;
         for op in steps() {
+            if matches!(op, KafkaOp::AdoptPartition { .. })
+                && shard.view.level() < FeatureLevel::TOPIC_RECOVERY
+            {
+                return Ok(false);
+            }
             directory.catalog.control(shard, op.into(), &partition.stream).await?;
         }
     }
-    Ok(())
+    Ok(true)
 }

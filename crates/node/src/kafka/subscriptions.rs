@@ -8,12 +8,12 @@ use std::iter::successors;
 
 use duramen_api::StreamRef;
 use duramen_replication::time::LARGEST_SKEW;
-use duramen_state::{Change, Event, ShardState, StoredGroup};
+use duramen_state::{Change, Event, Restore, ShardState, StoredGroup};
 use duramen_types::kafka::{GroupId, Membership};
 use duramen_types::{CursorName, RestoreMode, StreamId, StreamName, TenantName};
 
 use super::group::subscribed_topics;
-use super::lookup::Directory;
+use super::lookup::{Directory, Partition};
 use super::past::View;
 use super::{ErrorCode, JoinRequest, KafkaResult};
 
@@ -82,22 +82,28 @@ fn topics_of(membership: &Membership) -> BTreeSet<StreamName> {
     subscribed_topics(&membership.protocol_type, membership.members.values())
 }
 
-/// Makes a client wait while one of its topics is being rolled back, because it would read records that are about to be discarded.
-pub(super) fn check_no_rollback(
+/// Makes a client wait for the restore of one of its topics, unless the restore can handle its group.
+pub(super) fn check_may_join(
     directory: &Directory,
-    tenant: &TenantName,
+    group: &GroupId,
     request: &JoinRequest,
 ) -> KafkaResult<()> {
     let lookup = directory.lookup(&View::Live);
+    // During a rollback, the member would read records that are about to be discarded.
+    let must_wait =
+        |job: &Restore| (job.spec.mode == RestoreMode::Replace || overlooks(job, &group.name)).then_some(());
     for name in subscribed_topics(&request.protocol_type, [&request.member]) {
-        let topic = StreamRef { tenant: tenant.clone(), name };
-        if lookup.running_restore(&topic, |job| Some(job.spec.mode)) == Some(RestoreMode::Replace) {
-            return Err(
-                ErrorCode::CoordinatorLoadInProgress.with(format!("topic {topic} is being rolled back"))
-            );
+        let topic = StreamRef { tenant: group.tenant.clone(), name };
+        if lookup.running_restore(&topic, must_wait).is_some() {
+            return Err(ErrorCode::CoordinatorLoadInProgress.with(format!("topic {topic} is being restored")));
         }
     }
     Ok(())
+}
+
+/// Whether the job of partition 0 moves records to partitions in which the group would have no offset.
+pub(super) fn overlooks(job: &Restore, group: &CursorName) -> bool {
+    job.spec.extension.keep_new.is_some() && !job.cursors.contains_key(group)
 }
 
 /// A stored group whose members subscribe to the topic, according to this node's replicas.
@@ -111,21 +117,23 @@ pub(crate) fn subscribed_group(directory: &Directory, topic: &StreamRef) -> Opti
     shards.find_map(|shard| Some(shard.view.state.read().kafka().groups.iter().find(subscribes)?.0.clone()))
 }
 
-/// The stored groups that subscribe to the topic, or that have an offset in its partition 0.
+/// The stored groups that subscribe to the topic, or that have an offset in it.
 pub(crate) fn consuming_groups(directory: &Directory, topic: &StreamRef) -> BTreeSet<CursorName> {
-    let cursors = directory
-        .shard(topic)
-        .view
-        .state
-        .read()
-        .find(&topic.tenant, &topic.name)
-        .map(|(_, stream)| stream.cursors.clone())
-        .unwrap_or_default();
+    let count = directory.lookup(&View::Live).local_topic(topic, |_, _, topic| topic.config.partitions);
+    let mut cursors = BTreeSet::new();
+    for index in 0..count.unwrap_or_default() {
+        let partition = Partition::new(topic, index).stream;
+        if let Some((_, stream)) =
+            directory.shard(&partition).view.state.read().find(&partition.tenant, &partition.name)
+        {
+            cursors.extend(stream.cursors.keys().cloned());
+        }
+    }
     let mut names = BTreeSet::new();
     for shard in directory.local.shards.data() {
         let state = shard.view.state.read();
         for (id, group) in state.kafka().groups.iter().filter(|(id, _)| id.tenant == topic.tenant) {
-            let has_offset = group.topics.contains(&topic.name) && cursors.contains_key(&id.name);
+            let has_offset = group.topics.contains(&topic.name) && cursors.contains(&id.name);
             if has_offset || topics_of(&group.membership).contains(&topic.name) {
                 names.insert(id.name.clone());
             }

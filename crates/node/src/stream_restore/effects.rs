@@ -9,6 +9,7 @@ use duramen_types::{CursorName, HybridTime, RestoreMode, StreamName, counted};
 
 use super::plan::Plan;
 use super::topic::add_partition;
+use crate::stream_history::just_before;
 
 /// This limit keeps a plan below the default size limit of a gRPC message.
 const MAX_LISTED_CURSORS: usize = 10_000;
@@ -96,10 +97,24 @@ impl Effects<'_> {
         let own = deletion_after(events, spec.as_of).map(|deletion| deletion.time);
         let other = events.iter().find(|event| event.change == Change::Deleted && Some(event.time) != own);
         if let Some(other) = other.filter(|_| spec.mode == RestoreMode::Undelete) {
-            warnings.push(format!(
-                "A stream of this name was also deleted at {}. Check the stream's history.",
-                rfc3339(other.time)
-            ));
+            let deletions =
+                self.plans.iter().filter_map(|plan| deletion_after(&plan.events, just_before(other.time)));
+            let records: u64 = deletions.map(|deletion| deletion.tail.since(deletion.first)).sum();
+            let is_later = Some(other.time) > own;
+            let is_kept = events
+                .iter()
+                .filter_map(Event::restored)
+                .any(|job| job.spec.source == other.stream && spec.extension.keep_new.is_some());
+            let time = rfc3339(other.time);
+            warnings.push(if is_later && !is_kept && records > 0 {
+                format!(
+                    "A stream of this name was also deleted at {time}, with at least {} that this restore \
+                     omits. To keep those too, undelete that stream first, and then this one with --keep-new.",
+                    counted(records, "record")
+                )
+} else {
+format!("A stream of this name was also deleted at {time}. Check the stream's history.")
+});
         }
         if let Some(streams) = list(self.rescued.iter().map(ToString::to_string)) {
             warnings.push(format!(
@@ -147,7 +162,10 @@ impl Effects<'_> {
             warnings.push(format!("The restored records start after these cursors, so their consumers will skip records: {cursors}."));
         }
         if let Some(cursors) = list_cursors(after_untrimmed) {
-            warnings.push(format!("These cursors are past the records that come back: {cursors}. Move a cursor back if its consumer has skipped them."));
+            warnings.push(format!(
+                "These cursors are past the records that come back: {cursors}. Move a cursor back if its \
+                 consumer has skipped them."
+            ));
         }
     }
 

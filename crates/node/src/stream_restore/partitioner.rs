@@ -14,6 +14,8 @@ use crate::errors::corrupt;
 /// A sample has the keys of the last records of the partitions that were appended to most.
 const SAMPLED_PARTITIONS: usize = 16;
 const SAMPLED_RECORDS: u64 = 200;
+/// The size of the new records that are searched for a key before the restore begins, if the partitioner is unknown.
+const SEARCHED_BYTES: usize = 64 << 20;
 /// Longer keys are not sampled.
 const MAX_KEY_BYTES: usize = 4096;
 /// The share of the sampled keys that a partitioner must explain, in percent. Tools such as `duramenctl append` ignore keys.
@@ -63,9 +65,28 @@ pub(super) async fn choose(restores: &StreamRestores, plans: &[Plan]) -> Result<
     if let Some(found) = infer(&sample(restores, &topic, restored).await?, partitions) {
         return Ok(Some(found));
     }
-    let new =
-        plans.iter().map(|plan| (plan.spec.live.unwrap_or_default(), plan.replaced_offsets())).collect();
-    if sample(restores, &topic, new).await?.is_empty() { Ok(None) } else { Err(unknown(&topic)) }
+    if has_new_keys(restores, plans).await? { Err(unknown(&topic)) } else { Ok(None) }
+}
+
+async fn has_new_keys(restores: &StreamRestores, plans: &[Plan]) -> Result<bool> {
+    let mut searched = 0;
+    for plan in plans {
+        let name = StreamRef { tenant: plan.spec.tenant.clone(), name: plan.spec.name.clone() };
+        let mut session =
+            restores.reads.range(&name, plan.spec.live.unwrap_or_default(), plan.replaced_offsets());
+        while searched < SEARCHED_BYTES
+            && let Some(read) = session.next().await.transpose()?
+        {
+            let records = stored_batch(&name, read.batch)?
+                .records(read.base)
+                .map_err(|error| corrupt(&name, &error))?;
+            if records.iter().flatten().any(|record| record.key.is_some_and(|key| !key.is_empty())) {
+                return Ok(true);
+            }
+            searched += records.size();
+        }
+    }
+    Ok(false)
 }
 
 async fn sample(

@@ -269,9 +269,10 @@ fn deletion_of(events: &[Event], stream: StreamId) -> Option<&Event> {
 /// The topic that the restored stream belongs to, given the topics of the source and of the live stream.
 fn restored_topic(request: &RestoreRequest, past: &Topic, live: Option<&Topic>) -> Result<TopicRestore> {
     let mode = request.effective_mode();
-    if request.keep_new && mode == RestoreMode::Undelete && live.is_some_and(|live| live.id == past.id) {
+    if request.keep_new && mode == RestoreMode::Undelete && live.is_some_and(|live| live.id <= past.id) {
         let message = format!(
-            "stream {} is not a new stream: it was restored already, or was not deleted after that time",
+            "stream {} is not a new stream: it was restored already, or was not deleted after that \
+             time; restore a copy under another name instead",
             request.stream
         );
         return Err(Error::new(Code::StreamExists, message));

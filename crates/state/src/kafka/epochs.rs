@@ -8,7 +8,9 @@ use std::ops::Range;
 use std::time::Duration;
 
 use duramen_types::kafka::HistoryId;
-use duramen_types::{DecodeError, HybridTime, Offset, Reader, RestoreMode, RestoreSpec, StreamId, Writer};
+use duramen_types::{
+    DecodeError, FeatureLevel, HybridTime, Offset, Reader, RestoreMode, RestoreSpec, StreamId, Writer,
+};
 
 use super::stream_id;
 use crate::MAX_EPOCHS_PER_STREAM;
@@ -91,19 +93,22 @@ impl Epochs {
         copy: StreamId,
         spec: &RestoreSpec,
         deleted: Option<StreamId>,
+        level: FeatureLevel,
         time: HybridTime,
     ) {
+        // No position in a stream with other records stays valid, not even one before the first restored offset.
+        let unrelated = if level >= FeatureLevel::TOPIC_RECOVERY { Offset::ZERO } else { spec.base };
         match (spec.mode, spec.live, deleted) {
             (RestoreMode::Untrim, live, _) => {
                 self.by_stream.insert(copy, live.map(|live| self.of(live)).unwrap_or_default());
             }
             (mode, None, Some(deleted)) => {
                 let is_continued = mode != RestoreMode::Copy && deleted == spec.source;
-                self.follow(deleted, copy, if is_continued { spec.end } else { spec.base }, time);
+                self.follow(deleted, copy, if is_continued { spec.end } else { unrelated }, time);
             }
             (RestoreMode::Copy, ..) => {}
             (_, Some(live), _) => {
-                self.follow(live, copy, if spec.continues_live { spec.end } else { spec.base }, time)
+                self.follow(live, copy, if spec.continues_live { spec.end } else { unrelated }, time)
             }
             (_, None, None) => self.extend(EpochHistory::default(), copy, spec.end, time),
         }
@@ -152,6 +157,6 @@ impl Epochs {
     }
 }
 
-fn epoch_at(time: HybridTime) -> i32 {
+pub(crate) fn epoch_at(time: HybridTime) -> i32 {
     i32::try_from(time.since(EPOCH_ORIGIN).as_secs()).unwrap_or(i32::MAX)
 }

@@ -121,7 +121,10 @@ fn newer_or_malformed_directory_is_rejected() {
     let node = Path::new("/data/node.json");
     for (json, expected) in [
         (r#"{ "format_version": 4, "unheard_of": true }"#, (4, 3)),
-        (r#"{ "format_version": 3, "level": 7, "member": true, "unheard_of": true }"#, (7, FeatureLevel::NEWEST.get().into())),
+        (
+            r#"{ "format_version": 3, "level": 7, "member": true, "unheard_of": true }"#,
+            (7, FeatureLevel::NEWEST.get().into()),
+        ),
     ] {
         durable::write_file(&*disk, node, json.as_bytes()).unwrap();
         let error = DataDir::open(disk.clone(), Path::new("/data")).unwrap_err();

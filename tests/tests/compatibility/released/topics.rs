@@ -131,6 +131,7 @@ fn last_release_opens_topics_restored_before_finalizing() -> Result<()> {
     assert_eq!(stored.consume("deleted", "test")?.len(), 40);
     stored.check_contents(&node)?;
     // This replays the new release's entries, and compares the result with its snapshots.
-    let verify = Tool::at(&old.duramen_restore).line("verify --full --archive").args([stored.path("archive")]);
+    let verify =
+        Tool::at(&old.duramen_restore).line("verify --full --archive").args([stored.path("archive")]);
     verify.variable("DURAMEN_ARCHIVE__KEY", &stored.key("new.key")).succeed().map(drop)
 }
