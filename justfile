@@ -50,6 +50,14 @@ sim-cluster seed:
 sim-clusters first="1" count="5000":
     DURAMEN_SIM_FIRST={{ first }} DURAMEN_SIM_CLUSTERS={{ count }} cargo test --release -p duramen-simulation --test clusters
 
+# Run the topic simulation with one seed
+sim-topic seed:
+    DURAMEN_SIM_TOPIC_SEED={{ seed }} cargo test -p duramen-simulation --test topics
+
+# Run the topic simulation with a range of seeds: every kind of restore, under running producers and consumers
+sim-topics first="1" count="3000":
+    DURAMEN_SIM_FIRST={{ first }} DURAMEN_SIM_TOPICS={{ count }} cargo test --release -p duramen-simulation --test topics
+
 # Run all deployment tests, including the slow ones: Terraform against moto, systemd, ECS tasks and Helm (needs root)
 deployments:
     tests/tools/install

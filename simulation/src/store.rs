@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use duramen_archive::Operation;
+use duramen_archive::{ObjectKey, Operation};
+use duramen_types::ShardId;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use object_store::client::{HttpError, HttpErrorKind};
@@ -101,6 +102,7 @@ struct State {
     settings: Weather,
     faults: u64,
     watcher: Watcher,
+    rejected_shard: Option<ShardId>,
 }
 
 type Watcher = Box<dyn FnMut(Operation, &Path) + Send>;
@@ -128,12 +130,23 @@ impl FaultyStore {
             settings: Weather::clear(),
             faults: 0,
             watcher: Box::new(|_, _| {}),
+            rejected_shard: None,
         };
         Self { inner, state: Arc::new(Mutex::new(state)) }
     }
 
     pub fn set(&self, settings: Weather) {
         self.state.lock().settings = settings;
+    }
+
+    /// Fails the writes of this shard's manifests, so that its archive falls behind those of the other shards.
+    pub fn reject_writes_of(&self, shard: Option<ShardId>) {
+        self.state.lock().rejected_shard = shard;
+    }
+
+    fn is_rejected(&self, path: &Path) -> bool {
+        let Some(rejected) = self.state.lock().rejected_shard else { return false };
+        matches!(ObjectKey::parse(path.as_ref()), Some(ObjectKey::Manifest { shard, .. }) if shard == rejected)
     }
 
     /// Calls `watcher` for each PUT and DELETE that reaches the store.
@@ -244,6 +257,7 @@ impl fmt::Debug for FaultyStore {
 impl ObjectStore for FaultyStore {
     async fn put_opts(&self, path: &Path, payload: PutPayload, options: PutOptions) -> Result<PutResult> {
         let fault = self.fault(Access::Write).await;
+        let fault = if self.is_rejected(path) { Fault::Error } else { fault };
         if let Some(error) = rejection(fault, path.as_ref()) {
             return Err(error);
         }

@@ -1,0 +1,125 @@
+//! The loss of all disks while the archive lags unevenly, and the restore of the cluster.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use duramen_restore::Target;
+use duramen_simulation::cluster::{End, RestoreMethod};
+use duramen_simulation::stream_ref;
+use duramen_types::{RestoreMode, ShardId};
+use rand::Rng as _;
+
+use crate::clients::Pace;
+use crate::contents::TOPIC;
+use crate::operator::{self, RETENTION, RestorePoint, request};
+use crate::site::{NODES, Site};
+
+/// The shortest time from the loss to the new cluster's start. Leader epochs have a resolution of one second.
+const DOWNTIME: Duration = Duration::from_secs(5);
+/// A node enforces retention within this time after its start.
+const RETENTION_DELAY: Duration = Duration::from_secs(11);
+
+pub fn at_rest(site: &mut Site) -> Result<()> {
+    let archived = archive(site)?;
+    stall_archiving(site);
+    lose_disks(site, archived)?;
+    operator::announce_partitions(site)
+}
+
+pub fn during_creation(site: &mut Site) -> Result<()> {
+    let archived = archive(site)?;
+    stall_archiving(site);
+    operator::create(site, TOPIC, site.partitions())?;
+    lose_disks(site, archived)?;
+    operator::create(site, TOPIC, site.partitions())
+}
+
+/// The disks are lost during or soon after a change that involves several shards.
+pub fn during_change(site: &mut Site) -> Result<()> {
+    let archived = archive(site)?;
+    match site.random.random_range(0..4) {
+        0 => {
+            stall_archiving(site);
+            operator::add_partition(site)?;
+        }
+        1 => {
+            site.work(100..400)?;
+            stall_archiving(site);
+            operator::start_restore(site, request(RestoreMode::Replace, Some(archived.time)))?;
+            site.ledger.lock().keep_only(|promise| promise.precedes(archived.requested));
+        }
+        2 => {
+            operator::delete(site, TOPIC)?;
+            operator::flush(site)?;
+            stall_archiving(site);
+            operator::start_restore(site, request(RestoreMode::Undelete, None))?;
+        }
+        _ => {
+            stall_archiving(site);
+            operator::delete(site, TOPIC)?;
+        }
+    }
+    lose_disks(site, archived)?;
+    let exists = site.retry("finishing the interrupted restore", |node| async move {
+        let topic = stream_ref(TOPIC);
+        let running = node.stream_restores(&topic.tenant).await?;
+        ensure!(running.is_empty(), "{running:?}");
+        Ok(operator::found(node.describe_stream(&topic).await)?.is_some())
+    })?;
+    if !exists {
+        operator::restore(site, request(RestoreMode::Undelete, None))?;
+    }
+    operator::announce_partitions(site)
+}
+
+fn archive(site: &mut Site) -> Result<RestorePoint> {
+    let point = operator::restore_point(site)?;
+    operator::flush(site)?;
+    Ok(point)
+}
+
+/// Usually makes the uploads of one data shard fail from now on.
+fn stall_archiving(site: &mut Site) {
+    let shard = ShardId::new(site.random.random_range(1..=site.shards));
+    let shard = site.random.random_ratio(3, 4).then_some(shard);
+    site.log(format_args!("  the archive lags in {shard:?}"));
+    site.cluster.machines.iter().for_each(|machine| machine.store.reject_writes_of(shard));
+}
+
+/// Destroys the cluster after a while, and restores it to `archived` or later.
+fn lose_disks(site: &mut Site, archived: RestorePoint) -> Result<()> {
+    site.work(0..1200)?;
+    site.at_pace(Pace::Burst, |site| site.work(0..150))?;
+    for at in 0..NODES {
+        site.cluster.end(at, End::Wiped);
+        site.cluster.machines[at].store.reject_writes_of(None);
+    }
+    let outlasts_retention = site.random.random_ratio(1, 16);
+    site.cluster.wait(if outlasts_retention { RETENTION } else { DOWNTIME })?;
+    let target = match site.random.random_range(0..4) {
+        0 => Target::Time(archived.time),
+        1 => Target::Latest,
+        _ => Target::LatestPerShard,
+    };
+    let method = match site.random.random() {
+        true => RestoreMethod::Branch,
+        false => RestoreMethod::Hydrate(site.random.random_range(0..NODES)),
+    };
+    site.log(format_args!("  all disks are lost; restore {target:?} by {method:?}"));
+    site.cluster.restore(&target, method).context("restoring the cluster")?;
+    let keeps_archived = matches!(target, Target::LatestPerShard);
+    site.ledger
+        .lock()
+        .keep_only(|promise| promise.precedes(archived.requested) || (keeps_archived && promise.is_archived));
+    if outlasts_retention || site.random.random_ratio(1, 3) {
+        // The consumers then first meet the new history while its shards have no leader.
+        site.at_pace(Pace::ProducersOnly, Site::start_nodes)?;
+        site.log("  all nodes restart");
+        (0..NODES).for_each(|at| site.cluster.end(at, End::Killed));
+    }
+    site.start_nodes()?;
+    if outlasts_retention {
+        site.cluster.wait(RETENTION_DELAY)?;
+    }
+    Ok(())
+}
