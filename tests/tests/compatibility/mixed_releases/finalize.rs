@@ -129,9 +129,13 @@ async fn secured_cluster_upgrades_rolls_back_and_finalizes() -> Result<()> {
         cluster.settings[1].clone().set("node.data", &data.display().to_string()).program(&old.duramen)
     };
     // A disk snapshot is no way to roll back: the old release learns that it is outdated.
-    old_on(&snapshot).start_expecting_failure()?;
-    let peers: Value = serde_json::from_slice(&std::fs::read(snapshot.join("peers.json"))?)?;
-    ensure!(peers["barred"].is_string(), "the outdated copy is not fenced: {peers}");
+    let mut outdated = old_on(&snapshot).spawn()?;
+    outdated.wait_until(Deadline::after_secs(TIMEOUT_SECONDS), || {
+        let peers: Value = serde_json::from_slice(&std::fs::read(snapshot.join("peers.json"))?)?;
+        ensure!(peers["barred"].is_string(), "the outdated copy is not fenced: {peers}");
+        Ok(())
+    })?;
+    outdated.kill_9()?;
     let empty = cluster.directory.path().join("empty");
     let mut joining = old_on(&empty).spawn()?;
     let has_reason = |line: &str| (line.contains("feature level 3") && line.contains("0.4.0")).then_some(());
