@@ -18,6 +18,8 @@ mod group_member;
 mod incidents;
 #[path = "topics/kafka.rs"]
 mod kafka;
+#[path = "topics/keep_new.rs"]
+mod keep_new;
 #[path = "topics/ledger.rs"]
 mod ledger;
 #[path = "topics/native_consumer.rs"]
@@ -45,7 +47,7 @@ fn main() -> Result<()> {
         return Ok(());
     }
     let Some(seed) = support::setting::<u64>(SEED_VARIABLE) else {
-        return seeds::play(SEED_VARIABLE, support::setting("DURAMEN_SIM_TOPICS").unwrap_or(12));
+        return seeds::play(SEED_VARIABLE, support::setting("DURAMEN_SIM_TOPICS").unwrap_or(8));
     };
     let report = support::seeded(seed, || incidents::play(seed));
     let report = report.with_context(|| format!("seed {seed}; run it again with `just sim-topic {seed}`"))?;

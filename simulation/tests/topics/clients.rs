@@ -29,6 +29,7 @@ pub enum Pace {
     Burst,
     /// Consumers are disconnected.
     ProducersOnly,
+    Disconnected,
     /// Only consumers run, and they don't sleep.
     CatchUp,
 }
@@ -38,7 +39,7 @@ impl Pace {
     pub fn consumer_is_due(self, sleep: &mut u32, random: &mut StdRng) -> bool {
         match self {
             Self::CatchUp => return random.random_ratio(1, 10),
-            Self::ProducersOnly => return false,
+            Self::ProducersOnly | Self::Disconnected => return false,
             Self::Normal | Self::Burst => {}
         }
         *sleep = sleep.saturating_sub(1);

@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use duramen_restore::Target;
+use duramen_api::RestoreRequest;
+use duramen_archive::BranchView;
+use duramen_restore::{Plan, Target};
 use duramen_simulation::cluster::{End, RestoreMethod};
 use duramen_simulation::stream_ref;
-use duramen_types::{RestoreMode, ShardId};
+use duramen_types::{HybridTime, RestoreMode, ShardId};
 use rand::Rng as _;
 
 use crate::clients::Pace;
@@ -18,6 +20,8 @@ use crate::site::{NODES, Site};
 const DOWNTIME: Duration = Duration::from_secs(5);
 /// A node enforces retention within this time after its start.
 const RETENTION_DELAY: Duration = Duration::from_secs(11);
+/// About how long the restore of the topic takes.
+const RESTORE_MILLIS: u32 = 1000;
 
 pub fn at_rest(site: &mut Site) -> Result<()> {
     let archived = archive(site)?;
@@ -44,15 +48,14 @@ pub fn during_change(site: &mut Site) -> Result<()> {
         }
         1 => {
             site.work(100..400)?;
-            stall_archiving(site);
             operator::start_restore(site, request(RestoreMode::Replace, Some(archived.time)))?;
             site.ledger.lock().keep_only(|promise| promise.precedes(archived.requested));
+            site.work(0..RESTORE_MILLIS)?;
+            stall_archiving(site);
         }
         2 => {
             operator::delete(site, TOPIC)?;
-            operator::flush(site)?;
-            stall_archiving(site);
-            operator::start_restore(site, request(RestoreMode::Undelete, None))?;
+            return during_restore(site, request(RestoreMode::Undelete, None));
         }
         _ => {
             stall_archiving(site);
@@ -70,6 +73,17 @@ pub fn during_change(site: &mut Site) -> Result<()> {
         operator::restore(site, request(RestoreMode::Undelete, None))?;
     }
     operator::announce_partitions(site)
+}
+
+/// The disks are lost in any phase of a restore, or soon after it. The operator repeats the restore if the new cluster lacks it.
+pub fn during_restore(site: &mut Site, request: RestoreRequest) -> Result<()> {
+    let archived = archive(site)?;
+    let previous = operator::start_restore(site, request.clone())?;
+    site.work(0..RESTORE_MILLIS)?;
+    stall_archiving(site);
+    lose_disks(site, archived)?;
+    operator::start_restore_after(site, request, previous)?;
+    operator::await_restore(site, &stream_ref(TOPIC)).map(drop)
 }
 
 fn archive(site: &mut Site) -> Result<RestorePoint> {
@@ -106,11 +120,17 @@ fn lose_disks(site: &mut Site, archived: RestorePoint) -> Result<()> {
         false => RestoreMethod::Hydrate(site.random.random_range(0..NODES)),
     };
     site.log(format_args!("  all disks are lost; restore {target:?} by {method:?}"));
-    site.cluster.restore(&target, method).context("restoring the cluster")?;
+    let plan = site.cluster.restore(&target, method).context("restoring the cluster")?;
     let keeps_archived = matches!(target, Target::LatestPerShard);
     site.ledger
         .lock()
         .keep_only(|promise| promise.precedes(archived.requested) || (keeps_archived && promise.is_archived));
+    if let Some(time) = prescribed_rollback(site, &plan)? {
+        site.at_pace(Pace::Disconnected, |site| {
+            site.start_nodes()?;
+            operator::restore(site, request(RestoreMode::Replace, Some(time)))
+        })?;
+    }
     if outlasts_retention || site.random.random_ratio(1, 3) {
         // The consumers then first meet the new history while its shards have no leader.
         site.at_pace(Pace::ProducersOnly, Site::start_nodes)?;
@@ -122,4 +142,17 @@ fn lose_disks(site: &mut Site, archived: RestorePoint) -> Result<()> {
         site.cluster.wait(RETENTION_DELAY)?;
     }
     Ok(())
+}
+
+/// The time in the command that the restore's warnings tell the operator to run before clients connect, if there is one.
+fn prescribed_rollback(site: &Site, plan: &Plan) -> Result<Option<HybridTime>> {
+    let store = site.cluster.operator_store();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build()?;
+    let view = runtime.block_on(BranchView::open(&store, &plan.branch))?;
+    let warnings = runtime.block_on(duramen_restore::topic_disagreements(&view, plan))?;
+    warnings.iter().for_each(|warning| site.log(format_args!("  {}", warning.message)));
+    let mut about_topic = warnings.iter().filter(|warning| warning.topic.as_str() == TOPIC);
+    let time =
+        about_topic.find_map(|warning| warning.message.split_once("--replace --as-of ")?.1.split('`').next());
+    Ok(time.map(|time| duramen_text::when::parse(time, site.cluster.true_time())).transpose()?)
 }

@@ -11,11 +11,10 @@ use rand::seq::IndexedRandom as _;
 
 use crate::clients::Pace;
 use crate::contents::{Contents, TOPIC};
-use crate::group_member::Member;
 use crate::operator::{self, RestorePoint, request};
 use crate::processor::{self, Processor};
 use crate::site::Site;
-use crate::{disk_loss, support};
+use crate::{disk_loss, keep_new, support};
 
 type Incident = (&'static str, fn(&mut Site) -> Result<()>);
 
@@ -24,6 +23,7 @@ const INCIDENTS: &[Incident] = &[
     ("undelete-earlier", undelete_earlier),
     ("recreate", start_over),
     ("replace", replace_recreated),
+    ("keep-new", keep_new::undelete),
     ("untrim", untrim),
     ("rollback", roll_back),
     ("copy", copy),
@@ -153,21 +153,19 @@ fn undelete_earlier(site: &mut Site) -> Result<()> {
 fn roll_back(site: &mut Site) -> Result<()> {
     let point = point_in_the_past(site)?;
     let mut expected = operator::read(site, TOPIC, Some(point.time))?;
-    let rollback = request(RestoreMode::Replace, Some(point.time));
-    expected.0.iter_mut().for_each(|partition| partition.bookmark = Some(partition.tail));
+    let mut rollback = request(RestoreMode::Replace, Some(point.time));
+    rollback.restore_cursors = site.random.random();
+    if !rollback.restore_cursors {
+        expected.0.iter_mut().for_each(|partition| partition.bookmark = Some(partition.tail));
+    }
     go_back(site, rollback, point, &expected)
 }
 
 /// Runs a restore that discards the records after `point`.
 fn go_back(site: &mut Site, request: RestoreRequest, point: RestorePoint, expected: &Contents) -> Result<()> {
-    let partitions = site.partitions();
     let unwanted = site.ledger.lock().acknowledged_since(point.created);
     let status = operator::restore(site, request)?;
     site.ledger.lock().keep_only(|promise| promise.precedes(point.requested));
-    if site.partitions() < partitions {
-        // The manual demands this after a restore that deletes partitions.
-        site.restart_groupless_consumer()?;
-    }
     if status.mode == RestoreMode::Replace {
         check_reports_discarded(&status, &unwanted)?;
     }
@@ -194,23 +192,12 @@ fn untrim(site: &mut Site) -> Result<()> {
     operator::restore(site, request(RestoreMode::Untrim, Some(point.time))).map(drop)
 }
 
-/// Creates the deleted topic again, usually with one partition as clients do, and lets the clients use it.
-fn recreate(site: &mut Site) -> Result<()> {
-    let partitions = if site.random.random_ratio(2, 3) { 1 } else { site.partitions() };
-    operator::create(site, TOPIC, partitions)?;
-    operator::announce_partitions(site)?;
-    site.at_pace(Pace::Burst, |site| site.work(0..60))?;
-    site.work(100..500)
-}
-
-/// Deletes the topic on purpose, and creates it again. Nothing is restored, so Kafka consumers are restarted, but the native one is not.
+/// Deletes the topic on purpose, and creates it again.
 fn start_over(site: &mut Site) -> Result<()> {
-    site.change_member(Member::stop)?;
     operator::delete(site, TOPIC)?;
     operator::create(site, TOPIC, site.partitions())?;
     site.ledger.lock().keep_only(|_| false);
-    site.restart_groupless_consumer()?;
-    site.change_member(Member::start)
+    Ok(())
 }
 
 fn replace_recreated(site: &mut Site) -> Result<()> {
@@ -219,7 +206,7 @@ fn replace_recreated(site: &mut Site) -> Result<()> {
     operator::delete(site, TOPIC)?;
     site.work(0..100)?;
     let deleted = site.now();
-    recreate(site)?;
+    operator::recreate(site)?;
     let discarded = operator::read(site, TOPIC, None)?.values().map(|(value, _)| value).collect();
     let time = operator::just_before_deletion(site)?;
     let status = operator::restore(site, request(RestoreMode::Replace, Some(time)))?;

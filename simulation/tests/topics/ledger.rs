@@ -7,6 +7,7 @@ use anyhow::{Result, ensure};
 use parking_lot::Mutex;
 
 use crate::contents::{Contents, Location, Records};
+use crate::producer::partition_for;
 
 /// A position in the order of all requests and responses, which no node's clock affects.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -18,6 +19,8 @@ pub struct Promise {
     pub is_archived: bool,
     sent: Moment,
     acknowledged: Option<(Moment, Location)>,
+    /// The partition to which a restore may have moved the record.
+    moved_to: Option<u32>,
 }
 
 impl Promise {
@@ -31,7 +34,8 @@ pub struct Ledger {
     /// The partition count that clients assume.
     pub partitions: u32,
     clock: Moment,
-    next_value: u64,
+    /// The key of each value.
+    keys: Vec<u8>,
     promises: BTreeMap<u64, Promise>,
     /// The value that was last trimmed at each location.
     trimmed: BTreeMap<Location, u64>,
@@ -46,10 +50,11 @@ impl Ledger {
     }
 
     /// Returns the values for a new batch.
-    pub fn send(&mut self, count: u64, is_archived: bool) -> Range<u64> {
-        let values = self.next_value..self.next_value + count;
-        self.next_value = values.end;
-        let promise = Promise { is_archived, sent: self.now(), acknowledged: None };
+    pub fn send(&mut self, key: u8, count: u64, is_archived: bool) -> Range<u64> {
+        let first = self.keys.len() as u64;
+        let values = first..first + count;
+        self.keys.resize(values.end as usize, key);
+        let promise = Promise { is_archived, sent: self.now(), acknowledged: None, moved_to: None };
         self.promises.extend(values.clone().map(|value| (value, promise)));
         values
     }
@@ -65,6 +70,17 @@ impl Ledger {
     /// Gives up the other records, because the operator has chosen a restore that may discard them.
     pub fn keep_only(&mut self, survives: impl Fn(&Promise) -> bool) {
         self.promises.retain(|_, promise| survives(promise));
+    }
+
+    pub fn partition_of_key(&self, value: u64) -> u32 {
+        partition_for(self.keys[value as usize], self.partitions)
+    }
+
+    /// Accepts the records that were unacknowledged at `moment` at any offset in the partitions of their keys.
+    pub fn allow_moves_since(&mut self, moment: Moment) {
+        for (value, promise) in self.promises.iter_mut().filter(|(_, promise)| !promise.precedes(moment)) {
+            promise.moved_to = Some(partition_for(self.keys[*value as usize], self.partitions));
+        }
     }
 
     /// The values that were sent after `moment`, and are acknowledged by now.
@@ -88,8 +104,9 @@ impl Ledger {
         for (value, promise) in self.promises.iter().filter(|(_, promise)| promise.precedes(read_at)) {
             let found = locations.get(value).copied();
             let expected = promise.acknowledged.map(|(_, location)| location);
+            let has_moved = found.is_some_and(|found| Some(found.partition) == promise.moved_to);
             ensure!(
-                found == expected,
+                found == expected || has_moved,
                 "the topic is not whole: record {value} is at {found:?}, despite {promise:?}"
             );
         }

@@ -1,12 +1,12 @@
-//! A consumer that follows the manual: it sends the stream's id with each read and commit, and returns to its cursor after an error.
+//! A consumer that follows the manual: it sends the stream's id and epoch with each read and commit, and returns to its cursor after an error.
 
 use std::collections::BTreeMap;
 
 use anyhow::Result;
 use async_trait::async_trait;
 use duramen_api::{Code, ReadFrom, StreamRef};
-use duramen_node::{Node, ReadSession};
-use duramen_types::{Offset, StreamId};
+use duramen_node::{Node, ReadOrigin, ReadSession};
+use duramen_types::Offset;
 use parking_lot::Mutex;
 use rand::Rng as _;
 use rand::rngs::StdRng;
@@ -21,7 +21,7 @@ pub const NAME: &str = "native";
 #[derive(Debug, Default)]
 pub struct NativeConsumer {
     /// A partition without a position is read from the cursor.
-    positions: BTreeMap<u32, (StreamId, Offset)>,
+    positions: BTreeMap<u32, (ReadOrigin, Offset)>,
     partition: u32,
     commits: bool,
     sleep: u32,
@@ -31,19 +31,20 @@ impl NativeConsumer {
     async fn consume(&mut self, node: &Node, inbox: Inbox<'_>) -> Result<()> {
         let stream = partition_of(TOPIC, self.partition);
         let mut session = match self.positions.get(&self.partition) {
-            Some(&(id, offset)) if self.commits => {
-                node.commit_cursor_checked(&stream, &NAME.parse()?, offset, Some(id)).await?;
+            Some(&(origin, offset)) if self.commits => {
+                node.commit_cursor_from(&stream, &NAME.parse()?, offset, Some(origin)).await?;
                 return Ok(());
             }
-            Some(&(id, offset)) => {
+            Some(&(origin, offset)) => {
                 let session = node.read(read_request(&stream, ReadFrom::Offset(offset))).await?;
-                session.check_resumes(id)?;
+                session.check_origin(origin)?;
                 session
             }
             None => self.open_at_cursor(node, &stream, inbox).await?,
         };
+        let origin = ReadOrigin::new(session.extent().stream_id(), Some(session.stream_epoch()));
         inbox.deliver(&read_to_end(&mut session).await?);
-        self.positions.insert(self.partition, (session.extent().stream_id(), session.position()));
+        self.positions.insert(self.partition, (origin, session.position()));
         Ok(())
     }
 
@@ -54,7 +55,12 @@ impl NativeConsumer {
                 inbox.told_of_trim(self.partition, 0..session.position().get());
                 Ok(session)
             }
-            session => Ok(session?),
+            session => {
+                let session = session?;
+                let start = session.position().get();
+                inbox.told_of_trim(self.partition, start - session.skipped_records()..start);
+                Ok(session)
+            }
         }
     }
 }

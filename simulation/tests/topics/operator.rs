@@ -7,7 +7,7 @@ use duramen_api::{Code, RestoreRequest, StreamRef, StreamRestore};
 use duramen_node::Node;
 use duramen_node::kafka::{ErrorCode, NewTopic, TopicChange};
 use duramen_simulation::stream_ref;
-use duramen_types::{HybridTime, Offset, RestoreMode, RestoreState, StreamEventKind, StreamId};
+use duramen_types::{HybridTime, Offset, Partitioner, RestoreMode, RestoreState, StreamEventKind, StreamId};
 use rand::Rng as _;
 
 use crate::clients::Pace;
@@ -77,6 +77,15 @@ pub fn create(site: &mut Site, topic: &'static str, partitions: u32) -> Result<(
     await_partitions(site, topic).map(drop)
 }
 
+/// Creates the deleted topic again, usually with one partition as clients do, and lets the clients use it.
+pub fn recreate(site: &mut Site) -> Result<()> {
+    let partitions = if site.random.random_ratio(2, 3) { 1 } else { site.partitions() };
+    create(site, TOPIC, partitions)?;
+    announce_partitions(site)?;
+    site.at_pace(Pace::Burst, |site| site.work(0..60))?;
+    site.work(100..500)
+}
+
 pub fn add_partition(site: &mut Site) -> Result<()> {
     let partitions = Some(site.partitions() + 1);
     site.log("  add a partition");
@@ -143,20 +152,37 @@ pub fn request(mode: RestoreMode, as_of: Option<HybridTime>) -> RestoreRequest {
     request
 }
 
-/// Starts a restore exactly once. If the group must stop for that, its member joins again during the copy.
-pub fn start_restore(site: &mut Site, mut request: RestoreRequest) -> Result<()> {
+/// Starts a restore exactly once, and returns the id of the restore before it.
+pub fn start_restore(site: &mut Site, request: RestoreRequest) -> Result<Option<StreamId>> {
+    let previous = site.retry("finding the last restore", |node| last_restore(node, request.target()))?;
+    start_restore_after(site, request, previous).map(|()| previous)
+}
+
+/// Starts a restore unless one has followed `previous`. If the group must stop for that, its member joins again during the copy.
+pub fn start_restore_after(
+    site: &mut Site,
+    mut request: RestoreRequest,
+    previous: Option<StreamId>,
+) -> Result<()> {
     request.rate = site.random.random_ratio(1, 3).then_some(10_000);
     site.log(format_args!("  restore: {} as of {:?}", request.effective_mode(), request.as_of));
     if request.mode == Some(RestoreMode::Replace) {
         site.change_member(Member::stop)?;
     }
-    let previous = site.retry("finding the last restore", |node| last_restore(node, request.target()))?;
     site.retry("starting the restore", |node| {
-        let request = request.clone();
+        let mut request = request.clone();
         async move {
-            if last_restore(node.clone(), request.target()).await? == previous {
-                node.restore_stream(&request).await?;
+            if last_restore(node.clone(), request.target()).await? != previous {
+                return Ok(());
             }
+            match node.restore_stream(&request).await {
+                // The restored keys don't show the partitioner.
+                Err(error) if request.keep_new && error.code == Code::InvalidArgument => {
+                    request.partitioner = Some(Partitioner::Librdkafka);
+                    node.restore_stream(&request).await?
+                }
+                plan => plan?,
+            };
             Ok(())
         }
     })?;
@@ -167,6 +193,10 @@ pub fn start_restore(site: &mut Site, mut request: RestoreRequest) -> Result<()>
 pub fn restore(site: &mut Site, request: RestoreRequest) -> Result<StreamRestore> {
     let target = request.target();
     start_restore(site, request)?;
+    await_restore(site, &target)
+}
+
+pub fn await_restore(site: &mut Site, target: &StreamRef) -> Result<StreamRestore> {
     let status = site.retry("finishing the restore", |node| {
         let target = target.clone();
         async move {

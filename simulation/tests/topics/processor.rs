@@ -51,7 +51,8 @@ impl Role for Processor {
         if self.result.is_some() {
             return Some(stream_ref(&self.group));
         }
-        (pace != Pace::CatchUp && random.random_ratio(1, 150)).then(|| partition_of(JOBS, 1))
+        (matches!(pace, Pace::Normal | Pace::Burst) && random.random_ratio(1, 150))
+            .then(|| partition_of(JOBS, 1))
     }
 
     async fn request(&mut self, node: &Node, _: &Mutex<Ledger>) -> Result<()> {

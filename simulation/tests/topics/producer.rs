@@ -45,7 +45,7 @@ pub fn partition_for(key: u8, partitions: u32) -> u32 {
 impl Role for Producer {
     fn prepare(&mut self, pace: Pace, partitions: u32, random: &mut StdRng) -> Option<StreamRef> {
         let mean_pause = match (pace, self.protocol) {
-            (Pace::CatchUp, _) => return None,
+            (Pace::CatchUp | Pace::Disconnected, _) => return None,
             (Pace::Burst, _) => 1,
             (_, Protocol::Native(Acknowledgement::Archived)) => 700,
             _ => 160,
@@ -62,7 +62,7 @@ impl Role for Producer {
 
     async fn request(&mut self, node: &Node, ledger: &Mutex<Ledger>) -> Result<()> {
         let is_archived = self.protocol == Protocol::Native(Acknowledgement::Archived);
-        let values = ledger.lock().send(self.count, is_archived);
+        let values = ledger.lock().send(self.key, self.count, is_archived);
         let mut builder = BatchBuilder::new(batch::Limits::default());
         for value in values.clone() {
             let key = Some(vec![self.key].into());

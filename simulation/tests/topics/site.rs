@@ -39,7 +39,6 @@ pub struct Site {
     pub has_skew: bool,
     has_power_cuts: bool,
     member: Option<Shared<Member>>,
-    groupless: Option<Shared<EpochConsumer>>,
     /// The machine that has lost its power, and when it starts again.
     outage: Option<(usize, Duration)>,
     /// When the machine whose peer connections have stalled hears its peers again.
@@ -77,7 +76,6 @@ impl Site {
             clients: Clients::default(),
             pace: Pace::Normal,
             member: None,
-            groupless: None,
             outage: None,
             stall_end: None,
             is_advertised: [false; NODES],
@@ -104,7 +102,7 @@ impl Site {
         }
         if self.random.random_ratio(2, 3) {
             ledger.add_consumer(epoch_consumer::NAME);
-            self.groupless = Some(self.clients.add(EpochConsumer::default()));
+            self.clients.add(EpochConsumer::default());
         }
     }
 
@@ -237,11 +235,6 @@ impl Site {
     pub fn change_member(&mut self, change: fn(&mut Member)) -> Result<()> {
         let Some(member) = self.member.clone() else { return Ok(()) };
         self.wait_for(|| member.try_lock().ok().map(|mut member| change(&mut member)))
-    }
-
-    pub fn restart_groupless_consumer(&mut self) -> Result<()> {
-        let Some(consumer) = self.groupless.clone() else { return Ok(()) };
-        self.wait_for(|| consumer.try_lock().ok().map(|mut consumer| *consumer = EpochConsumer::default()))
     }
 
     /// Checks that every consumer gets every one of these records, unless it was told that the record is trimmed.
