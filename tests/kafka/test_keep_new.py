@@ -13,7 +13,7 @@ from kafka.partitioner import murmur2
 from librdkafka import GroupConsumer, deliver, new_producer
 from processes import DEADLINE_SECONDS, CommandError, wait_for, wait_until_equal
 from python_client import PythonConsumer
-from raw import RawClient
+from raw import EARLIEST, RawClient
 
 HASHES = {"java": lambda key: murmur2(key) & 0x7FFFFFFF, "librdkafka": zlib.crc32}
 KEYS = [f"key-{number}".encode() for number in range(30)]
@@ -162,3 +162,14 @@ def test_position_in_the_new_topic_is_invalid_even_before_the_first_restored_off
     epoch = client.epoch(topic)
     node.ctl("stream", "restore", topic, "--keep-new")
     assert client.end_of_epoch(topic, epoch) == 0
+
+
+def test_kept_records_respect_a_size_limit(node, client, topic):
+    node.ctl("stream", "create", topic, "--partitions", "4", "--retention-bytes", "20000")
+    client.delete(topic)
+    client.create(topic)
+    for _ in range(40):
+        client.produce(topic, batch(["x" * 1000]))
+    assert "retention by size, which would trim" in node.ctl("stream", "restore", topic, "--keep-new")
+    client.produce(topic, batch(["next"]))
+    assert wait_for("a trim", lambda: client.offset(topic, EARLIEST)) == 22

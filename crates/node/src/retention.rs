@@ -27,6 +27,8 @@ use crate::read::Reads;
 
 /// How often the streams are checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// The first pause between two checks for a restored shard that this node has begun to lead.
+const MIN_EPOCH_PAUSE: Duration = Duration::from_millis(50);
 
 /// The last results for each stream that has a size limit.
 type SearchPositions = HashMap<StreamId, SearchPosition>;
@@ -71,7 +73,33 @@ impl Retention {
     }
 
     /// Checks all streams with a retention limit regularly. It never returns.
-    pub(crate) async fn run(self, mut age: Age) {
+    pub(crate) async fn run(self, age: Age) {
+        futures::join!(self.end_downtime(), self.check_regularly(age));
+    }
+
+    /// Begins the epoch of each restored shard that has an age limit, which records its downtime. This can't wait for the first write,
+    /// because another restore to a time before that entry would not know the period.
+    async fn end_downtime(&self) {
+        let has_age_limit = |shard: &Shard| {
+            shard.view.state.read().streams().any(|(_, stream)| stream.config.retention.age_seconds.is_some())
+        };
+        let mut pause = MIN_EPOCH_PAUSE;
+        while self.local.description.cut.is_some() {
+            for shard in self.local.shards.data() {
+                if let Some(op) = shard.view.pending_epoch()
+                    && shard.is_leader()
+                    && has_age_limit(shard)
+                    && let Err(error) = self.catalog.control_shard(shard, op, "leader epoch").await
+                {
+                    tracing::debug!(shard = %shard.id, %error, "failed to begin the epoch; retrying");
+                }
+            }
+            tokio::time::sleep(pause).await;
+            pause = CHECK_INTERVAL.min(pause + pause / 8);
+        }
+    }
+
+    async fn check_regularly(&self, mut age: Age) {
         let mut found: HashMap<ShardId, SearchPositions> = HashMap::new();
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
@@ -109,12 +137,7 @@ impl Retention {
                 })
                 .collect()
         };
-        // In a restored shard, this entry records the end of the downtime.
-        if let Some(op) = shard.view.pending_epoch().filter(|_| !limited.is_empty())
-            && let Err(error) = self.catalog.control_shard(shard, op, "leader epoch").await
-        {
-            return tracing::warn!(shard = %shard.id, %error, "failed to start retention; retrying");
-        }
+        let knows_downtime = shard.view.pending_epoch().is_none();
         let downtime = shard.view.state.read().downtime();
         if let Some(end) = downtime.end().filter(|end| *end > age.now()) {
             // The clock has taken the downtime for a jump, which must not be subtracted twice.
@@ -122,8 +145,11 @@ impl Retention {
         }
         let now = age.now();
         for stream in limited {
-            let cutoff =
-                stream.policy.age_seconds.map(|age| downtime.time_at_age(now, Duration::from_secs(age)));
+            let cutoff = stream
+                .policy
+                .age_seconds
+                .filter(|_| knows_downtime)
+                .map(|age| downtime.time_at_age(now, Duration::from_secs(age)));
             if let Err(error) = self.retain_stream(shard, &stream, cutoff, found).await {
                 tracing::warn!(
                     shard = %shard.id, stream = %stream.name, %error,

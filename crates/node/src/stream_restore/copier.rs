@@ -22,6 +22,7 @@ use super::{StreamRestores, lineage};
 use crate::access_control::Throttle;
 use crate::append::appended;
 use crate::errors::corrupt;
+use crate::local::LocalNode;
 
 /// The limits for batches that are proposed and not yet committed. Other appends to the shard queue after them.
 const MAX_IN_FLIGHT_BYTES: u64 = 8 << 20;
@@ -196,19 +197,24 @@ impl Copier {
                 self.checks.push_back((self.copied, self.shard.view.progress().user_end));
             }
         }
-        let deadline = Instant::now() + CAPACITY_TIMEOUT;
-        while local.wal.shortage() > 0 && local.wal.space().headroom / 2 < spec.bytes {
-            if Instant::now() >= deadline {
-                return Err(Error::new(
-                    Code::DiskFull,
-                    "the restore is paused, because the leader's disk is nearly full",
-                ));
-            }
-            local.disk_space.request();
-            sleep(DISK_POLL_INTERVAL).await;
-        }
-        Ok(())
+        wait_for_disk_space(local, spec.bytes).await
     }
+}
+
+/// Waits while copying this many bytes could take the last disk space from other writers.
+pub(super) async fn wait_for_disk_space(local: &LocalNode, bytes: u64) -> Result<()> {
+    let deadline = Instant::now() + CAPACITY_TIMEOUT;
+    while local.wal.shortage() > 0 && local.wal.space().headroom / 2 < bytes {
+        if Instant::now() >= deadline {
+            return Err(Error::new(
+                Code::DiskFull,
+                "the restore is paused, because the leader's disk is nearly full",
+            ));
+        }
+        local.disk_space.request();
+        sleep(DISK_POLL_INTERVAL).await;
+    }
+    Ok(())
 }
 
 /// Turns the source's batch at `position` into an append to the copy. The batch's bytes stay as they were first appended.

@@ -33,6 +33,7 @@ impl Effects<'_> {
         for plan in &self.plans[1..] {
             add_partition(&mut restore, &plan.describe());
         }
+        restore.bytes = restore.bytes.saturating_add(self.kept_bytes());
         let mut warnings = Vec::new();
         self.warn_about_records(&mut warnings);
         self.warn_about_consumers(&mut warnings);
@@ -54,6 +55,11 @@ impl Effects<'_> {
             described.partitioner = keep.partitioner;
         }
         described
+    }
+
+    fn kept_bytes(&self) -> u64 {
+        let keeping = self.plans.iter().filter(|plan| plan.spec.extension.keep_new.is_some());
+        keeping.filter_map(|plan| plan.live.as_ref()).map(|live| live.appended_bytes).sum()
     }
 
     fn any(&self, test: impl Fn(&Plan) -> bool) -> bool {
@@ -186,20 +192,14 @@ format!("A stream of this name was also deleted at {time}. Check the stream's hi
         if spec.config.retention.age_seconds.is_some() {
             warnings.push("Retention by age starts again for the restored records.".to_owned());
         }
-        let kept_bytes = self
-            .plans
-            .iter()
-            .filter(|plan| plan.spec.extension.keep_new.is_some())
-            .filter_map(|plan| plan.live.as_ref())
-            .map(|live| live.appended_bytes);
-        let share = kept_bytes.sum::<u64>() / self.plans.len() as u64;
-        if spec
-            .config
-            .retention
-            .bytes
-            .is_some_and(|limit| self.any(|plan| limit < plan.spec.bytes.saturating_add(share)))
+        // All kept records may go to one partition.
+        let largest = self.plans.iter().map(|plan| plan.spec.bytes).max().unwrap_or_default();
+        if spec.config.retention.bytes.is_some_and(|limit| limit < largest.saturating_add(self.kept_bytes()))
         {
-            warnings.push("The records exceed the stream's retention by size, so the oldest ones will be trimmed again.".to_owned());
+            warnings.push(
+                "The records may exceed the stream's retention by size, which would trim the oldest ones again."
+                    .to_owned(),
+            );
         }
         let gets_token = |plan: &&Plan| {
             plan.spec.was_fenced

@@ -12,7 +12,7 @@ use duramen_types::{AppendItem, BatchHeader, HybridTime, KeepNew, Offset, Stream
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::copier::{Pace, TURN_DURATION, Turn, stored_batch};
+use super::copier::{Pace, TURN_DURATION, Turn, stored_batch, wait_for_disk_space};
 use super::router::{Output, RouteError, Router};
 use super::topic::PartitionJob;
 use super::{StreamRestores, partitioner};
@@ -59,6 +59,9 @@ impl NewRecords {
             unread: job.replaced.clone(),
             read: VecDeque::new(),
         };
+        // Retention deletes whole batches, so each must be a small part of a size limit.
+        let retained =
+            jobs[0].restore.config.retention.bytes.and_then(|bytes| usize::try_from(bytes / 16).ok());
         let restored = &jobs[..partitions as usize];
         let with_records = (0..).zip(jobs).filter(|(_, job)| !job.replaced.is_empty());
         Self {
@@ -68,7 +71,9 @@ impl NewRecords {
             router: Router {
                 partitioner: keep.partitioner,
                 outputs: restored.iter().map(|job| Output::new(job.source_end, job.tail)).collect(),
-                batch_bytes: BATCH_BYTES.min(restores.local.settings.limits.max_batch_bytes),
+                batch_bytes: BATCH_BYTES
+                    .min(restores.local.settings.limits.max_batch_bytes)
+                    .min(retained.unwrap_or(usize::MAX)),
             },
         }
     }
@@ -91,6 +96,7 @@ impl NewRecords {
                     .map_err(|error| self.describe(error))?;
                 tokio::task::consume_budget().await;
             }
+            wait_for_disk_space(&restores.local, routed as u64).await?;
             self.commit(restores, pace).await?;
         }
         if !self.router.covers_copies() {
