@@ -22,6 +22,8 @@ const DOWNTIME: Duration = Duration::from_secs(5);
 const RETENTION_DELAY: Duration = Duration::from_secs(11);
 /// About how long the restore of the topic takes.
 const RESTORE_MILLIS: u32 = 1000;
+/// A healthy shard archives an entry within this time.
+const ARCHIVE_LAG_MILLIS: u32 = 1500;
 
 pub fn at_rest(site: &mut Site) -> Result<()> {
     let archived = archive(site)?;
@@ -48,10 +50,10 @@ pub fn during_change(site: &mut Site) -> Result<()> {
         }
         1 => {
             site.work(100..400)?;
+            stall_archiving(site);
             operator::start_restore(site, request(RestoreMode::Replace, Some(archived.time)))?;
             site.ledger.lock().keep_only(|promise| promise.precedes(archived.requested));
-            site.work(0..RESTORE_MILLIS)?;
-            stall_archiving(site);
+            site.work(0..ARCHIVE_LAG_MILLIS)?;
         }
         2 => {
             operator::delete(site, TOPIC)?;
@@ -60,6 +62,7 @@ pub fn during_change(site: &mut Site) -> Result<()> {
         _ => {
             stall_archiving(site);
             operator::delete(site, TOPIC)?;
+            site.work(ARCHIVE_LAG_MILLIS / 2..ARCHIVE_LAG_MILLIS)?;
         }
     }
     lose_disks(site, archived)?;
