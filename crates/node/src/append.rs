@@ -1,6 +1,7 @@
 //! The write path: admits appends, and waits for their acknowledgement.
 
 mod prerequisites;
+mod resumed_restore;
 
 use std::any::Any;
 use std::ops::Range;
@@ -173,6 +174,7 @@ impl Appends {
         // Don't await anything before the batch is counted in the budget, because the decoded request may take much more memory.
         let batch = self.encode(&request.stream, request.payload, request.producer)?;
         let budget = self.take_budget(batch.bytes().len(), wait).await?;
+        resumed_restore::check(&self.local, &self.cluster, &request.stream).await?;
         let ((shard, id, config), place) = match self.stream_for_append(&request.stream).await? {
             Some(found) => (found, None),
             None => {
@@ -220,6 +222,7 @@ impl Appends {
         self.cluster.check_replicated(&shard)?;
         self.check_acknowledgement(&stream, acknowledgement)?;
         let budget = self.take_budget(batch.bytes().len(), true).await?;
+        resumed_restore::check(&self.local, &self.cluster, &stream).await?;
         Ok(self.submit(
             stream,
             shard,
