@@ -47,7 +47,7 @@ fn main() -> Result<()> {
         return Ok(());
     }
     let Some(seed) = support::setting::<u64>(SEED_VARIABLE) else {
-        return seeds::play(SEED_VARIABLE, support::setting("DURAMEN_SIM_TOPICS").unwrap_or(8));
+        return seeds::play(SEED_VARIABLE, support::setting("DURAMEN_SIM_TOPICS").unwrap_or(12));
     };
     let report = support::seeded(seed, || incidents::play(seed));
     let report = report.with_context(|| format!("seed {seed}; run it again with `just sim-topic {seed}`"))?;

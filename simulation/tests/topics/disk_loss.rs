@@ -8,11 +8,11 @@ use duramen_archive::BranchView;
 use duramen_restore::{Plan, Target};
 use duramen_simulation::cluster::{End, RestoreMethod};
 use duramen_simulation::stream_ref;
-use duramen_types::{HybridTime, RestoreMode, ShardId};
+use duramen_types::{HybridTime, RestoreMode, shard_of};
 use rand::Rng as _;
 
 use crate::clients::Pace;
-use crate::contents::TOPIC;
+use crate::contents::{TOPIC, partition_of};
 use crate::operator::{self, RETENTION, RestorePoint, request};
 use crate::site::{NODES, Site};
 
@@ -50,10 +50,10 @@ pub fn during_change(site: &mut Site) -> Result<()> {
         }
         1 => {
             site.work(100..400)?;
-            stall_archiving(site);
             operator::start_restore(site, request(RestoreMode::Replace, Some(archived.time)))?;
             site.ledger.lock().keep_only(|promise| promise.precedes(archived.requested));
-            site.work(0..ARCHIVE_LAG_MILLIS)?;
+            site.work(0..RESTORE_MILLIS)?;
+            stall_archiving(site);
         }
         2 => {
             operator::delete(site, TOPIC)?;
@@ -66,6 +66,11 @@ pub fn during_change(site: &mut Site) -> Result<()> {
         }
     }
     lose_disks(site, archived)?;
+    bring_back(site)
+}
+
+/// Waits for any restore that the new cluster has resumed, and undeletes the topic if it is missing.
+fn bring_back(site: &mut Site) -> Result<()> {
     let exists = site.retry("finishing the interrupted restore", |node| async move {
         let topic = stream_ref(TOPIC);
         let running = node.stream_restores(&topic.tenant).await?;
@@ -89,6 +94,35 @@ pub fn during_restore(site: &mut Site, request: RestoreRequest) -> Result<()> {
     operator::await_restore(site, &stream_ref(TOPIC)).map(drop)
 }
 
+/// The archive has the start of a rollback in partition 0, but not in partition 1.
+pub fn torn_rollback(site: &mut Site) -> Result<()> {
+    let archived = archive(site)?;
+    stall_partition(site, 1);
+    let rollback = request(RestoreMode::Replace, Some(archived.time));
+    operator::start_restore(site, rollback)?;
+    site.ledger.lock().keep_only(|promise| promise.precedes(archived.requested));
+    site.work(ARCHIVE_LAG_MILLIS..ARCHIVE_LAG_MILLIS + 100)?;
+    rebuild(site, archived, Target::LatestPerShard)?;
+    bring_back(site)
+}
+
+/// The archive lacks the newest partition of a topic that was restored earlier.
+pub fn torn_growth(site: &mut Site) -> Result<()> {
+    operator::delete(site, TOPIC)?;
+    operator::restore(site, request(RestoreMode::Undelete, None))?;
+    if site.partitions().is_multiple_of(site.shards.into()) {
+        // This one shares its shard with partition 0.
+        operator::add_partition(site)?;
+    }
+    site.work(200..400)?;
+    let archived = archive(site)?;
+    stall_partition(site, site.partitions());
+    operator::add_partition(site)?;
+    site.work(ARCHIVE_LAG_MILLIS..ARCHIVE_LAG_MILLIS + 100)?;
+    rebuild(site, archived, Target::LatestPerShard)?;
+    operator::announce_partitions(site)
+}
+
 fn archive(site: &mut Site) -> Result<RestorePoint> {
     let point = operator::restore_point(site)?;
     operator::flush(site)?;
@@ -97,27 +131,38 @@ fn archive(site: &mut Site) -> Result<RestorePoint> {
 
 /// Usually makes the uploads of one data shard fail from now on.
 fn stall_archiving(site: &mut Site) {
-    let shard = ShardId::new(site.random.random_range(1..=site.shards));
-    let shard = site.random.random_ratio(3, 4).then_some(shard);
-    site.log(format_args!("  the archive lags in {shard:?}"));
-    site.cluster.machines.iter().for_each(|machine| machine.store.reject_writes_of(shard));
+    if site.random.random_ratio(3, 4) {
+        let index = site.random.random_range(0..site.shards);
+        stall_partition(site, index.into());
+    }
+}
+
+fn stall_partition(site: &Site, index: u32) {
+    let stream = partition_of(TOPIC, index);
+    let shard = shard_of(&stream.tenant, &stream.name, site.shards);
+    site.log(format_args!("  the archive lags in the shard of partition {index}"));
+    site.cluster.machines.iter().for_each(|machine| machine.store.reject_writes_of(Some(shard)));
 }
 
 /// Destroys the cluster after a while, and restores it to `archived` or later.
 fn lose_disks(site: &mut Site, archived: RestorePoint) -> Result<()> {
     site.work(0..1200)?;
     site.at_pace(Pace::Burst, |site| site.work(0..150))?;
+    let target = match site.random.random_range(0..4) {
+        0 => Target::Time(archived.time),
+        1 => Target::Latest,
+        _ => Target::LatestPerShard,
+    };
+    rebuild(site, archived, target)
+}
+
+fn rebuild(site: &mut Site, archived: RestorePoint, target: Target) -> Result<()> {
     for at in 0..NODES {
         site.cluster.end(at, End::Wiped);
         site.cluster.machines[at].store.reject_writes_of(None);
     }
     let outlasts_retention = site.random.random_ratio(1, 16);
     site.cluster.wait(if outlasts_retention { RETENTION } else { DOWNTIME })?;
-    let target = match site.random.random_range(0..4) {
-        0 => Target::Time(archived.time),
-        1 => Target::Latest,
-        _ => Target::LatestPerShard,
-    };
     let method = match site.random.random() {
         true => RestoreMethod::Branch,
         false => RestoreMethod::Hydrate(site.random.random_range(0..NODES)),

@@ -7,7 +7,6 @@ use duramen_api::{RestoreRequest, StreamRestore};
 use duramen_simulation::stream_ref;
 use duramen_types::RestoreMode;
 use rand::Rng as _;
-use rand::seq::IndexedRandom as _;
 
 use crate::clients::Pace;
 use crate::contents::{Contents, TOPIC};
@@ -29,6 +28,8 @@ const INCIDENTS: &[Incident] = &[
     ("copy", copy),
     ("disk-loss", disk_loss::at_rest),
     ("disk-loss-in-change", disk_loss::during_change),
+    ("torn-rollback", disk_loss::torn_rollback),
+    ("torn-growth", disk_loss::torn_growth),
 ];
 const INCIDENTS_PER_HISTORY: usize = 2;
 const COPY: &str = "orders-copy";
@@ -52,7 +53,9 @@ pub fn play(seed: u64) -> Result<String> {
     let mut contents = check_whole(site).context("after the creation")?;
     let mut names = Vec::new();
     while names.len() < INCIDENTS_PER_HISTORY {
-        let (name, incident) = *incidents.choose(&mut site.random).context("no incident is selected")?;
+        // Consecutive seeds start with different incidents, so that a small sample covers them all.
+        let number = if names.is_empty() { seed } else { site.random.random() };
+        let (name, incident) = incidents[(number % incidents.len() as u64) as usize];
         site.log(name);
         names.push(name);
         incident(site).with_context(|| format!("in the last of {names:?}"))?;
