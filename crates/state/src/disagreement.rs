@@ -147,7 +147,13 @@ fn check_expected(
     {
         return Some((DisagreementKind::DeletedAlone(deletion.time), deletion.tail.since(deletion.first)));
     }
-    if let Some(job) = restore.filter(|job| version < Some(job.started)) {
+    // A restore can't be missing in a partition that was added after it.
+    let index = name.as_partition().map_or(0, |(_, index)| index);
+    let has_covered = |job: &&Restore| {
+        let count = job.spec.topic.as_ref().map_or(1, |restored| restored.topic.config.partitions);
+        index < count || found.is_some()
+    };
+    if let Some(job) = restore.filter(has_covered).filter(|job| version < Some(job.started)) {
         let records = found.map_or(0, |(_, stream)| stream.next.since(stream.trimmed));
         return Some((DisagreementKind::NotRestored(job.spec.as_of), records));
     }
