@@ -139,9 +139,9 @@ fn corrupt_snapshot_with_valid_checksum_never_panics() {
 #[test]
 fn newer_version_is_reported() {
     let mut bytes = data_shard().encode();
-    bytes[8] = 6;
+    bytes[8] = 7;
     reseal(&mut bytes);
-    let expected = DecodeError::Version { what: "shard state", found: 6, supported: 5 };
+    let expected = DecodeError::Version { what: "shard state", found: 7, supported: 6 };
     assert_eq!(ShardState::decode(&bytes), Err(expected));
 }
 
