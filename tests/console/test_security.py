@@ -20,7 +20,7 @@ PROXY_PORT = 18710
 
 @pytest.fixture
 def proxy(node):
-    """nginx with the manual's configuration for the console, also behind a password, a bare proxy for the client port, and an empty page."""
+    """nginx with the manual's configuration for the console (also with a password), a bare proxy for the client port, and a blank page."""
     manual = (Path(__file__).parents[2] / "docs/operations/console.md").read_text()
     location = re.search(r"```nginx\n(.*?)```", manual, re.DOTALL)[1].replace("http://127.0.0.1:7702", admin_url(node))
     (node.directory / "passwords").write_text("ada:{PLAIN}secret\n")

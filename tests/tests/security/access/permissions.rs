@@ -21,7 +21,7 @@ fn allowed(call: &str) -> Result<&'static str> {
         "createtenant" => "append",
         "createrestorepoint" | "listrestorepoints" | "deleterestorepoint" => "",
         // These need both `read` and `admin`.
-        "restorestream" | "restoretenant" => "",
+        "restorestream" | "restoretenant" | "restoretopic" => "",
         "cancelstreamrestore" => "admin",
         "getstreamrestore" | "liststreamrestores" | "getstreamhistory" | "listdeletedstreams" => "read admin",
         _ => anyhow::bail!("{call} is new: give it a right in the guard, and name that here"),
@@ -50,7 +50,7 @@ fn message(file: &prost_types::FileDescriptorProto, name: &str) -> Vec<u8> {
         let value = match field.name() {
             "tenant" | "stream" | "cursor" | "name" => b"acme".to_vec(),
             "patch" | "encoded_batch" => Vec::new(),
-            "append" => message(file, field.type_name()),
+            "append" | "restore" => message(file, field.type_name()),
             _ => continue,
         };
         prost::encoding::bytes::encode(field.number().unsigned_abs(), &value, &mut bytes);

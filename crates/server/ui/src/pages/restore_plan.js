@@ -69,8 +69,9 @@ export function describePlan(route, { restore, rescued, partition_cursors, kept_
  * @param {number} partitions
  */
 function describeCursor(changes, partitions) {
-  if (changes.length === 1) {
-    const [{ partition, before, after }] = changes;
+  const [first] = changes;
+  if (first && changes.length === 1) {
+    const { partition, before, after } = first;
     const where = partitions > 1 || partition > 0 ? ` in partition ${partition}` : "";
     if (after === null) return `is deleted${where}`;
     return before === null ? `continues at ${number(after)}${where}` : `moves from ${number(before)} to ${number(after)}${where}`;
