@@ -77,8 +77,8 @@ impl Retention {
         futures::join!(self.end_downtime(), self.check_regularly(age));
     }
 
-    /// Begins the epoch of each restored shard that has an age limit, which records its downtime. This can't wait for the first write,
-    /// because another restore to a time before that entry would not know the period.
+    /// Begins the epoch of each restored shard that has an age limit, which records its downtime. Age limits apply only after that.
+    /// Another restore knows the period only if this entry has reached the archive.
     async fn end_downtime(&self) {
         let has_age_limit = |shard: &Shard| {
             shard.view.state.read().streams().any(|(_, stream)| stream.config.retention.age_seconds.is_some())

@@ -127,7 +127,7 @@ pub enum ArchiveCommand {
     Check,
     /// Write the recovery file of an encrypted archive, from the archive key in a node's memory.
     ///
-    /// This works after every key is lost, as long as the node has not been restarted. Whoever has the file and the bucket can read every
+    /// This works after every key is lost, as long as the node has not been restarted. Anyone with the file and the bucket can read every
     /// record, so store it offline.
     ///
     /// If the node requires tokens, use a full administrator's token, over TLS or loopback. Otherwise, run the command on the node's machine

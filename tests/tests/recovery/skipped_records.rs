@@ -20,6 +20,7 @@ fn start(scratch: &Path, data: &str) -> Result<NodeProcess> {
 fn restore(scratch: &Path, mut node: NodeProcess, downtime: Duration) -> Result<NodeProcess> {
     ctl(&node, "archive flush")?;
     node.kill_9()?;
+    // The elapsed time is the input of the test, so there is no condition to wait for.
     std::thread::sleep(downtime);
     let url = format!("file://{}", scratch.join("archive").display());
     Tool::restore(&url)?
