@@ -99,7 +99,7 @@ Examples:
   duramen-archiver key retire recovery-file --archive s3://bucket/prefix --key file:new.key";
 
 pub(super) const KEY_EXPORT: &str = "\
-Whoever has the file and the bucket can read every record, so store it offline. It stays valid when keys are rotated.
+Anyone with the file and the bucket can read every record, so store it offline. It stays valid when keys are rotated.
 
 Examples:
   duramen-archiver key export recovery.json --archive s3://bucket/prefix --key file:/etc/duramen/archive.key";
