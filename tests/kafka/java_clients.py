@@ -1,9 +1,12 @@
 """Runs the programs in java/, and collects their output."""
 
 import itertools
+import signal
 import subprocess
 import threading
 from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple, Self
 
@@ -37,6 +40,14 @@ class JavaProgram:
         code = self._process.wait(DEADLINE_SECONDS)
         self._thread.join()
         return code
+
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        self._process.send_signal(signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            self._process.send_signal(signal.SIGCONT)
 
     def _output(self, partition: int) -> list[list[str]]:
         assert not self._process.poll(), f"the Java client has failed:\n{self.log.read_text()[-3000:]}"

@@ -5,9 +5,11 @@ import threading
 import zlib
 from contextlib import contextmanager
 
+import codes
 import pytest
 from batches import batch
 from cluster import Cluster
+from codes import rejected
 from confluent_kafka import KafkaException
 from kafka.partitioner import murmur2
 from librdkafka import GroupConsumer, deliver, new_producer
@@ -152,7 +154,7 @@ def test_first_commits_during_the_copy_are_not_lost(node, client, topic, group):
     assert {cursor["cursor"] for cursor in node.ctl_json("cursor", "list", topic)} == {"native", group}
 
 
-def test_position_in_the_new_topic_is_invalid_even_before_the_first_restored_offset(node, client, topic):
+def test_position_in_the_new_topic_is_invalid_even_before_the_first_restored_offset(node, client, topic, group):
     client.create(topic)
     for _ in range(3):
         client.produce(topic, batch(["old"]))
@@ -161,7 +163,13 @@ def test_position_in_the_new_topic_is_invalid_even_before_the_first_restored_off
     client.create(topic)
     epoch = client.epoch(topic)
     node.ctl("stream", "restore", topic, "--keep-new")
-    assert client.end_of_epoch(topic, epoch) == 0
+    assert client.end_of_epoch(topic, epoch) == 2
+    with rejected(codes.OFFSET_OUT_OF_RANGE):
+        client.commit(group, topic, 1, epoch=epoch)
+    for offset, code in (1, codes.OFFSET_OUT_OF_RANGE), (3, codes.FENCED_LEADER_EPOCH):
+        with rejected(code):
+            client.fetch(topic, offset, last_epoch=epoch)
+    assert client.fetch(topic, 2, last_epoch=epoch).records
 
 
 def test_kept_records_respect_a_size_limit(node, client, topic):

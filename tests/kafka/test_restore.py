@@ -1,5 +1,8 @@
 """Point-in-time recovery of a whole node or cluster, at the same addresses."""
 
+import json
+import shutil
+
 import codes
 import pytest
 from batches import batch, numbered, parse
@@ -7,8 +10,8 @@ from cluster import Cluster
 from codes import rejected
 from java_clients import JavaConsumer
 from librdkafka import GroupConsumer
-from node import Node
-from processes import wait_until_equal
+from node import BINARIES, Node
+from processes import run, wait_for, wait_until_equal
 from python_client import PythonConsumer
 from raw import RawClient
 
@@ -73,6 +76,47 @@ def restore_under_consumers(system, node, client, topic, tmp_path, refilled):
             assert early == restored[10:][: len(early)]
         end = client.produce(topic, batch(["commit"])) + 1
         wait_until_equal(lambda: [client.committed("librdkafka"), client.committed("java")], [{0: (end, "")}] * 2)
+
+
+def test_java_consumer_follows_a_broker_id_to_another_address(topic, tmp_path):
+    partitions = range(12)
+    with Cluster(tmp_path, {"cluster.lease": "1s"}) as cluster, RawClient(cluster.kafka) as client:
+        client.create(topic, len(partitions))
+
+        def produce_and_consume(consumer, value):
+            producer = client.new_producer()
+            for index in partitions:
+                client.produce(topic, batch([value], producer=producer, sequence=0), index)
+            wait_for("every partition", lambda: all(value in dict(consumer.records(index)).values() for index in partitions))
+
+        with JavaConsumer(tmp_path, cluster.kafka, topic) as consumer:
+            produce_and_consume(consumer, "before")
+            cluster.nodes[0].ctl("restore-point", "create", "good")
+            # The first node of the list is restored, and becomes broker 1.
+            cluster.nodes.sort(key=lambda node: json.loads(node.admin("/status"))["node"] == 1)
+            # The consumer then reconnects to the old addresses before it has new metadata.
+            with consumer.paused():
+                cluster.restore("good")
+                cluster.start()
+            produce_and_consume(consumer, "after")
+
+
+def test_consumers_notice_the_salvage_of_a_copied_directory(topic, tmp_path):
+    with Node(tmp_path, {"archive.url": None}) as node, RawClient(node.kafka) as client:
+        client.create(topic)
+        client.produce(topic, batch(["kept"]))
+        node.kill()
+        shutil.copytree(node.data, tmp_path / "copy")
+        node.start()
+        client.produce(topic, batch(["lost"]))
+        epoch = client.epoch(topic)
+        node.kill()
+        shutil.rmtree(node.data)
+        run(tmp_path, BINARIES / "duramen-restore", "salvage", "--from", tmp_path / "copy", "--to", node.data)
+        node.start()
+        client.produce(topic, batch(["new", "newer"]))
+        assert client.values(topic) == ["kept", "new", "newer"]
+        assert client.end_of_epoch(topic, epoch) == 1
 
 
 def test_epoch_never_goes_backwards(node, client, topic, group):

@@ -9,7 +9,7 @@
 //! | `coordinator`, `group` | group membership: its storage and timers, and its rules |
 //! | `subscriptions`, `position_reset` | making members forget their positions after a restore |
 //! | `produce`, `sequence_gate`, `fetch`, `list_offsets` | records |
-//! | `metadata` | brokers and leaders |
+//! | `metadata`, `misdirection` | brokers and leaders, and clients that confuse them |
 //! | `topics`, `reconciler`, `settings` | creating, changing and deleting topics |
 //! | `repair` | topics whose shards disagree after a cluster restore |
 //! | `lookup`, `past` | finding a partition, now or at a point in time |
@@ -22,6 +22,7 @@ pub(crate) mod list_offsets;
 pub(crate) mod lookup;
 pub(crate) mod maintenance;
 pub(crate) mod metadata;
+pub(crate) mod misdirection;
 pub(crate) mod offsets;
 pub(crate) mod past;
 pub(crate) mod position_reset;

@@ -48,6 +48,9 @@ pub(crate) async fn handle(
     if session.is_unusable() {
         return Err(ProtocolError::Unusable);
     }
+    if session.is_misdirected() {
+        return Err(ProtocolError::Misdirected);
+    }
     let response = match request.api.key {
         ApiKey::Produce => return Ok(Box::pin(records::produce(cx, &client, request.decode()?)).await),
         ApiKey::Fetch => Box::pin(records::fetch(&cx, &client, request.decode()?)).await,

@@ -15,6 +15,7 @@ use super::Right::{Admin, Append, Read};
 use super::{Action, Entry, Guard, Limit, Right, Token};
 use crate::access_control::Throttle;
 use crate::kafka::lookup::{Items, OFFSETS_TOPIC, Partition};
+use crate::kafka::misdirection::Misdirection;
 use crate::kafka::past::{View, requested_time};
 use crate::kafka::position_reset::PositionReset;
 use crate::kafka::sequence_gate::SequenceGate;
@@ -41,6 +42,7 @@ pub struct Session {
     operations: Mutex<Throttle>,
     gate: tokio::sync::Mutex<SequenceGate>,
     position_reset: Mutex<PositionReset>,
+    misdirection: Mutex<Misdirection>,
     /// An unusable time in the client id was logged already.
     has_warned: AtomicBool,
 }
@@ -67,6 +69,7 @@ impl Guard {
             operations,
             gate: Default::default(),
             position_reset: Mutex::default(),
+            misdirection: Mutex::default(),
             has_warned: AtomicBool::new(false),
         })
     }
@@ -96,6 +99,11 @@ impl Session {
     /// Whether unsent responses may be delaying the fetches of other connections.
     pub fn is_short_of_memory(&self) -> bool {
         self.guard.node().0.kafka.fetching.is_short_of_memory()
+    }
+
+    /// Whether the connection must be closed because the client takes this node for another broker.
+    pub fn is_misdirected(&self) -> bool {
+        self.misdirection.lock().is_persistent()
     }
 
     /// Whether the connection must be closed: it has too many failed producers, or this node is cut off and clients must ask another.
@@ -178,6 +186,23 @@ impl Client<'_> {
 
     fn items<T>(&self, rights: &[Right], items: Vec<(TopicPartition<'_>, T)>) -> Items<T> {
         items.into_iter().map(|(named, item)| Ok((self.partition(rights, named)?, item))).collect()
+    }
+
+    /// Like [`Self::items`], for a request that must be sent to the leader of its partitions.
+    fn led_items<T>(&self, rights: &[Right], items: Vec<(TopicPartition<'_>, T)>) -> Items<T> {
+        let items = self.items(rights, items);
+        let directory = &self.kafka().directory;
+        let mut partitions = items.iter().flatten().peekable();
+        // Any node serves the past.
+        let is_misdirected = matches!(self.as_of, Ok(None))
+            && partitions.peek().is_some()
+            && partitions
+                .all(|(partition, _)| directory.has_other_leader(directory.shard(&partition.stream)));
+        match is_misdirected {
+            true => self.session.misdirection.lock().record(directory.local.uptime()),
+            false => self.session.misdirection.lock().reset(),
+        }
+        items
     }
 
     fn charge(&self, throttle: &Mutex<Throttle>, amount: u64) {

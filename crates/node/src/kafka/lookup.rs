@@ -73,6 +73,13 @@ impl Located {
         (known, if is_discarded { end.min(self.first) } else { end })
     }
 
+    /// Like [`Self::end_of_epoch`], but never before the first readable offset. A client that went back further would be out of range,
+    /// and `auto.offset.reset=latest` would then skip all records.
+    pub(crate) fn readable_end_of_epoch(&self, epoch: i32) -> (i32, Offset) {
+        let (known, end) = self.end_of_epoch(epoch);
+        (known, end.max(self.first))
+    }
+
     /// Rejects a client that assumes another leader epoch, which makes it check its position. Below 1, it assumes none.
     pub(crate) fn in_epoch(self, assumed: i32) -> KafkaResult<Self> {
         match self.epochs.current() {
@@ -104,6 +111,10 @@ impl Directory {
     pub(crate) fn leads(&self, shard: &Shard) -> bool {
         self.cluster.leader_of(shard) == Some(self.local.id())
             && shard.view.progress().term.get() == shard.term()
+    }
+
+    pub(crate) fn has_other_leader(&self, shard: &Shard) -> bool {
+        !shard.is_leader() && self.cluster.leader_of(shard).is_some()
     }
 
     /// Waits until this replica is up to date and may serve Kafka clients.

@@ -34,6 +34,8 @@ pub(crate) enum ProtocolError {
     Unacknowledged(ErrorCode),
     #[error("this node is cut off from its cluster, or the connection has too many failed producers")]
     Unusable,
+    #[error("the client keeps sending requests for partitions that other nodes lead")]
+    Misdirected,
     #[error("failed to encode the {api} response: {reason}")]
     Encode { api: &'static str, reason: String },
     #[error(transparent)]

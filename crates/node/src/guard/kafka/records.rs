@@ -33,7 +33,7 @@ impl Client<'_> {
         batches: Vec<(TopicPartition<'_>, Bytes)>,
     ) -> KafkaResult<BoxFuture<'static, Vec<KafkaResult<Produced>>>> {
         self.check_writable()?;
-        let batches = self.items(&[Append], batches);
+        let batches = self.led_items(&[Append], batches);
 
         self.charge(
             &self.session.appends,
@@ -57,7 +57,7 @@ impl Client<'_> {
         positions: Vec<(TopicPartition<'_>, (FetchPosition, i32))>,
         mut limits: FetchLimits,
     ) -> KafkaResult<Fetched> {
-        let (view, positions) = (self.view().await?, self.items(&[Read], positions));
+        let (view, positions) = (self.view().await?, self.led_items(&[Read], positions));
         wait_for(&self.session.reads).await;
         // A response that takes minutes to pay for would make the next request time out.
         let rate = self.session.reads.lock().rate().and_then(|rate| usize::try_from(rate).ok());
@@ -74,7 +74,7 @@ impl Client<'_> {
     ) -> KafkaResult<Vec<KafkaResult<Option<FoundOffset>>>> {
         let view = self.view().await?;
         let (mut lookup, mut results) = (self.kafka().directory.lookup(&view), Vec::new());
-        for item in self.items(&[Read, Admin], queries) {
+        for item in self.led_items(&[Read, Admin], queries) {
             let find = async {
                 let (partition, (epoch, query)) = item?;
                 let found = lookup.latest_led(&partition).await?.in_epoch(epoch)?;
