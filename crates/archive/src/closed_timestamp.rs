@@ -106,6 +106,21 @@ impl Closed {
         Ok(None)
     }
 
+    /// The time of the first object on `branch` that is not before `time`.
+    pub async fn first_since(
+        store: &Store,
+        branch: &BranchName,
+        time: HybridTime,
+    ) -> Result<Option<HybridTime>> {
+        let mut listed = store.list(&paths::closed_prefix(branch), Some(&key_at(branch, time)));
+        while let Some(object) = listed.try_next().await? {
+            if let Some(ObjectKey::Closed { time, .. }) = object.key {
+                return Ok(Some(time));
+            }
+        }
+        Ok(None)
+    }
+
     /// Writes the object. It is durable when this returns `Ok`.
     pub async fn write(&self, store: &Store, branch: &BranchName) -> Result<()> {
         duramen_failpoint::reached(Point::CloseDue);

@@ -33,6 +33,19 @@ impl Downtime {
         }
     }
 
+    /// Adds those of the `estimates` that start outside the known periods.
+    #[must_use]
+    pub fn completed_by(&self, estimates: &[Range<HybridTime>]) -> Self {
+        let known = || self.0.iter().map(|(start, end)| *start..*end);
+        let missing =
+            estimates.iter().filter(|estimate| !known().any(|period| period.contains(&estimate.start)));
+        let mut periods: Vec<_> = missing.cloned().chain(known()).collect();
+        periods.sort_by_key(|period| period.start);
+        let mut completed = Self::default();
+        periods.into_iter().for_each(|period| completed.add(period));
+        completed
+    }
+
     /// The end of the newest period.
     pub fn end(&self) -> Option<HybridTime> {
         self.0.last_key_value().map(|(_, end)| *end)
@@ -90,6 +103,16 @@ mod tests {
             let found = downtime.time_at_age(HybridTime::from_micros(now), Duration::from_micros(age));
             assert_eq!(found.as_micros(), expected, "age {age} at {now}");
         }
+    }
+
+    #[test]
+    fn estimates_fill_only_the_gaps() {
+        let estimates = [(10, 20), (100, 250), (300, 310)]
+            .map(|(start, end)| HybridTime::from_micros(start)..HybridTime::from_micros(end));
+        assert_eq!(
+            downtime([(100, 200)]).completed_by(&estimates),
+            downtime([(10, 20), (100, 200), (300, 310)])
+        );
     }
 
     #[test]
