@@ -8,13 +8,15 @@ import pytest
 from batches import batch, numbered
 from node import BINARIES, CLIENT_PORT, Node
 from processes import run, wait_for, wait_until_equal
+from raw import RawClient
 
 PARTITIONS = 4
+SETTINGS = {"archive.segment_age": "10m", "cluster.shards": 8}
 
 
 @pytest.fixture
 def node(tmp_path):
-    with Node(tmp_path, {"archive.segment_age": "10m", "cluster.shards": 8}) as node:
+    with Node(tmp_path, SETTINGS) as node:
         node.ctl("archive", "flush")
         yield node
 
@@ -94,3 +96,34 @@ def test_partial_deletion_is_undone_by_the_suggested_command(node, client, topic
     _, *command = lose_disk(node)[kind]["message"].split("`")[1].split()
     node.ctl(*command, "--yes")
     wait_until_equal(lambda: [client.values(topic, index) for index in range(PARTITIONS)], values)
+
+
+def test_partition_that_awaits_adoption_degrades_health_until_finalize(tmp_path, topic):
+    with Node(tmp_path, SETTINGS | {"cluster.level": 2}) as node, RawClient(node.kafka) as client:
+
+        def degraded_checks():
+            return [check["name"] for check in json.loads(node.admin("/health"))["checks"] if check["condition"] != "ok"]
+
+        filled_topic(client, topic)
+        node.ctl("archive", "flush")
+        client.delete(topic)
+        client.create(topic, PARTITIONS)
+        client.produce(topic, batch(["new"]), 2)
+        archive_shard(node, shard_of(node, f"{topic}~2"))
+        assert lose_disk(node)
+        wait_until_equal(degraded_checks, ["topics"])
+        node.ctl("cluster", "finalize")
+        assert client.values(topic, 2) == ["new"]
+        assert degraded_checks() == []
+
+
+def test_salvage_reports_a_disagreement(node, client, topic, tmp_path):
+    node.kill()
+    shutil.copytree(node.data, tmp_path / "outdated")
+    node.start()
+    filled_topic(client, topic)
+    archive_shard(node, shard_of(node, f"{topic}~2"))
+    node.kill()
+    options = ["--archive", node.archive, "--from", tmp_path / "outdated", "--to", tmp_path / "salvaged", "--json"]
+    report = json.loads(run(tmp_path, BINARIES / "duramen-restore", "salvage", *options))
+    assert [(found["kind"], found["partitions"]) for found in report["topic_disagreements"]] == [("description_lost", [2])]

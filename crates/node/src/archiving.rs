@@ -5,6 +5,7 @@ mod backups;
 mod cold;
 mod cycles;
 mod deleted_branch;
+mod downtime;
 mod errors;
 mod key_monitor;
 mod lag;

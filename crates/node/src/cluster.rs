@@ -211,11 +211,17 @@ impl Cluster {
                     Some(archive) => archive.last_entries().await?,
                     None => BTreeMap::new(),
                 };
+                let begin_history = async {
+                    let applied = self.local.shards.all().iter().map(|shard| shard.view.progress().time);
+                    let start = applied.fold(self.local.history.id().start.next(), Ord::max);
+                    self.local.begin_history(start).await?;
+                    Ok(member.exchange.run_once().await)
+                };
                 let announce = async {
                     member.roster.save().await;
                     member.exchange.run_once().await;
                 };
-                member.tail.accept_loss(&archived, announce).await
+                member.tail.accept_loss(&archived, begin_history, announce).await
             }
             _ => Err(OverrideError::NotSuspect),
         };
@@ -223,7 +229,10 @@ impl Cluster {
             OverrideError::NotSuspect | OverrideError::ArchiveIsAhead(_) => {
                 Error::new(Code::InvalidArgument, error.to_string())
             }
-            OverrideError::NoMajority(_) => Error::new(Code::Unavailable, error.to_string()),
+            OverrideError::NoMajority(_) | OverrideError::Unconfirmed(_) => {
+                Error::new(Code::Unavailable, error.to_string())
+            }
+            OverrideError::Failed(error) => error,
         })?;
         let ignored_nodes: Vec<u64> = ignored.into_iter().map(ReplicaId::number).collect();
         tracing::warn!(

@@ -55,7 +55,7 @@ impl Cursors {
         let (shard, id, before) = self.catalog.locate(stream, bounds).await?;
         // The operation names `id`, so it is rejected if another restore finishes after this check.
         if let Some(origin) = origin {
-            origin.check(&shard.view.state.read(), self.local.history(), stream, id, offset)?;
+            origin.check(&shard.view.state.read(), self.local.history.id(), stream, id, offset)?;
         }
         self.cluster.learn_majority_time().await?;
         let op = ControlOp::CommitCursor { stream: id, cursor: cursor.clone(), offset };

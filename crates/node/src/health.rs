@@ -15,6 +15,8 @@ use crate::access_control::Access;
 use crate::archiving::ArchiveTask;
 use crate::cluster::Cluster;
 use crate::corruption::Corruption;
+use crate::kafka::lookup::Directory;
+use crate::kafka::reconciler::awaiting_adoption;
 use crate::local::LocalNode;
 
 /// Archiving further behind than this many times the segment age makes a node degraded.
@@ -27,6 +29,7 @@ pub(crate) struct Monitor {
     cluster: Arc<Cluster>,
     corruption: Arc<Corruption>,
     access: Arc<Access>,
+    directory: Arc<Directory>,
     probe: Probe,
     certificates: Mutex<Vec<Arc<Certificate>>>,
 }
@@ -37,8 +40,17 @@ impl Monitor {
         cluster: Arc<Cluster>,
         corruption: Arc<Corruption>,
         access: Arc<Access>,
+        directory: Arc<Directory>,
     ) -> Self {
-        Self { local, cluster, corruption, access, probe: Probe::default(), certificates: Mutex::default() }
+        Self {
+            local,
+            cluster,
+            corruption,
+            access,
+            directory,
+            probe: Probe::default(),
+            certificates: Mutex::default(),
+        }
     }
 
     /// Adds a certificate whose validity period the health checks cover.
@@ -98,6 +110,15 @@ impl Monitor {
         }
         if let Some(detail) = self.access.problem() {
             checks.push(self.check("access", || (Condition::Degraded, detail.to_owned())));
+        }
+        let unusable = awaiting_adoption(&self.directory);
+        if let Some(first) = unusable.first() {
+            let detail = format!(
+                "Kafka clients cannot use {} of the restored partitions, such as {first}, below feature level 3; run \
+                 `duramenctl cluster finalize`",
+                unusable.len()
+            );
+            checks.push(self.check("topics", || (Condition::Degraded, detail)));
         }
         let invalid: Vec<_> = self
             .certificates

@@ -7,13 +7,14 @@
 //! | `shutdown`, `startup`, `guard` | the node's life cycle, and authorisation of each request |
 //! | `node` | the facade |
 //! | `stream_restore`, `stream_history` | restores of single streams, and the events that show which time to restore |
+//! | `health` | the health checks and the status page |
 //! | `kafka` | topics, consumer groups, and the other semantics of the Kafka protocol |
-//! | `finalize`, `health`, `gauges`, `retention`, `cursors`, `reserved_streams`, `certificates` | jobs on top of the data path |
+//! | `finalize`, `gauges`, `retention`, `cursors`, `reserved_streams`, `certificates` | jobs on top of the data path |
 //! | `append`, `read` | the data path |
 //! | `access_control` | authentication, quotas and the audit trail |
 //! | `catalog` | tenants, streams and producers |
 //! | `cluster` | membership, leadership, self-checks and peer requests |
-//! | `corruption`, `pin`, `local`, `archiving`, `shard_map`, `tasks` | the resources that all components share |
+//! | `corruption`, `pin`, `local`, `history`, `archiving`, `shard_map`, `tasks` | the resources that all components share |
 
 pub mod access;
 mod access_control;
@@ -35,6 +36,7 @@ mod gauges;
 mod golden_requests;
 mod guard;
 mod health;
+mod history;
 pub mod kafka;
 mod local;
 mod node;

@@ -11,7 +11,6 @@ use duramen_replication::shard::DiskSpace;
 use duramen_replication::time::HybridClock;
 use duramen_telemetry::Metrics;
 use duramen_types::batch::Limits;
-use duramen_types::kafka::HistoryId;
 use duramen_types::{Acknowledgement, Compression, HybridTime, TimestampPolicy};
 use duramen_wal::datadir::{DataDir, NodeDescription};
 use duramen_wal::{Disk, Wal};
@@ -19,6 +18,7 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::archiving::ArchiveTask;
+use crate::history::CurrentHistory;
 use crate::shard_map::ShardMap;
 
 /// The part of the configuration that requests use.
@@ -39,7 +39,9 @@ pub(crate) struct Settings {
 #[derive(Debug)]
 pub(crate) struct LocalNode {
     pub(crate) settings: Settings,
+    /// `node.json` at the node's start.
     pub(crate) description: NodeDescription,
+    pub(crate) history: CurrentHistory,
     /// The path of the data directory.
     pub(crate) root: PathBuf,
     pub(crate) checkpoints: PathBuf,
@@ -61,8 +63,18 @@ pub(crate) struct LocalNode {
 }
 
 impl LocalNode {
-    pub(crate) fn history(&self) -> HistoryId {
-        HistoryId { cluster: self.description.cluster, start: self.description.cut.unwrap_or_default() }
+    /// Switches to the history that begins at `start`, unless the current one is as late. That is durable when it returns.
+    pub(crate) async fn begin_history(&self, start: HybridTime) -> Result<()> {
+        if Some(start) <= self.history.start() {
+            return Ok(());
+        }
+        let stopping = || Error::new(Code::Unavailable, "the node is shutting down");
+        let directory = self.directory.lock().clone().ok_or_else(stopping)?;
+        let stored = self.blocking.run(move || directory.stamp_after(start)).await.map_err(|_| stopping())?;
+        stored.map_err(|error| Error::new(Code::Unavailable, error.to_string()))?;
+        self.clock.recover(start);
+        self.history.advance(start);
+        Ok(())
     }
 
     pub(crate) const fn id(&self) -> ReplicaId {

@@ -283,14 +283,14 @@ impl ReadSession {
     /// Like [`Self::check_resumes`], and also detects a restore of the whole cluster.
     pub fn check_origin(&self, origin: ReadOrigin) -> Result<()> {
         let Extent { shard, name, stream, .. } = &self.extent;
-        origin.check(&shard.view.state.read(), self.reads.local.history(), name, *stream, self.next)
+        origin.check(&shard.view.state.read(), self.reads.local.history.id(), name, *stream, self.next)
     }
 
     /// An opaque number for the [`ReadOrigin`] of later reads and commits.
     pub fn stream_epoch(&self) -> u64 {
         positions::stream_epoch(
             &self.extent.shard.view.state.read(),
-            self.reads.local.history(),
+            self.reads.local.history.id(),
             self.extent.stream,
         )
     }

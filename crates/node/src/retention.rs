@@ -16,7 +16,9 @@ use duramen_archive::BytesBefore;
 use duramen_replication::index::{Kept, Limit};
 use duramen_replication::shard::Shard;
 use duramen_replication::time::Age;
+use duramen_state::Downtime;
 use duramen_types::{ControlOp, FeatureLevel, HybridTime, Offset, RetentionPolicy, ShardId, StreamId};
+use parking_lot::Mutex;
 
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
@@ -60,6 +62,8 @@ pub(crate) struct Retention {
     cluster: Arc<Cluster>,
     catalog: Arc<Catalog>,
     reads: Arc<Reads>,
+    /// See [`ArchiveTask::downtime`](crate::archiving::ArchiveTask::downtime). `None` until it is loaded.
+    archived_downtime: Mutex<Option<Vec<Range<HybridTime>>>>,
 }
 
 impl Retention {
@@ -69,22 +73,22 @@ impl Retention {
         catalog: Arc<Catalog>,
         reads: Arc<Reads>,
     ) -> Self {
-        Self { local, cluster, catalog, reads }
+        Self { local, cluster, catalog, reads, archived_downtime: Mutex::new(None) }
     }
 
     /// Checks all streams with a retention limit regularly. It never returns.
     pub(crate) async fn run(self, age: Age) {
-        futures::join!(self.end_downtime(), self.check_regularly(age));
+        futures::join!(self.end_downtime(), self.load_archived_downtime(), self.check_regularly(age));
     }
 
     /// Begins the epoch of each restored shard that has an age limit, which records its downtime. Age limits apply only after that.
-    /// Another restore knows the period only if this entry has reached the archive.
     async fn end_downtime(&self) {
         let has_age_limit = |shard: &Shard| {
             shard.view.state.read().streams().any(|(_, stream)| stream.config.retention.age_seconds.is_some())
         };
         let mut pause = MIN_EPOCH_PAUSE;
-        while self.local.description.cut.is_some() {
+        self.local.history.later_than(None).await;
+        loop {
             for shard in self.local.shards.data() {
                 if let Some(op) = shard.view.pending_epoch()
                     && shard.is_leader()
@@ -97,6 +101,41 @@ impl Retention {
             tokio::time::sleep(pause).await;
             pause = CHECK_INTERVAL.min(pause + pause / 8);
         }
+    }
+
+    /// Returns once every period has an end.
+    async fn load_archived_downtime(&self) {
+        let Some(archive) = self.local.archive.as_ref().filter(|_| self.local.description.cut.is_some())
+        else {
+            *self.archived_downtime.lock() = Some(Vec::new());
+            return;
+        };
+        loop {
+            match archive.downtime().await {
+                Ok(periods) => {
+                    let is_final = periods.iter().all(|period| period.end < HybridTime::MAX);
+                    *self.archived_downtime.lock() = Some(periods);
+                    if is_final {
+                        return;
+                    }
+                }
+                // The health check `archive` reports a store that fails.
+                Err(error) => {
+                    tracing::debug!(%error, "failed to read the downtime of earlier restores; retrying")
+                }
+            }
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    /// `None` while a period is unknown or has not ended. No record is trimmed for its age until then.
+    fn downtime(&self, shard: &Shard) -> Option<Downtime> {
+        if shard.view.pending_epoch().is_some() {
+            return None;
+        }
+        let recorded = shard.view.state.read().downtime();
+        let downtime = recorded.completed_by(self.archived_downtime.lock().as_deref()?);
+        (downtime.end() != Some(HybridTime::MAX)).then_some(downtime)
     }
 
     async fn check_regularly(&self, mut age: Age) {
@@ -137,9 +176,8 @@ impl Retention {
                 })
                 .collect()
         };
-        let knows_downtime = shard.view.pending_epoch().is_none();
-        let downtime = shard.view.state.read().downtime();
-        if let Some(end) = downtime.end().filter(|end| *end > age.now()) {
+        let downtime = self.downtime(shard);
+        if let Some(end) = downtime.as_ref().and_then(Downtime::end).filter(|end| *end > age.now()) {
             // The clock has taken the downtime for a jump, which must not be subtracted twice.
             *age = Age::new(Arc::clone(self.local.clock.wall()), end);
         }
@@ -148,8 +186,8 @@ impl Retention {
             let cutoff = stream
                 .policy
                 .age_seconds
-                .filter(|_| knows_downtime)
-                .map(|age| downtime.time_at_age(now, Duration::from_secs(age)));
+                .zip(downtime.as_ref())
+                .map(|(age, downtime)| downtime.time_at_age(now, Duration::from_secs(age)));
             if let Err(error) = self.retain_stream(shard, &stream, cutoff, found).await {
                 tracing::warn!(
                     shard = %shard.id, stream = %stream.name, %error,

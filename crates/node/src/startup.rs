@@ -35,6 +35,7 @@ use crate::access_control::TokenStore;
 use crate::archiving::{self, ArchiveTask};
 use crate::environment::Environment;
 use crate::errors::is_full;
+use crate::history::CurrentHistory;
 use crate::local::{LocalNode, Settings};
 use crate::node::Node;
 use crate::pin::LevelPin;
@@ -229,9 +230,11 @@ fn start<'a>(
             )
         });
         let pinned = directory.pinned_level()?;
+        let shards = ShardMap::new(description.shards, shards);
         let local = Arc::new(LocalNode {
             settings: settings(config, is_member),
-            shards: ShardMap::new(description.shards, shards),
+            history: CurrentHistory::new(&description, shards.data()),
+            shards,
             description,
             root: directory.root().to_owned(),
             checkpoints: directory.checkpoint(),

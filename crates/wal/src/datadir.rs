@@ -155,7 +155,7 @@ pub struct NodeDescription {
     /// When the directory was created.
     pub created: HybridTime,
     /// A lower bound for new timestamps. They must be later than the restore position at which the branch starts, if it has ancestors, and
-    /// later than the closed timestamp from before the directory was repaired.
+    /// later than the closed timestamp from before the directory was repaired. Raising it begins a new history for consumers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cut: Option<HybridTime>,
 }

@@ -77,6 +77,14 @@ fn acknowledged_by_two() -> Result<Cluster> {
 }
 
 fn acknowledged_by_two_at(level: FeatureLevel) -> Result<Cluster> {
+    let mut cluster = running_on_two(level)?;
+    cluster.nodes[0].kill_9()?;
+    cluster.nodes[1].kill_9()?;
+    Ok(cluster)
+}
+
+/// Returns a cluster whose third node has stopped before [`LAST_RECORD`], which has offset 1.
+fn running_on_two(level: FeatureLevel) -> Result<Cluster> {
     let mut cluster = Cluster::with(|settings| {
         settings.set("archive.segment_age", "10m").set("cluster.level", &level.to_string())
     })?;
@@ -85,8 +93,6 @@ fn acknowledged_by_two_at(level: FeatureLevel) -> Result<Cluster> {
     append(&cluster, 0, LAST_RECORD)?;
     // With these, the second node's WAL records that the entry is committed.
     (0..2).try_for_each(|_| append(&cluster, 0, "later"))?;
-    cluster.nodes[0].kill_9()?;
-    cluster.nodes[1].kill_9()?;
     Ok(cluster)
 }
 
@@ -169,6 +175,35 @@ fn accept_tail_loss_resumes_and_is_audited() -> Result<()> {
     let (status, output) = cluster.settings[1].clone().start_expecting_failure()?;
     ensure!(status.code() == Some(1) && output.contains("salvage --copy"), "{output}");
     assert_copy_has_last(&cluster)
+}
+
+#[test]
+fn accepted_tail_loss_invalidates_only_the_lost_positions() -> Result<()> {
+    let mut cluster = running_on_two(FeatureLevel::NEWEST)?;
+    let urls = [0, 2]
+        .map(|at| format!("{}/v1/tenants/default/streams/orders/records", cluster.nodes[at].client_url()));
+    let before = agent().get(&urls[0]).call()?;
+    cluster.nodes[0].kill_9()?;
+    cluster.nodes[1].kill_9()?;
+    cut_wal_tail(&cluster)?;
+    let suspect = UnreadyNode::spawn(&cluster.settings[0])?;
+    let stale = UnreadyNode::spawn(&cluster.settings[2])?;
+    Deadline::after_secs(60).wait(|| suspect.ctl("node accept-tail-loss")?.succeed())?;
+    for node in [&suspect, &stale] {
+        node.ctl("health --degraded-ok --wait 60s")?.succeed()?;
+    }
+    append(&cluster, 2, &"new\n".repeat(10))?;
+
+    for url in urls {
+        for (offset, status) in [(1, 200), (2, 404)] {
+            let mut request = agent().get(format!("{url}?from={offset}"));
+            for name in ["duramen-stream-id", "duramen-stream-epoch"] {
+                request = request.header(name, &before.headers()[name]);
+            }
+            assert_eq!(request.call()?.status(), status, "{url} at offset {offset}");
+        }
+    }
+    Ok(())
 }
 
 #[test]

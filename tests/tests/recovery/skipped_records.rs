@@ -3,31 +3,36 @@
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use duramen_tests::{Deadline, NodeProcess, NodeSettings, Tool, agent};
 use serde_json::{Value, json};
 
 const ORIGIN_HEADERS: [&str; 2] = ["duramen-stream-id", "duramen-stream-epoch"];
 
-fn start(scratch: &Path, data: &str) -> Result<NodeProcess> {
+fn settings(scratch: &Path, data: &str) -> NodeSettings {
     NodeSettings::in_directory(&scratch.join(data))
         .archive_in_directory(&scratch.join("archive"))
         .set("cluster.shards", "1")
-        .start()
 }
 
-/// Replaces the node with one that is restored to the restore point `good`, after `downtime`.
-fn restore(scratch: &Path, mut node: NodeProcess, downtime: Duration) -> Result<NodeProcess> {
+fn start(scratch: &Path, data: &str) -> Result<NodeProcess> {
+    settings(scratch, data).start()
+}
+
+/// Replaces the node with one that is restored to a restore point of its branch, after `downtime`.
+fn restore(scratch: &Path, mut node: NodeProcess, point: &str, downtime: Duration) -> Result<NodeProcess> {
+    let status: Value = serde_json::from_str(&ctl(&node, "status --json")?)?;
+    let branch = status["branch"].as_str().context("the node has an archive")?;
     ctl(&node, "archive flush")?;
     node.kill_9()?;
     // The elapsed time is the input of the test, so there is no condition to wait for.
     std::thread::sleep(downtime);
     let url = format!("file://{}", scratch.join("archive").display());
     Tool::restore(&url)?
-        .line("hydrate --target-name good --to")
-        .args([scratch.join("restored")])
+        .line(&format!("hydrate --branch {branch} --target-name {point} --new-branch from-{point} --to"))
+        .args([scratch.join(point)])
         .succeed()?;
-    start(scratch, "restored")
+    start(scratch, point)
 }
 
 fn ctl(node: &NodeProcess, line: &str) -> Result<String> {
@@ -99,7 +104,7 @@ fn position_survives_a_cluster_restore_only_if_its_records_do() -> Result<()> {
     ctl(&node, "restore-point create good")?;
     append(&node, "orders", 5)?;
     let before = origin(&node)?;
-    let node = restore(scratch.path(), node, Duration::ZERO)?;
+    let node = restore(scratch.path(), node, "good", Duration::ZERO)?;
     let after = origin(&node)?;
     append(&node, "orders", 20)?;
     assert_eq!(resume(&node, &before, 10)?, [200; 2]);
@@ -151,16 +156,34 @@ fn append_to_a_topic_says_that_it_covers_only_partition_0() -> Result<()> {
 }
 
 #[test]
-fn downtime_does_not_age_records_even_after_a_restart() -> Result<()> {
+fn downtime_does_not_age_records_after_restarts_and_further_restores() -> Result<()> {
+    std::thread::scope(|scope| {
+        let cases = [(1, 1), (1, 2), (2, 2), (3, 1), (3, 2)];
+        let threads = cases.map(|(level, restores)| {
+            scope.spawn(move || {
+                check_downtime(level, restores).context(format!("level {level}, {restores} restores"))
+            })
+        });
+        threads.into_iter().try_for_each(|thread| thread.join().expect("it returns its failures"))
+    })
+}
+
+fn check_downtime(level: u32, restores: usize) -> Result<()> {
     let scratch = tempfile::tempdir()?;
-    let node = start(scratch.path(), "data")?;
-    for (stream, age) in [("orders", 45), ("probe", 1)] {
+    let node = settings(scratch.path(), "data").set("cluster.level", &level.to_string()).start()?;
+    for (stream, age) in [("orders", 60), ("probe", 1)] {
         ctl(&node, &format!("stream create {stream} --retention-age {age}s"))?;
     }
     append(&node, "orders", 10)?;
     ctl(&node, "restore-point create good")?;
-    let mut node = restore(scratch.path(), node, Duration::from_secs(36))?;
+    let mut node = restore(scratch.path(), node, "good", Duration::from_secs(51))?;
+    if restores == 2 {
+        // The data shard archives nothing on this branch.
+        ctl(&node, "restore-point create again")?;
+        node = restore(scratch.path(), node, "again", Duration::ZERO)?;
+    }
     append(&node, "probe", 1)?;
+    ctl(&node, "archive flush")?;
     node.kill_9()?;
     node.start_again()?;
     // Retention first runs after 10 s, and visits the streams in the order of their creation.
@@ -168,6 +191,7 @@ fn downtime_does_not_age_records_even_after_a_restart() -> Result<()> {
         ensure!(ctl(&node, "read probe")?.is_empty(), "retention has not run");
         Ok(())
     })?;
-    assert_eq!(ctl(&node, "read orders")?.lines().count(), 10);
+    let kept = ctl(&node, "read orders")?.lines().count();
+    ensure!(kept == 10, "{kept} of 10 records are left");
     Ok(())
 }

@@ -11,7 +11,7 @@ use crate::local::LocalNode;
 
 /// Fails with a retryable error until such a restore has ended.
 pub(super) async fn check(local: &LocalNode, cluster: &Cluster, stream: &StreamRef) -> Result<()> {
-    let Some(restored_to) = local.description.cut else { return Ok(()) };
+    let Some(restored_to) = local.history.start() else { return Ok(()) };
     let Some((name, _)) = stream.name.as_partition() else { return Ok(()) };
     let topic = StreamRef { tenant: stream.tenant.clone(), name };
     let shard = local.shards.of_stream(&topic);

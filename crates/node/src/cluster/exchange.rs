@@ -108,7 +108,7 @@ impl StatusExchange {
             shards: description.shards,
             archive: description.archive,
             branch: description.branch.clone().unwrap_or_default(),
-            cut: description.cut,
+            cut: self.local.history.start(),
             version: duramen_telemetry::VERSION.to_owned(),
             zone: self.zone.clone(),
             is_new: !self.roster.has_joined(),
@@ -269,6 +269,10 @@ impl StatusExchange {
         }
         self.follow_levels(&other, levels).await?;
         self.self_check.check_up_to_date(&other)?;
+        if let Some(start) = other.cut.filter(|_| other.cluster == Some(self.peers.me.cluster)) {
+            // After an accepted tail loss, this precedes any election that the two nodes take part in.
+            self.local.begin_history(start).await?;
+        }
         // Before the first vote is exchanged with the peer: no leader stamps without the clocks of its majority.
         let now = self.local.clock.wall().monotonic();
         self.clocks.lock().record(other.id(), other.process, other.wall, round_trip, now);

@@ -20,7 +20,7 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a leader may take to commit a tick, in addition to a lease.
 const TICK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Why an operator's override was rejected. Nothing was changed.
+/// Why an operator's override was rejected. The node stays suspect.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum OverrideError {
     #[error(
@@ -36,6 +36,10 @@ pub(super) enum OverrideError {
          them: run `duramen-restore salvage` (runbook, \"Cluster majority lost\")"
     )]
     ArchiveIsAhead(ShardId),
+    #[error("node {0} has not confirmed that offsets will be reused; try again")]
+    Unconfirmed(ReplicaId),
+    #[error(transparent)]
+    Failed(#[from] duramen_api::Error),
 }
 
 #[derive(Debug)]
@@ -126,10 +130,12 @@ impl TailRecovery {
     /// Takes the bound from the voters that respond, and excludes the others, whose disks may hold lost entries. Returns those.
     ///
     /// `archived` has each shard's last archived entry. A leader without it could never archive again. `announce` stores the
-    /// exclusions and tells the peers, before any of them can be elected.
+    /// exclusions and tells the peers, before any of them can be elected. `begin_history` returns the peers that have stored
+    /// the new history.
     pub(super) async fn accept_loss(
         &self,
         archived: &BTreeMap<ShardId, EntryId>,
+        begin_history: impl Future<Output = duramen_api::Result<Vec<ReplicaId>>>,
         announce: impl Future<Output = ()>,
     ) -> Result<BTreeSet<ReplicaId>, OverrideError> {
         let probed = join_all(self.untrusted().map(async |shard| (shard, self.probe(shard).await))).await;
@@ -144,6 +150,14 @@ impl TailRecovery {
             }
             if archived.get(&shard.id).is_some_and(|id| !shard.tail_guard.any_log_reaches(probes, *id)) {
                 return Err(OverrideError::ArchiveIsAhead(shard.id));
+            }
+        }
+        // A leader that didn't know of the loss would reuse offsets without telling the consumers.
+        let confirmed = begin_history.await?;
+        for (shard, (probes, _)) in &probed {
+            let mut voters = shard.replica_set().voters.into_iter();
+            if let Some(node) = voters.find(|node| probes.has(*node) && !confirmed.contains(node)) {
+                return Err(OverrideError::Unconfirmed(node));
             }
         }
         self.has_accepted_loss.store(true, Ordering::Relaxed);

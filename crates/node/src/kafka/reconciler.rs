@@ -44,6 +44,15 @@ impl Target {
         is_due.then_some(Self { topic, tombstone: tombstone.cloned(), version, partitions })
     }
 
+    /// The targets of the live topics whose partition 0 is in this shard.
+    fn all(state: &ShardState) -> Vec<(StreamRef, Self)> {
+        let streams = state.kafka().topics.stored().keys().filter_map(|id| state.stream(*id));
+        streams
+            .map(|stream| StreamRef { tenant: stream.tenant.clone(), name: stream.name.clone() })
+            .filter_map(|name| Self::of(state, &name).map(|target| (name, target)))
+            .collect()
+    }
+
     /// The operations that bring one partition up to date, in order.
     fn steps(&self, directory: &Directory, partition: &Partition) -> Vec<KafkaOp> {
         let StreamRef { tenant, name } = partition.stream.clone();
@@ -137,4 +146,24 @@ async fn reconcile_partition(
         }
     }
     Ok(true)
+}
+
+/// The partitions that Kafka clients can't use until the cluster has feature level 3, according to this node's replicas.
+pub(crate) fn awaiting_adoption(directory: &Directory) -> Vec<StreamRef> {
+    let mut found = Vec::new();
+    if directory.local.history.start().is_none() {
+        return found;
+    }
+    let shards = directory.local.shards.data().iter();
+    for shard in shards.filter(|shard| shard.view.level() < FeatureLevel::TOPIC_RECOVERY) {
+        let targets = Target::all(&shard.view.state.read());
+        for (name, target) in targets {
+            for partition in (1..target.partitions).map(|index| Partition::new(&name, index)) {
+                if matches!(target.steps(directory, &partition)[..], [KafkaOp::AdoptPartition { .. }]) {
+                    found.push(partition.stream);
+                }
+            }
+        }
+    }
+    found
 }

@@ -16,13 +16,15 @@ use super::reconciler::reconcile;
 
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// Checks all topics once, if the cluster has ever been restored or repaired. Any number of nodes may do that at once.
+/// Checks all topics once in each history that began with a loss. Any number of nodes may do that at once. It never returns.
 pub(super) async fn run(directory: &Directory) {
-    while directory.local.description.cut.is_some()
-        && let Err(error) = Box::pin(repair_all(directory)).await
-    {
-        tracing::debug!(%error, "failed to check the restored topics; retrying");
-        tokio::time::sleep(RETRY_PAUSE).await;
+    let mut checked = None;
+    loop {
+        checked = directory.local.history.later_than(checked).await;
+        while let Err(error) = Box::pin(repair_all(directory)).await {
+            tracing::debug!(%error, "failed to check the restored topics; retrying");
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
     }
 }
 

@@ -64,13 +64,12 @@ pub(super) fn assemble(
         Arc::new(ReservedStreams::new(local.clone(), cluster.clone(), catalog.clone(), reads.clone()));
     let access =
         Arc::new(Access::new(local.clone(), cluster.peers().cloned(), catalog.clone(), reserved, tokens));
-    let history = local.history();
-    local.shards.data().iter().for_each(|shard| shard.view.set_history(history));
+
     let directory =
         Arc::new(Directory { local: local.clone(), cluster: cluster.clone(), catalog: catalog.clone() });
     Node(Arc::new(Components {
         cursors: Cursors::new(local.clone(), cluster.clone(), catalog.clone(), reads.clone()),
-        monitor: Monitor::new(local.clone(), cluster.clone(), corruption, access.clone()),
+        monitor: Monitor::new(local.clone(), cluster.clone(), corruption, access.clone(), directory.clone()),
         restores: Arc::new(StreamRestores::new(directory.clone(), reads.clone(), access.clone())),
         kafka: Arc::new(Kafka::new(directory, appends.clone(), reads.clone(), access.clone(), config)),
         finalizer: Finalizer::new(local.clone(), pin, cluster.clone(), catalog.clone()),

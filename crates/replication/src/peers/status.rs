@@ -29,7 +29,7 @@ pub struct PeerStatus {
     pub shards: u16,
     pub archive: Option<ArchiveId>,
     pub branch: String,
-    /// The restore position at which the branch begins. No entry gets an earlier time.
+    /// The start of the current history, such as the restore position of the branch. No entry gets an earlier time.
     pub cut: Option<HybridTime>,
     pub version: String,
     /// Its `node.zone`, or empty.

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use duramen_state::{Applied, ShardState};
 use duramen_telemetry::Metrics;
@@ -57,7 +57,7 @@ pub struct View {
     progress: watch::Sender<Progress>,
     followers: Mutex<HashMap<StreamId, Arc<Notify>>>,
     restores: Notify,
-    history: OnceLock<HistoryId>,
+    history: Mutex<Option<HistoryId>>,
     /// The outcomes of entries that other nodes proposed.
     pub outcomes: Outcomes,
     pub marks: Marks,
@@ -72,7 +72,7 @@ impl View {
             progress: watch::Sender::new(progress),
             followers: Mutex::new(HashMap::new()),
             restores: Notify::new(),
-            history: OnceLock::new(),
+            history: Mutex::default(),
             outcomes: Outcomes::default(),
             marks: Marks::default(),
         }
@@ -87,14 +87,18 @@ impl View {
         self.state.read().level()
     }
 
-    /// Tells a data shard which history this node continues. Call it once, before anything is proposed.
+    /// Tells a data shard which history this node continues. Call it before anything is proposed, and when a later one begins.
     pub fn set_history(&self, history: HistoryId) {
-        self.history.get_or_init(|| history);
+        let mut current = self.history.lock();
+        if current.is_none_or(|current| current.start < history.start) {
+            *current = Some(history);
+        }
     }
 
     /// The operation that must precede every user entry and every Kafka request, if the shard was restored or repaired.
     pub fn pending_epoch(&self) -> Option<ControlOp> {
-        let (history, state) = (*self.history.get()?, self.state.read());
+        let history = (*self.history.lock())?;
+        let state = self.state.read();
         (state.level() >= FeatureLevel::KAFKA && state.kafka().epochs.is_due(history))
             .then_some(ControlOp::BeginEpoch(history))
     }

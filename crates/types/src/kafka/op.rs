@@ -6,7 +6,8 @@ use crate::{
     StreamName, TenantName, Term, Writer,
 };
 
-/// Identifies a period in which no committed entry was lost. A restore changes the cluster id, and a repair raises `start`.
+/// Identifies a period in which no committed entry was lost. A restore changes the cluster id, and a repair or an
+/// accepted tail loss raises `start`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HistoryId {
     pub cluster: ClusterId,
