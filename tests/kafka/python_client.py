@@ -1,4 +1,4 @@
-"""kafka-python's group consumer."""
+"""kafka-python's consumer."""
 
 import threading
 from collections import defaultdict
@@ -13,7 +13,7 @@ from kafka import KafkaConsumer
 class PythonConsumer:
     """Polls on its own thread for the duration of a `with` block."""
 
-    def __init__(self, addresses: str, group: str, topic: str, **settings: Any) -> None:
+    def __init__(self, addresses: str, group: str | None, topic: str, **settings: Any) -> None:
         self._records: defaultdict[int, list[tuple[int, str]]] = defaultdict(list)
         self._stop = threading.Event()
         self._thread = threading.Thread(target=self._poll, daemon=True)

@@ -183,3 +183,23 @@ def test_kafka_python_member_follows_a_restore(node, client, topic, group):
         node.kill()
         node.start()
         wait_until_equal(lambda: [missing(partition) for partition in range(3)], [set()] * 3)
+
+
+def test_kafka_python_without_a_group_checks_an_idle_partition(node, client, topic):
+    client.create(topic, 2)
+    node.append(topic, ["kept"])
+    node.ctl("restore-point", "create", "good")
+    node.append(topic, ["lost"])
+    with PythonConsumer(node.kafka, None, topic) as consumer:
+        wait_until_equal(consumer.records, [(0, "kept"), (1, "lost")])
+        # The responses with these records have none for partition 0.
+        for count in 1, 2, 3:
+            node.append(f"{topic}~1", ["other"])
+            wait_until_equal(lambda: len(consumer.records(1)), count)
+        node.restore("good")
+        node.start({"listen.kafka": None})
+        node.append(topic, ["new", "newer"])
+        node.kill()
+        node.start()
+        wait_for("the last record", lambda: (2, "newer") in consumer.records())
+        assert consumer.records()[2:] == [(1, "new"), (2, "newer")]

@@ -7,7 +7,7 @@
 //! | `maintenance` | the periodic jobs |
 //! | `offsets` | committed offsets, which are cursors |
 //! | `coordinator`, `group` | group membership: its storage and timers, and its rules |
-//! | `subscriptions`, `position_reset` | making members forget their positions after a restore |
+//! | `subscriptions`, `position_reset`, `epoch_echo` | making consumers forget or check their positions after a restore |
 //! | `produce`, `sequence_gate`, `fetch`, `list_offsets` | records |
 //! | `metadata`, `misdirection` | brokers and leaders, and clients that confuse them |
 //! | `topics`, `reconciler`, `settings` | creating, changing and deleting topics |
@@ -15,6 +15,7 @@
 //! | `lookup`, `past` | finding a partition, now or at a point in time |
 
 pub(crate) mod coordinator;
+pub(crate) mod epoch_echo;
 mod error;
 pub(crate) mod fetch;
 pub(crate) mod group;

@@ -159,6 +159,13 @@ pub fn put_served(out: &mut BytesMut, batch: &[u8], base_offset: Offset, leader_
     header::patch(out, start.saturating_add(header::LEADER_EPOCH), &leader_epoch.to_be_bytes());
 }
 
+/// A served batch that covers one offset and has no records, as Kafka's compaction may leave it. It is never stored.
+pub fn served_empty(offset: Offset, leader_epoch: i32) -> Bytes {
+    let mut served = BytesMut::new();
+    put_served(&mut served, &header::without_records(), offset, leader_epoch);
+    served.freeze()
+}
+
 /// Makes the bytes mutable, copying them only if they are shared.
 fn into_mut(bytes: Bytes) -> BytesMut {
     bytes.try_into_mut().unwrap_or_else(|shared| BytesMut::from(&*shared))

@@ -42,6 +42,7 @@ pub struct Session {
     operations: Mutex<Throttle>,
     gate: tokio::sync::Mutex<SequenceGate>,
     position_reset: Mutex<PositionReset>,
+    needs_epoch_echo: AtomicBool,
     misdirection: Mutex<Misdirection>,
     /// An unusable time in the client id was logged already.
     has_warned: AtomicBool,
@@ -69,6 +70,7 @@ impl Guard {
             operations,
             gate: Default::default(),
             position_reset: Mutex::default(),
+            needs_epoch_echo: AtomicBool::new(false),
             misdirection: Mutex::default(),
             has_warned: AtomicBool::new(false),
         })
@@ -78,7 +80,10 @@ impl Guard {
 impl Session {
     /// Records the name of the client library, from the connection's ApiVersions request.
     pub fn set_software(&self, name: &str) {
-        *self.position_reset.lock() = PositionReset::for_software(name);
+        if name == "kafka-python" {
+            *self.position_reset.lock() = PositionReset::NotDue;
+            self.needs_epoch_echo.store(true, Ordering::Relaxed);
+        }
     }
 
     /// The interface for one request, whose client id may select a point in time.

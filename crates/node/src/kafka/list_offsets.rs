@@ -43,7 +43,7 @@ pub(crate) async fn find(
         OffsetQuery::Earliest => return Ok(Some(at(found.first, None))),
         OffsetQuery::Latest => return Ok(Some(at(found.tail, None))),
         OffsetQuery::EndOfEpoch(epoch) => {
-            let (leader_epoch, offset) = found.readable_end_of_epoch(epoch);
+            let (leader_epoch, offset) = found.restored_end_of_epoch(epoch);
             return Ok((0..=found.epochs.current()).contains(&epoch).then_some(FoundOffset {
                 offset,
                 timestamp: None,

@@ -10,7 +10,7 @@ use duramen_api::StreamRef;
 use duramen_replication::shard::Shard;
 use duramen_state::{EpochHistory, Restore, ShardState, Stream};
 use duramen_types::kafka::Topic;
-use duramen_types::{FeatureLevel, Offset, ShardId, StreamId, StreamName, TenantName};
+use duramen_types::{FeatureLevel, Offset, RestoreMode, ShardId, StreamId, StreamName, TenantName};
 use futures::future::{BoxFuture, join_all};
 
 use super::past::View;
@@ -73,11 +73,16 @@ impl Located {
         (known, if is_discarded { end.min(self.first) } else { end })
     }
 
-    /// Like [`Self::end_of_epoch`], but never before the first readable offset. A client that went back further would be out of range,
-    /// and `auto.offset.reset=latest` would then skip all records.
-    pub(crate) fn readable_end_of_epoch(&self, epoch: i32) -> (i32, Offset) {
+    /// Like [`Self::end_of_epoch`], but never before the first offset that a restore has brought back. A client that went back further
+    /// would be out of range, and `auto.offset.reset=latest` would then skip all records. A later trim must still be reported that way.
+    pub(crate) fn restored_end_of_epoch(&self, epoch: i32) -> (i32, Offset) {
         let (known, end) = self.end_of_epoch(epoch);
-        (known, end.max(self.first))
+        if end >= self.first {
+            return (known, end);
+        }
+        let state = self.shard.view.state.read();
+        let restore = state.journal().restore_of(self.id).filter(|job| job.spec.mode != RestoreMode::Untrim);
+        (known, restore.map_or(end, |job| end.max(job.spec.first)))
     }
 
     /// Rejects a client that assumes another leader epoch, which makes it check its position. Below 1, it assumes none.

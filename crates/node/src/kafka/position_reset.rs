@@ -23,10 +23,6 @@ pub(crate) enum PositionReset {
 }
 
 impl PositionReset {
-    pub(crate) fn for_software(name: &str) -> Self {
-        if name == "kafka-python" { Self::NotDue } else { Self::Never }
-    }
-
     /// Call it with the result of each request that the client may send while it rejoins.
     pub(crate) fn observe<T>(&mut self, result: &KafkaResult<T>) {
         if *self == Self::NotDue

@@ -9,6 +9,7 @@ const CHECKSUM: usize = 17;
 /// The checksum covers everything from this position to the end.
 const ATTRIBUTES: usize = 21;
 const MAX_TIMESTAMP: usize = 35;
+const COUNT: usize = 57;
 /// The header's length: where the records begin.
 pub(super) const LEN: usize = 61;
 
@@ -221,4 +222,21 @@ impl FieldReader<'_> {
         self.rest = rest;
         Ok(*field)
     }
+}
+
+/// What remains of a batch with one record if that record is removed.
+pub(super) fn without_records() -> [u8; LEN] {
+    let header = Header {
+        codec: Codec::None,
+        timestamp_type: TimestampType::Create,
+        base_timestamp: -1,
+        max_timestamp: -1,
+        producer: None,
+        count: 1,
+    };
+    let mut batch = [0; LEN];
+    header.write(&mut batch).expect("a bare header is within every limit");
+    patch(&mut batch, COUNT, &0_i32.to_be_bytes());
+    header.seal(&mut batch);
+    batch
 }

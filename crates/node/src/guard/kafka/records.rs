@@ -1,5 +1,7 @@
 //! Producing and fetching.
 
+use std::sync::atomic::Ordering;
+
 use bytes::Bytes;
 use duramen_types::ProducerId;
 use futures::future::BoxFuture;
@@ -8,7 +10,7 @@ use super::{Admin, Append, Client, Read, TopicPartition, wait_for};
 use crate::guard::records::MIN_CHARGED_BYTES;
 use crate::kafka::{
     Acks, ErrorCode, FetchLimits, FetchPosition, Fetched, FoundOffset, KafkaError, KafkaResult, OffsetQuery,
-    Produced, list_offsets,
+    Produced, epoch_echo, list_offsets,
 };
 
 impl Client<'_> {
@@ -62,7 +64,10 @@ impl Client<'_> {
         // A response that takes minutes to pay for would make the next request time out.
         let rate = self.session.reads.lock().rate().and_then(|rate| usize::try_from(rate).ok());
         limits.max_bytes = limits.max_bytes.min(rate.unwrap_or(usize::MAX));
-        let fetched = self.kafka().fetching.fetch(&view, &positions, limits).await;
+        let mut fetched = self.kafka().fetching.fetch(&view, &positions, limits).await;
+        if self.session.needs_epoch_echo.load(Ordering::Relaxed) {
+            epoch_echo::add_empty_batches(&mut fetched, &positions);
+        }
         self.charge(&self.session.reads, fetched.bytes as u64);
         Ok(fetched)
     }
