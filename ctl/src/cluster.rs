@@ -235,6 +235,9 @@ pub async fn accept_tail_loss(to: &Connection, as_json: bool) -> Result<(), Comm
         return output::json(&accepted);
     }
     output::line(&format!("node {} takes part in elections again", accepted["node"]))?;
+    output::line(
+        "offsets may be reused; if any node still runs release 0.3.0, consumers can't detect that, so restart them",
+    )?;
     items(&accepted["ignored_nodes"]).try_for_each(|node| {
         output::line(&format!(
             "node {node} was ignored and can't rejoin, so replace it. Keep its disk, which may hold acknowledged records that the \

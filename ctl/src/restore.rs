@@ -87,7 +87,10 @@ async fn start(client: &Client, stream: &StreamName, args: &StreamRestoreArgs, t
 fn advise(error: CommandError, args: &StreamRestoreArgs) -> CommandError {
     let taken = match args.new_name {
         Some(_) => "choose another name with --as",
-        None if args.replace || args.untrim || args.keep_new => {
+        None if args.keep_new => {
+            "see the running or last restore with --status, or restore a copy with --as NEW"
+        }
+        None if args.replace || args.untrim => {
             "check the running restore with --status, or end it with --cancel"
         }
         None => {

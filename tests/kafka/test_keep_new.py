@@ -37,6 +37,7 @@ def test_new_records_follow_their_keys(node, client, topic, group, partitioner):
     with pytest.raises(CommandError, match="--keep-new"):
         node.ctl("stream", "restore", topic)
     [plan] = node.ctl_json("stream", "restore", topic, "--keep-new")
+    assert any("had no offset" in warning and group in warning for warning in plan["warnings"])
     assert (plan["partitioner"], plan["kept_records"], plan["records"], plan["discarded_records"]) == (partitioner, 30, 60, 0)
     # The group must not reset its position in the partitions in which it had no offset.
     assert client.committed(group)[0] == (1, "")
@@ -170,6 +171,9 @@ def test_position_in_the_new_topic_is_invalid_even_before_the_first_restored_off
         with rejected(code):
             client.fetch(topic, offset, last_epoch=epoch)
     assert client.fetch(topic, 2, last_epoch=epoch).records
+    # The consumer must run into a later trim.
+    client.trim(topic, 3)
+    assert client.end_of_epoch(topic, epoch) == 2
 
 
 def test_kept_records_respect_a_size_limit(node, client, topic):
@@ -181,3 +185,17 @@ def test_kept_records_respect_a_size_limit(node, client, topic):
     assert "retention by size, which would trim" in node.ctl("stream", "restore", topic, "--keep-new")
     client.produce(topic, batch(["next"]))
     assert wait_for("a trim", lambda: client.offset(topic, EARLIEST)) == 22
+
+
+def test_cancellation_keeps_the_partitions_that_producers_have_seen(node, client, topic):
+    client.create(topic, 4)
+    for _ in range(20):
+        client.produce(topic, batch(["x" * 500_000]))
+    client.delete(topic)
+    node.append(topic, ["new"])
+    node.ctl("stream", "restore", topic, "--keep-new", "--rate", "64KiB", "--no-wait")
+    node.ctl("stream", "restore", topic, "--cancel")
+    assert len(client.describe(topic).partitions) == 4
+    client.produce(topic, batch(["later"]), 3)
+    node.ctl("stream", "restore", topic, "--keep-new")
+    assert (client.values(topic)[20:], client.values(topic, 3)) == (["new"], ["later"])

@@ -339,6 +339,8 @@ impl StreamRestores {
             .map_err(|error| if error.code == Code::UnknownStream { not_running() } else { error })?;
         if let Some(partitions) = partitions {
             partitions.cancel(copy).await;
+            // The topic may have grown. If this fails, its leader creates the partitions.
+            let _ = reconcile(&self.directory, stream).await;
         }
         if let Some(rescued) = self.running_rescued(&running).and_then(|rescued| rescued.id) {
             // If this fails, that restore finishes, which replaces nothing.

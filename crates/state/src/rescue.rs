@@ -4,7 +4,7 @@
 //! shard, or to the origin itself if its rescue policy says so. The rules are:
 //!
 //! - If the origin no longer exists, the batches are rejected, because deleting a stream deletes its records.
-//! - If a restore is replacing or undeleting the origin, or has done so, the batches go to `~rescued`, whatever the policy.
+//! - If a restore is replacing, undeleting or removing the origin, or has done so, the batches go to `~rescued`, whatever the policy.
 //! - An entry that is in the Raft log or was already rescued is not appended again. Rescues are remembered for as long as the origin
 //!   exists, even if `~rescued` is deleted.
 //! - `~rescued` is created by the first entry that needs it, and that entry's index becomes its id. It copies the origin's current
@@ -13,11 +13,21 @@
 //! - Conditions are not checked and producer state is not changed, because the producers have since moved on or given up.
 
 use duramen_types::{
-    BatchHeader, EntryId, HybridTime, Index, RescueOrigin, RescuePolicy, StreamConfig, StreamId, Term,
+    BatchHeader, EntryId, HybridTime, Index, Offset, RescueOrigin, RescuePolicy, StreamConfig, StreamId,
+    StreamName, TenantName, Term,
 };
 
 use crate::restore::undeleted_by;
-use crate::{BatchOutcome, Change, Rejection, ShardState, Stream};
+use crate::{BatchOutcome, Change, Event, Rejection, ShardState, Stream};
+
+/// The origin of a rescue, or the stream that stands for it after a restore.
+struct RescueSource {
+    id: StreamId,
+    tenant: TenantName,
+    name: StreamName,
+    config: StreamConfig,
+    tail: Offset,
+}
 
 impl ShardState {
     /// Applies the batches of one rescue in order, and returns the outcome of each.
@@ -35,20 +45,15 @@ impl ShardState {
             undeleted_by(self, &job.spec) == Some(last) && job.spec.name.rescued().is_some()
         });
         let current = undelete.map_or(last, |(copy, _)| *copy);
-        let Some(tail) = self
-            .streams
-            .get(&current)
-            .filter(|_| self.precedes(origin_stream, origin))
-            .map(|stream| stream.next)
-        else {
+        let Some(found) = self.rescue_source(current).filter(|_| self.precedes(origin_stream, origin)) else {
             return all(BatchOutcome::Rejected(Rejection::UnknownStream(origin_stream)));
         };
         let key = (origin_stream, origin.term, origin.index);
         if self.term_at(origin.index) == Some(origin.term) || self.rescued.contains(&key) {
-            return all(BatchOutcome::Duplicate { base: tail, time });
+            return all(BatchOutcome::Duplicate { base: found.tail, time });
         }
         let may_append = current == origin_stream && self.restores.check_writable(origin_stream).is_ok();
-        let target = self.rescue_target(id, time, current, may_append);
+        let target = self.rescue_target(id, time, found, may_append);
         let Some(stream) = self.streams.get_mut(&target) else {
             return all(BatchOutcome::Rejected(Rejection::UnknownStream(target)));
         };
@@ -73,20 +78,36 @@ impl ShardState {
         created < origin.index && self.term_at(created).is_some_and(|term| term <= origin.term)
     }
 
-    /// Returns the stream that receives the rescued batches of stream `origin_stream`, and creates it if necessary.
+    fn rescue_source(&self, id: StreamId) -> Option<RescueSource> {
+        if self.restores.has_removed(id) {
+            let deletion = self.journal.events().find(|event| event.stream == id)?;
+            let Event { tenant, name, tail, .. } = deletion.clone();
+            let config = StreamConfig::default();
+            return Some(RescueSource { id, tenant, name, config, tail });
+        }
+        let stream = self.streams.get(&id)?;
+        let name = self.restores.jobs.get(&id).map_or(&stream.name, |job| &job.spec.name).clone();
+        Some(RescueSource {
+            id,
+            tenant: stream.tenant.clone(),
+            name,
+            config: stream.config.clone(),
+            tail: stream.next,
+        })
+    }
+
+    /// Returns the stream that receives the rescued batches of `origin`, and creates it if necessary.
     fn rescue_target(
         &mut self,
         id: EntryId,
         time: HybridTime,
-        origin_stream: StreamId,
+        origin: RescueSource,
         may_append: bool,
     ) -> StreamId {
-        let Some(origin) = self.streams.get(&origin_stream) else { return origin_stream };
-        let name = self.restores.jobs.get(&origin_stream).map_or(&origin.name, |job| &job.spec.name);
         // Batches that were already rescued and are displaced again stay in their `~rescued` stream.
-        let Some(name) = name.rescued() else { return origin_stream };
+        let Some(name) = origin.name.rescued() else { return origin.id };
         if may_append && origin.config.rescue_policy() == RescuePolicy::Append {
-            return origin_stream;
+            return origin.id;
         }
         if let Some(existing) = self.stream_id(&origin.tenant, &name) {
             return existing;
@@ -96,7 +117,7 @@ impl ShardState {
             compression: origin.config.compression,
             ..StreamConfig::default()
         };
-        let created = Stream::new(origin.tenant.clone(), name, config.clone(), time);
+        let created = Stream::new(origin.tenant, name, config.clone(), time);
         let target = StreamId::new(id.index.get());
         self.insert_stream(target, created);
         self.record(time, target, Change::Created(config));

@@ -40,6 +40,7 @@ pub struct Restores {
     by_name: BTreeMap<TenantName, BTreeMap<StreamName, StreamId>>,
     by_live: BTreeMap<StreamId, StreamId>,
     /// For each replaced or undeleted stream, the stream that continues it. Late rescues and appends still carry the old id.
+    /// A partition that a restore has removed maps to itself.
     pub(crate) successors: BTreeMap<StreamId, StreamId>,
 }
 
@@ -61,7 +62,12 @@ impl Restores {
 
     /// The stream that has replaced this one.
     pub fn successor(&self, stream: StreamId) -> Option<StreamId> {
-        self.successors.get(&stream).copied()
+        self.successors.get(&stream).copied().filter(|successor| *successor != stream)
+    }
+
+    /// Whether a restore has deleted this partition, because the restored topic has fewer.
+    pub(crate) fn has_removed(&self, stream: StreamId) -> bool {
+        self.successors.get(&stream) == Some(&stream)
     }
 
     /// The number of streams that the running jobs will add to the tenant.
@@ -135,6 +141,9 @@ pub(crate) fn apply(
                 return Err(Rejection::RestoreDecided);
             }
             let (mut job, stream) = take(state, *copy)?;
+            if job.spec.extension.keep_new.is_some() {
+                keep_announced_partitions(state, &job.spec, time);
+            }
             job.cursors.clear();
             job.spec.topic.iter_mut().for_each(|topic| topic.metadata.clear());
             let evicted = state.journal.record(time, *copy, &stream, Change::RestoreCancelled(Box::new(job)));
@@ -177,6 +186,16 @@ fn begin(
         Restore { spec, started: time, live_first, live_tail, cursors, error: None, new_token: None },
     );
     Ok(())
+}
+
+/// Grows the live topic of a cancelled `--keep-new` to the restored partition count. Producers have seen that count since the job began,
+/// and they can't recover from a decrease.
+fn keep_announced_partitions(state: &mut ShardState, spec: &RestoreSpec, time: HybridTime) {
+    if let Some(restore) = spec.topic.as_ref().filter(|restore| restore.parent.is_none())
+        && let Some((id, live)) = spec.live.and_then(|id| state.streams.get_key_value(&id))
+    {
+        state.kafka.topics.grow(*id, live, restore.topic.config.partitions, time);
+    }
 }
 
 /// Gives the topic of a parent job its version. Fails if the job was planned for an outdated version of the topic.
@@ -230,7 +249,12 @@ fn finish(state: &mut ShardState, copy: StreamId, time: HybridTime) -> Result<()
         && index >= restore.topic.config.partitions
     {
         // The partition was added after the restored time.
-        return job.spec.live.map_or(Ok(()), |live| state.delete_stream(time, live).map(drop));
+        let Some(live) = job.spec.live else { return Ok(()) };
+        state.delete_stream(time, live)?;
+        if state.level >= FeatureLevel::TOPIC_RECOVERY {
+            state.restores.successors.insert(live, live);
+        }
+        return Ok(());
     }
     let RestoreSpec { first, end, continues_live, was_fenced, .. } = job.spec;
     stream.trimmed = first;

@@ -208,6 +208,10 @@ pub fn status(restore: &StreamRestore, as_json: bool) -> Result {
     }
     let mut fields = summary(restore);
     fields.extend([("state", restore.state.to_string()), ("copied", percent_copied(restore))]);
+    if restore.state == RestoreState::Cancelled && restore.partitions > 1 {
+        // The totals of a cancelled topic are unknown.
+        fields.retain(|(name, _)| !["restores", "discards", "copied"].contains(name));
+    }
     fields.extend(restore.started.map(|time| ("started", when::format(time))));
     fields.extend(restore.ended.map(|time| ("ended", when::format(time))));
     fields.extend(restore.error.as_ref().map(|error| ("error", output::escaped(error).into_owned())));

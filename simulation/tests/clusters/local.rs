@@ -303,6 +303,10 @@ fn stream_deleted() -> Result<Harness> {
     heal_and_rescue(cluster)?;
     let all = windows(cluster, 1)?;
     ensure!(all.iter().map(|window| window.records_of_deleted_streams).eq([3]), "{all:?}");
+    let mut undelete = duramen_api::RestoreRequest::new(stream_ref(STREAM));
+    undelete.dry_run = true;
+    let plan = cluster.ask(1, "planning", |node| async move { node.restore_stream(&undelete).await })??;
+    ensure!(plan.warnings.iter().any(|warning| warning.contains("3 displaced")), "{plan:?}");
     Ok(harness)
 }
 

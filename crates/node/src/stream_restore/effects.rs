@@ -22,6 +22,10 @@ pub(super) struct Effects<'a> {
     pub(super) plans: &'a [Plan],
     /// The number of records that the source had at its deletion, and that the restore doesn't bring back.
     pub(super) omitted: u64,
+    /// An upper bound for the displaced `local` records of the source that were dropped because it was deleted.
+    pub(super) dropped: u64,
+    /// The cursors that get the first offset of a partition in which they had none.
+    pub(super) rewound: &'a BTreeSet<CursorName>,
     /// The `~rescued` streams that have received records after the restored time.
     pub(super) rescued: Vec<StreamName>,
 }
@@ -79,8 +83,14 @@ impl Effects<'_> {
             && !spec.continues_live
             && self.any(|plan| !plan.replaced_offsets().is_empty())
         {
-            warnings.push("The stream was recreated or rolled back after that time, so all of its current records are replaced. \
-                 To keep them, undelete it with --keep-new instead, or copy it to another name first.".to_owned());
+            let (cause, remedy) = match deletion_after(events, spec.as_of) {
+                Some(_) => ("recreated", "undelete it with --keep-new instead, or copy it"),
+                None => ("rolled back", "copy it"),
+            };
+            warnings.push(format!(
+                "The stream was {cause} after that time, so all of its current records are replaced. To keep them, \
+                 {remedy} to another name first."
+));
         }
         let continued = self.plans.iter().filter(|plan| plan.spec.continues_live);
         let trimmed: u64 = continued
@@ -95,7 +105,8 @@ impl Effects<'_> {
             && let Some(trim) = self.plans.iter().flat_map(remaining_trims).max_by_key(|trim| trim.time)
         {
             warnings.push(format!(
-                "The trim of {} at {} is not undone. To undo it too, untrim again with an earlier time.",
+                "The trim of {} at {} is not undone. To undo it too, untrim again as of the time that the \
+                 history shows just before it.",
                 trim.name,
                 rfc3339(trim.began())
             ));
@@ -111,16 +122,24 @@ impl Effects<'_> {
                 .iter()
                 .filter_map(Event::restored)
                 .any(|job| job.spec.source == other.stream && spec.extension.keep_new.is_some());
-            let time = rfc3339(other.time);
-            warnings.push(if is_later && !is_kept && records > 0 {
+            let advice = if is_later && !is_kept && records > 0 {
                 format!(
-                    "A stream of this name was also deleted at {time}, with at least {} that this restore \
-                     omits. To keep those too, undelete that stream first, and then this one with --keep-new.",
+                    ", with at least {} that this restore omits. To keep those too, undelete that stream \
+                     first, and then this one with --keep-new.",
                     counted(records, "record")
                 )
-} else {
-format!("A stream of this name was also deleted at {time}. Check the stream's history.")
-});
+            } else {
+                ". Check the stream's history.".to_owned()
+            };
+            warnings
+                .push(format!("A stream of this name was also deleted at {}{advice}", rfc3339(other.time)));
+        }
+        if self.dropped > 0 {
+            warnings.push(format!(
+                "The restore may lack up to {}, dropped while the stream was deleted. See `duramenctl \
+                 cluster rescued`.",
+                counted(self.dropped, "displaced `local` record")
+            ));
         }
         if let Some(streams) = list(self.rescued.iter().map(ToString::to_string)) {
             warnings.push(format!(
@@ -146,6 +165,12 @@ format!("A stream of this name was also deleted at {time}. Check the stream's hi
             };
             warnings.push(format!("{offsets} will be reused. Stop any consumers that don't check the stream's id or leader epoch, \
                  reset any offsets that consumers keep themselves, and restart idempotent producers."));
+        }
+        if let Some(cursors) = list_cursors(self.rewound.iter().collect()) {
+            warnings.push(format!(
+                "These cursors had no offset in some restored partitions, so their consumers read those from \
+                 the start: {cursors}."
+            ));
         }
         let mut before_start = BTreeSet::new();
         let mut after_untrimmed = BTreeSet::new();

@@ -213,11 +213,12 @@ impl Plan {
     }
 
     /// Gives the live stream's cursors and these groups an offset, unless the source has one for them. Without one, a consumer could start
-    /// at the tail, and skip the kept records.
-    pub(super) fn add_new_consumers(&mut self, groups: &BTreeSet<CursorName>) {
-        for name in self.live.iter().flat_map(|live| live.cursors.keys()).chain(groups) {
-            self.cursors.entry(name.clone()).or_insert(self.spec.first);
-        }
+    /// at the tail, and skip the kept records. Returns the names that got one.
+    pub(super) fn add_new_consumers(&mut self, groups: &BTreeSet<CursorName>) -> Vec<CursorName> {
+        let names = self.live.iter().flat_map(|live| live.cursors.keys()).chain(groups);
+        let added: Vec<_> = names.filter(|name| !self.cursors.contains_key(*name)).cloned().collect();
+        self.cursors.extend(added.iter().map(|name| (name.clone(), self.spec.first)));
+        added
     }
 
     /// Whether the restore makes trimmed records readable again.

@@ -7,7 +7,7 @@ use duramen_api::{Code, Error, RestoreRequest, Result, StreamRef, TopicRestorePl
 use duramen_state::{Change, Event, ShardState};
 use duramen_types::kafka::TopicRestore;
 use duramen_types::{
-    CursorName, HybridTime, KeepNew, Offset, RestoreMode, RestoreSpec, ShardId, StreamId, counted,
+    CursorName, HybridTime, Index, KeepNew, Offset, RestoreMode, RestoreSpec, ShardId, StreamId, counted,
 };
 use futures::future::BoxFuture;
 
@@ -36,11 +36,21 @@ pub(super) struct Planner<'a> {
     events: BTreeMap<ShardId, Vec<Event>>,
     /// The groups that consume the live topic.
     groups: Option<BTreeSet<CursorName>>,
+    /// See [`Effects::rewound`].
+    rewound: BTreeSet<CursorName>,
 }
 
 impl<'a> Planner<'a> {
     pub(super) const fn new(restores: &'a StreamRestores, topic: StreamRef, as_of: HybridTime) -> Self {
-        Self { restores, topic, as_of, states: BTreeMap::new(), events: BTreeMap::new(), groups: None }
+        Self {
+            restores,
+            topic,
+            as_of,
+            states: BTreeMap::new(),
+            events: BTreeMap::new(),
+            groups: None,
+            rewound: BTreeSet::new(),
+        }
     }
 
     /// Plans every partition before anything changes. Returns the plan of partition 0, and the effects on the topic.
@@ -92,7 +102,9 @@ impl<'a> Planner<'a> {
                     })
                 })
                 .collect();
-            let effects = Effects { plans: &plans, omitted, rescued }.describe();
+            let dropped = self.count_dropped(&plans);
+            let effects =
+                Effects { plans: &plans, omitted, dropped, rewound: &self.rewound, rescued }.describe();
             Ok((plans.swap_remove(0), effects))
         })
     }
@@ -185,9 +197,12 @@ impl<'a> Planner<'a> {
 
     fn add_new_consumers(&mut self, plan: &mut Plan) {
         if plan.spec.extension.keep_new.is_some() {
-            plan.add_new_consumers(
+            let added = plan.add_new_consumers(
                 self.groups.get_or_insert_with(|| consuming_groups(&self.restores.directory, &self.topic)),
             );
+            if plan.spec.first < plan.spec.end {
+                self.rewound.extend(added);
+            }
         }
     }
 
@@ -213,6 +228,23 @@ impl<'a> Planner<'a> {
         Ok(omitted)
     }
 
+    /// The dropped records of the terms that ended while a deleted partition existed. A shard doesn't record which stream they belong to.
+    fn count_dropped(&self, plans: &[Plan]) -> u64 {
+        let mut by_window = BTreeMap::new();
+        for Plan { spec, events, .. } in plans {
+            let Some(deletion) = deletion_after(events, self.as_of) else { continue };
+            let name = StreamRef { tenant: spec.tenant.clone(), name: spec.source_name.clone() };
+            let state = self.restores.local.shards.of_stream(&name).view.state.read();
+            let created = state.term_at(Index::new(spec.source.get())).unwrap_or_default();
+            for (term, window) in state.windows().range(created..) {
+                if window.ended < Some(deletion.time) {
+                    by_window.insert((state.shard(), *term), window.refused);
+                }
+            }
+        }
+        by_window.values().sum()
+    }
+
     fn has_later_records(&self, stream: &StreamRef) -> bool {
         let state = self.restores.local.shards.of_stream(stream).view.state.read();
         state.find(&stream.tenant, &stream.name).is_some_and(|(_, found)| found.last_append > self.as_of)
@@ -223,8 +255,11 @@ impl<'a> Planner<'a> {
 fn check(plans: &[Plan]) -> Result<()> {
     let spec = &plans[0].spec;
     if spec.mode == RestoreMode::Untrim && !plans.iter().any(Plan::untrims) {
-        let message =
-            format!("no partition of topic {}/{} was trimmed after that time", spec.tenant, spec.name);
+        let message = format!(
+            "no partition of topic {}/{} was trimmed after that time; for an earlier trim, give the time that \
+             the history shows just before it",
+            spec.tenant, spec.name
+        );
         return Err(Error::new(Code::InvalidArgument, message));
     }
     match plans.iter().map(Plan::describe).find(|restore| !restore.discarded.is_empty()) {

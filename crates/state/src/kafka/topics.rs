@@ -48,6 +48,16 @@ impl Topics {
         }
     }
 
+    /// Gives the topic whose partition 0 is `stream` at least this many partitions.
+    pub(crate) fn grow(&mut self, id: StreamId, stream: &Stream, partitions: u32, time: HybridTime) {
+        let mut topic = self.of(id, stream).into_owned();
+        if topic.config.partitions < partitions {
+            topic.config.partitions = partitions;
+            topic.version = time;
+            self.by_stream.insert(id, topic);
+        }
+    }
+
     /// Leaves a tombstone if the deleted stream is partition 0 of a larger topic.
     pub(crate) fn note_deleted(&mut self, id: StreamId, stream: &Stream, time: HybridTime) {
         let partitions = self.get(id).map_or(1, |topic| topic.config.partitions);

@@ -1,7 +1,7 @@
 use std::time::Duration;
 
 use duramen_types::kafka::*;
-use duramen_types::{ClusterId, RestoreMode, RestoreOp, RestoreSpec};
+use duramen_types::{ClusterId, FeatureLevel, RestoreMode, RestoreOp, RestoreSpec};
 
 use super::*;
 use crate::{ControlResult, KAFKA_PRODUCER_GRACE, Rejection};
@@ -206,4 +206,24 @@ fn recent_kafka_producers_are_not_evicted() {
     driver.apply_at(later, EntryBody::Append((1500..1600).map(batch).collect()));
     assert_eq!(driver.state.stream(stream).unwrap().producers.len(), 1000);
     assert_eq!(driver.state.kafka().producers.early_evictions(), 0);
+}
+
+#[test]
+fn records_of_a_removed_partition_are_rescued_once_from_level_3() {
+    for level in [FeatureLevel::KAFKA, FeatureLevel::TOPIC_RECOVERY] {
+        let mut driver = Driver::with_journal();
+        run(&mut driver, ControlOp::SetLevel(level)).unwrap();
+        run(&mut driver, sync(topic(1, 1, 2))).unwrap();
+        let live = id_of(&driver, "s~1").unwrap();
+        let copy = StreamId::new(driver.state.end().get());
+        run(&mut driver, begin("s~1", live, topic(1, 2, 1), Some(StreamId::new(1)))).unwrap();
+        driver.append(header(copy, 8));
+        run(&mut driver, ControlOp::Restore(RestoreOp::Finish(copy))).unwrap();
+        assert_eq!(id_of(&driver, "s~1"), None);
+        for index in [100, 100, 101] {
+            restores::rescue(&mut driver, live, index);
+        }
+        let rescued = id_of(&driver, "s~1~rescued").map(|id| driver.state.stream(id).unwrap().next.get());
+        assert_eq!(rescued, (level == FeatureLevel::TOPIC_RECOVERY).then_some(2));
+    }
 }

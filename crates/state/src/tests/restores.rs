@@ -71,7 +71,7 @@ fn live_stream() -> (Driver, StreamId) {
     (driver, live)
 }
 
-fn rescue(driver: &mut Driver, stream: StreamId, index: u64) -> BatchOutcome {
+pub(super) fn rescue(driver: &mut Driver, stream: StreamId, index: u64) -> BatchOutcome {
     driver.term = Term::new(2);
     let origin = RescueOrigin { term: Term::new(1), index: at(index) };
     driver.apply(EntryBody::Rescue { origin, batches: vec![header(stream, 1)] }).batches.remove(0)
