@@ -86,6 +86,9 @@ pub enum Command {
         /// Value of cluster.shards; required for a plain archive that has never been restored or branched
         #[arg(long, value_name = "N")]
         shards: Option<u16>,
+        /// Accept a count above the highest shard in the archive
+        #[arg(long, requires = "shards")]
+        allow_empty_shards: bool,
         /// Show the identity, and change nothing
         #[arg(long)]
         dry_run: bool,

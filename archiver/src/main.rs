@@ -101,8 +101,12 @@ async fn dispatch(cli: Cli) -> anyhow::Result<()> {
         Command::Run { data, snapshot } => run::run(&store, &data, snapshot, clock, random, json).await,
         Command::Orphans { branch, delete } => orphans(&store, &branch, delete, json).await,
         Command::Expire(arguments) => expire::run(&store, &arguments, json).await,
-        Command::RebuildIdentity { shards, dry_run } => {
-            rebuild_identity::run(&store, shards, dry_run, json).await
+        Command::RebuildIdentity { shards, allow_empty_shards, dry_run } => {
+            let mut options = duramen_archive::RebuildOptions::default();
+            options.shards = shards;
+            options.allow_empty_shards = allow_empty_shards;
+            options.dry_run = dry_run;
+            rebuild_identity::run(&store, options, json).await
         }
         Command::Copy(arguments) => {
             copy::run(&store, &open(&arguments.to, arguments.to_key.clone(), None).await?, &arguments, json)

@@ -105,7 +105,7 @@ pub enum Error {
     NoArchive { url: Arc<str> },
     #[error(
         "archive.json is missing from {url}, although {found} exists; put it back from a copy of the archive, or run \
-         `duramen-archiver rebuild-identity`"
+         `duramen-archiver rebuild-identity`. Don't restart any node before that"
     )]
     MissingIdentity { url: Arc<str>, found: Box<str> },
     #[error(

@@ -26,8 +26,8 @@ pub enum RebuildError {
     #[error("{0}; delete archive.json, and run the command again")]
     Corrupt(Error),
     #[error(
-        "only its recovery file has the identity of an encrypted archive; use that file as --key. For a plain \
-         archive, give no key"
+        "only its recovery file has the identity of an encrypted archive; use that file as --key. If you have none, \
+         keep the nodes running, and get it with `duramenctl archive export-key`. For a plain archive, give no key"
     )]
     NeedsRecoveryFile,
     #[error(
@@ -45,6 +45,26 @@ pub enum RebuildError {
     NeedsShardCount { highest: u16 },
     #[error("the archive's objects show a shard count of {found}, not {given}; correct --shards")]
     ShardCount { given: u16, found: u16 },
+    #[error(
+        "the highest shard in the archive is {highest}, and a wrong count of {given} would hide streams; check `shards` in a \
+         node's node.json. If the further shards have never archived anything, add --allow-empty-shards"
+    )]
+    EmptyShards { given: u16, highest: u16 },
+    #[error(
+        "archive.json exists, and has a shard count of {stored}, not {given}; correct --shards, or delete that file if it is wrong"
+    )]
+    StoredShardCount { given: u16, stored: u16 },
+}
+
+/// Options for [`rebuild_identity`].
+#[derive(Debug, Clone, Copy, Default)]
+#[non_exhaustive]
+pub struct RebuildOptions {
+    /// Required for a plain archive without a restored branch.
+    pub shards: Option<u16>,
+    /// Accept a count above the highest shard that the archive has.
+    pub allow_empty_shards: bool,
+    pub dry_run: bool,
 }
 
 /// The result of [`rebuild_identity`].
@@ -62,27 +82,26 @@ pub struct RebuildReport {
 /// Creates `archive.json` if it is missing from an existing archive, unless this is a dry run. It never replaces an object, and never
 /// finishes a copy.
 ///
-/// The key of an encrypted `store` must be its recovery file. `shards` is required for a plain archive without a restored branch.
-pub fn rebuild_identity(
-    store: &Store,
-    shards: Option<u16>,
-    dry_run: bool,
-) -> BoxFuture<'_, Result<RebuildReport>> {
+/// The key of an encrypted `store` must be its recovery file.
+pub fn rebuild_identity(store: &Store, options: RebuildOptions) -> BoxFuture<'_, Result<RebuildReport>> {
     Box::pin(async move {
         let (identity, was_missing) = match Identity::open(store).await {
             Ok(identity) => (identity, false),
             Err(Error::MissingIdentity { .. }) if store.key().is_some() => {
                 (from_recovery_file(store).await?, true)
             }
-            Err(Error::MissingIdentity { .. }) => (from_objects(store, shards).await?, true),
+            Err(Error::MissingIdentity { .. }) => (from_objects(store, options).await?, true),
             Err(error) if is_corrupt_identity(&error) => return Err(RebuildError::Corrupt(error)),
             Err(error) => return Err(error.into()),
         };
-        if let Some(given) = shards.filter(|given| *given != identity.shards) {
-            return Err(RebuildError::ShardCount { given, found: identity.shards });
+        if let Some(given) = options.shards.filter(|given| *given != identity.shards) {
+            return Err(match was_missing {
+                true => RebuildError::ShardCount { given, found: identity.shards },
+                false => RebuildError::StoredShardCount { given, stored: identity.shards },
+            });
         }
         let key_id = store.key_id();
-        if was_missing && !dry_run {
+        if was_missing && !options.dry_run {
             store.create(&ObjectKey::Archive, Descriptor { identity, key_id }.encode()).await?;
         }
         Ok(RebuildReport { identity, key_id, was_missing })
@@ -104,7 +123,7 @@ async fn from_recovery_file(store: &Store) -> Result<Identity> {
     Ok(descriptor.identity)
 }
 
-async fn from_objects(store: &Store, shards: Option<u16>) -> Result<Identity> {
+async fn from_objects(store: &Store, options: RebuildOptions) -> Result<Identity> {
     if store.keyring().expected.is_some_and(|expected| expected.0.is_some()) {
         return Err(RebuildError::NeedsRecoveryFile);
     }
@@ -116,9 +135,12 @@ async fn from_objects(store: &Store, shards: Option<u16>) -> Result<Identity> {
     let recorded =
         branches.iter().find_map(|branch| branch.cut.as_ref()?.shards.len().checked_sub(1)?.try_into().ok());
     // A wrong count would assign streams to the wrong shards, so it is never guessed.
-    let shards = recorded.or(shards).ok_or(RebuildError::NeedsShardCount { highest })?;
+    let shards = recorded.or(options.shards).ok_or(RebuildError::NeedsShardCount { highest })?;
     if !(highest..=MAX_SHARDS).contains(&shards) {
         return Err(RebuildError::ShardCount { given: shards, found: highest });
+    }
+    if shards > highest && recorded.is_none() && !options.allow_empty_shards {
+        return Err(RebuildError::EmptyShards { given: shards, highest });
     }
     Ok(Identity { archive, shards, created })
 }

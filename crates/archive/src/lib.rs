@@ -45,7 +45,7 @@ pub use expiry_note::{Expired, Noted};
 pub use frame::FormatError;
 pub use hold::Hold;
 pub use identity::{Identity, MAX_SHARDS};
-pub use identity_rebuild::{RebuildError, RebuildReport, rebuild_identity};
+pub use identity_rebuild::{RebuildError, RebuildOptions, RebuildReport, rebuild_identity};
 pub use manifest::{
     Committer, Edit, HistoryPoint, LogOptions, MAX_ROWS_PER_MANIFEST, Manifest, ManifestLog, RowCursor, Rows,
     SegmentRow, SnapshotRow, StreamFilter, StreamQuery,

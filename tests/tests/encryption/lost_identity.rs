@@ -25,6 +25,8 @@ fn only_its_own_recovery_file_rebuilds_an_encrypted_identity() -> Result<()> {
     let original = fs::read(&file)?;
     fs::remove_file(&file)?;
     Tool::restore(&recovery)?.line("list").fail(3, &["rebuild-identity"])?;
+    let check = Tool::restore(&url)?.line("check").run()?;
+    ensure!(check.code != 0 && format!("{check:?}").contains("rebuild-identity"), "{check:?}");
     for key in [String::new(), site.key("key"), site.key("other")] {
         rebuild(&site.url("archive", &key))?.line("--shards 1").fail(1, &["recovery file"])?;
     }
@@ -54,6 +56,8 @@ fn plain_identity_is_rebuilt_without_guessing_the_shard_count() -> Result<()> {
     for wrong in ["0", "1", "257"] {
         rebuild(&url)?.args(["--shards", wrong]).fail(2, &["--shards"])?;
     }
+    rebuild(&url)?.line("--shards 3").fail(2, &["--allow-empty-shards"])?;
+    ensure!(json(rebuild(&url)?.line("--shards 3 --allow-empty-shards --dry-run"))?["shards"] == 3);
     let rebuilt = json(rebuild(&url)?.line("--shards 2"))?;
     ensure!(rebuilt["archive"] == original["archive"] && rebuilt["shards"] == 2, "{rebuilt}");
     archive_one(node(), "second")?;

@@ -29,6 +29,12 @@ pub async fn check_key(store: &Store) -> Result<Option<Identity>> {
     match (found, store.key()) {
         (Some(descriptor), _) => _ = store.keyring().unwrap(store, descriptor).await?,
         (None, Some(source)) => {
+            if let lost @ crate::Error::MissingIdentity { .. } = Identity::explain_absence(store).await?
+    // Another node may have created the archive since the first read.
+    && Descriptor::read_any(store).await?.is_none()
+            {
+                return Err(lost);
+            }
             store.keyring().check_may_create(store)?;
             wrap_test_key(store, &source.load(store).await?, ArchiveId::from_bytes([0; 16])).await?;
         }

@@ -112,7 +112,9 @@ impl KeyMonitor {
                 }
                 self.look_for_spare().await;
             }
-            Err(error) if error.access_problem().is_some() => {
+            Err(error)
+                if error.access_problem().is_some() || matches!(error, Error::MissingIdentity { .. }) =>
+            {
                 if self.state.lock().error.replace(error.to_string()).is_none() {
                     tracing::error!(%error, "the archive's key failed its check; a restore with it would fail");
                 }
