@@ -10,6 +10,7 @@ mod abort_lock;
 mod destination;
 mod error;
 mod fence;
+mod reports;
 #[cfg(test)]
 mod tests;
 mod transfer;
@@ -110,7 +111,7 @@ impl<'a> ArchiveCopy<'a> {
         let mut report = self.report(stage);
         if stage < Stage::Finished {
             destination::inspect(self.destination, self.identity, &ends).await?;
-            let plan = self.transfer.plan(&Selection::new(&ends, stage)).await?;
+            let plan = self.transfer.plan(&Selection::with_reports(self.source, &ends, stage).await?).await?;
             (report.copied, report.ignored) = (plan.totals, plan.ignored);
         }
         Ok(report)
@@ -124,7 +125,7 @@ impl<'a> ArchiveCopy<'a> {
         }
         destination::prepare(self.destination, self.identity, &ends).await?;
         let mut report = self.report(stage);
-        self.transfer.run(&Selection::new(&ends, stage), &mut report).await?;
+        self.transfer.run(&Selection::with_reports(self.source, &ends, stage).await?, &mut report).await?;
         Ok(report)
     }
 

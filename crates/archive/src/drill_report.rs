@@ -12,6 +12,8 @@ use crate::document::{Document, MAX_DOCUMENT_BYTES};
 use crate::paths::{DocumentKey, drills_prefix};
 use crate::{Error, FormatError, Result, Store};
 
+/// The search for a failure that still stands ends after this many passed drills.
+const MAX_PASSES: usize = 32;
 const DOCUMENT: Document = Document { format: "duramen-drill", oldest: 1, version: 1 };
 
 /// The result of one restore drill. Times are microseconds since 1970.
@@ -44,6 +46,7 @@ pub struct DrillReport {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DrillStatus {
+    /// The last drill, or a failed one before it if only earlier points in time have passed since.
     pub last: Option<DrillReport>,
     pub last_passed: Option<DrillReport>,
 }
@@ -81,7 +84,7 @@ impl DrillReport {
 }
 
 impl DrillStatus {
-    /// Reads the status, with one listing and one read for each report back to the last drill that passed.
+    /// Reads the status, with one listing and one read for each report back to the last drill of the recovery point that passed.
     ///
     /// A corrupt report counts as a failed drill, because it may have been one.
     pub async fn read(store: &Store, branch: &BranchName) -> Result<Self> {
@@ -89,10 +92,9 @@ impl DrillStatus {
             report if report.branch == *branch => Ok(report),
             _ => Err(DecodeError::invalid(DOCUMENT.format, "its branch doesn't match its key").into()),
         };
-        let (mut status, mut numbers) = (Self::default(), numbers(store, branch).await?);
-        while status.last_passed.is_none()
-            && let Some(number) = numbers.pop()
-        {
+        let mut status = Self::default();
+        let mut passed_targets = Vec::new();
+        for number in numbers(store, branch).await?.into_iter().rev() {
             let key = DocumentKey::DrillReport { branch: branch.clone(), number };
             let report = match store.read_document(&key, MAX_DOCUMENT_BYTES, decode).await {
                 Err(error) if error.is_damage() => {
@@ -100,9 +102,20 @@ impl DrillStatus {
                 }
                 read => read?,
             };
-            status.last_passed = report.clone().filter(DrillReport::passed);
-            status.last = status.last.or(report);
+            let Some(report) = report else { continue };
+            if report.passed() {
+                passed_targets.push(report.target_time);
+                let is_conclusive =
+                    report.latest || status.last.is_some() || passed_targets.len() >= MAX_PASSES;
+                status.last_passed.get_or_insert(report);
+                if is_conclusive {
+                    break;
+                }
+            } else if passed_targets.iter().all(|target| *target < report.target_time) {
+                status.last.get_or_insert(report);
+            }
         }
+        status.last = status.last.or_else(|| status.last_passed.clone());
         Ok(status)
     }
 }

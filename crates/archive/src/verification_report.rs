@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::document::{Document, MAX_DOCUMENT_BYTES};
-use crate::{FormatError, ObjectKey, Result, Store, paths};
+use crate::{Branch, FormatError, ObjectKey, Result, Store, paths};
 
 const DOCUMENT: Document = Document { format: "duramen-verdict", oldest: 1, version: 2 };
 
@@ -144,6 +144,35 @@ impl Verdict {
             }
         }
         *known = looked_at;
+        Ok(standing)
+    }
+
+    /// Like [`Self::standing`]. Until the branch is verified in full, it adds its ancestors' findings in the segments that it inherits.
+    pub async fn standing_with_ancestors(
+        store: &Store,
+        branch: &BranchName,
+        known: &mut BTreeMap<Uuid, Self>,
+    ) -> Result<Standing> {
+        let mut standing = Self::standing(store, branch, known).await?;
+        // Without a full verification of the branch, `known` has all reports.
+        if standing.full.is_some() || known.values().all(Self::is_clean) {
+            return Ok(standing);
+        }
+        let ancestry = Branch::open(store, branch).await?.ancestry;
+        let is_inherited = |key: &String| {
+            let Some(ObjectKey::Segment { branch, shard, first, .. }) = ObjectKey::parse(key) else {
+                return false;
+            };
+            let owner = ancestry.iter().find(|ancestor| ancestor.branch == branch);
+            owner.and_then(|owner| owner.ends.get(usize::from(shard.get()))).is_some_and(|end| first < *end)
+        };
+        for ancestor in ancestry.iter().rev() {
+            let found = Self::standing(store, &ancestor.branch, &mut known.clone()).await?;
+            standing.findings.extend(found.findings.into_iter().filter(is_inherited));
+            if found.full.is_some() {
+                break;
+            }
+        }
         Ok(standing)
     }
 

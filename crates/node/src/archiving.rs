@@ -10,6 +10,7 @@ mod errors;
 mod key_monitor;
 mod lag;
 mod log_throttle;
+mod moved;
 mod open;
 mod recovery_file;
 mod restored;

@@ -319,6 +319,87 @@ fn failed_checks_degrade_a_running_node_but_pass_its_probes() -> Result<()> {
 }
 
 #[test]
+fn failed_checks_stay_visible_if_the_archive_no_longer_opens() -> Result<()> {
+    let archive = Fixture::new()?;
+    run_and_stop(
+        archive.node("node").set("archive.snapshot_schedule", "0 0 0 29 2 *"),
+        &["archive flush", "append orders", "archive flush", "append orders"],
+    )?;
+    std::fs::remove_file(archive.path("archive").join(early_segment(&archive)?))?;
+    archive.restore("verify --full")?.fail(3, &[])?;
+    command(&archive)?.fail(3, &[])?;
+    expect_metrics(
+        &archive,
+        &["duramen_archive_verification_findings 1", "duramen_archive_drill_failed 1"].map(str::to_owned),
+    )
+}
+
+#[test]
+fn snapshot_lets_a_restarted_node_archive_past_a_lost_segment() -> Result<()> {
+    let archive = Fixture::new()?;
+    let mut node = archive.node("node").start()?;
+    for line in ["archive flush", "append orders", "archive flush"] {
+        ctl(&node, line)?;
+    }
+    std::fs::remove_file(archive.path("archive").join(early_segment(&archive)?))?;
+    ctl(&node, "snapshot")?;
+    node.kill_9()?;
+    node.start_again()?;
+    ctl(&node, "append orders --ack archived").map(drop)
+}
+
+#[test]
+fn drill_of_an_earlier_time_keeps_the_failure() -> Result<()> {
+    let archive = Fixture::after(&[
+        "restore-point create empty",
+        "stream create other",
+        "archive flush",
+        "append orders",
+        "archive flush",
+    ])?;
+    archive.flip_bit(&early_segment(&archive)?)?;
+    drill(&archive, "--latest", 3)?;
+    drill(&archive, "--target-name empty", 0)?;
+    expect_metrics(&archive, &["duramen_archive_drill_failed 1".to_owned()])
+}
+
+#[test]
+fn branch_has_the_findings_of_the_segments_that_it_inherits() -> Result<()> {
+    let archive = Fixture::after(&[&["restore-point create empty"][..], &TRIMMED].concat())?;
+    archive.restore("branch before --branch main --target-name empty")?.succeed()?;
+    archive.restore("branch after --branch main --latest")?.succeed()?;
+    archive.flip_bit(&early_segment(&archive)?)?;
+    archive.restore("verify --full --branch main")?.fail(3, &[])?;
+    for (branch, expected) in [("before", "ok"), ("after", "degraded")] {
+        let node = archive.node(branch).set("archive.branch", branch).start()?;
+        ctl(&node, "archive flush")?;
+        Deadline::after_secs(60).wait(|| {
+            let health = node.admin_page("/health")?;
+            ensure!(health["condition"] == expected, "{health}");
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+#[test]
+fn copy_takes_along_only_reports_of_failures() -> Result<()> {
+    let archive = Fixture::after(&["archive flush", "append orders", "archive flush"])?;
+    let url = |name| format!("file://{}", archive.path(name).display());
+    for (destination, code) in [("intact", 0), ("corrupt", 3)] {
+        ensure!(archive.restore("verify --full")?.run()?.code == code);
+        drill(&archive, "--latest", code)?;
+        Tool::archiver(&url("archive"))?.args(["copy", "--to", &url(destination)]).succeed()?;
+        let reports =
+            std::fs::read_dir(archive.path(destination).join("verdicts")).map_or(0, Iterator::count);
+        // Two verification reports, and the folder of the drills.
+        assert_eq!(reports, if code == 0 { 0 } else { 3 });
+        archive.flip_bit(&early_segment(&archive)?)?;
+    }
+    Ok(())
+}
+
+#[test]
 fn drill_warns_if_it_compared_no_record() -> Result<()> {
     let archive = Fixture::new()?;
     run_and_stop(archive.node("node"), &["restore-point create empty", "append orders"])?;

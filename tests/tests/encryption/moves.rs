@@ -102,8 +102,8 @@ fn fenced_node_keeps_its_records_and_resumes_after_an_abort() -> Result<()> {
     }
     let copy = Tool::archiver(&old)?.args(["copy", "--to", &new]);
     copy.clone().line("--finish").variable("FAILPOINTS", "copy.checked=return").fail(-1, &[])?;
-    append(&node, "local", "fenced")?;
     wait_for_check(&node, "archive", "degraded", "(moved)")?;
+    append(&node, "local", "fenced")?;
     for command in [
         "verify",
         "branch undelete gone",
@@ -122,6 +122,7 @@ fn fenced_node_keeps_its_records_and_resumes_after_an_abort() -> Result<()> {
     ensure!(json(Tool::restore(&old)?.line("show _aborts/00000000000000000001"))?["running"] == true);
     abort.line("--take-over 1").succeed()?;
     Tool::ctl(&node)?.line("archive flush").succeed()?;
+    wait_for_check(&node, "archive", "ok", "")?;
     node.terminate()?;
     ensure!(exported(Tool::restore(&old)?)? == ["before", "fenced"]);
     Ok(())

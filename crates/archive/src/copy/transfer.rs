@@ -6,6 +6,7 @@ use serde::Serialize;
 use tokio::sync::Semaphore;
 
 use super::fence::ShardEnd;
+use super::reports::FailedReports;
 use super::{CopyError, CopyReport, Progress, Result, Stage};
 use crate::paths::{self, DocumentKey};
 use crate::relocation::Relocation;
@@ -38,16 +39,30 @@ pub(super) struct Selection<'a> {
     stage: Stage,
     /// Leaves out the kinds that a fenced node may still write.
     is_required_only: bool,
+    reports: FailedReports,
 }
 
 impl<'a> Selection<'a> {
-    pub(super) const fn new(ends: &'a [ShardEnd], stage: Stage) -> Self {
-        Self { ends, stage, is_required_only: false }
+    pub(super) fn new(ends: &'a [ShardEnd], stage: Stage) -> Self {
+        Self { ends, stage, is_required_only: false, reports: FailedReports::default() }
+    }
+
+    pub(super) async fn with_reports(
+        source: &Store,
+        ends: &'a [ShardEnd],
+        stage: Stage,
+    ) -> crate::Result<Self> {
+        let mut selection = Self::new(ends, stage);
+        // A report from after the fence may list a marker as a finding.
+        if stage == Stage::Live {
+            selection.reports = FailedReports::of(source).await?;
+        }
+        Ok(selection)
     }
 
     /// The objects without which a finished destination would lack records.
-    pub(super) const fn required(ends: &'a [ShardEnd]) -> Self {
-        Self { ends, stage: Stage::Finished, is_required_only: true }
+    pub(super) fn required(ends: &'a [ShardEnd]) -> Self {
+        Self { is_required_only: true, ..Self::new(ends, Stage::Finished) }
     }
 
     fn includes(&self, object: &Listed) -> bool {
@@ -75,10 +90,8 @@ impl<'a> Selection<'a> {
             ) => !self.is_required_only,
             // Once the destination is in use, its own expiry runs take these numbers.
             (Some(ObjectKey::Floor { .. } | ObjectKey::Expired { .. }), _) => self.stage < Stage::Finished,
-            // A report from after the fence may list a marker as a finding.
-            (Some(ObjectKey::Verdict { .. }), _) | (_, Some(DocumentKey::DrillReport { .. })) => {
-                self.stage == Stage::Live
-            }
+            (Some(ObjectKey::Verdict { .. }), _) => self.reports.verifications,
+            (_, Some(DocumentKey::DrillReport { .. })) => self.reports.drills,
             // These can be deleted from a live source, and a copy never deletes.
             (Some(ObjectKey::Hold { .. }), _) | (_, Some(DocumentKey::DeletionMarker(_))) => {
                 self.stage == Stage::Fenced

@@ -17,7 +17,7 @@ use super::ArchiveTask;
 use super::errors::Activity;
 
 /// The previous results stand if the store is slower than this.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Callers within this time share a lookup.
 const MIN_INTERVAL: Duration = Duration::from_millis(200);
 /// Listings cost money, so a caller that keeps polling causes only one lookup in this time, once it has used up the burst.
@@ -54,11 +54,13 @@ impl ArchiveTask {
         let lookup = async move {
             let asked = Instant::now();
             let mut budget = shared.lookups.0.lock().await;
-            if shared.opening.opened().is_some()
-                && !shared.errors.holds(Activity::Store)
-                && budget.take(asked)
-            {
-                futures::join!(shared.refresh_verification(), shared.refresh_drills(), shared.key.refresh());
+            if shared.opening.is_claimed() && !shared.errors.holds(Activity::Store) && budget.take(asked) {
+                futures::join!(
+                    shared.refresh_verification(),
+                    shared.refresh_drills(),
+                    shared.refresh_fence(),
+                    shared.key.refresh()
+                );
             }
         };
         Box::pin(async move {

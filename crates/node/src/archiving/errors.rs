@@ -27,6 +27,8 @@ pub(super) enum Activity {
     Store,
     /// Checking that the branch is not deleted.
     Branch,
+    /// Checking that the archive has not moved.
+    Fence,
     /// Segments and manifests.
     Shard(ShardId),
     /// Writing closed timestamps.
@@ -42,7 +44,7 @@ impl Activity {
     pub(super) const fn shard(self) -> Option<ShardId> {
         match self {
             Self::Shard(shard) | Self::Snapshots(shard) | Self::Retention(shard) => Some(shard),
-            Self::Opening | Self::Store | Self::Branch | Self::Closing | Self::Schedule => None,
+            Self::Opening | Self::Store | Self::Branch | Self::Fence | Self::Closing | Self::Schedule => None,
         }
     }
 }
@@ -53,6 +55,7 @@ impl fmt::Display for Activity {
             Self::Opening => f.write_str("opening"),
             Self::Store => f.write_str("store"),
             Self::Branch => f.write_str("branch"),
+            Self::Fence => f.write_str("move"),
             Self::Shard(shard) => write!(f, "shard {shard}"),
             Self::Closing => f.write_str("closing"),
             Self::Snapshots(shard) => write!(f, "snapshot of shard {shard}"),
@@ -187,6 +190,10 @@ impl Shared {
         if self.errors.holds(Activity::Branch) {
             // Notice an undelete without waiting for the schedule.
             self.is_branch_deleted().await?;
+        }
+        if self.errors.holds(Activity::Fence) {
+            // The move may have been aborted.
+            self.refresh_fence().await;
         }
         match self.settings.id {
             Some(expected) => identify(&self.store, expected).await,

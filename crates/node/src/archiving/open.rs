@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
@@ -20,6 +21,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
+use super::backup_health::LOOKUP_TIMEOUT;
 use super::errors::Activity;
 use super::{ArchiverSlot, OpenArchive, OpenShard, Shared};
 
@@ -46,6 +48,8 @@ pub(super) struct Opening {
     opened: watch::Sender<Option<Arc<OpenArchive>>>,
     /// Whether the first attempt has finished.
     attempted: watch::Sender<bool>,
+    /// Whether the store is known to hold this node's archive, even if its history is unreadable.
+    is_claimed: AtomicBool,
     /// Why this node must exit, if its archive is ahead of it.
     outdated: Mutex<Option<String>>,
 }
@@ -55,6 +59,7 @@ impl Opening {
         Self {
             opened: watch::Sender::new(None),
             attempted: watch::Sender::new(false),
+            is_claimed: AtomicBool::new(false),
             outdated: Mutex::new(None),
         }
     }
@@ -62,6 +67,10 @@ impl Opening {
     /// The archive, once it is open.
     pub(super) fn opened(&self) -> Option<Arc<OpenArchive>> {
         self.opened.borrow().clone()
+    }
+
+    pub(super) fn is_claimed(&self) -> bool {
+        self.is_claimed.load(Ordering::Relaxed)
     }
 
     pub(super) fn subscribe(&self) -> watch::Receiver<Option<Arc<OpenArchive>>> {
@@ -200,6 +209,12 @@ impl Shared {
                     }
                     tracing::error!(%error, "failed to open the archive; retrying in {pause:?}");
                     self.errors.set(Activity::Opening, error.to_string());
+                    if self.opening.is_claimed() {
+                        // A lost object must not clear the alerts on the verification or the drill that has found it.
+                        let reports =
+                            futures::future::join(self.refresh_verification(), self.refresh_drills());
+                        let _ = Box::pin(tokio::time::timeout(LOOKUP_TIMEOUT, reports)).await;
+                    }
                     tokio::time::sleep(pause).await;
                     pause = (pause * 2).min(LONGEST_RETRY);
                 }
@@ -211,6 +226,7 @@ impl Shared {
         let settings = &self.settings;
         let archive = settings.id.ok_or(OpenError::Unbound)?;
         claim(&self.store, archive, &settings.branch, settings.cluster).await?;
+        self.opening.is_claimed.store(true, Ordering::Relaxed);
         self.key.remember_key_id().await;
         let Entered { view, mut states } =
             entered.unwrap_or_else(|| Entered { view: None, states: BTreeMap::new() });

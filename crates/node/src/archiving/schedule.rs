@@ -156,7 +156,7 @@ impl Shared {
         complete
     }
 
-    /// Reads the retention horizon, the deletion marker and the reports of verifications and drills, which other binaries write.
+    /// Reads the retention horizon, the markers of a deletion or a move, and the reports that other binaries write.
     pub(super) fn refresh_reports(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.refresh_horizon(Duration::ZERO).await;
@@ -165,6 +165,7 @@ impl Shared {
                 tracing::warn!(%error, "failed to check whether the branch is deleted");
             }
             self.refresh_drills().await;
+            self.refresh_fence().await;
         })
     }
 
@@ -178,7 +179,7 @@ impl Shared {
     /// Updates the branch's verification status, with one listing and a read of each new report since the last full verification.
     pub(super) async fn refresh_verification(&self) {
         let mut known = self.schedule.verdicts.lock().await;
-        match Verdict::standing(&self.store, &self.settings.branch, &mut known).await {
+        match Verdict::standing_with_ancestors(&self.store, &self.settings.branch, &mut known).await {
             Ok(standing) => {
                 let mut outcome = self.schedule.outcome.lock();
                 outcome.verified = standing.full;
