@@ -48,6 +48,10 @@ def lose_disk(node):
     return {found["kind"]: found for found in report["topic_disagreements"]}
 
 
+def await_deletion(node):
+    wait_for("the node to finish the deletion", lambda: "finished the deletion" in node.log.read_text())
+
+
 def filled_topic(client, topic):
     client.create(topic, PARTITIONS, {"segment.ms": "60000"})
     values = [numbered(f"p{index}", 3) for index in range(PARTITIONS)]
@@ -75,6 +79,22 @@ def test_lost_description_is_reported_and_recovered(node, client, topic):
     assert [client.values(topic, index) for index in range(PARTITIONS)] == [[], [], values[2], []]
 
 
+def test_partial_deletion_of_a_recovered_topic_can_be_undone(node, client, topic):
+    values = filled_topic(client, topic)
+    shard = shard_of(node, topic)
+    archive_shard(node, shard_of(node, f"{topic}~2"))
+    lose_disk(node)
+    wait_for("the topic to return", lambda: topic in client.topics())
+    expected = [client.values(topic, index) for index in range(PARTITIONS)]
+    node.ctl("archive", "flush")
+    client.delete(topic)
+    archive_shard(node, shard)
+    assert set(lose_disk(node)) == {"not_deleted"}
+    await_deletion(node)
+    node.ctl("stream", "restore", topic)
+    assert [client.values(topic, index) for index in range(PARTITIONS)] == expected == [[], [], values[2], []]
+
+
 def test_undeleted_topic_is_whole(node, client, topic):
     values = filled_topic(client, topic)
     client.delete(topic)
@@ -94,6 +114,8 @@ def test_partial_deletion_is_undone_by_the_suggested_command(node, client, topic
     client.delete(topic)
     archive_shard(node, shard)
     _, *command = lose_disk(node)[kind]["message"].split("`")[1].split()
+    if kind == "not_deleted":
+        await_deletion(node)
     node.ctl(*command, "--yes")
     wait_until_equal(lambda: [client.values(topic, index) for index in range(PARTITIONS)], values)
 

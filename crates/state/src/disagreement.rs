@@ -108,7 +108,8 @@ fn check_partition(
         .and_then(|job| job.spec.topic.as_ref())
         .is_some_and(|job| job.decided.is_some() && job.topic.version == topic.version);
     let is_forgotten = first.journal.evicted() >= Some(topic.version);
-    if is_decided || is_forgotten || first.journal.has_version(tenant, &name, topic.version) {
+    let is_deleted = first.journal.has_deleted_version(tenant, &name, topic.version);
+    if is_decided || is_forgotten || is_deleted || first.journal.has_version(tenant, &name, topic.version) {
         let is_handled = job.is_some()
             || live.is_some_and(|live| live.id == topic.id)
             || first.kafka.topics.tombstones().contains_key(&(tenant.clone(), name.clone()));

@@ -61,6 +61,14 @@ impl Event {
         }
     }
 
+    /// The `--keep-new` restore that this event has cancelled.
+    pub fn cancelled_keep_new(&self) -> Option<&Restore> {
+        match &self.change {
+            Change::RestoreCancelled(job) if job.spec.extension.keep_new.is_some() => Some(job),
+            _ => None,
+        }
+    }
+
     pub const fn kind(&self) -> StreamEventKind {
         match self.change {
             Change::Created(_) => StreamEventKind::Created,
@@ -115,6 +123,19 @@ impl Journal {
                 && event.name == *name
                 && event.tenant == *tenant
         })
+    }
+
+    /// Whether the topic that had this version was deleted later. That also covers a version which this shard had lost in a cluster
+    /// restore, and has then recovered from other partitions without an event.
+    pub fn has_deleted_version(&self, tenant: &TenantName, name: &StreamName, version: HybridTime) -> bool {
+        let later = self
+            .events
+            .iter()
+            .filter(|event| event.time > version && event.name == *name && event.tenant == *tenant);
+        let mut kinds = later
+            .map(Event::kind)
+            .take_while(|kind| !matches!(kind, StreamEventKind::Created | StreamEventKind::Restored));
+        kinds.any(|kind| kind == StreamEventKind::Deleted)
     }
 
     /// Adds an event, and returns the event that it evicts.

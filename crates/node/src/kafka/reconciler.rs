@@ -84,13 +84,13 @@ impl Target {
     /// Whether the topic that a leftover belongs to was deleted. Otherwise a cluster restore has merely lost its description.
     fn has_deleted(&self, directory: &Directory, partition: &Partition, leftover: &Topic) -> bool {
         let StreamRef { tenant, name } = &partition.topic;
-        self.tombstone.as_ref().is_some_and(|tombstone| {
+        let has_tombstone = self.tombstone.as_ref().is_some_and(|tombstone| {
             partition.index < tombstone.config.partitions && leftover.version < tombstone.version
-        }) || directory.shard(&partition.topic).view.state.read().journal().has_version(
-            tenant,
-            name,
-            leftover.version,
-        )
+        });
+        let state = directory.shard(&partition.topic).view.state.read();
+        has_tombstone
+            || state.journal().has_version(tenant, name, leftover.version)
+            || state.journal().has_deleted_version(tenant, name, leftover.version)
     }
 }
 
