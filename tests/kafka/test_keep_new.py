@@ -187,15 +187,20 @@ def test_kept_records_respect_a_size_limit(node, client, topic):
     assert wait_for("a trim", lambda: client.offset(topic, EARLIEST)) == 22
 
 
-def test_cancellation_keeps_the_partitions_that_producers_have_seen(node, client, topic):
+def test_cancellation_keeps_the_partitions_that_producers_have_seen(node, client, topic, group):
     client.create(topic, 4)
     for _ in range(20):
         client.produce(topic, batch(["x" * 500_000]))
     client.delete(topic)
     node.append(topic, ["new"])
-    node.ctl("stream", "restore", topic, "--keep-new", "--rate", "64KiB", "--no-wait")
-    node.ctl("stream", "restore", topic, "--cancel")
-    assert len(client.describe(topic).partitions) == 4
-    client.produce(topic, batch(["later"]), 3)
+    client.commit(group, topic, 0)
+    with GroupConsumer(node.kafka, group, topic, {"auto.offset.reset": "latest"}) as member:
+        wait_until_equal(member.records, [(0, "new")])
+        node.ctl("stream", "restore", topic, "--keep-new", "--rate", "64KiB", "--no-wait")
+        node.ctl("stream", "restore", topic, "--cancel")
+        assert len(client.describe(topic).partitions) == 4
+        client.produce(topic, batch(["later"]), 3)
+        wait_until_equal(lambda: member.records(3), [(0, "later")])
+    assert set(client.committed(group)) == {0, 1, 2, 3}
     node.ctl("stream", "restore", topic, "--keep-new")
     assert (client.values(topic)[20:], client.values(topic, 3)) == (["new"], ["later"])

@@ -24,7 +24,8 @@ pub struct Restore {
     /// The live stream's first readable offset and tail when the job began. Both are zero if there is no live stream.
     pub live_first: Offset,
     pub live_tail: Offset,
-    /// The cursors that the copy gets in the swap. It is empty once the job has ended.
+    /// The cursors that the copy gets in the swap. It is empty once the job has ended, unless its cancellation
+    /// has added partitions.
     pub cursors: BTreeMap<CursorName, Offset>,
     /// The error that has stalled the job.
     pub error: Option<String>,
@@ -141,10 +142,9 @@ pub(crate) fn apply(
                 return Err(Rejection::RestoreDecided);
             }
             let (mut job, stream) = take(state, *copy)?;
-            if job.spec.extension.keep_new.is_some() {
-                keep_announced_partitions(state, &job.spec, time);
+            if !keep_announced_partitions(state, &job.spec, time) {
+                job.cursors.clear();
             }
-            job.cursors.clear();
             job.spec.topic.iter_mut().for_each(|topic| topic.metadata.clear());
             let evicted = state.journal.record(time, *copy, &stream, Change::RestoreCancelled(Box::new(job)));
             state.note_evicted(evicted);
@@ -189,13 +189,14 @@ fn begin(
 }
 
 /// Grows the live topic of a cancelled `--keep-new` to the restored partition count. Producers have seen that count since the job began,
-/// and they can't recover from a decrease.
-fn keep_announced_partitions(state: &mut ShardState, spec: &RestoreSpec, time: HybridTime) {
-    if let Some(restore) = spec.topic.as_ref().filter(|restore| restore.parent.is_none())
-        && let Some((id, live)) = spec.live.and_then(|id| state.streams.get_key_value(&id))
-    {
-        state.kafka.topics.grow(*id, live, restore.topic.config.partitions, time);
-    }
+/// and they can't recover from a decrease. Returns whether it added partitions.
+fn keep_announced_partitions(state: &mut ShardState, spec: &RestoreSpec, time: HybridTime) -> bool {
+    let parent =
+        spec.topic.as_ref().filter(|topic| topic.parent.is_none() && spec.extension.keep_new.is_some());
+    let live = spec.live.and_then(|id| state.streams.get_key_value(&id));
+    parent.zip(live).is_some_and(|(parent, (id, live))| {
+        state.kafka.topics.grow(*id, live, parent.topic.config.partitions, time)
+    })
 }
 
 /// Gives the topic of a parent job its version. Fails if the job was planned for an outdated version of the topic.

@@ -18,7 +18,7 @@ use self::past::PastOffsets;
 use super::coordinator::{Coordinator, GroupKey, OpenGroup};
 use super::lookup::{Directory, Items, Located, Lookup, Partition};
 use super::past::View;
-use super::subscriptions::overlooks;
+use super::subscriptions::{overlooks, was_added_under};
 use super::{ErrorCode, GroupState, KafkaError, KafkaResult, MemberRef};
 use crate::errors::rejected;
 
@@ -237,7 +237,12 @@ impl GroupOffsets {
             }
         };
         let offset = |(partition, found): (Partition, Located)| {
-            let stored = || read_cursor(view, &found, &group.key.id.name).map(|(offset, _)| offset);
+            let name = &group.key.id.name;
+            let start = || {
+                (view.is_live() && was_added_under(&self.directory, name, &partition, &found))
+                    .then(|| CommittedOffset { offset: found.first, metadata: String::new() })
+            };
+            let stored = || read_cursor(view, &found, name).map(|(offset, _)| offset).or_else(start);
             overlay
                 .get(&partition.stream.name)
                 .cloned()

@@ -10,16 +10,24 @@ use duramen_api::StreamRef;
 use duramen_replication::time::LARGEST_SKEW;
 use duramen_state::{Change, Event, Restore, ShardState, StoredGroup};
 use duramen_types::kafka::{GroupId, Membership};
-use duramen_types::{CursorName, RestoreMode, StreamId, StreamName, TenantName};
+use duramen_types::{CursorName, HybridTime, RestoreMode, StreamId, StreamName, TenantName};
 
 use super::group::subscribed_topics;
-use super::lookup::{Directory, Partition};
+use super::lookup::{Directory, Located, Partition};
 use super::past::View;
 use super::{ErrorCode, JoinRequest, KafkaResult};
 
-/// The topics of one group's members, each with the id that its partition 0 had when it was last seen.
+/// The topics of one group's members.
 #[derive(Debug, Default)]
-pub(super) struct Subscriptions(BTreeMap<StreamRef, Option<StreamId>>);
+pub(super) struct Subscriptions(BTreeMap<StreamRef, LastSeen>);
+
+#[derive(Debug, Clone, Copy)]
+struct LastSeen {
+    /// The id of partition 0.
+    stream: Option<StreamId>,
+    /// The time of its shard.
+    time: HybridTime,
+}
 
 impl Subscriptions {
     /// Continues a stored generation. Its coordinator may have missed anything that has happened since it was stored.
@@ -32,8 +40,9 @@ impl Subscriptions {
             let mut later = state.journal().events().take_while(|event| event.time >= since);
             if later.any(|event| event.name == topic.name && event.tenant == *tenant && ends_positions(event))
             {
-                *seen = Some(StreamId::ZERO);
+                seen.stream = Some(StreamId::ZERO);
             }
+            seen.time = since;
         }
         subscriptions
     }
@@ -43,7 +52,10 @@ impl Subscriptions {
         let known = std::mem::take(&mut self.0);
         for name in topics_of(membership) {
             let topic = StreamRef { tenant: tenant.clone(), name };
-            let current = || directory.shard(&topic).view.state.read().stream_id(tenant, &topic.name);
+            let current = || {
+                let state = directory.shard(&topic).view.state.read();
+                LastSeen { stream: state.stream_id(tenant, &topic.name), time: state.time() }
+            };
             let seen = known.get(&topic).copied().unwrap_or_else(current);
             self.0.insert(topic, seen);
         }
@@ -55,12 +67,18 @@ impl Subscriptions {
         for (topic, seen) in &mut self.0 {
             let state = directory.shard(topic).view.state.read();
             if let Some(current) = state.stream_id(&topic.tenant, &topic.name)
-                && let Some(previous) = seen.replace(current)
+                && let Some(previous) = seen.stream.replace(current)
                 && previous != current
                 && !is_untrim_of(&state, current, previous)
             {
                 replaced = Some(topic.name.clone());
             }
+            // A member may be waiting for an added partition, and would start at its tail.
+            let mut later = state.journal().events().take_while(|event| event.time > seen.time);
+            if later.any(|event| event.cancelled_keep_new().is_some_and(|job| job.spec.live == seen.stream)) {
+                replaced = Some(topic.name.clone());
+            }
+            seen.time = state.time();
         }
         replaced
     }
@@ -104,6 +122,22 @@ pub(super) fn check_may_join(
 /// Whether the job of partition 0 moves records to partitions in which the group would have no offset.
 pub(super) fn overlooks(job: &Restore, group: &CursorName) -> bool {
     job.spec.extension.keep_new.is_some() && !job.cursors.contains_key(group)
+}
+
+/// Whether the group must read the partition from its start if it has no offset, because a cancelled `--keep-new` has added it.
+pub(super) fn was_added_under(
+    directory: &Directory,
+    group: &CursorName,
+    partition: &Partition,
+    found: &Located,
+) -> bool {
+    let StreamRef { tenant, name } = &partition.topic;
+    let created = found.shard.view.state.read().stream(found.id).map(|stream| stream.created);
+    let state = directory.shard(&partition.topic).view.state.read();
+    let live = state.stream_id(tenant, name);
+    let mut cancelled = state.journal().events().filter_map(Event::cancelled_keep_new);
+    cancelled
+        .any(|job| job.spec.live == live && job.cursors.contains_key(group) && created > Some(job.started))
 }
 
 /// A stored group whose members subscribe to the topic, according to this node's replicas.

@@ -48,14 +48,16 @@ impl Topics {
         }
     }
 
-    /// Gives the topic whose partition 0 is `stream` at least this many partitions.
-    pub(crate) fn grow(&mut self, id: StreamId, stream: &Stream, partitions: u32, time: HybridTime) {
+    /// Gives the topic whose partition 0 is `stream` at least this many partitions. Returns whether it had fewer.
+    pub(crate) fn grow(&mut self, id: StreamId, stream: &Stream, partitions: u32, time: HybridTime) -> bool {
         let mut topic = self.of(id, stream).into_owned();
-        if topic.config.partitions < partitions {
+        let grows = topic.config.partitions < partitions;
+        if grows {
             topic.config.partitions = partitions;
             topic.version = time;
             self.by_stream.insert(id, topic);
         }
+        grows
     }
 
     /// Leaves a tombstone if the deleted stream is partition 0 of a larger topic.
