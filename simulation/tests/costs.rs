@@ -222,7 +222,7 @@ fn sparse_stream_read_takes_one_request_per_segment() {
         while !node.archive_status().await.unwrap().reachable {
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
-        // A restored node looks up its downtime, until it has written its first closed timestamp.
+        // A restored node looks up its downtime, until it has written its first closed timestamp. This time is simulated.
         tokio::time::sleep(Duration::from_secs(30)).await;
         for (stream, records, most) in [
             ("early", 1, documented("one record in one of 1,000 segments").get),

@@ -48,7 +48,7 @@ impl Budget {
 }
 
 impl ArchiveTask {
-    /// Reads the reports and the keys again, unless the store is failing or the budget is used up.
+    /// Reads the reports, the keys and the marker of a move again, unless the store is failing or the budget is used up.
     pub(crate) fn refresh_evidence(&self) -> BoxFuture<'_, ()> {
         let shared = &self.shared;
         let lookup = async move {

@@ -1,6 +1,6 @@
 //! Detects a client that takes this node for another broker.
 //!
-//! A restored cluster numbers its nodes anew, so a broker id can move to another address. The Java client keeps its connection for that id
+//! A restored cluster assigns new node ids, so a broker id can move to another address. The Java client keeps its connection for that id
 //! even after the metadata has changed, and would send its requests to the wrong node forever. Closing the connection makes it reconnect.
 
 use std::time::Duration;
