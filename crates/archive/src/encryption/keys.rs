@@ -30,8 +30,8 @@ pub async fn check_key(store: &Store) -> Result<Option<Identity>> {
         (Some(descriptor), _) => _ = store.keyring().unwrap(store, descriptor).await?,
         (None, Some(source)) => {
             if let lost @ crate::Error::MissingIdentity { .. } = Identity::explain_absence(store).await?
-    // Another node may have created the archive since the first read.
-    && Descriptor::read_any(store).await?.is_none()
+                // Another node may have created the archive since the first read.
+                && Descriptor::read_any(store).await?.is_none()
             {
                 return Err(lost);
             }

@@ -130,8 +130,8 @@ impl TailRecovery {
     /// Takes the bound from the voters that respond, and excludes the others, whose disks may hold lost entries. Returns those.
     ///
     /// `archived` has each shard's last archived entry. A leader without it could never archive again. `announce` stores the
-    /// exclusions and tells the peers, before any of them can be elected. `begin_history` returns the peers that have stored
-    /// the new history.
+    /// exclusions and tells the peers, before any of them can be elected. `begin_history` returns the peers that have received
+    /// the new history. Release 0.3.0 responds without storing it.
     pub(super) async fn accept_loss(
         &self,
         archived: &BTreeMap<ShardId, EntryId>,
