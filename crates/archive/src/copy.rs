@@ -111,7 +111,7 @@ impl<'a> ArchiveCopy<'a> {
         let mut report = self.report(stage);
         if stage < Stage::Finished {
             destination::inspect(self.destination, self.identity, &ends).await?;
-            let plan = self.transfer.plan(&Selection::with_reports(self.source, &ends, stage).await?).await?;
+            let plan = self.transfer.plan(&Selection::new(&ends, stage)).await?;
             (report.copied, report.ignored) = (plan.totals, plan.ignored);
         }
         Ok(report)
@@ -125,7 +125,11 @@ impl<'a> ArchiveCopy<'a> {
         }
         destination::prepare(self.destination, self.identity, &ends).await?;
         let mut report = self.report(stage);
-        self.transfer.run(&Selection::with_reports(self.source, &ends, stage).await?, &mut report).await?;
+        self.transfer.run(&Selection::new(&ends, stage), &mut report).await?;
+        // A report from after the fence may list a marker as a finding.
+        if stage == Stage::Live {
+            reports::copy_failures(self.source, self.destination).await?;
+        }
         Ok(report)
     }
 

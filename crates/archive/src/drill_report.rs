@@ -3,6 +3,8 @@
 //! They are kept apart from verification reports. A drill reads only the objects that one restore needs, so it must not clear the findings
 //! of a full verification. They are numbered, so that a report from a clock that was ahead can't hide later ones.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use duramen_types::{BranchName, DecodeError, HybridTime};
 use futures::TryStreamExt as _;
@@ -12,8 +14,6 @@ use crate::document::{Document, MAX_DOCUMENT_BYTES};
 use crate::paths::{DocumentKey, drills_prefix};
 use crate::{Error, FormatError, Result, Store};
 
-/// The search for a failure that still stands ends after this many passed drills.
-const MAX_PASSES: usize = 32;
 const DOCUMENT: Document = Document { format: "duramen-drill", oldest: 1, version: 1 };
 
 /// The result of one restore drill. Times are microseconds since 1970.
@@ -88,6 +88,15 @@ impl DrillStatus {
     ///
     /// A corrupt report counts as a failed drill, because it may have been one.
     pub async fn read(store: &Store, branch: &BranchName) -> Result<Self> {
+        Self::read_cached(store, branch, &mut BTreeMap::new()).await
+    }
+
+    /// Like [`Self::read`]. `passed` caches the branch's passed drills by number, because any number of them may follow a failure.
+    pub async fn read_cached(
+        store: &Store,
+        branch: &BranchName,
+        passed: &mut BTreeMap<u64, DrillReport>,
+    ) -> Result<Self> {
         let decode = |bytes: &[u8]| match DrillReport::decode(bytes)? {
             report if report.branch == *branch => Ok(report),
             _ => Err(DecodeError::invalid(DOCUMENT.format, "its branch doesn't match its key").into()),
@@ -96,7 +105,13 @@ impl DrillStatus {
         let mut passed_targets = Vec::new();
         for number in numbers(store, branch).await?.into_iter().rev() {
             let key = DocumentKey::DrillReport { branch: branch.clone(), number };
-            let report = match store.read_document(&key, MAX_DOCUMENT_BYTES, decode).await {
+            // The newest report is always read, because its number is used again if it is deleted.
+            let read = match passed.get(&number).filter(|_| status != Self::default()) {
+                Some(report) => Ok(Some(report.clone())),
+                None => store.read_document(&key, MAX_DOCUMENT_BYTES, decode).await,
+            };
+            passed.remove(&number);
+            let report = match read {
                 Err(error) if error.is_damage() => {
                     Some(DrillReport { failure: Some(error.to_string()), ..DrillReport::new(branch.clone()) })
                 }
@@ -105,10 +120,11 @@ impl DrillStatus {
             let Some(report) = report else { continue };
             if report.passed() {
                 passed_targets.push(report.target_time);
-                let is_conclusive =
-                    report.latest || status.last.is_some() || passed_targets.len() >= MAX_PASSES;
+                let is_conclusive = report.latest || status.last.is_some();
+                passed.insert(number, report.clone());
                 status.last_passed.get_or_insert(report);
                 if is_conclusive {
+                    *passed = passed.split_off(&number);
                     break;
                 }
             } else if passed_targets.iter().all(|target| *target < report.target_time) {

@@ -360,6 +360,13 @@ fn drill_of_an_earlier_time_keeps_the_failure() -> Result<()> {
     archive.flip_bit(&early_segment(&archive)?)?;
     drill(&archive, "--latest", 3)?;
     drill(&archive, "--target-name empty", 0)?;
+    let folder = archive.path("archive").join("verdicts/drills/main");
+    let passed =
+        std::fs::read_dir(&folder)?.flatten().map(|entry| entry.path()).max().context("no report")?;
+    let digits = passed.file_stem().context("it has a name")?.len();
+    for number in 3..50 {
+        std::fs::copy(&passed, folder.join(format!("{number:0digits$}.json")))?;
+    }
     expect_metrics(&archive, &["duramen_archive_drill_failed 1".to_owned()])
 }
 
@@ -392,10 +399,15 @@ fn copy_takes_along_only_reports_of_failures() -> Result<()> {
         Tool::archiver(&url("archive"))?.args(["copy", "--to", &url(destination)]).succeed()?;
         let reports =
             std::fs::read_dir(archive.path(destination).join("verdicts")).map_or(0, Iterator::count);
-        // Two verification reports, and the folder of the drills.
-        assert_eq!(reports, if code == 0 { 0 } else { 3 });
+        // The failed verification, and the folder of the drills.
+        assert_eq!(reports, if code == 0 { 0 } else { 2 });
         archive.flip_bit(&early_segment(&archive)?)?;
     }
+    Tool::archiver(&url("archive"))?.args(["copy", "--finish", "--to", &url("corrupt")]).succeed()?;
+    assert_eq!(std::fs::read_dir(archive.path("corrupt").join("verdicts/drills/main"))?.count(), 1);
+    let ran = Tool::restore(&url("corrupt"))?.line("verify --full --json").run()?;
+    let report: Value = serde_json::from_str(&ran.stdout)?;
+    ensure!(ran.code == 3 && report["verdict"]["findings"].as_array().map(Vec::len) == Some(1), "{report}");
     Ok(())
 }
 

@@ -1,29 +1,33 @@
-//! Decides which reports of verifications and drills a copy takes along.
+//! Takes the unresolved failures of verifications and drills along to the destination of a copy.
 //!
 //! A pass in the source says nothing about the destination, and `verify --since` would skip the copied objects because of it. A failure
-//! must stay visible, because corrupt objects may be copied too. Reports refer to each other, so each kind is copied entirely or not at all.
+//! must stay visible, because corrupt objects may be copied too.
 
 use std::collections::BTreeMap;
 
-use crate::{Branch, DrillStatus, Result, Store, Verdict};
+use crate::{Branch, DrillStatus, Error, Result, Store, Verdict, paths};
 
-/// The kinds of report that show an unresolved failure on some branch.
-#[derive(Debug, Clone, Copy, Default)]
-pub(super) struct FailedReports {
-    pub(super) verifications: bool,
-    pub(super) drills: bool,
-}
-
-impl FailedReports {
-    pub(super) async fn of(source: &Store) -> Result<Self> {
-        let mut failed = Self::default();
-        let mut known = BTreeMap::new();
-        for branch in Branch::list(source).await? {
-            failed.verifications |=
-                !Verdict::standing(source, &branch, &mut known).await?.findings.is_empty();
-            failed.drills |=
-                DrillStatus::read(source, &branch).await?.last.is_some_and(|last| !last.passed());
+pub(super) async fn copy_failures(source: &Store, destination: &Store) -> Result<()> {
+    let mut known = BTreeMap::new();
+    for branch in Branch::list(source).await? {
+        let standing = Verdict::standing(source, &branch, &mut known).await?;
+        let stands = |report: &&Verdict| {
+            report.branch == branch && [standing.full, standing.quick].contains(&Some(report.time))
+        };
+        for mut report in known.values().filter(stands).filter(|report| !report.is_clean()).cloned() {
+            // The next verification would report the other reports as missing.
+            report.newest.retain(|key| !key.starts_with(paths::VERDICTS));
+            match report.write(destination).await {
+                Ok(()) | Err(Error::Exists(_)) => {}
+                Err(error) => return Err(error),
+            }
         }
-        Ok(failed)
+        let failed = DrillStatus::read(source, &branch).await?.last.filter(|last| !last.passed());
+        if let Some(report) = &failed
+            && DrillStatus::read(destination, &branch).await?.last != failed
+        {
+            report.write(destination).await?;
+        }
     }
+    Ok(())
 }

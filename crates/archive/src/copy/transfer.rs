@@ -6,7 +6,7 @@ use serde::Serialize;
 use tokio::sync::Semaphore;
 
 use super::fence::ShardEnd;
-use super::reports::FailedReports;
+
 use super::{CopyError, CopyReport, Progress, Result, Stage};
 use crate::paths::{self, DocumentKey};
 use crate::relocation::Relocation;
@@ -39,25 +39,11 @@ pub(super) struct Selection<'a> {
     stage: Stage,
     /// Leaves out the kinds that a fenced node may still write.
     is_required_only: bool,
-    reports: FailedReports,
 }
 
 impl<'a> Selection<'a> {
     pub(super) fn new(ends: &'a [ShardEnd], stage: Stage) -> Self {
-        Self { ends, stage, is_required_only: false, reports: FailedReports::default() }
-    }
-
-    pub(super) async fn with_reports(
-        source: &Store,
-        ends: &'a [ShardEnd],
-        stage: Stage,
-    ) -> crate::Result<Self> {
-        let mut selection = Self::new(ends, stage);
-        // A report from after the fence may list a marker as a finding.
-        if stage == Stage::Live {
-            selection.reports = FailedReports::of(source).await?;
-        }
-        Ok(selection)
+        Self { ends, stage, is_required_only: false }
     }
 
     /// The objects without which a finished destination would lack records.
@@ -90,8 +76,8 @@ impl<'a> Selection<'a> {
             ) => !self.is_required_only,
             // Once the destination is in use, its own expiry runs take these numbers.
             (Some(ObjectKey::Floor { .. } | ObjectKey::Expired { .. }), _) => self.stage < Stage::Finished,
-            (Some(ObjectKey::Verdict { .. }), _) => self.reports.verifications,
-            (_, Some(DocumentKey::DrillReport { .. })) => self.reports.drills,
+            // See `reports`.
+            (Some(ObjectKey::Verdict { .. }), _) | (_, Some(DocumentKey::DrillReport { .. })) => false,
             // These can be deleted from a live source, and a copy never deletes.
             (Some(ObjectKey::Hold { .. }), _) | (_, Some(DocumentKey::DeletionMarker(_))) => {
                 self.stage == Stage::Fenced

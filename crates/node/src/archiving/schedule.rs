@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_archive::{DrillStatus, Verdict};
+use duramen_archive::{DrillReport, DrillStatus, Verdict};
 use duramen_config::Cron;
 use duramen_types::HybridTime;
 use futures::future::BoxFuture;
@@ -30,6 +30,8 @@ pub(super) struct Schedule {
     pub(super) outcome: Mutex<Outcome>,
     /// The verification reports that were read, by id.
     verdicts: tokio::sync::Mutex<BTreeMap<uuid::Uuid, Verdict>>,
+    /// See [`DrillStatus::read_cached`].
+    passed_drills: tokio::sync::Mutex<BTreeMap<u64, DrillReport>>,
 }
 
 impl Schedule {
@@ -38,6 +40,7 @@ impl Schedule {
             cron: watch::Sender::new(cron.to_owned()),
             outcome: Mutex::default(),
             verdicts: tokio::sync::Mutex::default(),
+            passed_drills: tokio::sync::Mutex::default(),
         }
     }
 
@@ -170,7 +173,8 @@ impl Shared {
     }
 
     pub(super) async fn refresh_drills(&self) {
-        match DrillStatus::read(&self.store, &self.settings.branch).await {
+        let mut passed = self.schedule.passed_drills.lock().await;
+        match DrillStatus::read_cached(&self.store, &self.settings.branch, &mut passed).await {
             Ok(drills) => self.schedule.outcome.lock().drills = drills,
             Err(error) => tracing::warn!(%error, "failed to read the last drill report"),
         }
