@@ -235,9 +235,11 @@ pub async fn accept_tail_loss(to: &Connection, as_json: bool) -> Result<(), Comm
         return output::json(&accepted);
     }
     output::line(&format!("node {} takes part in elections again", accepted["node"]))?;
-    output::line(
-        "offsets may be reused; if any node still runs release 0.3.0, consumers can't detect that, so restart them",
-    )?;
+    for node in items(&accepted["outdated_nodes"]) {
+        output::line(&format!(
+            "node {node} runs an older release, which reuses offsets without telling consumers: restart all consumers"
+        ))?;
+    }
     items(&accepted["ignored_nodes"]).try_for_each(|node| {
         output::line(&format!(
             "node {node} was ignored and can't rejoin, so replace it. Keep its disk, which may hold acknowledged records that the \

@@ -195,11 +195,13 @@ pub struct AcceptedTailLoss {
     pub node: u64,
     /// The nodes that did not respond. Their disks may hold acknowledged records that the cluster now lacks.
     pub ignored_nodes: Vec<u64>,
+    /// The remaining nodes that run a release before 0.4.0. They reuse offsets without telling consumers, so restart the consumers.
+    pub outdated_nodes: Vec<u64>,
 }
 
 impl AcceptedTailLoss {
     pub const fn new(node: u64, ignored_nodes: Vec<u64>) -> Self {
-        Self { node, ignored_nodes }
+        Self { node, ignored_nodes, outdated_nodes: Vec::new() }
     }
 }
 

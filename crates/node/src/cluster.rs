@@ -234,12 +234,17 @@ impl Cluster {
             }
             OverrideError::Failed(error) => error,
         })?;
+        let outdated_nodes =
+            self.member.as_ref().map(|member| member.tail.outdated_nodes(&ignored)).unwrap_or_default();
         let ignored_nodes: Vec<u64> = ignored.into_iter().map(ReplicaId::number).collect();
         tracing::warn!(
             ?ignored_nodes,
+            ?outdated_nodes,
             "an operator accepted the loss of the WAL tail; keep the disks of the ignored nodes"
         );
-        Ok(AcceptedTailLoss::new(self.local.number(), ignored_nodes))
+        let mut accepted = AcceptedTailLoss::new(self.local.number(), ignored_nodes);
+        accepted.outdated_nodes = outdated_nodes;
+        Ok(accepted)
     }
 
     /// Before a former single node serves alone: learns from its peers whether its directory is a snapshot from before they joined.

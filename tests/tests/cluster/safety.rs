@@ -213,7 +213,10 @@ fn ignored_node_keeps_its_records_among_old_nodes() -> Result<()> {
     cut_wal_tail(&cluster)?;
     let old = |at: usize| cluster.settings[at].clone().program(&release.duramen);
     let (mut suspect, _stale) = (UnreadyNode::spawn(&cluster.settings[0])?, UnreadyNode::spawn(&old(2))?);
-    Deadline::after_secs(60).wait(|| suspect.ctl("node accept-tail-loss")?.succeed())?;
+    let accepted =
+        Deadline::after_secs(60).wait(|| suspect.ctl("node accept-tail-loss --json")?.succeed())?;
+    let accepted: Value = serde_json::from_str(&accepted)?;
+    ensure!(accepted["outdated_nodes"].as_array().map(Vec::len) == Some(1), "{accepted}");
     suspect.ctl("health --degraded-ok --wait 60s")?.succeed()?;
     // Only a node of the last release is left to propagate the exclusion.
     suspect.process.kill_9()?;

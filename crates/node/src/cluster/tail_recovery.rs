@@ -10,7 +10,7 @@ use std::time::Duration;
 use duramen_archive::Blocking;
 use duramen_replication::peers::{KnownPeer, Peers, ReplicaId, UNREACHABLE_AFTER};
 use duramen_replication::shard::{Probes, Shard};
-use duramen_types::{EntryId, ShardId, Term};
+use duramen_types::{EntryId, FeatureLevel, ShardId, Term};
 use duramen_wal::Wal;
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -131,7 +131,7 @@ impl TailRecovery {
     ///
     /// `archived` has each shard's last archived entry. A leader without it could never archive again. `announce` stores the
     /// exclusions and tells the peers, before any of them can be elected. `begin_history` returns the peers that have received
-    /// the new history. Release 0.3.0 responds without storing it.
+    /// the new history. See also [`Self::outdated_nodes`].
     pub(super) async fn accept_loss(
         &self,
         archived: &BTreeMap<ShardId, EntryId>,
@@ -174,6 +174,15 @@ impl TailRecovery {
             }
         }
         Ok(ignored)
+    }
+
+    /// The numbers of the peers, except the `ignored` ones, whose release responds to a new history without storing it.
+    pub(super) fn outdated_nodes(&self, ignored: &BTreeSet<ReplicaId>) -> Vec<u64> {
+        let is_outdated = |node: &ReplicaId| {
+            self.peers.levels_of(*node).is_some_and(|levels| levels.supported < FeatureLevel::TOPIC_RECOVERY)
+        };
+        let remaining = self.peers.table().into_keys().filter(|node| !ignored.contains(node));
+        remaining.filter(is_outdated).map(ReplicaId::number).collect()
     }
 
     /// Whether an operator has told this process to continue without entries that it may have had.
