@@ -133,7 +133,15 @@ impl Retention {
         if shard.view.pending_epoch().is_some() {
             return None;
         }
-        let recorded = shard.view.state.read().downtime();
+        let mut recorded = shard.view.state.read().downtime();
+        if self.local.archive.is_none()
+            && self.local.description.cut.is_some()
+            && shard.view.level() < FeatureLevel::TOPIC_RECOVERY
+        {
+            // Nothing records all periods, so the age of the salvaged records starts again.
+            let before_salvage = HybridTime::ZERO..self.local.description.created;
+            recorded = recorded.completed_by(&[before_salvage]);
+        }
         let downtime = recorded.completed_by(self.archived_downtime.lock().as_deref()?);
         (downtime.end() != Some(HybridTime::MAX)).then_some(downtime)
     }

@@ -4,9 +4,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use duramen_tests::{Deadline, NodeProcess, NodeSettings, Tool, agent};
+use duramen_tests::{Deadline, NodeProcess, NodeSettings, Tool, agent, programs};
 use serde_json::{Value, json};
 
+/// With the 10 s until retention first runs, this exceeds the age limit of `orders`.
+const DOWNTIME: Duration = Duration::from_secs(51);
 const ORIGIN_HEADERS: [&str; 2] = ["duramen-stream-id", "duramen-stream-epoch"];
 
 fn settings(scratch: &Path, data: &str) -> NodeSettings {
@@ -164,26 +166,52 @@ fn downtime_does_not_age_records_after_restarts_and_further_restores() -> Result
                 check_downtime(level, restores).context(format!("level {level}, {restores} restores"))
             })
         });
+        check_salvage_without_archive()?;
         threads.into_iter().try_for_each(|thread| thread.join().expect("it returns its failures"))
     })
+}
+
+fn create_ageing_streams(node: &NodeProcess) -> Result<()> {
+    for (stream, age) in [("orders", 60), ("probe", 1)] {
+        ctl(node, &format!("stream create {stream} --retention-age {age}s"))?;
+    }
+    append(node, "orders", 10).map(drop)
 }
 
 fn check_downtime(level: u32, restores: usize) -> Result<()> {
     let scratch = tempfile::tempdir()?;
     let node = settings(scratch.path(), "data").set("cluster.level", &level.to_string()).start()?;
-    for (stream, age) in [("orders", 60), ("probe", 1)] {
-        ctl(&node, &format!("stream create {stream} --retention-age {age}s"))?;
-    }
-    append(&node, "orders", 10)?;
+    create_ageing_streams(&node)?;
     ctl(&node, "restore-point create good")?;
-    let mut node = restore(scratch.path(), node, "good", Duration::from_secs(51))?;
+    let mut node = restore(scratch.path(), node, "good", DOWNTIME)?;
     if restores == 2 {
         // The data shard archives nothing on this branch.
         ctl(&node, "restore-point create again")?;
         node = restore(scratch.path(), node, "again", Duration::ZERO)?;
     }
-    append(&node, "probe", 1)?;
     ctl(&node, "archive flush")?;
+    check_retention_keeps_orders(node)
+}
+
+fn check_salvage_without_archive() -> Result<()> {
+    let scratch = tempfile::tempdir()?;
+    let [copy, data] = ["copy", "data"].map(|name| scratch.path().join(name));
+    let mut node =
+        NodeSettings::in_directory(&copy).set("cluster.shards", "1").set("cluster.level", "1").start()?;
+    create_ageing_streams(&node)?;
+    node.terminate()?;
+    std::thread::sleep(DOWNTIME);
+    Tool::at(&programs()?.duramen_restore)
+        .line("salvage --from")
+        .args([&copy])
+        .line("--to")
+        .args([&data])
+        .succeed()?;
+    check_retention_keeps_orders(NodeSettings::in_directory(&data).set("cluster.shards", "1").start()?)
+}
+
+fn check_retention_keeps_orders(mut node: NodeProcess) -> Result<()> {
+    append(&node, "probe", 1)?;
     node.kill_9()?;
     node.start_again()?;
     // Retention first runs after 10 s, and visits the streams in the order of their creation.
