@@ -32,6 +32,11 @@ class PythonConsumer:
         """The offsets and values received so far."""
         return list(self._records[partition])
 
+    def has_fetched(self) -> bool:
+        """Whether a fetch of every assigned partition has returned."""
+        assigned = self._consumer.assignment()
+        return bool(assigned) and all(self._consumer.highwater(partition) is not None for partition in assigned)
+
     def _poll(self) -> None:
         while not self._stop.is_set():
             try:

@@ -2,6 +2,7 @@
 
 import json
 import shutil
+import time
 
 import codes
 import pytest
@@ -203,3 +204,45 @@ def test_kafka_python_without_a_group_checks_an_idle_partition(node, client, top
         node.start()
         wait_for("the last record", lambda: (2, "newer") in consumer.records())
         assert consumer.records()[2:] == [(1, "new"), (2, "newer")]
+
+
+def test_kafka_python_checks_a_position_before_its_first_record(node, client, topic):
+    client.create(topic)
+    node.append(topic, ["kept"])
+    node.ctl("restore-point", "create", "good")
+    node.append(topic, ["lost"])
+    with PythonConsumer(node.kafka, None, topic, auto_offset_reset="latest") as consumer:
+        wait_for("the first fetch", consumer.has_fetched)
+        node.restore("good")
+        node.start({"listen.kafka": None})
+        node.append(topic, ["new", "newer"])
+        node.kill()
+        node.start()
+        wait_for("the last record", lambda: (2, "newer") in consumer.records())
+        assert consumer.records() == [(1, "new"), (2, "newer")]
+
+
+@pytest.mark.parametrize("level", [2, 3])
+def test_discarded_epoch_stays_invalid_after_another_restore(topic, tmp_path, level):
+    def wait_for_a_later_epoch():
+        later = time.time() + 2
+        wait_for("the clock, because epochs are seconds", lambda: time.time() > later)
+
+    with Node(tmp_path, {"cluster.level": level}) as node, RawClient(node.kafka) as client:
+        client.create(topic)
+        client.produce(topic, batch(["early"]))
+        early = str(time.time_ns() // 1000)
+        client.produce(topic, batch(["good"]))
+        node.ctl("restore-point", "create", "good")
+        wait_for_a_later_epoch()
+        node.ctl("stream", "restore", topic, "--replace", "--as-of", early, "--yes")
+        client.produce(topic, batch(["discarded"]))
+        epoch = client.epoch(topic)
+        wait_for_a_later_epoch()
+        node.restore("good")
+        node.start()
+        client.produce(topic, batch(["new"]))
+        node.ctl("restore-point", "create", "again")
+        node.restore("again")
+        node.start()
+        assert client.end_of_epoch(topic, epoch) == 0

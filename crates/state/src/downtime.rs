@@ -52,7 +52,7 @@ impl Downtime {
     }
 
     /// Whether a leader epoch may have begun in a history that a cluster restore has discarded.
-    pub fn covers_epoch(&self, epoch: i32) -> bool {
+    pub(crate) fn covers_epoch(&self, epoch: i32) -> bool {
         self.0.iter().any(|(start, end)| (epoch_at(*start)..=epoch_at(*end)).contains(&epoch))
     }
 

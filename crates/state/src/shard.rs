@@ -7,6 +7,8 @@ use duramen_types::{
     RestorePointName, ShardId, StreamId, StreamName, TenantName, Term, genesis, leaf,
 };
 
+use crate::journal::Change;
+use crate::kafka::epoch_at;
 use crate::{
     Applied, ApplyError, BatchOutcome, Downtime, Journal, KafkaState, Rejection, Restores, Stream, Window,
 };
@@ -206,6 +208,24 @@ impl ShardState {
             downtime.add(period);
         }
         downtime
+    }
+
+    /// Whether the journal shows that a creation or a restore under the stream's name has begun the leader epoch in this history.
+    pub fn has_begun_epoch(&self, id: StreamId, epoch: i32) -> bool {
+        let Some(stream) = self.stream(id) else { return false };
+        let starts: Vec<i32> = self
+            .journal
+            .events()
+            .filter(|event| event.name == stream.name && event.tenant == stream.tenant)
+            .filter(|event| matches!(event.change, Change::Created(_) | Change::Restored(_)))
+            .map(|event| epoch_at(event.time))
+            .collect();
+        // An epoch is later than its time if the previous one began in the same second.
+        let mut begun = starts.iter().rev().scan(0, |previous: &mut i32, start| {
+            *previous = previous.saturating_add(1).max(*start);
+            Some(*start..=*previous)
+        });
+        begun.any(|epochs| epochs.contains(&epoch)) && !self.downtime().covers_epoch(epoch)
     }
 
     pub const fn journal(&self) -> &Journal {

@@ -50,6 +50,8 @@ pub struct FetchedPartition {
     pub tail: Offset,
     /// The end of what a `read_committed` consumer may read. Without transactions it is the tail.
     pub last_stable: Offset,
+    /// The leader epoch of the record before the requested offset.
+    pub(super) preceding_epoch: i32,
 }
 
 #[derive(Debug, Default)]
@@ -195,7 +197,8 @@ impl Fetching {
         }
         records.extend((!copied.is_empty()).then(|| copied.freeze()));
         fetched.has_more |= end < tail;
-        Ok(FetchedPartition { records, first, tail, last_stable: tail })
+        let preceding_epoch = epochs.at(Offset::new(source.from.get().saturating_sub(1)));
+        Ok(FetchedPartition { records, first, tail, last_stable: tail, preceding_epoch })
     }
 }
 

@@ -69,7 +69,9 @@ impl Located {
     pub(crate) fn end_of_epoch(&self, epoch: i32) -> (i32, Offset) {
         let (known, end) = self.epochs.end_of(epoch, self.tail);
         // A discarded epoch may have begun at any offset, for example with a new topic of the same name.
-        let is_discarded = known != epoch && self.shard.view.state.read().downtime().covers_epoch(epoch);
+        let is_discarded = known != epoch
+            && epoch < self.epochs.current()
+            && !self.shard.view.state.read().has_begun_epoch(self.id, epoch);
         (known, if is_discarded { end.min(self.first) } else { end })
     }
 
