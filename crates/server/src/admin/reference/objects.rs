@@ -135,6 +135,7 @@ pub(super) const ALL: &[(&str, &str, &[Field])] = &[
     ("AcceptedTailLoss", "The result of accepting the loss of a WAL tail.", &[
         ("node", "integer", "The node that votes again."),
         ("ignored_nodes", "array of integers", "The nodes that did not respond. Keep their disks, which may hold acknowledged records that the cluster now lacks."),
+        ("outdated_nodes", "array of integers", "The remaining nodes that run a release before 0.4.0. If there are any, restart all consumers, which may not notice that offsets are reused."),
     ]),
     ("ArchiveStatus", "The progress of archiving.", &[
         ("url", "string", "The archive's URL."),
