@@ -3,6 +3,8 @@
 mod backup_health;
 mod backups;
 mod cold;
+mod compat;
+mod context;
 mod cycles;
 mod deleted_branch;
 mod downtime;
@@ -12,7 +14,9 @@ mod lag;
 mod log_throttle;
 mod moved;
 mod open;
+mod probe;
 mod recovery_file;
+mod reports;
 mod restored;
 mod retention;
 mod retention_horizon;
@@ -42,23 +46,30 @@ use duramen_types::{ArchiveId, BranchName, ClusterId, Index, NodeId, ShardId};
 use duramen_wal::{Disk, Wal};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::sync::{Notify, OnceCell};
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 
 use crate::shard_map::ShardMap;
-use cold::STORE_TIMEOUT;
+use cold::ColdReads;
+use context::{Context, STORE_TIMEOUT};
+use cycles::Closing;
+use key_monitor::KeyMonitor;
+use lag::LagTracker;
+use probe::Probe;
+use reports::Reports;
+use retention::Purging;
+use retention_horizon::Horizon;
+use schedule::Schedule;
+use uploads::Uploads;
+use watermarks::WatermarkCache;
 
 pub use watermarks::archived_ends;
 
 pub use cold::ColdReader;
 pub(crate) use cold::ReadPurpose;
-pub(crate) use cold::archive_error;
+pub(crate) use context::archive_error;
 pub use open::{ClaimError, Entered, SHARDS_AT_ONCE, claim, open_history, store_options};
 pub use restored::{Folders, open_restored};
-
-/// How long an operation waits for an archive that is being opened.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a stop waits for the tasks to end.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -139,49 +150,6 @@ impl OpenArchive {
     }
 }
 
-/// The pending archive work of one shard.
-#[derive(Debug, Default)]
-struct Pending {
-    requests: uploads::Requests,
-    /// The latest count; `None` before the first.
-    backlog: Mutex<Option<lag::Backlog>>,
-}
-
-/// The state that the archiver's tasks share. State that only one task changes is private to its module.
-#[derive(Debug)]
-struct Shared {
-    store: Store,
-    settings: Settings,
-    wal: Wal,
-    shards: ShardMap,
-    clock: Arc<HybridClock>,
-    metrics: Arc<Metrics>,
-    /// Triggers an archive cycle, because a shard has unarchived entries.
-    activity: Notify,
-    /// Cancelled when the tasks should stop.
-    stopping: CancellationToken,
-    opening: open::Opening,
-    pending: BTreeMap<ShardId, Pending>,
-    competing_writer: uploads::CompetingWriter,
-    closing: cycles::Closing,
-    purging: retention::Purging,
-    schedule: schedule::Schedule,
-    errors: errors::Errors,
-    key: key_monitor::KeyMonitor,
-    backups: backups::BackupCache,
-    lookups: backup_health::Lookups,
-    watermarks: watermarks::WatermarkCache,
-    /// The history that a restore put into the data directory.
-    restored: OnceCell<Option<restored::Readable>>,
-}
-
-impl Shared {
-    /// Each local replica with its pending work.
-    fn backlogs(&self) -> impl Iterator<Item = (&Arc<Shard>, &Pending)> {
-        self.shards.all().iter().filter_map(|shard| Some((shard, self.pending.get(&shard.id)?)))
-    }
-}
-
 /// The snapshots that a request has written. Its JSON is the admin port's response, and also a peer's.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct SnapshotReport {
@@ -195,10 +163,22 @@ pub(crate) struct WrittenSnapshot {
     bytes: u64,
 }
 
-/// The running archive of a node.
+/// The running archive of a node: a facade over components that each own their state.
 #[derive(Debug)]
 pub struct ArchiveTask {
-    shared: Arc<Shared>,
+    context: Arc<Context>,
+    uploads: Arc<Uploads>,
+    closing: Arc<Closing>,
+    lag: Arc<LagTracker>,
+    watermarks: Arc<WatermarkCache>,
+    schedule: Arc<Schedule>,
+    horizon: Arc<Horizon>,
+    reports: Arc<Reports>,
+    key: Arc<KeyMonitor>,
+    pub(crate) cold: ColdReads,
+    probe: Probe,
+    backups: backups::BackupCache,
+    lookups: backup_health::Lookups,
     task: Mutex<Option<JoinHandle<()>>>,
 }
 
@@ -215,99 +195,151 @@ impl ArchiveTask {
         metrics: Arc<Metrics>,
     ) -> Self {
         let data_shards = shards.iter().map(|shard| shard.id.get()).max().unwrap_or(0);
-        let shared = Arc::new(Shared {
-            key: key_monitor::KeyMonitor::new(&store, &settings),
+        let key = Arc::new(KeyMonitor::new(&store, &settings));
+        let watermarks = Arc::new(WatermarkCache::load(
+            Arc::clone(&settings.disk),
+            settings.note.clone(),
+            settings.id,
+            settings.branch.clone(),
+        ));
+        let context = Arc::new(Context {
             store,
-            activity: Notify::new(),
-            stopping: CancellationToken::new(),
-            opening: open::Opening::new(),
-            pending: shards.iter().map(|shard| (shard.id, Pending::default())).collect(),
-            competing_writer: uploads::CompetingWriter::default(),
-            closing: cycles::Closing::default(),
-            purging: retention::Purging::default(),
-            schedule: schedule::Schedule::new(&settings.archive.snapshot_schedule),
-            errors: errors::Errors::new(Arc::clone(&clock)),
-            watermarks: watermarks::WatermarkCache::load(
-                Arc::clone(&settings.disk),
-                settings.note.clone(),
-                settings.id,
-                settings.branch.clone(),
-            ),
-            backups: backups::BackupCache::default(),
-            lookups: backup_health::Lookups::default(),
-            restored: OnceCell::new(),
             settings,
             wal,
             shards: ShardMap::new(data_shards, shards),
+            errors: errors::Errors::new(Arc::clone(&clock)),
             clock,
             metrics,
+            stopping: CancellationToken::new(),
+            opening: open::Opening::new(),
         });
-        if let Some(why) = &shared.settings.away {
-            shared.errors.set(errors::Activity::Opening, why.clone());
+        if let Some(why) = &context.settings.away {
+            context.errors.set(errors::Activity::Opening, why.clone());
         }
-        let task = tokio::spawn(cycles::run(Arc::clone(&shared), entered));
-        Self { shared, task: Mutex::new(Some(task)) }
+        let uploads = Arc::new(Uploads::new(context.clone()));
+        let closing = Arc::new(Closing::new(context.clone(), uploads.clone()));
+        let horizon = Arc::new(Horizon::new(context.clone()));
+        let reports = Arc::new(Reports::new(context.clone(), horizon.clone()));
+        let archive = Self {
+            lag: Arc::new(LagTracker::new(context.clone(), uploads.clone(), watermarks.clone())),
+            schedule: Arc::new(Schedule::new(
+                context.clone(),
+                uploads.clone(),
+                closing.clone(),
+                reports.clone(),
+            )),
+            cold: ColdReads::new(context.clone(), horizon.clone()),
+            probe: Probe::new(context.clone()),
+            backups: backups::BackupCache::default(),
+            lookups: backup_health::Lookups::default(),
+            task: Mutex::default(),
+            context,
+            uploads,
+            closing,
+            watermarks,
+            horizon,
+            reports,
+            key,
+        };
+        *archive.task.lock() = Some(tokio::spawn(archive.run(entered)));
+        archive
+    }
+
+    /// Runs the components' tasks until the archiver is stopped.
+    fn run(&self, entered: Option<Entered>) -> impl Future<Output = ()> + use<> {
+        let context = self.context.clone();
+        let uploads = self.uploads.clone();
+        let closing = self.closing.clone();
+        let lag = self.lag.clone();
+        let watermarks = self.watermarks.clone();
+        let schedule = self.schedule.clone();
+        let reports = self.reports.clone();
+        let key = self.key.clone();
+        async move {
+            let mut tasks = JoinSet::new();
+            // The lag is tracked even if the archive can't be opened.
+            for shard in context.shards.all() {
+                tasks.spawn(lag.clone().watch(shard.clone()));
+            }
+            let monitor = key.clone();
+            tasks.spawn(async move { monitor.run().await });
+            let opener = open::Opener { context: &context, key: &key, closing: &closing, reports: &reports };
+            let opened = tokio::select! {
+                opened = opener.open(entered) => opened,
+                () = context.stopping.cancelled() => return,
+                () = propagate_panic(&mut tasks) => return,
+            };
+            for shard in context.shards.all() {
+                tasks.spawn(uploads.clone().run(opened.clone(), shard.clone()));
+            }
+            let purging = Arc::new(Purging::new(context.clone(), uploads));
+            tasks.spawn(watermarks.run(context.clone()));
+            tasks.spawn(purging.clone().free_space_on_demand(opened.clone()));
+            tasks.spawn(closing.run(purging, opened.clone()));
+            tasks.spawn(schedule.run(opened));
+            context.stopping.run_until_cancelled(propagate_panic(&mut tasks)).await;
+            tasks.shutdown().await;
+        }
     }
 
     /// Waits at most `limit` for the first attempt to open the archive, whether it succeeds or not.
     pub async fn attempted(&self, limit: Duration) {
-        let _ = tokio::time::timeout(limit, self.shared.opening.attempted()).await;
+        let _ = tokio::time::timeout(limit, self.context.opening.attempted()).await;
     }
 
     /// Why the node must exit, if its archive has entries that its Raft log lacks.
     pub fn outdated(&self) -> Option<String> {
-        self.shared.opening.outdated()
+        self.context.opening.outdated()
     }
 
     /// Whether archiving has ended without [`stop`](Self::stop), which only a panic causes.
     pub(crate) fn has_stopped_early(&self) -> bool {
-        self.task.lock().as_ref().is_some_and(JoinHandle::is_finished) && !self.shared.stopping.is_cancelled()
+        self.task.lock().as_ref().is_some_and(JoinHandle::is_finished)
+            && !self.context.stopping.is_cancelled()
     }
 
     /// The archive's address, without secrets.
     pub fn url(&self) -> String {
-        self.shared.store.url().to_string()
+        self.context.store.url().to_string()
     }
 
     /// The health check `archive_key`, or `None` if the node neither has nor needs a key.
     pub(crate) async fn key_condition(&self) -> Option<(Condition, String)> {
-        self.shared.key.condition().await
+        self.key.condition().await
     }
 
     /// Replaces the snapshot schedule, which must be a valid cron expression.
     pub fn reschedule_snapshots(&self, schedule: &str) {
-        self.shared.schedule.change(schedule);
+        self.schedule.change(schedule);
     }
 
     /// Requests an upload of `shard` as soon as possible.
     pub fn request_cut(&self, shard: ShardId) {
-        if let Some(pending) = self.shared.pending.get(&shard) {
-            pending.requests.request();
-        }
+        self.uploads.request(shard);
     }
 
     /// Triggers the removal of archived WAL segments if disk space is low.
     pub fn look_at_room(&self) {
-        if self.shared.wal.shortage() > 0 {
-            self.shared.settings.room.request();
+        if self.context.wal.shortage() > 0 {
+            self.context.settings.room.request();
         }
     }
 
     /// Archives everything that was committed before the call, and advances the closed timestamp of every led shard past it.
     pub async fn flush(&self) -> Result<()> {
-        self.opened().await?;
-        if self.shared.led().next().is_none() {
+        self.context.opened().await?;
+        if self.uploads.led().next().is_none() {
             return Ok(());
         }
         match tokio::time::timeout(
             FLUSH_TIMEOUT,
-            self.shared.run_cycle(Duration::MAX, cycles::CycleScope::All),
+            self.closing.run_cycle(Duration::MAX, cycles::CycleScope::All),
         )
         .await
         {
             Ok(true) => Ok(()),
             _ => {
-                let why = self.shared.errors.summary().unwrap_or_else(|| "the flush timed out".to_owned());
+                let why = self.context.errors.summary().unwrap_or_else(|| "the flush timed out".to_owned());
                 let message =
                     format!("failed to flush the archive at {}: {why}; the node keeps retrying", self.url());
                 Err(Error::new(Code::Unavailable, message))
@@ -318,10 +350,10 @@ impl ArchiveTask {
     /// Archives what is committed, as far as `timeout` allows, and ends the tasks.
     pub async fn stop(&self, timeout: Duration) {
         // Any entries that remain unarchived are logged below.
-        let _ = tokio::time::timeout(timeout, self.shared.run_final_cycle(timeout)).await;
-        self.shared.log_unarchived();
-        self.shared.save_watermarks().await;
-        self.shared.stopping.cancel();
+        let _ = tokio::time::timeout(timeout, self.closing.run_final_cycle(timeout)).await;
+        self.lag.log_unarchived();
+        self.watermarks.save(&self.context).await;
+        self.context.stopping.cancel();
         let task = self.task.lock().take();
         if let Some(task) = task {
             // The task ends by itself, but an unresponsive store must not delay the shutdown.
@@ -335,7 +367,7 @@ impl ArchiveTask {
     /// Checks which operations the store supports.
     pub async fn check(&self) -> Result<serde_json::Value> {
         // Each probe has its own retries, and an unresponsive store would use all of them.
-        let report = tokio::time::timeout(CHECK_TIMEOUT, self.shared.store.check()).await.map_err(|_| {
+        let report = tokio::time::timeout(CHECK_TIMEOUT, self.context.store.check()).await.map_err(|_| {
             let message = format!(
                 "the check of {} timed out after {CHECK_TIMEOUT:?}: the object store is not responding",
                 self.url()
@@ -351,22 +383,24 @@ impl ArchiveTask {
     }
 
     pub(crate) async fn write_snapshots(&self) -> Result<SnapshotReport> {
-        let opened = self.opened().await?;
+        let opened = self.context.opened().await?;
         let mut written = Vec::new();
-        for (shard, slot) in opened.archivers(&self.shared.shards) {
+        for (shard, slot) in opened.archivers(&self.context.shards) {
             // An archiver holds its lock for as long as the store is down.
             let Ok(mut slot) = tokio::time::timeout(STORE_TIMEOUT, slot.lock()).await else {
-                return Err(self.store_timeout());
+                return Err(self.context.store_timeout());
             };
-            let archiver =
-                self.bounded(async { Ok(self.shared.led_archiver(&opened, shard, &mut slot).await) }).await?;
-            let Some(archiver) = archiver.map_err(|_| self.not_open())? else { continue };
+            let archiver = self
+                .context
+                .bounded(async { Ok(self.uploads.led_archiver(&opened, shard, &mut slot).await) })
+                .await?;
+            let Some(archiver) = archiver.map_err(|_| self.context.not_open())? else { continue };
             let shard = archiver.shard();
-            if self.shared.has_competing_writer() {
-                let why = self.shared.errors.summary().unwrap_or_default();
+            if self.uploads.has_competing_writer() {
+                let why = self.context.errors.summary().unwrap_or_default();
                 return Err(Error::new(Code::Unavailable, why));
             }
-            match self.bounded(async { Ok(archiver.snapshot().await) }).await? {
+            match self.context.bounded(async { Ok(archiver.snapshot().await) }).await? {
                 Ok(Some(snapshot)) => {
                     written.push(WrittenSnapshot { shard, index: snapshot.index, bytes: snapshot.bytes })
                 }
@@ -375,29 +409,22 @@ impl ArchiveTask {
             }
         }
         // Also do the schedule's other work.
-        let _ = tokio::time::timeout(STORE_TIMEOUT, self.shared.refresh_reports()).await;
+        let _ = tokio::time::timeout(STORE_TIMEOUT, self.reports.refresh()).await;
         Ok(SnapshotReport { snapshots: written })
-    }
-
-    /// The opened archive. Waits briefly, in case the node has only just started.
-    async fn opened(&self) -> Result<Arc<OpenArchive>> {
-        let mut opened = self.shared.opening.subscribe();
-        let opened = tokio::time::timeout(OPEN_TIMEOUT, opened.wait_for(Option::is_some)).await;
-        if let Ok(Ok(opened)) = opened
-            && let Some(opened) = opened.as_ref()
-        {
-            return Ok(Arc::clone(opened));
-        }
-        Err(self.not_open())
-    }
-
-    fn not_open(&self) -> Error {
-        let why = self.shared.errors.summary().unwrap_or_else(|| "the node is still opening it".to_owned());
-        Error::new(Code::Unavailable, format!("the archive at {} is not open: {why}", self.url()))
     }
 }
 
 /// The shard's published archived end.
 fn archived(shard: &Shard) -> Index {
     *shard.archived.borrow()
+}
+
+/// Waits until one of the tasks panics, and then panics too. That stops the others, and the node notices it.
+async fn propagate_panic(tasks: &mut JoinSet<()>) {
+    while let Some(finished) = tasks.join_next().await {
+        if let Err(Ok(panic)) = finished.map_err(tokio::task::JoinError::try_into_panic) {
+            std::panic::resume_unwind(panic);
+        }
+    }
+    std::future::pending().await
 }

@@ -208,7 +208,7 @@ impl Cluster {
         let accepted = match &self.member {
             Some(member) if self.local.wal.is_suspect() => {
                 let archived = match &self.local.archive {
-                    Some(archive) => archive.last_entries().await?,
+                    Some(archive) => archive.cold.last_entries().await?,
                     None => BTreeMap::new(),
                 };
                 let begin_history = async {

@@ -15,9 +15,9 @@ use crate::access_control::Access;
 use crate::archiving::ArchiveTask;
 use crate::cluster::Cluster;
 use crate::corruption::Corruption;
-use crate::kafka::lookup::Directory;
-use crate::kafka::reconciler::awaiting_adoption;
 use crate::local::LocalNode;
+use crate::topics::lookup::Directory;
+use crate::topics::reconciler::awaiting_adoption;
 
 /// Archiving further behind than this many times the segment age makes a node degraded.
 const LAG_FACTOR: u32 = 5;

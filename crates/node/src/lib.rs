@@ -8,8 +8,9 @@
 //! | `node` | the facade |
 //! | `stream_restore`, `stream_history` | restores of single streams, and the events that show which time to restore |
 //! | `health` | the health checks and the status page |
-//! | `kafka` | topics, consumer groups, and the other semantics of the Kafka protocol |
+//! | `kafka` | consumer groups, and the other semantics of the Kafka protocol |
 //! | `finalize`, `gauges`, `retention`, `cursors`, `reserved_streams`, `certificates` | jobs on top of the data path |
+//! | `topics` | streams with several partitions |
 //! | `append`, `read` | the data path |
 //! | `access_control` | authentication, quotas and the audit trail |
 //! | `catalog` | tenants, streams and producers |
@@ -52,6 +53,7 @@ mod startup;
 mod stream_history;
 mod stream_restore;
 mod tasks;
+mod topics;
 
 #[doc(hidden)]
 pub use compat::*;

@@ -30,6 +30,7 @@ use crate::local::LocalNode;
 use crate::read::{ReadSession, Reads};
 use crate::stream_restore::StreamRestores;
 use crate::tasks::Tasks;
+use crate::topics::Topics;
 
 /// A running node. Cheap to clone; all clones are the same node.
 #[derive(Debug, Clone)]
@@ -46,6 +47,7 @@ pub(crate) struct Components {
     pub(crate) cursors: Cursors,
     pub(crate) access: Arc<Access>,
     pub(crate) restores: Arc<StreamRestores>,
+    pub(crate) topics: Arc<Topics>,
     pub(crate) kafka: Arc<Kafka>,
     pub(crate) monitor: Monitor,
     pub(crate) finalizer: Finalizer,

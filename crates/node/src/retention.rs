@@ -23,9 +23,9 @@ use parking_lot::Mutex;
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
 use crate::errors::corrupt;
-use crate::kafka::settings::is_size_limit_a_minimum;
 use crate::local::LocalNode;
 use crate::read::Reads;
+use crate::topics::settings::is_size_limit_a_minimum;
 
 /// How often the streams are checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -284,7 +284,7 @@ impl Retention {
         let Some(archive) = self.local.archive.as_ref().filter(|_| known) else { return Ok(trimmed) };
         match limit {
             Limit::Later(time) => {
-                let kept = archive.first_later(shard.id, id, trimmed..local, time).await?;
+                let kept = archive.cold.first_later(shard.id, id, trimmed..local, time).await?;
                 Ok(kept.unwrap_or(local))
             }
             Limit::Bytes(bytes) => {
@@ -292,7 +292,7 @@ impl Retention {
                     BytesBefore { offset: local, bytes: first.map_or(stream.bytes, |row| row.before) };
                 let position = &mut found.entry(id).or_default().archived;
                 let known = position.filter(|known| known.bytes <= bytes && known.offset >= trimmed);
-                let kept = archive.first_within(shard.id, id, trimmed, known, behind, bytes).await?;
+                let kept = archive.cold.first_within(shard.id, id, trimmed, known, behind, bytes).await?;
                 *position = Some(kept);
                 // Only a batch that alone exceeds the limit could leave nothing.
                 Ok(if kept.offset < next || stream.size_is_minimum { kept.offset } else { trimmed })

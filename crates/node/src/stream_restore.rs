@@ -39,12 +39,12 @@ use self::topic::Partitions;
 use crate::access_control::Access;
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
-use crate::kafka::lookup::Directory;
-use crate::kafka::reconciler::reconcile;
-use crate::kafka::subscriptions::subscribed_group;
 use crate::local::LocalNode;
 use crate::read::Reads;
 use crate::stream_history::{NameFilter, StreamHistory, describe_job};
+use crate::topics::consumers::subscribed_group;
+use crate::topics::lookup::Directory;
+use crate::topics::reconciler::reconcile;
 
 /// Starts, describes and cancels restores.
 #[derive(Debug)]

@@ -83,7 +83,7 @@ impl Access {
                 self.inherit_salvaged(&mut table, HybridTime::ZERO).await?;
                 return Ok(Some(table));
             }
-            let (view, history) = self.local.archive()?.history().await?;
+            let (view, history) = self.local.archive()?.cold.history().await?;
             let ancestors: Vec<BranchName> =
                 view.branch().ancestry.iter().rev().map(|ancestor| ancestor.branch.clone()).collect();
             let branch_start = view.branch().cut.as_ref().map_or(HybridTime::ZERO, |cut| cut.time);

@@ -15,6 +15,7 @@ use tokio::time::{Instant, timeout};
 
 use super::ArchiveTask;
 use super::errors::Activity;
+use super::moved::refresh_fence;
 
 /// The previous results stand if the store is slower than this.
 pub(super) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -50,16 +51,18 @@ impl Budget {
 impl ArchiveTask {
     /// Reads the reports, the keys and the marker of a move again, unless the store is failing or the budget is used up.
     pub(crate) fn refresh_evidence(&self) -> BoxFuture<'_, ()> {
-        let shared = &self.shared;
         let lookup = async move {
             let asked = Instant::now();
-            let mut budget = shared.lookups.0.lock().await;
-            if shared.opening.is_claimed() && !shared.errors.holds(Activity::Store) && budget.take(asked) {
+            let mut budget = self.lookups.0.lock().await;
+            if self.context.opening.is_claimed()
+                && !self.context.errors.holds(Activity::Store)
+                && budget.take(asked)
+            {
                 futures::join!(
-                    shared.refresh_verification(),
-                    shared.refresh_drills(),
-                    shared.refresh_fence(),
-                    shared.key.refresh()
+                    self.reports.refresh_verification(),
+                    self.reports.refresh_drills(),
+                    refresh_fence(&self.context),
+                    self.key.refresh()
                 );
             }
         };
@@ -70,7 +73,7 @@ impl ArchiveTask {
 
     /// The names and results of the checks on reports. This sends no request.
     pub(crate) fn report_conditions(&self) -> [(&'static str, (Condition, String)); 2] {
-        let reports = self.shared.schedule.outcome();
+        let reports = self.reports.outcome();
         [
             ("verification", verification(reports.findings, reports.verified)),
             ("drill", drill(reports.drills.last.as_ref())),

@@ -40,32 +40,32 @@ impl<T: Clone> Cached<T> {
 impl ArchiveTask {
     pub(crate) fn recovery(&self) -> BoxFuture<'_, Result<Recovery>> {
         Box::pin(async move {
-            let (shared, opened) = (&self.shared, self.opened().await?);
+            let opened = self.context.opened().await?;
             let load = async {
-                shared.refresh_reports().await;
+                self.reports.refresh().await;
                 let first = opened.view.shard(ShardId::META).await?.first_after(HybridTime::ZERO).await?;
                 // The first entries of a shard may have no time. This node's view lacks them if another node has just archived them.
                 let first = first.map(|first| first.row.first_time).filter(|time| *time > HybridTime::ZERO);
                 let first = match (first, opened.view.branch().ancestry.first()) {
                     (Some(time), _) => time,
-                    (None, Some(root)) => Branch::open(&shared.store, &root.branch).await?.created,
+                    (None, Some(root)) => Branch::open(&self.context.store, &root.branch).await?.created,
                     (None, None) => opened.view.branch().created,
                 };
-                let latest = match shared.closing.through() {
+                let latest = match self.closing.through() {
                     Some(time) => time,
                     None => ClosedTimes::of(&opened.view).await?.latest(),
                 };
-                let (reports, mut recovery) = (shared.schedule.outcome(), Recovery::default());
-                let earliest = reports.expiry.map_or(first, |expiry| expiry.earliest.max(first));
+                let mut recovery = Recovery::default();
+                let earliest = self.horizon.expiry().map_or(first, |expiry| expiry.earliest.max(first));
                 let range = (latest > HybridTime::ZERO)
                     .then(|| (earliest.min(latest).as_micros(), latest.as_micros()));
                 (recovery.earliest, recovery.latest) = range.unzip();
                 Ok(recovery)
             };
-            let mut recovery = shared.backups.recovery.get_or(self.bounded(load)).await?;
+            let mut recovery = self.backups.recovery.get_or(self.context.bounded(load)).await?;
             // These bypass the cache, so that they never contradict the health checks.
             self.refresh_evidence().await;
-            let reports = shared.schedule.outcome();
+            let reports = self.reports.outcome();
             recovery.verified = reports.verified.map(HybridTime::as_micros);
             recovery.findings = reports.findings;
             if let Some(drill) = reports.drills.last {
@@ -79,17 +79,17 @@ impl ArchiveTask {
 
     pub(crate) async fn encryption(&self) -> Encryption {
         self.refresh_evidence().await;
-        self.shared.key.describe(self.shared.opening.opened().is_some())
+        self.key.describe(self.context.opening.opened().is_some())
     }
 
     pub(crate) fn branches(&self) -> BoxFuture<'_, Result<Vec<ArchiveBranch>>> {
-        let (store, current) = (&self.shared.store, &self.shared.settings.branch);
+        let (store, current) = (&self.context.store, &self.context.settings.branch);
         let load = async move {
             let described = futures::stream::iter(Branch::list(store).await?)
                 .map(|name| describe_branch(store, name, current));
             Ok(described.buffered(CONCURRENT_BRANCHES).try_collect().await?)
         };
-        Box::pin(self.shared.backups.branches.get_or(self.bounded(load)))
+        Box::pin(self.backups.branches.get_or(self.context.bounded(load)))
     }
 }
 

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
 
 use duramen_api::{Code, Error, Result, StreamRef};
 use duramen_archive::{BranchView, BytesBefore, History, HistoryError, ShardView, StreamReader};
@@ -11,12 +10,13 @@ use duramen_replication::peers::REPLACE_ADVICE;
 use duramen_state::ShardState;
 use duramen_types::batch::Batch;
 use duramen_types::{EntryId, HybridTime, Index, Offset, ShardId, StreamId};
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use tokio::sync::OnceCell;
 
-use super::ArchiveTask;
-use super::restored::Readable;
-
-/// How long one step of a read waits for the store.
-pub(super) const STORE_TIMEOUT: Duration = Duration::from_secs(30);
+use super::context::{Context, STORE_TIMEOUT, archive_error, store_timeout};
+use super::restored::{Readable, open_restored};
+use super::retention_horizon::Horizon;
 
 /// How many segments are replayed in one step, and how many of them may be large. Read-ahead starts again with each step.
 const SEGMENTS_PER_STEP: usize = 64;
@@ -29,19 +29,35 @@ pub(crate) enum ReadPurpose {
     BulkCopy,
 }
 
-impl ArchiveTask {
+#[derive(Debug)]
+pub(crate) struct ColdReads {
+    context: Arc<Context>,
+    horizon: Arc<Horizon>,
+    /// The history that a restore put into the data directory.
+    restored: OnceCell<Option<Readable>>,
+}
+
+impl ColdReads {
+    pub(super) fn new(context: Arc<Context>, horizon: Arc<Horizon>) -> Self {
+        Self { context, horizon, restored: OnceCell::new() }
+    }
+
     /// The shard's state at `time`. `None` if the archive doesn't reach beyond that time, so that the local Raft log must be replayed.
-    pub async fn state_as_of(&self, shard: ShardId, time: HybridTime) -> Result<Option<Arc<ShardState>>> {
+    pub(crate) async fn state_as_of(
+        &self,
+        shard: ShardId,
+        time: HybridTime,
+    ) -> Result<Option<Arc<ShardState>>> {
         let readable = self.readable().await?;
         let view = self.view(&readable.view, shard).await?;
         if view.tip().time <= time {
             return Ok(None);
         }
-        self.check_kept(time).await?;
+        self.horizon.check_kept(time).await?;
         let history = &readable.history;
         let cut = self.within(&readable, history.cut_at_time(&view, time)).await?;
         // This is `History::state_at` with a timeout for each step, so that a long replay isn't mistaken for an outage.
-        let mut state = self.bounded(history.nearest_state(&view, cut)).await?;
+        let mut state = self.context.bounded(history.nearest_state(&view, cut)).await?;
         let mut segments = view.cursor(state.end(), None);
         while state.end() < cut {
             let step = async {
@@ -65,11 +81,11 @@ impl ArchiveTask {
     }
 
     /// The shard's state before the entry at `end`, which is archived.
-    pub async fn state_before(&self, shard: ShardId, end: Index) -> Result<ShardState> {
-        let opened = self.opened().await?;
+    pub(crate) async fn state_before(&self, shard: ShardId, end: Index) -> Result<ShardState> {
+        let opened = self.context.opened().await?;
         let view = opened.view.log(shard).await.map_err(|error| archive_error(&error.into()))?;
         if view.tip().end < end {
-            self.bounded(async { Ok(view.refresh().await?) }).await?;
+            self.context.bounded(async { Ok(view.refresh().await?) }).await?;
         }
         let view = self.view(&opened.view, shard).await?;
         // There is no timeout, because a long replay is not an outage and only delays the caller.
@@ -84,21 +100,21 @@ impl ArchiveTask {
 
     /// The last archived entry of each shard that has one, as the store has it now.
     pub(crate) async fn last_entries(&self) -> Result<BTreeMap<ShardId, EntryId>> {
-        let (opened, mut entries) = (self.opened().await?, BTreeMap::new());
+        let (opened, mut entries) = (self.context.opened().await?, BTreeMap::new());
         for shard in opened.view.shard_ids() {
             let read = async {
                 let log = opened.view.log(shard).await?;
                 log.refresh().await?;
                 Ok(log.tip())
             };
-            let tip = self.bounded(read).await?;
+            let tip = self.context.bounded(read).await?;
             entries.extend(tip.end.previous().map(|index| (shard, EntryId { index, term: tip.term })));
         }
         Ok(entries)
     }
 
     /// The state at the end of the shard's archived history, where a replay of the local log begins.
-    pub async fn boundary(&self, shard: ShardId) -> Result<Arc<ShardState>> {
+    pub(crate) async fn boundary(&self, shard: ShardId) -> Result<Arc<ShardState>> {
         let readable = self.readable().await?;
         if let Some(rest) = readable.rest {
             let view = self.view(&readable.view, shard).await?;
@@ -106,33 +122,21 @@ impl ArchiveTask {
             if !self.continues(shard, end) {
                 return Err(rest);
             }
-            return self.bounded(readable.history.state_at(&view, end)).await.map(Arc::new);
+            return self.context.bounded(readable.history.state_at(&view, end)).await.map(Arc::new);
         }
-        let opened = self.opened().await?;
+        let opened = self.context.opened().await?;
         let boundary = opened.shards.get(&shard).map(|open| &open.boundary);
         let boundary =
             boundary.ok_or_else(|| Error::new(Code::Internal, format!("shard {shard} does not exist")))?;
-        let archived = self.shared.shards.get(shard).map(|shard| *shard.archived.borrow());
+        let archived = self.context.shards.get(shard).map(|shard| *shard.archived.borrow());
         match boundary.load_full().filter(|boundary| self.leads(shard) && Some(boundary.end()) >= archived) {
             Some(boundary) => Ok(boundary),
             // Another node archives the shard, or has archived it since this node last led it.
             None => {
                 let view = self.view(&opened.view, shard).await?;
-                self.bounded(opened.history.state_at(&view, view.tip().end)).await.map(Arc::new)
+                self.context.bounded(opened.history.state_at(&view, view.tip().end)).await.map(Arc::new)
             }
         }
-    }
-
-    /// A reader of one stream's archived batches from `from` to before `end`.
-    pub async fn reader(
-        &self,
-        shard: ShardId,
-        name: &StreamRef,
-        stream: StreamId,
-        from: Offset,
-        end: Offset,
-    ) -> Result<ColdReader> {
-        self.open_reader(shard, name, stream, from..end, ReadPurpose::Ordinary).await
     }
 
     pub(crate) async fn open_reader(
@@ -150,11 +154,17 @@ impl ArchiveTask {
             ReadPurpose::Ordinary => readable.history.stream(&view, stream, offsets),
             ReadPurpose::BulkCopy => readable.history.for_bulk_copy().stream(&view, stream, offsets),
         };
-        Ok(ColdReader { reader, name: name.clone(), position, url: self.url(), rest: readable.rest })
+        Ok(ColdReader {
+            reader,
+            name: name.clone(),
+            position,
+            url: self.context.store.url().to_string(),
+            rest: readable.rest,
+        })
     }
 
     /// The first archived offset in `from..end` whose record has a timestamp of at least `timestamp` (milliseconds).
-    pub async fn find_timestamp(
+    pub(crate) async fn find_timestamp(
         &self,
         shard: ShardId,
         stream: StreamId,
@@ -173,21 +183,21 @@ impl ArchiveTask {
     }
 
     /// The base of the stream's first archived batch in `range` that was appended later than `time`.
-    pub async fn first_later(
+    pub(crate) async fn first_later(
         &self,
         shard: ShardId,
         stream: StreamId,
         range: Range<Offset>,
         time: HybridTime,
     ) -> Result<Option<Offset>> {
-        let opened = self.opened().await?;
+        let opened = self.context.opened().await?;
         let view = self.view(&opened.view, shard).await?;
-        self.bounded(opened.history.first_later(&view, stream, range, time)).await
+        self.context.bounded(opened.history.first_later(&view, stream, range, time)).await
     }
 
     /// The stream's first archived batch at or after `begin` that is preceded by at least `bytes` bytes. Searches forward from `known` if
     /// that is given, and otherwise backward from `behind`. Returns `behind` if there is no such batch.
-    pub async fn first_within(
+    pub(crate) async fn first_within(
         &self,
         shard: ShardId,
         stream: StreamId,
@@ -196,7 +206,7 @@ impl ArchiveTask {
         behind: BytesBefore,
         bytes: u64,
     ) -> Result<BytesBefore> {
-        let opened = self.opened().await?;
+        let opened = self.context.opened().await?;
         let view = self.view(&opened.view, shard).await?;
         let history = &opened.history;
         let find = async {
@@ -208,23 +218,65 @@ impl ArchiveTask {
         // The first search can be long and runs in the background, so only its individual requests have timeouts.
         tokio::select! {
             found = find => found.map_err(|error| archive_error(&error)),
-            () = self.shared.stopping.cancelled() => Err(self.store_timeout()),
+            () = self.context.stopping.cancelled() => Err(self.context.store_timeout()),
         }
     }
 
     /// The node's branch, and a reader for any branch.
     pub(crate) async fn history(&self) -> Result<(BranchView, History)> {
-        self.opened().await.map(|opened| (opened.view.clone(), opened.history.clone()))
+        self.context.opened().await.map(|opened| (opened.view.clone(), opened.history.clone()))
+    }
+
+    /// The archived history or, while the archive can't be opened, the part that a restore downloaded.
+    ///
+    /// Boxed, because it is deep inside the future of every read.
+    fn readable(&self) -> BoxFuture<'_, Result<Readable>> {
+        self.find_readable().boxed()
+    }
+
+    async fn find_readable(&self) -> Result<Readable> {
+        let is_away = self.context.opening.opened().is_none() && self.context.is_known_to_be_unreachable();
+        if is_away && let Some(restored) = self.restored().await {
+            return Ok(Readable { rest: Some(self.context.not_open()), ..restored.clone() });
+        }
+        match self.context.opened().await {
+            Ok(opened) => Ok(Readable::of(&opened)),
+            Err(error) => match self.restored().await {
+                Some(restored) => Ok(Readable { rest: Some(error), ..restored.clone() }),
+                None => Err(error),
+            },
+        }
+    }
+
+    /// The restored history, which is opened on first use.
+    async fn restored(&self) -> Option<&Readable> {
+        let settings = &self.context.settings;
+        let open = async {
+            let clock = self.context.clock.wall();
+            let folders = &settings.restored;
+            let (branch, config) = (&settings.branch, &settings.archive);
+            open_restored(
+                folders,
+                settings.id?,
+                branch,
+                config,
+                clock,
+                &self.context.store,
+                settings.blocking,
+            )
+            .await
+        };
+        self.restored.get_or_init(|| open).await.as_ref()
     }
 
     /// Whether the local log has everything from `end` on.
     fn continues(&self, shard: ShardId, end: Index) -> bool {
-        self.shared.wal.log_state(shard).purged.is_none_or(|purged| purged.index < end)
+        self.context.wal.log_state(shard).purged.is_none_or(|purged| purged.index < end)
     }
 
     /// A shard's archived history as it is known now.
     async fn view(&self, view: &BranchView, shard: ShardId) -> Result<ShardView> {
-        let replica = self.shared.shards.get(shard).filter(|shard| shard.has_peers());
+        let replica = self.context.shards.get(shard).filter(|shard| shard.has_peers());
         let known = replica.map(|shard| super::archived(shard));
         let read = async {
             // Pick up what another node has archived in the meantime, even if this node leads now.
@@ -233,21 +285,22 @@ impl ArchiveTask {
             }
             Ok(view.shard(shard).await?)
         };
-        self.bounded(read).await
+        self.context.bounded(read).await
     }
 
     /// Whether this node archives the shard.
     fn leads(&self, shard: ShardId) -> bool {
-        self.shared.shards.get(shard).is_some_and(|shard| !shard.has_peers() || shard.is_leader())
+        self.context.shards.get(shard).is_some_and(|shard| !shard.has_peers() || shard.is_leader())
     }
 
-    /// Like [`Self::bounded`], but an object that a restore didn't download is not reported as corruption.
+    /// Like [`Context::bounded`], but an object that a restore didn't download is not reported as corruption.
     async fn within<T>(
         &self,
         readable: &Readable,
         work: impl Future<Output = std::result::Result<T, HistoryError>>,
     ) -> Result<T> {
-        let done = tokio::time::timeout(STORE_TIMEOUT, work).await.map_err(|_| self.store_timeout())?;
+        let done =
+            tokio::time::timeout(STORE_TIMEOUT, work).await.map_err(|_| self.context.store_timeout())?;
         done.map_err(|error| {
             readable
                 .rest
@@ -255,21 +308,6 @@ impl ArchiveTask {
                 .filter(|_| error.missing().is_some())
                 .unwrap_or_else(|| archive_error(&error))
         })
-    }
-
-    /// Runs a store operation with a timeout. The caller may retry.
-    pub(super) async fn bounded<T>(
-        &self,
-        work: impl Future<Output = std::result::Result<T, HistoryError>>,
-    ) -> Result<T> {
-        match tokio::time::timeout(STORE_TIMEOUT, work).await {
-            Ok(done) => done.map_err(|error| archive_error(&error)),
-            Err(_) => Err(self.store_timeout()),
-        }
-    }
-
-    pub(super) fn store_timeout(&self) -> Error {
-        store_timeout(self.shared.store.url())
     }
 }
 
@@ -314,15 +352,4 @@ impl ColdReader {
         self.position = found.end();
         Ok(Some((found.base, batch, found.time)))
     }
-}
-
-fn store_timeout(url: &str) -> Error {
-    let message = format!("no response from the archive at {url} within {STORE_TIMEOUT:?}; try again");
-    Error::new(Code::Unavailable, message)
-}
-
-pub(crate) fn archive_error(error: &HistoryError) -> Error {
-    // A rejected request or a missing bucket is no evidence of corruption.
-    let code = if error.is_damage() { Code::Corruption } else { Code::Unavailable };
-    Error::new(code, error.to_string())
 }

@@ -20,12 +20,14 @@ use duramen_wal::Keep;
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
-use tokio::task::JoinSet;
 use tracing::Instrument as _;
 
+use super::OpenArchive;
+use super::context::Context;
 use super::errors::Activity;
-use super::open::{Entered, identify};
-use super::{OpenArchive, Pending, Shared, lag, retention, schedule, uploads, watermarks};
+use super::open::identify;
+use super::retention::Purging;
+use super::uploads::{Requests, Uploads};
 
 /// How long an idle node waits before it retries a failed purge.
 const PURGE_RETRY: Duration = Duration::from_secs(300);
@@ -41,9 +43,11 @@ pub(super) enum CycleScope {
     All,
 }
 
-/// The branch's closed timestamps, as far as this node knows them.
-#[derive(Debug, Default)]
+/// Advances the branch's closed timestamps, and has them as far as this node knows them.
+#[derive(Debug)]
 pub(super) struct Closing {
+    context: Arc<Context>,
+    uploads: Arc<Uploads>,
     /// Held during a cycle.
     one_at_a_time: tokio::sync::Mutex<()>,
     known: Mutex<ClosedState>,
@@ -72,6 +76,10 @@ fn reached(shard: &Shard) -> ShardPosition {
 }
 
 impl Closing {
+    pub(super) fn new(context: Arc<Context>, uploads: Arc<Uploads>) -> Self {
+        Self { context, uploads, one_at_a_time: tokio::sync::Mutex::default(), known: Mutex::default() }
+    }
+
     /// Initialises from the archive: the closed timestamps of all nodes, and the time of this node's last object.
     pub(super) fn begin(&self, times: ClosedTimes, last: Option<HybridTime>) {
         let mut known = self.known.lock();
@@ -114,80 +122,45 @@ impl Closing {
         known.times.shards.extend(closed.shards.iter().map(|item| (item.shard, item.closed)));
         known.ends.extend(further);
     }
-}
 
-/// Runs the archiver's tasks until it is stopped. `entered` is what startup has already read from the archive.
-pub(super) async fn run(shared: Arc<Shared>, entered: Option<Entered>) {
-    let mut tasks = JoinSet::new();
-    // The lag is tracked even if the archive can't be opened.
-    for shard in shared.shards.all() {
-        tasks.spawn(lag::watch(Arc::clone(&shared), Arc::clone(shard)));
-    }
-    let monitored = Arc::clone(&shared);
-    tasks.spawn(async move { monitored.key.run().await });
-    let opened = tokio::select! {
-        opened = shared.open(entered) => opened,
-        () = shared.stopping.cancelled() => return,
-        () = propagate_panic(&mut tasks) => return,
-    };
-    for shard in shared.shards.all() {
-        tasks.spawn(uploads::run(Arc::clone(&shared), Arc::clone(&opened), Arc::clone(shard)));
-    }
-    tasks.spawn(watermarks::run(Arc::clone(&shared)));
-    tasks.spawn(retention::free_space_on_demand(Arc::clone(&shared), Arc::clone(&opened)));
-    tasks.spawn(cycles(Arc::clone(&shared), Arc::clone(&opened)));
-    tasks.spawn(schedule::run(Arc::clone(&shared), opened));
-    shared.stopping.run_until_cancelled(propagate_panic(&mut tasks)).await;
-    tasks.shutdown().await;
-}
-
-/// Waits until one of the tasks panics, and then panics too. That stops the others, and the node notices it.
-pub(super) async fn propagate_panic(tasks: &mut JoinSet<()>) {
-    while let Some(finished) = tasks.join_next().await {
-        if let Err(Ok(panic)) = finished.map_err(tokio::task::JoinError::try_into_panic) {
-            std::panic::resume_unwind(panic);
-        }
-    }
-    std::future::pending().await
-}
-
-async fn cycles(shared: Arc<Shared>, opened: Arc<OpenArchive>) {
-    let age = shared.settings.archive.segment_age;
-    // Entries that were archived before the last stop may lack a closed timestamp, so the first cycle is unconditional.
-    shared.activity.notify_one();
-    let mut retained = true;
-    let has_peers = shared.shards.all().iter().any(|shard| shard.has_peers());
-    loop {
-        tokio::select! {
-            () = shared.activity.notified() => {}
-            () = tokio::time::sleep(MEMBER_PURGE_INTERVAL), if has_peers => {}
-            () = tokio::time::sleep(PURGE_RETRY), if !retained => {}
-        }
-        tokio::time::sleep(age).await;
-        if shared.is_cycle_due() {
-            shared.run_cycle(age, CycleScope::Working).instrument(traced!(parent: None, "round")).await;
-            if shared.is_cycle_due() {
-                shared.activity.notify_one();
+    /// Runs a cycle whenever one is due, and purges the WAL after it.
+    pub(super) async fn run(self: Arc<Self>, purging: Arc<Purging>, opened: Arc<OpenArchive>) {
+        let age = self.context.settings.archive.segment_age;
+        // Entries that were archived before the last stop may lack a closed timestamp, so the first cycle is unconditional.
+        self.uploads.activity.notify_one();
+        let mut retained = true;
+        let has_peers = self.context.shards.all().iter().any(|shard| shard.has_peers());
+        loop {
+            tokio::select! {
+                () = self.uploads.activity.notified() => {}
+                () = tokio::time::sleep(MEMBER_PURGE_INTERVAL), if has_peers => {}
+                () = tokio::time::sleep(PURGE_RETRY), if !retained => {}
             }
+            tokio::time::sleep(age).await;
+            if self.is_cycle_due() {
+                self.run_cycle(age, CycleScope::Working).instrument(traced!(parent: None, "round")).await;
+                if self.is_cycle_due() {
+                    self.uploads.activity.notify_one();
+                }
+            }
+            self.clear_errors_of_unled_shards();
+            if self.uploads.has_competing_writer() {
+                // This is permanent: an operator has to decide which of the two writers continues.
+                return;
+            }
+            retained = purging.retain(&opened).await;
         }
-        shared.clear_errors_of_unled_shards();
-        if shared.has_competing_writer() {
-            // This is permanent: an operator has to decide which of the two writers continues.
-            return;
-        }
-        retained = shared.retain(&opened).await;
     }
-}
 
-impl Shared {
     /// Clears the errors of shards that another node leads now.
     fn clear_errors_of_unled_shards(&self) {
-        for shard in self.shards.all().iter().filter(|shard| shard.has_peers() && !shard.is_leader()) {
-            self.errors.clear(Activity::Shard(shard.id));
-            self.errors.clear(Activity::Snapshots(shard.id));
+        for shard in self.context.shards.all().iter().filter(|shard| shard.has_peers() && !shard.is_leader())
+        {
+            self.context.errors.clear(Activity::Shard(shard.id));
+            self.context.errors.clear(Activity::Snapshots(shard.id));
         }
-        if self.led().next().is_none() {
-            self.errors.clear(Activity::Closing);
+        if self.uploads.led().next().is_none() {
+            self.context.errors.clear(Activity::Closing);
         }
     }
 
@@ -197,17 +170,18 @@ impl Shared {
     /// another cycle, a restore therefore ends just before the snapshot, and can't use it.
     pub(super) async fn close_past_snapshots(&self) {
         let ends = self.user_ends();
-        let has_changed = self.closing.known.lock().ends_at_snapshots != ends;
-        if has_changed && self.run_cycle(self.settings.archive.segment_age, CycleScope::Working).await {
-            self.closing.known.lock().ends_at_snapshots = ends;
+        let has_changed = self.known.lock().ends_at_snapshots != ends;
+        if has_changed && self.run_cycle(self.context.settings.archive.segment_age, CycleScope::Working).await
+        {
+            self.known.lock().ends_at_snapshots = ends;
         }
     }
 
     /// Whether a cycle would advance a closed timestamp. A failing shard doesn't count, and requests a cycle when it recovers.
     fn is_cycle_due(&self) -> bool {
-        let known = self.closing.known.lock();
-        let mut working = self.backlogs().filter(|(_, pending)| !pending.requests.is_failing());
-        self.led().next().is_some()
+        let known = self.known.lock();
+        let mut working = self.uploads.each().filter(|(_, requests)| !requests.is_failing());
+        self.uploads.led().next().is_some()
             && working.any(|(shard, _)| known.ends.get(&shard.id) != Some(&reached(shard)))
     }
 
@@ -216,26 +190,26 @@ impl Shared {
     pub(super) fn run_cycle(&self, timeout: Duration, tried: CycleScope) -> BoxFuture<'_, bool> {
         Box::pin(async move {
             // A flush waits for a running cycle, so that the objects are written in the order of their times.
-            let _one_at_a_time = self.closing.one_at_a_time.lock().await;
-            if self.has_competing_writer() {
+            let _one_at_a_time = self.one_at_a_time.lock().await;
+            if self.uploads.has_competing_writer() {
                 return false;
             }
             // If the archive was replaced by another one, our closed timestamps would be false for its shards.
-            if let Some(archive) = self.settings.id
-                && let Err(error) = identify(&self.store, archive).await
+            if let Some(archive) = self.context.settings.id
+                && let Err(error) = identify(&self.context.store, archive).await
             {
-                self.errors.failed(Activity::Store, error.to_string());
+                self.context.errors.failed(Activity::Store, error.to_string());
                 return false;
             }
             // Read before the ticks, which are later than everything applied here. An entry between two ticks needs another cycle.
             let mut before = self.user_ends();
-            let led: Vec<_> = self.led().collect();
+            let led: Vec<_> = self.uploads.led().collect();
             let ticks = led.iter().map(|(shard, _)| self.tick(shard));
             let ticks = join_all(ticks).await.into_iter().collect::<Option<Vec<_>>>();
             let Some(ticks) = ticks else {
                 // A full disk accepts no tick, and archiving is what frees it. So upload anyway, but write no closed timestamp.
-                if let Some(error) = self.wal.blocked() {
-                    self.errors.failed(Activity::Closing, error.to_string());
+                if let Some(error) = self.context.wal.blocked() {
+                    self.context.errors.failed(Activity::Closing, error.to_string());
                 }
                 self.upload_all(&led, timeout, tried).await;
                 return false;
@@ -256,7 +230,7 @@ impl Shared {
                     }
                     // A failed upload doesn't rule out a competing writer, and a tick that a crash could lose proves nothing. In both cases
                     // the closed timestamp stays.
-                    let is_durable = shard.has_peers() || self.wal.log_state(shard.id).flushed >= end;
+                    let is_durable = shard.has_peers() || self.context.wal.log_state(shard.id).flushed >= end;
                     let end = required.min(shard.view.progress().user_end);
                     // An upload also ends without an error if this node has lost the leadership, which it may have regained since.
                     if !archived || !is_durable || *shard.archived.borrow() < end {
@@ -268,21 +242,25 @@ impl Shared {
             );
             let items: Vec<_> = items.collect();
             // With a competing writer, this node can't vouch for any shard.
-            if further.is_empty() || self.has_competing_writer() {
+            if further.is_empty() || self.uploads.has_competing_writer() {
                 return false;
             }
             let is_complete = further.len() == led.len();
             before.retain(|id, _| further.contains(id) || led.iter().all(|(shard, _)| shard.id != *id));
-            let closed = Closed::new(self.settings.node, items, self.closing.last());
-            match closed.write(&self.store, &self.settings.branch).instrument(traced!("close")).await {
+            let closed = Closed::new(self.context.settings.node, items, self.last());
+            match closed
+                .write(&self.context.store, &self.context.settings.branch)
+                .instrument(traced!("close"))
+                .await
+            {
                 Ok(()) => {
-                    self.errors.succeeded(Activity::Closing);
-                    self.closing.wrote(&closed, before);
+                    self.context.errors.succeeded(Activity::Closing);
+                    self.wrote(&closed, before);
                     is_complete
                 }
                 Err(error) => {
-                    self.metrics.upload_failed();
-                    self.errors.failed(Activity::Closing, error.to_string());
+                    self.context.metrics.upload_failed();
+                    self.context.errors.failed(Activity::Closing, error.to_string());
                     false
                 }
             }
@@ -291,9 +269,9 @@ impl Shared {
 
     /// A shard's current closed timestamp. It is repeated, so that the newest object has the latest value for every shard.
     fn closed_before(&self, shard: ShardId) -> Option<ClosedShard> {
-        let opened = self.opening.opened()?;
+        let opened = self.context.opening.opened()?;
         let archived = opened.shards.get(&shard).map(|open| &open.boundary)?.load_full()?;
-        let closed = self.closing.known.lock().times.shards.get(&shard).copied().unwrap_or_default();
+        let closed = self.known.lock().times.shards.get(&shard).copied().unwrap_or_default();
         Some(ClosedShard { shard, end: archived.end(), closed: closed.max(archived.time()) })
     }
 
@@ -306,21 +284,21 @@ impl Shared {
         let outcome = tokio::select! {
             biased;
             outcome = outcome => outcome.ok()?.ok()?,
-            _ = blocked(&self.wal) => return None,
+            _ = blocked(&self.context.wal) => return None,
         };
         Some((outcome.id.index.next(), outcome.applied.time))
     }
 
     /// Runs a last cycle before shutdown, within `time`.
     pub(super) async fn run_final_cycle(&self, time: Duration) {
-        if self.opening.opened().is_none() || self.led().next().is_none() {
+        if self.context.opening.opened().is_none() || self.uploads.led().next().is_none() {
             return;
         }
         // A cycle is also needed if a requested upload has archived everything, but no closed timestamp covers it yet.
-        if self.closing.known.lock().ends != self.user_ends() {
+        if self.known.lock().ends != self.user_ends() {
             // A running cycle may be waiting for one slow shard, so upload the others concurrently. The last cycle gives up on slow shards
             // early enough to write the closed timestamps of the rest.
-            let led: Vec<_> = self.led().collect();
+            let led: Vec<_> = self.uploads.led().collect();
             tokio::join!(
                 self.upload_all(&led, Duration::MAX, CycleScope::All),
                 self.run_cycle(time.mul_f64(0.75), CycleScope::All)
@@ -331,11 +309,11 @@ impl Shared {
     /// Uploads the shards, and returns for each whether it finished within `timeout`.
     async fn upload_all(
         &self,
-        led: &[(&Arc<Shard>, &Pending)],
+        led: &[(&Arc<Shard>, &Requests)],
         timeout: Duration,
         tried: CycleScope,
     ) -> Vec<bool> {
-        let uploads = led.iter().map(async |(_, Pending { requests, .. })| {
+        let uploads = led.iter().map(async |(_, requests)| {
             (tried == CycleScope::All || !requests.is_failing())
                 && tokio::time::timeout(timeout, requests.cut()).await.unwrap_or(false)
         });
@@ -344,11 +322,6 @@ impl Shared {
 
     /// The current position of each shard.
     fn user_ends(&self) -> BTreeMap<ShardId, ShardPosition> {
-        self.shards.all().iter().map(|shard| (shard.id, reached(shard))).collect()
-    }
-
-    /// The shards that this node archives: those that it leads.
-    pub(super) fn led(&self) -> impl Iterator<Item = (&Arc<Shard>, &Pending)> {
-        self.backlogs().filter(|(shard, _)| !shard.has_peers() || shard.is_leader())
+        self.context.shards.all().iter().map(|shard| (shard.id, reached(shard))).collect()
     }
 }

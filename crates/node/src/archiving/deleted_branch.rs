@@ -6,25 +6,23 @@
 use duramen_archive::DeletionMarker;
 use futures::future::BoxFuture;
 
-use super::Shared;
+use super::context::Context;
 use super::errors::Activity;
 
-impl Shared {
-    /// Returns whether the branch has a deletion marker, and sets or clears the archive's error about it. Costs one request.
-    pub(super) fn is_branch_deleted(&self) -> BoxFuture<'_, duramen_archive::Result<bool>> {
-        Box::pin(async move {
-            let branch = &self.settings.branch;
-            let is_deleted = DeletionMarker::read(&self.store, branch).await?.is_some();
-            if is_deleted {
-                let message = format!(
-                    "branch {branch} is marked as deleted, so expiry may delete this node's history, and the node no longer purges its \
+/// Returns whether the branch has a deletion marker, and sets or clears the archive's error about it. Costs one request.
+pub(super) fn is_branch_deleted(context: &Context) -> BoxFuture<'_, duramen_archive::Result<bool>> {
+    Box::pin(async move {
+        let branch = &context.settings.branch;
+        let is_deleted = DeletionMarker::read(&context.store, branch).await?.is_some();
+        if is_deleted {
+            let message = format!(
+                "branch {branch} is marked as deleted, so expiry may delete this node's history, and the node no longer purges its \
                      WAL; run `duramen-restore branch undelete {branch}`, or stop the node"
-                );
-                self.errors.failed(Activity::Branch, message);
-            } else {
-                self.errors.recovered(Activity::Branch);
-            }
-            Ok(is_deleted)
-        })
-    }
+            );
+            context.errors.failed(Activity::Branch, message);
+        } else {
+            context.errors.recovered(Activity::Branch);
+        }
+        Ok(is_deleted)
+    })
 }

@@ -15,14 +15,14 @@ impl ArchiveTask {
     /// The periods from each restore's target to the first closed timestamp of its branch, oldest first. The last one ends at
     /// [`HybridTime::MAX`] until this cluster has written one.
     pub(crate) async fn downtime(&self) -> Result<Vec<Range<HybridTime>>> {
-        let (view, _) = self.history().await?;
+        let (view, _) = self.cold.history().await?;
         let ancestry = &view.branch().ancestry;
         let children = ancestry.iter().skip(1).map(|ancestor| (&ancestor.branch, ancestor.time));
         let children: Vec<_> = children.chain([(&view.branch().name, HybridTime::MAX)]).collect();
         let mut periods = Vec::new();
         for (parent, (branch, inherited_until)) in ancestry.iter().zip(children) {
             let first = async { Ok(Closed::first_since(view.store(), branch, parent.time).await?) };
-            let started = self.bounded(first).await?.unwrap_or(HybridTime::MAX);
+            let started = self.context.bounded(first).await?.unwrap_or(HybridTime::MAX);
             periods.push(parent.time..started.min(inherited_until));
         }
         Ok(periods)

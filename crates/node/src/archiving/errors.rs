@@ -1,9 +1,8 @@
-//! The archiver's current errors by activity, and the probe that checks whether the store responds.
+//! The archiver's current errors by activity.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
 use duramen_api::status::ArchiveTrouble;
 use duramen_replication::time::HybridClock;
@@ -11,13 +10,6 @@ use duramen_types::{HybridTime, ShardId};
 use parking_lot::Mutex;
 
 use super::log_throttle::LogThrottle;
-use super::open::{ClaimError, identify};
-use super::{ArchiveTask, Shared};
-
-/// The timeout of a probe. It is short because health checks have short timeouts.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a probe's result is reused. Many clients check a node's health frequently.
-const PROBE_AGE: Duration = Duration::from_secs(10);
 
 /// A part of archiving that fails and recovers independently of the others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -72,8 +64,6 @@ pub(super) struct Errors {
     parts: Mutex<BTreeMap<Activity, ActivityError>>,
     /// Limits how often they are logged.
     throttle: LogThrottle,
-    /// When the store was last probed, on the monotonic clock.
-    probed: tokio::sync::Mutex<Option<Duration>>,
 }
 
 #[derive(Debug, Clone)]
@@ -84,12 +74,7 @@ struct ActivityError {
 
 impl Errors {
     pub(super) fn new(clock: Arc<HybridClock>) -> Self {
-        Self {
-            clock,
-            parts: Mutex::default(),
-            throttle: LogThrottle::default(),
-            probed: tokio::sync::Mutex::new(None),
-        }
+        Self { clock, parts: Mutex::default(), throttle: LogThrottle::default() }
     }
 
     /// Records an error, and logs it unless that was done recently.
@@ -160,65 +145,6 @@ impl Errors {
             since: error.since.as_micros(),
         });
         each.collect()
-    }
-}
-
-impl Shared {
-    /// Whether opening the archive has failed, and not succeeded since.
-    pub(super) fn is_known_to_be_unreachable(&self) -> bool {
-        self.errors.holds(Activity::Opening)
-    }
-
-    /// Asks the store for the archive's identity, unless that was done less than `age` ago.
-    async fn probe(&self, age: Duration) {
-        let mut last = self.errors.probed.lock().await;
-        let now = self.clock.wall().monotonic();
-        if last.is_some_and(|last| now.saturating_sub(last) < age) {
-            return;
-        }
-        match tokio::time::timeout(PROBE_TIMEOUT, self.identify()).await {
-            Ok(Ok(())) => self.errors.clear(Activity::Store),
-            Ok(Err(error)) => self.errors.set(Activity::Store, error.to_string()),
-            Err(_) => {
-                self.errors.set(Activity::Store, format!("no response within {PROBE_TIMEOUT:?}"));
-            }
-        }
-        *last = Some(self.clock.wall().monotonic());
-    }
-
-    async fn identify(&self) -> Result<(), ClaimError> {
-        if self.errors.holds(Activity::Branch) {
-            // Notice an undelete without waiting for the schedule.
-            self.is_branch_deleted().await?;
-        }
-        if self.errors.holds(Activity::Fence) {
-            // The move may have been aborted.
-            self.refresh_fence().await;
-        }
-        match self.settings.id {
-            Some(expected) => identify(&self.store, expected).await,
-            // The error of opening the archive covers this case.
-            None => Ok(()),
-        }
-    }
-}
-
-impl ArchiveTask {
-    /// Checks that the store responds and holds the node's archive. The result appears in [`status`](Self::status).
-    pub async fn probe(&self) {
-        self.shared.probe(PROBE_AGE).await;
-    }
-
-    /// The same check without the cached result, for a step that can't be undone.
-    pub(crate) async fn probe_now(&self) {
-        self.shared.probe(Duration::ZERO).await;
-    }
-
-    /// The same check for metrics. It runs every `archive.check_interval`, and more often while the store is failing.
-    pub async fn probe_in_time(&self) {
-        let failing = self.shared.errors.holds(Activity::Store);
-        let age = if failing { PROBE_AGE } else { self.shared.settings.archive.check_interval };
-        self.shared.probe(age).await;
     }
 }
 

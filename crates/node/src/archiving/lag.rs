@@ -4,6 +4,7 @@
 //! entry, so it survives restarts. Before the archive is open, the lag counts from the last archived end that the node cached
 //! ([`super::watermarks`]).
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,8 +12,12 @@ use duramen_replication::shard::{Progress, Shard};
 use duramen_replication::time::rfc3339;
 use duramen_types::{Entry, HybridTime, Index, ShardId};
 use duramen_wal::Wal;
+use parking_lot::Mutex;
 
-use super::{Pending, Shared, archived};
+use super::archived;
+use super::context::Context;
+use super::uploads::Uploads;
+use super::watermarks::WatermarkCache;
 use crate::shell;
 
 /// How often the lag of a busy shard is checked.
@@ -61,66 +66,89 @@ impl Lag {
     }
 }
 
-/// Tracks a shard's unarchived user entries, and requests an upload when they fill a segment.
-pub(super) async fn watch(shared: Arc<Shared>, shard: Arc<Shard>) {
-    let mut progress = shard.view.watch();
-    let mut end = shard.archived.subscribe();
-    let mut opened = shared.opening.subscribe();
-    let Some(pending) = shared.pending.get(&shard.id) else { return };
-    loop {
-        let now = *progress.borrow_and_update();
-        opened.borrow_and_update();
-        end.borrow_and_update();
-        let archived = shared.archived_end(&shard);
-        let behind = now.user_end > archived;
-        let counted = pending
-            .backlog
-            .lock()
-            .is_some_and(|backlog| backlog.archived == archived && (backlog.oldest.is_some() || !behind));
-        if !counted {
-            shared.count(&shard, pending, archived, now).await;
-            shared.watermarks.outdate();
-        }
-        if behind {
-            shared.activity.notify_one();
-            if shared.lag(&shard, pending).bytes >= shared.settings.archive.segment_size.as_u64() {
-                pending.requests.request();
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-        let changed = tokio::select! {
-            changed = progress.changed() => changed,
-            changed = end.changed() => changed,
-            changed = opened.changed() => changed,
-        };
-        if changed.is_err() {
-            return;
-        }
-    }
+#[derive(Debug)]
+pub(super) struct LagTracker {
+    context: Arc<Context>,
+    uploads: Arc<Uploads>,
+    watermarks: Arc<WatermarkCache>,
+    /// The latest count of each local replica; `None` before the first.
+    backlogs: BTreeMap<ShardId, Mutex<Option<Backlog>>>,
 }
 
-impl Shared {
+impl LagTracker {
+    pub(super) fn new(context: Arc<Context>, uploads: Arc<Uploads>, watermarks: Arc<WatermarkCache>) -> Self {
+        let backlogs = context.shards.all().iter().map(|shard| (shard.id, Mutex::default())).collect();
+        Self { context, uploads, watermarks, backlogs }
+    }
+
+    /// The lag of all local replicas.
+    pub(super) fn total(&self) -> Lag {
+        self.context.shards.all().iter().map(|shard| self.lag(shard)).fold(Lag::default(), Lag::and)
+    }
+
+    fn backlog(&self, shard: ShardId) -> &Mutex<Option<Backlog>> {
+        self.backlogs.get(&shard).expect("each local replica has a backlog")
+    }
+
+    /// Tracks a shard's unarchived user entries, and requests an upload when they fill a segment.
+    pub(super) async fn watch(self: Arc<Self>, shard: Arc<Shard>) {
+        let mut progress = shard.view.watch();
+        let mut end = shard.archived.subscribe();
+        let mut opened = self.context.opening.subscribe();
+
+        loop {
+            let now = *progress.borrow_and_update();
+            opened.borrow_and_update();
+            end.borrow_and_update();
+            let archived = self.archived_end(&shard);
+            let behind = now.user_end > archived;
+            let counted = self
+                .backlog(shard.id)
+                .lock()
+                .is_some_and(|backlog| backlog.archived == archived && (backlog.oldest.is_some() || !behind));
+            if !counted {
+                self.count(&shard, archived, now).await;
+                self.watermarks.outdate();
+            }
+            if behind {
+                self.uploads.activity.notify_one();
+                if self.lag(&shard).bytes >= self.context.settings.archive.segment_size.as_u64() {
+                    self.uploads.request(shard.id);
+                }
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            let changed = tokio::select! {
+                changed = progress.changed() => changed,
+                changed = end.changed() => changed,
+                changed = opened.changed() => changed,
+            };
+            if changed.is_err() {
+                return;
+            }
+        }
+    }
+
     /// The end of the shard's archived history. Before the archive is open, this is a lower bound.
-    pub(super) fn archived_end(&self, shard: &Shard) -> Index {
+    fn archived_end(&self, shard: &Shard) -> Index {
         let known = archived(shard);
-        if self.opening.opened().is_some() {
+        if self.context.opening.opened().is_some() {
             return known;
         }
         // Only archived entries are purged.
-        let log = self.wal.log_state(shard.id);
+        let log = self.context.wal.log_state(shard.id);
         let watermarks = self.watermarks.end(shard.id).min(shard.recovered_end);
         known.max(watermarks).max(log.purged.map_or(Index::ZERO, |purged| purged.index.next()))
     }
 
     /// The shard's current lag.
-    pub(super) fn lag(&self, shard: &Shard, pending: &Pending) -> Lag {
+    fn lag(&self, shard: &Shard) -> Lag {
         let progress = shard.view.progress();
         let entries = progress.user_end.since(self.archived_end(shard));
-        let backlog = *pending.backlog.lock();
+        let backlog = *self.backlog(shard.id).lock();
         let Some(backlog) = backlog.filter(|_| entries > 0) else {
             return Lag { entries, ..Lag::default() };
         };
-        let clock = self.clock.wall();
+        let clock = self.context.clock.wall();
         let age = |oldest: Oldest| {
             clock.now().since(oldest.time).max(clock.monotonic().saturating_sub(oldest.noticed))
         };
@@ -133,13 +161,12 @@ impl Shared {
 
     /// Logs the unarchived entries at shutdown, because machines are often wiped after a stop.
     pub(super) fn log_unarchived(&self) {
-        let lags = self.backlogs().map(|(shard, pending)| self.lag(shard, pending));
-        let lag = lags.fold(Lag::default(), Lag::and);
+        let lag = self.total();
         if lag.entries == 0 {
             return;
         }
-        let since = rfc3339(self.clock.wall().now().before(lag.age));
-        if self.shards.all().iter().any(|shard| shard.voters() > 1) {
+        let since = rfc3339(self.context.clock.wall().now().before(lag.age));
+        if self.context.shards.all().iter().any(|shard| shard.voters() > 1) {
             tracing::info!(
                 entries = lag.entries,
                 since,
@@ -147,9 +174,9 @@ impl Shared {
             );
             return;
         }
-        let data = self.settings.note.parent().unwrap_or(&self.settings.note);
+        let data = self.context.settings.note.parent().unwrap_or(&self.context.settings.note);
         let data = shell::quoted(&data.to_string_lossy());
-        let url = shell::archive(self.settings.archive.url.as_deref().unwrap_or_default());
+        let url = shell::archive(self.context.settings.archive.url.as_deref().unwrap_or_default());
         tracing::warn!(
             entries = lag.entries,
             bytes = lag.bytes,
@@ -162,42 +189,42 @@ impl Shared {
 
     /// A lower bound for the time of the shard's entries from `index` onwards: the creation time of the first WAL segment with any of them.
     fn begun(&self, shard: ShardId, index: Index) -> HybridTime {
-        let segments = self.wal.segments().into_iter();
+        let segments = self.context.wal.segments().into_iter();
         let holding =
             segments.filter(|segment| segment.ranges.get(&shard).is_some_and(|range| range.end > index));
-        holding.map(|segment| segment.created).min().unwrap_or_else(|| self.clock.wall().now())
+        holding.map(|segment| segment.created).min().unwrap_or_else(|| self.context.clock.wall().now())
     }
 
     /// Recounts the shard's unarchived entries.
-    async fn count(&self, shard: &Shard, pending: &Pending, archived: Index, progress: Progress) {
-        let noticed = self.clock.wall().monotonic();
-        let first = pending.backlog.lock().is_none();
+    async fn count(&self, shard: &Shard, archived: Index, progress: Progress) {
+        let noticed = self.context.clock.wall().monotonic();
+        let first = self.backlog(shard.id).lock().is_none();
         // An estimate until the entries are read: they arrived just now or, after a start, are at most as old as their WAL segment.
-        let time = if first { self.begun(shard.id, archived) } else { self.clock.wall().now() };
+        let time = if first { self.begun(shard.id, archived) } else { self.context.clock.wall().now() };
         let oldest = (progress.user_end > archived).then_some(Oldest { time, noticed });
         let counted = Backlog { archived, bytes: 0, applied: progress.bytes, oldest };
         let before = {
             // A count from an earlier archived end can only be too high, so it can stay.
-            let mut backlog = pending.backlog.lock();
+            let mut backlog = self.backlog(shard.id).lock();
             let backlog = backlog.get_or_insert(counted);
             backlog.oldest = backlog.oldest.or(oldest);
             *backlog
         };
-        let (wal, id) = (self.wal.clone(), shard.id);
-        let read = self.settings.blocking.run(move || {
+        let (wal, id) = (self.context.wal.clone(), shard.id);
+        let read = self.context.settings.blocking.run(move || {
             let bytes = wal.payload_bytes(id, archived..progress.end)?;
             Ok::<_, duramen_wal::Error>((bytes, first_user_time(&wal, id, archived..progress.user_end)?))
         });
         match read.await {
             Ok(Ok((bytes, time))) => {
                 let oldest = oldest.map(|oldest| Oldest { time: time.unwrap_or(oldest.time), ..oldest });
-                *pending.backlog.lock() = Some(Backlog { bytes, oldest, ..counted });
+                *self.backlog(shard.id).lock() = Some(Backlog { bytes, oldest, ..counted });
             }
             // The archive has advanced in the meantime, and these entries were purged.
             Ok(Err(duramen_wal::Error::Purged { .. })) | Err(_) => {}
             Ok(Err(error)) => {
                 tracing::warn!(shard = %id, %error, "failed to measure the archive lag exactly");
-                *pending.backlog.lock() = Some(Backlog { archived, ..before });
+                *self.backlog(shard.id).lock() = Some(Backlog { archived, ..before });
             }
         }
     }

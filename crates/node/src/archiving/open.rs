@@ -22,8 +22,12 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
 use super::backup_health::LOOKUP_TIMEOUT;
+use super::context::Context;
+use super::cycles::Closing;
 use super::errors::Activity;
-use super::{ArchiverSlot, OpenArchive, OpenShard, Shared};
+use super::key_monitor::KeyMonitor;
+use super::reports::Reports;
+use super::{ArchiverSlot, OpenArchive, OpenShard};
 
 /// The number of shards whose histories are replayed concurrently at startup. Each replay holds read-ahead pages, which take tens of
 /// megabytes if a segment has tens of thousands of entries.
@@ -189,30 +193,40 @@ pub(super) enum OpenError {
     Tiering(#[from] duramen_tiering::Error),
 }
 
-impl Shared {
+/// Opens the archive, and initialises the components that depend on its contents.
+pub(super) struct Opener<'a> {
+    pub(super) context: &'a Context,
+    pub(super) key: &'a KeyMonitor,
+    pub(super) closing: &'a Closing,
+    pub(super) reports: &'a Reports,
+}
+
+impl Opener<'_> {
     /// Opens the archive, retrying until it succeeds. Appends continue in the meantime. The first attempt uses what startup has read.
     pub(super) async fn open(&self, mut entered: Option<Entered>) -> Arc<OpenArchive> {
         let mut pause = FIRST_RETRY;
         loop {
             match self.try_open(entered.take()).await {
                 Ok(opened) => {
-                    self.errors.clear(Activity::Opening);
+                    self.context.errors.clear(Activity::Opening);
                     let opened = Arc::new(opened);
-                    self.opening.opened.send_replace(Some(Arc::clone(&opened)));
-                    self.opening.attempted.send_replace(true);
+                    self.context.opening.opened.send_replace(Some(Arc::clone(&opened)));
+                    self.context.opening.attempted.send_replace(true);
                     return opened;
                 }
                 Err(error) => {
-                    self.opening.attempted.send_replace(true);
+                    self.context.opening.attempted.send_replace(true);
                     if let OpenError::Claim(ClaimError::Archive(error)) = &error {
                         self.key.note_open_error(error);
                     }
                     tracing::error!(%error, "failed to open the archive; retrying in {pause:?}");
-                    self.errors.set(Activity::Opening, error.to_string());
-                    if self.opening.is_claimed() {
+                    self.context.errors.set(Activity::Opening, error.to_string());
+                    if self.context.opening.is_claimed() {
                         // A lost object must not clear the alerts on the verification or the drill that has found it.
-                        let reports =
-                            futures::future::join(self.refresh_verification(), self.refresh_drills());
+                        let reports = futures::future::join(
+                            self.reports.refresh_verification(),
+                            self.reports.refresh_drills(),
+                        );
                         let _ = Box::pin(tokio::time::timeout(LOOKUP_TIMEOUT, reports)).await;
                     }
                     tokio::time::sleep(pause).await;
@@ -223,20 +237,20 @@ impl Shared {
     }
 
     async fn try_open(&self, entered: Option<Entered>) -> Result<OpenArchive, OpenError> {
-        let settings = &self.settings;
+        let settings = &self.context.settings;
         let archive = settings.id.ok_or(OpenError::Unbound)?;
-        claim(&self.store, archive, &settings.branch, settings.cluster).await?;
-        self.opening.is_claimed.store(true, Ordering::Relaxed);
+        claim(&self.context.store, archive, &settings.branch, settings.cluster).await?;
+        self.context.opening.is_claimed.store(true, Ordering::Relaxed);
         self.key.remember_key_id().await;
         let Entered { view, mut states } =
             entered.unwrap_or_else(|| Entered { view: None, states: BTreeMap::new() });
         let view = match view {
             Some(view) => view,
-            None => BranchView::open(&self.store, &settings.branch).await?,
+            None => BranchView::open(&self.context.store, &settings.branch).await?,
         };
         let last_closed = Closed::last_of(&view, settings.node).await?;
         // No new entry may get a time at or before a closed timestamp, whatever the clock says.
-        self.clock.recover(last_closed.unwrap_or_default());
+        self.context.clock.recover(last_closed.unwrap_or_default());
         // An idle node runs no archive cycle that would load these.
         self.closing.begin(ClosedTimes::of(&view).await?, last_closed);
         let history =
@@ -251,14 +265,14 @@ impl Shared {
             blocking: settings.blocking,
             uploads: Arc::new(Semaphore::new(settings.archive.uploads)),
         };
-        let opening = self.shards.all().iter().map(|shard| {
+        let opening = self.context.shards.all().iter().map(|shard| {
             let replayed = states.remove(&shard.id);
             async {
                 // In a cluster, a shard's leader opens the archiver when it has something to archive.
                 if shard.has_peers() {
                     return Ok(ArchiverSlot::default());
                 }
-                let archiver = self.open_shard(shard, replayed, &view, &history, &archiver).await?;
+                let archiver = open_shard(self.context, shard, replayed, &view, &history, &archiver).await?;
                 Ok::<_, OpenError>(ArchiverSlot { archiver: Some(archiver), term: shard.term() })
             }
         });
@@ -266,7 +280,7 @@ impl Shared {
         let opening = stream::iter(opening.collect::<Vec<_>>());
         let archivers: Vec<_> = opening.buffered(SHARDS_AT_ONCE).try_collect().await?;
         let mut shards = BTreeMap::new();
-        for (shard, slot) in self.shards.all().iter().zip(archivers) {
+        for (shard, slot) in self.context.shards.all().iter().zip(archivers) {
             let boundary = slot.archiver.as_ref().map(|archiver| Arc::clone(archiver.boundary()));
             let end = match &boundary {
                 Some(boundary) => boundary.end(),
@@ -281,38 +295,37 @@ impl Shared {
 
         Ok(OpenArchive { view, history, shards, tiering: archiver })
     }
+}
 
-    /// Opens the archiver of a shard, if its Raft log continues the archived history. The archiver's state is always replayed from the
-    /// archive's own objects and never taken from the node, so that new uploads are checked against what is already there.
-    pub(super) async fn open_shard(
-        &self,
-        shard: &Shard,
-        replayed: Option<ShardState>,
-        view: &BranchView,
-        history: &History,
-        settings: &duramen_tiering::Settings,
-    ) -> Result<ShardArchiver, OpenError> {
-        let log = view.log(shard.id).await?.clone();
-        let end = log.tip().end;
-        if end > shard.recovered_end && !shard.has_peers() {
-            let error =
-                OpenError::ArchiveIsAhead { shard: shard.id, archived: end, local: shard.recovered_end };
-            *self.opening.outdated.lock() = Some(error.to_string());
-            return Err(error);
-        }
-        if let Err(error) = check_own(&self.wal, &self.settings.branch, shard.id, log.tip()) {
-            // A rejected start has appended an entry of its own, so the next start sees a conflict instead of a short Raft log. But if
-            // another node leads now, the conflict only means that it has archived entries that this node lacks.
-            if matches!(error, duramen_tiering::Error::Rival { .. }) && shard.is_up_to_date().await {
-                *self.opening.outdated.lock() = Some(error.to_string());
-            }
-            return Err(error.into());
-        }
-        let shard_view = view.shard(shard.id).await?;
-        let boundary = match replayed.filter(|state| state.end() == end) {
-            Some(state) => state,
-            None => history.state_at(&shard_view, end).await?,
-        };
-        Ok(ShardArchiver::new(log, boundary, settings.clone()).await?)
+/// Opens the archiver of a shard, if its Raft log continues the archived history. The archiver's state is always replayed from the
+/// archive's own objects and never taken from the node, so that new uploads are checked against what is already there.
+pub(super) async fn open_shard(
+    context: &Context,
+    shard: &Shard,
+    replayed: Option<ShardState>,
+    view: &BranchView,
+    history: &History,
+    settings: &duramen_tiering::Settings,
+) -> Result<ShardArchiver, OpenError> {
+    let log = view.log(shard.id).await?.clone();
+    let end = log.tip().end;
+    if end > shard.recovered_end && !shard.has_peers() {
+        let error = OpenError::ArchiveIsAhead { shard: shard.id, archived: end, local: shard.recovered_end };
+        *context.opening.outdated.lock() = Some(error.to_string());
+        return Err(error);
     }
+    if let Err(error) = check_own(&context.wal, &context.settings.branch, shard.id, log.tip()) {
+        // A rejected start has appended an entry of its own, so the next start sees a conflict instead of a short Raft log. But if
+        // another node leads now, the conflict only means that it has archived entries that this node lacks.
+        if matches!(error, duramen_tiering::Error::Rival { .. }) && shard.is_up_to_date().await {
+            *context.opening.outdated.lock() = Some(error.to_string());
+        }
+        return Err(error.into());
+    }
+    let shard_view = view.shard(shard.id).await?;
+    let boundary = match replayed.filter(|state| state.end() == end) {
+        Some(state) => state,
+        None => history.state_at(&shard_view, end).await?,
+    };
+    Ok(ShardArchiver::new(log, boundary, settings.clone()).await?)
 }

@@ -3,15 +3,13 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use duramen_api::{Error, Result};
+use duramen_api::Error;
 use duramen_archive::{Blocking, BranchView, History, Store};
 use duramen_config as config;
 use duramen_types::{ArchiveId, BranchName, Clock};
 use duramen_wal::datadir::DataDir;
-use futures::FutureExt as _;
-use futures::future::BoxFuture;
 
-use super::{ArchiveTask, OpenArchive, Shared, open_history};
+use super::{OpenArchive, open_history};
 
 /// The directories that a restore has filled.
 #[derive(Debug, Clone)]
@@ -39,7 +37,7 @@ pub struct Readable {
 
 impl Readable {
     /// The whole archived history.
-    fn of(opened: &OpenArchive) -> Self {
+    pub(super) fn of(opened: &OpenArchive) -> Self {
         Self { view: opened.view.clone(), history: opened.history.clone(), rest: None }
     }
 }
@@ -69,43 +67,6 @@ pub async fn open_restored(
             tracing::warn!(%error, "failed to open the local copy of the restored records; they can only \
                 be read from the archive");
             None
-        }
-    }
-}
-
-impl Shared {
-    /// The restored history, which is opened on first use.
-    async fn restored(&self) -> Option<&Readable> {
-        let settings = &self.settings;
-        let open = async {
-            let clock = self.clock.wall();
-            let folders = &settings.restored;
-            let (branch, config) = (&settings.branch, &settings.archive);
-            open_restored(folders, settings.id?, branch, config, clock, &self.store, settings.blocking).await
-        };
-        self.restored.get_or_init(|| open).await.as_ref()
-    }
-}
-
-impl ArchiveTask {
-    /// The archived history or, while the archive can't be opened, the part that a restore downloaded.
-    ///
-    /// Boxed, because it is deep inside the future of every read.
-    pub(super) fn readable(&self) -> BoxFuture<'_, Result<Readable>> {
-        self.find_readable().boxed()
-    }
-
-    async fn find_readable(&self) -> Result<Readable> {
-        let is_away = self.shared.opening.opened().is_none() && self.shared.is_known_to_be_unreachable();
-        if is_away && let Some(restored) = self.shared.restored().await {
-            return Ok(Readable { rest: Some(self.not_open()), ..restored.clone() });
-        }
-        match self.opened().await {
-            Ok(opened) => Ok(Readable::of(&opened)),
-            Err(error) => match self.shared.restored().await {
-                Some(restored) => Ok(Readable { rest: Some(error), ..restored.clone() }),
-                None => Err(error),
-            },
         }
     }
 }

@@ -12,9 +12,11 @@ use duramen_wal::SegmentInfo;
 use futures::future::join_all;
 use tokio::time::Instant;
 
+use super::OpenArchive;
+use super::context::Context;
+use super::deleted_branch::is_branch_deleted;
 use super::errors::Activity;
-use super::uploads::UploadTrigger;
-use super::{OpenArchive, Shared};
+use super::uploads::{UploadTrigger, Uploads};
 
 /// The pause after an attempt that freed no space, unless an entry is waiting for space.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -25,56 +27,64 @@ const REMOVAL_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The minimum time between two warnings that segments are removed early.
 const WARNING_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// Removes archived WAL segments whenever disk space runs low, regardless of `local_retention`.
-pub(super) async fn free_space_on_demand(shared: Arc<Shared>, opened: Arc<OpenArchive>) {
-    let disk_space = &shared.settings.room;
-    // The first result tells the sequencers that waiting for space is worthwhile.
-    let (mut waiting, mut freed) = (0, Freed::Nothing);
-    let mut last_warning: Option<Instant> = None;
-    loop {
-        disk_space.answer(waiting, freed);
-        let pause = if freed == Freed::Some { Duration::ZERO } else { RETRY_DELAY };
-        waiting = disk_space.wanted(pause).await;
-        if shared.has_competing_writer() {
-            disk_space.answer(waiting, Freed::Unknown);
-            return;
-        }
-        freed = shared.free(&opened).await;
-        if freed == Freed::Some
-            && last_warning.is_none_or(|last_warning| last_warning.elapsed() > WARNING_INTERVAL)
-        {
-            last_warning = Some(Instant::now());
-            tracing::warn!(
-                "the disk is nearly full; deleting archived WAL segments earlier than local_retention \
-                 specifies. Their records will be read from the archive"
-            );
-        }
-    }
+#[derive(Debug)]
+pub(super) struct Purging {
+    context: Arc<Context>,
+    uploads: Arc<Uploads>,
+    /// Held while local segments are chosen and purged.
+    one_at_a_time: tokio::sync::Mutex<()>,
 }
 
-/// Held while local segments are chosen and purged.
-#[derive(Debug, Default)]
-pub(super) struct Purging(tokio::sync::Mutex<()>);
+impl Purging {
+    pub(super) fn new(context: Arc<Context>, uploads: Arc<Uploads>) -> Self {
+        Self { context, uploads, one_at_a_time: tokio::sync::Mutex::default() }
+    }
 
-impl Shared {
+    /// Removes archived WAL segments whenever disk space runs low, regardless of `local_retention`.
+    pub(super) async fn free_space_on_demand(self: Arc<Self>, opened: Arc<OpenArchive>) {
+        let disk_space = &self.context.settings.room;
+        // The first result tells the sequencers that waiting for space is worthwhile.
+        let (mut waiting, mut freed) = (0, Freed::Nothing);
+        let mut last_warning: Option<Instant> = None;
+        loop {
+            disk_space.answer(waiting, freed);
+            let pause = if freed == Freed::Some { Duration::ZERO } else { RETRY_DELAY };
+            waiting = disk_space.wanted(pause).await;
+            if self.uploads.has_competing_writer() {
+                disk_space.answer(waiting, Freed::Unknown);
+                return;
+            }
+            freed = self.free(&opened).await;
+            if freed == Freed::Some
+                && last_warning.is_none_or(|last_warning| last_warning.elapsed() > WARNING_INTERVAL)
+            {
+                last_warning = Some(Instant::now());
+                tracing::warn!(
+                    "the disk is nearly full; deleting archived WAL segments earlier than local_retention \
+                 specifies. Their records will be read from the archive"
+                );
+            }
+        }
+    }
+
     /// Purges the archived WAL segments that exceed `local_retention`, oldest first. Returns false if a retry is needed.
     pub(super) async fn retain(&self, opened: &OpenArchive) -> bool {
-        let _one_at_a_time = self.purging.0.lock().await;
+        let _one_at_a_time = self.one_at_a_time.lock().await;
         let done = self.unpin(opened).await;
         self.purge(opened, &self.archived_whole(self.beyond_retention())).await && done
     }
 
     /// Removes enough of the oldest WAL segments to cover the shortage of space. Archives their remaining entries first.
     async fn free(&self, opened: &OpenArchive) -> Freed {
-        let _one_at_a_time = self.purging.0.lock().await;
-        let segments = self.oldest(self.wal.shortage());
+        let _one_at_a_time = self.one_at_a_time.lock().await;
+        let segments = self.oldest(self.context.wal.shortage());
         if segments.is_empty() {
             return Freed::Nothing;
         }
         let ends = ends(&segments);
-        let pinning = self.backlogs().filter_map(|(shard, pending)| {
+        let pinning = self.uploads.each().filter_map(|(shard, requests)| {
             let end = ends.get(&shard.id).copied()?;
-            (super::archived(shard) < end && !pending.requests.is_failing()).then_some((shard, end))
+            (super::archived(shard) < end && !requests.is_failing()).then_some((shard, end))
         });
         join_all(pinning.map(async |(shard, end)| {
             if shard.has_peers() && !shard.is_leader() {
@@ -91,7 +101,7 @@ impl Shared {
             let applied = progress.wait_for(|progress| progress.end >= end);
             let _ = tokio::time::timeout(REMOVAL_TIMEOUT, applied).await;
             // The upload records its own errors.
-            let _ = self.cut(opened, shard, shard.view.progress().end, UploadTrigger::AnyEntry).await;
+            let _ = self.uploads.cut(opened, shard, shard.view.progress().end, UploadTrigger::AnyEntry).await;
         }))
         .await;
         let segments = self.archived_whole(segments);
@@ -101,7 +111,7 @@ impl Shared {
         }
         // The WAL removes the segments one by one, after it has written the purge record.
         let deadline = Instant::now() + REMOVAL_TIMEOUT;
-        while self.wal.segments().first().is_some_and(|oldest| oldest.sequence == first) {
+        while self.context.wal.segments().first().is_some_and(|oldest| oldest.sequence == first) {
             if Instant::now() > deadline {
                 return Freed::Unknown;
             }
@@ -112,7 +122,7 @@ impl Shared {
 
     /// The oldest sealed segments that add up to `bytes`.
     fn oldest(&self, bytes: u64) -> Vec<SegmentInfo> {
-        let mut segments = self.wal.segments();
+        let mut segments = self.context.wal.segments();
         let mut found = 0;
         segments.retain(|segment| {
             let wanted = segment.sealed && found < bytes;
@@ -128,14 +138,15 @@ impl Shared {
     async fn purge(&self, opened: &OpenArchive, segments: &[SegmentInfo]) -> bool {
         let mut done = true;
         let disposable = ends(segments);
-        let is_deleted = if disposable.is_empty() { Ok(false) } else { self.is_branch_deleted().await };
+        let is_deleted =
+            if disposable.is_empty() { Ok(false) } else { is_branch_deleted(&self.context).await };
         if matches!(is_deleted, Ok(true)) {
             return false;
         }
-        for handle in self.shards.all() {
+        for handle in self.context.shards.all() {
             let (shard, part) = (handle.id, Activity::Retention(handle.id));
             let Some(end) = disposable.get(&shard).copied() else {
-                self.errors.clear(part);
+                self.context.errors.clear(part);
                 continue;
             };
             // This doesn't lock the archiver, which may be busy for a long time.
@@ -152,17 +163,17 @@ impl Shared {
             let confirmed = match confirmed {
                 Ok(confirmed) => confirmed,
                 Err(error) => {
-                    self.errors.failed(part, error);
+                    self.context.errors.failed(part, error);
                     done = false;
                     continue;
                 }
             };
-            self.errors.clear(part);
-            self.errors.clear(Activity::Store);
+            self.context.errors.clear(part);
+            self.context.errors.clear(Activity::Store);
             match self.purge_shard(handle, end.min(confirmed)).await {
-                Ok(()) => self.errors.recovered(part),
+                Ok(()) => self.context.errors.recovered(part),
                 Err(error) => {
-                    if let Some(times) = self.errors.count_failure(part) {
+                    if let Some(times) = self.context.errors.count_failure(part) {
                         tracing::error!(%shard, %error, times, "failed to purge archived WAL segments; retrying");
                     }
                     done = false;
@@ -176,10 +187,10 @@ impl Shared {
     async fn purge_shard(&self, shard: &Shard, end: Index) -> io::Result<()> {
         let end = end.min(shard.view.progress().end);
         let Some(last) = end.previous() else { return Ok(()) };
-        if self.wal.log_state(shard.id).purged.is_some_and(|purged| purged.index >= last) {
+        if self.context.wal.log_state(shard.id).purged.is_some_and(|purged| purged.index >= last) {
             return Ok(());
         }
-        let Some(term) = self.wal.term_of(shard.id, last) else { return Ok(()) };
+        let Some(term) = self.context.wal.term_of(shard.id, last) else { return Ok(()) };
         duramen_failpoint::reached(Point::PurgeConfirmed);
         let purged = shard.purge(EntryId { index: last, term }).await;
         duramen_failpoint::reached(Point::PurgeNoted);
@@ -191,10 +202,10 @@ impl Shared {
     async fn unpin(&self, opened: &OpenArchive) -> bool {
         let mut done = true;
         for (shard, end) in ends(&self.beyond_retention()) {
-            let Some(shard) = self.shards.get(shard) else { continue };
+            let Some(shard) = self.context.shards.get(shard) else { continue };
             let archived = super::archived(shard);
             if archived < end && shard.view.progress().user_end <= archived {
-                done &= self.cut(opened, shard, end, UploadTrigger::AnyEntry).await.is_ok();
+                done &= self.uploads.cut(opened, shard, end, UploadTrigger::AnyEntry).await.is_ok();
             }
         }
         done
@@ -204,7 +215,7 @@ impl Shared {
     fn archived_whole(&self, mut segments: Vec<SegmentInfo>) -> Vec<SegmentInfo> {
         let kept = segments.iter().position(|segment| {
             !segment.ranges.iter().all(|(shard, range)| {
-                let shard = self.shards.get(*shard);
+                let shard = self.context.shards.get(*shard);
                 shard.is_some_and(|shard| super::archived(shard) >= range.end)
             })
         });
@@ -214,10 +225,10 @@ impl Shared {
 
     /// The sealed segments that `local_retention` does not keep, oldest first.
     fn beyond_retention(&self) -> Vec<SegmentInfo> {
-        let retention = &self.settings.local_retention;
-        let mut segments = self.wal.segments();
+        let retention = &self.context.settings.local_retention;
+        let mut segments = self.context.wal.segments();
         let mut bytes: u64 = segments.iter().map(|segment| segment.bytes).sum();
-        let now = self.clock.wall().now();
+        let now = self.context.clock.wall().now();
         segments.retain(|segment| segment.sealed);
         let mut beyond = 0;
         for (at, segment) in segments.iter().enumerate() {

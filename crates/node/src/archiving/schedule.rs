@@ -1,20 +1,21 @@
 //! The jobs on `archive.snapshot_schedule`: snapshots of changed shards, and reading verification reports and the retention horizon.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_archive::{DrillReport, DrillStatus, Verdict};
 use duramen_config::Cron;
 use duramen_types::HybridTime;
-use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::cycles::propagate_panic;
+use super::OpenArchive;
+use super::context::Context;
+use super::cycles::Closing;
 use super::errors::Activity;
-use super::{OpenArchive, Shared};
+use super::propagate_panic;
+use super::reports::Reports;
+use super::uploads::Uploads;
 
 /// The longest sleep of the scheduler, because the machine's clock may be set in the meantime.
 const MAX_SLEEP: Duration = Duration::from_secs(10);
@@ -25,23 +26,25 @@ const RETRY_DELAY: Duration = Duration::from_secs(60);
 /// The schedule, and the results of its runs.
 #[derive(Debug)]
 pub(super) struct Schedule {
+    context: Arc<Context>,
+    uploads: Arc<Uploads>,
+    closing: Arc<Closing>,
+    reports: Arc<Reports>,
     /// `archive.snapshot_schedule`, which may change while the node runs.
     cron: watch::Sender<String>,
-    pub(super) outcome: Mutex<Outcome>,
-    /// The verification reports that were read, by id.
-    verdicts: tokio::sync::Mutex<BTreeMap<uuid::Uuid, Verdict>>,
-    /// See [`DrillStatus::read_cached`].
-    passed_drills: tokio::sync::Mutex<BTreeMap<u64, DrillReport>>,
+    /// When a run last left every changed shard with a snapshot; before the first, when the archive was opened.
+    last_complete: Mutex<Option<HybridTime>>,
 }
 
 impl Schedule {
-    pub(super) fn new(cron: &str) -> Self {
-        Self {
-            cron: watch::Sender::new(cron.to_owned()),
-            outcome: Mutex::default(),
-            verdicts: tokio::sync::Mutex::default(),
-            passed_drills: tokio::sync::Mutex::default(),
-        }
+    pub(super) fn new(
+        context: Arc<Context>,
+        uploads: Arc<Uploads>,
+        closing: Arc<Closing>,
+        reports: Arc<Reports>,
+    ) -> Self {
+        let cron = watch::Sender::new(context.settings.archive.snapshot_schedule.clone());
+        Self { context, uploads, closing, reports, cron, last_complete: Mutex::default() }
     }
 
     /// Replaces the schedule, which must be a valid cron expression.
@@ -53,90 +56,76 @@ impl Schedule {
         });
     }
 
-    pub(super) fn outcome(&self) -> Outcome {
-        self.outcome.lock().clone()
+    pub(super) fn last_complete(&self) -> Option<HybridTime> {
+        *self.last_complete.lock()
     }
-}
 
-/// The results of the runs so far.
-#[derive(Debug, Clone, Default)]
-pub(super) struct Outcome {
-    /// When a run last left every changed shard with a snapshot; before the first, when the archive was opened.
-    pub(super) snapshots: Option<HybridTime>,
-    /// When the branch was last verified in full, by any process.
-    pub(super) verified: Option<HybridTime>,
-    /// The number of objects that were found altered or missing, and that no equally deep verification has cleared since.
-    pub(super) findings: u64,
-    pub(super) drills: DrillStatus,
-    pub(super) expiry: Option<super::retention_horizon::Expiry>,
-    pub(super) horizon_read_at: Option<HybridTime>,
-}
+    /// Runs the scheduled jobs until the archiver stops.
+    pub(super) async fn run(self: Arc<Self>, opened: Arc<OpenArchive>) {
+        let clock = Arc::clone(self.context.clock.wall());
+        *self.last_complete.lock() = Some(clock.now());
+        self.reports.refresh().await;
+        let mut schedule = self.cron.subscribe();
+        let running = Arc::new(tokio::sync::Mutex::new(()));
+        let mut runs = JoinSet::new();
+        let mut last = clock.now();
+        loop {
+            let Some(cron) = Cron::parse(&schedule.borrow_and_update()) else {
+                tracing::error!(
+                    "cannot schedule snapshots: archive.snapshot_schedule is not a cron expression"
+                );
+                self.context
+                    .errors
+                    .set(Activity::Schedule, "archive.snapshot_schedule is not a cron expression".to_owned());
+                return;
+            };
+            let now = clock.now();
+            // A clock that was set back is followed.
+            last = last.min(now);
+            let next = cron.next_after(last);
+            if next.is_some_and(|next| next <= now) {
+                last = now;
+                // A separate task, so that a change of the schedule doesn't cancel it.
+                runs.spawn(Arc::clone(&self).run_once(Arc::clone(&opened), Arc::clone(&running)));
+                continue;
+            }
+            let wait = next.map_or(MAX_SLEEP, |next| next.since(now).min(MAX_SLEEP));
+            tokio::select! {
+                changed = schedule.changed() => match changed {
+                    Ok(()) => last = clock.now(),
+                    Err(_) => return,
+                },
+                () = self.context.stopping.cancelled() => return,
+                () = propagate_panic(&mut runs) => return,
+                () = tokio::time::sleep(wait) => {}
+            }
+        }
+    }
 
-/// Runs the scheduled jobs until the archiver stops.
-pub(super) async fn run(shared: Arc<Shared>, opened: Arc<OpenArchive>) {
-    let clock = Arc::clone(shared.clock.wall());
-    shared.schedule.outcome.lock().snapshots = Some(clock.now());
-    shared.refresh_reports().await;
-    let mut schedule = shared.schedule.cron.subscribe();
-    let running = Arc::new(tokio::sync::Mutex::new(()));
-    let mut runs = JoinSet::new();
-    let mut last = clock.now();
-    loop {
-        let Some(cron) = Cron::parse(&schedule.borrow_and_update()) else {
-            tracing::error!("cannot schedule snapshots: archive.snapshot_schedule is not a cron expression");
-            shared
-                .errors
-                .set(Activity::Schedule, "archive.snapshot_schedule is not a cron expression".to_owned());
-            return;
+    /// Runs the jobs once, unless the previous run is still in progress.
+    async fn run_once(self: Arc<Self>, opened: Arc<OpenArchive>, running: Arc<tokio::sync::Mutex<()>>) {
+        let Ok(_one_at_a_time) = running.try_lock() else { return };
+        let taken = async {
+            while !self.take_snapshots(&opened).await {
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+            self.closing.close_past_snapshots().await;
         };
-        let now = clock.now();
-        // A clock that was set back is followed.
-        last = last.min(now);
-        let next = cron.next_after(last);
-        if next.is_some_and(|next| next <= now) {
-            last = now;
-            // A separate task, so that a change of the schedule doesn't cancel it.
-            runs.spawn(run_once(Arc::clone(&shared), Arc::clone(&opened), Arc::clone(&running)));
-            continue;
-        }
-        let wait = next.map_or(MAX_SLEEP, |next| next.since(now).min(MAX_SLEEP));
         tokio::select! {
-            changed = schedule.changed() => match changed {
-                Ok(()) => last = clock.now(),
-                Err(_) => return,
-            },
-            () = shared.stopping.cancelled() => return,
-            () = propagate_panic(&mut runs) => return,
-            () = tokio::time::sleep(wait) => {}
+            () = taken => self.reports.refresh().await,
+            () = self.context.stopping.cancelled() => {}
         }
     }
-}
 
-/// Runs the jobs once, unless the previous run is still in progress.
-async fn run_once(shared: Arc<Shared>, opened: Arc<OpenArchive>, running: Arc<tokio::sync::Mutex<()>>) {
-    let Ok(_one_at_a_time) = running.try_lock() else { return };
-    let taken = async {
-        while !shared.take_snapshots(&opened).await {
-            tokio::time::sleep(RETRY_DELAY).await;
-        }
-        shared.close_past_snapshots().await;
-    };
-    tokio::select! {
-        () = taken => shared.refresh_reports().await,
-        () = shared.stopping.cancelled() => {}
-    }
-}
-
-impl Shared {
     /// Writes a snapshot of each changed shard. Returns false if one failed and should be retried.
     async fn take_snapshots(&self, opened: &OpenArchive) -> bool {
-        if self.has_competing_writer() {
+        if self.uploads.has_competing_writer() {
             return true;
         }
         let mut complete = true;
-        for (shard, slot) in opened.archivers(&self.shards) {
+        for (shard, slot) in opened.archivers(&self.context.shards) {
             let mut slot = slot.lock().await;
-            let archiver = self.led_archiver(opened, shard, &mut slot).await;
+            let archiver = self.uploads.led_archiver(opened, shard, &mut slot).await;
             complete &= archiver.is_ok();
             let Ok(Some(archiver)) = archiver else { continue };
             let changed = archiver.last_snapshot().is_none_or(|last| last < archiver.boundary().user_end());
@@ -145,51 +134,17 @@ impl Shared {
             }
             let part = Activity::Snapshots(archiver.shard());
             match archiver.snapshot().await {
-                Ok(_) => self.errors.succeeded(part),
+                Ok(_) => self.context.errors.succeeded(part),
                 Err(error) => {
-                    self.metrics.upload_failed();
-                    self.errors.failed(part, error.to_string());
+                    self.context.metrics.upload_failed();
+                    self.context.errors.failed(part, error.to_string());
                     complete = false;
                 }
             }
         }
         if complete {
-            self.schedule.outcome.lock().snapshots = Some(self.clock.wall().now());
+            *self.last_complete.lock() = Some(self.context.clock.wall().now());
         }
         complete
-    }
-
-    /// Reads the retention horizon, the markers of a deletion or a move, and the reports that other binaries write.
-    pub(super) fn refresh_reports(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            self.refresh_horizon(Duration::ZERO).await;
-            self.refresh_verification().await;
-            if let Err(error) = self.is_branch_deleted().await {
-                tracing::warn!(%error, "failed to check whether the branch is deleted");
-            }
-            self.refresh_drills().await;
-            self.refresh_fence().await;
-        })
-    }
-
-    pub(super) async fn refresh_drills(&self) {
-        let mut passed = self.schedule.passed_drills.lock().await;
-        match DrillStatus::read_cached(&self.store, &self.settings.branch, &mut passed).await {
-            Ok(drills) => self.schedule.outcome.lock().drills = drills,
-            Err(error) => tracing::warn!(%error, "failed to read the last drill report"),
-        }
-    }
-
-    /// Updates the branch's verification status, with one listing and a read of each new report since the last full verification.
-    pub(super) async fn refresh_verification(&self) {
-        let mut known = self.schedule.verdicts.lock().await;
-        match Verdict::standing_with_ancestors(&self.store, &self.settings.branch, &mut known).await {
-            Ok(standing) => {
-                let mut outcome = self.schedule.outcome.lock();
-                outcome.verified = standing.full;
-                outcome.findings = u64::try_from(standing.findings.len()).unwrap_or(u64::MAX);
-            }
-            Err(error) => tracing::warn!(%error, "failed to read the last verification report"),
-        }
     }
 }

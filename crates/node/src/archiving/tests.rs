@@ -78,9 +78,9 @@ async fn lag_age_covers_entries_from_a_slow_upload() {
     let (node, stream) = start().await;
     append(&node, &stream, Acknowledgement::Local).await;
     node.archive_flush().await.unwrap();
-    let shared = &node.0.local.archive().unwrap().shared;
+    let archive = node.0.local.archive().unwrap();
     let opened = node.0.local.archive().unwrap().opened().await.unwrap();
-    let shard = shared.shards.all().iter().find(|shard| shard.id.get() == 1).unwrap();
+    let shard = archive.context.shards.all().iter().find(|shard| shard.id.get() == 1).unwrap();
     append(&node, &stream, Acknowledgement::Local).await;
     let through = shard.view.progress().end;
     // Lock the archiver, as an upload does while it waits for the store.
@@ -89,22 +89,29 @@ async fn lag_age_covers_entries_from_a_slow_upload() {
     let during = append(&node, &stream, Acknowledgement::Local).await;
     tokio::time::sleep(Duration::from_millis(1200)).await;
     drop(busy);
-    shared.cut(&opened, shard, through, uploads::UploadTrigger::UserEntries).await.unwrap();
+    archive.uploads.cut(&opened, shard, through, uploads::UploadTrigger::UserEntries).await.unwrap();
     assert_eq!(archived(shard), through, "the second one is not archived");
 
     let lag = || node.0.local.archive().unwrap().status().lag_seconds;
-    let age = || shared.clock.wall().now().since(during).as_secs_f64();
-    let deadline = shared.clock.wall().monotonic() + Duration::from_secs(60);
+    let age = || archive.context.clock.wall().now().since(during).as_secs_f64();
+    let deadline = archive.context.clock.wall().monotonic() + Duration::from_secs(60);
     loop {
         let (least, lag, most) = (age(), lag(), age());
         assert!(lag >= least, "{lag} s, and it is at least {least} s old");
         if lag <= most + 0.05 {
             break;
         }
-        assert!(shared.clock.wall().monotonic() < deadline, "what is archived counts for ever: {lag} s");
+        assert!(
+            archive.context.clock.wall().monotonic() < deadline,
+            "what is archived counts for ever: {lag} s"
+        );
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    shared.cut(&opened, shard, shard.view.progress().end, uploads::UploadTrigger::UserEntries).await.unwrap();
+    archive
+        .uploads
+        .cut(&opened, shard, shard.view.progress().end, uploads::UploadTrigger::UserEntries)
+        .await
+        .unwrap();
     assert_eq!(lag(), 0.0);
     node.shutdown(Duration::from_secs(20)).await.unwrap();
 }
@@ -113,20 +120,23 @@ async fn lag_age_covers_entries_from_a_slow_upload() {
 async fn slow_shard_delays_neither_other_shards_nor_cycles() {
     let (node, stream) = start_with(2, Duration::from_secs(1)).await;
     append(&node, &stream, Acknowledgement::Archived).await;
-    let shared = &node.0.local.archive().unwrap().shared;
+    let archive = node.0.local.archive().unwrap();
     let opened = node.0.local.archive().unwrap().opened().await.unwrap();
     let used = duramen_types::shard_of(&stream.tenant, &stream.name, 2);
-    let shard = shared.shards.all().iter().find(|shard| shard.id == used).unwrap();
+    let shard = archive.context.shards.all().iter().find(|shard| shard.id == used).unwrap();
     // Lock the other shard's archiver, as an upload of a large backlog does.
     let busy = opened.shards[&ShardId::new(3 - used.get())].archiver.lock().await;
     for _ in 0..2 {
         let time = append(&node, &stream, Acknowledgement::Local).await;
-        let closed = || shared.closing.last().is_some_and(|closed| closed >= time);
+        let closed = || archive.closing.last().is_some_and(|closed| closed >= time);
         let archived = || archived(shard) >= shard.view.progress().user_end;
-        let deadline = shared.clock.wall().monotonic() + Duration::from_secs(60);
+        let deadline = archive.context.clock.wall().monotonic() + Duration::from_secs(60);
         while !archived() || !closed() {
             let (archived, closed) = (archived(), closed());
-            assert!(shared.clock.wall().monotonic() < deadline, "archived: {archived}, closed: {closed}");
+            assert!(
+                archive.context.clock.wall().monotonic() < deadline,
+                "archived: {archived}, closed: {closed}"
+            );
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
@@ -138,7 +148,7 @@ async fn slow_shard_delays_neither_other_shards_nor_cycles() {
 #[tokio::test(flavor = "multi_thread")]
 async fn quick_verification_keeps_findings_of_a_full_one() {
     let (node, _) = start().await;
-    let shared = &node.0.local.archive().unwrap().shared;
+    let archive = node.0.local.archive().unwrap();
     node.0.local.archive().unwrap().opened().await.unwrap();
     let verify = async |seconds: u64, depth: Depth, keys: &[&str]| {
         let findings =
@@ -147,7 +157,7 @@ async fn quick_verification_keeps_findings_of_a_full_one() {
             id: uuid::Uuid::from_u128(seconds.into()),
             time: HybridTime::from_micros(seconds * 1_000_000),
             depth,
-            branch: shared.settings.branch.clone(),
+            branch: archive.context.settings.branch.clone(),
             shards: vec![],
             objects: 1,
             bytes: 1,
@@ -155,8 +165,8 @@ async fn quick_verification_keeps_findings_of_a_full_one() {
             findings: findings.collect(),
             newest: vec![],
         };
-        verdict.write(&shared.store).await.unwrap();
-        shared.refresh_verification().await;
+        verdict.write(&archive.context.store).await.unwrap();
+        archive.reports.refresh_verification().await;
         node.0.local.archive().unwrap().observe(node.metrics().observed());
         let page = node.metrics().render();
         let value = |name: &str| {

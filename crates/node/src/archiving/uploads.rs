@@ -4,6 +4,7 @@
 //! An upload task retries until it succeeds, and locks the shard's archiver only during an attempt. So a shard that can't be archived, or
 //! has a large backlog, delays no other shard.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -15,8 +16,10 @@ use duramen_types::{Index, ShardId};
 use tokio::sync::{Notify, watch};
 use tracing::{Instrument as _, field};
 
+use super::context::Context;
 use super::errors::Activity;
-use super::{ArchiverSlot, OpenArchive, Shared};
+use super::open::open_shard;
+use super::{ArchiverSlot, OpenArchive};
 
 /// The minimum time between two requested uploads of one shard.
 const REQUEST_PAUSE: Duration = Duration::from_millis(500);
@@ -25,9 +28,16 @@ const LONGEST_RETRY: Duration = Duration::from_secs(10);
 /// The longest retry delay for failures that an operator has to fix.
 const LONGEST_PERMANENT_RETRY: Duration = Duration::from_secs(60);
 
-/// Whether another node writes to the branch. That stops this node's archiving until it restarts.
-#[derive(Debug, Default)]
-pub(super) struct CompetingWriter(AtomicBool);
+/// The uploads of all local replicas.
+#[derive(Debug)]
+pub(super) struct Uploads {
+    context: Arc<Context>,
+    requests: BTreeMap<ShardId, Requests>,
+    /// Whether another node writes to the branch. That stops this node's archiving until it restarts.
+    competing_writer: AtomicBool,
+    /// Triggers an archive cycle, because a shard has unarchived entries.
+    pub(super) activity: Notify,
+}
 
 /// The requests to a shard's upload task.
 #[derive(Debug, Default)]
@@ -68,11 +78,6 @@ pub(super) enum UploadFailure {
 }
 
 impl Requests {
-    /// Requests an upload without waiting for it.
-    pub(super) fn request(&self) {
-        self.soon.notify_one();
-    }
-
     /// Waits until all committed entries are archived. Returns false if that needs an operator.
     pub(super) async fn cut(&self) -> bool {
         let mut results = self.last_result.subscribe();
@@ -95,60 +100,82 @@ impl Requests {
     }
 }
 
-/// Uploads the shard on request, retrying until it succeeds.
-pub(super) async fn run(shared: Arc<Shared>, opened: Arc<OpenArchive>, shard: Arc<Shard>) {
-    let Some(pending) = shared.pending.get(&shard.id) else { return };
-    let requests = &pending.requests;
-    let mut waiting = requests.waiting.subscribe();
-    let (mut tried, mut last, mut pause) = (0, None, Duration::ZERO);
-    loop {
-        let unless_waited_for = async {
-            tokio::time::sleep(pause).await;
-            if last.is_none() {
-                requests.soon.notified().await;
-            }
-        };
-        let waited_for = tokio::select! {
-            biased;
-            waiting = waiting.wait_for(|waiting| *waiting > tried) => waiting.is_ok(),
-            () = unless_waited_for => false,
-        };
-        tried = *waiting.borrow();
-        let cut = shared.cut(&opened, &shard, shard.view.progress().end, UploadTrigger::UserEntries);
-        match cut.instrument(traced!(parent: None, "requested_cut")).await {
-            Ok(()) => {
-                requests.result(UploadResult { waiting: tried, archived: true });
-                if requests.failing.swap(false, Ordering::AcqRel) {
-                    shared.activity.notify_one();
+impl Uploads {
+    pub(super) fn new(context: Arc<Context>) -> Self {
+        let requests = context.shards.all().iter().map(|shard| (shard.id, Requests::default())).collect();
+        Self { context, requests, competing_writer: AtomicBool::new(false), activity: Notify::new() }
+    }
+
+    /// Requests an upload of `shard` without waiting for it.
+    pub(super) fn request(&self, shard: ShardId) {
+        if let Some(requests) = self.requests.get(&shard) {
+            requests.soon.notify_one();
+        }
+    }
+
+    /// Each local replica with the requests to its task.
+    pub(super) fn each(&self) -> impl Iterator<Item = (&Arc<Shard>, &Requests)> {
+        self.context.shards.all().iter().filter_map(|shard| Some((shard, self.requests.get(&shard.id)?)))
+    }
+
+    /// The shards that this node archives: those that it leads.
+    pub(super) fn led(&self) -> impl Iterator<Item = (&Arc<Shard>, &Requests)> {
+        self.each().filter(|(shard, _)| !shard.has_peers() || shard.is_leader())
+    }
+
+    /// Uploads the shard on request, retrying until it succeeds.
+    pub(super) async fn run(self: Arc<Self>, opened: Arc<OpenArchive>, shard: Arc<Shard>) {
+        let Some(requests) = self.requests.get(&shard.id) else { return };
+
+        let mut waiting = requests.waiting.subscribe();
+        let (mut tried, mut last, mut pause) = (0, None, Duration::ZERO);
+        loop {
+            let unless_waited_for = async {
+                tokio::time::sleep(pause).await;
+                if last.is_none() {
+                    requests.soon.notified().await;
                 }
-                (last, pause) = (None, if waited_for { Duration::ZERO } else { REQUEST_PAUSE });
-            }
-            Err(_) if shared.has_competing_writer() => {
-                // This is permanent: an operator has to decide which of the two writers continues.
-                requests.result(UploadResult { waiting: u64::MAX, archived: false });
-                return;
-            }
-            Err(failure) => {
-                requests.failing.store(true, Ordering::Release);
-                let longest = match failure {
-                    UploadFailure::Transient => LONGEST_RETRY,
-                    UploadFailure::Permanent => LONGEST_PERMANENT_RETRY,
-                };
-                // Fail the waiters only if the error has survived reopening the archiver.
-                if (last, failure) == (Some(UploadFailure::Permanent), UploadFailure::Permanent) {
-                    requests.result(UploadResult { waiting: tried, archived: false });
+            };
+            let waited_for = tokio::select! {
+                biased;
+                waiting = waiting.wait_for(|waiting| *waiting > tried) => waiting.is_ok(),
+                () = unless_waited_for => false,
+            };
+            tried = *waiting.borrow();
+            let cut = self.cut(&opened, &shard, shard.view.progress().end, UploadTrigger::UserEntries);
+            match cut.instrument(traced!(parent: None, "requested_cut")).await {
+                Ok(()) => {
+                    requests.result(UploadResult { waiting: tried, archived: true });
+                    if requests.failing.swap(false, Ordering::AcqRel) {
+                        self.activity.notify_one();
+                    }
+                    (last, pause) = (None, if waited_for { Duration::ZERO } else { REQUEST_PAUSE });
                 }
-                pause = if last.is_some() { (pause * 2).min(longest) } else { FIRST_RETRY };
-                last = Some(failure);
+                Err(_) if self.has_competing_writer() => {
+                    // This is permanent: an operator has to decide which of the two writers continues.
+                    requests.result(UploadResult { waiting: u64::MAX, archived: false });
+                    return;
+                }
+                Err(failure) => {
+                    requests.failing.store(true, Ordering::Release);
+                    let longest = match failure {
+                        UploadFailure::Transient => LONGEST_RETRY,
+                        UploadFailure::Permanent => LONGEST_PERMANENT_RETRY,
+                    };
+                    // Fail the waiters only if the error has survived reopening the archiver.
+                    if (last, failure) == (Some(UploadFailure::Permanent), UploadFailure::Permanent) {
+                        requests.result(UploadResult { waiting: tried, archived: false });
+                    }
+                    pause = if last.is_some() { (pause * 2).min(longest) } else { FIRST_RETRY };
+                    last = Some(failure);
+                }
             }
         }
     }
-}
 
-impl Shared {
     /// Whether another node archives the branch.
     pub(super) fn has_competing_writer(&self) -> bool {
-        self.competing_writer.0.load(Ordering::Acquire)
+        self.competing_writer.load(Ordering::Acquire)
     }
 
     /// Makes one attempt to archive the shard's entries before `through`. If no unarchived entry justifies an upload, it only checks for a
@@ -178,7 +205,7 @@ impl Shared {
             UploadTrigger::AnyEntry => through,
         };
         let is_due = wanted > archiver.end();
-        let begun = self.clock.wall().monotonic();
+        let begun = self.context.clock.wall().monotonic();
         let span = traced!(
             "cut",
             shard = i64::from(shard.id.get()),
@@ -188,21 +215,23 @@ impl Shared {
         );
         let cut = async {
             if is_due {
-                return archiver.cut(&self.wal, through, |boundary| opened.reached(shard, boundary)).await;
+                return archiver
+                    .cut(&self.context.wal, through, |boundary| opened.reached(shard, boundary))
+                    .await;
             }
-            archiver.check_alone(self.settings.archive.check_interval).await.map(|()| Cut::default())
+            archiver.check_alone(self.context.settings.archive.check_interval).await.map(|()| Cut::default())
         };
         match cut.instrument(span.clone()).await {
             Ok(_) if !is_due => {
                 // Any earlier error no longer applies.
-                self.errors.recovered(part);
+                self.context.errors.recovered(part);
                 Ok(())
             }
             Ok(cut) => {
                 span.record("segments", number(cut.segments)).record("bytes", number(cut.bytes));
-                let took = self.clock.wall().monotonic().saturating_sub(begun);
-                self.metrics.uploaded(cut.bytes, took.as_secs_f64());
-                self.errors.succeeded(part);
+                let took = self.context.clock.wall().monotonic().saturating_sub(begun);
+                self.context.metrics.uploaded(cut.bytes, took.as_secs_f64());
+                self.context.errors.succeeded(part);
                 shard.note_archived(archiver.manifest(), archiver.end());
                 tracing::debug!(
                     shard = %shard.id, end = %archiver.end(), segments = cut.segments, bytes = cut.bytes,
@@ -211,8 +240,8 @@ impl Shared {
                 Ok(())
             }
             Err(error) => {
-                self.metrics.upload_failed();
-                self.errors.failed(part, error.to_string());
+                self.context.metrics.upload_failed();
+                self.context.errors.failed(part, error.to_string());
                 let reopened = self.reopen(opened, shard, archiver, &error).await;
                 if error.is_retryable() {
                     Err(UploadFailure::Transient)
@@ -242,14 +271,14 @@ impl Shared {
             let open = async {
                 let log = opened.view.log(shard.id).await?;
                 log.refresh().await?;
-                self.open_shard(shard, None, &opened.view, &opened.history, &opened.tiering).await
+                open_shard(&self.context, shard, None, &opened.view, &opened.history, &opened.tiering).await
             };
             let archiver = match open.await {
                 Ok(archiver) => archiver,
                 // The new leader will archive the shard.
                 Err(_) if !shard.is_up_to_date().await => return Ok(None),
                 Err(error) => {
-                    self.errors.failed(Activity::Shard(shard.id), error.to_string());
+                    self.context.errors.failed(Activity::Shard(shard.id), error.to_string());
                     return Err(UploadFailure::Transient);
                 }
             };
@@ -270,7 +299,7 @@ impl Shared {
         archiver: &mut ShardArchiver,
         why: &duramen_tiering::Error,
     ) -> Result<(), UploadFailure> {
-        match archiver.reload(&self.wal, &opened.view, &opened.history).await {
+        match archiver.reload(&self.context.wal, &opened.view, &opened.history).await {
             Ok(()) => {
                 opened.reached(shard, archiver.boundary());
                 shard.note_archived(archiver.manifest(), archiver.end());
@@ -280,14 +309,14 @@ impl Shared {
                 Err(UploadFailure::Transient)
             }
             Err(error @ duramen_tiering::Error::Rival { .. }) => {
-                self.errors.failed(Activity::Shard(shard.id), error.to_string());
+                self.context.errors.failed(Activity::Shard(shard.id), error.to_string());
                 // None of this node's history may be archived any more, in any shard.
-                self.competing_writer.0.store(true, Ordering::Release);
+                self.competing_writer.store(true, Ordering::Release);
                 Err(UploadFailure::Permanent)
             }
             Err(error) => {
                 // The first error may be the cause of both.
-                self.errors.failed(
+                self.context.errors.failed(
                     Activity::Shard(shard.id),
                     format!("{why}; restarting the upload failed too: {error}"),
                 );
@@ -299,10 +328,10 @@ impl Shared {
     /// Makes the entries durable locally before they are archived. With `fsync = "interval"` a crash could lose them, and the archive would
     /// then hold a history that this node's Raft log doesn't continue. Returns false if the WAL has failed.
     async fn sync(&self, shard: ShardId, through: Index) -> bool {
-        if self.wal.log_state(shard).flushed >= through {
+        if self.context.wal.log_state(shard).flushed >= through {
             return true;
         }
-        let wal = self.wal.clone();
-        matches!(self.settings.blocking.run(move || wal.sync()).await, Ok(Ok(())))
+        let wal = self.context.wal.clone();
+        matches!(self.context.settings.blocking.run(move || wal.sync()).await, Ok(Ok(())))
     }
 }

@@ -14,7 +14,8 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
-use super::{Shared, archived};
+use super::archived;
+use super::context::Context;
 
 const FORMAT_VERSION: u32 = 1;
 const MAX_FILE_BYTES: u64 = 16 << 20;
@@ -82,49 +83,47 @@ impl WatermarkCache {
         self.changed.notify_one();
     }
 
-    /// A lower bound of the shard's archived end.
-    pub(super) fn end(&self, shard: ShardId) -> Index {
-        self.note.lock().ends.get(usize::from(shard.get())).copied().unwrap_or_default()
+    /// Keeps the file up to date, writing it at most once a minute.
+    pub(super) async fn run(self: Arc<Self>, context: Arc<Context>) {
+        loop {
+            self.changed.notified().await;
+            self.save(&context).await;
+            tokio::time::sleep(WRITE_INTERVAL).await;
+        }
     }
-}
 
-/// Keeps the file up to date, writing it at most once a minute.
-pub(super) async fn run(shared: Arc<Shared>) {
-    loop {
-        shared.watermarks.changed.notified().await;
-        shared.save_watermarks().await;
-        tokio::time::sleep(WRITE_INTERVAL).await;
-    }
-}
-
-impl Shared {
     /// Writes the archived ends if they are known and have changed. The file survives a power cut.
-    pub(super) async fn save_watermarks(&self) {
-        if self.opening.opened().is_none() {
+    pub(super) async fn save(&self, context: &Context) {
+        if context.opening.opened().is_none() {
             return;
         }
-        let ids = 0..=self.shards.all().last().map_or(0, |last| last.id.get());
+        let ids = 0..=context.shards.all().last().map_or(0, |last| last.id.get());
         let ends: Vec<_> = ids
-            .map(|id| self.shards.get(ShardId::new(id)).map_or(Index::ZERO, |shard| archived(shard)))
+            .map(|id| context.shards.get(ShardId::new(id)).map_or(Index::ZERO, |shard| archived(shard)))
             .collect();
-        let mut note = self.watermarks.note.lock().clone();
+        let mut note = self.note.lock().clone();
         if note.ends == ends {
             return;
         }
         note.ends = ends;
-        let (disk, path) = (Arc::clone(&self.watermarks.disk), self.watermarks.path.clone());
+        let (disk, path) = (Arc::clone(&self.disk), self.path.clone());
         let written = note.clone();
-        let write = self.settings.blocking.run(move || {
+        let write = context.settings.blocking.run(move || {
             let bytes = serde_json::to_vec_pretty(&written)?;
             durable::write_file(&*disk, &path, &bytes)
         });
         match write.await {
-            Ok(Ok(())) => *self.watermarks.note.lock() = note,
+            Ok(Ok(())) => *self.note.lock() = note,
             Ok(Err(error)) => {
-                tracing::debug!(path = %self.watermarks.path.display(), %error, "failed to save the archive positions")
+                tracing::debug!(path = %self.path.display(), %error, "failed to save the archive positions")
             }
             Err(_) => {}
         }
+    }
+
+    /// A lower bound of the shard's archived end.
+    pub(super) fn end(&self, shard: ShardId) -> Index {
+        self.note.lock().ends.get(usize::from(shard.get())).copied().unwrap_or_default()
     }
 }
 

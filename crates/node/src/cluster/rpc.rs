@@ -181,7 +181,7 @@ impl Handler {
         let ShardMessage { rpc, shard: id, body, .. } = message;
         let shard = self.local.shards.get(id).ok_or(Rejection::NoReplica(id))?;
         let load_state: &StateLoader<'_> =
-            &|end| Box::pin(async move { Ok(self.local.archive()?.state_before(id, end).await?) });
+            &|end| Box::pin(async move { Ok(self.local.archive()?.cold.state_before(id, end).await?) });
         Ok(shard.handle(rpc, body, load_state).await?)
     }
 }

@@ -14,12 +14,12 @@ use parking_lot::Mutex;
 use super::Right::{Admin, Append, Read};
 use super::{Action, Entry, Guard, Limit, Right, Token};
 use crate::access_control::Throttle;
-use crate::kafka::lookup::{Items, OFFSETS_TOPIC, Partition};
 use crate::kafka::misdirection::Misdirection;
-use crate::kafka::past::{View, requested_time};
 use crate::kafka::position_reset::PositionReset;
 use crate::kafka::sequence_gate::SequenceGate;
 use crate::kafka::{ErrorCode, Kafka, KafkaError, KafkaResult, Listener};
+use crate::topics::lookup::{Items, OFFSETS_TOPIC, Partition};
+use crate::topics::past::{View, requested_time};
 
 /// Any of these rights allows a client to see that a topic exists.
 const ANY_RIGHT: &[Right] = &[Read, Append, Admin];

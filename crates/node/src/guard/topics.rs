@@ -7,7 +7,7 @@ use duramen_types::{HybridTime, StreamConfig};
 
 use super::Right::{Admin, Append, Read};
 use super::{Entry, Guard};
-use crate::kafka::{NewTopic, SettingChange, TopicChange};
+use crate::topics::{NewTopic, SettingChange, TopicChange};
 
 impl Guard {
     /// Without `partitions`, the topic gets `kafka.default_partitions`. The Kafka settings take precedence over `config`.

@@ -13,14 +13,15 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::{MutexGuard, RwLock, oneshot};
 
-use super::group::{Group, Reply, subscribed_topics};
-use super::lookup::Directory;
-use super::past::View;
+use super::group::{Group, Reply};
 use super::subscriptions::{Subscriptions, check_may_join};
 use super::{
     Assigned, ErrorCode, GroupState, JoinOutcome, JoinRequest, KafkaError, KafkaResult, MemberRef,
     SyncRequest,
 };
+use crate::topics::consumers::subscribed_topics;
+use crate::topics::lookup::Directory;
+use crate::topics::past::View;
 
 /// The maximum size of a group's members, unless `log.batch_limit` is lower. A generation is stored in one entry.
 const MAX_GROUP_BYTES: usize = 8 << 20;

@@ -6,8 +6,8 @@
 
 use duramen_types::{Offset, batch};
 
-use super::lookup::Items;
 use super::{FetchPosition, Fetched};
+use crate::topics::lookup::Items;
 
 /// `positions` are those of the request, each with the epoch of the record before it.
 pub(crate) fn add_empty_batches(fetched: &mut Fetched, positions: &Items<(FetchPosition, i32)>) {

@@ -11,10 +11,10 @@ use tokio::sync::futures::OwnedNotified;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::lookup::{Directory, Items, Located, Lookup, Partition};
-use super::past::View;
 use super::{ErrorCode, KafkaResult};
 use crate::read::{Chunk, ChunkReader, RawBatch, Reads};
+use crate::topics::lookup::{Directory, Items, Located, Lookup, Partition};
+use crate::topics::past::View;
 
 /// The most bytes of records in a response, unless its first batch is larger.
 const MAX_RESPONSE_BYTES: usize = 8 << 20;

@@ -19,9 +19,10 @@ use std::time::Duration;
 
 use duramen_types::kafka::{GroupMember, Membership};
 
+pub(crate) use self::messages::Reply;
 pub use self::messages::{Assigned, GroupState, JoinOutcome, JoinRequest, Joined, MemberRef, SyncRequest};
-pub(crate) use self::messages::{Reply, subscribed_topics};
 use super::ErrorCode;
+use crate::topics::consumers::subscribed_topics;
 
 /// The maximum number of ids that were assigned to clients which have not joined with them yet.
 const MAX_PENDING_IDS: usize = 10_000;

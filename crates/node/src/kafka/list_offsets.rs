@@ -6,8 +6,8 @@ use duramen_api::StreamRef;
 use duramen_types::Offset;
 
 use super::KafkaResult;
-use super::lookup::Located;
 use crate::read::Reads;
+use crate::topics::lookup::Located;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]

@@ -9,8 +9,9 @@ use duramen_replication::shard::Shard;
 use duramen_types::{ClusterId, ShardId};
 use uuid::Uuid;
 
-use super::lookup::{Directory, Lookup, OFFSETS_TOPIC, Partition};
-use super::{ErrorCode, KafkaResult, topics};
+use super::{ErrorCode, KafkaResult};
+use crate::topics::admin;
+use crate::topics::lookup::{Directory, Lookup, OFFSETS_TOPIC, Partition};
 
 /// How long a metadata request waits for a shard. After that it reports what this node's replica has.
 pub(crate) const SYNC_TIMEOUT: Duration = Duration::from_millis(200);
@@ -152,7 +153,7 @@ impl ClusterMetadata {
             PartitionMetadata { leader, leader_epoch, ..shard }
         };
         Ok(TopicMetadata {
-            id: topics::uuid(directory, name, id),
+            id: admin::uuid(directory, name, id),
             is_internal: name.name.as_str() == OFFSETS_TOPIC,
             partitions: partitions.iter().map(describe).collect(),
         })

@@ -16,11 +16,11 @@ use parking_lot::Mutex;
 
 use self::past::PastOffsets;
 use super::coordinator::{Coordinator, GroupKey, OpenGroup};
-use super::lookup::{Directory, Items, Located, Lookup, Partition};
-use super::past::View;
 use super::subscriptions::{overlooks, was_added_under};
 use super::{ErrorCode, GroupState, KafkaError, KafkaResult, MemberRef};
 use crate::errors::rejected;
+use crate::topics::lookup::{Directory, Items, Located, Lookup, Partition};
+use crate::topics::past::View;
 
 /// KafkaJS commits this offset to reset a group to the first record.
 const EARLIEST: i64 = -2;

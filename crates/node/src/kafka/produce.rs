@@ -10,12 +10,13 @@ use duramen_types::{Acknowledgement, BatchHeader, Offset, StreamConfig, Timestam
 use futures::future::{BoxFuture, join_all, ready};
 use tokio::sync::Semaphore;
 
-use super::lookup::{Directory, Items, Located, Lookup, Partition};
-use super::past::View;
 use super::sequence_gate::SequenceGate;
-use super::{ErrorCode, KafkaError, KafkaResult, settings};
+use super::{ErrorCode, KafkaError, KafkaResult};
 use crate::append::Appends;
 use crate::errors::restoring;
+use crate::topics::lookup::{Directory, Items, Located, Lookup, Partition};
+use crate::topics::past::View;
+use crate::topics::settings;
 
 /// A batch that is larger than this when it is decompressed is validated on a thread that may block.
 const MAX_INLINE_BYTES: usize = 256 << 10;

@@ -3,7 +3,7 @@
 //! A member keeps its positions in memory, and many clients never check them. So when another stream takes the name of a subscribed topic,
 //! the coordinator drops the group's members. They then join again, and continue at the committed offsets (ADR 37).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::iter::successors;
 
 use duramen_api::StreamRef;
@@ -12,10 +12,10 @@ use duramen_state::{Change, Event, Restore, ShardState, StoredGroup};
 use duramen_types::kafka::{GroupId, Membership};
 use duramen_types::{CursorName, HybridTime, RestoreMode, StreamId, StreamName, TenantName};
 
-use super::group::subscribed_topics;
-use super::lookup::{Directory, Located, Partition};
-use super::past::View;
 use super::{ErrorCode, JoinRequest, KafkaResult};
+use crate::topics::consumers::{subscribed_topics, topics_of};
+use crate::topics::lookup::{Directory, Located, Partition};
+use crate::topics::past::View;
 
 /// The topics of one group's members.
 #[derive(Debug, Default)]
@@ -96,10 +96,6 @@ fn is_untrim_of(state: &ShardState, current: StreamId, previous: StreamId) -> bo
     successors(Some(current), trimmed).any(|stream| stream == previous)
 }
 
-fn topics_of(membership: &Membership) -> BTreeSet<StreamName> {
-    subscribed_topics(&membership.protocol_type, membership.members.values())
-}
-
 /// Makes a client wait for the restore of one of its topics, unless the restore can handle its group.
 pub(super) fn check_may_join(
     directory: &Directory,
@@ -138,40 +134,4 @@ pub(super) fn was_added_under(
     let mut cancelled = state.journal().events().filter_map(Event::cancelled_keep_new);
     cancelled
         .any(|job| job.spec.live == live && job.cursors.contains_key(group) && created > Some(job.started))
-}
-
-/// A stored group whose members subscribe to the topic, according to this node's replicas.
-pub(crate) fn subscribed_group(directory: &Directory, topic: &StreamRef) -> Option<GroupId> {
-    // A restored shard is about to drop its members.
-    let mut shards =
-        directory.local.shards.data().iter().filter(|shard| shard.view.pending_epoch().is_none());
-    let subscribes = |(id, group): &(&GroupId, &StoredGroup)| {
-        id.tenant == topic.tenant && topics_of(&group.membership).contains(&topic.name)
-    };
-    shards.find_map(|shard| Some(shard.view.state.read().kafka().groups.iter().find(subscribes)?.0.clone()))
-}
-
-/// The stored groups that subscribe to the topic, or that have an offset in it.
-pub(crate) fn consuming_groups(directory: &Directory, topic: &StreamRef) -> BTreeSet<CursorName> {
-    let count = directory.lookup(&View::Live).local_topic(topic, |_, _, topic| topic.config.partitions);
-    let mut cursors = BTreeSet::new();
-    for index in 0..count.unwrap_or_default() {
-        let partition = Partition::new(topic, index).stream;
-        if let Some((_, stream)) =
-            directory.shard(&partition).view.state.read().find(&partition.tenant, &partition.name)
-        {
-            cursors.extend(stream.cursors.keys().cloned());
-        }
-    }
-    let mut names = BTreeSet::new();
-    for shard in directory.local.shards.data() {
-        let state = shard.view.state.read();
-        for (id, group) in state.kafka().groups.iter().filter(|(id, _)| id.tenant == topic.tenant) {
-            let has_offset = group.topics.contains(&topic.name) && cursors.contains(&id.name);
-            if has_offset || topics_of(&group.membership).contains(&topic.name) {
-                names.insert(id.name.clone());
-            }
-        }
-    }
-    names
 }

@@ -44,7 +44,7 @@ impl Node {
 
     /// Changes the stream, and all other partitions of its topic.
     pub async fn configure_stream(&self, stream: &StreamRef, patch: StreamConfigPatch) -> Result<StreamInfo> {
-        self.0.kafka.topics.configure(stream, patch).await
+        self.0.topics.configure(stream, patch).await
     }
 
     /// Makes `to` the first readable offset, unless the stream is trimmed further already. Returns the first readable offset and the time
@@ -57,7 +57,7 @@ impl Node {
     ///
     /// Returns the time of the commit. The stream can still be read `as_of` an earlier time.
     pub async fn delete_stream(&self, stream: &StreamRef) -> Result<HybridTime> {
-        Ok(self.0.kafka.topics.delete(stream, None).await?)
+        Ok(self.0.topics.delete(stream, None).await?)
     }
 
     /// Compare-and-set: fails with [`Code::Fenced`](duramen_api::Code::Fenced) unless the stream's token is `expected`. Returns the time of

@@ -9,9 +9,9 @@ use futures::future::{BoxFuture, try_join_all};
 
 use super::Node;
 use crate::errors::{missing_at, unknown_stream};
-use crate::kafka::lookup::Partition;
-use crate::kafka::past::View;
-use crate::kafka::{NewTopic, TopicChange};
+use crate::topics::lookup::Partition;
+use crate::topics::past::View;
+use crate::topics::{NewTopic, TopicChange};
 
 impl Node {
     pub(crate) fn create_topic<'a>(
@@ -20,7 +20,7 @@ impl Node {
         new: &'a NewTopic,
     ) -> BoxFuture<'a, Result<TopicDescription>> {
         Box::pin(async move {
-            self.0.kafka.topics.create(name, new).await?;
+            self.0.topics.create(name, new).await?;
             self.describe_changed_topic(name).await
         })
     }
@@ -32,7 +32,7 @@ impl Node {
     ) -> BoxFuture<'a, Result<TopicDescription>> {
         Box::pin(async move {
             self.0.catalog.check_tenant(&name.tenant).await?;
-            self.0.kafka.topics.alter(name, change).await?;
+            self.0.topics.alter(name, change).await?;
             self.describe_changed_topic(name).await
         })
     }
@@ -61,7 +61,7 @@ impl Node {
                     format!("stream {name} is not a topic; use the name before the '~'"),
                 ));
             }
-            let (directory, catalog) = (&self.0.kafka.directory, &self.0.catalog);
+            let (directory, catalog) = (&self.0.topics.directory, &self.0.catalog);
             let find = |view: &View, stream: &StreamRef| {
                 let shard = directory.shard(stream);
                 view.read(shard, |state| {
@@ -80,7 +80,7 @@ impl Node {
             let Some((id, partitions)) = topic else {
                 return Ok(TopicDescription { partitions: 1, settings: BTreeMap::new(), streams });
             };
-            let settings = self.0.kafka.topics.describe(&mut directory.lookup(&view), name).await?.settings;
+            let settings = self.0.topics.describe(&mut directory.lookup(&view), name).await?.settings;
             let others: Vec<_> = (1..partitions).map(|index| Partition::new(name, index).stream).collect();
             let view = self.view_of(&others, as_of).await?;
             for (stream, topic) in others.iter().filter_map(|stream| find(&view, stream)) {
@@ -97,7 +97,7 @@ impl Node {
 
     /// A view that is valid only for the shards of `streams`.
     async fn view_of(&self, streams: &[StreamRef], as_of: Option<HybridTime>) -> Result<View> {
-        let directory = &self.0.kafka.directory;
+        let directory = &self.0.topics.directory;
         let shards: BTreeMap<_, _> =
             streams.iter().map(|stream| directory.shard(stream)).map(|shard| (shard.id, shard)).collect();
         let Some(time) = as_of else {

@@ -220,14 +220,14 @@ impl AsOf {
 
     async fn archived_state(&self, shard: &Shard, time: HybridTime) -> Result<Option<Arc<ShardState>>> {
         match &self.local.archive {
-            Some(archive) => archive.state_as_of(shard.id, time).await,
+            Some(archive) => archive.cold.state_as_of(shard.id, time).await,
             None => Ok(None),
         }
     }
 
     async fn archive_boundary(&self, shard: ShardId) -> Result<Option<Arc<ShardState>>> {
         match &self.local.archive {
-            Some(archive) => archive.boundary(shard).await.map(Some),
+            Some(archive) => archive.cold.boundary(shard).await.map(Some),
             None => Ok(None),
         }
     }

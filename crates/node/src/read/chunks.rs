@@ -11,8 +11,8 @@ use duramen_types::{Offset, StreamId};
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 
-use super::{ReadSession, Reads};
-use crate::archiving::{ColdReader, ReadPurpose};
+use super::Reads;
+use crate::archiving::ColdReader;
 use crate::call::attended;
 
 /// The number of cold reads that are kept open between two chunks. Each one holds a few MiB.
@@ -69,54 +69,54 @@ impl ChunkReader {
     /// it comes before the first batch.
     pub(crate) async fn read(&self, chunk: Chunk<'_>, mut sink: impl FnMut(RawBatch<'_>)) -> Result<Offset> {
         let Range { start, end } = chunk.offsets;
-        let mut session = self.reads.range(chunk.name, chunk.stream, start..end);
-        (session.purpose, session.is_for_client, session.is_raw) = (ReadPurpose::Ordinary, true, true);
-        session.bytes_left = chunk.max_bytes as u64;
-        let (mut held, begun) = (None, session.now());
+        let mut source = self.reads.range_source(chunk.name, chunk.stream, start..end).raw();
+        source.use_permits();
+        source.set_limits(u64::MAX, chunk.max_bytes as u64);
+        let begun = self.reads.now();
+        let mut held = None;
         if let Some(parked) = self.unpark(&chunk) {
-            (held, session.cold) = (parked.batch, Some(parked.reader));
+            held = parked.batch;
+            source.resume_cold(parked.reader);
         }
         self.reads.local.metrics.read_begun();
-        while session.next < end {
-            if session.served && next_size(&session).is_some_and(|size| size > session.bytes_left) {
+        while source.position() < end {
+            if source.has_served() && source.is_next_too_large() {
                 break;
             }
             let batch = match held.take() {
                 Some(batch) => batch,
-                None => match timeout_at(chunk.deadline, attended(session.fetch(end))).await {
+                None => match timeout_at(chunk.deadline, attended(source.fetch(end))).await {
                     Ok(Ok(batch)) => batch,
-                    Ok(Err(_)) if session.served => return Ok(session.next),
+                    Ok(Err(_)) if source.has_served() => return Ok(source.position()),
                     Ok(Err(error)) => return Err(error),
                     Err(_) => break,
                 },
             };
-            if !session.served {
-                self.reads
-                    .local
-                    .metrics
-                    .read_answered(session.source(), session.now().saturating_sub(begun).as_secs_f64());
+            if !source.has_served() {
+                source.record_latency(self.reads.now().saturating_sub(begun));
             }
-            if batch.batch.len() as u64 > session.bytes_left && (session.served || !chunk.at_least_one) {
+            if !source.has_room_for(&batch) && (source.has_served() || !chunk.at_least_one) {
                 held = Some(batch);
                 break;
             }
-            let (size, entry) = (batch.batch.len(), session.entries.front());
+            let size = batch.batch.len();
             let may_be_kept = size >= MIN_SHARED_BYTES
-                && entry.is_some_and(|(_, entry)| entry.payload().len() <= MAX_RETENTION_FACTOR * size);
+                && source.entry_bytes().is_some_and(|bytes| bytes <= MAX_RETENTION_FACTOR * size);
             sink(RawBatch { bytes: &batch.batch, base: batch.base, may_be_kept });
-            session.pass(&batch);
+            source.advance(&batch);
         }
-        if let Some(reader) = session.cold.take().filter(|_| session.next < end) {
+        let next = source.position();
+        if let Some(reader) = source.into_cold().filter(|_| next < end) {
             let mut parked = self.parked.lock();
             parked.push_front(Parked {
-                position: (chunk.name.clone(), chunk.stream, session.next),
+                position: (chunk.name.clone(), chunk.stream, next),
                 batch: held,
                 reader,
                 since: Instant::now(),
             });
             parked.truncate(MAX_PARKED);
         }
-        Ok(session.next)
+        Ok(next)
     }
 
     fn unpark(&self, chunk: &Chunk<'_>) -> Option<Parked> {
@@ -131,11 +131,4 @@ impl ChunkReader {
     pub(crate) fn sweep(&self) {
         self.parked.lock().retain(|parked| parked.since.elapsed() < PARKED_TIMEOUT);
     }
-}
-
-/// The size of the session's next batch, if the hot index tells it without a read.
-fn next_size(session: &ReadSession) -> Option<u64> {
-    let mut rows = session.rows.iter().skip_while(|row| row.end() <= session.next);
-    let (next, after) = (rows.next()?, rows.next()?);
-    after.before.checked_sub(next.before)
 }

@@ -1,26 +1,23 @@
 //! Opens a read: finds the stream, and the offset at which the read starts.
 
-use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use duramen_api::{Code, Error, ReadFrom, ReadRequest, Result, StreamRef};
 use duramen_config::Listen;
 use duramen_replication::shard::Shard;
 use duramen_telemetry::ReadSource;
-use duramen_types::batch::Batch;
 use duramen_types::{HybridTime, Offset, StreamId};
-use futures::future::BoxFuture;
 
 use super::as_of::{AsOf, PastStream};
 use super::permits::ReadPermits;
-use super::{Extent, ReadSession, Scope, below_trim, blocking};
+use super::source::BatchSource;
+use super::{Extent, ReadSession, Scope, below_trim};
 use crate::archiving::{ColdReader, ReadPurpose};
-use crate::call::attended;
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
 use crate::corruption::Corruption;
-use crate::errors::corrupt;
 use crate::local::LocalNode;
 
 /// Opens reads, and holds what their sessions share.
@@ -51,9 +48,9 @@ impl Reads {
     pub(crate) async fn read(self: &Arc<Self>, request: ReadRequest) -> Result<ReadSession> {
         self.cluster.merge_client_time(request.seen).await?;
         self.local.metrics.read_begun();
-        let begun = self.local.clock.wall().monotonic();
+        let begun = self.now();
         let follow = request.follow;
-        let limits = (request.max_records.unwrap_or(u64::MAX), request.max_bytes.unwrap_or(u64::MAX));
+
         let mut session = match request.as_of {
             Some(_) if follow => {
                 return Err(Error::new(
@@ -65,9 +62,11 @@ impl Reads {
             None => self.live(&request.stream, &request.from).await?,
         };
         session.follow = follow;
-        session.is_for_client = true;
-        session.opening = Some(self.local.clock.wall().monotonic().saturating_sub(begun));
-        (session.records_left, session.bytes_left) = limits;
+        session.source.use_permits();
+        session.opening = Some(self.now().saturating_sub(begun));
+        session
+            .source
+            .set_limits(request.max_records.unwrap_or(u64::MAX), request.max_bytes.unwrap_or(u64::MAX));
         Ok(session)
     }
 
@@ -92,7 +91,8 @@ impl Reads {
             _ => error,
         })?;
         let scope = Scope::Live(shard.view.follow(stream));
-        let mut session = self.session(shard, name, stream, scope, first);
+        let mut session =
+            self.session(self.source(Extent { shard, name: name.clone(), stream, scope }, first));
         session.start(from, first, tail, cursor).await?;
         Ok(session)
     }
@@ -122,12 +122,18 @@ impl Reads {
         stream: StreamId,
         offsets: Range<Offset>,
     ) -> ReadSession {
+        self.session(self.range_source(name, stream, offsets).for_bulk_copy())
+    }
+
+    pub(super) fn range_source(
+        self: &Arc<Self>,
+        name: &StreamRef,
+        stream: StreamId,
+        offsets: Range<Offset>,
+    ) -> BatchSource {
         let scope = Scope::Past { first: offsets.start, tail: offsets.end };
         let shard = Arc::clone(self.local.shards.of_stream(name));
-        ReadSession {
-            purpose: ReadPurpose::BulkCopy,
-            ..self.session(shard, name, stream, scope, offsets.start)
-        }
+        self.source(Extent { shard, name: name.clone(), stream, scope }, offsets.start)
     }
 
     /// The offset and timestamp of the first record in `offsets` that has a timestamp of at least `timestamp` (milliseconds).
@@ -141,12 +147,9 @@ impl Reads {
         if offsets.is_empty() {
             return Ok(None);
         }
-        let mut session = ReadSession {
-            purpose: ReadPurpose::Ordinary,
-            is_for_client: true,
-            ..self.range(name, stream, offsets.clone())
-        };
-        session.at_timestamp(timestamp, offsets.start, offsets.end).await
+        let mut source = self.range_source(name, stream, offsets.clone());
+        source.use_permits();
+        source.seek_timestamp(timestamp, offsets.start, offsets.end).await
     }
 
     fn session_of_past(
@@ -158,39 +161,28 @@ impl Reads {
         let shard = Arc::clone(self.local.shards.of_stream(name));
         let found = past_stream.stream();
         let scope = Scope::Past { first: found.trimmed, tail: found.next };
-        self.session(shard, name, past_stream.id, scope, next)
+        self.session(self.source(Extent { shard, name: name.clone(), stream: past_stream.id, scope }, next))
     }
 
-    fn session(
-        self: &Arc<Self>,
-        shard: Arc<Shard>,
-        name: &StreamRef,
-        stream: StreamId,
-        scope: Scope,
-        next: Offset,
-    ) -> ReadSession {
+    fn source(self: &Arc<Self>, extent: Extent, next: Offset) -> BatchSource {
+        BatchSource::new(Arc::clone(self), extent, next)
+    }
+
+    fn session(self: &Arc<Self>, source: BatchSource) -> ReadSession {
         ReadSession {
             reads: Arc::clone(self),
-            extent: Extent { shard, name: name.clone(), stream, scope },
-            next,
+            source,
             skipped_records: 0,
             follow: false,
-            records_left: u64::MAX,
-            bytes_left: u64::MAX,
-            served: false,
-            rows: VecDeque::new(),
-            entries: VecDeque::new(),
-            last_entry: None,
-            cold: None,
-            purpose: ReadPurpose::Ordinary,
-            is_for_client: false,
-            is_raw: false,
             opening: None,
-            permit: None,
-            bytes_since_permit: 0,
             throttle: None,
             keep_alive: None,
         }
+    }
+
+    /// The monotonic time, for latency metrics.
+    pub(super) fn now(&self) -> Duration {
+        self.local.clock.wall().monotonic()
     }
 
     /// The hybrid time of the append that holds `offset`; `None` if it was trimmed or deleted meanwhile.
@@ -230,7 +222,7 @@ impl Reads {
         purpose: ReadPurpose,
     ) -> Result<ColdReader> {
         match &self.local.archive {
-            Some(archive) => archive.open_reader(shard.id, name, stream, from..end, purpose).await,
+            Some(archive) => archive.cold.open_reader(shard.id, name, stream, from..end, purpose).await,
             None => Err(Error::new(
                 Code::Corruption,
                 format!(
@@ -242,7 +234,7 @@ impl Reads {
         }
     }
 
-    async fn cold_timestamp(
+    pub(super) async fn cold_timestamp(
         &self,
         shard: &Shard,
         stream: StreamId,
@@ -251,7 +243,7 @@ impl Reads {
         timestamp: i64,
     ) -> Result<Option<Offset>> {
         match &self.local.archive {
-            Some(archive) => archive.find_timestamp(shard.id, stream, from, end, timestamp).await,
+            Some(archive) => archive.cold.find_timestamp(shard.id, stream, from, end, timestamp).await,
             None => Ok(None),
         }
     }
@@ -280,7 +272,7 @@ impl ReadSession {
             ReadFrom::Tail => tail,
             ReadFrom::Offset(offset) => *offset,
             ReadFrom::Timestamp(timestamp) => {
-                self.at_timestamp(*timestamp, first, tail).await?.map_or(tail, |(offset, _)| offset)
+                self.source.seek_timestamp(*timestamp, first, tail).await?.map_or(tail, |(offset, _)| offset)
             }
             ReadFrom::Cursor(name) => match cursor {
                 // If a trim has passed the cursor, the read starts at the first remaining record.
@@ -293,7 +285,7 @@ impl ReadSession {
                         Code::UnknownCursor,
                         format!(
                             "stream {} has no cursor {:?}; commit an offset to create it",
-                            self.extent.name,
+                            self.extent().name,
                             name.as_str()
                         ),
                     ));
@@ -301,7 +293,7 @@ impl ReadSession {
             },
         };
         if offset < first {
-            return Err(below_trim(&self.extent.name, offset, first));
+            return Err(below_trim(&self.extent().name, offset, first));
         }
         if offset > tail {
             return Err(Error::new(
@@ -310,68 +302,13 @@ impl ReadSession {
                     "stream {}: offset {offset} is beyond the tail {tail}; start at the tail or earlier, \
                      and use `follow` to wait for new records. If the stream was rolled back, read from a \
                      cursor instead",
-                    self.extent.name
+                    self.extent().name
                 ),
             )
             .with_tail(tail)
             .with_first_readable(first));
         }
-        self.next = offset;
+        self.source.seek(offset);
         Ok(())
-    }
-
-    /// The offset and timestamp of the first record that has a timestamp of at least `timestamp` (milliseconds).
-    fn at_timestamp(
-        &mut self,
-        timestamp: i64,
-        first: Offset,
-        tail: Offset,
-    ) -> BoxFuture<'_, Result<Option<(Offset, i64)>>> {
-        Box::pin(async move {
-            let (view, stream) = (Arc::clone(&self.extent.shard.view), self.extent.stream);
-            let hit = blocking(self.reads.local.blocking, move || {
-                view.index.locate_timestamp(stream, first, timestamp)
-            })
-            .await?;
-            let hit = hit.map_err(|error| corrupt(&self.extent.name, &error))?;
-            let local = hit.first.map_or(tail, |row| row.base).max(first);
-            let mut candidate = hit.found.map(|row| row.base.max(first));
-            if local > first {
-                let Extent { shard, stream, .. } = &self.extent;
-                loop {
-                    let had_gap = shard.has_gap();
-                    match self.reads.cold_timestamp(shard, *stream, first, local, timestamp).await? {
-                        Some(cold) => candidate = Some(cold),
-                        None if shard.has_gap() => return Err(self.not_indexed(first)),
-                        // The unindexed entries were archived during the search, which may not have seen them.
-                        None if had_gap => continue,
-                        None => {}
-                    }
-                    break;
-                }
-            }
-            let Some(candidate) = candidate else { return Ok(None) };
-            // Some record of this batch has the timestamp or a later one. Find the first.
-            self.next = candidate;
-            while self.next < tail {
-                let found = attended(self.fetch(tail)).await?;
-                let batch = Batch::from_trusted(found.batch.clone())
-                    .or_else(|_| {
-                        duramen_types::batch::normalise(found.batch.clone())
-                            .and_then(|(_, bytes)| Batch::from_trusted(bytes))
-                    })
-                    .map_err(|error| corrupt(&self.extent.name, &error))?;
-                let records =
-                    batch.records(found.base).map_err(|error| corrupt(&self.extent.name, &error))?;
-                for record in records.iter() {
-                    let record = record.map_err(|error| corrupt(&self.extent.name, &error))?;
-                    if record.offset >= found.from && record.timestamp >= timestamp {
-                        return Ok((record.offset < tail).then_some((record.offset, record.timestamp)));
-                    }
-                }
-                self.next = found.end;
-            }
-            Ok(None)
-        })
     }
 }

@@ -23,7 +23,6 @@ use crate::cursors::Cursors;
 use crate::finalize::Finalizer;
 use crate::gauges::Gauges;
 use crate::health::Monitor;
-use crate::kafka::lookup::Directory;
 use crate::kafka::{Kafka, maintenance};
 use crate::local::LocalNode;
 use crate::node::{Components, Node};
@@ -33,6 +32,8 @@ use crate::reserved_streams::ReservedStreams;
 use crate::retention::Retention;
 use crate::stream_restore::{Scheduler, StreamRestores};
 use crate::tasks::Tasks;
+use crate::topics::lookup::Directory;
+use crate::topics::{self, Topics};
 
 /// How long a start waits for the archive, to check that it is not ahead of the WAL.
 const ARCHIVE_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -67,11 +68,14 @@ pub(super) fn assemble(
 
     let directory =
         Arc::new(Directory { local: local.clone(), cluster: cluster.clone(), catalog: catalog.clone() });
+    let topics =
+        Arc::new(Topics::new(directory.clone(), access.clone(), config.kafka.default_partitions.into()));
     Node(Arc::new(Components {
         cursors: Cursors::new(local.clone(), cluster.clone(), catalog.clone(), reads.clone()),
         monitor: Monitor::new(local.clone(), cluster.clone(), corruption, access.clone(), directory.clone()),
         restores: Arc::new(StreamRestores::new(directory.clone(), reads.clone(), access.clone())),
-        kafka: Arc::new(Kafka::new(directory, appends.clone(), reads.clone(), access.clone(), config)),
+        kafka: Arc::new(Kafka::new(topics.clone(), appends.clone(), reads.clone(), config)),
+        topics,
         finalizer: Finalizer::new(local.clone(), pin, cluster.clone(), catalog.clone()),
         local,
         cluster,
@@ -142,6 +146,7 @@ pub(super) async fn activate(
             "the data directory belongs to a restore drill, so stream retention and stream restores are off"
         );
     } else {
+        tasks.spawn("topic maintenance", topics::maintenance::run(node.0.topics.directory.clone()));
         tasks.spawn("Kafka maintenance", maintenance::run(node.0.kafka.clone(), age.clone()));
         tasks.spawn(
             "stream retention",

@@ -40,7 +40,7 @@ impl Holds {
     /// Returns a hold that keeps `time` restorable, or `None` without an archive. Fails if that time has expired.
     pub(super) async fn protect(&self, time: HybridTime) -> Result<Option<(BranchName, Uuid)>> {
         let Some(archive) = &self.local.archive else { return Ok(None) };
-        let (view, history) = archive.history().await?;
+        let (view, history) = archive.cold.history().await?;
         let (store, branch) = (history.store(), view.branch());
         let shared = self.placed.lock().filter(|(_, placed)| placed.elapsed() < SHARING_PERIOD);
         let id = match shared {
@@ -80,7 +80,7 @@ impl Holds {
             written: HybridTime::ZERO,
             deadline: HybridTime::ZERO,
         };
-        bounded(hold.renew(archive.history().await?.1.store(), HOLD_DURATION)).await?;
+        bounded(hold.renew(archive.cold.history().await?.1.store(), HOLD_DURATION)).await?;
         self.note_written(id);
         Ok(())
     }

@@ -14,9 +14,9 @@ use futures::future::BoxFuture;
 use super::effects::{Effects, deletion_after};
 use super::plan::{Plan, Source};
 use super::{StreamRestores, lineage, partitioner};
-use crate::kafka::lookup::Partition;
-use crate::kafka::subscriptions::consuming_groups;
 use crate::stream_history::just_before;
+use crate::topics::consumers::consuming_groups;
+use crate::topics::lookup::Partition;
 
 /// Whether a plan is shown to a person. Its warnings may need further past states, which would make a tenant restore slow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -7,13 +7,13 @@ use duramen_types::{CursorName, HybridTime, StreamName};
 
 use super::{Admin, Client, Entry, Read, Right, TopicPartition};
 use crate::kafka::coordinator::{GroupKey, OpenGroup};
-use crate::kafka::group::subscribed_topics;
-use crate::kafka::past::View;
 use crate::kafka::position_reset::{EMPTY_ASSIGNMENT, PositionReset};
 use crate::kafka::{
     Assigned, Broker, ErrorCode, FetchedOffset, GroupState, GroupSummary, JoinOutcome, JoinRequest,
     KafkaError, KafkaResult, MemberRef, OffsetCommit, SyncRequest,
 };
+use crate::topics::consumers::subscribed_topics;
+use crate::topics::past::View;
 
 /// A group's offsets by topic and partition.
 type Offsets<T = CommittedOffset> = BTreeMap<String, BTreeMap<i32, KafkaResult<Option<T>>>>;

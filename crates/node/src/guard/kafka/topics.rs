@@ -8,11 +8,11 @@ use uuid::Uuid;
 
 use super::{ANY_RIGHT, Admin, Append, Client, Entry, Right, TopicPartition};
 use crate::kafka::metadata::SYNC_TIMEOUT;
-use crate::kafka::past::View;
 use crate::kafka::{
     ClusterMetadata, ErrorCode, KafkaResult, NewTopic, SettingChange, TopicChange, TopicInfo, TopicMetadata,
-    topics,
 };
+use crate::topics::admin;
+use crate::topics::past::View;
 
 /// The most topics that one metadata request creates. The client asks again for the others.
 const MAX_AUTO_CREATIONS: usize = 100;
@@ -35,7 +35,7 @@ impl Client<'_> {
         let with_id = |name| {
             let topic = StreamRef { tenant: tenant.clone(), name };
             let id = lookup.local_topic(&topic, |_, _, found| found.id).ok()?;
-            Some((topics::uuid(directory, &topic, id), topic.name))
+            Some((admin::uuid(directory, &topic, id), topic.name))
         };
         Ok(lookup
             .topic_names(tenant)

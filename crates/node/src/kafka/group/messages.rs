@@ -1,10 +1,9 @@
 //! The requests and replies of the group protocol.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use bytes::{Buf as _, Bytes};
-use duramen_types::StreamName;
 use duramen_types::kafka::GroupMember;
 
 use crate::kafka::ErrorCode;
@@ -116,28 +115,4 @@ pub struct Assigned {
 pub(crate) enum Reply {
     Join(JoinOutcome),
     Sync(Assigned),
-}
-
-/// The topics that consumers subscribe to. Every version of their subscriptions starts with the version and the list of topics.
-pub(crate) fn subscribed_topics<'a>(
-    protocol_type: &str,
-    members: impl IntoIterator<Item = &'a GroupMember>,
-) -> BTreeSet<StreamName> {
-    let mut topics = BTreeSet::new();
-    let mut read = |mut bytes: &[u8]| {
-        bytes.try_get_i16().ok()?;
-        for _ in 0..bytes.try_get_i32().ok()? {
-            let length = bytes.try_get_u16().ok()?;
-            let name = str::from_utf8(bytes.split_off(..usize::from(length))?).ok()?;
-            topics.extend(StreamName::parse(name));
-        }
-        Some(())
-    };
-    if protocol_type == "consumer" {
-        members
-            .into_iter()
-            .flat_map(|member| &member.protocols)
-            .for_each(|(_, subscription)| _ = read(subscription));
-    }
-    topics
 }

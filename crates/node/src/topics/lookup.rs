@@ -279,7 +279,7 @@ impl Lookup<'_> {
     }
 
     /// Fails while a restore has swapped the partition in, but not partition 0 yet. Otherwise this node has applied both swaps or neither.
-    pub(super) async fn require_whole_topic(
+    pub(crate) async fn require_whole_topic(
         &mut self,
         partition: &Partition,
         found: &Located,
@@ -296,7 +296,7 @@ impl Lookup<'_> {
     }
 
     /// Looks at the job that is restoring a topic of the present, in this node's replica.
-    pub(super) fn running_restore<T>(
+    pub(crate) fn running_restore<T>(
         &self,
         topic: &StreamRef,
         look: impl FnOnce(&Restore) -> Option<T>,

@@ -86,7 +86,7 @@ pub(crate) struct PastViews {
 }
 
 impl PastViews {
-    pub(super) fn new(local: Arc<LocalNode>, reads: Arc<Reads>) -> Self {
+    pub(crate) fn new(local: Arc<LocalNode>, reads: Arc<Reads>) -> Self {
         Self { local, reads, cache: Mutex::default() }
     }
 
@@ -123,7 +123,7 @@ impl PastViews {
     }
 
     /// Drops the views that are unused, or have left the recovery window.
-    pub(super) fn sweep(&self) {
+    pub(crate) fn sweep(&self) {
         let start = self.local.clock.cluster_time().before(self.local.settings.recovery_window);
         self.cache.lock().retain(|time, cached| *time >= start && cached.used.elapsed() < CACHE_IDLE_TIMEOUT);
     }

@@ -246,7 +246,7 @@ pub(super) fn describe(values: &Values, batch_limit: usize) -> Vec<Setting> {
     DEFINITIONS.iter().filter_map(describe).collect()
 }
 
-pub(super) fn max_message_bytes(topic: &TopicConfig) -> Option<usize> {
+pub(crate) fn max_message_bytes(topic: &TopicConfig) -> Option<usize> {
     topic.settings.get(MAX_MESSAGE_BYTES)?.parse().ok()
 }
 

@@ -58,13 +58,13 @@ pub(crate) fn uuid(directory: &Directory, name: &StreamRef, id: TopicId) -> Uuid
 
 #[derive(Debug)]
 pub(crate) struct Topics {
-    directory: Arc<Directory>,
+    pub(crate) directory: Arc<Directory>,
     access: Arc<Access>,
     default_partitions: u32,
 }
 
 impl Topics {
-    pub(super) const fn new(directory: Arc<Directory>, access: Arc<Access>, default_partitions: u32) -> Self {
+    pub(crate) const fn new(directory: Arc<Directory>, access: Arc<Access>, default_partitions: u32) -> Self {
         Self { directory, access, default_partitions }
     }
 

@@ -1,0 +1,86 @@
+//! The resources that all parts of the archiver use.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use duramen_api::{Code, Error, Result};
+use duramen_archive::{HistoryError, Store};
+use duramen_replication::time::HybridClock;
+use duramen_telemetry::Metrics;
+use duramen_wal::Wal;
+use tokio_util::sync::CancellationToken;
+
+use super::errors::{Activity, Errors};
+use super::open::Opening;
+use super::{OpenArchive, Settings};
+use crate::shard_map::ShardMap;
+
+/// How long an operation waits for an archive that is being opened.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long one step of a read waits for the store.
+pub(super) const STORE_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Debug)]
+pub(super) struct Context {
+    pub(super) store: Store,
+    pub(super) settings: Settings,
+    pub(super) wal: Wal,
+    pub(super) shards: ShardMap,
+    pub(super) clock: Arc<HybridClock>,
+    pub(super) metrics: Arc<Metrics>,
+    /// Cancelled when the tasks should stop.
+    pub(super) stopping: CancellationToken,
+    pub(super) opening: Opening,
+    pub(super) errors: Errors,
+}
+
+impl Context {
+    /// Whether opening the archive has failed, and not succeeded since.
+    pub(super) fn is_known_to_be_unreachable(&self) -> bool {
+        self.errors.holds(Activity::Opening)
+    }
+
+    /// The opened archive. Waits briefly, in case the node has only just started.
+    pub(super) async fn opened(&self) -> Result<Arc<OpenArchive>> {
+        let mut opened = self.opening.subscribe();
+        let opened = tokio::time::timeout(OPEN_TIMEOUT, opened.wait_for(Option::is_some)).await;
+        if let Ok(Ok(opened)) = opened
+            && let Some(opened) = opened.as_ref()
+        {
+            return Ok(Arc::clone(opened));
+        }
+        Err(self.not_open())
+    }
+
+    pub(super) fn not_open(&self) -> Error {
+        let why = self.errors.summary().unwrap_or_else(|| "the node is still opening it".to_owned());
+        Error::new(Code::Unavailable, format!("the archive at {} is not open: {why}", self.store.url()))
+    }
+
+    /// Runs a store operation with a timeout. The caller may retry.
+    pub(super) async fn bounded<T>(
+        &self,
+        work: impl Future<Output = std::result::Result<T, HistoryError>>,
+    ) -> Result<T> {
+        match tokio::time::timeout(STORE_TIMEOUT, work).await {
+            Ok(done) => done.map_err(|error| archive_error(&error)),
+            Err(_) => Err(self.store_timeout()),
+        }
+    }
+
+    pub(super) fn store_timeout(&self) -> Error {
+        store_timeout(self.store.url())
+    }
+}
+
+pub(super) fn store_timeout(url: &str) -> Error {
+    let message = format!("no response from the archive at {url} within {STORE_TIMEOUT:?}; try again");
+    Error::new(Code::Unavailable, message)
+}
+
+pub(crate) fn archive_error(error: &HistoryError) -> Error {
+    // A rejected request or a missing bucket is no evidence of corruption.
+    let code = if error.is_damage() { Code::Corruption } else { Code::Unavailable };
+    Error::new(code, error.to_string())
+}

@@ -1,0 +1,89 @@
+//! The reports and markers that other binaries write to the archive.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use duramen_archive::{DrillReport, DrillStatus, Verdict};
+use duramen_types::HybridTime;
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+
+use super::context::Context;
+use super::deleted_branch::is_branch_deleted;
+use super::moved::refresh_fence;
+use super::retention_horizon::Horizon;
+
+#[derive(Debug)]
+pub(super) struct Reports {
+    context: Arc<Context>,
+    horizon: Arc<Horizon>,
+    outcome: Mutex<Outcome>,
+    /// The verification reports that were read, by id.
+    verdicts: tokio::sync::Mutex<BTreeMap<uuid::Uuid, Verdict>>,
+    /// See [`DrillStatus::read_cached`].
+    passed_drills: tokio::sync::Mutex<BTreeMap<u64, DrillReport>>,
+}
+
+/// The results of the verifications and drills, as they were last read.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Outcome {
+    /// When the branch was last verified in full, by any process.
+    pub(super) verified: Option<HybridTime>,
+    /// The number of objects that were found altered or missing, and that no equally deep verification has cleared since.
+    pub(super) findings: u64,
+    pub(super) drills: DrillStatus,
+}
+
+impl Reports {
+    pub(super) fn new(context: Arc<Context>, horizon: Arc<Horizon>) -> Self {
+        Self {
+            context,
+            horizon,
+            outcome: Mutex::default(),
+            verdicts: tokio::sync::Mutex::default(),
+            passed_drills: tokio::sync::Mutex::default(),
+        }
+    }
+
+    pub(super) fn outcome(&self) -> Outcome {
+        self.outcome.lock().clone()
+    }
+
+    /// Reads the retention horizon, the markers of a deletion or a move, and the reports that other binaries write.
+    pub(super) fn refresh(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.horizon.refresh(Duration::ZERO).await;
+            self.refresh_verification().await;
+            if let Err(error) = is_branch_deleted(&self.context).await {
+                tracing::warn!(%error, "failed to check whether the branch is deleted");
+            }
+            self.refresh_drills().await;
+            refresh_fence(&self.context).await;
+        })
+    }
+
+    pub(super) async fn refresh_drills(&self) {
+        let mut passed = self.passed_drills.lock().await;
+        match DrillStatus::read_cached(&self.context.store, &self.context.settings.branch, &mut passed).await
+        {
+            Ok(drills) => self.outcome.lock().drills = drills,
+            Err(error) => tracing::warn!(%error, "failed to read the last drill report"),
+        }
+    }
+
+    /// Updates the branch's verification status, with one listing and a read of each new report since the last full verification.
+    pub(super) async fn refresh_verification(&self) {
+        let mut known = self.verdicts.lock().await;
+        match Verdict::standing_with_ancestors(&self.context.store, &self.context.settings.branch, &mut known)
+            .await
+        {
+            Ok(standing) => {
+                let mut outcome = self.outcome.lock();
+                outcome.verified = standing.full;
+                outcome.findings = u64::try_from(standing.findings.len()).unwrap_or(u64::MAX);
+            }
+            Err(error) => tracing::warn!(%error, "failed to read the last verification report"),
+        }
+    }
+}

@@ -1,0 +1,469 @@
+//! The batches of one stream, in order, from memory, the WAL or the archive. Native and Kafka reads both use it.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use duramen_api::{Code, Error, ReadBatch, Result};
+use duramen_archive::Blocking;
+use duramen_replication::index::Row;
+use duramen_telemetry::ReadSource;
+use duramen_types::batch::Batch;
+use duramen_types::{Entry, HybridTime, Index, Offset};
+use futures::future::BoxFuture;
+
+use super::permits::ReadPermit;
+use super::{Extent, Reads};
+use crate::archiving::{ColdReader, ReadPurpose};
+use crate::call::{Call, attended};
+use crate::errors::corrupt;
+
+/// Bytes of entries fetched from the log at once by a sequential reader.
+const READ_AHEAD: u64 = 1 << 20;
+/// The bytes that a cold read serves before it offers its permit to other reads.
+const COLD_BYTES_PER_PERMIT: u64 = 16 << 20;
+
+/// A position in a stream, with its read-ahead and limits. It never waits for new records.
+#[derive(Debug)]
+pub(super) struct BatchSource {
+    reads: Arc<Reads>,
+    extent: Extent,
+    next: Offset,
+    records_left: u64,
+    bytes_left: u64,
+    served: bool,
+    /// Rows from the hot index that are not served yet.
+    rows: VecDeque<Row>,
+    /// Fetched entries that are not fully served yet, in order.
+    entries: VecDeque<(Index, Entry)>,
+    last_entry: Option<Index>,
+    cold: Option<ColdReader>,
+    purpose: ReadPurpose,
+    is_for_client: bool,
+    is_raw: bool,
+    /// The permit for the data that is fetched and not served yet.
+    permit: Option<ReadPermit>,
+    /// The bytes served since the permit was acquired.
+    bytes_since_permit: u64,
+}
+
+impl BatchSource {
+    pub(super) const fn new(reads: Arc<Reads>, extent: Extent, next: Offset) -> Self {
+        Self {
+            reads,
+            extent,
+            next,
+            records_left: u64::MAX,
+            bytes_left: u64::MAX,
+            served: false,
+            rows: VecDeque::new(),
+            entries: VecDeque::new(),
+            last_entry: None,
+            cold: None,
+            purpose: ReadPurpose::Ordinary,
+            is_for_client: false,
+            is_raw: false,
+            permit: None,
+            bytes_since_permit: 0,
+        }
+    }
+
+    pub(super) fn for_bulk_copy(self) -> Self {
+        Self { purpose: ReadPurpose::BulkCopy, ..self }
+    }
+
+    /// Returns batches as they are stored, without a copy, so they pin the buffers that they were read into.
+    pub(super) fn raw(self) -> Self {
+        Self { is_raw: true, ..self }
+    }
+
+    /// Makes fetches wait for a permit, as the reads of clients must.
+    pub(super) const fn use_permits(&mut self) {
+        self.is_for_client = true;
+    }
+
+    pub(super) const fn set_limits(&mut self, records: u64, bytes: u64) {
+        self.records_left = records;
+        self.bytes_left = bytes;
+    }
+
+    pub(super) const fn extent(&self) -> &Extent {
+        &self.extent
+    }
+
+    pub(super) const fn position(&self) -> Offset {
+        self.next
+    }
+
+    pub(super) const fn seek(&mut self, offset: Offset) {
+        self.next = offset;
+    }
+
+    pub(super) const fn has_served(&self) -> bool {
+        self.served
+    }
+
+    /// Whether a limit is reached. The byte limit doesn't apply to the first batch.
+    pub(super) const fn is_exhausted(&self) -> bool {
+        self.records_left == 0 || (self.served && self.bytes_left == 0)
+    }
+
+    pub(super) const fn has_room_for(&self, batch: &ReadBatch) -> bool {
+        batch.batch.len() as u64 <= self.bytes_left
+    }
+
+    /// Whether the hot index shows, without a read, that the next batch exceeds the byte limit.
+    pub(super) fn is_next_too_large(&self) -> bool {
+        let mut rows = self.rows.iter().skip_while(|row| row.end() <= self.next);
+        rows.next()
+            .zip(rows.next())
+            .is_some_and(|(next, after)| after.before.saturating_sub(next.before) > self.bytes_left)
+    }
+
+    /// The size of the WAL entry that holds the last fetched batch.
+    pub(super) fn entry_bytes(&self) -> Option<usize> {
+        self.entries.front().map(|(_, entry)| entry.payload().len())
+    }
+
+    /// Moves the position past a fetched batch, and counts the batch as served.
+    pub(super) fn advance(&mut self, batch: &ReadBatch) {
+        debug_assert_eq!(batch.from, self.next, "a read of {} skips or repeats records", self.extent.name);
+        let bytes = batch.batch.len() as u64;
+        self.reads.local.metrics.read_served(self.tier(), batch.end.since(batch.from), bytes);
+        self.records_left = self.records_left.saturating_sub(batch.end.since(batch.from));
+        self.bytes_left = self.bytes_left.saturating_sub(bytes);
+        self.bytes_since_permit = self.bytes_since_permit.saturating_add(bytes);
+        self.served = true;
+        self.next = batch.end;
+    }
+
+    /// Records how long the client has waited for its first batch.
+    pub(super) fn record_latency(&self, latency: Duration) {
+        self.reads.local.metrics.read_answered(self.tier(), latency.as_secs_f64());
+    }
+
+    /// Frees the read-ahead and the permit.
+    pub(super) fn release(&mut self) {
+        self.cold = None;
+        self.permit = None;
+        self.entries.clear();
+    }
+
+    /// Ends the read, and returns its open archive reader for [`Self::resume_cold`].
+    pub(super) fn into_cold(self) -> Option<ColdReader> {
+        self.cold
+    }
+
+    pub(super) fn resume_cold(&mut self, reader: ColdReader) {
+        self.cold = Some(reader);
+    }
+
+    /// Where the last fetched batch came from.
+    const fn tier(&self) -> ReadSource {
+        if self.cold.is_some() { ReadSource::Archive } else { ReadSource::Local }
+    }
+
+    /// The next batch, if its entry is already fetched and it is within the read's limits.
+    pub(super) fn fetch_in_memory(&mut self, tail: Offset) -> Option<ReadBatch> {
+        if self.cold.is_some() || self.records_left == 0 || self.next >= tail {
+            return None;
+        }
+        while self.rows.front().is_some_and(|row| row.end() <= self.next) {
+            self.rows.pop_front();
+        }
+        let row = self.rows.front().copied().filter(|row| row.base <= self.next)?;
+        while self.entries.front().is_some_and(|(index, _)| *index < row.index) {
+            self.entries.pop_front();
+        }
+        if self.entries.front().is_none_or(|(index, _)| *index != row.index) {
+            return None;
+        }
+        // An error here recurs in the next call, which reports it.
+        let batch = self.batch_of_fetched(row).ok()?;
+        let batch = self.serve(batch, row.base, row.records, row.time, tail);
+        self.has_room_for(&batch).then_some(batch)
+    }
+
+    /// The offset and timestamp of the first record that has a timestamp of at least `timestamp` (milliseconds).
+    pub(super) fn seek_timestamp(
+        &mut self,
+        timestamp: i64,
+        first: Offset,
+        tail: Offset,
+    ) -> BoxFuture<'_, Result<Option<(Offset, i64)>>> {
+        Box::pin(async move {
+            let (view, stream) = (Arc::clone(&self.extent.shard.view), self.extent.stream);
+            let hit = blocking(self.reads.local.blocking, move || {
+                view.index.locate_timestamp(stream, first, timestamp)
+            })
+            .await?;
+            let hit = hit.map_err(|error| corrupt(&self.extent.name, &error))?;
+            let local = hit.first.map_or(tail, |row| row.base).max(first);
+            let mut candidate = hit.found.map(|row| row.base.max(first));
+            if local > first {
+                let Extent { shard, stream, .. } = &self.extent;
+                loop {
+                    let had_gap = shard.has_gap();
+                    match self.reads.cold_timestamp(shard, *stream, first, local, timestamp).await? {
+                        Some(cold) => candidate = Some(cold),
+                        None if shard.has_gap() => return Err(self.not_indexed(first)),
+                        // The unindexed entries were archived during the search, which may not have seen them.
+                        None if had_gap => continue,
+                        None => {}
+                    }
+                    break;
+                }
+            }
+            let Some(candidate) = candidate else { return Ok(None) };
+            // Some record of this batch has the timestamp or a later one. Find the first.
+            self.next = candidate;
+            while self.next < tail {
+                let found = attended(self.fetch(tail)).await?;
+                let batch = Batch::from_trusted(found.batch.clone())
+                    .or_else(|_| {
+                        duramen_types::batch::normalise(found.batch.clone())
+                            .and_then(|(_, bytes)| Batch::from_trusted(bytes))
+                    })
+                    .map_err(|error| corrupt(&self.extent.name, &error))?;
+                let records =
+                    batch.records(found.base).map_err(|error| corrupt(&self.extent.name, &error))?;
+                for record in records.iter() {
+                    let record = record.map_err(|error| corrupt(&self.extent.name, &error))?;
+                    if record.offset >= found.from && record.timestamp >= timestamp {
+                        return Ok((record.offset < tail).then_some((record.offset, record.timestamp)));
+                    }
+                }
+                self.next = found.end;
+            }
+            Ok(None)
+        })
+    }
+
+    /// Acquires a permit for the next fetch of a client's read, and releases the current one. The read gets the same permit back unless
+    /// another read has priority. An unused permit is kept.
+    async fn acquire_permit(&mut self, source: ReadSource) {
+        let permits = self.reads.permits(source);
+        if self.bytes_since_permit == 0 && self.permit.as_ref().is_some_and(|permit| permit.is_of(permits)) {
+            return;
+        }
+        self.bytes_since_permit = 0;
+        let before = self.permit.take();
+        let Some(call) = Call::current().filter(|_| self.is_for_client) else { return };
+        let mut permit = permits.claim(&call);
+        drop(before);
+        if !permit.is_granted() {
+            self.cold = None;
+            self.entries.clear();
+            permit.granted().await;
+        }
+        self.permit = Some(permit);
+    }
+
+    /// The batch at the position, which must be before `tail`. The position stays until [`Self::advance`].
+    pub(super) async fn fetch(&mut self, tail: Offset) -> Result<ReadBatch> {
+        // A cold read continues to the end of the archive, because it has read ahead.
+        if self.cold.is_some() && self.bytes_since_permit >= COLD_BYTES_PER_PERMIT {
+            self.acquire_permit(ReadSource::Archive).await;
+        }
+        if let Some(batch) = self.continue_cold(tail).await? {
+            return Ok(batch);
+        }
+        while self.rows.front().is_some_and(|row| row.end() <= self.next) {
+            self.rows.pop_front();
+        }
+        let corruption = match self.fetch_local(tail).await {
+            Ok(Some(batch)) => return Ok(batch),
+            Ok(None) => None,
+            Err(error) if error.code == Code::Corruption => Some(error),
+            Err(error) => return Err(error),
+        };
+        // The hot index may still list purged entries, so discard its rows.
+        self.rows.clear();
+        self.entries.clear();
+        // The batch is older than the WAL, in a lost index file, or corrupt. In each case the archive should have it.
+        let found = self.fetch_cold(tail).await;
+        let Some(corruption) = corruption else { return found };
+        self.reads.corruption.record(&corruption);
+        // Log why the archive failed too, but return the corruption, which is what needs a repair.
+        found.map_err(|error| {
+            tracing::error!(stream = %self.extent.name, error = %error.message, "the fallback read from \
+                the archive failed too");
+            self.reads.corruption.unservable(&self.extent.shard, corruption)
+        })
+    }
+
+    /// The next batch from memory or the WAL, or `None` if neither has it.
+    async fn fetch_local(&mut self, tail: Offset) -> Result<Option<ReadBatch>> {
+        if self.rows.front().is_none_or(|row| row.base > self.next) {
+            self.locate().await?;
+        }
+        let Some(row) = self.rows.front().copied().filter(|row| row.base <= self.next) else {
+            return Ok(None);
+        };
+        let batch = self.read_batch(row).await?;
+        Ok(batch.map(|batch| self.serve(batch, row.base, row.records, row.time, tail)))
+    }
+
+    fn fetch_cold(&mut self, tail: Offset) -> BoxFuture<'_, Result<ReadBatch>> {
+        Box::pin(async move {
+            // Cold reads have their own permits, so an unresponsive archive blocks no local reads.
+            self.acquire_permit(ReadSource::Archive).await;
+            let reader = self
+                .reads
+                .cold_reader(
+                    &self.extent.shard,
+                    &self.extent.name,
+                    self.extent.stream,
+                    self.next,
+                    tail,
+                    self.purpose,
+                )
+                .await?;
+            let rest = reader.rest().cloned();
+            self.cold = Some(reader);
+            match (self.continue_cold(tail).await?, rest) {
+                (Some(batch), _) => Ok(batch),
+                (None, Some(not_open)) => Err(not_open),
+                (None, None) => Err(self.missing_offset_error()),
+            }
+        })
+    }
+
+    /// The error for a next offset that neither the WAL nor the archive has.
+    fn missing_offset_error(&self) -> Error {
+        if *self.extent.shard.archived.borrow() < self.extent.shard.view.progress().user_end {
+            return self.not_indexed(self.next);
+        }
+        Error::new(
+            Code::Corruption,
+            format!(
+                "stream {}: offset {} is neither in the WAL nor in the archive; run `duramen-restore verify`",
+                self.extent.name, self.next
+            ),
+        )
+    }
+
+    fn not_indexed(&self, offset: Offset) -> Error {
+        let message = format!(
+            "stream {}: offset {offset} is in the WAL, but its index file is missing; it can be read as \
+             soon as it is archived",
+            self.extent.name
+        );
+        Error::new(Code::Unavailable, message)
+    }
+
+    /// Looks up the rows from the next offset onwards. Index files are read on a thread that may block.
+    async fn locate(&mut self) -> Result<()> {
+        self.rows.clear();
+        if self.extent.shard.view.index.locate_in_memory(self.extent.stream, self.next, &mut self.rows) {
+            return Ok(());
+        }
+        let (view, stream, next) = (Arc::clone(&self.extent.shard.view), self.extent.stream, self.next);
+        let (hint, mut rows) = (self.last_entry, std::mem::take(&mut self.rows));
+        let found = blocking(self.reads.local.blocking, move || {
+            let found = view.index.locate(stream, next, hint, &mut rows);
+            (found, rows)
+        });
+        let (found, rows) = found.await?;
+        self.rows = rows;
+        found.map(drop).map_err(|error| corrupt(&self.extent.name, &error))
+    }
+
+    /// The next batch of the open cold read. `None` if there is no such read, or at its end.
+    async fn continue_cold(&mut self, tail: Offset) -> Result<Option<ReadBatch>> {
+        let Some(cold) = self.cold.as_mut().filter(|cold| cold.position() == self.next) else {
+            return Ok(None);
+        };
+        match cold.next().await? {
+            Some((base, batch, time)) => {
+                let records = batch.count();
+                Ok(Some(self.serve(batch, base, records, time, tail)))
+            }
+            None => {
+                self.cold = None;
+                Ok(None)
+            }
+        }
+    }
+
+    /// The row's batch from the WAL, or `None` if its entry was purged.
+    async fn read_batch(&mut self, row: Row) -> Result<Option<Batch>> {
+        while self.entries.front().is_some_and(|(index, _)| *index < row.index) {
+            self.entries.pop_front();
+        }
+        if self.entries.front().is_none_or(|(index, _)| *index != row.index) {
+            self.entries.clear();
+            self.acquire_permit(ReadSource::Local).await;
+            if !self.read_log(row.index).await? {
+                return Ok(None);
+            }
+        }
+        self.batch_of_fetched(row).map(Some)
+    }
+
+    /// The row's batch. Its entry must be the first of the fetched entries.
+    fn batch_of_fetched(&mut self, row: Row) -> Result<Batch> {
+        self.last_entry = Some(row.index);
+        let item = usize::try_from(row.item).unwrap_or(usize::MAX);
+        let found = self.entries.front().and_then(|(_, entry)| entry.batch(item));
+        let bytes = found.ok_or_else(|| {
+            let reason =
+                format!("entry {} has no batch {}, although the index refers to it", row.index, row.item);
+            corrupt(&self.extent.name, &reason)
+        })?;
+        Batch::from_trusted(bytes).map_err(|error| corrupt(&self.extent.name, &error))
+    }
+
+    /// Fetches the entry at `index`, and the consecutive entries after it that hold the stream's next rows. Returns false if they were
+    /// purged.
+    async fn read_log(&mut self, index: Index) -> Result<bool> {
+        let mut end = index.next();
+        let limit = self.rows.front().map_or(0, |row| row.before).saturating_add(self.bytes_left);
+        for (at, row) in self.rows.iter().enumerate() {
+            // A batch ends where the next one begins. One that exceeds the read's limit won't be served.
+            if self.rows.get(at + 1).is_some_and(|next| next.before > limit) {
+                break;
+            }
+            if row.index == end {
+                end = end.next();
+            } else if row.index > end {
+                break;
+            }
+        }
+        let (wal, shard) = (&self.reads.local.wal, self.extent.shard.id);
+
+        let found = match wal.entries_in_memory(shard, index..end, READ_AHEAD) {
+            Ok(None) => {
+                let wal = wal.clone();
+                blocking(self.reads.local.blocking, move || wal.entries(shard, index..end, READ_AHEAD))
+                    .await?
+            }
+            Ok(Some(found)) => Ok(found),
+            Err(error) => Err(error),
+        };
+        let found = match found {
+            Err(duramen_wal::Error::Purged { .. }) => return Ok(false),
+            found => found.map_err(|error| {
+                corrupt(&self.extent.name, &self.reads.corruption.describe_read_error(&error))
+            })?,
+        };
+        for (id, payload) in found {
+            let entry = Entry::decode(payload).map_err(|error| corrupt(&self.extent.name, &error))?;
+            self.entries.push_back((id.index, entry));
+        }
+        Ok(true)
+    }
+
+    fn serve(&self, batch: Batch, base: Offset, records: u32, time: HybridTime, tail: Offset) -> ReadBatch {
+        let from = self.next.max(base);
+        let end = base.plus(u64::from(records)).min(from.plus(self.records_left)).min(tail);
+        let batch = if self.is_raw { batch.into_bytes() } else { batch.with_base_offset(base) };
+        ReadBatch { batch, base, records, from, end, time, tail }
+    }
+}
+
+/// Runs disk I/O on a thread where it blocks no other task.
+async fn blocking<T: Send + 'static>(on: Blocking, work: impl FnOnce() -> T + Send + 'static) -> Result<T> {
+    let done = on.run(work).await;
+    done.map_err(|error| Error::new(Code::Unavailable, format!("the read was interrupted: {error}")))
+}
