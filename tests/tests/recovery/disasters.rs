@@ -20,6 +20,7 @@ const OTHER_NODE_PORTS: &str = " --listen 127.0.0.1:7800 --admin-listen 127.0.0.
 const RESTORE: &str = "docs/operations/restore.md";
 const EXPORT_IMPORT: &str = "docs/operations/export-import.md";
 const DISASTER_RECOVERY: &str = "docs/operations/disaster-recovery.md";
+const DRILLS: &str = "docs/operations/drills.md";
 const VERIFY_AND_REPAIR: &str = "docs/operations/verify-and-repair.md";
 
 /// Returns the command lines of a section.
@@ -327,7 +328,7 @@ fn streams_are_copied_to_a_new_node_after_bucket_loss() -> Result<()> {
 
 #[test]
 fn drill_restores_a_copy_beside_the_running_node() -> Result<()> {
-    let commands = commands(DISASTER_RECOVERY, "Run a recovery drill")?;
+    let commands = commands(DRILLS, "Run a recovery drill")?;
     let [hydrate, serve] = &commands[..] else { anyhow::bail!("other commands: {commands:?}") };
     let machine = Machine::new()?;
     let node = machine.node()?;
