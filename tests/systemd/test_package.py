@@ -201,7 +201,7 @@ def test_stopped_node_stays_down_when_its_disk_is_mounted(node: Machine, disk: D
 
 
 def test_duramenctl_finds_tls_settings_in_duramen_env(node: Machine) -> None:
-    node.run(code_blocks("docs/operations/security.md")["Create test certificates"][0])
+    node.run(code_blocks("docs/operations/certificates.md")["Create test certificates"][0])
     node.run(RUNBOOK["TLS and tokens"][0])
     # These shells haven't sourced duramen.env.
     node.run("duramenctl health; duramenctl archive flush")

@@ -12,7 +12,9 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use duramen_client::{AppenderOptions, Client, ConnectOptions, ReadOptions};
-use duramen_tests::{Deadline, NodeProcess, NodeSettings, Shell, Tool, free_addresses, shell_blocks, text};
+use duramen_tests::{
+    Block, Deadline, NodeProcess, NodeSettings, Shell, Tool, free_addresses, shell_blocks, text,
+};
 use duramen_types::StreamName;
 use duramen_types::batch::Record;
 use serde_json::Value;
@@ -288,14 +290,17 @@ fn free_port_prefix() -> Result<u16> {
     found.context("no ports are free")
 }
 
-/// Runs a section of the cluster guide in a new directory, on free ports, and returns its output.
-fn run_guide_section(section: &str, block_count: usize) -> Result<String> {
+/// Runs `setup` and a section of the cluster guide in a new directory, on free ports, and returns its output.
+fn run_guide_section(setup: &[Block], section: &str, block_count: usize) -> Result<String> {
     let page = text("docs/operations/cluster.md");
     let directory = tempfile::tempdir()?;
     let tens = free_port_prefix()?;
     let mut shell = Shell::new(directory.path())?;
     // A longer lease keeps a busy machine from looking like a dead node.
     shell.variable("DURAMEN_CLUSTER__LEASE", "1s").variable("DURAMEN_CLUSTER__SHARDS", "1");
+    for block in setup {
+        shell.block(block);
+    }
     let mut blocks = shell_blocks(&page, section);
     ensure!(blocks.len() == block_count, "{section:?} has {} blocks", blocks.len());
     for block in &mut blocks {
@@ -310,12 +315,13 @@ fn run_guide_section(section: &str, block_count: usize) -> Result<String> {
 /// The two examples share a test, because they would pick the same ports if they ran in parallel.
 #[test]
 fn commands_in_cluster_guide_work() -> Result<()> {
-    let output = run_guide_section("Three nodes on one machine", 2)?;
+    let output = run_guide_section(&[], "Three nodes on one machine", 2)?;
     // `cluster wait-healthy` fails the shell unless the cluster becomes healthy.
     for expected in ["healthy", "one", "two"] {
         ensure!(output.contains(expected), "{expected:?} is not in\n{output}");
     }
-    let output = run_guide_section("Three nodes with TLS", 4)?;
+    let certificates = shell_blocks(&text("docs/operations/certificates.md"), "Create test certificates");
+    let output = run_guide_section(&certificates, "Three nodes with TLS", 3)?;
     ensure!(output.contains("hello"), "the record is not in\n{output}");
     Ok(())
 }

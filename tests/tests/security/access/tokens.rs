@@ -146,6 +146,7 @@ fn security_manual_commands_succeed() -> Result<()> {
     let page = duramen_tests::text("docs/operations/security.md")
         .replace(":7700", &format!(":{}", clients.port()))
         .replace(":7702", &format!(":{}", admin.port()));
+    let certificates = duramen_tests::text("docs/operations/certificates.md");
     let quotas = duramen_tests::text("docs/operations/quotas.md");
     let mut shell = Shell::new(directory.path())?;
     shell
@@ -153,6 +154,7 @@ fn security_manual_commands_succeed() -> Result<()> {
         .variable("DURAMEN_LISTEN__ADMIN", admin.to_string())
         .variable("XDG_CONFIG_HOME", directory.path().join("config"));
     for (page, section) in [
+        (&certificates, "Create test certificates"),
         (&page, "TLS"),
         (&page, "Authentication"),
         (&quotas, "Override a quota for one tenant"),
