@@ -137,7 +137,7 @@ impl OpenArchive {
         &'a self,
         shards: &'a ShardMap,
     ) -> impl Iterator<Item = (&'a Arc<Shard>, &'a tokio::sync::Mutex<ArchiverSlot>)> {
-        shards.all().iter().filter_map(|shard| Some((shard, &self.shards.get(&shard.id)?.archiver)))
+        shards.replicas().iter().filter_map(|shard| Some((shard, &self.shards.get(&shard.id)?.archiver)))
     }
 
     /// Publishes a shard's new archived end.
@@ -258,7 +258,7 @@ impl ArchiveTask {
         async move {
             let mut tasks = JoinSet::new();
             // The lag is tracked even if the archive can't be opened.
-            for shard in context.shards.all() {
+            for shard in context.shards.replicas() {
                 tasks.spawn(lag.clone().watch(shard.clone()));
             }
             let monitor = key.clone();
@@ -269,7 +269,7 @@ impl ArchiveTask {
                 () = context.stopping.cancelled() => return,
                 () = propagate_panic(&mut tasks) => return,
             };
-            for shard in context.shards.all() {
+            for shard in context.shards.replicas() {
                 tasks.spawn(uploads.clone().run(opened.clone(), shard.clone()));
             }
             let purging = Arc::new(Purging::new(context.clone(), uploads));

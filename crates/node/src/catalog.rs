@@ -123,9 +123,12 @@ impl Catalog {
         limit: usize,
     ) -> Result<StreamPage> {
         self.check_tenant(tenant).await?;
-        try_join_all(self.local.shards.data().iter().map(|shard| self.cluster.read_barrier(shard))).await?;
+        try_join_all(
+            self.local.shards.every_data_shard().iter().map(|shard| self.cluster.read_barrier(shard)),
+        )
+        .await?;
         let mut streams = Vec::new();
-        for shard in self.local.shards.data() {
+        for shard in self.local.shards.every_data_shard() {
             let state = shard.view.state.read();
             // One extra item shows whether there is a further page.
             let found = state.list(tenant, prefix, after).take(limit.saturating_add(1));
@@ -224,7 +227,7 @@ impl Catalog {
 
     /// Commits a tick in every shard, and returns the latest of their times. Every earlier write precedes it.
     pub(crate) async fn tick_all(&self) -> Result<HybridTime> {
-        let ticks = self.local.shards.all().iter().map(|shard| self.tick(shard));
+        let ticks = self.local.shards.every_shard().iter().map(|shard| self.tick(shard));
         Ok(try_join_all(ticks).await?.into_iter().max().unwrap_or_default())
     }
 
@@ -345,9 +348,14 @@ impl Catalog {
         }
     }
 
-    /// The number of the tenant's streams in this node's replicas.
+    /// The number of the tenant's streams, without a read barrier.
     pub(crate) fn count_streams(&self, tenant: &TenantName) -> u64 {
-        self.local.shards.all().iter().map(|shard| shard.view.state.read().count_streams(tenant) as u64).sum()
+        self.local
+            .shards
+            .every_shard()
+            .iter()
+            .map(|shard| shard.view.state.read().count_streams(tenant) as u64)
+            .sum()
     }
 
     pub(crate) fn info(&self, shard: ShardId, id: StreamId, stream: &Stream) -> StreamInfo {

@@ -212,7 +212,8 @@ impl Cluster {
                     None => BTreeMap::new(),
                 };
                 let begin_history = async {
-                    let applied = self.local.shards.all().iter().map(|shard| shard.view.progress().time);
+                    let applied =
+                        self.local.shards.every_shard().iter().map(|shard| shard.view.progress().time);
                     let start = applied.fold(self.local.history.id().start.next(), Ord::max);
                     self.local.begin_history(start).await?;
                     Ok(member.exchange.run_once().await)

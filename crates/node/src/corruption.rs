@@ -64,7 +64,7 @@ impl Corruption {
 
     /// The corruption found since the start. On a cluster member it includes what replication and archiving have found.
     pub(crate) fn describe(&self) -> Option<String> {
-        let shards = self.local.shards.all().iter().filter(|shard| shard.has_peers());
+        let shards = self.local.shards.replicas().iter().filter(|shard| shard.has_peers());
         for entry in shards.filter_map(|shard| self.local.wal.unreadable(shard.id)) {
             if self.log_once(&describe_corruption(&entry.error)) {
                 self.local.metrics.observed().local_damage();

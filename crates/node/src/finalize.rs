@@ -47,7 +47,8 @@ impl Finalizer {
             let not_begun = |error: Error| {
                 Error::new(error.code, format!("cannot finalize feature level {level}: {}", error.message))
             };
-            let barriers = self.local.shards.all().iter().map(|shard| self.cluster.read_barrier(shard));
+            let barriers =
+                self.local.shards.every_shard().iter().map(|shard| self.cluster.read_barrier(shard));
             try_join_all(barriers).await.map_err(not_begun)?;
             let previous = self.local.shards.meta().view.level();
             let nodes =
@@ -148,7 +149,9 @@ impl Finalizer {
         if self.cluster.peers().is_none() {
             self.cluster.activate_level().await;
         }
-        while let Some(shard) = self.local.shards.all().iter().find(|shard| shard.view.level() < level) {
+        while let Some(shard) =
+            self.local.shards.every_shard().iter().find(|shard| shard.view.level() < level)
+        {
             if Instant::now() >= deadline {
                 let message = format!(
                     "the nodes are pinned, but shard {} has not reached feature level {level} yet; check \

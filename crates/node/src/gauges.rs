@@ -50,8 +50,13 @@ impl Gauges {
 
     fn set_gauges(&self) {
         let metrics = &self.local.metrics;
-        let streams: usize =
-            self.local.shards.all().iter().map(|shard| shard.view.state.read().count_visible_streams()).sum();
+        let streams: usize = self
+            .local
+            .shards
+            .replicas()
+            .iter()
+            .map(|shard| shard.view.state.read().count_visible_streams())
+            .sum();
         metrics.streams(u64::try_from(streams).unwrap_or(u64::MAX));
         let used = self.appends.budget_used();
         metrics.budget_used(u64::try_from(used).unwrap_or(u64::MAX));
@@ -65,7 +70,7 @@ impl Gauges {
         let observed = metrics.observed();
         observed.process();
         let (mut restores, mut stalled) = (0, 0);
-        for shard in self.local.shards.data().iter().filter(|shard| shard.is_leader()) {
+        for shard in self.local.shards.data_replicas().iter().filter(|shard| shard.is_leader()) {
             for job in shard.view.state.read().restores().jobs().values() {
                 restores += 1;
                 stalled += u64::from(job.error.is_some());
@@ -92,7 +97,7 @@ impl Gauges {
     async fn observe_usage(&self, cursors: &mut ShownCursors) {
         let mut tenants = BTreeMap::new();
         let mut look = cursors.look();
-        for shard in self.local.shards.all() {
+        for shard in self.local.shards.replicas() {
             let mut next = Some(StreamId::ZERO);
             while let Some(from) = next {
                 next = sample_streams(shard, from, &mut tenants, &mut look);

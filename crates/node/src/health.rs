@@ -74,18 +74,22 @@ impl Monitor {
                 if let Some(failure) = self.local.shards.failure() {
                     return (Condition::Unhealthy, failure.to_string());
                 }
-                let without =
-                    self.local.shards.all().iter().filter(|shard| self.cluster.leader_of(shard).is_none());
+                let without = self
+                    .local
+                    .shards
+                    .replicas()
+                    .iter()
+                    .filter(|shard| self.cluster.leader_of(shard).is_none());
                 let followers: Vec<String> = without.map(|shard| shard.id.to_string()).collect();
-                let led = self.local.shards.all().iter().filter(|shard| shard.is_leader()).count();
-                if followers.is_empty() && led == self.local.shards.all().len() {
+                let led = self.local.shards.replicas().iter().filter(|shard| shard.is_leader()).count();
+                if followers.is_empty() && led == self.local.shards.replicas().len() {
                     (Condition::Ok, format!("this node leads all {led} shards"))
                 } else if followers.is_empty() {
                     (
                         Condition::Ok,
                         format!(
                             "this node leads {led} of {} shards, and other nodes lead the rest",
-                            self.local.shards.all().len()
+                            self.local.shards.replicas().len()
                         ),
                     )
                 } else if self.cluster.peers().is_some() {
@@ -183,7 +187,7 @@ impl Monitor {
         let shards = self
             .local
             .shards
-            .all()
+            .replicas()
             .iter()
             .map(|shard| {
                 let progress = shard.view.progress();

@@ -42,7 +42,7 @@ impl LevelPin {
     }
 
     pub(crate) fn levels(&self) -> Levels {
-        let active = self.local.shards.all().iter().map(|shard| shard.view.level()).max();
+        let active = self.local.shards.replicas().iter().map(|shard| shard.view.level()).max();
         Levels::new(self.supported, self.pinned(), active.unwrap_or(FeatureLevel::BASE))
     }
 

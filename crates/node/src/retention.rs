@@ -89,7 +89,7 @@ impl Retention {
         let mut pause = MIN_EPOCH_PAUSE;
         self.local.history.later_than(None).await;
         loop {
-            for shard in self.local.shards.data() {
+            for shard in self.local.shards.data_replicas() {
                 if let Some(op) = shard.view.pending_epoch()
                     && shard.is_leader()
                     && has_age_limit(shard)
@@ -152,7 +152,7 @@ impl Retention {
             tokio::time::sleep(CHECK_INTERVAL).await;
             // The clock needs regular samples, even while this node leads nothing.
             age.now();
-            for shard in self.local.shards.data().iter().filter(|shard| shard.is_leader()) {
+            for shard in self.local.shards.data_replicas().iter().filter(|shard| shard.is_leader()) {
                 self.retain_streams(shard, &mut age, found.entry(shard.id).or_default()).await;
             }
         }

@@ -13,7 +13,7 @@ use crate::failure::Failure;
 
 /// All lookups of local replicas go through this map, and no other code relies on their positions in it.
 ///
-/// Startup opens a replica of every shard. Only [`Self::meta`], [`Self::of_stream`], [`Self::of_group`] and
+/// Startup opens a replica of every shard. Only [`Self::every_shard`], [`Self::of_stream`], [`Self::of_group`] and
 /// [`Self::replicas_of`] rely on that.
 #[derive(Debug, Clone)]
 pub(crate) struct ShardMap {
@@ -35,13 +35,24 @@ impl ShardMap {
     }
 
     /// The replicas on this node, by shard id.
-    pub(crate) fn all(&self) -> &[Arc<Shard>] {
+    pub(crate) fn replicas(&self) -> &[Arc<Shard>] {
         &self.local
     }
 
     /// The replicas on this node, except that of shard 0.
-    pub(crate) fn data(&self) -> &[Arc<Shard>] {
+    pub(crate) fn data_replicas(&self) -> &[Arc<Shard>] {
         &self.local[self.local.partition_point(|shard| shard.id == ShardId::META)..]
+    }
+
+    /// Every shard of the cluster, for work whose result would be wrong without one of them. It is never a shorter list.
+    pub(crate) fn every_shard(&self) -> &[Arc<Shard>] {
+        assert_eq!(self.local.len(), usize::from(self.data_shards) + 1, "this node lacks a shard");
+        &self.local
+    }
+
+    /// Like [`Self::every_shard`], without shard 0.
+    pub(crate) fn every_data_shard(&self) -> &[Arc<Shard>] {
+        &self.every_shard()[1..]
     }
 
     /// Shard 0, which holds the tenants, the restore points and the cluster's membership.

@@ -54,7 +54,7 @@ impl Node {
             .0
             .local
             .shards
-            .all()
+            .replicas()
             .iter()
             .any(|shard| shard.failure().is_some() && self.0.local.wal.unreadable(shard.id).is_some());
         directory.rejoin_marker().is_ok_and(|marker| marker.is_some())
@@ -93,7 +93,7 @@ impl Node {
             self.0.local.closing.cancel();
             self.0.cluster.save_roster().await;
             let wal = self.0.local.wal.clone();
-            let stops = try_join_all(self.0.local.shards.all().iter().map(|shard| shard.stop()));
+            let stops = try_join_all(self.0.local.shards.replicas().iter().map(|shard| shard.stop()));
             // A Raft group stops only after its pending writes, which a full disk may block forever.
             let full = async {
                 tokio::time::sleep(FAILURE_POLL_INTERVAL).await;

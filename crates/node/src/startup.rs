@@ -233,7 +233,7 @@ fn start<'a>(
         let shards = ShardMap::new(description.shards, shards);
         let local = Arc::new(LocalNode {
             settings: settings(config, is_member),
-            history: CurrentHistory::new(&description, shards.data()),
+            history: CurrentHistory::new(&description, shards.data_replicas()),
             shards,
             description,
             root: directory.root().to_owned(),

@@ -81,7 +81,7 @@ impl StreamHistory {
         let shard = self.local.shards.of_stream(stream);
         let mut since = self.walk(shard, &stream.tenant, HybridTime::ZERO, visit).await?;
         if may_have_had_partitions(shard, stream, &events) {
-            for shard in self.local.shards.data() {
+            for shard in self.local.shards.every_data_shard() {
                 let (found, complete_since) = self.walk_topic(shard, stream, start).await?;
                 events.extend(found.iter().filter(|event| event.name != stream.name).map(describe_event));
                 since = since.max(complete_since);
@@ -131,7 +131,7 @@ impl StreamHistory {
         limit: usize,
     ) -> Result<Timeline> {
         self.catalog.check_tenant(tenant).await?;
-        let shards = self.local.shards.data();
+        let shards = self.local.shards.every_data_shard();
         try_join_all(shards.iter().map(|shard| self.cluster.read_barrier(shard))).await?;
         let mut timeline = Timeline::default();
         timeline.now = self.local.clock.cluster_time();
@@ -181,8 +181,10 @@ impl StreamHistory {
         names: NameFilter<'_>,
         limit: usize,
     ) -> Result<StreamEvents> {
-        let shards =
-            try_join_all(self.local.shards.data().iter().map(|shard| self.deleted_in(shard, tenant))).await?;
+        let shards = try_join_all(
+            self.local.shards.every_data_shard().iter().map(|shard| self.deleted_in(shard, tenant)),
+        )
+        .await?;
         let since = shards.iter().map(|(_, since)| *since).max().unwrap_or_default();
         let mut events = partitions::merge(shards.into_iter().flat_map(|(events, _)| events).collect());
         events.retain(|event| event.kind == StreamEventKind::Deleted && names(&event.stream));

@@ -121,7 +121,7 @@ impl StreamRestores {
 
     /// Fails unless every shard has the feature level for extended jobs. The shards are raised one by one.
     async fn require_topic_recovery(&self) -> Result<()> {
-        for shard in self.local.shards.data() {
+        for shard in self.local.shards.every_data_shard() {
             self.cluster.require_level(shard, FeatureLevel::TOPIC_RECOVERY).await?;
         }
         Ok(())
@@ -271,9 +271,11 @@ impl StreamRestores {
     }
 
     async fn sync_all_shards(&self) -> Result<()> {
-        try_join_all(self.local.shards.data().iter().map(|shard| self.cluster.read_barrier(shard)))
-            .await
-            .map(drop)
+        try_join_all(
+            self.local.shards.every_data_shard().iter().map(|shard| self.cluster.read_barrier(shard)),
+        )
+        .await
+        .map(drop)
     }
 
     /// The number of partitions of a topic in this node's replica, or 0 if it doesn't exist.
@@ -359,7 +361,7 @@ impl StreamRestores {
         self.catalog.check_tenant(tenant).await?;
         self.sync_all_shards().await?;
         let mut targets = Vec::new();
-        for shard in self.local.shards.data() {
+        for shard in self.local.shards.every_data_shard() {
             let state = shard.view.state.read();
             let specs = state.restores().jobs().values().map(|job| &job.spec);
             let listed = specs.filter(|spec| {

@@ -129,7 +129,7 @@ impl Closing {
         // Entries that were archived before the last stop may lack a closed timestamp, so the first cycle is unconditional.
         self.uploads.activity.notify_one();
         let mut retained = true;
-        let has_peers = self.context.shards.all().iter().any(|shard| shard.has_peers());
+        let has_peers = self.context.shards.replicas().iter().any(|shard| shard.has_peers());
         loop {
             tokio::select! {
                 () = self.uploads.activity.notified() => {}
@@ -154,7 +154,8 @@ impl Closing {
 
     /// Clears the errors of shards that another node leads now.
     fn clear_errors_of_unled_shards(&self) {
-        for shard in self.context.shards.all().iter().filter(|shard| shard.has_peers() && !shard.is_leader())
+        for shard in
+            self.context.shards.replicas().iter().filter(|shard| shard.has_peers() && !shard.is_leader())
         {
             self.context.errors.clear(Activity::Shard(shard.id));
             self.context.errors.clear(Activity::Snapshots(shard.id));
@@ -322,6 +323,6 @@ impl Closing {
 
     /// The current position of each shard.
     fn user_ends(&self) -> BTreeMap<ShardId, ShardPosition> {
-        self.context.shards.all().iter().map(|shard| (shard.id, reached(shard))).collect()
+        self.context.shards.every_shard().iter().map(|shard| (shard.id, reached(shard))).collect()
     }
 }

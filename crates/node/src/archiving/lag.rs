@@ -77,13 +77,13 @@ pub(super) struct LagTracker {
 
 impl LagTracker {
     pub(super) fn new(context: Arc<Context>, uploads: Arc<Uploads>, watermarks: Arc<WatermarkCache>) -> Self {
-        let backlogs = context.shards.all().iter().map(|shard| (shard.id, Mutex::default())).collect();
+        let backlogs = context.shards.replicas().iter().map(|shard| (shard.id, Mutex::default())).collect();
         Self { context, uploads, watermarks, backlogs }
     }
 
     /// The lag of all local replicas.
     pub(super) fn total(&self) -> Lag {
-        self.context.shards.all().iter().map(|shard| self.lag(shard)).fold(Lag::default(), Lag::and)
+        self.context.shards.replicas().iter().map(|shard| self.lag(shard)).fold(Lag::default(), Lag::and)
     }
 
     fn backlog(&self, shard: ShardId) -> &Mutex<Option<Backlog>> {
@@ -166,7 +166,7 @@ impl LagTracker {
             return;
         }
         let since = rfc3339(self.context.clock.wall().now().before(lag.age));
-        if self.context.shards.all().iter().any(|shard| shard.voters() > 1) {
+        if self.context.shards.replicas().iter().any(|shard| shard.voters() > 1) {
             tracing::info!(
                 entries = lag.entries,
                 since,

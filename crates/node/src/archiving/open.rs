@@ -265,7 +265,7 @@ impl Opener<'_> {
             blocking: settings.blocking,
             uploads: Arc::new(Semaphore::new(settings.archive.uploads)),
         };
-        let opening = self.context.shards.all().iter().map(|shard| {
+        let opening = self.context.shards.replicas().iter().map(|shard| {
             let replayed = states.remove(&shard.id);
             async {
                 // In a cluster, a shard's leader opens the archiver when it has something to archive.
@@ -280,7 +280,7 @@ impl Opener<'_> {
         let opening = stream::iter(opening.collect::<Vec<_>>());
         let archivers: Vec<_> = opening.buffered(SHARDS_AT_ONCE).try_collect().await?;
         let mut shards = BTreeMap::new();
-        for (shard, slot) in self.context.shards.all().iter().zip(archivers) {
+        for (shard, slot) in self.context.shards.replicas().iter().zip(archivers) {
             let boundary = slot.archiver.as_ref().map(|archiver| Arc::clone(archiver.boundary()));
             let end = match &boundary {
                 Some(boundary) => boundary.end(),

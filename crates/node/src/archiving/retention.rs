@@ -143,7 +143,7 @@ impl Purging {
         if matches!(is_deleted, Ok(true)) {
             return false;
         }
-        for handle in self.context.shards.all() {
+        for handle in self.context.shards.replicas() {
             let (shard, part) = (handle.id, Activity::Retention(handle.id));
             let Some(end) = disposable.get(&shard).copied() else {
                 self.context.errors.clear(part);

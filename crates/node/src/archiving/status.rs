@@ -14,8 +14,8 @@ impl ArchiveTask {
     pub fn status(&self) -> ArchiveStatus {
         let opened = self.context.opening.opened();
         let lag = self.lag.total();
-        let mut shards = Vec::with_capacity(self.context.shards.all().len());
-        for shard in self.context.shards.all() {
+        let mut shards = Vec::with_capacity(self.context.shards.replicas().len());
+        for shard in self.context.shards.replicas() {
             let progress = shard.view.progress();
 
             // The archiver is locked during an upload, so these numbers are missing until that ends.

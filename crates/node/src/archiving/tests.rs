@@ -80,7 +80,7 @@ async fn lag_age_covers_entries_from_a_slow_upload() {
     node.archive_flush().await.unwrap();
     let archive = node.0.local.archive().unwrap();
     let opened = node.0.local.archive().unwrap().opened().await.unwrap();
-    let shard = archive.context.shards.all().iter().find(|shard| shard.id.get() == 1).unwrap();
+    let shard = archive.context.shards.replicas().iter().find(|shard| shard.id.get() == 1).unwrap();
     append(&node, &stream, Acknowledgement::Local).await;
     let through = shard.view.progress().end;
     // Lock the archiver, as an upload does while it waits for the store.
@@ -123,7 +123,7 @@ async fn slow_shard_delays_neither_other_shards_nor_cycles() {
     let archive = node.0.local.archive().unwrap();
     let opened = node.0.local.archive().unwrap().opened().await.unwrap();
     let used = duramen_types::shard_of(&stream.tenant, &stream.name, 2);
-    let shard = archive.context.shards.all().iter().find(|shard| shard.id == used).unwrap();
+    let shard = archive.context.shards.replicas().iter().find(|shard| shard.id == used).unwrap();
     // Lock the other shard's archiver, as an upload of a large backlog does.
     let busy = opened.shards[&ShardId::new(3 - used.get())].archiver.lock().await;
     for _ in 0..2 {

@@ -102,7 +102,8 @@ impl Requests {
 
 impl Uploads {
     pub(super) fn new(context: Arc<Context>) -> Self {
-        let requests = context.shards.all().iter().map(|shard| (shard.id, Requests::default())).collect();
+        let requests =
+            context.shards.replicas().iter().map(|shard| (shard.id, Requests::default())).collect();
         Self { context, requests, competing_writer: AtomicBool::new(false), activity: Notify::new() }
     }
 
@@ -115,7 +116,7 @@ impl Uploads {
 
     /// Each local replica with the requests to its task.
     pub(super) fn each(&self) -> impl Iterator<Item = (&Arc<Shard>, &Requests)> {
-        self.context.shards.all().iter().filter_map(|shard| Some((shard, self.requests.get(&shard.id)?)))
+        self.context.shards.replicas().iter().filter_map(|shard| Some((shard, self.requests.get(&shard.id)?)))
     }
 
     /// The shards that this node archives: those that it leads.

@@ -97,7 +97,7 @@ impl WatermarkCache {
         if context.opening.opened().is_none() {
             return;
         }
-        let ids = 0..=context.shards.all().last().map_or(0, |last| last.id.get());
+        let ids = 0..=context.shards.replicas().last().map_or(0, |last| last.id.get());
         let ends: Vec<_> = ids
             .map(|id| context.shards.get(ShardId::new(id)).map_or(Index::ZERO, |shard| archived(shard)))
             .collect();

@@ -43,7 +43,10 @@ impl Activation {
                 && shard.is_leader()
                 && shard.holders().is_subset(&meta.committed_replica_ids())
         };
-        join_all(self.local.shards.data().iter().filter(is_due).map(|shard| set_level(shard, level))).await;
+        join_all(
+            self.local.shards.data_replicas().iter().filter(is_due).map(|shard| set_level(shard, level)),
+        )
+        .await;
     }
 
     async fn raise_meta(&self, meta: &Shard) {

@@ -54,7 +54,7 @@ impl Cluster {
 
     /// The current leader and term of each shard.
     async fn leaders(&self) -> Result<Vec<(Option<ReplicaId>, u64)>> {
-        let shards = self.local.shards.all();
+        let shards = self.local.shards.every_shard();
         try_join_all(shards.iter().map(|shard| self.read_barrier(shard))).await?;
         Ok(shards.iter().map(|shard| (shard.leader_id(), shard.term())).collect())
     }
@@ -86,7 +86,7 @@ impl Cluster {
 
     /// Archives all shards on their leaders, and advances their closed timestamps.
     pub(crate) async fn flush_everywhere(&self) -> Result<()> {
-        let terms = || self.local.shards.all().iter().map(|shard| shard.term()).collect::<Vec<_>>();
+        let terms = || self.local.shards.every_shard().iter().map(|shard| shard.term()).collect::<Vec<_>>();
         let started = Instant::now();
         loop {
             let before = terms();

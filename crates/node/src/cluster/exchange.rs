@@ -120,7 +120,7 @@ impl StatusExchange {
             lease: self.roster.lease,
             majority: self.roster.required_voters() as u64,
             closed: self.local.archive.iter().flat_map(|archive| archive.closed()).collect(),
-            reports: self.local.shards.all().iter().map(|shard| shard.report()).collect(),
+            reports: self.local.shards.replicas().iter().map(|shard| shard.report()).collect(),
             known: self.roster.known(),
             reaches,
         };

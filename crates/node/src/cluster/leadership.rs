@@ -51,7 +51,7 @@ impl Leadership {
     }
 
     fn load(&self, node: ReplicaId) -> usize {
-        self.local.shards.data().iter().filter(|shard| shard.leader_id() == Some(node)).count()
+        self.local.shards.every_data_shard().iter().filter(|shard| shard.leader_id() == Some(node)).count()
     }
 
     /// The other voters that are eligible, could win an election, and have at least this uptime.
@@ -90,11 +90,12 @@ impl Leadership {
         if !self.spreads || others.iter().any(|(node, load)| (*load, *node) > (own, me)) {
             return Vec::new();
         }
-        let share = self.local.shards.data().len() / (others.len() + 1);
-        let moves = self.local.shards.data().iter().filter(|shard| shard.is_leader()).map_while(|shard| {
-            own = own.checked_sub(1).filter(|left| *left >= share)?;
-            Some((&**shard, take_one(&mut others, own)?))
-        });
+        let share = self.local.shards.every_data_shard().len() / (others.len() + 1);
+        let moves =
+            self.local.shards.data_replicas().iter().filter(|shard| shard.is_leader()).map_while(|shard| {
+                own = own.checked_sub(1).filter(|left| *left >= share)?;
+                Some((&**shard, take_one(&mut others, own)?))
+            });
         moves.collect()
     }
 
@@ -115,7 +116,7 @@ impl Leadership {
             join_all(
                 self.local
                     .shards
-                    .all()
+                    .replicas()
                     .iter()
                     .map(|shard| shard.transfer_leadership(|node| fit.contains_key(&node))),
             )
@@ -124,7 +125,7 @@ impl Leadership {
             let corrupt = self
                 .local
                 .shards
-                .all()
+                .replicas()
                 .iter()
                 .filter(|shard| self.self_check.unarchived_corruption(shard).is_some());
             join_all(corrupt.map(|shard| shard.transfer_leadership(|_| true))).await;
@@ -139,14 +140,14 @@ impl Leadership {
     /// Tells peers to hand this node no more shards, and closes its provisional windows. The last upload then includes the closing entries.
     pub(super) async fn begin_to_stop(&self) {
         self.self_check.set_stopping();
-        join_all(self.local.shards.all().iter().map(|shard| shard.close_window_permanently())).await;
+        join_all(self.local.shards.replicas().iter().map(|shard| shard.close_window_permanently())).await;
     }
 
     /// Transfers the leadership of all shards, and stops proposing entries permanently.
     pub(super) async fn hand_over(&self) {
         let mut others = self.candidates(Duration::ZERO);
         // Shard 0 comes last, because it doesn't count towards a node's load.
-        join_all(self.local.shards.all().iter().rev().map(|shard| {
+        join_all(self.local.shards.replicas().iter().rev().map(|shard| {
             shard.resign(shard.is_leader().then(|| take_one(&mut others, usize::MAX)).flatten())
         }))
         .await;

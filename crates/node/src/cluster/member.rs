@@ -55,7 +55,7 @@ impl Member {
         let tail = Arc::new(TailRecovery::new(
             peers.clone(),
             local.wal.clone(),
-            local.shards.all().to_vec(),
+            local.shards.replicas().to_vec(),
             local.blocking,
             lease,
         ));
@@ -115,7 +115,7 @@ impl Member {
     }
 
     async fn send_heartbeats(&self) {
-        let shards = self.local.shards.all();
+        let shards = self.local.shards.replicas();
         let after_beat = || {
             if self.has_failed() {
                 self.failures.notify_waiters();
@@ -144,7 +144,7 @@ impl Member {
         while !self.local.closing.is_cancelled() {
             job().await;
             let is_complete =
-                self.local.shards.all().iter().all(|shard| shard.voters() >= self.roster.expected.len());
+                self.local.shards.replicas().iter().all(|shard| shard.voters() >= self.roster.expected.len());
             let pause =
                 if is_complete && self.local.uptime() > INTERVAL { INTERVAL } else { STARTUP_INTERVAL };
             let _ = tokio::time::timeout(pause, self.stalls.notified()).await;

@@ -53,7 +53,7 @@ impl Membership {
         let is_due = self
             .local
             .shards
-            .data()
+            .data_replicas()
             .iter()
             .any(|shard| shard.is_leader() && shard.replica_set() != meta.replica_set());
         if !is_due || meta.read_barrier().await.is_err() {
@@ -63,7 +63,7 @@ impl Membership {
         if target.is_changing || target.replicas != meta.committed_replica_ids() {
             return;
         }
-        let led = self.local.shards.data().iter().filter(|shard| shard.is_leader());
+        let led = self.local.shards.data_replicas().iter().filter(|shard| shard.is_leader());
         join_all(led.map(async |shard| {
             if shard.replica_set() != target
                 && let Err(error) = self.change(shard, &target).await
@@ -79,7 +79,7 @@ impl Membership {
     async fn update_single_node_flag(&self) {
         let target = &self.roster.voter_target;
         let settled_voters = |members: ReplicaSet| if members.is_changing { 0 } else { members.voters.len() };
-        let voters = || self.local.shards.all().iter().map(|shard| settled_voters(shard.replica_set()));
+        let voters = || self.local.shards.replicas().iter().map(|shard| settled_voters(shard.replica_set()));
         let is_single = self.self_check.check_not_missed().is_ok()
             && if target.is_growing() {
                 !target.is_reached_with(voters().min().unwrap_or_default())
@@ -192,7 +192,7 @@ impl Membership {
         {
             return Ok(());
         }
-        for shard in self.local.shards.all() {
+        for shard in self.local.shards.replicas() {
             shard.checkpoint_beyond(shard.view.progress().end).await?;
         }
         match self.local.directory.lock().as_ref() {

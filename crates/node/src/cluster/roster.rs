@@ -174,7 +174,7 @@ impl Roster {
 
     /// The addresses and log positions of the nodes that have a replica.
     pub(super) fn known(&self) -> Vec<KnownPeer> {
-        for shard in self.local.shards.all() {
+        for shard in self.local.shards.replicas() {
             for (replica, end) in shard.acknowledged_ends() {
                 self.peers.record_committed_end(replica, shard.id, end);
             }

@@ -137,7 +137,7 @@ impl SelfCheck {
         for (shard, kept) in of_me.flat_map(|known| self.local.shards.paired_with(&known.kept)) {
             let end = self.local.wal.log_state(shard.id).end.max(shard.view.progress().end);
             let leads_alone =
-                || self.local.shards.all().iter().any(|shard| shard.voters() == 1 && shard.is_leader());
+                || self.local.shards.replicas().iter().any(|shard| shard.voters() == 1 && shard.is_leader());
             if let Some(fence) = rules::rollback(shard.id, end, Index::new(*kept), other.id(), leads_alone) {
                 return Err(self.fence(fence));
             }
@@ -234,7 +234,7 @@ impl SelfCheck {
             return Some(problem);
         }
         if let Some(corruption) =
-            self.local.shards.all().iter().find_map(|shard| self.unarchived_corruption(shard))
+            self.local.shards.replicas().iter().find_map(|shard| self.unarchived_corruption(shard))
         {
             let remedy = if self.local.has_archive() {
                 "It can lead again once another node has archived the entry"

@@ -50,7 +50,7 @@ impl Cluster {
                 archived: *shard.archived.borrow(),
             }
         };
-        self.local.shards.all().iter().map(position).collect()
+        self.local.shards.replicas().iter().map(position).collect()
     }
 
     pub(crate) fn status(&self) -> ClusterStatus {
@@ -62,7 +62,7 @@ impl Cluster {
         let members = self.local.shards.members();
         let mut facts = Facts {
             is_changing: members.is_changing
-                || self.local.shards.all().iter().any(|shard| shard.replica_set() != members),
+                || self.local.shards.replicas().iter().any(|shard| shard.replica_set() != members),
             clock_jump: self.local.clock.jump(),
             clock_disagreement: self.clock_disagreement(),
             covered_corruption: self
@@ -91,12 +91,12 @@ impl Cluster {
     /// Why this node rejects appends to some shard, other than for lack of a leader.
     fn append_rejection(&self, member: &Member) -> Option<String> {
         if let Some(error) =
-            self.local.shards.all().iter().find_map(|shard| self.check_replicated(shard).err())
+            self.local.shards.replicas().iter().find_map(|shard| self.check_replicated(shard).err())
         {
             return Some(error.message);
         }
         let is_member = |shard: &Arc<Shard>| shard.replica_set().replicas.contains(&member.peers.id());
-        (!self.local.shards.all().iter().all(is_member))
+        (!self.local.shards.replicas().iter().all(is_member))
             .then(|| "it is not a member of every shard: it is still joining, or was removed".to_owned())
     }
 
@@ -109,7 +109,8 @@ impl Cluster {
         if let Some(reason) = self.append_rejection(member) {
             return (Condition::Unhealthy, reason);
         }
-        let voters = self.local.shards.all().iter().map(|shard| shard.voters()).min().unwrap_or_default();
+        let voters =
+            self.local.shards.every_shard().iter().map(|shard| shard.voters()).min().unwrap_or_default();
         if voters > 1 {
             return (Condition::Ok, format!("every shard has at least {voters} voters"));
         }
@@ -124,7 +125,7 @@ impl Cluster {
         let me = self.local.id();
         let peers = self.member.as_ref().map(|member| member.peers.table()).unwrap_or_default();
         let shards: Vec<GroupStatus> =
-            self.local.shards.all().iter().map(|shard| self.group(shard, me, &peers)).collect();
+            self.local.shards.every_shard().iter().map(|shard| self.group(shard, me, &peers)).collect();
         let members = self.local.shards.members();
         let now = self.local.clock.wall().monotonic();
         let responded = self.member.as_ref().map(|member| member.self_check.responded());
@@ -259,7 +260,7 @@ impl Cluster {
         // and a status is up to a second old.
         let mut behind: BTreeMap<u64, u64> = BTreeMap::new();
         for (shard, group) in
-            self.local.shards.all().iter().zip(&status.shards).filter(|(shard, _)| shard.is_leader())
+            self.local.shards.every_shard().iter().zip(&status.shards).filter(|(shard, _)| shard.is_leader())
         {
             for (replica, lacks) in shard.replication_lag() {
                 let reported = group.replicas.iter().find(|one| one.node == replica.number());
@@ -283,7 +284,7 @@ impl Cluster {
             voters: self
                 .local
                 .shards
-                .all()
+                .every_shard()
                 .iter()
                 .map(|shard| count(shard.voters()))
                 .min()

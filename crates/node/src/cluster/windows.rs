@@ -13,7 +13,7 @@ use super::{Cluster, Member};
 
 impl Cluster {
     pub(super) async fn rescue_windows(&self, member: &Member) {
-        let failures = self.local.shards.all().iter().map(async |shard| {
+        let failures = self.local.shards.replicas().iter().map(async |shard| {
             shard.close_unused_window().await;
             let error = shard.rescue().await.err()?;
             Some(format!("shard {}: failed to rescue displaced records, and will retry: {error}", shard.id))
@@ -33,7 +33,7 @@ impl Cluster {
     }
 
     pub(crate) async fn rescued(&self) -> Result<Vec<WindowStatus>> {
-        try_join_all(self.local.shards.all().iter().map(|shard| self.read_barrier(shard))).await?;
+        try_join_all(self.local.shards.every_shard().iter().map(|shard| self.read_barrier(shard))).await?;
         Ok(self.windows(|_| true))
     }
 
@@ -44,7 +44,7 @@ impl Cluster {
 
     fn windows(&self, is_wanted: impl Fn(WindowFate) -> bool) -> Vec<WindowStatus> {
         let mut all = Vec::new();
-        for shard in self.local.shards.all() {
+        for shard in self.local.shards.every_shard() {
             for (term, window) in shard.view.state.read().windows() {
                 let fate = match window.state {
                     WindowState::Settled => WindowFate::Rescued,

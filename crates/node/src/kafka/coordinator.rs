@@ -108,7 +108,9 @@ impl Coordinator {
             members: if state == GroupState::Empty { 0 } else { membership.members.len() },
             topics: &topics | &subscribed_topics(&membership.protocol_type, membership.members.values()),
         };
-        for shard in self.directory.local.shards.data().iter().filter(|shard| self.directory.leads(shard)) {
+        for shard in
+            self.directory.local.shards.data_replicas().iter().filter(|shard| self.directory.leads(shard))
+        {
             view.read(shard, |state| {
                 for (id, StoredGroup { membership, topics, .. }) in state.kafka().groups.iter() {
                     let state = if membership.members.is_empty() || !view.is_live() {
@@ -142,7 +144,7 @@ impl Coordinator {
             .directory
             .local
             .shards
-            .data()
+            .data_replicas()
             .iter()
             .filter(|shard| shard.is_leader() && shard.view.pending_epoch().is_none())
         {

@@ -34,7 +34,7 @@ async fn expire_groups(kafka: &Kafka, mut age: Age) {
         sleep(EXPIRY_INTERVAL).await;
         kafka.offsets.sweep();
         let now = age.now();
-        for shard in directory.local.shards.data() {
+        for shard in directory.local.shards.data_replicas() {
             // The retention of a restored shard's groups starts again with its new epoch.
             if directory.leads(shard)
                 && shard.view.pending_epoch().is_none()
@@ -69,7 +69,7 @@ async fn sample(kafka: &Kafka) {
         }
         let evictions = local
             .shards
-            .data()
+            .data_replicas()
             .iter()
             .map(|shard| shard.view.state.read().kafka().producers.early_evictions())
             .sum();

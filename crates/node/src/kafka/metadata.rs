@@ -103,7 +103,8 @@ impl ClusterMetadata {
                 replicas,
             }
         };
-        let shards = local.shards.data().iter().map(|shard| (shard.id, describe(shard))).collect();
+        let shards =
+            local.shards.every_data_shard().iter().map(|shard| (shard.id, describe(shard))).collect();
         Self {
             id: local.description.cluster,
             controller: leader(local.shards.meta()).unwrap_or(own),

@@ -75,7 +75,7 @@ impl AsOf {
         time: HybridTime,
     ) -> Result<StreamPage> {
         self.catalog.check_tenant(tenant).await?;
-        let shards = self.local.shards.data();
+        let shards = self.local.shards.every_data_shard();
         let states = try_join_all(shards.iter().map(|shard| self.state_as_of(shard, time))).await?;
         let found = shards.iter().zip(&states).flat_map(|(shard, state)| {
             // One extra item shows whether there is a further page.
@@ -162,7 +162,7 @@ impl AsOf {
     async fn check_before_jump(&self, time: HybridTime, known: HybridTime) -> Result<()> {
         let Some(ahead) = self.local.clock.jump() else { return Ok(()) };
         let (horizon, mut before_jump) = (self.local.clock.cluster_time().after(JUMP_THRESHOLD), known);
-        for shard in self.local.shards.all() {
+        for shard in self.local.shards.every_shard() {
             if before_jump >= time {
                 break;
             }

@@ -103,7 +103,7 @@ pub(super) async fn activate(
         cluster.activate_level().await;
     }
     if config.listen.kafka.is_some()
-        && local.shards.data().iter().any(|shard| shard.view.pending_epoch().is_some())
+        && local.shards.data_replicas().iter().any(|shard| shard.view.pending_epoch().is_some())
     {
         // A leader epoch is a time in seconds, and must exceed one that the discarded history may have begun just now.
         tokio::time::sleep(Duration::from_micros(1_000_000 - local.wall_time().as_micros() % 1_000_000))
@@ -152,7 +152,7 @@ pub(super) async fn activate(
             "stream retention",
             Retention::new(local.clone(), cluster.clone(), catalog.clone(), node.0.reads.clone()).run(age),
         );
-        for shard in local.shards.data() {
+        for shard in local.shards.data_replicas() {
             tasks.spawn_finite(
                 "stream restores",
                 Scheduler::new(node.0.restores.clone(), shard.clone()).run(),

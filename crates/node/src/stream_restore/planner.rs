@@ -289,7 +289,7 @@ pub(super) async fn before_swaps(
         return Ok(source);
     };
     let mut time = source.time;
-    for shard in restores.local.shards.data() {
+    for shard in restores.local.shards.every_data_shard() {
         let events = restores.history.topic_events(shard, topic, job.started).await?;
         let swaps = events.iter().filter(|event| {
             event.time > job.started && matches!(event.change, Change::Restored(_) | Change::Deleted)

@@ -110,7 +110,7 @@ async fn find_missing(
     }
     let Some(time) = request.as_of else { return Ok(deleted) };
     let mut missing = BTreeMap::new();
-    for shard in restores.local.shards.data() {
+    for shard in restores.local.shards.every_data_shard() {
         let source = Source { time, state: restores.reads.as_of.state_as_of(shard, time).await? };
         let is_missing = |name: &StreamName| {
             deleted.contains_key(name) || shard.view.state.read().stream_id(tenant, name).is_none()

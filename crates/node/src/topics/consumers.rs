@@ -15,7 +15,7 @@ use super::past::View;
 pub(crate) fn subscribed_group(directory: &Directory, topic: &StreamRef) -> Option<GroupId> {
     // A restored shard is about to drop its members.
     let mut shards =
-        directory.local.shards.data().iter().filter(|shard| shard.view.pending_epoch().is_none());
+        directory.local.shards.every_data_shard().iter().filter(|shard| shard.view.pending_epoch().is_none());
     let subscribes = |(id, group): &(&GroupId, &StoredGroup)| {
         id.tenant == topic.tenant && topics_of(&group.membership).contains(&topic.name)
     };
@@ -35,7 +35,7 @@ pub(crate) fn consuming_groups(directory: &Directory, topic: &StreamRef) -> BTre
         }
     }
     let mut names = BTreeSet::new();
-    for shard in directory.local.shards.data() {
+    for shard in directory.local.shards.every_data_shard() {
         let state = shard.view.state.read();
         for (id, group) in state.kafka().groups.iter().filter(|(id, _)| id.tenant == topic.tenant) {
             let has_offset = group.topics.contains(&topic.name) && cursors.contains(&id.name);

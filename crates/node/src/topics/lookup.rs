@@ -189,7 +189,7 @@ impl Lookup<'_> {
     /// The names of a tenant's topics in this node's replicas, in order.
     pub(crate) fn topic_names(&self, tenant: &TenantName) -> Vec<StreamName> {
         let mut names = Vec::from_iter(StreamName::parse(OFFSETS_TOPIC));
-        for shard in self.directory.local.shards.data() {
+        for shard in self.directory.local.shards.every_data_shard() {
             self.view.read(shard, |state| {
                 names.extend(
                     state

@@ -25,7 +25,7 @@ async fn reconcile_topics(directory: &Directory) {
     let mut reconciled = BTreeMap::<ShardId, BTreeSet<HybridTime>>::new();
     loop {
         sleep(RECONCILE_INTERVAL).await;
-        for shard in directory.local.shards.data() {
+        for shard in directory.local.shards.data_replicas() {
             let done = reconciled.entry(shard.id).or_default();
             if !directory.leads(shard) {
                 continue;

@@ -104,7 +104,7 @@ impl PastViews {
         };
         let load = async {
             before_loading.await;
-            let shards = self.local.shards.data();
+            let shards = self.local.shards.every_data_shard();
             let states =
                 try_join_all(shards.iter().map(|shard| self.reads.as_of.state_as_of(shard, time))).await?;
             KafkaResult::Ok(Arc::new(shards.iter().map(|shard| shard.id).zip(states).collect()))

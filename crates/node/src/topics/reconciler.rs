@@ -154,7 +154,7 @@ pub(crate) fn awaiting_adoption(directory: &Directory) -> Vec<StreamRef> {
     if directory.local.history.start().is_none() {
         return found;
     }
-    let shards = directory.local.shards.data().iter();
+    let shards = directory.local.shards.every_data_shard().iter();
     for shard in shards.filter(|shard| shard.view.level() < FeatureLevel::TOPIC_RECOVERY) {
         let targets = Target::all(&shard.view.state.read());
         for (name, target) in targets {

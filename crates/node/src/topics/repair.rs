@@ -56,7 +56,7 @@ async fn repair_all(directory: &Directory) -> KafkaResult<()> {
 }
 
 async fn scan(directory: &Directory) -> KafkaResult<Vec<Disagreement>> {
-    let shards = directory.local.shards.data();
+    let shards = directory.local.shards.every_data_shard();
     try_join_all(shards.iter().map(|shard| directory.cluster.read_barrier(shard))).await?;
     let locks: Vec<_> = shards.iter().map(|shard| shard.view.state.read()).collect();
     Ok(find_disagreements(&locks.iter().map(|state| &**state).collect::<Vec<_>>()))

@@ -195,7 +195,7 @@ impl Client<'_> {
         self.session.guard.check_tenant(&[Read, Admin], &self.session.tenant).map_err(of_group)?;
         let (view, directory) = (self.view().await.map_err(of_group)?, &self.kafka().directory);
         let mut lookup = directory.lookup(&view);
-        for shard in directory.local.shards.data() {
+        for shard in directory.local.shards.data_replicas() {
             lookup.require(shard).await.map_err(of_group)?;
         }
         let mut groups = self.kafka().coordinator.list(&view, self.as_of.clone()?);

@@ -31,7 +31,7 @@ impl Client<'_> {
     pub async fn list_topics(&self) -> KafkaResult<BTreeMap<Uuid, StreamName>> {
         let (view, directory, tenant) = (self.view().await?, &self.kafka().directory, &self.session.tenant);
         let mut lookup = directory.lookup(&view).with_timeout(SYNC_TIMEOUT);
-        lookup.sync(directory.local.shards.data()).await;
+        lookup.sync(directory.local.shards.every_data_shard()).await;
         let with_id = |name| {
             let topic = StreamRef { tenant: tenant.clone(), name };
             let id = lookup.local_topic(&topic, |_, _, found| found.id).ok()?;
