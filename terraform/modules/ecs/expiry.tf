@@ -34,10 +34,11 @@ resource "aws_ecs_task_definition" "expiry" {
   task_role_arn            = aws_iam_role.expiry[0].arn
   tags                     = var.tags
 
-  container_definitions = jsonencode([merge(local.container, local.with_archive, local.restore, local.logs["expire"], {
+  container_definitions = jsonencode([merge(local.container, local.restore, local.logs["expire"], {
     name       = "expire"
     entryPoint = ["/usr/bin/duramen-archiver"]
     command    = ["expire", "--window", "${var.expiry.window_days}d", "--delete", "--yes"]
+    secrets    = [for name, arn in var.expiry.secrets : { name = name, valueFrom = arn }]
   })])
 
   runtime_platform {

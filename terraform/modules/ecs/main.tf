@@ -70,7 +70,8 @@ locals {
     readonlyRootFilesystem = true
     linuxParameters        = { capabilities = { drop = ["ALL"], add = [] }, initProcessEnabled = false }
   }
-  # Every container accesses the archive and needs the secrets.
+  secret_arns = concat(values(var.secrets), values(try(var.expiry.secrets, {})))
+  # Expiry has its own secrets, because the node's credentials must not allow deletes.
   with_archive = { secrets = [for name, arn in var.secrets : { name = name, valueFrom = arn }] }
   # Only the node and the hydrate task mount the data directory.
   with_data = {
@@ -262,7 +263,7 @@ resource "aws_iam_role_policy_attachment" "execution" {
 }
 
 resource "aws_iam_role_policy" "secrets" {
-  count = length(var.secrets) > 0 ? 1 : 0
+  count = length(local.secret_arns) > 0 ? 1 : 0
 
   name = "secrets"
   role = aws_iam_role.execution.id
@@ -274,7 +275,7 @@ resource "aws_iam_role_policy" "secrets" {
       Effect = "Allow"
       Action = ["ssm:GetParameters", "secretsmanager:GetSecretValue"]
       # A secret's ARN has seven parts and a parameter's has six. Any further parts select a JSON key or a version.
-      Resource = distinct([for arn in values(var.secrets) :
+      Resource = distinct([for arn in local.secret_arns :
         join(":", slice(split(":", arn), 0, strcontains(arn, ":secretsmanager:") ? 7 : 6))
       ])
       }], length(var.secrets_kms_key_arns) == 0 ? [] : [{

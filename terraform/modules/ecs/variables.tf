@@ -97,8 +97,8 @@ variable "verify_policy_arns" {
 }
 
 variable "expiry" {
-  description = "Enables daily archive expiry, which deletes segments that no restore within the last `window_days` days needs. It also sets `archive.recovery_window`. Set `policy_arn` to the `expiry_policy_arn` output of the archive module. All nodes and tools must be newer than 0.1.0. See docs/operations/retention.md."
-  type        = object({ window_days = number, policy_arn = string })
+  description = "Enables daily archive expiry, which deletes segments that no restore within the last `window_days` days needs. It also sets `archive.recovery_window`. Set `policy_arn` to the `expiry_policy_arn` output of the archive module. The task receives `secrets` of this object instead of the node's. All nodes and tools must be newer than 0.1.0. See docs/operations/retention.md."
+  type        = object({ window_days = number, policy_arn = string, secrets = optional(map(string), {}) })
   default     = null
 
   validation {

@@ -75,24 +75,31 @@ fn every_task_gets_the_secrets_and_ecs_may_read_them() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
     let secret = "arn:aws:secretsmanager:eu-central-1:123456789012:secret:store-AbCdEf";
     let parameter = "arn:aws:ssm:eu-central-1:123456789012:parameter/store/id";
+    let deleter = "arn:aws:ssm:eu-central-1:123456789012:parameter/store/deleter";
     let arguments = format!(
-        "  secrets = {{ AWS_SECRET_ACCESS_KEY = \"{secret}:key::\", AWS_ACCESS_KEY_ID = \"{parameter}\" }}\n  secrets_kms_key_arns = [\"{KEY}\"]"
+        "  expiry = {{ window_days = 30, policy_arn = module.archive.expiry_policy_arn, secrets = {{ AWS_ACCESS_KEY_ID = \"{deleter}\" }} }}\n  \
+         secrets = {{ AWS_SECRET_ACCESS_KEY = \"{secret}:key::\", AWS_ACCESS_KEY_ID = \"{parameter}\" }}\n  secrets_kms_key_arns = [\"{KEY}\"]"
     );
     terraform.set_node_arguments("ecs", &arguments)?;
     std::fs::write(terraform.example("ecs").join("terraform.tfvars"), "window_days = 30")?;
     let resources = terraform.apply("ecs", "acme-duramen")?;
     let statements = statements(&resources, "secrets")?;
     let read = statement(&statements, "ReadSecrets")?;
-    ensure!(read["Resource"] == json!([parameter, secret]), "{read:#}");
+    ensure!(read["Resource"] == json!([parameter, secret, deleter]), "{read:#}");
     let decrypt = statement(&statements, "DecryptSecrets")?;
     ensure!(decrypt["Action"] == "kms:Decrypt" && decrypt["Resource"] == json!([KEY]), "{decrypt:#}");
     let given = json!([
         { "name": "AWS_ACCESS_KEY_ID", "valueFrom": parameter },
         { "name": "AWS_SECRET_ACCESS_KEY", "valueFrom": format!("{secret}:key::") },
     ]);
-    for task in ["node", "hydrate", "verify", "expiry"] {
+    for task in ["node", "hydrate", "verify"] {
         let container = container(&resources, task)?;
         ensure!(container["secrets"] == given, "{task}: {container:#}");
     }
+    let expiry = container(&resources, "expiry")?;
+    ensure!(
+        expiry["secrets"] == json!([{ "name": "AWS_ACCESS_KEY_ID", "valueFrom": deleter }]),
+        "{expiry:#}"
+    );
     Ok(())
 }
