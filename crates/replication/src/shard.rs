@@ -124,6 +124,8 @@ pub struct Shard {
     /// The end of the Raft log at startup. Rollback detection compares this, because later entries would hide a rollback.
     pub recovered_end: Index,
     /// The end of the archived log; zero without an archive.
+    ///
+    /// `purged ≤ archived ≤ committed` and `purged ≤ applied ≤ committed`, where a follower may not know the latest commit yet.
     pub archived: watch::Sender<Index>,
 }
 
@@ -313,6 +315,11 @@ impl Shard {
 
     /// Purges the Raft log up to and including `through`. These entries must be archived.
     pub async fn purge(&self, through: EntryId) -> io::Result<()> {
+        assert!(
+            through.index < self.view.progress().end,
+            "shard {}: entry {through} is not applied yet",
+            self.id
+        );
         // A restart must not need the purged entries.
         self.checkpoint_beyond(through.index.next()).await?;
         // The library purges no further than its snapshot, which here is only a reference.

@@ -170,6 +170,10 @@ impl Purging {
             };
             self.context.errors.clear(part);
             self.context.errors.clear(Activity::Store);
+            debug_assert!(
+                end <= super::archived(handle),
+                "shard {shard}: purging unarchived entries before {end}"
+            );
             match self.purge_shard(handle, end.min(confirmed)).await {
                 Ok(()) => self.context.errors.recovered(part),
                 Err(error) => {

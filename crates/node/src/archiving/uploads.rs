@@ -229,6 +229,11 @@ impl Uploads {
                 Ok(())
             }
             Ok(cut) => {
+                debug_assert!(
+                    archiver.end() <= self.context.wal.log_state(shard.id).flushed,
+                    "shard {}: archived entries that are not durable",
+                    shard.id
+                );
                 span.record("segments", number(cut.segments)).record("bytes", number(cut.bytes));
                 let took = self.context.clock.wall().monotonic().saturating_sub(begun);
                 self.context.metrics.uploaded(cut.bytes, took.as_secs_f64());

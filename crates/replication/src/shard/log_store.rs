@@ -117,6 +117,11 @@ pub struct LogStore {
 }
 
 impl LogStore {
+    /// The last entry that the WAL records as committed, unless it only announces a snapshot.
+    fn committed(&self) -> Option<EntryId> {
+        self.wal.log_state(self.shard).committed.filter(|id| Some(*id) != self.announced)
+    }
+
     pub fn new(shard: ShardId, wal: Wal, blocking: Blocking) -> Self {
         Self {
             shard,
@@ -260,12 +265,17 @@ impl RaftLogStorage<ShardRaft> for LogStore {
     /// Written with the next WAL frame. If it is lost, a restart only has to learn the commit index from an election.
     async fn save_committed(&mut self, committed: Option<RaftLogId>) -> Result<(), io::Error> {
         let Some(committed) = committed else { return Ok(()) };
+        debug_assert!(
+            self.committed().is_none_or(|id| id.index.get() <= committed.index()),
+            "shard {}: the commit index goes back to {committed}",
+            self.shard
+        );
         let record = Record::Committed { shard: self.shard, id: entry_id(&committed) };
         self.wal.note(vec![record]).map_err(io_error)
     }
 
     async fn read_committed(&mut self) -> Result<Option<RaftLogId>, io::Error> {
-        Ok(self.wal.log_state(self.shard).committed.filter(|id| Some(*id) != self.announced).map(log_id))
+        Ok(self.committed().map(log_id))
     }
 
     /// Queues the entries; `callback` runs once their frame survives a power cut.
@@ -309,6 +319,11 @@ impl RaftLogStorage<ShardRaft> for LogStore {
     /// Durable when it returns. The entries are kept as displaced ones.
     async fn truncate_after(&mut self, last: Option<RaftLogId>) -> Result<(), io::Error> {
         let from = last.map_or(0, |last| last.index().saturating_add(1));
+        debug_assert!(
+            self.committed().is_none_or(|id| id.index.get() < from),
+            "shard {}: truncating committed entries from {from}",
+            self.shard
+        );
         self.unapplied.truncate(from);
         let mut records = displace(&self.wal, self.shard, Index::new(from), |_| false);
         records.push(Record::Truncate { shard: self.shard, from: Index::new(from) });

@@ -156,6 +156,11 @@ impl View {
 
     /// Replaces the applied state with that of a snapshot.
     fn install(&self, state: ShardState) -> Result<(), crate::index::Error> {
+        assert!(
+            state.end() >= self.progress().end,
+            "shard {}: the snapshot is older than the applied state",
+            state.shard()
+        );
         self.index.begin_at(state.end())?;
         self.progress.send_modify(|progress| {
             *progress = Progress { bytes: progress.bytes, ..Progress::of(&state) };
@@ -177,6 +182,11 @@ impl View {
         };
         let user = entry.body().is_user();
         self.progress.send_modify(|progress| {
+            debug_assert_eq!(id.index, progress.end, "entries are applied without gaps");
+            debug_assert!(
+                id.term >= progress.term && applied.time >= progress.time,
+                "entry {id} goes back in term or time"
+            );
             progress.end = id.index.next();
             progress.time = applied.time;
             progress.term = id.term;
@@ -281,6 +291,7 @@ impl Machine {
         let Some(archived) = &self.others else { return };
         let EntryPayload::Normal(proposal) = &entry.payload else { return };
         if let EntryBody::Archived { end, .. } = proposal.entry.body() {
+            debug_assert!(*end <= id.index, "entry {id} reports later entries as archived");
             archived.send_if_modified(|known| {
                 let is_news = *known < *end;
                 *known = (*known).max(*end);
