@@ -197,7 +197,7 @@ async fn print(client: &Client, request: &Request, waiter: ResponseWaiter) -> Re
                 continue;
             }
             let written = match request.format {
-                ReadFormat::Table => write_line(&mut out, &record),
+                ReadFormat::Table => write_line(&mut out, &record, is_terminal),
                 ReadFormat::Value => write_value(&mut out, record.value, is_terminal),
                 ReadFormat::Json => jsonl::write_ref(&mut out, &record),
             };
@@ -220,17 +220,34 @@ pub fn write_value(out: &mut impl io::Write, value: Option<&[u8]>, is_terminal: 
 }
 
 /// Writes the offset, timestamp, key, value and headers, separated by tabs.
-fn write_line(out: &mut impl io::Write, record: &RecordRef<'_>) -> io::Result<()> {
+fn write_line(out: &mut impl io::Write, record: &RecordRef<'_>, is_terminal: bool) -> io::Result<()> {
     let timestamp = when::format_millis(record.timestamp);
     write!(out, "{}\t{timestamp}\t", record.offset)?;
-    write_bytes(out, record.key)?;
+    write_field(out, record.key, is_terminal)?;
     out.write_all(b"\t")?;
-    write_bytes(out, record.value)?;
+    write_field(out, record.value, is_terminal)?;
     for (name, value) in record.headers() {
-        write!(out, "\t{}=", output::escaped(&name.replace('\\', r"\\")).replace('=', r"\="))?;
-        write_bytes(out, value)?;
+        out.write_all(b"\t")?;
+        if is_terminal {
+            out.write_all(output::escaped(&name.replace('\\', r"\\")).replace('=', r"\=").as_bytes())?;
+        } else {
+            out.write_all(output::escaped(name).as_bytes())?;
+        }
+        out.write_all(b"=")?;
+        write_field(out, value, is_terminal)?;
     }
     out.write_all(b"\n")
+}
+
+/// In a pipe, only control characters and invalid UTF-8 are escaped, so that a JSON value stays valid.
+fn write_field(out: &mut impl io::Write, bytes: Option<&[u8]>, is_terminal: bool) -> io::Result<()> {
+    match bytes {
+        Some(bytes) if !is_terminal => bytes.utf8_chunks().try_for_each(|chunk| {
+            out.write_all(output::escaped(chunk.valid()).as_bytes())?;
+            write!(out, "{}", chunk.invalid().escape_ascii())
+        }),
+        _ => write_bytes(out, bytes),
+    }
 }
 
 /// Writes `-` for null, and otherwise escapes the bytes so that no two values look the same.

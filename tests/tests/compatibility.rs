@@ -3,3 +3,4 @@
 mod mixed_releases;
 mod newer_archive;
 mod released;
+mod scripts;

@@ -15,6 +15,9 @@ const CROSS_SITE: &str = "cross-site request rejected: a browser can't make this
 const REBINDING: &str = "browser request rejected: over plain HTTP, this host name is open to DNS rebinding. Use the node's IP address or \
     localhost, enable TLS, or add the name to listen.browser_hosts";
 
+/// Monitoring systems may look like browsers, and use any host name. These pages contain no records.
+const PROBES: [&str; 4] = ["/live", "/ready", "/health", "/metrics"];
+
 /// Rejects a request that a page on another site may have caused.
 pub(crate) fn check(config: &Config, request: &Request) -> Result<(), HttpError> {
     let header = |name| header(request, name);
@@ -37,7 +40,7 @@ pub(crate) fn check(config: &Config, request: &Request) -> Result<(), HttpError>
     let is_harmless = || request.method().is_safe() && header("sec-fetch-mode") != Some(b"no-cors");
     let reason = if !is_same_origin && !is_harmless() {
         CROSS_SITE
-    } else if is_direct && !has_tokens && !is_trusted_host() {
+    } else if is_direct && !has_tokens && !is_trusted_host() && !PROBES.contains(&request.uri().path()) {
         REBINDING
     } else {
         return Ok(());

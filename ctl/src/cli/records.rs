@@ -114,7 +114,8 @@ pub struct ReadArgs {
 /// How `read` prints a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum ReadFormat {
-    /// Offset, timestamp, key, value and headers, separated by tabs. Null is `-`, and control characters and backslashes are escaped.
+    /// Offset, timestamp, key, value and headers, separated by tabs. Null is `-`, and control characters are escaped. On a
+    /// terminal, backslashes are escaped too.
     Table,
     /// The exact bytes of each value, followed by a newline. Control characters are escaped only on a terminal.
     Value,
