@@ -20,8 +20,32 @@ pub const ADMIN_ACTION_TIMEOUT: Duration = Duration::from_secs(300);
 /// The timeout of the extra request that tells the client port from the admin port.
 const PORT_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub const ARCHIVE_CHECK_PATH: &str = "/admin/archive/check";
 pub const HEALTH_PATH: &str = "/health";
+
+/// The kind of a request, which decides its method, and what a user is told while it is slow or after it has timed out.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Action {
+    Read,
+    /// It changes nothing that the user relies on, so its outcome is never reported as unknown.
+    ArchiveCheck,
+    Profile,
+    ArchiveChange,
+    MembershipChange,
+    /// A change that both the other nodes and the archive must have.
+    ClusterChange,
+}
+
+impl Action {
+    const fn reason_for_delay(self) -> &'static str {
+        match self {
+            Self::Read => "the node may be busy or unreachable",
+            Self::Profile => "the node is recording the profile",
+            Self::ArchiveCheck | Self::ArchiveChange => "the node is waiting for the archive",
+            Self::MembershipChange => "the node is waiting for the other nodes",
+            Self::ClusterChange => "the node is waiting for other nodes or for the archive",
+        }
+    }
+}
 
 pub struct AdminResponse {
     pub status: StatusCode,
@@ -30,47 +54,40 @@ pub struct AdminResponse {
 
 /// Fetches the JSON document at `path`.
 pub async fn get(to: &Connection, path: &str) -> Result<Value, CommandError> {
-    call(to, Method::GET, path, ADMIN_TIMEOUT).await?.document(path)
+    call(to, Action::Read, path, ADMIN_TIMEOUT).await?.document(path)
 }
 
 /// Sends a POST request without a body and returns the JSON response.
-pub async fn run_action(to: &Connection, path: &str) -> Result<Value, CommandError> {
-    call(to, Method::POST, path, ADMIN_ACTION_TIMEOUT).await?.document(path)
+pub async fn run_action(to: &Connection, action: Action, path: &str) -> Result<Value, CommandError> {
+    call(to, action, path, ADMIN_ACTION_TIMEOUT).await?.document(path)
 }
 
 /// Sends a request without a body. `default` is the timeout if `--timeout` was not given.
 pub async fn call(
     to: &Connection,
-    method: Method,
+    action: Action,
     path: &str,
     default: Duration,
 ) -> Result<AdminResponse, CommandError> {
-    send(to, method, path, None, default).await
+    send(to, action, path, None, default).await
 }
 
 /// Sends a POST request with a JSON body and returns the JSON response.
-pub async fn post(to: &Connection, path: &str, body: &Value) -> Result<Value, CommandError> {
-    send(to, Method::POST, path, Some(body), ADMIN_ACTION_TIMEOUT).await?.document(path)
+pub async fn post(to: &Connection, action: Action, path: &str, body: &Value) -> Result<Value, CommandError> {
+    send(to, action, path, Some(body), ADMIN_ACTION_TIMEOUT).await?.document(path)
 }
 
 async fn send(
     to: &Connection,
-    method: Method,
+    action: Action,
     path: &str,
     body: Option<&Value>,
     default: Duration,
 ) -> Result<AdminResponse, CommandError> {
     let admin = &to.admin;
-    // An archive check is a POST, but it changes nothing that the user relies on, so its outcome is never reported as unknown.
-    let is_action = method == Method::POST;
-    let is_change = is_action && path != ARCHIVE_CHECK_PATH;
-    let why = match path.split('/').nth(2) {
-        _ if !is_action => "the node may be busy or unreachable",
-        Some("profile") => "the node is recording the profile",
-        Some("tokens" | "tenants" | "finalize") => "the node is waiting for other nodes or for the archive",
-        Some("nodes" | "accept-tail-loss") => "the node is waiting for the other nodes",
-        _ => "the node is waiting for the archive",
-    };
+    let method = if action == Action::Read { Method::GET } else { Method::POST };
+    let is_change = !matches!(action, Action::Read | Action::ArchiveCheck);
+    let why = action.reason_for_delay();
     let what = || format!("the response to {path} from {}", redacted(admin));
     let awaited = AwaitedResponse { what: &what, why: &|| why.to_owned(), is_change };
     let response = to.waiter(default).wait(awaited, exchange(to, method, path, body, is_change)).await??;

@@ -4,7 +4,7 @@ mod export_key;
 
 use serde_json::Value;
 
-use crate::admin::{self, ARCHIVE_CHECK_PATH};
+use crate::admin::{self, Action};
 use crate::cli::ArchiveCommand;
 use crate::connection::Connection;
 use crate::error::CommandError;
@@ -33,7 +33,7 @@ async fn status(to: &Connection) -> Result<(), CommandError> {
 }
 
 async fn flush(to: &Connection) -> Result<(), CommandError> {
-    let status = admin::run_action(to, "/admin/archive/flush").await?;
+    let status = admin::run_action(to, Action::ArchiveChange, "/admin/archive/flush").await?;
     if to.as_json {
         return output::json(&status);
     }
@@ -75,7 +75,7 @@ fn summary(status: &Value) -> Vec<(&'static str, String)> {
 
 /// Asks the node to write snapshots and prints them, or a notice if there was nothing new to write.
 async fn snapshot(to: &Connection) -> Result<(), CommandError> {
-    let written = admin::run_action(to, "/admin/snapshot").await?;
+    let written = admin::run_action(to, Action::ArchiveChange, "/admin/snapshot").await?;
     match written["snapshots"].as_array() {
         _ if to.as_json => output::json(&written),
         Some(none) if none.is_empty() => {
@@ -87,7 +87,7 @@ async fn snapshot(to: &Connection) -> Result<(), CommandError> {
 
 /// Probes the archive's object store and prints the results. Fails if a probe failed or was skipped.
 async fn check(to: &Connection, as_json: bool) -> Result<(), CommandError> {
-    let report = admin::run_action(to, ARCHIVE_CHECK_PATH).await?;
+    let report = admin::run_action(to, Action::ArchiveCheck, "/admin/archive/check").await?;
     let probes = report.get("probes").and_then(Value::as_array).cloned().unwrap_or_default();
     let outcomes: Vec<(String, String)> = probes.iter().map(|probe| outcome(&probe["outcome"])).collect();
     if as_json {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::admin;
+use crate::admin::{self, Action};
 use crate::connection::Connection;
 use crate::error::CommandError;
 use crate::output::{self, items, size, text};
@@ -221,7 +221,7 @@ fn advice(cluster: &Value) -> &'static str {
 
 pub async fn remove(to: &Connection, number: u64, as_json: bool) -> Result<(), CommandError> {
     let path = format!("/admin/nodes/{number}/leave");
-    let cluster = admin::run_action(to, &path).await?;
+    let cluster = admin::run_action(to, Action::MembershipChange, &path).await?;
     show(&cluster, as_json)?;
     if !as_json && cluster["healthy"] != true {
         output::line("`duramenctl cluster status` shows the reasons")?;
@@ -230,7 +230,7 @@ pub async fn remove(to: &Connection, number: u64, as_json: bool) -> Result<(), C
 }
 
 pub async fn accept_tail_loss(to: &Connection, as_json: bool) -> Result<(), CommandError> {
-    let accepted = admin::run_action(to, "/admin/accept-tail-loss").await?;
+    let accepted = admin::run_action(to, Action::MembershipChange, "/admin/accept-tail-loss").await?;
     if as_json {
         return output::json(&accepted);
     }

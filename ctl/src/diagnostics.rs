@@ -8,7 +8,7 @@ use duramen_types::{Clock as _, SystemClock};
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::admin::{ADMIN_ACTION_TIMEOUT, ADMIN_TIMEOUT, call};
+use crate::admin::{ADMIN_ACTION_TIMEOUT, ADMIN_TIMEOUT, Action, call};
 use crate::connection::Connection;
 use crate::error::CommandError;
 use crate::output;
@@ -21,11 +21,11 @@ const COLLECTED_PATHS: [&str; 7] =
 /// Writes the diagnostics file. Only `/status` must succeed. For any other path that fails, the file has the error, because the node is
 /// probably unhealthy.
 pub async fn collect(to: &Connection, file: &Path) -> Result<(), CommandError> {
-    let status = call(to, Method::GET, "/status", ADMIN_TIMEOUT).await?.document("/status")?;
+    let status = call(to, Action::Read, "/status", ADMIN_TIMEOUT).await?.document("/status")?;
     let time = duramen_client::when::format(SystemClock::new().now());
     let mut all = json!({ "time": time, "duramenctl": duramen_build_info::VERSION, "/status": status });
     for path in COLLECTED_PATHS {
-        all[path] = match call(to, Method::GET, path, ADMIN_TIMEOUT).await {
+        all[path] = match call(to, Action::Read, path, ADMIN_TIMEOUT).await {
             Ok(response) => serde_json::from_str(&response.body).unwrap_or(Value::String(response.body)),
             Err(failure) => json!({ "error": failure.document() }),
         };
@@ -40,7 +40,7 @@ pub async fn collect(to: &Connection, file: &Path) -> Result<(), CommandError> {
 
 pub async fn profile(to: &Connection, kind: &str, seconds: u64, file: &Path) -> Result<(), CommandError> {
     let path = format!("/admin/profile/{kind}/{seconds}");
-    let stacks = call(to, Method::POST, &path, Duration::from_secs(seconds) + ADMIN_ACTION_TIMEOUT)
+    let stacks = call(to, Action::Profile, &path, Duration::from_secs(seconds) + ADMIN_ACTION_TIMEOUT)
         .await?
         .text(&path)?;
     write(

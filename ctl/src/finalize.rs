@@ -4,7 +4,7 @@ use duramen_client::ErrorCode;
 use reqwest::Method;
 use serde_json::Value;
 
-use crate::admin::{self, ADMIN_ACTION_TIMEOUT};
+use crate::admin::{self, ADMIN_ACTION_TIMEOUT, Action};
 use crate::connection::Connection;
 use crate::error::CommandError;
 use crate::output;
@@ -12,9 +12,9 @@ use crate::output;
 const PATH: &str = "/admin/finalize";
 
 pub async fn run(to: &Connection, dry_run: bool, as_json: bool) -> Result<(), CommandError> {
-    let method = if dry_run { Method::GET } else { Method::POST };
+    let action = if dry_run { Action::Read } else { Action::ClusterChange };
     let result =
-        admin::call(to, method, PATH, ADMIN_ACTION_TIMEOUT).await?.document(PATH).map_err(|error| {
+        admin::call(to, action, PATH, ADMIN_ACTION_TIMEOUT).await?.document(PATH).map_err(|error| {
             error
                 .with_advice_for(
                     ErrorCode::Unimplemented,

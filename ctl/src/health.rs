@@ -6,7 +6,7 @@ use reqwest::{Method, StatusCode};
 use serde_json::Value;
 use tokio::time::Instant;
 
-use crate::admin::{ADMIN_TIMEOUT, AdminResponse, HEALTH_PATH, call};
+use crate::admin::{ADMIN_TIMEOUT, Action, AdminResponse, HEALTH_PATH, call};
 use crate::connection::Connection;
 use crate::error::{CommandError, FAILED, USAGE};
 use crate::output::{self, items, text, whole_seconds};
@@ -47,11 +47,11 @@ struct Health {
 
 impl Health {
     async fn fetch(to: &Connection, degraded_ok: bool) -> Result<Self, CommandError> {
-        let mut response = call(to, Method::GET, HEALTH_PATH, ADMIN_TIMEOUT).await;
+        let mut response = call(to, Action::Read, HEALTH_PATH, ADMIN_TIMEOUT).await;
         // Fall back to plain HTTP if TLS was only auto-detected: a health probe must not fail while the certificate file is being replaced.
         if response.is_err() && to.is_tls_detected {
             let plain = Connection { admin: to.admin.replacen("https", "http", 1), ..to.clone() };
-            response = call(&plain, Method::GET, HEALTH_PATH, ADMIN_TIMEOUT).await;
+            response = call(&plain, Action::Read, HEALTH_PATH, ADMIN_TIMEOUT).await;
         }
         let response = response.map_err(|failure| failure.with_exit(USAGE))?;
         // An unhealthy node responds with an error status, but the body still gives the reason.

@@ -4,17 +4,17 @@ use duramen_types::HybridTime;
 use reqwest::Method;
 use serde_json::Value;
 
-use crate::admin::{ADMIN_ACTION_TIMEOUT, ADMIN_TIMEOUT, call};
+use crate::admin::{ADMIN_ACTION_TIMEOUT, ADMIN_TIMEOUT, Action, call};
 use crate::connection::Connection;
 use crate::error::CommandError;
 use crate::output::{self, items, size, text};
 
 pub async fn run(to: &Connection, give_up: Option<u64>, as_json: bool) -> Result<(), CommandError> {
-    let (method, path, limit) = match give_up {
-        Some(node) => (Method::POST, format!("/admin/nodes/{node}/give-up"), ADMIN_ACTION_TIMEOUT),
-        None => (Method::GET, "/rescued".to_owned(), ADMIN_TIMEOUT),
+    let (action, path, limit) = match give_up {
+        Some(node) => (Action::ArchiveChange, format!("/admin/nodes/{node}/give-up"), ADMIN_ACTION_TIMEOUT),
+        None => (Action::Read, "/rescued".to_owned(), ADMIN_TIMEOUT),
     };
-    let windows = call(to, method, &path, limit).await?.document(&path)?;
+    let windows = call(to, action, &path, limit).await?.document(&path)?;
     if as_json {
         return output::json(&windows);
     }

@@ -4,7 +4,7 @@ use duramen_types::counted;
 use reqwest::Method;
 use serde_json::Value;
 
-use crate::admin::{self, ADMIN_TIMEOUT, call};
+use crate::admin::{self, ADMIN_TIMEOUT, Action, call};
 use crate::cluster;
 use crate::connection::Connection;
 use crate::error::CommandError;
@@ -60,7 +60,7 @@ fn summary(status: &Value) -> Vec<(&'static str, String)> {
 
 /// Prints the metrics unchanged or, with `--json`, as one JSON line per sample.
 pub async fn metrics(to: &Connection) -> Result<(), CommandError> {
-    let text = call(to, Method::GET, "/metrics", ADMIN_TIMEOUT).await?.text("/metrics")?;
+    let text = call(to, Action::Read, "/metrics", ADMIN_TIMEOUT).await?.text("/metrics")?;
     if !to.as_json {
         return output::line(text.trim_end());
     }

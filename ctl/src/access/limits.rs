@@ -6,7 +6,7 @@ use duramen_types::TenantName;
 use reqwest::Method;
 use serde_json::{Map, Value};
 
-use crate::admin::{ADMIN_TIMEOUT, call, post};
+use crate::admin::{ADMIN_TIMEOUT, Action, call, post};
 use crate::connection::Connection;
 use crate::error::CommandError;
 use crate::output;
@@ -59,9 +59,9 @@ pub async fn limit(to: &Connection, args: &LimitArgs) -> Result<(), CommandError
         all.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value.clone()?))).collect();
     let path = format!("/admin/tenants/{}/limits", args.name);
     let response = if changes.is_empty() {
-        call(to, Method::GET, &path, ADMIN_TIMEOUT).await?.document(&path)?
+        call(to, Action::Read, &path, ADMIN_TIMEOUT).await?.document(&path)?
     } else {
-        post(to, &path, &changes.into()).await?
+        post(to, Action::ClusterChange, &path, &changes.into()).await?
     };
     let shown = |name| match (name, response["limits"][name].as_u64()) {
         (_, None) => "none".to_owned(),

@@ -11,7 +11,7 @@ use duramen_types::{TenantName, TokenName};
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::admin::{ADMIN_ACTION_TIMEOUT, ADMIN_TIMEOUT, call, post};
+use crate::admin::{ADMIN_ACTION_TIMEOUT, ADMIN_TIMEOUT, Action, call, post};
 use crate::cli::examples;
 use crate::connection::{Connection, timeout};
 use crate::error::CommandError;
@@ -83,22 +83,24 @@ pub struct CreateArgs {
 
 pub async fn token(to: &Connection, command: &TokenCommand) -> Result<(), CommandError> {
     type Show = fn(&Value) -> Result<(), CommandError>;
-    let (method, path, show): (_, String, Show) = match command {
+    let (action, path, show): (_, String, Show) = match command {
         TokenCommand::Create(args) => return create(to, args).await,
-        TokenCommand::List => (Method::GET, "/admin/tokens".into(), show_list),
+        TokenCommand::List => (Action::Read, "/admin/tokens".into(), show_list),
         TokenCommand::Revoke { name } => {
-            (Method::POST, format!("/admin/tokens/{}/revoke", parse(name)?), |response| {
+            (Action::ClusterChange, format!("/admin/tokens/{}/revoke", parse(name)?), |response| {
                 super::show_propagation(response).and_then(|()| show_unprotected_nodes(response))
             })
         }
         TokenCommand::Whoami => {
-            (Method::GET, "/whoami".into(), |token| output::table(&HEADINGS, vec![row(token).into()]))
+            (Action::Read, "/whoami".into(), |token| output::table(&HEADINGS, vec![row(token).into()]))
         }
-        TokenCommand::Missing => (Method::GET, "/admin/access/missing".into(), show_missing),
-        TokenCommand::AcceptRestored => (Method::POST, "/admin/access/accept-restored".into(), show_list),
+        TokenCommand::Missing => (Action::Read, "/admin/access/missing".into(), show_missing),
+        TokenCommand::AcceptRestored => {
+            (Action::ClusterChange, "/admin/access/accept-restored".into(), show_list)
+        }
     };
-    let default = if method == Method::GET { ADMIN_TIMEOUT } else { ADMIN_ACTION_TIMEOUT };
-    let response = call(to, method, &path, default).await?.document(&path)?;
+    let default = if action == Action::Read { ADMIN_TIMEOUT } else { ADMIN_ACTION_TIMEOUT };
+    let response = call(to, action, &path, default).await?.document(&path)?;
     if to.as_json { output::json(&response) } else { show(&response) }?;
     if matches!(command, TokenCommand::Revoke { .. }) {
         super::check_propagation(&response, "some nodes may still accept the token")?;
@@ -133,7 +135,7 @@ async fn create(to: &Connection, args: &CreateArgs) -> Result<(), CommandError> 
         "expires_in_seconds": args.expires.map(|time| time.as_secs().max(1)),
     });
     let is_new = secret.hash() == made;
-    let mut token = post(to, "/admin/tokens", &new).await.inspect_err(|failure| {
+    let mut token = post(to, Action::ClusterChange, "/admin/tokens", &new).await.inspect_err(|failure| {
         if let Some(file) = args.out.as_ref().filter(|_| is_new && failure.is_permanent_rejection()) {
             // A retry would mistake the file for an existing client's token. If the removal fails, the leftover secret grants no access.
             let _ = std::fs::remove_file(file);

@@ -10,6 +10,7 @@ use duramen_types::access::Secret;
 use serde_json::json;
 use tempfile::NamedTempFile;
 
+use crate::admin::Action;
 use crate::connection::Connection;
 use crate::error::CommandError;
 use crate::{access, admin, output};
@@ -44,14 +45,14 @@ pub async fn run(to: &Connection, file: &Path, data: Option<&Path>) -> Result<()
     }
     let proof = data.map(Proof::create).transpose()?;
     let request = json!({ "proof": proof.as_ref().map(|proof| proof.secret.expose()) });
-    let exported = admin::post(to, EXPORT_PATH, &request).await;
+    let exported = admin::post(to, Action::ArchiveChange, EXPORT_PATH, &request).await;
     let recovery =
         exported.map_err(|error| error.with_advice_for(ErrorCode::PermissionDenied, ACCESS_ADVICE))?;
     save(file, &format!("{recovery:#}\n")).map_err(|error| {
         let what = format!("can't write {}: {error}", file.display());
         CommandError::failed("output", what, "check the directory, its permissions and the free space")
     })?;
-    admin::post(to, CONFIRM_PATH, &request).await.map_err(|error| {
+    admin::post(to, Action::ArchiveChange, CONFIRM_PATH, &request).await.map_err(|error| {
         error.with_advice(
             "keep the recovery file, which is valid; export it again later, so that the archive records it"
                 .to_owned(),

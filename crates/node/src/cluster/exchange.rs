@@ -12,7 +12,7 @@ use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 
 use super::STATUS_TIMEOUT;
-use super::rejection::{Rejection, removal_message};
+use super::rejection::{Rejection, is_removal};
 use super::roster::Roster;
 use super::self_check::SelfCheck;
 use crate::corruption::Corruption;
@@ -174,7 +174,7 @@ impl StatusExchange {
             let rejections = join_all(rejections).await;
             self.self_check.record_responses(&responses.into_inner());
             self.update_clock_bounds();
-            let (removal, meta) = (removal_message(peers.id()), self.local.shards.meta());
+            let meta = self.local.shards.meta();
             // A deposed leader doesn't know the members that joined after its term, so only the current leader is believed.
             let (leader, known) = (self.roster.leader_of(meta), peers.table());
             let is_believed = |address: &String| {
@@ -183,7 +183,7 @@ impl StatusExchange {
             let is_removed = rejections
                 .iter()
                 .flatten()
-                .any(|(address, reason)| *reason == removal && is_believed(address));
+                .any(|(address, reason)| is_removal(reason, peers.id()) && is_believed(address));
             self.self_check.set_removed(is_removed);
             // Just after a restart, peers may still reject this process because they heard from the previous one recently.
             if self.local.uptime() >= UNREACHABLE_AFTER {

@@ -79,9 +79,14 @@ pub(super) enum Rejection {
 }
 
 /// The response of the leader of shard 0 to a node that was removed. Nodes compare this text, so it must never change.
-pub(crate) fn removal_message(replica: ReplicaId) -> String {
+pub(super) fn removal_message(replica: ReplicaId) -> String {
     format!(
         "node {replica} was taken off the cluster: stop it. Move its files aside and start it in an empty directory with \
          cluster.join (--join): it joins as a new node (runbook, \"Cluster node replaced\")"
     )
+}
+
+/// Whether a peer's rejection means that `replica` was removed. Rejections have no code in the released peer protocol.
+pub(crate) fn is_removal(reason: &str, replica: ReplicaId) -> bool {
+    reason == removal_message(replica)
 }

@@ -19,7 +19,7 @@ use duramen_wal::datadir::{DataDir, LOST};
 use futures::future::join_all;
 
 use super::{StartError, StartupStatus};
-use crate::cluster::{STATUS_TIMEOUT, join_addresses, known_peers, removal_message, store_fence};
+use crate::cluster::{STATUS_TIMEOUT, is_removal, join_addresses, known_peers, store_fence};
 
 const EXCHANGE_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a leader may take to commit a tick, in addition to a lease.
@@ -197,7 +197,7 @@ impl<'a> Quarantine<'a> {
                             .map(|()| (node, shards)),
                     );
                 }
-                Err(RpcError::Refused(reason)) if reason == removal_message(me.id()) => {
+                Err(RpcError::Refused(reason)) if is_removal(&reason, me.id()) => {
                     exchange.objection = Some(Obstacle::Removed)
                 }
                 Err(error) => tracing::debug!(%address, %error, "the status exchange with a peer failed"),
