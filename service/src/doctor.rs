@@ -12,7 +12,7 @@ use duramen_node::has_had_peers;
 use duramen_replication::index::verify_file;
 use duramen_replication::shard::{Checkpoint, check_recoverable};
 use duramen_replication::time::rfc3339;
-use duramen_restore::Restored;
+use duramen_restore_core::Restored;
 use duramen_types::{Index, ShardId, counted};
 use duramen_wal::datadir::{DataDir, NODE, NodeDescription};
 use duramen_wal::{Disk, RealDisk, SegmentReport};
@@ -218,7 +218,7 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<(String, bool)> {
     if let Some(archive) = node.as_ref().and_then(|node| node.archive).filter(|_| activated) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let hydrated = directory.hydrated();
-        for (file, problem) in runtime.block_on(duramen_restore::damaged_hydrated(&hydrated, archive))? {
+        for (file, problem) in runtime.block_on(duramen_restore_core::damaged_hydrated(&hydrated, archive))? {
             damage.push(Corruption { file: file.display().to_string(), offset: 0, problem });
         }
     }

@@ -8,7 +8,7 @@ use anyhow::Result;
 use duramen_archive::{Random, Store};
 use duramen_config::Config;
 use duramen_node::Environment;
-use duramen_restore::{HydrateOptions, Target};
+use duramen_restore_core::{HydrateOptions, Target};
 use duramen_types::{BranchName, Clock, NodeId};
 use duramen_wal::sim::SimDisk;
 use object_store::ObjectStore;
@@ -114,7 +114,7 @@ impl World {
         };
         let parent = config.archive.branch.clone().unwrap_or_default();
         let (store, data) = (self.store(), &config.node.data);
-        self.live(duramen_restore::hydrate(&store, &parent, &Target::LatestPerShard, data, &options))?;
+        self.live(duramen_restore_core::hydrate(&store, &parent, &Target::LatestPerShard, data, &options))?;
         self.disk = disk;
         config.archive.branch = Some(branch);
         Ok(())

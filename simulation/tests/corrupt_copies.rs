@@ -17,7 +17,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use duramen_config::Config;
 use duramen_node::Node;
-use duramen_restore::RepairOptions;
+use duramen_restore_core::RepairOptions;
 use duramen_simulation::observe::is_failure;
 use duramen_simulation::{Player, World, config};
 use duramen_types::Acknowledgement;
@@ -176,7 +176,7 @@ impl Harness {
         let options = RepairOptions { disk: Arc::new(world.disk.clone()), ..RepairOptions::default() };
         let data = &self.config.node.data;
         let repaired =
-            world.live(duramen_restore::repair(&world.store(), data, &options)).context("repairing")?;
+            world.live(duramen_restore_core::repair(&world.store(), data, &options)).context("repairing")?;
         world.disk.kill();
         ensure!(repaired.removed == [file] && repaired.lost_nothing(), "{repaired:?}");
         // The repair removed the file only from the simulated disk.

@@ -209,10 +209,10 @@ fn sparse_stream_read_takes_one_request_per_segment() {
     let store_of = |world: &World| world.store();
     let branch = |name: &str| duramen_types::BranchName::parse(name).unwrap();
     world.live(async {
-        let options = duramen_restore::BranchOptions::default();
-        let target = duramen_restore::Target::Latest;
+        let options = duramen_restore_core::BranchOptions::default();
+        let target = duramen_restore_core::Target::Latest;
         let (main, new) = (branch("main"), branch("again"));
-        duramen_restore::branch(&store_of(&world), &main, Some(&new), &target, &options).await.unwrap();
+        duramen_restore_core::branch(&store_of(&world), &main, Some(&new), &target, &options).await.unwrap();
     });
     // Start on an empty disk, so that every read goes to the archive.
     let disk = duramen_wal::sim::SimDisk::new(2);
@@ -262,11 +262,11 @@ fn start_list_and_verify_costs_do_not_grow_with_archive_age() {
     config.cluster.shards = Some(1);
     let main = duramen_types::BranchName::default();
     let verify = async |since: bool| {
-        let options = duramen_restore::VerifyOptions {
+        let options = duramen_restore_core::VerifyOptions {
             since,
-            ..duramen_restore::VerifyOptions::new(duramen_archive::Depth::Full)
+            ..duramen_restore_core::VerifyOptions::new(duramen_archive::Depth::Full)
         };
-        let report = duramen_restore::verify(&world.store(), &main, &options).await.unwrap();
+        let report = duramen_restore_core::verify(&world.store(), &main, &options).await.unwrap();
         assert_eq!((report.is_clean(), report.since.is_some()), (true, since), "{report:?}");
     };
     let (mut archived, mut young) = (0, None);
@@ -287,7 +287,7 @@ fn start_list_and_verify_costs_do_not_grow_with_archive_age() {
             archive_slowly(&world, &node, 2).await;
             node.shutdown(SHUTDOWN_TIMEOUT).await.unwrap();
             let stopped = store.bill();
-            duramen_restore::list(&world.store()).await.unwrap();
+            duramen_restore_core::list(&world.store()).await.unwrap();
             let listed = store.bill();
             verify(true).await;
             let verified = store.bill();

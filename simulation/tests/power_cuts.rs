@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 use duramen_node::Node;
-use duramen_restore::{BranchOptions, Target};
+use duramen_restore_core::{BranchOptions, Target};
 use duramen_simulation::{FaultyStore, Weather};
 use duramen_types::BranchName;
 use duramen_wal::sim::SimDisk;
@@ -141,7 +141,8 @@ fn entering_a_branch() -> Result<()> {
         world.live(async {
             let parent = harness.config.archive.branch.clone().unwrap_or_default();
             let options = BranchOptions::default();
-            duramen_restore::branch(&world.store(), &parent, Some(&name), &Target::Latest, &options).await
+            duramen_restore_core::branch(&world.store(), &parent, Some(&name), &Target::Latest, &options)
+                .await
         })?;
         harness.config.archive.branch = Some(name.clone());
         harness.world.disk = SimDisk::new(7);

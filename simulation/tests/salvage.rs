@@ -8,7 +8,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use duramen_node::Node;
-use duramen_restore::{Error, HydrateOptions, SalvageError, SalvageReport};
+use duramen_restore_core::{Error, HydrateOptions, SalvageError, SalvageReport};
 use duramen_simulation::cluster::{Corruption, End, FileKind};
 use duramen_types::{BranchName, NodeId};
 use duramen_wal::Record;
@@ -53,7 +53,7 @@ fn one_survivor_keeps_every_unarchived_record() -> Result<()> {
             "{report:?}"
         );
         rescue.check_cluster(&report, &old.acknowledged, 3)?;
-        let meant = rescue.run(duramen_restore::meant(&rescue.store(), &BranchName::default()))?;
+        let meant = rescue.run(duramen_restore_core::meant(&rescue.store(), &BranchName::default()))?;
         ensure!(
             Some(meant.branch) == report.branch && meant.open.is_empty(),
             "the next restore follows the new branch"
@@ -181,7 +181,7 @@ fn live_majority_continues_on_the_old_branch() -> Result<()> {
 
         rescue.remember_old_branch()?;
         rescue.check_cluster(&report, &salvaged, 3)?;
-        let meant = rescue.run(duramen_restore::meant(&rescue.store(), &BranchName::default()))?;
+        let meant = rescue.run(duramen_restore_core::meant(&rescue.store(), &BranchName::default()))?;
         ensure!(meant.open.len() == 2, "the next restore must ask which history is meant: {meant:?}");
         Ok(())
     })
@@ -436,7 +436,7 @@ fn hydrate_leaves_a_finished_salvage_alone() -> Result<()> {
         let rescue = half_archived()?.rescue(&[1])?;
         rescue.salvage(|_| {})?;
         let options = HydrateOptions { disk: rescue.shared_disk(), ..HydrateOptions::new(NodeId::new(1)) };
-        let result = rescue.run(duramen_restore::resume(&rescue.store(), &rescue.to, &options));
+        let result = rescue.run(duramen_restore_core::resume(&rescue.store(), &rescue.to, &options));
         ensure!(matches!(result, Err(Error::NotEmpty { .. })), "{result:?}");
         Ok(())
     })

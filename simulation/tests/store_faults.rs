@@ -15,7 +15,7 @@ use duramen_api::Code;
 use duramen_archive::{BranchView, Depth, ObjectKey};
 use duramen_config::Config;
 use duramen_node::Node;
-use duramen_restore::{BranchOptions, HydrateOptions, RepairOptions, Target, VerifyOptions};
+use duramen_restore_core::{BranchOptions, HydrateOptions, RepairOptions, Target, VerifyOptions};
 use duramen_simulation::{FaultyStore, Player, Weather, World, config, observe};
 use duramen_tiering::collect_orphans;
 use duramen_types::{Acknowledgement, BranchName, HybridTime, Index, ManifestNumber, NodeId};
@@ -143,9 +143,10 @@ impl Harness {
             let mut change_faults = || store.set(limit_fault_rates(Weather::random(random)));
 
             let full = VerifyOptions::new(Depth::Full);
-            let verified =
-                until_it_succeeds(&mut change_faults, || duramen_restore::verify(&archive, parent, &full))
-                    .await;
+            let verified = until_it_succeeds(&mut change_faults, || {
+                duramen_restore_core::verify(&archive, parent, &full)
+            })
+            .await;
             let verified = verified.context("verifying")?;
             ensure!(
                 verified.is_clean(),
@@ -156,7 +157,7 @@ impl Harness {
             let (branch, target) = (BranchName::parse("there")?, Target::Time(time));
             let options = BranchOptions::default();
             let made = until_it_succeeds(&mut change_faults, || {
-                duramen_restore::branch(&archive, parent, Some(&branch), &target, &options)
+                duramen_restore_core::branch(&archive, parent, Some(&branch), &target, &options)
             });
             made.await.context("branching")?;
 
@@ -168,7 +169,7 @@ impl Harness {
                 ..HydrateOptions::new(NodeId::new(1))
             };
             let made = until_it_succeeds(&mut change_faults, || {
-                duramen_restore::hydrate(&archive, parent, &target, &config.node.data, &options)
+                duramen_restore_core::hydrate(&archive, parent, &target, &config.node.data, &options)
             });
             made.await.context("hydrating")?;
 
@@ -204,7 +205,7 @@ impl Harness {
                 (BranchName::parse("here")?, Some(restored.disk.clone())),
             ] {
                 let what = || format!("branch {branch}");
-                let verified = duramen_restore::verify(&world.store(), &branch, &full).await?;
+                let verified = duramen_restore_core::verify(&world.store(), &branch, &full).await?;
                 ensure!(verified.is_clean(), "{}: {:?}", what(), verified.verdict);
                 let Some(disk) = disk else { continue };
                 let mut config = config.clone();
@@ -238,7 +239,8 @@ impl Harness {
             let options = RepairOptions { disk: Arc::new(world.disk.clone()), ..RepairOptions::default() };
             let change_faults = || store.set(limit_fault_rates(Weather::random(random)));
             let repaired =
-                until_it_succeeds(change_faults, || duramen_restore::repair(&archive, data, &options)).await;
+                until_it_succeeds(change_faults, || duramen_restore_core::repair(&archive, data, &options))
+                    .await;
             let repaired = repaired.with_context(what)?;
             // Only ticks may be lost, because they don't trigger archiving by themselves.
             let is_idle = repaired.gone.iter().all(|gone| gone.records == 0 && gone.changes == 0);
@@ -281,7 +283,7 @@ impl Harness {
             let archive = world.store();
             let change_faults = || store.set(limit_fault_rates(Weather::random(random)));
             let verified =
-                until_it_succeeds(change_faults, || duramen_restore::verify(&archive, &branch, &full))
+                until_it_succeeds(change_faults, || duramen_restore_core::verify(&archive, &branch, &full))
                     .await?;
             let found = verified.verdict.findings.iter().any(|finding| finding.key == path.as_ref());
             ensure!(found, "byte {at} of {path} is corrupt: {:?}", verified.verdict);

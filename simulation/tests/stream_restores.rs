@@ -11,7 +11,7 @@ use duramen_api::{
 use duramen_archive::{Depth, ObjectKey};
 use duramen_config::Config;
 use duramen_node::Node;
-use duramen_restore::VerifyOptions;
+use duramen_restore_core::VerifyOptions;
 use duramen_simulation::{Seen, World, observe, stream_ref};
 use duramen_tiering::expiry;
 use duramen_types::batch::Record;
@@ -103,7 +103,7 @@ impl Machine {
 
     fn verify(&self) -> Result<()> {
         let (store, branch) = (self.world.store(), self.config.archive.branch.clone().unwrap_or_default());
-        let report = self.world.live(Box::pin(duramen_restore::verify(
+        let report = self.world.live(Box::pin(duramen_restore_core::verify(
             &store,
             &branch,
             &VerifyOptions::new(Depth::Full),

@@ -14,7 +14,10 @@ use std::sync::Arc;
 use duramen_types::{BranchName, DecodeError, FeatureLevel, Index, ShardId};
 use tokio::sync::OnceCell;
 
-use crate::{Branch, HistoryPoint, Identity, LogOptions, ManifestLog, ObjectKey, Result, Store};
+use crate::{
+    Branch, HistoryPoint, Identity, LogOptions, ManifestLog, ObjectKey, Result, SegmentError, SegmentReader,
+    Store, StoreSource,
+};
 
 pub use outline::Outline;
 pub use rows::{ShardView, ViewCursor, ViewRow, ViewSnapshot};
@@ -142,6 +145,11 @@ impl BranchView {
             }
         }
         ShardView::new(shard, parts)
+    }
+
+    /// Finds a row's segment in the store, and opens it without a cache.
+    pub async fn open_segment(&self, row: &ViewRow) -> Result<SegmentReader, SegmentError> {
+        row.open_from(Arc::new(StoreSource::new(self.store(), row.key())), self.identity().archive).await
     }
 
     /// An upper bound for the shard's feature level anywhere in this history. An ancestor may have reached it only after the fork.

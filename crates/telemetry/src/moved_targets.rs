@@ -1,4 +1,4 @@
-//! Keeps the log directives of release 0.2.0 working for modules that have moved since. A log line's target is its module path.
+//! Keeps the log directives of earlier releases working for modules that have moved since. A log line's target is its module path.
 
 /// Each old module path with the path that has its code now. A submodule without a row follows its parent.
 const MOVED: &[(&str, &str)] = &[
@@ -17,7 +17,11 @@ const MOVED: &[(&str, &str)] = &[
     ("duramen_node::archive::floor", "duramen_node::archiving::retention_horizon"),
     ("duramen_node::archive::remembered", "duramen_node::archiving::watermarks"),
     ("duramen_node::archive::trouble", "duramen_node::archiving::errors"),
+    ("duramen_node::archiving::schedule", "duramen_node::archiving::reports"),
     ("duramen_node::index", "duramen_replication::index"),
+    ("duramen_node::kafka::maintenance", "duramen_node::topics::maintenance"),
+    ("duramen_node::kafka::reconciler", "duramen_node::topics::reconciler"),
+    ("duramen_node::kafka::topics", "duramen_node::topics::admin"),
     ("duramen_node::node::binding", "duramen_node::startup::binding"),
     ("duramen_node::node::damage", "duramen_node::corruption"),
     ("duramen_node::node::joining", "duramen_node::startup::joining"),
@@ -34,6 +38,7 @@ const MOVED: &[(&str, &str)] = &[
     ("duramen_node::time", "duramen_replication::time"),
     ("duramen_node::tls", "duramen_config::tls"),
     ("duramen_node::tls", "duramen_node::certificates"),
+    ("duramen_restore::", "duramen_restore_core::"),
 ];
 
 /// `directives`, preceded by their equivalents for the moved modules. A directive that names a new path therefore wins.
@@ -76,6 +81,8 @@ mod tests {
             ("debug,duramen_node::node=off", "duramen_node::startup::wiring", false),
             ("debug,duramen_node::node=off", "duramen_node::cluster", false),
             ("duramen_node::tls=debug", "duramen_node::certificates", true),
+            ("duramen_node::kafka=debug", "duramen_node::topics::reconciler", true),
+            ("duramen_restore::verify=debug", "duramen_restore_core::verify", true),
             ("duramen::grpc=debug", "duramen_server::grpc::session", true),
             ("duramen=debug,duramen_node::shard=warn", "duramen_replication::shard", false),
             ("duramen=debug,duramen_server=warn", "duramen_server::http", false),

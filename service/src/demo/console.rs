@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use duramen_archive::{Depth, Random, Store, StoreOptions};
 use duramen_client::{AppendOptions, Client};
-use duramen_restore::VerifyOptions;
+use duramen_restore_core::VerifyOptions;
 use duramen_types::{Clock, CursorName, HybridTime, Offset, RestorePointName, SystemClock};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -74,7 +74,7 @@ pub async fn run(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
         Random::from_system(),
     )
     .await?;
-    duramen_restore::verify(&store, &main_branch()?, &VerifyOptions::new(Depth::Full)).await?;
+    duramen_restore_core::verify(&store, &main_branch()?, &VerifyOptions::new(Depth::Full)).await?;
 
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     say(&format!("\nThe web console is at http://{}/ui/\n", node.admin()));

@@ -10,7 +10,7 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use duramen_archive::{Depth, Random, Store, StoreOptions};
 use duramen_client::{AppendOptions, RestoreOptions, when};
-use duramen_restore::{BranchOptions, HydrateOptions, Reach, Target, VerifyOptions};
+use duramen_restore_core::{BranchOptions, HydrateOptions, Reach, Target, VerifyOptions};
 use duramen_types::batch::Record;
 use duramen_types::{
     BranchName, Clock, CursorName, NodeId, Offset, RestoreMode, RestoreState, StreamName, SystemClock,
@@ -215,7 +215,7 @@ pub async fn play(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
             )],
             async {
                 let (parent, target) = (main_branch()?, Target::Time(restore_time));
-                let report = duramen_restore::branch(
+                let report = duramen_restore_core::branch(
                     &store,
                     &parent,
                     Some(&branch),
@@ -308,7 +308,7 @@ pub async fn play(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
         .step("Disaster recovery: rebuild the node from the archive alone", vec![shell.hydrate()], async {
             let options = HydrateOptions::new(NodeId::new(1));
             let report =
-                duramen_restore::hydrate(&store, &main_branch()?, &Target::Latest, &data, &options).await?;
+                duramen_restore_core::hydrate(&store, &main_branch()?, &Target::Latest, &data, &options).await?;
             let Reach { segments, snapshots, bytes } = report.fetched;
             let (segments, snapshots) = (counted(segments, "segment"), counted(snapshots, "snapshot"));
             let bytes = counted(bytes, "byte");
@@ -360,7 +360,7 @@ pub async fn play(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
                 vec![format!("{} --branch {name} --full", shell.restore("verify"))],
                 async {
                     let report =
-                        duramen_restore::verify(&store, &name, &VerifyOptions::new(Depth::Full)).await?;
+                        duramen_restore_core::verify(&store, &name, &VerifyOptions::new(Depth::Full)).await?;
                     let verdict = report.verdict;
                     anyhow::ensure!(
                         verdict.is_clean(),

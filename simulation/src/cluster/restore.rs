@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 use duramen_archive::{Blocking, Store};
-use duramen_restore::{BranchOptions, HydrateOptions, Plan, Target};
+use duramen_restore_core::{BranchOptions, HydrateOptions, Plan, Target};
 use duramen_types::{BranchName, NodeId};
 use object_store::path::Path;
 
@@ -52,7 +52,7 @@ impl Cluster {
             RestoreMethod::Branch => {
                 let options = BranchOptions::default();
                 runtime
-                    .block_on(duramen_restore::branch(&store, &parent, Some(&name), target, &options))?
+                    .block_on(duramen_restore_core::branch(&store, &parent, Some(&name), target, &options))?
                     .plan
             }
             RestoreMethod::Hydrate(at) => {
@@ -64,7 +64,7 @@ impl Cluster {
                     ..HydrateOptions::new(NodeId::new(machine.config.node.id))
                 };
                 let data = &machine.config.node.data;
-                runtime.block_on(duramen_restore::hydrate(&store, &parent, target, data, &options))?.plan
+                runtime.block_on(duramen_restore_core::hydrate(&store, &parent, target, data, &options))?.plan
             }
         };
         for machine in &mut self.machines {

@@ -9,7 +9,7 @@ use duramen_api::status::{WindowFate, WindowStatus};
 use duramen_api::{Code, Error};
 use duramen_archive::{BranchView, ClosedTimes, Depth, Random, Store};
 use duramen_node::Node;
-use duramen_restore::VerifyOptions;
+use duramen_restore_core::VerifyOptions;
 use duramen_simulation::cluster::{Client, Cluster, Manner, Told};
 use duramen_simulation::{Log, SimClock, observe, stream_ref};
 use duramen_types::{HybridTime, shard_of};
@@ -216,7 +216,7 @@ fn check_archive(cluster: &mut Cluster, clients: &[Client]) -> Result<()> {
             cluster.wait(Duration::from_millis(500))?;
         }
     }
-    let report = runtime.block_on(duramen_restore::verify(&store, &cluster.branch(), &options))?;
+    let report = runtime.block_on(duramen_restore_core::verify(&store, &cluster.branch(), &options))?;
     ensure!(report.is_clean(), "the archive: {:?}", report.verdict);
     Ok(())
 }

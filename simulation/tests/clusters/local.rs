@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use duramen_api::status::WindowFate;
 use duramen_api::{AppendPayload, AppendRequest, Appended, Code, Error};
 use duramen_node::Node;
-use duramen_restore::{BranchOptions, Target, branch};
+use duramen_restore_core::{BranchOptions, Target, branch};
 use duramen_simulation::cluster::{Cluster, Corruption, DISK_LATENCY, End, FileKind, Invariants};
 use duramen_simulation::{observe, stream_ref};
 use duramen_types::batch::Record;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use duramen_restore::Target;
+use duramen_restore_core::Target;
 use duramen_simulation::cluster::RestoreMethod;
 use duramen_simulation::stream_ref;
 use duramen_types::{FeatureLevel, HybridTime, shard_of};

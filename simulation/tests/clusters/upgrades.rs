@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use duramen_api::Code;
 use duramen_archive::BranchView;
 use duramen_node::Node;
-use duramen_restore::Target;
+use duramen_restore_core::Target;
 use duramen_simulation::Weather;
 use duramen_simulation::cluster::{Cluster, End, Machine, RestoreMethod};
 use duramen_types::{FeatureLevel, HybridTime};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result, bail, ensure};
 use duramen_archive::Depth;
 use duramen_node::Node;
-use duramen_restore::{HydrateOptions, RepairOptions, Target, VerifyOptions};
+use duramen_restore_core::{HydrateOptions, RepairOptions, Target, VerifyOptions};
 use duramen_simulation::observe;
 use duramen_types::{BranchName, NodeId};
 use duramen_wal::Disk;
@@ -71,8 +71,8 @@ impl Harness {
     pub fn repaired(mut self) -> Result<Outcome> {
         let Self { world, config, .. } = &self;
         let options = RepairOptions { disk: Arc::new(world.disk.clone()), ..RepairOptions::default() };
-        let repaired =
-            world.live(async { duramen_restore::repair(&world.store(), &config.node.data, &options).await });
+        let repaired = world
+            .live(async { duramen_restore_core::repair(&world.store(), &config.node.data, &options).await });
         let repaired = repaired.context("repairing")?;
         world.disk.kill();
         if repaired.lost_nothing() {
@@ -96,7 +96,7 @@ impl Harness {
             node.archive_flush().await?;
             let options = VerifyOptions { record: false, ..VerifyOptions::new(Depth::Full) };
             let branch = config.archive.branch.clone().unwrap_or_default();
-            let verified = duramen_restore::verify(&world.store(), &branch, &options).await?;
+            let verified = duramen_restore_core::verify(&world.store(), &branch, &options).await?;
             ensure!(verified.is_clean(), "{:?}", verified.verdict);
             node.shutdown(SHUTDOWN_TIMEOUT).await?;
             Ok(Outcome::DataLost)
@@ -116,7 +116,8 @@ impl Harness {
         let parent = config.archive.branch.take().unwrap_or_default();
         world.live(async {
             let (store, data) = (world.store(), &config.node.data);
-            let restored = duramen_restore::hydrate(&store, &parent, &Target::Latest, data, &options).await?;
+            let restored =
+                duramen_restore_core::hydrate(&store, &parent, &Target::Latest, data, &options).await?;
             let time = restored.plan.time;
             ensure!(time >= archived, "archived through {archived}, and restored to {time}");
             let node = Node::start_in(world.beside(disk), &config).await?;

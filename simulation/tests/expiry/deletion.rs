@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use duramen_archive::{Branch, DeletionMarker, Hold, ObjectKey, Owner};
 use duramen_node::Node;
-use duramen_restore::{BranchOptions, DeletionError, DeletionPlan, Target, undelete_branch};
+use duramen_restore_core::{BranchOptions, DeletionError, DeletionPlan, Target, undelete_branch};
 use duramen_simulation::FaultyStore;
 use duramen_tiering::expiry::{Error, Options};
 use duramen_types::{BranchName, HybridTime};
@@ -20,7 +20,8 @@ use crate::scenarios::{SLOW, keys};
 async fn fork(deployment: &mut Deployment<'_>, parent: &BranchName, name: &str) -> Result<BranchName> {
     let (name, options) = (BranchName::parse(name)?, BranchOptions::default());
     let report =
-        duramen_restore::branch(&deployment.store, parent, Some(&name), &Target::Latest, &options).await?;
+        duramen_restore_core::branch(&deployment.store, parent, Some(&name), &Target::Latest, &options)
+            .await?;
     deployment.branched(parent, report.plan.time, &name);
     deployment.hydrating(&name);
     Ok(name)

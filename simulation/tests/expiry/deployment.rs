@@ -9,7 +9,7 @@ use duramen_api::{AppendPayload, AppendRequest, Code};
 use duramen_archive::{Blocking, BranchView, ClosedTimes, Depth, Floor, ObjectKey, Operation, Store};
 use duramen_config::Config;
 use duramen_node::Node;
-use duramen_restore::{ExportFormat, HydrateOptions, Observer, Streams, Target, VerifyOptions};
+use duramen_restore_core::{ExportFormat, HydrateOptions, Observer, Streams, Target, VerifyOptions};
 use duramen_simulation::{FaultyStore, SimClock, World, observe, stream_ref};
 use duramen_tiering::expiry::{self, Options, Report};
 use duramen_types::{BranchName, Clock, HybridTime, Index, NodeId, Offset, batch, shard_of};
@@ -262,7 +262,7 @@ impl<'a> Deployment<'a> {
             for (at, moment) in line.moments.iter().enumerate().skip(first.saturating_sub(1)) {
                 let time = if at == first { moment.time.max(kept.time) } else { moment.time };
                 let restored = async {
-                    duramen_restore::plan(&view, &Target::Time(time)).await?;
+                    duramen_restore_core::plan(&view, &Target::Time(time)).await?;
                     export(self.store.clone(), name.clone(), time, Observer::default()).await
                 };
                 match restored.await.with_context(|| format!("{name} at {time}")) {
@@ -276,11 +276,11 @@ impl<'a> Deployment<'a> {
 
     pub async fn verify(&self) -> Result<()> {
         self.check_restores().await?;
-        for listed in duramen_restore::list(&self.store).await?.branches {
+        for listed in duramen_restore_core::list(&self.store).await?.branches {
             ensure!(listed.problems.is_empty(), "{listed:?}");
             for since in [true, false] {
                 let options = VerifyOptions { since, ..VerifyOptions::new(Depth::Full) };
-                let report = duramen_restore::verify(&self.store, &listed.name, &options).await?;
+                let report = duramen_restore_core::verify(&self.store, &listed.name, &options).await?;
                 ensure!(report.is_clean(), "{}: {:?}", listed.name, report.verdict.findings);
             }
         }
@@ -298,7 +298,7 @@ fn earliest_readable(error: &anyhow::Error) -> Option<HybridTime> {
 }
 
 pub fn has_expired(error: &anyhow::Error) -> bool {
-    matches!(error.downcast_ref(), Some(duramen_restore::Error::Expired { .. }))
+    matches!(error.downcast_ref(), Some(duramen_restore_core::Error::Expired { .. }))
 }
 
 pub async fn export(
@@ -308,7 +308,7 @@ pub async fn export(
     observer: Observer,
 ) -> Result<Values> {
     let (mut lines, mut values, target) = (Vec::new(), Values::new(), Target::Time(time));
-    duramen_restore::export(
+    duramen_restore_core::export(
         &store,
         &branch,
         &target,

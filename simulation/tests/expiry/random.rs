@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use duramen_archive::Branch;
-use duramen_restore::{BranchOptions, Target};
+use duramen_restore_core::{BranchOptions, Target};
 use duramen_simulation::Weather;
 use duramen_tiering::expiry::Error;
 use duramen_types::BranchName;
@@ -89,7 +89,7 @@ async fn branch_during_a_run(
     let make = async {
         sleep(pause).await;
         if hydrates {
-            duramen_restore::hydrate(
+            duramen_restore_core::hydrate(
                 &deployment.store,
                 parent,
                 &target,
@@ -99,7 +99,7 @@ async fn branch_during_a_run(
             .await
             .map(drop)
         } else {
-            duramen_restore::branch(
+            duramen_restore_core::branch(
                 &deployment.store,
                 parent,
                 Some(&name),
@@ -112,7 +112,8 @@ async fn branch_during_a_run(
     };
     let (run, made) = tokio::join!(deployment.expire(DELETE), make);
     match made {
-        Err(duramen_restore::Error::Expired { .. }) if time < deployment.now().before(RETENTION_WINDOW) => {}
+        Err(duramen_restore_core::Error::Expired { .. })
+            if time < deployment.now().before(RETENTION_WINDOW) => {}
         made => made.map(|()| deployment.branched(parent, time, &name))?,
     }
     Ok(run.map(drop)?)

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use duramen_archive::{BranchView, Depth, History, Hold, ObjectKey, SegmentCache, Store};
-use duramen_restore::{BranchOptions, Observer, Target, VerifyOptions};
+use duramen_restore_core::{BranchOptions, Observer, Target, VerifyOptions};
 use duramen_simulation::{FaultyStore, Weather, stream_ref};
 use duramen_tiering::expiry::{Error, Options, Reason, Report};
 use duramen_types::{BranchName, ShardId};
@@ -116,7 +116,7 @@ async fn clock_ahead(deployment: &mut Deployment<'_>) -> Result<()> {
     // A restore drill on the same machine must not count as evidence that its clock is right.
     deployment.ahead = DAY * 60;
     let (store, drill) = (deployment.store_ahead(), BranchName::parse("copy-ahead")?);
-    duramen_restore::branch(&store, &main(), Some(&drill), &Target::Latest, &BranchOptions::default())
+    duramen_restore_core::branch(&store, &main(), Some(&drill), &Target::Latest, &BranchOptions::default())
         .await?;
     for _ in 0..7 {
         // A second machine has the right time.
@@ -155,7 +155,7 @@ async fn stuck_shard(deployment: &mut Deployment<'_>) -> Result<()> {
     for key in keys(&deployment.store, "shard-0001").await?.iter().filter(|key| !archived.contains(key)) {
         deployment.store.delete(key).await?;
     }
-    let latest = duramen_restore::list(&deployment.store).await?.branches[0].latest;
+    let latest = duramen_restore_core::list(&deployment.store).await?.branches[0].latest;
     deployment.branched(&main(), latest, &main());
     for _ in 0..9 {
         deployment
@@ -165,7 +165,7 @@ async fn stuck_shard(deployment: &mut Deployment<'_>) -> Result<()> {
     }
     let name = BranchName::parse("recovered")?;
     let options = deployment.hydrating(&name);
-    duramen_restore::hydrate(
+    duramen_restore_core::hydrate(
         &deployment.store,
         &main(),
         &Target::Latest,
@@ -182,7 +182,7 @@ async fn stuck_shard(deployment: &mut Deployment<'_>) -> Result<()> {
 async fn half_copied(deployment: &mut Deployment<'_>) -> Result<()> {
     until(deployment, is_due).await?;
     let side = BranchName::parse("side")?;
-    duramen_restore::branch(
+    duramen_restore_core::branch(
         &deployment.store,
         &main(),
         Some(&side),
@@ -190,7 +190,7 @@ async fn half_copied(deployment: &mut Deployment<'_>) -> Result<()> {
         &BranchOptions::default(),
     )
     .await?;
-    duramen_restore::verify(&deployment.store, &main(), &VerifyOptions::new(Depth::Quick)).await?;
+    duramen_restore_core::verify(&deployment.store, &main(), &VerifyOptions::new(Depth::Quick)).await?;
     let hold = Hold::place(&deployment.store, &main(), "to be corrupted", DAY).await?;
     let (objects, writes) = (&deployment.world.objects, deployment.model.lock().writes);
     let missing = ["/segments/", "/snapshots/", "/manifest/", "branches/side", "branches/main"]
@@ -273,9 +273,9 @@ async fn slow_export(deployment: &mut Deployment<'_>) -> Result<()> {
 async fn resumed(deployment: &mut Deployment<'_>) -> Result<()> {
     let (name, time, (store, observer, begun)) =
         (BranchName::parse("resumed")?, deployment.last(&main()).time, watched(deployment));
-    let options = duramen_restore::HydrateOptions { observer, ..deployment.hydrating(&name) };
+    let options = duramen_restore_core::HydrateOptions { observer, ..deployment.hydrating(&name) };
     let (parent, target, to) = (main(), Target::Time(time), deployment.config.node.data.clone());
-    let mut download = Box::pin(duramen_restore::hydrate(&store, &parent, &target, &to, &options));
+    let mut download = Box::pin(duramen_restore_core::hydrate(&store, &parent, &target, &to, &options));
     tokio::select! {
         () = begun.notified() => deployment.branched(&parent, time, &name),
         _ = &mut download => anyhow::bail!("it was too fast"),
@@ -288,7 +288,7 @@ async fn resumed(deployment: &mut Deployment<'_>) -> Result<()> {
     );
     drop(download);
     deployment.days(15).await?;
-    duramen_restore::hydrate(&deployment.store, &parent, &target, &to, &options).await?;
+    duramen_restore_core::hydrate(&deployment.store, &parent, &target, &to, &options).await?;
     let node = deployment.start(&name).await?;
     deployment.check_node(&node, &name).await?;
     stop(node).await
@@ -298,7 +298,7 @@ async fn drills(deployment: &mut Deployment<'_>) -> Result<()> {
     for night in 0..8 {
         let name = BranchName::parse(&format!("copy-{night}"))?;
         let options = deployment.hydrating(&name);
-        let report = duramen_restore::hydrate(
+        let report = duramen_restore_core::hydrate(
             &deployment.store,
             &main(),
             &Target::Latest,
@@ -315,7 +315,7 @@ async fn drills(deployment: &mut Deployment<'_>) -> Result<()> {
         let stays = deployment.expire(DRY).await?.stays;
         ensure!(!stays.iter().any(|stays| matches!(stays.reason, Reason::Branch { .. })), "{stays:?}");
     }
-    let listed = duramen_restore::list(&deployment.store).await?.branches;
+    let listed = duramen_restore_core::list(&deployment.store).await?.branches;
     ensure!(listed[0].has_lapsed && listed[7].kept_until > Some(deployment.now()));
     let node = deployment.start(&listed[0].name).await?;
     sleep(Duration::from_secs(1)).await;
@@ -340,8 +340,14 @@ async fn late_branch(deployment: &mut Deployment<'_>) -> Result<()> {
             .is_err_and(|error| has_expired(&error))
     );
     let (store, options) = (deployment.store.ignoring_floor(), deployment.hydrating(&name));
-    duramen_restore::hydrate(&store, &main(), &Target::Time(time), &deployment.config.node.data, &options)
-        .await?;
+    duramen_restore_core::hydrate(
+        &store,
+        &main(),
+        &Target::Time(time),
+        &deployment.config.node.data,
+        &options,
+    )
+    .await?;
     deployment.branched(&main(), time, &name);
     Ok(())
 }
@@ -382,9 +388,9 @@ async fn horizon_passes_new_branch(deployment: &mut Deployment<'_>) -> Result<()
         (deployment.hydrating(&name), deployment.config.node.data.clone(), deployment.random.random());
     let mut make = Box::pin(async {
         if hydrates {
-            duramen_restore::hydrate(&store, &parent, &target, &to, &options).await.map(drop)
+            duramen_restore_core::hydrate(&store, &parent, &target, &to, &options).await.map(drop)
         } else {
-            duramen_restore::branch(&store, &parent, Some(&name), &target, &BranchOptions::default())
+            duramen_restore_core::branch(&store, &parent, Some(&name), &target, &BranchOptions::default())
                 .await
                 .map(drop)
         }
@@ -393,7 +399,7 @@ async fn horizon_passes_new_branch(deployment: &mut Deployment<'_>) -> Result<()
         () = written.notified() => deployment.days(6).await?,
         _ = &mut make => anyhow::bail!("it was too fast"),
     }
-    ensure!(matches!(make.await, Err(duramen_restore::Error::Expired { earliest: Some(_), .. })));
+    ensure!(matches!(make.await, Err(duramen_restore_core::Error::Expired { earliest: Some(_), .. })));
     Ok(())
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 use duramen_node::{Node, StartError};
-use duramen_restore::{HydrateOptions, RepairOptions, Target};
+use duramen_restore_core::{HydrateOptions, RepairOptions, Target};
 use duramen_simulation::{FaultyStore, Weather};
 use duramen_types::{BranchName, NodeId};
 use duramen_wal::datadir;
@@ -37,7 +37,8 @@ pub fn hydrating(tried: u64) -> Result<()> {
             };
             let (data, target, store) =
                 (&harness.config.node.data, Target::LatestPerShard, harness.world.store());
-            let done = harness.world.live(duramen_restore::hydrate(&store, &parent, &target, data, &options));
+            let done =
+                harness.world.live(duramen_restore_core::hydrate(&store, &parent, &target, data, &options));
             harness.world.disk.kill();
             done?;
             Ok(())
@@ -121,7 +122,7 @@ fn fill_during(harness: &Harness, tried: u64, work: impl Fn(&Harness) -> Result<
 fn repair(harness: &Harness) -> Result<()> {
     let options = RepairOptions { disk: Arc::new(harness.world.disk.clone()), ..RepairOptions::default() };
     let store = harness.world.store();
-    let done = harness.world.live(duramen_restore::repair(&store, &harness.config.node.data, &options));
+    let done = harness.world.live(duramen_restore_core::repair(&store, &harness.config.node.data, &options));
     harness.world.disk.kill();
     let report = done?;
     ensure!(report.lost_nothing(), "{report:?}");
@@ -200,8 +201,8 @@ fn check_disk_full_error(error: &anyhow::Error, data: &Path) -> Result<()> {
         || message.contains(&io::ErrorKind::StorageFull.to_string())
         || message.contains("full");
     let is_about_data = matches!(
-        error.downcast_ref::<duramen_restore::Error>(),
-        Some(duramen_restore::Error::NoDirectory { path, .. }) if path.as_path() == data
+        error.downcast_ref::<duramen_restore_core::Error>(),
+        Some(duramen_restore_core::Error::NoDirectory { path, .. }) if path.as_path() == data
     );
     let names = message.contains(&below) || (is_about_data && message.contains(&data.display().to_string()));
     ensure!(full && names, "it says: {message}");

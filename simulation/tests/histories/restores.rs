@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use duramen_archive::Blocking;
 use duramen_config::Config;
 use duramen_node::Node;
-use duramen_restore::{BranchOptions, Error, HydrateOptions, Target};
+use duramen_restore_core::{BranchOptions, Error, HydrateOptions, Target};
 use duramen_simulation::{Player, Weather, observe};
 use duramen_types::{BranchName, Clock, HybridTime, NodeId};
 use duramen_wal::Disk;
@@ -69,7 +69,8 @@ impl ProcessRun<'_> {
     async fn branch(&self, config: &Config, time: HybridTime) -> Result<()> {
         let parent = &self.config.archive.branch.clone().unwrap_or_default();
         let (name, options) = (config.archive.branch.as_ref(), BranchOptions::default());
-        duramen_restore::branch(&self.world.store(), parent, name, &Target::Time(time), &options).await?;
+        duramen_restore_core::branch(&self.world.store(), parent, name, &Target::Time(time), &options)
+            .await?;
         Ok(())
     }
 
@@ -92,7 +93,7 @@ impl ProcessRun<'_> {
             ..HydrateOptions::new(NodeId::new(config.node.id))
         };
         for _ in 0..random.random_range(0..3) {
-            let attempt = duramen_restore::hydrate(&store, parent, &target, data, &options);
+            let attempt = duramen_restore_core::hydrate(&store, parent, &target, data, &options);
             let finished = if random.random_bool(0.5) {
                 disk.fail_power_at(disk.operations() + random.random_range(1..150));
                 let done = attempt.await;
@@ -110,7 +111,7 @@ impl ProcessRun<'_> {
             report.interrupted += 1;
             self.check_partial_restore_rejected(config, disk).await?;
         }
-        match duramen_restore::hydrate(&store, parent, &target, data, &options).await {
+        match duramen_restore_core::hydrate(&store, parent, &target, data, &options).await {
             Ok(_) => Ok(()),
             // The previous attempt finished its work but was killed before it could return.
             Err(Error::AlreadyRestored { .. }) if has_file(disk, config, "activated.json") => Ok(()),

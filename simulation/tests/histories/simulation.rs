@@ -14,7 +14,7 @@ use duramen_api::{Code, ReadFrom, ReadRequest};
 use duramen_archive::Depth;
 use duramen_config::Config;
 use duramen_node::{Node, StartError};
-use duramen_restore::VerifyOptions;
+use duramen_restore_core::VerifyOptions;
 use duramen_simulation::observe::is_failure;
 use duramen_simulation::{FaultyStore, Player, Weather, World, config, observe, stream_ref};
 use duramen_types::batch::{Batch, normalise};
@@ -230,7 +230,7 @@ impl Simulation {
             }
             let options = VerifyOptions { record: false, ..VerifyOptions::new(Depth::Full) };
             let branch = life.config.archive.branch.clone().unwrap_or_default();
-            let verified = duramen_restore::verify(&life.world.store(), &branch, &options).await?;
+            let verified = duramen_restore_core::verify(&life.world.store(), &branch, &options).await?;
             ensure!(verified.is_clean(), "the archive: {:?}", verified.verdict);
             node.shutdown(SHUTDOWN_TIMEOUT).await?;
             Ok(())

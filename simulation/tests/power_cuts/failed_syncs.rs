@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 use duramen_archive::Blocking;
-use duramen_restore::{Error, HydrateOptions, Target};
+use duramen_restore_core::{Error, HydrateOptions, Target};
 use duramen_simulation::World;
 use duramen_types::{BranchName, NodeId};
 use duramen_wal::sim::SimDisk;
@@ -103,7 +103,7 @@ pub(super) fn hydrating() -> Result<()> {
             };
             let (store, parent) = (world.store(), harness.config.archive.branch.clone().unwrap_or_default());
             let (target, data) = (Target::LatestPerShard, &harness.config.node.data);
-            world.live(duramen_restore::hydrate(&store, &parent, &target, data, &options))
+            world.live(duramen_restore_core::hydrate(&store, &parent, &target, data, &options))
         };
         let whole = SimDisk::new(8);
         hydrate(&harness.world.fork(8), &whole)?;

@@ -11,7 +11,7 @@ use duramen_api::AppendRequest;
 use duramen_archive::{Blocking, BranchView, ClosedTimes, Depth, Random, Store};
 use duramen_config::Config;
 use duramen_node::Node;
-use duramen_restore::{
+use duramen_restore_core::{
     Error, ExportFormat, HydrateOptions, SalvageError, SalvageOptions, SalvageReport, Streams, Target,
     VerifyOptions,
 };
@@ -279,7 +279,7 @@ impl Rescue {
         let mut options = SalvageOptions::new(self.options(), self.clock(), Random::from_system());
         change(&mut options.restore);
         let store = self.config.archive.url.is_some().then(|| self.store());
-        self.run(duramen_restore::salvage(store.as_ref(), &self.from, &self.to, &options))
+        self.run(duramen_restore_core::salvage(store.as_ref(), &self.from, &self.to, &options))
     }
 
     pub fn new_files(&self) -> Vec<PathBuf> {
@@ -294,7 +294,7 @@ impl Rescue {
     pub fn check_that_nothing_else_finishes_it(&self) -> Result<()> {
         let opened = DataDir::open(self.shared_disk(), &self.to);
         ensure!(matches!(opened, Err(datadir::Error::HalfRestored { .. })), "{opened:?}");
-        let resumed = self.run(duramen_restore::resume(&self.store(), &self.to, &self.options()));
+        let resumed = self.run(duramen_restore_core::resume(&self.store(), &self.to, &self.options()));
         ensure!(matches!(resumed, Err(Error::OtherRestore { .. })), "{resumed:?}");
         Ok(())
     }
@@ -350,14 +350,14 @@ impl Rescue {
 
     pub fn verify(&self, branch: &BranchName) -> Result<()> {
         let options = VerifyOptions { record: false, ..VerifyOptions::new(Depth::Full) };
-        let report = self.run(duramen_restore::verify(&self.store(), branch, &options))?;
+        let report = self.run(duramen_restore_core::verify(&self.store(), branch, &options))?;
         ensure!(report.is_clean(), "{:?}", report.verdict);
         Ok(())
     }
 
     fn export(&self, branch: &BranchName, target: &Target) -> Result<String> {
         let mut out = Vec::new();
-        self.run(duramen_restore::export(
+        self.run(duramen_restore_core::export(
             &self.store(),
             branch,
             target,

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use duramen_archive::Depth;
 use duramen_config::Config;
 use duramen_node::Node;
-use duramen_restore::VerifyOptions;
+use duramen_restore_core::VerifyOptions;
 use duramen_simulation::observe::is_failure;
 use duramen_simulation::{Player, World, config};
 use duramen_types::Acknowledgement;
@@ -167,7 +167,7 @@ impl Harness {
             }
             let options = VerifyOptions { record: false, ..VerifyOptions::new(Depth::Full) };
             let branch = config.archive.branch.clone().unwrap_or_default();
-            let report = duramen_restore::verify(&world.store(), &branch, &options).await?;
+            let report = duramen_restore_core::verify(&world.store(), &branch, &options).await?;
             ensure!(report.is_clean(), "the archive: {:?}", report.verdict);
             node.shutdown(SHUTDOWN_TIMEOUT).await?;
             Ok(())

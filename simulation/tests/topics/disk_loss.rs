@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use duramen_api::RestoreRequest;
 use duramen_archive::BranchView;
-use duramen_restore::{Plan, Target};
+use duramen_restore_core::{Plan, Target};
 use duramen_simulation::cluster::{End, RestoreMethod};
 use duramen_simulation::stream_ref;
 use duramen_types::{HybridTime, RestoreMode, shard_of};
@@ -197,7 +197,7 @@ fn prescribed_rollback(site: &Site, plan: &Plan) -> Result<Option<HybridTime>> {
     let store = site.cluster.operator_store();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build()?;
     let view = runtime.block_on(BranchView::open(&store, &plan.branch))?;
-    let warnings = runtime.block_on(duramen_restore::topic_disagreements(&view, plan))?;
+    let warnings = runtime.block_on(duramen_restore_core::topic_disagreements(&view, plan))?;
     warnings.iter().for_each(|warning| site.log(format_args!("  {}", warning.message)));
     let mut about_topic = warnings.iter().filter(|warning| warning.topic.as_str() == TOPIC);
     let time =

@@ -3,10 +3,11 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use duramen_types::{BranchName, HybridTime, Index, ShardId, StreamId};
+use duramen_types::{ArchiveId, BranchName, HybridTime, Index, ShardId, StreamId};
 use futures::stream::{self, BoxStream, StreamExt as _};
 
 use crate::{Error, HistoryPoint, ObjectKey, Result, RowCursor, Rows, SegmentRow, SnapshotRow};
+use crate::{RangeSource, SegmentError, SegmentIdentity, SegmentReader};
 
 /// An immutable view of one shard's whole history on a branch at one moment. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -40,6 +41,34 @@ impl ViewRow {
     /// The key of the segment's object.
     pub fn key(&self) -> ObjectKey {
         self.row.key(&self.branch, self.shard)
+    }
+
+    /// Opens the segment from `source`, and checks its trailer against the row.
+    pub async fn open_from(
+        &self,
+        source: Arc<dyn RangeSource>,
+        archive: ArchiveId,
+    ) -> Result<SegmentReader, SegmentError> {
+        let identity =
+            SegmentIdentity { archive, branch: self.branch.clone(), shard: self.shard, segment: self.row.id };
+        let reader = SegmentReader::open(source, self.row.bytes, &identity).await?;
+        let (trailer, stated) = (reader.index().trailer(), &self.row);
+        let same = trailer.first == stated.first
+            && trailer.end == stated.end
+            && trailer.first_time == stated.first_time
+            && trailer.last_time == stated.last_time
+            && trailer.chain_before == stated.chain_before
+            && trailer.chain_after == stated.chain_after
+            && trailer.records == stated.records
+            && trailer.timestamps == stated.record_times;
+        if same {
+            return Ok(reader);
+        }
+        Err(SegmentError::Altered {
+            object: self.key().to_string(),
+            part: "trailer".to_owned(),
+            reason: format!("its entries {}..{} don't match the manifest's row", trailer.first, trailer.end),
+        })
     }
 
     /// Returns whether the view ends this segment early, at a restore position within it.

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use duramen_archive::{BranchView, EntryRow, HistoryPoint, SegmentError, ShardView, StoreSource, ViewRow};
 use duramen_types::{HybridTime, Index, leaf};
 
-use crate::object::open_segment;
 use crate::{Error, Result};
 
 /// The first entry of a shard after a point in time.
@@ -94,8 +93,7 @@ pub(crate) async fn first_time(view: &BranchView, shard: &ShardView) -> Result<O
         if row.row.first_time > HybridTime::ZERO {
             return Ok(Some(row.row.first_time));
         }
-        let source = Arc::new(StoreSource::new(view.store(), row.key()));
-        let reader = open_segment(source, view.identity().archive, &row).await?;
+        let reader = view.open_segment(&row).await?;
         for number in 0..reader.index().entry_pages() {
             let page = reader.entry_page(number).await?;
             let timed = page.iter().find(|entry| entry.time > HybridTime::ZERO);
@@ -116,8 +114,7 @@ enum Scan {
 
 /// Reads a segment's whole entry table, verifies its chain from end to end, and finds the first entry that matches `wanted`.
 async fn scan(view: &BranchView, row: &ViewRow, wanted: impl Fn(&EntryRow) -> bool) -> Result<Scan> {
-    let source = Arc::new(StoreSource::new(view.store(), row.key()));
-    let reader = open_segment(source, view.identity().archive, row).await?;
+    let reader = view.open_segment(row).await?;
     let mut chain = row.row.chain_before;
     let mut before = None;
     let mut found = Scan::Exhausted;

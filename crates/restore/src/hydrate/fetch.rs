@@ -17,7 +17,7 @@ use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use tokio::sync::Mutex;
 
 use super::{Details, HydrateOptions, MAX_PARALLELISM};
-use crate::object::{DiskSource, open_segment};
+use crate::object::DiskSource;
 use crate::{Error, Plan, Reach, Result, Step, plan};
 
 /// The bytes fetched by one request.
@@ -325,7 +325,7 @@ impl Downloader<'_> {
     async fn verify(&self, row: &ViewRow, file: &File) -> Result<()> {
         let (archive, row) = (self.archive, row.clone());
         let source = DiskSource { name: row.key().to_string(), file: Arc::clone(file) };
-        let prove = async move { open_segment(Arc::new(source), archive, &row).await?.verify_full().await };
+        let prove = async move { row.open_from(Arc::new(source), archive).await?.verify_full().await };
         match self.options.blocking.run(move || block_on(prove)).await {
             Ok(verified) => Ok(verified?),
             Err(error) => Err(Error::Interrupted(error.to_string())),

@@ -10,7 +10,6 @@ use duramen_types::Hash;
 
 use super::ShardWalk;
 use crate::Result;
-use crate::object::open_segment;
 
 /// Larger segments are read in chunks, twice: once for their hash and once for their content.
 const MAX_IN_MEMORY_BYTES: u64 = 64 << 20;
@@ -40,7 +39,7 @@ impl ShardWalk<'_> {
                 if length != row.row.bytes {
                     return Ok(Some(length));
                 }
-                let reader = open_segment(source, context.identity.archive, row).await?;
+                let reader = row.open_from(source, context.identity.archive).await?;
                 reader.verify_structure().await?;
                 self.filters(&reader, row, manifest).await.map(|()| None)
             };
@@ -64,7 +63,7 @@ impl ShardWalk<'_> {
                 .add_finding(key, format!("its hash is {hash}, but its manifest expects {}", row.row.hash));
         }
         let verified = async {
-            let reader = open_segment(source, context.identity.archive, row).await?;
+            let reader = row.open_from(source, context.identity.archive).await?;
             reader.verify_full().await?;
             self.filters(&reader, row, manifest).await?;
             self.replay.apply(&reader, &row.visible).await

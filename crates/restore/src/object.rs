@@ -1,4 +1,4 @@
-//! Opens segments in the store or in staged local files.
+//! Reads staged local files, and names the object of an error.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -57,32 +57,4 @@ pub(crate) fn object_key_of(error: &duramen_archive::Error) -> Option<String> {
         | E::MissingManifest { key, .. } => Some(key.to_string()),
         _ => None,
     }
-}
-
-/// Opens the segment of a manifest row from `source`, and checks its trailer against the row.
-pub(crate) async fn open_segment(
-    source: Arc<dyn RangeSource>,
-    archive: ArchiveId,
-    row: &ViewRow,
-) -> Result<SegmentReader, SegmentError> {
-    let identity =
-        SegmentIdentity { archive, branch: row.branch.clone(), shard: row.shard, segment: row.row.id };
-    let reader = SegmentReader::open(source, row.row.bytes, &identity).await?;
-    let (trailer, stated) = (reader.index().trailer(), &row.row);
-    let same = trailer.first == stated.first
-        && trailer.end == stated.end
-        && trailer.first_time == stated.first_time
-        && trailer.last_time == stated.last_time
-        && trailer.chain_before == stated.chain_before
-        && trailer.chain_after == stated.chain_after
-        && trailer.records == stated.records
-        && trailer.timestamps == stated.record_times;
-    if same {
-        return Ok(reader);
-    }
-    Err(SegmentError::Altered {
-        object: row.key().to_string(),
-        part: "trailer".to_owned(),
-        reason: format!("its entries {}..{} don't match the manifest's row", trailer.first, trailer.end),
-    })
 }

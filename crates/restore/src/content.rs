@@ -10,7 +10,6 @@ use futures::future::join_all;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use serde::Serialize;
 
-use crate::object::open_segment;
 use crate::{Plan, Result, plan};
 
 /// How many shards are read concurrently.
@@ -188,8 +187,7 @@ pub(crate) async fn each_entry(
     row: &ViewRow,
     mut each: impl FnMut(&EntryRow),
 ) -> Result<()> {
-    let source = Arc::new(StoreSource::new(view.store(), row.key()));
-    let reader = match open_segment(source, view.identity().archive, row).await {
+    let reader = match view.open_segment(row).await {
         Err(error) if error.is_damage() && Expired::has(view.store(), &row.key()).await? => return Ok(()),
         opened => opened?,
     };

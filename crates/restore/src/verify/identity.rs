@@ -8,7 +8,6 @@ use duramen_types::{ArchiveId, Index, shard_of};
 
 use super::VerifyContext;
 use crate::Result;
-use crate::object::open_segment;
 
 /// Compares the archive id with the first segment of each shard. If all readable segments belong to one other archive, reports
 /// `archive.json` as wrong, and verifies the remaining objects against the segments' archive id.
@@ -18,7 +17,7 @@ pub(super) async fn check_archive_id(context: &mut VerifyContext, view: &BranchV
         let Ok(rows) = view.readable(shard).await else { continue };
         let Ok(Some(row)) = rows.cursor(Index::ZERO, None).next().await else { continue };
         let source = Arc::new(StoreSource::new(&context.store, row.key()));
-        match open_segment(source, context.identity.archive, &row).await {
+        match row.open_from(source, context.identity.archive).await {
             Ok(_) => return Ok(()),
             Err(SegmentError::Swapped { field: "archive", found, .. }) => others.push(found),
             Err(error) if error.is_retryable() => return Err(error.into()),

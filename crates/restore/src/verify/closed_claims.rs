@@ -12,7 +12,6 @@ use duramen_types::{EntryId, HybridTime, NodeId, ShardId};
 
 use super::VerifyContext;
 use crate::Result;
-use crate::object::open_segment;
 
 /// How far a closed timestamp in the future may be ahead of the last archived entry, to allow for clock skew.
 const MAX_CLOCK_LEAD: Duration = Duration::from_secs(600);
@@ -137,7 +136,7 @@ impl ClosedClaims {
 async fn in_segment(context: &VerifyContext, row: &ViewRow, item: &ClosedShard) -> Result<Option<EntryId>> {
     let found = async {
         let source = Arc::new(StoreSource::new(&context.store, row.key()));
-        let reader = open_segment(source, context.identity.archive, row).await?;
+        let reader = row.open_from(source, context.identity.archive).await?;
         for number in 0..reader.index().entry_pages() {
             for entry in reader.entry_page(number).await? {
                 let is_late = entry.id.index >= item.end && entry.time <= item.closed;
