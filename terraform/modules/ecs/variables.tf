@@ -105,6 +105,13 @@ variable "expiry" {
     condition     = var.expiry == null || can(regex("^[1-9][0-9]{0,3}$", var.expiry.window_days))
     error_message = "The window_days attribute must be a whole number from 1 to 9999."
   }
+
+  validation {
+    condition = alltrue([for name, arn in try(var.expiry.secrets, {}) :
+      can(regex("^[A-Za-z_][A-Za-z0-9_]*$", name)) && can(regex("^arn:[a-z-]+:(ssm|secretsmanager):[a-z0-9-]+:[0-9]{12}:", arn))
+    ])
+    error_message = "The secrets attribute must map names of environment variables to ARNs of SSM parameters or Secrets Manager secrets."
+  }
 }
 
 variable "verify_schedule" {

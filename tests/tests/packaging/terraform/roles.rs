@@ -77,11 +77,14 @@ fn every_task_gets_the_secrets_and_ecs_may_read_them() -> Result<()> {
     let parameter = "arn:aws:ssm:eu-central-1:123456789012:parameter/store/id";
     let deleter = "arn:aws:ssm:eu-central-1:123456789012:parameter/store/deleter";
     let arguments = format!(
-        "  expiry = {{ window_days = 30, policy_arn = module.archive.expiry_policy_arn, secrets = {{ AWS_ACCESS_KEY_ID = \"{deleter}\" }} }}\n  \
-         secrets = {{ AWS_SECRET_ACCESS_KEY = \"{secret}:key::\", AWS_ACCESS_KEY_ID = \"{parameter}\" }}\n  secrets_kms_key_arns = [\"{KEY}\"]"
+        "  secrets = {{ AWS_SECRET_ACCESS_KEY = \"{secret}:key::\", AWS_ACCESS_KEY_ID = \"{parameter}\" }}\n  secrets_kms_key_arns = [\"{KEY}\"]"
     );
     terraform.set_node_arguments("ecs", &arguments)?;
     std::fs::write(terraform.example("ecs").join("terraform.tfvars"), "window_days = 30")?;
+    let main = terraform.example("ecs").join("main.tf");
+    let policy = "module.archive.expiry_policy_arn";
+    let with_secrets = format!("{policy}, secrets = {{ AWS_ACCESS_KEY_ID = \"{deleter}\" }}");
+    std::fs::write(&main, std::fs::read_to_string(&main)?.replace(policy, &with_secrets))?;
     let resources = terraform.apply("ecs", "acme-duramen")?;
     let statements = statements(&resources, "secrets")?;
     let read = statement(&statements, "ReadSecrets")?;
