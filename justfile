@@ -36,32 +36,32 @@ quick *arguments:
 
 # Run the single-node simulation with one seed
 sim seed:
-    DURAMEN_SIM_SEED={{ seed }} cargo test -p duramen-simulation --test histories
+    DURAMEN_SIM_SEED={{ seed }} cargo test --workspace --test seeded histories
 
 # Run the single-node simulation with a range of seeds, each in its own process
 sims first="1" count="100":
-    DURAMEN_SIM_FIRST={{ first }} DURAMEN_SIM_COUNT={{ count }} cargo test -p duramen-simulation --test histories
+    DURAMEN_SIM_FIRST={{ first }} DURAMEN_SIM_COUNT={{ count }} cargo test --workspace --test seeded histories
 
 # Run the cluster simulation (three or five nodes) with one seed
 sim-cluster seed:
-    DURAMEN_SIM_CLUSTER_SEED={{ seed }} cargo test -p duramen-simulation --test clusters
+    DURAMEN_SIM_CLUSTER_SEED={{ seed }} cargo test --workspace --test seeded clusters
 
 # Run the cluster simulation with a range of seeds: crashes, partitions, corruption, clock jumps, restores and upgrades
 sim-clusters first="1" count="5000":
-    DURAMEN_SIM_FIRST={{ first }} DURAMEN_SIM_CLUSTERS={{ count }} cargo test --release -p duramen-simulation --test clusters
+    DURAMEN_SIM_FIRST={{ first }} DURAMEN_SIM_CLUSTERS={{ count }} cargo test --release --workspace --test seeded clusters
 
 # Run the topic simulation with one seed
 sim-topic seed:
-    DURAMEN_SIM_TOPIC_SEED={{ seed }} cargo test -p duramen-simulation --test topics
+    DURAMEN_SIM_TOPIC_SEED={{ seed }} cargo test --workspace --test seeded topics
 
 # Run the topic simulation with a range of seeds: every kind of restore, under running producers and consumers
 sim-topics first="1" count="3000":
-    DURAMEN_SIM_FIRST={{ first }} DURAMEN_SIM_TOPICS={{ count }} cargo test --release -p duramen-simulation --test topics
+    DURAMEN_SIM_FIRST={{ first }} DURAMEN_SIM_TOPICS={{ count }} cargo test --release --workspace --test seeded topics
 
 # Run all deployment tests, including the slow ones: Terraform against moto, systemd, ECS tasks and Helm (needs root)
 deployments:
     tests/tools/install
-    DURAMEN_REQUIRE_TOOLS=1 cargo test --workspace --test system packaging:: -- --include-ignored
+    DURAMEN_TESTS=full cargo test --workspace --test system packaging:: -- --include-ignored
     tests/packages/check debug
     tests/systemd/check
     tests/ecs/run target/debug
@@ -80,10 +80,10 @@ kafka *arguments:
 encrypted seeds="1000":
     #!/usr/bin/env bash
     set -euo pipefail
-    export DURAMEN_TEST_KEY=file:$PWD/tests/tests/golden/encrypted/test.key
+    export DURAMEN_TESTS=full DURAMEN_TEST_KEY=file:$PWD/tests/tests/golden/encrypted/test.key
     cargo test --workspace --test system -- recovery::
     DURAMEN_SIM_COUNT={{ seeds }} DURAMEN_SIM_CLUSTERS={{ seeds }} cargo test --release -p duramen-simulation \
-        --test histories --test clusters --test expiry --test salvage --test power_cuts --test store_faults
+        --test seeded --test scripted -- histories clusters expiry salvage power_cuts store_faults
 
 # Run all tests of the web console on an optimised build, and save screenshots in target/screenshots
 console *arguments:
@@ -93,7 +93,7 @@ console *arguments:
 # Compare tables with their topics in longer histories of kills, trims, failovers and full disks (needs root)
 tables seeds="10":
     for seed in $(seq {{ seeds }}); do \
-        DURAMEN_REQUIRE_TOOLS=1 DURAMEN_TABLE_SEED=$seed DURAMEN_TABLE_ROUNDS=5 cargo test --workspace --test system tables::faults || exit; \
+        DURAMEN_TESTS=full DURAMEN_TABLE_SEED=$seed DURAMEN_TABLE_ROUNDS=5 cargo test --workspace --test system tables::faults || exit; \
     done
 
 # Run the demo: append records, delete a stream, lose the disk and restore both

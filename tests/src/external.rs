@@ -5,23 +5,20 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Result, bail};
-
-/// If this variable is non-empty and not `0`, a test with a missing prerequisite fails instead of being skipped.
-const REQUIRE_VARIABLE: &str = "DURAMEN_REQUIRE_TOOLS";
-
-/// Prints why a test is skipped on this machine. Returns an error instead if `DURAMEN_REQUIRE_TOOLS=1` is set.
-pub fn pass_over(why: impl Display) -> Result<()> {
-    if std::env::var_os(REQUIRE_VARIABLE).is_some_and(|value| !value.is_empty() && value != "0") {
-        bail!("{REQUIRE_VARIABLE} is set, and {why}");
-    }
-    println!("passed over: {why}");
-    Ok(())
-}
+use duramen_testing::{needs_full_tier, skip};
 
 /// Finds the tool `name` on `PATH`, or in the user's cache that `tests/tools/install` fills.
 ///
-/// Returns `None` if the tool is missing. The caller should then skip the test (see [`pass_over`]).
+/// Returns `None` in the default tier, or if the tool is missing. The caller should then skip the test (see [`skip`]).
 pub fn tool(name: &str) -> Result<Option<PathBuf>> {
+    if needs_full_tier() {
+        return Ok(None);
+    }
+    Ok(common_tool(name))
+}
+
+/// Like [`tool`], for a quick tool that the default tier uses too if it is installed.
+pub fn common_tool(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     // Daemons and their utilities are not on every user's `PATH`.
     let directories = std::env::split_paths(&path).chain(["/usr/sbin", "/sbin"].map(PathBuf::from));
@@ -30,19 +27,22 @@ pub fn tool(name: &str) -> Result<Option<PathBuf>> {
         .map(|directory| directory.join(name))
         .find(|file| file.is_file());
     if found.is_none() {
-        pass_over(format_args!("there is no {name} (tests/tools/install gets it)"))?;
+        skip(format_args!("there is no {name} (tests/tools/install gets it)"));
     }
-    Ok(found)
+    found
 }
 
 /// Finds the Python interpreter that has the packages of `tests/tools/requirements.txt`. If it is missing, behaves like [`tool`].
 pub fn python() -> Result<Option<PathBuf>> {
+    if needs_full_tier() {
+        return Ok(None);
+    }
     let found = tool_cache_directories()
         .into_iter()
         .map(|directory| directory.join("python3"))
         .find(|file| file.is_file());
     if found.is_none() {
-        pass_over("there are no Python packages (tests/tools/install gets them)")?;
+        skip("there are no Python packages (tests/tools/install gets them)");
     }
     Ok(found)
 }

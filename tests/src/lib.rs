@@ -14,7 +14,7 @@
 //! - [`Proxy`] is a running nginx or HAProxy.
 //! - [`SmallDisk`] is a small separate file system that a test can fill.
 //! - [`setting()`] reads a test parameter from the environment.
-//! - [`tool()`] finds an external tool, and [`run()`] runs it. [`pass_over()`] reports a test that this machine has to skip.
+//! - [`tool()`] finds an external tool, and [`run()`] runs it. [`skip()`] reports a test that this machine has to skip.
 //!
 //! Everything here is synchronous, and may also be called from an async test. There are no fixed delays: every wait is for a condition,
 //! with a [`Deadline`]. Servers and processes stop when their handle is dropped, even if the test fails.
@@ -44,7 +44,8 @@ mod tool;
 pub use authority::{Authority, Pair};
 pub use copy::copy_directory;
 pub use deadline::Deadline;
-pub use external::{pass_over, python, run, tool};
+pub use duramen_testing::{needs_full_tier, sample, skip};
+pub use external::{common_tool, python, run, tool};
 pub use identity::{archive_id, cluster_id};
 pub use load::{Load, Written, agent, number_of, numbers};
 pub use node::{NodeProcess, NodeSettings, start_together};

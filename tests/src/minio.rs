@@ -25,7 +25,7 @@ pub(crate) struct Minio {
     directory: TempDir,
 }
 
-/// Returns the MinIO binary: `minio` on `PATH`, else the cached build, else a new build.
+/// Returns the MinIO binary: `minio` on `PATH`, else the cached build, else a new build in the full tier.
 pub(crate) fn program() -> Result<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     if let Some(found) = std::env::split_paths(&path).map(|dir| dir.join("minio")).find(|file| file.is_file())
@@ -33,8 +33,11 @@ pub(crate) fn program() -> Result<PathBuf> {
         return Ok(found);
     }
     let build = Path::new(env!("CARGO_MANIFEST_DIR")).join("minio/build");
-    let output =
-        Command::new("bash").arg(&build).output().context("bash, which builds MinIO, does not start")?;
+    let output = Command::new("bash")
+        .arg(&build)
+        .args(crate::sample(Some("--cached"), None))
+        .output()
+        .context("bash, which builds MinIO, does not start")?;
     if !output.status.success() {
         bail!("{}", String::from_utf8_lossy(&output.stderr).trim());
     }

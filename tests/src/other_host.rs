@@ -6,7 +6,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use crate::{pass_over, run};
+use crate::{run, skip};
 
 const MAC: &str = "02:00:00:00:00:02";
 
@@ -18,13 +18,13 @@ pub struct OtherHost {
 }
 
 impl OtherHost {
-    /// Creates the namespace. Returns `None` if this machine doesn't permit it (see [`pass_over`]).
+    /// Creates the namespace. Returns `None` if this machine doesn't permit it (see [`skip`]).
     pub fn start() -> Result<Option<Self>> {
         let number = std::process::id();
         let [.., high, low] = number.to_be_bytes();
         let host = Self { name: format!("duramen{number}"), network: [10, high, low] };
         if let Err(error) = host.set_up() {
-            pass_over(format_args!("no network namespace can be made: {error:#}"))?;
+            skip(format_args!("no network namespace can be made: {error:#}"));
             return Ok(None);
         }
         Ok(Some(host))

@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 
 use anyhow::{Context, Result, bail};
 
-use crate::{pass_over, workspace};
+use crate::{needs_full_tier, skip, workspace};
 
 /// The paths of the four binaries.
 #[derive(Debug, Clone)]
@@ -20,7 +20,7 @@ pub struct Programs {
 
 /// A test target of this package that is built together with the binaries. Cargo then selects the same dependency features as `cargo test
 /// --workspace`, and builds no dependency twice.
-const FEATURE_UNIFICATION_TEST: &str = "zz_object_store_used";
+const FEATURE_UNIFICATION_TEST: &str = "zz_summary";
 const LAYOUT: &str = "a test is at TARGET/PROFILE/deps/NAME";
 
 /// Builds the binaries in the profile and target directory of the running test, and returns their paths.
@@ -46,8 +46,11 @@ fn build() -> Result<Programs> {
 
 /// The binaries of the last release, which `tests/released/build` builds from the Git history once and then caches.
 ///
-/// Returns `None` if the checkout lacks that history. The caller should then skip the test (see [`pass_over`]).
+/// Returns `None` in the default tier, or if the checkout lacks that history. The caller should then skip the test (see [`skip`]).
 pub fn released_programs() -> Result<Option<Programs>> {
+    if needs_full_tier() {
+        return Ok(None);
+    }
     let mut script = Command::new("bash");
     script.arg(workspace().join("tests/released/build"));
     script.env("CARGO_TARGET_DIR", profile_directory()?.parent().context(LAYOUT)?);
@@ -55,7 +58,10 @@ pub fn released_programs() -> Result<Option<Programs>> {
     let errors = String::from_utf8_lossy(&output.stderr);
     match output.status.code() {
         Some(0) => in_directory(Path::new(String::from_utf8(output.stdout)?.trim())).map(Some),
-        Some(3) => pass_over(errors.trim()).map(|()| None),
+        Some(3) => {
+            skip(errors.trim());
+            Ok(None)
+        }
         _ => bail!("tests/released/build: {}\n{errors}", output.status),
     }
 }

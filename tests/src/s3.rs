@@ -83,23 +83,22 @@ pub fn object_store_used() -> Result<String> {
     })
 }
 
-/// Returns the MinIO binary, for a test that cannot use another server. If MinIO is unavailable and not required, prints a notice to
-/// standard error and returns `None`.
+/// Returns the MinIO binary, for a test that cannot use another server. If MinIO is unavailable and not required, records a skip and
+/// returns `None`.
 pub fn minio_program() -> Result<Option<PathBuf>> {
     match minio::program() {
         Ok(program) => Ok(Some(program)),
-        Err(error) if minio_is_required() => {
-            Err(error.context(format!("{REQUIRE_VARIABLE} is set, and MinIO can't be had")))
-        }
+        Err(error) if minio_is_required() => Err(error.context("MinIO is required, but unavailable")),
         Err(error) => {
-            eprintln!("SKIPPED: this test needs MinIO: {error:#}");
+            crate::skip(format_args!("{error:#}"));
             Ok(None)
         }
     }
 }
 
 fn minio_is_required() -> bool {
-    std::env::var_os(REQUIRE_VARIABLE).is_some_and(|value| !value.is_empty() && value != "0")
+    duramen_testing::is_full_tier()
+        || std::env::var_os(REQUIRE_VARIABLE).is_some_and(|value| !value.is_empty() && value != "0")
 }
 
 #[derive(Debug)]
@@ -127,16 +126,14 @@ fn choose(
         let endpoint = endpoint.trim_end_matches('/').to_owned();
         return match minio::check_health(&endpoint) {
             Err(error) if required => {
-                Err(format!("{REQUIRE_VARIABLE} is set, and {endpoint} is no MinIO: {error:#}"))
+                Err(format!("MinIO is required, and {endpoint} is no MinIO: {error:#}"))
             }
             _ => Ok(ServerChoice::External(endpoint)),
         };
     }
     match program() {
         Ok(program) => Ok(ServerChoice::Minio(program)),
-        Err(error) if required => {
-            Err(format!("{REQUIRE_VARIABLE} is set, and MinIO can't be had: {error:#}"))
-        }
+        Err(error) if required => Err(format!("MinIO is required, but unavailable: {error:#}")),
         Err(error) => Ok(ServerChoice::InProcess { reason: format!("{error:#}") }),
     }
 }
@@ -146,7 +143,10 @@ impl S3Server {
     pub fn minio() -> Result<Option<Self>> {
         match choice().as_ref().map_err(|reason| anyhow::anyhow!("{reason}"))? {
             ServerChoice::Minio(program) => Self::start_minio(program).map(Some),
-            ServerChoice::External(_) | ServerChoice::InProcess { .. } => Ok(None),
+            ServerChoice::External(_) | ServerChoice::InProcess { .. } => {
+                duramen_testing::record_skip("no MinIO can be started");
+                Ok(None)
+            }
         }
     }
 
@@ -437,7 +437,7 @@ mod tests {
     #[test]
     fn missing_minio_is_an_error_if_required() {
         let error = choose(None, true, missing).unwrap_err();
-        assert_eq!(error, "DURAMEN_REQUIRE_MINIO is set, and MinIO can't be had: there is no Go");
+        assert_eq!(error, "MinIO is required, but unavailable: there is no Go");
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use crate::{pass_over, run};
+use crate::{run, skip};
 
 /// A small tmpfs, unmounted when dropped.
 #[derive(Debug)]
@@ -14,14 +14,14 @@ pub struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// Mounts a file system of `bytes` bytes. Returns `None` if this machine doesn't permit it (see [`pass_over`]).
+    /// Mounts a file system of `bytes` bytes. Returns `None` if this machine doesn't permit it (see [`skip`]).
     pub fn mount(bytes: u64) -> Result<Option<Self>> {
         let directory = tempfile::tempdir()?;
         let mounted = run(Command::new("mount")
             .args(["-t", "tmpfs", "-o", &format!("size={bytes}"), "duramen-test"])
             .arg(directory.path()));
         if let Err(error) = mounted {
-            pass_over(format_args!("no small disk can be mounted: {error:#}"))?;
+            skip(format_args!("no small disk can be mounted: {error:#}"));
             return Ok(None);
         }
         Ok(Some(Self { directory }))

@@ -1,8 +1,9 @@
-//! Clients of the gRPC and HTTP interfaces: reads, retention, export and import.
+//! Clients of the gRPC, HTTP and Kafka interfaces: reads, retention, export and import.
 
 mod cold_read;
 mod export_import;
 mod fuzz_targets;
+mod kafka;
 mod proxies;
 mod retention;
 mod topics;

@@ -149,6 +149,9 @@ fn append_without_retries(
 
 #[test]
 fn graceful_leader_stop_neither_rejects_nor_loses_appends() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let mut cluster = Cluster::of_three()?;
     let mut expected = Vec::new();
     for round in 0..4 {

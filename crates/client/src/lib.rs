@@ -9,6 +9,46 @@
 //! time in any response and sends it with each request, so that its operations are ordered across shards.
 //!
 //! [`jsonl`] and [`when`] implement the text formats of records and timestamps that all Duramen tools share. They need no connection.
+//!
+//! # Append, read and commit a position
+//!
+//! ```
+//! # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/doc_node.rs"));
+//! # #[tokio::main]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let (endpoint, _directory, _node) = start_node().await?;
+//! use duramen_client::types::batch::Record;
+//! use duramen_client::types::{CursorName, StreamName};
+//! use duramen_client::{AppenderOptions, Client, ReadFrom, ReadOptions};
+//!
+//! let client = Client::connect(&endpoint).await?;
+//! let orders = StreamName::parse("orders")?;
+//!
+//! // A record is durable once its acknowledgement has arrived.
+//! let appender = client.appender(&orders, AppenderOptions::default());
+//! let mut acknowledgements = Vec::new();
+//! for value in ["2 books", "1 pen"] {
+//!     let record = Record { value: Some(value.into()), timestamp: -1, ..Record::default() };
+//!     acknowledgements.push(appender.append(&record).await?);
+//! }
+//! for acknowledgement in acknowledgements {
+//!     acknowledgement.await?;
+//! }
+//!
+//! let mut reader = client.reader(&orders, ReadOptions::default());
+//! let first = reader.next().await?.ok_or("the stream is empty")?;
+//! assert_eq!(first.record.value, Some("2 books".into()));
+//!
+//! // A cursor stores the offset of the next record to process.
+//! let billing = CursorName::parse("billing")?;
+//! client.commit_cursor(&orders, &billing, first.offset.plus(1)).await?;
+//! let from = ReadFrom::Cursor(billing);
+//! let mut resumed = client.reader(&orders, ReadOptions { from, ..ReadOptions::default() });
+//! let second = resumed.next().await?.ok_or("the stream has one record")?;
+//! assert_eq!(second.record.value, Some("1 pen".into()));
+//! # Ok(())
+//! # }
+//! ```
 
 mod append;
 mod appender;

@@ -87,13 +87,7 @@ fn python_reader_reads_every_golden_file() {
     let python = Command::new("python3").arg(&script).arg(root()).output();
     let output = match python {
         Ok(output) => output,
-        Err(error) => {
-            println!(
-                "SKIPPED: python3 can't be run ({error}), so the independent format reader was not tested"
-            );
-            assert!(std::env::var_os("CI").is_none(), "CI must have python3");
-            return;
-        }
+        Err(_) => return duramen_testing::skip("there is no python3"),
     };
     let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{out}{err}");
@@ -104,7 +98,7 @@ fn python_reader_reads_every_golden_file() {
 #[test]
 fn python_reader_rejects_altered_files() {
     if Command::new("python3").arg("--version").output().is_err() {
-        println!("SKIPPED: python3 can't be run");
+        duramen_testing::skip("there is no python3");
         return;
     }
     let copy = std::env::temp_dir().join(format!("duramen-golden-{}", std::process::id()));

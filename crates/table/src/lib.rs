@@ -3,6 +3,36 @@
 //! A [`Follower`] applies the stream's records to the file. A [`Table`] reads the file without contacting the cluster, and SQL clients
 //! query the view `latest`. A [`Schema`] adds typed columns and an expiry.
 //!
+//! # Look up the latest value of a key
+//!
+//! ```
+//! # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/doc_node.rs"));
+//! # #[tokio::main]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let (endpoint, directory, _node) = start_node().await?;
+//! # let file = directory.path().join("orders.db");
+//! use duramen_client::types::StreamName;
+//! use duramen_client::types::batch::Record;
+//! use duramen_client::{AppendOptions, Client};
+//! use duramen_table::{Follower, Source, Table};
+//!
+//! let client = Client::connect(&endpoint).await?;
+//! let orders = StreamName::parse("orders")?;
+//! for status in ["paid", "shipped"] {
+//!     let record = Record { key: Some("order-1".into()), value: Some(status.into()), ..Record::default() };
+//!     client.append(&orders, &[record], &AppendOptions::default()).await?;
+//! }
+//!
+//! let source = Source::new(client.tenant().clone(), orders);
+//! let follower = Follower::open_or_create(&client, &file, source, None).await?;
+//! follower.catch_up().await?;
+//!
+//! let row = Table::open(&file)?.get("order-1")?.ok_or("the key is missing")?;
+//! assert_eq!(&row.value[..], b"shipped");
+//! # Ok(())
+//! # }
+//! ```
+//!
 //! # Invariant
 //!
 //! After every transaction, the rows of each partition are the fold of its records in `trimmed..next` (see [`Position`]), apart from

@@ -7,6 +7,7 @@ mod audit;
 mod client_quirks;
 mod grpc;
 mod http;
+mod restart;
 
 use std::sync::Arc;
 use std::time::Duration;

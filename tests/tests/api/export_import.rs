@@ -141,6 +141,9 @@ fn failed_export_leaves_no_file() -> Result<()> {
 
 #[test]
 fn largest_configurable_records_are_read_and_imported() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let directory = tempfile::tempdir()?;
     let settings = NodeSettings::in_directory(&directory.path().join("data"));
     let node = settings.set("log.record_limit", "30MiB").set("log.batch_limit", "32MiB").start()?;

@@ -119,7 +119,7 @@ fn targets_survive_seed_corpus_and_mutations() -> Result<()> {
         return Ok(());
     }
     let seed = setting("DURAMEN_FUZZ_SEED")?.unwrap_or(1);
-    let percent: u64 = setting("DURAMEN_FUZZ_PERCENT")?.unwrap_or(100);
+    let percent: u64 = setting("DURAMEN_FUZZ_PERCENT")?.unwrap_or(duramen_tests::sample(5, 100));
     let directory = tempfile::tempdir()?;
     run(Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../fuzz/seed")).arg(directory.path()))?;
     let shown = take_hook();

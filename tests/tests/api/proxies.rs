@@ -74,6 +74,9 @@ fn grpc_client_behind_proxy_pass_names_grpc_pass() -> Result<()> {
 
 #[test]
 fn any_amount_is_appended_through_grpc_pass() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     for limit in ["", "client_max_body_size 100k;"] {
         let Some(proxied) = Proxied::start("http2", &format!("grpc_pass NODE; {limit}"))? else {
             return Ok(());

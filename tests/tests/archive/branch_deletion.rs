@@ -1,4 +1,4 @@
-//! Deleting branches with the real binaries. The races with expiry are in `simulation/tests/expiry/deletion.rs`.
+//! Deleting branches with the real binaries. The races with expiry are in `simulation/tests/seeded/expiry/deletion.rs`.
 
 use anyhow::{Result, ensure};
 use duramen_tests::{Tool, released_programs};

@@ -73,6 +73,9 @@ fn archive(node: &NodeProcess, segments: u64) -> Result<()> {
 
 #[test]
 fn branch_and_start_requests_do_not_grow_with_archive_size() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let server = Arc::new(S3Server::in_process()?);
     let bucket = server.bucket()?;
     let directory = tempfile::tempdir()?;

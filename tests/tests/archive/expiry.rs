@@ -1,5 +1,5 @@
 //! Archive expiry with a real S3 server, a continuously running node and the real binaries. The failure scenarios are in
-//! `simulation/tests/expiry.rs`.
+//! `simulation/tests/seeded/expiry.rs`.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -99,6 +99,9 @@ async fn wait_until_trimmed(node: &Node) -> Result<()> {
 /// `DURAMEN_TEST_EXPIRY_MIB=1024` is the full size, with 50 restores.
 #[tokio::test]
 async fn archive_size_levels_off_and_recovery_window_restores() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     const DAYS: usize = 70;
     const RECORDS: usize = 16;
     let mib: usize = setting("DURAMEN_TEST_EXPIRY_MIB")?.unwrap_or(32);
@@ -382,6 +385,9 @@ fn expiry_fails_on_an_archive_without_branches() -> Result<()> {
 
 #[test]
 fn python_model_of_expiry_rules_passes() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let Some(python) = duramen_tests::tool("python3")? else { return Ok(()) };
     let model = duramen_tests::workspace().join("specs/expiry.py");
     duramen_tests::run(Command::new(python).arg(model)).map(drop)

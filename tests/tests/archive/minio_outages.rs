@@ -111,6 +111,9 @@ fn minio() -> Result<Option<(Arc<S3Server>, Bucket)>> {
 
 #[test]
 fn archiving_catches_up_after_minio_is_killed_or_paused() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let Some((server, bucket)) = minio()? else { return Ok(()) };
     let directory = tempfile::tempdir()?;
     let mut node = settings(directory.path(), &bucket).start()?;
@@ -141,6 +144,9 @@ fn archiving_catches_up_after_minio_is_killed_or_paused() -> Result<()> {
 
 #[test]
 fn emptied_minio_is_rejected_until_its_data_is_restored() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let Some((server, bucket)) = minio()? else { return Ok(()) };
     let directory = tempfile::tempdir()?;
     let mut node = settings(directory.path(), &bucket).start()?;
@@ -178,6 +184,9 @@ fn emptied_minio_is_rejected_until_its_data_is_restored() -> Result<()> {
 
 #[test]
 fn archiving_catches_up_after_a_permission_is_restored() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     const ALL: [&str; 4] = ["s3:GetObject", "s3:PutObject", "s3:DeleteObject", "s3:ListBucket"];
     let bucket = Bucket::create()?;
     if !bucket.allow_anonymous(&ALL)? {
@@ -205,6 +214,9 @@ fn archiving_catches_up_after_a_permission_is_restored() -> Result<()> {
 /// The reported lag survives a restart, whether graceful or not, and reaches back no further than the last archive cycle.
 #[test]
 fn node_started_during_an_outage_reports_its_archive_lag() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     const ALL: [&str; 3] = [LAG_METRIC, "duramen_archive_lag_entries", "duramen_archive_lag_bytes"];
     const SEGMENT_AGE: f64 = 1.0;
     let Some((server, bucket)) = minio()? else { return Ok(()) };

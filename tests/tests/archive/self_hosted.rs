@@ -101,6 +101,9 @@ fn line_breaks_in_aws_variables_are_trimmed_or_named() -> Result<()> {
 
 #[test]
 fn store_check_passes_on_minio_of_january_2025() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let Some(server) = S3Server::older_minio()? else { return Ok(()) };
     let bucket = Arc::new(server).bucket()?;
     // This release resets the connection after it rejects a create, but the client only sometimes reuses that connection.
@@ -109,6 +112,9 @@ fn store_check_passes_on_minio_of_january_2025() -> Result<()> {
 
 #[test]
 fn expiry_says_that_a_versioned_bucket_frees_no_space() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let Some(server) = S3Server::minio()? else { return Ok(()) };
     let (bucket, directory) = (Arc::new(server).bucket()?, tempfile::tempdir()?);
     let mut node = NodeSettings::in_directory(directory.path()).archive_in(&bucket, "a").start()?;

@@ -89,6 +89,9 @@ fn common() -> Vec<String> {
 
 #[test]
 fn one_of_two_copied_nodes_archives_and_the_other_reports() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let directory = tempfile::tempdir()?;
     let bucket = Bucket::create()?;
     let [one, two] = twins(directory.path(), &bucket)?;
@@ -149,6 +152,9 @@ fn archiver_rejects_a_diverged_copy_of_a_running_node() -> Result<()> {
 
 #[test]
 fn writers_of_different_shards_detect_each_other() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let directory = tempfile::tempdir()?;
     let bucket = Bucket::create()?;
     let twins = twins(directory.path(), &bucket)?;

@@ -92,6 +92,9 @@ fn replay(keep: &Path, arguments: &[&str]) -> String {
 
 #[test]
 fn printed_commands_work_in_a_kept_directory() {
+    if duramen_tests::needs_full_tier() {
+        return;
+    }
     let directory = tempfile::tempdir().unwrap();
     let printed = replay(&directory.path().join("it's kept"), &[]);
     assert!(printed.contains("--stream-field net --key-field id --timestamp-field time"), "{printed}");
@@ -99,6 +102,9 @@ fn printed_commands_work_in_a_kept_directory() {
 
 #[test]
 fn printed_commands_use_only_fields_of_a_custom_input() {
+    if duramen_tests::needs_full_tier() {
+        return;
+    }
     let directory = tempfile::tempdir().unwrap();
     let input = directory.path().join("mine.jsonl");
     // Some records have a network, and none has an id or a time.

@@ -28,6 +28,9 @@ fn ctl(node: &str, line: &str) -> Result<Ran> {
 
 #[test]
 fn long_wait_prints_a_notice_and_times_out_with_outcome() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let node = silent_listener()?;
     for (line, awaited, exit, code) in [
         ("read orders", Some("orders"), 1, "[unavailable]"),

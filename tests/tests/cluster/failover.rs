@@ -99,7 +99,7 @@ fn repeated_leader_kills_keep_each_record_exactly_once() -> Result<()> {
     })?;
     let producers = Producers::start(&cluster.urls(), 10)?;
     producers.wait_for_progress()?;
-    for _ in 0..setting("DURAMEN_TEST_KILLS")?.unwrap_or(5_u32) {
+    for _ in 0..setting("DURAMEN_TEST_KILLS")?.unwrap_or(duramen_tests::sample(2_u32, 5)) {
         let clock = SystemClock::new();
         let leader =
             cluster.nodes.iter_mut().max_by_key(|node| shards_led(node)).context("there are nodes")?;

@@ -119,6 +119,9 @@ fn acknowledged_records_are_kept_rescued_or_reported_lost() -> Result<()> {
 /// The appender is not idempotent, so no retry can hide an unknown outcome. The long lease prevents unplanned leader changes.
 #[test]
 fn plain_appender_follows_leader_through_rolling_restart() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let mut cluster = Cluster::with(|node| node.set("cluster.lease", "5s"))?;
     let leader = cluster.leader()?;
     cluster.nodes.swap(2, leader);

@@ -142,11 +142,17 @@ fn check_latest(node: &NodeProcess) -> Result<()> {
 
 #[test]
 fn node_and_archive_of_0_1_0_open_intact() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     check_opens_intact(&release("fd6e155"), 1)
 }
 
 #[test]
 fn node_and_archive_of_0_2_0_open_intact() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     check_opens_intact(&release("2d78640"), 1)
 }
 

@@ -291,6 +291,9 @@ fn expect_voters(output: &str, expected: usize) -> Result<()> {
 
 #[test]
 fn runbook_commands_succeed() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let directory = tempfile::tempdir()?;
     let mut machine = Machine::set_up(directory.path(), Bucket::create()?)?;
     let mut without = Vec::new();

@@ -117,6 +117,9 @@ fn tutorial_prints_the_shown_output() -> Result<()> {
 
 #[test]
 fn tutorial_succeeds_with_minio() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let Some(minio) = minio_program()? else { return Ok(()) };
     let page = text(TUTORIAL);
     let blocks = shell_blocks(&page, "Use MinIO instead");

@@ -37,6 +37,9 @@ impl Kms {
 
 #[test]
 fn kms_keys_rotate_and_each_failure_has_its_own_error() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let (site, Some(mut kms)) = (Site::new()?, Kms::start()?) else { return Ok(()) };
     let [old, new] = kms.keys.each_ref().map(|key| site.url("archive", key));
     let restricted = kms

@@ -17,6 +17,9 @@ fn wait_for_progress(loads: &[Load]) -> Result<()> {
 
 #[test]
 fn cluster_moves_under_load_with_copy_killed_at_every_step() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let (site, old_bucket, bucket) = (Site::new()?, Bucket::create()?, Bucket::create()?);
     let (old, new, key) = (old_bucket.archive_url("log"), bucket.archive_url("log"), site.generate("key")?);
     let mut cluster = Cluster::with(|node| {

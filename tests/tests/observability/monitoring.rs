@@ -226,6 +226,9 @@ fn dashboards_conform_to_the_grafana_schema() -> Result<()> {
 
 #[test]
 fn alert_rules_are_valid_tested_and_linked_to_the_runbook() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let rules = text("grafana/alerts/duramen.yaml");
     let names: Vec<_> = rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
     assert!(names.len() >= 11, "{names:?}");

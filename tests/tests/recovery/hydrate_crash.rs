@@ -159,6 +159,9 @@ fn check_starts(bucket: &Bucket, to: &Path, branch: &str) -> Result<()> {
 
 #[test]
 fn killed_hydrate_blocks_startup_and_finishes_when_rerun() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let seed: u64 = setting("DURAMEN_TEST_SEED")?.unwrap_or(20_211_121);
     let kills: u64 = setting("DURAMEN_KILLS")?.unwrap_or(DEFAULT_KILLS);
     println!("DURAMEN_TEST_SEED={seed}");

@@ -13,6 +13,8 @@ use duramen_restore::VerifyOptions;
 use duramen_tests::{Bucket, Deadline, NodeSettings, setting};
 use duramen_types::batch::Record;
 use duramen_types::{BranchName, StreamName, SystemClock};
+use futures::FutureExt as _;
+use tokio_util::sync::CancellationToken;
 
 /// The default for `DURAMEN_KILLS`: how often the node is killed.
 const DEFAULT_KILLS: u64 = 12;
@@ -26,6 +28,7 @@ async fn append_until_killed(
     stream: StreamName,
     from: u64,
     progress: Arc<AtomicU64>,
+    killed: CancellationToken,
 ) -> (u64, u64) {
     let Ok(client) = Client::connect(&url).await else { return (from, from) };
     let options = AppenderOptions { batch_records: 7, ..AppenderOptions::default() };
@@ -38,20 +41,26 @@ async fn append_until_killed(
             timestamp: i64::try_from(next).unwrap_or(0),
             ..Record::default()
         };
-        let sent = tokio::time::timeout(Duration::from_secs(2), appender.append(&record)).await;
-        let Ok(Ok(ack)) = sent else { break };
+        let sent = killed.run_until_cancelled(appender.append(&record)).await;
+        let Some(Ok(ack)) = sent else { break };
         next += 1;
         waiting.push_back((next, ack));
         if waiting.len() < 50 {
             continue;
         }
         let (number, ack) = waiting.pop_front().expect("it has fifty");
-        match tokio::time::timeout(Duration::from_secs(2), ack).await {
-            Ok(Ok(_)) => {
+        match killed.run_until_cancelled(ack).await {
+            Some(Ok(_)) => {
                 acknowledged = number;
                 progress.fetch_add(1, Ordering::Relaxed);
             }
             _ => break,
+        }
+    }
+    // Acknowledgements that arrived just before the kill count too.
+    for (number, ack) in waiting {
+        if let Some(Ok(_)) = ack.now_or_never() {
+            acknowledged = number;
         }
     }
     (acknowledged, next)
@@ -88,7 +97,8 @@ async fn node_killed_under_load_keeps_every_acknowledged_record() -> Result<()> 
     // Per stream: the numbers acknowledged in each run of the node, and the first number for the next run.
     let mut acknowledged: Vec<Vec<std::ops::Range<u64>>> = vec![Vec::new(); STREAMS.len()];
     let mut next = [0u64; STREAMS.len()];
-    for life in 0..setting("DURAMEN_KILLS")?.unwrap_or(DEFAULT_KILLS) {
+    for life in 0..setting("DURAMEN_KILLS")?.unwrap_or(duramen_tests::sample(4, DEFAULT_KILLS)) {
+        let killed = CancellationToken::new();
         let progress = Arc::new(AtomicU64::new(0));
         // A dropped appender keeps sending its pending records. It gets its own runtime, so that it can be stopped before a restarted node
         // reuses the port.
@@ -98,7 +108,13 @@ async fn node_killed_under_load_keeps_every_acknowledged_record() -> Result<()> 
             .zip(next)
             .map(|(stream, from)| {
                 let stream = StreamName::parse(stream).expect("a valid name");
-                clients.spawn(append_until_killed(node.client_url(), stream, from, Arc::clone(&progress)))
+                clients.spawn(append_until_killed(
+                    node.client_url(),
+                    stream,
+                    from,
+                    Arc::clone(&progress),
+                    killed.clone(),
+                ))
             })
             .collect();
         let deadline = Deadline::after_secs(60);
@@ -110,6 +126,7 @@ async fn node_killed_under_load_keeps_every_acknowledged_record() -> Result<()> 
             })
         })?;
         tokio::task::block_in_place(|| node.kill_9())?;
+        killed.cancel();
         for (at, writer) in writers.into_iter().enumerate() {
             let (through, sent) = writer.await?;
             acknowledged[at].push(next[at]..through);

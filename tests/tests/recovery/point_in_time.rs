@@ -33,6 +33,9 @@ fn config(data: &std::path::Path, archive: &str) -> Config {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn state_at_200_random_timestamps_matches_the_model() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let seed: u64 =
         std::env::var("DURAMEN_TEST_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(20_180_207);
     println!("DURAMEN_TEST_SEED={seed}");

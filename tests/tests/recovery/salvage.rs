@@ -1,4 +1,4 @@
-//! `duramen-restore salvage` with real processes. `simulation/tests/salvage.rs` covers the choice of entries and crashes.
+//! `duramen-restore salvage` with real processes. `simulation/tests/scripted/salvage.rs` covers the choice of entries and crashes.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

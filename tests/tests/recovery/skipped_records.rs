@@ -159,6 +159,9 @@ fn append_to_a_topic_says_that_it_covers_only_partition_0() -> Result<()> {
 
 #[test]
 fn downtime_does_not_age_records_after_restarts_and_further_restores() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     std::thread::scope(|scope| {
         let cases = [(1, 1), (1, 2), (2, 2), (3, 1), (3, 2)];
         let threads = cases.map(|(level, restores)| {

@@ -409,7 +409,8 @@ fn rollback_asks_again_if_records_arrive_during_the_prompt() -> Result<()> {
     let (_directory, node) = start(|settings| settings)?;
     let time = append(&node, "orders", 0..2)?;
     append(&node, "orders", 2..3)?;
-    let mut terminal = Command::new("python3")
+    let Some(python) = duramen_tests::common_tool("python3") else { return Ok(()) };
+    let mut terminal = Command::new(python)
         .args(["-c", "import pty, sys; pty.spawn(sys.argv[1:])"])
         .arg(&duramen_tests::programs()?.duramenctl)
         .args(["stream", "restore", "orders", "--replace", "--as-of", &time])

@@ -52,6 +52,9 @@ struct History {
 
 #[test]
 fn table_equals_the_fold_of_the_topic_under_random_faults() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     use Fault::{Failover, FullDisk, InterruptedRebuild, KillFollower, Trim, TrimPastFollowers};
     let Some(disk) = SmallDisk::mount(128 << 20)? else { return Ok(()) };
     let seed = setting("DURAMEN_TABLE_SEED")?.unwrap_or(1);

@@ -62,6 +62,9 @@ fn stream_deletion_under_a_follower_is_detected() -> Result<()> {
 
 #[test]
 fn cluster_restore_is_detected_whatever_the_new_tail() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     for appended in ["", " c=3", " c=3 d=4"] {
         let (mut table, mut follower) = following()?;
         table.append("users", "a=wrong")?;

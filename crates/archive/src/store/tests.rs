@@ -187,7 +187,7 @@ async fn successful_create_is_recognised_after_a_409() {
 async fn a_real_minio_conforms() {
     let Some(minio) = minio::Minio::find().await else {
         assert!(std::env::var_os("DURAMEN_REQUIRE_MINIO").is_none(), "there is no MinIO, and it is required");
-        println!("no MinIO here: set DURAMEN_TEST_S3_ENDPOINT, or put minio on PATH");
+        duramen_testing::skip("no MinIO can be started");
         return;
     };
     let id = Uuid::from_bytes(Random::from_system().bytes16());

@@ -46,7 +46,7 @@ async fn point_in_time_read_does_not_wait_for_uploads() {
     append(&node, &stream, Acknowledgement::Archived).await;
 
     // Lock the archivers, as an upload does while it retries.
-    let opened = node.0.local.archive().unwrap().opened().await.unwrap();
+    let opened = node.0.local.archive().unwrap().context.opened().await.unwrap();
     let busy = join_all(opened.shards.values().map(|shard| shard.archiver.lock())).await;
     let time = append(&node, &stream, Acknowledgement::Local).await;
     append(&node, &stream, Acknowledgement::Local).await;
@@ -79,7 +79,7 @@ async fn lag_age_covers_entries_from_a_slow_upload() {
     append(&node, &stream, Acknowledgement::Local).await;
     node.archive_flush().await.unwrap();
     let archive = node.0.local.archive().unwrap();
-    let opened = node.0.local.archive().unwrap().opened().await.unwrap();
+    let opened = node.0.local.archive().unwrap().context.opened().await.unwrap();
     let shard = archive.context.shards.replicas().iter().find(|shard| shard.id.get() == 1).unwrap();
     append(&node, &stream, Acknowledgement::Local).await;
     let through = shard.view.progress().end;
@@ -121,7 +121,7 @@ async fn slow_shard_delays_neither_other_shards_nor_cycles() {
     let (node, stream) = start_with(2, Duration::from_secs(1)).await;
     append(&node, &stream, Acknowledgement::Archived).await;
     let archive = node.0.local.archive().unwrap();
-    let opened = node.0.local.archive().unwrap().opened().await.unwrap();
+    let opened = node.0.local.archive().unwrap().context.opened().await.unwrap();
     let used = duramen_types::shard_of(&stream.tenant, &stream.name, 2);
     let shard = archive.context.shards.replicas().iter().find(|shard| shard.id == used).unwrap();
     // Lock the other shard's archiver, as an upload of a large backlog does.
@@ -149,7 +149,7 @@ async fn slow_shard_delays_neither_other_shards_nor_cycles() {
 async fn quick_verification_keeps_findings_of_a_full_one() {
     let (node, _) = start().await;
     let archive = node.0.local.archive().unwrap();
-    node.0.local.archive().unwrap().opened().await.unwrap();
+    node.0.local.archive().unwrap().context.opened().await.unwrap();
     let verify = async |seconds: u64, depth: Depth, keys: &[&str]| {
         let findings =
             keys.iter().map(|key| Finding { key: (*key).to_owned(), problem: seconds.to_string() });

@@ -94,15 +94,21 @@ impl DataChange {
     pub(super) fn apply(&self, data: &mut Vec<u8>) {
         match self {
             Self::Write { offset, bytes } => write(data, *offset, bytes),
-            Self::Length(len) => data.resize(*len, 0),
+            Self::Length(len) => resize(data, *len),
         }
     }
+}
+
+/// Like `Vec::resize`, which writes one byte at a time in an unoptimised build.
+fn resize(data: &mut Vec<u8>, length: usize) {
+    data.truncate(length);
+    data.extend_from_slice(&vec![0; length - data.len()]);
 }
 
 fn write(data: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
     let end = offset + bytes.len();
     if data.len() < end {
-        data.resize(end, 0);
+        resize(data, end);
     }
     data[offset..end].copy_from_slice(bytes);
 }

@@ -251,7 +251,7 @@ fn permission_error_names_the_action_to_grant() -> Result<()> {
     expect_start_failure(wrong_key, &["log", "permission denied", "s3:"])?;
     // Anonymous clients may read and list, but not write.
     if !bucket.allow_anonymous(&["s3:GetObject", "s3:ListBucket"])? {
-        eprintln!("SKIPPED: the in-process S3 server knows no policies");
+        duramen_tests::skip("the in-process S3 server knows no policies");
         return Ok(());
     }
     let url = format!("{}&anonymous=true", bucket.archive_url("log"));

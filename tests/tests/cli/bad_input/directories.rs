@@ -239,6 +239,9 @@ fn directory_older_than_its_archive_is_rejected() -> Result<()> {
 
 #[test]
 fn node_exits_if_it_detects_a_stale_directory_after_start() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let Some(server) = S3Server::minio()?.map(Arc::new) else { return Ok(()) };
     let (directory, bucket) = (tempfile::tempdir()?, server.bucket()?);
     let settings = NodeSettings::in_directory(&directory.path().join("node"))

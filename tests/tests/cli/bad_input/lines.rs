@@ -81,6 +81,9 @@ fn paused_node_leaves_unacknowledged_lines_unknown() -> Result<()> {
 
 #[test]
 fn append_reaches_more_streams_than_a_connection_allows() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let fixture = Fixture::start()?;
     let lines: String = (0..2200).map(|n| format!("{{\"s\":\"device-{}\",\"n\":{n}}}\n", n % 1100)).collect();
     let summary = fixture.ctl("append --stream-field s --json")?.input(lines).succeed()?;

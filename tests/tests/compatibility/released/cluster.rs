@@ -10,6 +10,9 @@ use super::{CENTURY, earthquakes, extract, finalize, json, read, release, values
 
 #[test]
 fn cluster_of_0_2_0_opens_intact_at_new_addresses() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     check_opens_intact("2d78640", 1)
 }
 

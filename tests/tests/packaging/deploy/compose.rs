@@ -356,6 +356,9 @@ fn secure_override_sets_up_tls_and_a_scrape_token() -> Result<()> {
 /// Merges `compose.cluster.yaml` into `compose.yaml` as Compose does, and runs the result.
 #[test]
 fn cluster_override_forms_a_three_node_cluster() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let second = yaml(&workspace().join("deploy/docker/compose.cluster.yaml"))?;
     let (Some(first), Some(second)) = (compose()?, second) else { return Ok(()) };
     let (alone, services) = (&first["services"], &second["services"]);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use duramen_tests::{pass_over, run, workspace};
+use duramen_tests::{run, skip, workspace};
 
 use super::runner::{Terraform, declares, example_names};
 
@@ -54,7 +54,7 @@ impl<'a> Deployment<'a> {
     /// Applies the example of the last release, and then switches to today's files.
     fn released(example: &'a str, options: &[(&str, &str)]) -> Result<Option<Self>> {
         if run(Command::new("git").current_dir(workspace()).args(["cat-file", "-e", RELEASE])).is_err() {
-            pass_over("this checkout lacks the last release (git fetch --unshallow gets it)")?;
+            skip("this checkout lacks the last release (git fetch --unshallow gets it)");
             return Ok(None);
         }
         let Some(deployment) = Self::new(example, options)? else { return Ok(None) };

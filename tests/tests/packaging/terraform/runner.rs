@@ -64,6 +64,16 @@ pub(super) struct Terraform {
 impl Terraform {
     /// Prints a notice and returns `None` if the sandbox is unavailable.
     pub(super) fn find() -> Result<Option<Self>> {
+        // CI sets this while `tests/deployments/passed` has the hash of these tests' inputs.
+        if std::env::var_os("DURAMEN_TERRAFORM_UNCHANGED").is_some() {
+            duramen_testing::record_skip("the Terraform files are unchanged since these tests passed");
+            return Ok(None);
+        }
+        Self::find_even_if_unchanged()
+    }
+
+    /// Like [`Self::find`], for the smoke test and for tests that also depend on the binaries.
+    pub(super) fn find_even_if_unchanged() -> Result<Option<Self>> {
         if !Sandbox::is_available()? {
             return Ok(None);
         }

@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context, Result, ensure};
-use duramen_tests::{pass_over, run, tool, workspace};
+use duramen_tests::{run, skip, tool, workspace};
 
 /// Sandboxes that no test is using. They are reused because one takes seconds to start, and they end with this process.
 static IDLE: Mutex<Vec<Sandbox>> = Mutex::new(Vec::new());
@@ -29,7 +29,7 @@ impl Sandbox {
             }
         }
         if let Err(error) = run(Command::new("unshare").args(["--map-root-user", "--net", "true"])) {
-            pass_over(format_args!("a network namespace can't be created: {error}"))?;
+            skip(format_args!("a network namespace can't be created: {error}"));
             return Ok(false);
         }
         Ok(true)

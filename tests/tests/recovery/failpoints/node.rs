@@ -97,6 +97,9 @@ fn run_case(bucket: &Bucket, point: Point, scenario: Scenario) -> Result<()> {
 
 #[test]
 fn node_killed_at_any_archiving_step_loses_no_data() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let bucket = Bucket::create()?;
     let cases = cases(|scenario| matches!(scenario, Scenario::FirstStart | Scenario::Load { .. }));
     run_cases(&cases, |point, scenario| run_case(&bucket, point, scenario));

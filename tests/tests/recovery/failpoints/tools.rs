@@ -223,6 +223,9 @@ fn corrupt_record(wal: &Path, text: &str) -> Result<()> {
 
 #[test]
 fn tool_killed_at_any_step_completes_when_rerun() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let template = Template::new()?;
     let cases = cases(|scenario| !matches!(scenario, Scenario::FirstStart | Scenario::Load { .. }));
     run_cases(&cases, |point, scenario| match scenario {

@@ -52,6 +52,9 @@ fn throttled_read_outlasts_its_timeout() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn throttled_append_outlasts_its_timeout() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let (_directory, node) = start_with_tokens(|settings| settings)?;
     let (ctl, mut log) =
         (limited(&node, "--append-rate 220KB")?, LogClient::connect(node.client_url()).await?);

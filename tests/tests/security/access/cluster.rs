@@ -16,6 +16,9 @@ fn restart(cluster: &mut Cluster, at: usize) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rolling_restart_from_off_to_require_locks_nobody_out() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let mut cluster = Cluster::of_three()?;
     let token = ctl(&cluster.nodes[0], "token create shop --tenant default --allow append")?;
     let revoked = ctl(&cluster.nodes[1], "token create old --allow read")?;
@@ -63,6 +66,9 @@ async fn rolling_restart_from_off_to_require_locks_nobody_out() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ca_rotates_online_and_revocation_needs_no_majority() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let (old, new) = (Authority::new()?, Authority::new()?);
     let (pair, ca) = (old.for_peer()?, old.file());
     let mut cluster = Cluster::with(|settings| {

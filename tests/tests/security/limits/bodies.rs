@@ -97,6 +97,9 @@ async fn unfinished_messages(stream: TcpStream, calls: usize, bytes: usize) -> R
 
 #[test]
 fn unfinished_messages_stay_within_the_byte_budget() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let mut target = Target::start(|settings| {
         settings.set("listen.header_timeout", "2s").set("log.byte_budget", "32MiB")
     })?;
@@ -120,6 +123,9 @@ fn unfinished_messages_stay_within_the_byte_budget() -> Result<()> {
 /// A decoded record takes far more memory than its few encoded bytes.
 #[test]
 fn bodies_of_tiny_records_are_rejected_in_bounded_memory() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     const BODY: usize = 6 << 20;
     let target = Target::start(|settings| settings)?;
     let records = format!("{}/v1/tenants/default/streams/tiny/records", target.node.client_url());

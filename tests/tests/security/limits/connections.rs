@@ -5,7 +5,7 @@ use std::net::TcpStream;
 
 use anyhow::{Result, ensure};
 use duramen_proto::v1::{self, log_client::LogClient};
-use duramen_tests::{Deadline, OtherHost, Process, Tool, pass_over, programs};
+use duramen_tests::{Deadline, OtherHost, Process, Tool, programs, skip};
 use duramen_types::batch::{BatchBuilder, Codec, Limits, Options};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tonic::transport::Endpoint;
@@ -19,13 +19,16 @@ fn connection_limit(wanted: u64) -> Result<u64> {
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum })?;
     let available = most.saturating_sub(500);
     if available < wanted {
-        pass_over(format_args!("this machine allows files for {available} connections, not for {wanted}"))?;
+        skip(format_args!("this machine allows files for {available} connections, not for {wanted}"));
     }
     Ok(wanted.min(available))
 }
 
 #[test]
 fn ten_thousand_silent_connections_use_bounded_memory() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let count = connection_limit(10_000)?;
     let mut target = Target::start(|settings| {
         settings.set("listen.connections", "12000").set("listen.header_timeout", "10m")
@@ -106,6 +109,9 @@ fn silent_connections_over_the_limit_do_not_block_new_clients() -> Result<()> {
 
 #[test]
 fn stalled_tailing_readers_use_bounded_memory() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let mut target = Target::start(|settings| settings)?;
     let lines = format!("{}\n", "x".repeat(100_000)).repeat(600);
     Tool::ctl(&target.node)?.line("append large -").input(&lines).succeed()?;
@@ -129,6 +135,9 @@ fn stalled_tailing_readers_use_bounded_memory() -> Result<()> {
 
 #[test]
 fn unread_pages_use_bounded_memory() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let mut target = Target::start(|settings| settings)?;
     let lines = format!("{}\n", "x".repeat(100_000)).repeat(200);
     Tool::ctl(&target.node)?.line("append large -").input(&lines).succeed()?;
@@ -154,6 +163,9 @@ fn unread_pages_use_bounded_memory() -> Result<()> {
 /// An active reader gets its records even if stalled readers of the same stream hold every permit.
 #[test]
 fn stalled_readers_do_not_block_active_readers() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let mut target =
         Target::start(|settings| settings.set("listen.readers", "5").set("listen.header_timeout", "1s"))?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
@@ -216,6 +228,9 @@ fn reader_permits_bound_the_memory_of_flow_blocked_reads() -> Result<()> {
 /// Each message is small enough for the connection to buffer it whole, after which the read no longer accounts for it.
 #[test]
 fn queue_of_flow_blocked_messages_is_bounded() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     const CALLS: usize = 800;
     let mut target = Target::start(|settings| settings)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
@@ -240,6 +255,9 @@ fn queue_of_flow_blocked_messages_is_bounded() -> Result<()> {
 
 #[test]
 fn stalled_readers_hold_no_decompressed_batch() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     const READERS: usize = 100;
     let mut target = Target::start(|settings| settings)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;

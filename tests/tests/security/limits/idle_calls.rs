@@ -31,6 +31,9 @@ fn large() -> Result<v1::AppendRequest> {
 
 #[test]
 fn caught_up_tailing_readers_release_their_buffers() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     // Serve few readers at once, so that in-flight data is small compared with what all readers could retain.
     let mut target = Target::start(|settings| settings.set("listen.readers", "3"))?;
     let runtime = runtime()?;
@@ -60,6 +63,9 @@ fn caught_up_tailing_readers_release_their_buffers() -> Result<()> {
 
 #[test]
 fn idle_append_sessions_release_their_buffers() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let mut target = Target::start(|settings| settings)?;
     let runtime = runtime()?;
     let mut log = runtime.block_on(LogClient::connect(target.node.client_url()))?;

@@ -153,6 +153,9 @@ fn encoded(batch: Bytes) -> v1::AppendRequest {
 
 #[test]
 fn decompression_bombs_are_rejected_in_bounded_memory() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let target = Target::start(|settings| settings)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let batches = [bomb(Codec::Zstd)?, bomb(Codec::Gzip)?];

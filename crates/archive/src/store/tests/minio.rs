@@ -57,14 +57,19 @@ impl Minio {
     }
 }
 
-/// Returns the path of the MinIO binary. If it is not on `PATH`, it is built once.
+/// Returns the path of the MinIO binary. If it is not on `PATH`, the full tier builds it once.
 fn minio_binary() -> Option<std::path::PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let installed =
         std::env::split_paths(&path).map(|folder| folder.join("minio")).find(|file| file.is_file());
     installed.or_else(|| {
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/minio/build");
-        let built = Command::new("bash").arg(script).stderr(Stdio::null()).output().ok()?;
+        let built = Command::new("bash")
+            .arg(script)
+            .args(duramen_testing::sample(Some("--cached"), None))
+            .stderr(Stdio::null())
+            .output()
+            .ok()?;
         let path = String::from_utf8(built.stdout).ok()?;
         built.status.success().then(|| path.trim().into())
     })

@@ -1,0 +1,13 @@
+//! Support for the tests of all crates.
+//!
+//! `cargo test --workspace` runs the default tier, which needs no external tools. `DURAMEN_TESTS=full` selects the full tier.
+
+#![expect(clippy::panic, reason = "a wrong setting fails the test")]
+
+mod help;
+mod skips;
+mod tier;
+
+pub use help::check_help;
+pub use skips::{record_skip, take_skips};
+pub use tier::{is_full_tier, name_filters, needs_full_tier, sample, skip};

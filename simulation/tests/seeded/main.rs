@@ -1,0 +1,71 @@
+//! The simulations that a seed determines. The arguments select suites by a part of their name.
+
+#![expect(clippy::panic, reason = "a wrong setting ends the test")]
+
+mod clusters;
+mod corrupt_copies;
+mod corrupt_disk;
+mod expiry;
+mod full_disk;
+mod harness;
+mod histories;
+mod power_cuts;
+mod runner;
+mod seeds;
+mod store_faults;
+mod support;
+mod topics;
+
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use duramen_types::{Clock as _, SystemClock};
+
+type Suite = (&'static str, fn() -> Result<()>);
+
+/// The suites that use one core come first, so that none of them runs alone at the end.
+const SUITES: [Suite; 9] = [
+    ("corrupt_copies", corrupt_copies::run),
+    ("corrupt_disk", corrupt_disk::run),
+    ("store_faults", store_faults::run),
+    ("topics", topics::run),
+    ("full_disk", full_disk::run),
+    ("power_cuts", power_cuts::run),
+    ("expiry", expiry::run),
+    ("histories", histories::run),
+    ("clusters", clusters::run),
+];
+
+fn main() -> Result<()> {
+    let filters = duramen_testing::name_filters();
+    let is_selected =
+        |(name, _): &Suite| filters.is_empty() || filters.iter().any(|filter| name.contains(filter));
+    let suites: Vec<Suite> = SUITES.into_iter().filter(is_selected).collect();
+    if std::env::args().any(|argument| argument == "--list") {
+        suites.iter().for_each(|(name, _)| println!("{name}: test"));
+        return Ok(());
+    }
+    if let [(_, run)] = suites[..] {
+        support::log();
+        return run();
+    }
+    // Each suite needs its own process, because all threads share the random bytes.
+    let total = SystemClock::new();
+    runner::for_each(0..suites.len() as u64, |number| {
+        let (name, _) = suites[number as usize];
+        let clock = SystemClock::new();
+        let status = Command::new(std::env::current_exe()?).arg(name).status()?;
+        ensure!(
+            status.success(),
+            "the suite {name} failed; run it with `cargo test --workspace --test seeded {name}`"
+        );
+        println!("test {name} ... ok <{:.3}s>", clock.monotonic().as_secs_f64());
+        Ok(())
+    })?;
+    println!(
+        "\ntest result: ok. {} passed; finished in {:.2}s\n",
+        suites.len(),
+        total.monotonic().as_secs_f64()
+    );
+    Ok(())
+}

@@ -1,0 +1,34 @@
+//! Topic simulation: random histories in which a topic is damaged and restored, while its producers and consumers keep running.
+//!
+//! Without a seed, this binary runs each seed in a child process, like `clusters`.
+
+mod clients;
+mod contents;
+mod disk_loss;
+mod epoch_consumer;
+mod group_member;
+mod incidents;
+mod kafka;
+mod keep_new;
+mod ledger;
+mod native_consumer;
+mod operator;
+mod processor;
+mod producer;
+mod site;
+
+use anyhow::{Context as _, Result};
+
+use crate::{runner, seeds, support};
+
+const SEED_VARIABLE: &str = "DURAMEN_SIM_TOPIC_SEED";
+
+pub fn run() -> Result<()> {
+    let Some(seed) = support::setting::<u64>(SEED_VARIABLE) else {
+        return seeds::play(SEED_VARIABLE, support::sample("DURAMEN_SIM_TOPICS", 1, 12));
+    };
+    let report = support::seeded(seed, || incidents::play(seed));
+    let report = report.with_context(|| format!("seed {seed}; run it again with `just sim-topic {seed}`"))?;
+    println!("seed {seed}: {report}");
+    Ok(())
+}
