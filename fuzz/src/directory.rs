@@ -84,7 +84,7 @@ pub fn directory(data: &[u8]) {
     }
     let world = template.world.fork(1);
     // An altered file with valid checksums may legitimately change what the node serves.
-    let lies = format.is_believed(&bytes, &before);
+    let is_forged = format.is_believed(&bytes, &before);
     if let Some(prefix) = begins.strip_suffix("newest-").map(|_| &path) {
         let Some(renamed) = renamed(prefix, &bytes) else { return };
         durable::remove_file(&world.disk, &path).expect("it was there");
@@ -95,12 +95,12 @@ pub fn directory(data: &[u8]) {
     look(&world, template);
     let seen = live(&world, template);
     match seen {
-        Ok(log) if lies => {
+        Ok(log) if is_forged => {
             let read = log.values().flat_map(|stream| &stream.values);
             read.for_each(|value| assert!(is_appended(value), "{value} was never appended"));
         }
         Ok(log) => assert!(log == template.log, "{} is not {}", brief(&log), brief(&template.log)),
-        Err(error) => assert!(lies || observe::is_failure(&error), "{error:#}"),
+        Err(error) => assert!(is_forged || observe::is_failure(&error), "{error:#}"),
     }
 }
 

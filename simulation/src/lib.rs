@@ -23,6 +23,8 @@ pub use count::{Bill, CountingStore};
 pub use driver::driver;
 pub use model::{Log, Past, Seen, Stream};
 pub use player::{Player, local_append, stream_ref};
-pub use store::{FaultyStore, Weather};
+#[doc(hidden)]
+pub use store::StoreFaults as Weather;
+pub use store::{FaultyStore, StoreFaults};
 pub use test_key::with_test_key;
 pub use world::{World, config};

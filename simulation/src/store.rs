@@ -23,7 +23,7 @@ use rand::{Rng, SeedableRng};
 /// Fault injection settings. Each rate is the number of affected requests per thousand. Stored bytes are never corrupted, because no
 /// guarantee could hold then. Finding such corruption is the job of `verify`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Weather {
+pub struct StoreFaults {
     /// Requests that fail with an internal error or a broken connection, without any effect.
     pub errors: u32,
     /// Requests that are rejected with `SlowDown` or `Too Many Requests`.
@@ -48,7 +48,7 @@ pub struct Weather {
     pub down: bool,
 }
 
-impl Weather {
+impl StoreFaults {
     /// No faults.
     pub const fn clear() -> Self {
         Self {
@@ -91,7 +91,7 @@ impl Weather {
     }
 }
 
-/// An object store wrapper that injects the faults of its current [`Weather`].
+/// An object store wrapper that injects the faults of its current [`StoreFaults`].
 pub struct FaultyStore {
     inner: Arc<dyn ObjectStore>,
     state: Arc<Mutex<State>>,
@@ -99,7 +99,7 @@ pub struct FaultyStore {
 
 struct State {
     random: StdRng,
-    settings: Weather,
+    settings: StoreFaults,
     faults: u64,
     watcher: Watcher,
     rejected_shard: Option<ShardId>,
@@ -127,7 +127,7 @@ impl FaultyStore {
     pub fn new(inner: Arc<dyn ObjectStore>, seed: u64) -> Self {
         let state = State {
             random: StdRng::seed_from_u64(seed),
-            settings: Weather::clear(),
+            settings: StoreFaults::clear(),
             faults: 0,
             watcher: Box::new(|_, _| {}),
             rejected_shard: None,
@@ -135,7 +135,7 @@ impl FaultyStore {
         Self { inner, state: Arc::new(Mutex::new(state)) }
     }
 
-    pub fn set(&self, settings: Weather) {
+    pub fn set(&self, settings: StoreFaults) {
         self.state.lock().settings = settings;
     }
 
@@ -154,9 +154,9 @@ impl FaultyStore {
         self.state.lock().watcher = Box::new(watcher);
     }
 
-    /// Whether the settings are those of [`Weather::clear`].
+    /// Whether the settings are those of [`StoreFaults::clear`].
     pub fn is_clear(&self) -> bool {
-        self.state.lock().settings == Weather::clear()
+        self.state.lock().settings == StoreFaults::clear()
     }
 
     /// Returns how many faults have been injected.
@@ -186,7 +186,7 @@ enum Access {
 impl State {
     fn draw(&mut self, access: Access) -> (Duration, Fault) {
         let writes = access == Access::Write;
-        let Weather { latency, down, .. } = self.settings;
+        let StoreFaults { latency, down, .. } = self.settings;
         let longest = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
         let took = Duration::from_micros(self.random.random_range(0..=longest));
         let mut left = self.random.random_range(0..1000_u32);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use duramen_api::{ReadFrom, ReadRequest};
 use duramen_config::Config;
 use duramen_node::Node;
-use duramen_simulation::{Bill, CountingStore, FaultyStore, Weather, World, local_append, stream_ref};
+use duramen_simulation::{Bill, CountingStore, FaultyStore, StoreFaults, World, local_append, stream_ref};
 use duramen_types::{HybridTime, ShardId, shard_of};
 
 /// The period over which requests are counted, and how many such periods make an hour.
@@ -153,7 +153,7 @@ fn store_faults_add_less_than_a_quarter_more_requests() {
     let mut world = World::new(1);
     let faulty = FaultyStore::new(Arc::clone(&world.objects) as _, 1);
     // One request in ten fails.
-    faulty.set(Weather { errors: 50, throttled: 50, ..Weather::clear() });
+    faulty.set(StoreFaults { errors: 50, throttled: 50, ..StoreFaults::clear() });
     let store = Arc::new(CountingStore::new(Arc::new(faulty)));
     world.reach_store_through(Arc::clone(&store) as _);
     world.live(async {

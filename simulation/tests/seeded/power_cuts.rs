@@ -11,7 +11,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result, ensure};
 use duramen_node::Node;
 use duramen_restore_core::{BranchOptions, Target};
-use duramen_simulation::{FaultyStore, Weather};
+use duramen_simulation::{FaultyStore, StoreFaults};
 use duramen_types::BranchName;
 use duramen_wal::sim::SimDisk;
 
@@ -112,7 +112,7 @@ impl Harness {
     fn start_without_store(&self, seed: u64) -> Result<()> {
         let mut world = self.world.fork(seed);
         let store = FaultyStore::new(Arc::clone(&world.objects) as _, seed);
-        store.set(Weather { down: true, ..Weather::clear() });
+        store.set(StoreFaults { down: true, ..StoreFaults::clear() });
         world.reach_store_through(Arc::new(store));
         world.live(async {
             Node::start_in(world.environment(), &self.config).await?;

@@ -12,7 +12,7 @@ use duramen_archive::{BranchView, Depth, ObjectKey};
 use duramen_config::Config;
 use duramen_node::Node;
 use duramen_restore_core::{BranchOptions, HydrateOptions, RepairOptions, Target, VerifyOptions};
-use duramen_simulation::{FaultyStore, Player, Weather, World, config, observe};
+use duramen_simulation::{FaultyStore, Player, StoreFaults, World, config, observe};
 use duramen_tiering::collect_orphans;
 use duramen_types::{Acknowledgement, BranchName, HybridTime, Index, ManifestNumber, NodeId};
 use duramen_wal::sim::SimDisk;
@@ -96,7 +96,7 @@ impl Harness {
         world.live(async {
             let node = Node::start_in(world.environment(), config).await?;
             for _ in 0..ROUNDS {
-                store.set(Weather::random(random));
+                store.set(StoreFaults::random(random));
                 for (player, own) in &mut *players {
                     for _ in 0..own.random_range(1..8) {
                         let acknowledged = player.play(&node, own).await?;
@@ -125,7 +125,7 @@ impl Harness {
     fn restore(&mut self) -> Result<Restored> {
         let Self { world, store, players, random, config, seed } = self;
         world.live(async {
-            store.set(Weather::clear());
+            store.set(StoreFaults::clear());
             let node = Node::start_in(world.environment(), config).await?;
             for (player, _) in &mut *players {
                 player.check(&node).await?;
@@ -135,7 +135,7 @@ impl Harness {
             let time = players.iter().find_map(|(player, _)| player.some_instant(random));
             let time = time.context("something was done")?;
             let (archive, parent) = (world.store(), &config.archive.branch.clone().unwrap_or_default());
-            let mut change_faults = || store.set(limit_fault_rates(Weather::random(random)));
+            let mut change_faults = || store.set(limit_fault_rates(StoreFaults::random(random)));
 
             let full = VerifyOptions::new(Depth::Full);
             let verified = until_it_succeeds(&mut change_faults, || {
@@ -183,7 +183,7 @@ impl Harness {
     /// Checks without faults that the node and both restores have the right data, and that all branches verify.
     fn finish(&mut self, restored: &Restored) -> Result<()> {
         let Self { world, store, players, random, config, .. } = self;
-        store.set(Weather::clear());
+        store.set(StoreFaults::clear());
         world.live(async {
             let node = Node::start_in(world.environment(), config).await?;
             for (player, _) in &mut *players {
@@ -232,7 +232,7 @@ impl Harness {
         world.live(async {
             let (archive, data) = (world.store(), &config.node.data);
             let options = RepairOptions { disk: Arc::new(world.disk.clone()), ..RepairOptions::default() };
-            let change_faults = || store.set(limit_fault_rates(Weather::random(random)));
+            let change_faults = || store.set(limit_fault_rates(StoreFaults::random(random)));
             let repaired =
                 until_it_succeeds(change_faults, || duramen_restore_core::repair(&archive, data, &options))
                     .await;
@@ -240,7 +240,7 @@ impl Harness {
             // Only ticks may be lost, because they don't trigger archiving by themselves.
             let is_idle = repaired.gone.iter().all(|gone| gone.records == 0 && gone.changes == 0);
             ensure!(is_idle, "{}: all was archived: {repaired:?}", what());
-            store.set(Weather::clear());
+            store.set(StoreFaults::clear());
             let node = Node::start_in(world.environment(), config).await.with_context(what)?;
             for (player, _) in &mut *players {
                 player.check(&node).await.with_context(what)?;
@@ -276,7 +276,7 @@ impl Harness {
 
             let full = VerifyOptions::new(Depth::Full);
             let archive = world.store();
-            let change_faults = || store.set(limit_fault_rates(Weather::random(random)));
+            let change_faults = || store.set(limit_fault_rates(StoreFaults::random(random)));
             let verified =
                 until_it_succeeds(change_faults, || duramen_restore_core::verify(&archive, &branch, &full))
                     .await?;
@@ -288,9 +288,9 @@ impl Harness {
 }
 
 /// Limits the fault rates so that an operation eventually succeeds.
-fn limit_fault_rates(settings: Weather) -> Weather {
+fn limit_fault_rates(settings: StoreFaults) -> StoreFaults {
     let most = |rate: u32| rate.min(60);
-    Weather {
+    StoreFaults {
         errors: most(settings.errors),
         throttled: most(settings.throttled),
         denied: settings.denied.min(5),

@@ -14,7 +14,7 @@ use duramen_node::archive::ClaimError;
 use duramen_proto::error_of;
 use duramen_proto::v1::{self, log_client::LogClient};
 use duramen_restore::{HydrateOptions, Target};
-use duramen_simulation::{FaultyStore, Weather, World, config, observe, stream_ref};
+use duramen_simulation::{FaultyStore, StoreFaults, World, config, observe, stream_ref};
 use duramen_types::{BranchName, Clock, CursorName, HybridTime, Offset, SystemClock};
 use duramen_wal::datadir::{DataDir, FORMAT_VERSION, NodeDescription};
 use object_store::memory::InMemory;
@@ -63,7 +63,7 @@ async fn start() -> Result<(Node, Serving, LogClient<Channel>)> {
         anyhow::Ok(())
     };
     tokio::time::timeout(Duration::from_secs(3600), purged).await.context("nothing is purged")??;
-    objects.set(Weather { hangs: 1000, ..Weather::clear() });
+    objects.set(StoreFaults { hangs: 1000, ..StoreFaults::clear() });
     let log = LogClient::connect(format!("http://{}", serving.clients())).await?;
     Ok((node, serving, log))
 }
@@ -140,9 +140,9 @@ async fn node_starts_despite_store_errors_and_archives_later() -> Result<()> {
     append(&node, "s", vec![b'x'; 1000]).await?;
     node.shutdown(Duration::from_secs(60)).await?;
 
-    let denied = Weather { denied: 1000, ..Weather::clear() };
-    let rejected = Weather { refused: 1000, ..Weather::clear() };
-    let down = Weather { down: true, ..Weather::clear() };
+    let denied = StoreFaults { denied: 1000, ..StoreFaults::clear() };
+    let rejected = StoreFaults { refused: 1000, ..StoreFaults::clear() };
+    let down = StoreFaults { down: true, ..StoreFaults::clear() };
     for (weather, why) in [(denied, "permission denied"), (rejected, "400"), (down, "available")] {
         objects.set(weather);
         let node = Node::start_in(environment(&world), &config).await.context(why)?;
@@ -150,7 +150,7 @@ async fn node_starts_despite_store_errors_and_archives_later() -> Result<()> {
         let health = node.health().await;
         let archive = health.checks.iter().find(|check| check.name == "archive").context("an archive")?;
         ensure!(health.condition == Condition::Degraded && archive.detail.contains(why), "{health:?}");
-        objects.set(Weather::clear());
+        objects.set(StoreFaults::clear());
         let began = Instant::now();
         while let Err(error) = node.archive_flush().await {
             ensure!(began.elapsed() < Duration::from_secs(120), "{error:?}");
@@ -183,7 +183,7 @@ async fn node_starts_despite_store_errors_and_archives_later() -> Result<()> {
     };
     let error = start_error(denied).await?;
     ensure!(matches!(error, duramen_archive::Error::Denied { .. }), "{error}");
-    let error = start_error(Weather::clear()).await?;
+    let error = start_error(StoreFaults::clear()).await?;
     ensure!(matches!(error, duramen_archive::Error::Owned { .. }), "{error}");
     Ok(())
 }
@@ -215,8 +215,8 @@ async fn hydrated_node_serves_reads_while_store_is_unreachable() -> Result<()> {
     node.archive_flush().await?;
     node.shutdown(Duration::from_secs(60)).await?;
 
-    let denied = Weather { denied: 1000, ..Weather::clear() };
-    let down = Weather { down: true, ..Weather::clear() };
+    let denied = StoreFaults { denied: 1000, ..StoreFaults::clear() };
+    let down = StoreFaults { down: true, ..StoreFaults::clear() };
     for (name, weather) in [("denied", denied), ("down", down)] {
         let to = directory.path().join(name);
         let options = HydrateOptions::new(duramen_types::NodeId::new(1));
@@ -232,7 +232,7 @@ async fn hydrated_node_serves_reads_while_store_is_unreachable() -> Result<()> {
             append(&node, "s", vec![b'x'; 1000]).await?;
             node.shutdown(Duration::from_millis(100)).await?;
         }
-        objects.set(Weather::clear());
+        objects.set(StoreFaults::clear());
         let node = start(name).await?;
         node.archive_flush().await?;
         ensure!(held(&node).await? == 5, "{name}: {} records in the end", held(&node).await?);

@@ -16,7 +16,7 @@ use duramen_restore_core::{
     VerifyOptions,
 };
 use duramen_simulation::cluster::{Cluster, End};
-use duramen_simulation::{FaultyStore, SimClock, Weather, local_append, observe, stream_ref};
+use duramen_simulation::{FaultyStore, SimClock, StoreFaults, local_append, observe, stream_ref};
 use duramen_types::{Acknowledgement, BranchName, Clock, HybridTime, NodeId, shard_of};
 use duramen_wal::datadir::{self, DataDir};
 use duramen_wal::sim::SimDisk;
@@ -160,7 +160,7 @@ impl Scenario {
         self.cluster
             .machines
             .iter()
-            .for_each(|machine| machine.store.set(Weather { down, ..Weather::clear() }));
+            .for_each(|machine| machine.store.set(StoreFaults { down, ..StoreFaults::clear() }));
     }
 
     pub fn cut(&self, one: usize, other: usize) {

@@ -8,7 +8,7 @@ use duramen_api as api;
 use duramen_node::Node;
 use duramen_replication::shard::{Checkpoint, NotProposed};
 use duramen_simulation::cluster::{Cluster, DISK_LATENCY, End, FileKind, Machine};
-use duramen_simulation::{Weather, observe, stream_ref};
+use duramen_simulation::{StoreFaults, observe, stream_ref};
 use duramen_types::ShardId;
 use duramen_types::batch::Record;
 
@@ -286,7 +286,9 @@ fn power_cut_while_catching_up() -> Result<Harness> {
             harness.cluster.wait(SECOND / 4)?;
         }
         let cluster = &mut harness.cluster;
-        cluster.machines[2].store.set(Weather { latency: Duration::from_millis(1), ..Weather::clear() });
+        cluster.machines[2]
+            .store
+            .set(StoreFaults { latency: Duration::from_millis(1), ..StoreFaults::clear() });
         cluster.start(2);
         cluster.until("it runs", WAIT_TIMEOUT, |cluster| Ok(cluster.machines[2].node().is_some()))?;
         let disk = cluster.machines[2].disk.clone();
@@ -369,7 +371,7 @@ fn disk_full() -> Result<Harness> {
     let disk = harness.cluster.machines[0].disk.clone();
     disk.set_capacity(disk.used() + (1 << 20));
     // Without the store, the node can't purge anything, so its last segment soon fills up.
-    harness.cluster.machines[0].store.set(Weather { down: true, ..Weather::clear() });
+    harness.cluster.machines[0].store.set(StoreFaults { down: true, ..StoreFaults::clear() });
     harness.work(SECOND)?;
     expect_step_down(&mut harness, "disk")?;
     harness.work(SECOND)?;
@@ -383,7 +385,7 @@ fn disk_full() -> Result<Harness> {
     let is_lagging = |error: &anyhow::Error| lagging.iter().any(|reason| error.to_string().contains(reason));
     ensure!(read.as_ref().is_err_and(is_lagging), "{read:?}");
     disk.set_capacity(u64::MAX);
-    harness.cluster.machines[0].store.set(Weather::clear());
+    harness.cluster.machines[0].store.set(StoreFaults::clear());
     Ok(harness)
 }
 
@@ -502,9 +504,9 @@ fn isolated_leader() -> Result<Harness> {
         cluster.wait(SECOND / 50)?;
     }
     // Keep the other nodes from archiving in the meantime.
-    (1..3).for_each(|at| cluster.machines[at].store.set(Weather { down: true, ..Weather::clear() }));
+    (1..3).for_each(|at| cluster.machines[at].store.set(StoreFaults { down: true, ..StoreFaults::clear() }));
     cluster.wait(12 * SECOND)?;
-    (1..3).for_each(|at| cluster.machines[at].store.set(Weather::clear()));
+    (1..3).for_each(|at| cluster.machines[at].store.set(StoreFaults::clear()));
     cluster.wires.heal();
     Ok(harness)
 }
@@ -519,10 +521,10 @@ fn empty_member() -> Result<Harness> {
         Ok(cluster.machines[2].disk.content(&described).is_ok())
     })?;
     cluster.end(2, End::Killed);
-    cluster.machines[2].store.set(Weather { down: true, ..Weather::clear() });
+    cluster.machines[2].store.set(StoreFaults { down: true, ..StoreFaults::clear() });
     cluster.start(2);
     cluster.until("it runs", WAIT_TIMEOUT, |cluster| Ok(cluster.machines[2].node().is_some()))?;
-    cluster.machines[2].store.set(Weather::clear());
+    cluster.machines[2].store.set(StoreFaults::clear());
     Ok(harness)
 }
 
@@ -592,7 +594,7 @@ fn archive_not_opened() -> Result<Harness> {
     let mut harness = three_nodes()?;
     let cluster = &mut harness.cluster;
     stop(cluster, 1)?;
-    cluster.machines[1].store.set(Weather { denied: 1000, ..Weather::clear() });
+    cluster.machines[1].store.set(StoreFaults { denied: 1000, ..StoreFaults::clear() });
     cluster.start(1);
     cluster.wait(5 * SECOND)?;
     stop(cluster, 0)?;
@@ -601,6 +603,6 @@ fn archive_not_opened() -> Result<Harness> {
         "{}",
         cluster.describe()
     );
-    cluster.machines[1].store.set(Weather::clear());
+    cluster.machines[1].store.set(StoreFaults::clear());
     Ok(harness)
 }

@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use duramen_api::{AppendPayload, AppendRequest, Code, Error};
 use duramen_node::Node;
 use duramen_simulation::cluster::{Cluster, Corruption, DISK_LATENCY, End, FileKind, Invariants, Machine};
-use duramen_simulation::{Weather, observe, stream_ref};
+use duramen_simulation::{StoreFaults, observe, stream_ref};
 use duramen_types::batch::Record;
 use duramen_wal::{Disk as _, durable};
 
@@ -315,7 +315,10 @@ fn first_entry_corrupt() -> Result<Harness> {
     let mut harness = bootstrap(cluster)?;
     harness.work(SECOND / 4)?;
     let cluster = &mut harness.cluster;
-    cluster.machines.iter().for_each(|machine| machine.store.set(Weather { down: true, ..Weather::clear() }));
+    cluster
+        .machines
+        .iter()
+        .for_each(|machine| machine.store.set(StoreFaults { down: true, ..StoreFaults::clear() }));
     stop(cluster, 1)?;
     let (disk, mut copies) = (&cluster.machines[1].disk, Vec::new());
     duramen_wal::salvage(
@@ -331,7 +334,7 @@ fn first_entry_corrupt() -> Result<Harness> {
     )?;
     ensure!(!copies.is_empty(), "the entry is purged");
     copies.iter().try_for_each(|(file, offset)| disk.flip_bit(file, offset + 28, 0))?;
-    cluster.machines.iter().for_each(|machine| machine.store.set(Weather::clear()));
+    cluster.machines.iter().for_each(|machine| machine.store.set(StoreFaults::clear()));
     wait_for_rejoin(cluster, 1)?;
     Ok(harness)
 }
@@ -362,10 +365,10 @@ fn corrupt_archived_entries() -> Result<Harness> {
 
 fn corrupt_unarchived_entry() -> Result<Harness> {
     let mut harness = keeping_everything(48)?;
-    let set_store = |cluster: &Cluster, settings: Weather| {
+    let set_store = |cluster: &Cluster, settings: StoreFaults| {
         cluster.machines.iter().for_each(|machine| machine.store.set(settings))
     };
-    set_store(&harness.cluster, Weather { down: true, ..Weather::clear() });
+    set_store(&harness.cluster, StoreFaults { down: true, ..StoreFaults::clear() });
     append(&mut harness.cluster, 0, NEEDLE)?;
     harness.work(2 * SECOND)?;
     let cluster = &mut harness.cluster;
@@ -376,7 +379,7 @@ fn corrupt_unarchived_entry() -> Result<Harness> {
     cluster.until("it hands over", 5 * SECOND, |cluster| {
         Ok(shards_led(cluster, 0) == 0 && node_errors(cluster, 1).contains("corrupt"))
     })?;
-    set_store(cluster, Weather::clear());
+    set_store(cluster, StoreFaults::clear());
     keeps_needle_after_recovery(harness)
 }
 
@@ -386,14 +389,17 @@ fn follower_has_the_corrupt_entry() -> Result<Harness> {
     let cluster = &mut harness.cluster;
     append(cluster, 0, "first")?;
     stop(cluster, 2)?;
-    cluster.machines.iter().for_each(|machine| machine.store.set(Weather { down: true, ..Weather::clear() }));
+    cluster
+        .machines
+        .iter()
+        .for_each(|machine| machine.store.set(StoreFaults { down: true, ..StoreFaults::clear() }));
     append(cluster, 0, NEEDLE)?;
     cluster.end(1, End::PowerCut);
     tear_next_frame(&cluster.machines[1])?;
     ensure!(append(cluster, 0, "uncommitted").is_err(), "a minority acknowledged a record");
     stop(cluster, 0)?;
     flip_needle(&cluster.machines[0])?;
-    cluster.machines.iter().for_each(|machine| machine.store.set(Weather::clear()));
+    cluster.machines.iter().for_each(|machine| machine.store.set(StoreFaults::clear()));
     let harness = keeps_needle_after_recovery(harness)?;
     ensure!(!harness.cluster.machines.iter().any(has_rejoined));
     Ok(harness)
@@ -477,12 +483,12 @@ fn wrong_shard_count() -> Result<Harness> {
     edit_node_json(cluster, 1, "\"shards\": 2", "\"shards\": 3")?;
     // The setting and the archive would show the mistake too.
     let shards = cluster.machines[1].config.cluster.shards.take();
-    cluster.machines[1].store.set(Weather { down: true, ..Weather::clear() });
+    cluster.machines[1].store.set(StoreFaults { down: true, ..StoreFaults::clear() });
     cluster.spoiled = Some(1);
     let change = start_and_write(cluster, 1, 3 * SECOND)?;
     ensure!(change.as_ref().is_err_and(|error| error.code == Code::Unavailable), "{change:?}");
     cluster.machines[1].config.cluster.shards = shards;
-    cluster.machines[1].store.set(Weather::clear());
+    cluster.machines[1].store.set(StoreFaults::clear());
     rejoins_without_node_json(cluster, 1)?;
     cluster.spoiled = None;
     Ok(harness)

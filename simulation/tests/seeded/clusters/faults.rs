@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use duramen_node::Node;
-use duramen_simulation::Weather;
+use duramen_simulation::StoreFaults;
 use duramen_simulation::cluster::{Client, Cluster, DISK_LATENCY, End, Traffic};
 use duramen_types::HybridTime;
 use rand::rngs::StdRng;
@@ -180,7 +180,7 @@ fn clear_faults(cluster: &mut Cluster) {
         machine.disk.fail_power_at(u64::MAX);
         machine.disk.fail_sync_at(u64::MAX);
         machine.set_disk_latency(DISK_LATENCY);
-        machine.store.set(Weather::clear());
+        machine.store.set(StoreFaults::clear());
         machine.clock.set_right();
     }
 }
@@ -212,7 +212,7 @@ fn inject_basic_fault(
 fn lose_disk(cluster: &mut Cluster, at: usize, random: &mut StdRng) -> &'static str {
     let number = cluster.machines[at].look(Node::number).filter(|_| random.random());
     cluster.end(at, End::Wiped);
-    cluster.machines[at].store.set(Weather::clear());
+    cluster.machines[at].store.set(StoreFaults::clear());
     cluster.start(at);
     let other = &cluster.machines[(at + 1) % cluster.machines.len()];
     let Some((node, number)) = other.node().zip(number) else { return "lost its disk" };
@@ -279,7 +279,7 @@ fn machine_fault(cluster: &Cluster, at: usize, profile: &Profile, random: &mut S
             "had its clock set"
         }
         _ => {
-            machine.store.set(Weather { down: true, ..Weather::clear() });
+            machine.store.set(StoreFaults { down: true, ..StoreFaults::clear() });
             "lost the store"
         }
     }

@@ -8,7 +8,7 @@ use duramen_api::{Code, ReadFrom, ReadRequest, StreamConfigPatch};
 use duramen_node::Node;
 use duramen_replication::peers::RequestKind;
 use duramen_simulation::cluster::{Cluster, End};
-use duramen_simulation::{Weather, stream_ref};
+use duramen_simulation::{StoreFaults, stream_ref};
 use duramen_types::{CursorName, HybridTime, Offset, StreamConfig};
 
 use super::cases::{
@@ -161,12 +161,12 @@ fn single_node_snapshot() -> Result<Harness> {
     cluster.end(0, End::Killed);
     (cluster.machines[0].disk, cluster.spoiled) = (snapshot, Some(0));
     // The archive would show the rollback too.
-    cluster.machines[0].store.set(Weather { down: true, ..Weather::clear() });
+    cluster.machines[0].store.set(StoreFaults { down: true, ..StoreFaults::clear() });
     let change = start_and_write(cluster, 0, Duration::ZERO);
     ensure!(!matches!(change, Ok(Ok(()))), "the snapshot acknowledged a change");
     cluster.end(0, End::Killed);
     expect_exit_and_wipe(cluster, 0, "salvage --copy")?;
-    cluster.machines[0].store.set(Weather::clear());
+    cluster.machines[0].store.set(StoreFaults::clear());
     Ok(harness)
 }
 
@@ -396,7 +396,7 @@ fn write_during_slow_cycle() -> Result<Harness> {
     let mut harness = three_nodes()?;
     harness.append()?;
     let cluster = &mut harness.cluster;
-    cluster.machines[0].store.set(Weather { latency: SECOND / 10, ..Weather::clear() });
+    cluster.machines[0].store.set(StoreFaults { latency: SECOND / 10, ..StoreFaults::clear() });
     let meta_end = |cluster: &Cluster| cluster.machines[0].look(|node| node.positions()[0].applied);
     let before = meta_end(cluster);
     cluster.until("a cycle commits its ticks", WAIT_TIMEOUT, |cluster| Ok(meta_end(cluster) != before))?;
@@ -406,7 +406,7 @@ fn write_during_slow_cycle() -> Result<Harness> {
         cluster.wait(SECOND / 10)?;
         closed(cluster)?;
     }
-    harness.cluster.machines[0].store.set(Weather::clear());
+    harness.cluster.machines[0].store.set(StoreFaults::clear());
     Ok(harness)
 }
 

@@ -7,7 +7,7 @@ use duramen_api::Code;
 use duramen_archive::BranchView;
 use duramen_node::Node;
 use duramen_restore_core::Target;
-use duramen_simulation::Weather;
+use duramen_simulation::StoreFaults;
 use duramen_simulation::cluster::{Cluster, End, Machine, RestoreMethod};
 use duramen_types::{FeatureLevel, HybridTime};
 use rand::Rng as _;
@@ -304,10 +304,10 @@ fn blocked() -> Result<Harness> {
         "{checked:?}"
     );
 
-    harness.cluster.machines[0].store.set(Weather { down: true, ..Weather::clear() });
+    harness.cluster.machines[0].store.set(StoreFaults { down: true, ..StoreFaults::clear() });
     harness.work(3 * SECOND)?;
     ensure!(finalize_error(&mut harness.cluster, 0)?.code == Code::Unavailable);
-    harness.cluster.machines[0].store.set(Weather::clear());
+    harness.cluster.machines[0].store.set(StoreFaults::clear());
 
     let number = harness.cluster.machines[2].look(Node::number).context("it runs")?;
     stop(&mut harness.cluster, 2)?;

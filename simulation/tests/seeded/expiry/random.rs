@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use duramen_archive::Branch;
 use duramen_restore_core::{BranchOptions, Target};
-use duramen_simulation::Weather;
+use duramen_simulation::StoreFaults;
 use duramen_tiering::expiry::Error;
 use duramen_types::BranchName;
 use rand::Rng as _;
@@ -35,12 +35,12 @@ async fn one_day(deployment: &mut Deployment<'_>, day: u32, deletes: bool) -> Re
     };
     let node = deployment.start(&branch).await?;
     deployment.work(&node, &branch, 0.6).await?;
-    deployment.expiry_store.set(Weather { latency: Duration::from_millis(2), ..Weather::clear() });
+    deployment.expiry_store.set(StoreFaults { latency: Duration::from_millis(2), ..StoreFaults::clear() });
     let pause = Duration::from_millis(deployment.random.random_range(0..1500));
     match deployment.random.random_range(0..10) {
         0 => _ = timeout(pause, deployment.expire(DELETE)).await.ok().transpose()?,
         1 => {
-            deployment.expiry_store.set(Weather::random(&mut deployment.random));
+            deployment.expiry_store.set(StoreFaults::random(&mut deployment.random));
             let _ = deployment.expire(DELETE).await;
         }
         2 => {

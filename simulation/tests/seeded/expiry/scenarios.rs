@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use duramen_archive::{BranchView, Depth, History, Hold, ObjectKey, SegmentCache, Store};
 use duramen_restore_core::{BranchOptions, Observer, Target, VerifyOptions};
-use duramen_simulation::{FaultyStore, Weather, stream_ref};
+use duramen_simulation::{FaultyStore, StoreFaults, stream_ref};
 use duramen_tiering::expiry::{Error, Options, Reason, Report};
 use duramen_types::{BranchName, ShardId};
 use duramen_wal::Disk as _;
@@ -22,7 +22,7 @@ use super::deployment::{DELETE, Deployment, export, has_expired, main, stop};
 use super::model::{DAY, RETENTION_WINDOW};
 
 const DRY: Options<'_> = Options { delete: false, ..DELETE };
-pub const SLOW: Weather = Weather { latency: Duration::from_millis(20), ..Weather::clear() };
+pub const SLOW: StoreFaults = StoreFaults { latency: Duration::from_millis(20), ..StoreFaults::clear() };
 
 pub async fn play(deployment: &mut Deployment<'_>, seed: u64) -> Result<&'static str> {
     deployment.days(4).await?;
@@ -380,7 +380,7 @@ async fn horizon_passes_new_branch(deployment: &mut Deployment<'_>) -> Result<()
     let (expiry_store, written) =
         (FaultyStore::new(Arc::clone(&deployment.world.objects) as _, 1), Arc::new(Notify::new()));
     let notifier = Arc::clone(&written);
-    expiry_store.set(Weather { latency: Duration::from_secs(1), ..SLOW });
+    expiry_store.set(StoreFaults { latency: Duration::from_secs(1), ..SLOW });
     expiry_store
         .watch(move |_, path| _ = path.as_ref().starts_with("branches/").then(|| notifier.notify_one()));
     let store = deployment.store.wrapped(|_| Arc::new(expiry_store));

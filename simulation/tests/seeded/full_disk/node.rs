@@ -7,7 +7,7 @@ use anyhow::{Context, Result, bail, ensure};
 use duramen_api::Code;
 use duramen_api::status::Condition;
 use duramen_node::{Node, StartError};
-use duramen_simulation::{FaultyStore, Player, Weather};
+use duramen_simulation::{FaultyStore, Player, StoreFaults};
 use futures::future::join_all;
 use rand::rngs::StdRng;
 use tokio::time::timeout;
@@ -112,9 +112,9 @@ impl Harness {
             }
             if disk.is_full() {
                 // Archived segments are recycled without needing new space. Take the store down so that the node really runs out.
-                store.set(Weather { down: true, ..Weather::clear() });
+                store.set(StoreFaults { down: true, ..StoreFaults::clear() });
                 check_writes_rejected(&node, players, probe).await.context("appending on the full disk")?;
-                store.set(Weather::clear());
+                store.set(StoreFaults::clear());
                 check_reads_continue(&node, players, probe, reader.as_ref())
                     .await
                     .context("on the full disk")?;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result, ensure};
 use duramen_node::{Node, StartError};
 use duramen_restore_core::{HydrateOptions, RepairOptions, Target};
-use duramen_simulation::{FaultyStore, Weather};
+use duramen_simulation::{FaultyStore, StoreFaults};
 use duramen_types::{BranchName, NodeId};
 use duramen_wal::datadir;
 use duramen_wal::sim::SimDisk;
@@ -133,7 +133,7 @@ fn repair(harness: &Harness) -> Result<()> {
 fn corrupt_wal(harness: &mut Harness) -> Result<()> {
     let store = FaultyStore::new(Arc::clone(&harness.world.objects) as _, 1);
     let mut world = harness.world.fork(1);
-    store.set(Weather { down: true, ..Weather::clear() });
+    store.set(StoreFaults { down: true, ..StoreFaults::clear() });
     world.reach_store_through(Arc::new(store));
     let Harness { players, config, .. } = &mut *harness;
     world.live(async {

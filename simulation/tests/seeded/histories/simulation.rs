@@ -15,7 +15,7 @@ use duramen_config::Config;
 use duramen_node::{Node, StartError};
 use duramen_restore_core::VerifyOptions;
 use duramen_simulation::observe::is_failure;
-use duramen_simulation::{FaultyStore, Player, Weather, World, config, observe, stream_ref};
+use duramen_simulation::{FaultyStore, Player, StoreFaults, World, config, observe, stream_ref};
 use duramen_types::batch::{Batch, normalise};
 use duramen_types::{Acknowledgement, Clock, HybridTime, ShardId};
 use futures::future::{Either, join, join_all, select};
@@ -158,7 +158,11 @@ impl Simulation {
 
     fn live(&mut self, termination: Termination) -> Result<()> {
         let has_store_faults = self.random.random_bool(0.25);
-        self.store.set(if has_store_faults { Weather::random(&mut self.random) } else { Weather::clear() });
+        self.store.set(if has_store_faults {
+            StoreFaults::random(&mut self.random)
+        } else {
+            StoreFaults::clear()
+        });
         if self.random.random_bool(0.2) {
             self.world.clock.jump(self.random.random_range(-600_000_000..600_000_000));
         }
@@ -204,7 +208,7 @@ impl Simulation {
 
     /// Clears all faults, and checks that all data is present, is archived, verifies and can be restored.
     fn finish(&mut self) -> Result<()> {
-        self.store.set(Weather::clear());
+        self.store.set(StoreFaults::clear());
         let life = ProcessRun {
             termination: Termination::Stop,
             disk_fails_at: None,
@@ -310,9 +314,9 @@ impl ProcessRun<'_> {
             left -= stretch;
             if random.random_bool(0.3) {
                 self.store.set(if random.random_bool(0.5) {
-                    Weather::clear()
+                    StoreFaults::clear()
                 } else {
-                    Weather::random(random)
+                    StoreFaults::random(random)
                 });
             }
             if random.random_bool(0.1) {

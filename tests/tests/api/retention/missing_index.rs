@@ -9,7 +9,7 @@ use duramen::api::{AppendPayload, AppendRequest, Code, Error, ReadFrom, ReadRequ
 use duramen::config::Config;
 use duramen::{Environment, Node};
 use duramen_archive::{Random, Store};
-use duramen_simulation::{FaultyStore, Weather, stream_ref};
+use duramen_simulation::{FaultyStore, StoreFaults, stream_ref};
 use duramen_types::batch::Record;
 use duramen_types::{RetentionPolicy, StreamConfig, SystemClock};
 use duramen_wal::Disk;
@@ -68,7 +68,7 @@ async fn node_with_missing_index() -> Result<(Node, Arc<FaultyStore>)> {
     config.local_retention = Config::default().local_retention;
     let node = start(&config).await?;
     // Even a shutdown without a timeout starts an upload.
-    objects.set(Weather { down: true, ..Weather::clear() });
+    objects.set(StoreFaults { down: true, ..StoreFaults::clear() });
     for _ in 0..10 {
         append_with_timestamp(&node, "orders", UNINDEXED_TIMESTAMP).await?;
     }
@@ -81,7 +81,7 @@ async fn node_with_missing_index() -> Result<(Node, Arc<FaultyStore>)> {
     let newest = disk.list(index)?.into_iter().filter(|name| name.starts_with("0001-")).max();
     disk.remove(&index.join(newest.context("there are no index files")?))?;
 
-    objects.set(Weather::clear());
+    objects.set(StoreFaults::clear());
     let node = start(&config).await?;
     append_with_timestamp(&node, "orders", UNINDEXED_TIMESTAMP).await?;
     append(&node, "young", 1).await?;
@@ -127,11 +127,11 @@ async fn search_by_time_skips_nothing_that_is_archived_meanwhile() -> Result<()>
     count(&node, ReadRequest { from: ReadFrom::Timestamp(i64::MAX), ..all_of(stream_ref("young")) })
         .await
         .ok();
-    objects.set(Weather { down: true, ..Weather::clear() });
+    objects.set(StoreFaults { down: true, ..StoreFaults::clear() });
     let mut search = std::pin::pin!(count_by_time(&node));
     // The search makes no progress while it is not polled. If it has already failed, the race is not exercised.
     let early = tokio::time::timeout(Duration::from_millis(100), &mut search).await;
-    objects.set(Weather::clear());
+    objects.set(StoreFaults::clear());
     node.archive_flush().await?;
     let result = match early {
         Ok(result) => result,

@@ -8,7 +8,7 @@ use duramen_archive::Blocking;
 use duramen_config::Config;
 use duramen_node::Node;
 use duramen_restore_core::{BranchOptions, Error, HydrateOptions, Target};
-use duramen_simulation::{Player, Weather, observe};
+use duramen_simulation::{Player, StoreFaults, observe};
 use duramen_types::{BranchName, Clock, HybridTime, NodeId};
 use duramen_wal::Disk;
 use duramen_wal::sim::SimDisk;
@@ -29,7 +29,7 @@ impl ProcessRun<'_> {
     ) -> Result<()> {
         let Some(player) = players.get(random.random_range(0..players.len())) else { return Ok(()) };
         let Some(time) = player.0.some_instant(random) else { return Ok(()) };
-        self.store.set(Weather::clear());
+        self.store.set(StoreFaults::clear());
         // The closed timestamp must reach the restore time.
         let mut attempts = 0;
         while let Err(error) = node.archive_flush().await {
