@@ -21,7 +21,8 @@ pub async fn run(
     arguments: &CopyArgs,
     json: bool,
 ) -> anyhow::Result<()> {
-    let (display, is_fencing) = (Mutex::new(None), AtomicBool::new(false));
+    let display = Mutex::new(None);
+    let is_fencing = AtomicBool::new(false);
     let observer = |progress| {
         is_fencing.fetch_or(progress == Progress::Fencing, Ordering::Relaxed);
         show(&mut display.lock(), progress, json);
@@ -44,10 +45,12 @@ pub async fn run(
             "warning: archiving may be paused until you run this command again, with --finish or with --abort"
         );
     }
-    let (report, seconds) = (result?, source.clock().monotonic().saturating_sub(start).as_secs_f64());
+    let report = result?;
+    let seconds = source.clock().monotonic().saturating_sub(start).as_secs_f64();
     if json {
         let mut document = serde_json::to_value(&report)?;
-        (document["dry_run"], document["seconds"]) = (arguments.dry_run.into(), seconds.into());
+        document["dry_run"] = arguments.dry_run.into();
+        document["seconds"] = seconds.into();
         return print_line(&document.to_string());
     }
     for path in &report.ignored {
@@ -98,7 +101,8 @@ fn summary(
 ) -> String {
     let amount = format!("{} ({})", counted(report.copied.objects, "object"), ByteSize(report.copied.bytes));
     let form = if destination.key().is_some() { "encrypted" } else { "not encrypted" };
-    let (from, to) = (source.url(), destination.url());
+    let from = source.url();
+    let to = destination.url();
     if arguments.abort {
         return format!("{from} is not fenced; restart any node that still reports that it has moved");
     }

@@ -16,7 +16,8 @@ use crate::print_line;
 const STANDARD_OUTPUT: &str = "-";
 
 pub fn generate(file: &Path, json: bool) -> anyhow::Result<()> {
-    let (key, file) = (KeyFile::generate(), without_scheme(file));
+    let key = KeyFile::generate();
+    let file = without_scheme(file);
     save(&key, file)?;
     let path = std::path::absolute(file)?.display().to_string();
     let text = format!("wrote a new key ({key}); to use it, set archive.key or --key to file:{path}");

@@ -111,7 +111,8 @@ fn each_load_is_measured_without_and_with_tls_and_tokens() -> Result<()> {
 
 #[test]
 fn version_command_matches_the_version_flag() -> Result<()> {
-    let (command, flag) = (bench("version").output()?, bench("--version").output()?);
+    let command = bench("version").output()?;
+    let flag = bench("--version").output()?;
     ensure!(
         command.status.success() && !flag.stdout.is_empty() && command.stdout == flag.stdout,
         "{command:?}"

@@ -21,7 +21,8 @@ fn check_propagation(response: &Value, message: &str) -> Result<(), CommandError
     if !items(&response["nodes"]).any(could_miss) {
         return Ok(());
     }
-    let (retryable, may_have_had_effect) = (true, true);
+    let retryable = true;
+    let may_have_had_effect = true;
     let failure = CommandError::failed("admin", message, "check the nodes that are listed");
     Err(failure.with_node_error(ErrorCode::UnknownOutcome, retryable, may_have_had_effect))
 }

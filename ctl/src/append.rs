@@ -192,7 +192,8 @@ impl AppendRun<'_> {
             self.ends_in_cr += lines.iter().filter(|line| line.last() == Some(&b'\r')).count();
         }
         self.read = self.line + lines.len() as u64;
-        let (mut records, mut wrong) = (Vec::with_capacity(lines.len()), None);
+        let mut records = Vec::with_capacity(lines.len());
+        let mut wrong = None;
         for (text, line) in lines.into_iter().zip(self.line + 1..) {
             match self.record(text).await {
                 Ok(next) => records.push((line, next)),
@@ -273,7 +274,8 @@ impl AppendRun<'_> {
     /// be created.
     async fn create(&mut self, new: Vec<(u64, QualifiedStream)>) -> Option<(u64, CommandError)> {
         let client = self.client;
-        let (mut streams, mut failed) = (Vec::new(), None);
+        let mut streams = Vec::new();
+        let mut failed = None;
         let mut tenants = vec![client.tenant().clone()];
         if self.in_flight.is_empty() {
             self.silence.restart();
@@ -339,7 +341,8 @@ impl AppendRun<'_> {
         if self.in_flight.is_empty() {
             self.silence.restart();
         }
-        let (client, options) = (self.client, &self.plan.options);
+        let client = self.client;
+        let options = &self.plan.options;
         let appender = self.targets.appender(target, line, |(tenant, stream)| {
             let open = if options.idempotent { Client::halting_appender } else { Client::appender };
             open(&client.with_tenant(tenant.clone()), stream, options.clone())
@@ -372,7 +375,9 @@ impl AppendRun<'_> {
     async fn next_ack(&mut self) -> Result<Result<Appended, Error>, CommandError> {
         let count = self.in_flight.len();
         let Some(front) = self.in_flight.front_mut() else { return std::future::pending().await };
-        let (input, line, target) = (&self.input, front.line, front.target);
+        let input = &self.input;
+        let line = front.line;
+        let target = front.target;
         let what = || match count {
             1 => format!("the acknowledgement of line {line} of {input}"),
             _ => format!("the acknowledgement of {count} records, starting at line {line} of {input}"),

@@ -253,7 +253,8 @@ async fn list_cursors(
     name: &StreamName,
     time: Option<HybridTime>,
 ) -> Result<Vec<(CursorInfo, Option<u32>)>, Error> {
-    let (topic, mut cursors) = (topic::describe(client, name, time).await?, Vec::new());
+    let topic = topic::describe(client, name, time).await?;
+    let mut cursors = Vec::new();
     for info in &topic.streams {
         let partition = (topic.partitions > 1).then(|| topic::partition_of(info).1);
         let stream = name.partition(partition.unwrap_or(0));
@@ -366,7 +367,8 @@ pub async fn ensure_tenant(client: &Client, tenant: &duramen_types::TenantName) 
 pub async fn all_pages<T>(
     list: impl AsyncFn(Option<String>) -> Result<Page<T>, Error>,
 ) -> Result<Vec<T>, Error> {
-    let (mut items, mut next) = (Vec::new(), None);
+    let mut items = Vec::new();
+    let mut next = None;
     loop {
         let page = list(next).await?;
         items.extend(page.items);
@@ -378,7 +380,8 @@ pub async fn all_pages<T>(
 }
 
 fn show_topic(topic: &TopicInfo, as_json: bool) -> Result<(), CommandError> {
-    let (stream, totals) = (&topic.streams[0], Totals::of(&topic.streams));
+    let stream = &topic.streams[0];
+    let totals = Totals::of(&topic.streams);
     if as_json {
         // The fields of a stream describe partition 0.
         let mut document = stream_json(stream);
@@ -390,7 +393,8 @@ fn show_topic(topic: &TopicInfo, as_json: bool) -> Result<(), CommandError> {
         }
         return output::json(&document);
     }
-    let (set, effective) = (&stream.config, &stream.effective_config);
+    let set = &stream.config;
+    let effective = &stream.effective_config;
     let mark =
         |value: String, is_default: bool| if is_default { format!("{value} (default)") } else { value };
     let level = |level: Option<duramen_types::Acknowledgement>| text_of(&json!(level));

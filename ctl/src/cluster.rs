@@ -78,7 +78,8 @@ fn show(cluster: &Value, as_json: bool) -> Result<(), CommandError> {
 
 /// Describes the feature levels in one line. Release 0.2.0 reports none.
 fn feature_levels(levels: &Value) -> Option<String> {
-    let (active, available) = (levels["active"].as_u64()?, &levels["available"]);
+    let active = levels["active"].as_u64()?;
+    let available = &levels["available"];
     let nodes =
         || items(&levels["nodes"]).filter_map(|node| Some((&node["node"], node["supported"].as_u64()?)));
     let newest = nodes().map(|(_, supported)| supported).max().unwrap_or_default();
@@ -126,7 +127,8 @@ pub async fn replicas(to: &Connection, as_json: bool) -> Result<(), CommandError
             } else {
                 "learner"
             };
-            let (shard, node) = (text(&shard["shard"]), text(&replica["node"]));
+            let shard = text(&shard["shard"]);
+            let node = text(&replica["node"]);
             let [received, synced, behind] =
                 ["received", "synced", "behind"].map(|name| text(&replica[name]));
             let seconds = format!("{:.1}", replica["behind_seconds"].as_f64().unwrap_or_default());

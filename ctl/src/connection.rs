@@ -75,8 +75,8 @@ impl Connection {
             None => environment(variable)
                 .map(|urls| Address { urls: with_schemes(&urls), variable: Some(variable) }),
         };
-        let (endpoint, admin) =
-            (address(flags.endpoint, "DURAMEN_ENDPOINT"), address(flags.admin, "DURAMEN_ADMIN"));
+        let endpoint = address(flags.endpoint, "DURAMEN_ENDPOINT");
+        let admin = address(flags.admin, "DURAMEN_ADMIN");
         // These commands span all tenants, and a default tenant must not narrow them.
         let spans_tenants = match &cli.command {
             Command::Append { args, .. } => args.all,
@@ -161,7 +161,8 @@ impl Connection {
             {
                 credentials = trusting;
                 if [DEFAULT_ENDPOINT, DEFAULT_ADMIN].contains(&url.as_str()) {
-                    (*url, self.is_tls_detected) = (url.replacen("http", "https", 1), true);
+                    *url = url.replacen("http", "https", 1);
+                    self.is_tls_detected = true;
                 }
             }
         }

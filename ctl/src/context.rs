@@ -171,7 +171,8 @@ pub fn run(
         |document: Value, text: String| if as_json { output::json(&document) } else { output::line(&text) };
     match command {
         ContextCommand::Add(args) => {
-            let (name, context) = (&args.name, Context::new(args)?);
+            let name = &args.name;
+            let context = Context::new(args)?;
             let (is_new, is_current) = file.update(|saved| {
                 let is_new = saved.contexts.insert(name.clone(), context.clone()).is_none();
                 Ok((is_new, saved.current.as_ref() == Some(name)))
@@ -254,7 +255,8 @@ fn list(saved: &Contexts, as_json: bool) -> Result<(), CommandError> {
 }
 
 fn show(saved: &Contexts, name: &ContextName, as_json: bool) -> Result<(), CommandError> {
-    let (context, is_current) = (saved.get(name)?, saved.current.as_ref() == Some(name));
+    let context = saved.get(name)?;
+    let is_current = saved.current.as_ref() == Some(name);
     if as_json {
         return output::json(&document(name, context, is_current));
     }

@@ -5,7 +5,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use duramen_types::{Clock as _, SystemClock};
-use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::admin::{ADMIN_ACTION_TIMEOUT, ADMIN_TIMEOUT, Action, call};

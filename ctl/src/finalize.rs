@@ -1,7 +1,6 @@
 //! `duramenctl cluster finalize`.
 
 use duramen_client::ErrorCode;
-use reqwest::Method;
 use serde_json::Value;
 
 use crate::admin::{self, ADMIN_ACTION_TIMEOUT, Action};
@@ -36,7 +35,8 @@ pub async fn run(to: &Connection, dry_run: bool, as_json: bool) -> Result<(), Co
 }
 
 fn describe(result: &Value) -> Vec<String> {
-    let (previous, level) = (&result["previous_level"], &result["level"]);
+    let previous = &result["previous_level"];
+    let level = &result["level"];
     if previous == level {
         return vec![format!("feature level {level} is already active; there is nothing to finalize")];
     }

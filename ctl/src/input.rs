@@ -80,7 +80,8 @@ impl Input {
 }
 
 fn read_lines(mut source: encoding::Source, kind: LineMode, chunks: &mpsc::Sender<Chunk>) {
-    let (mut lines, mut bytes) = (Vec::new(), 0);
+    let mut lines = Vec::new();
+    let mut bytes = 0;
     // Whether a trailing carriage return is part of the line ending. For plain lines, the first line decides.
     let mut ends_in_cr = if kind == LineMode::Plain { None } else { Some(kind == LineMode::Json) };
     loop {

@@ -107,7 +107,8 @@ async fn run(cli: &Cli, to: &Connection) -> Result<(), CommandError> {
             read::run(&connect(to).await?, &request, waiter).await
         }
         Command::Stream { command, .. } => {
-            let (client, is_change) = (connect(to).await?, command.is_change());
+            let client = connect(to).await?;
+            let is_change = command.is_change();
             let work = catalog::stream(&client, command, to);
             // A restore can take hours, so only its individual requests have a timeout.
             if let StreamCommand::Restore(_) = command {
@@ -117,7 +118,8 @@ async fn run(cli: &Cli, to: &Connection) -> Result<(), CommandError> {
             }
         }
         Command::Cursor { command, .. } => {
-            let (client, is_change) = (connect(to).await?, command.is_change());
+            let client = connect(to).await?;
+            let is_change = command.is_change();
             wait_for_response(waiter, is_change, catalog::cursor(&client, command, to)).await
         }
         Command::Tenant { command, .. } => {
@@ -136,7 +138,8 @@ async fn run(cli: &Cli, to: &Connection) -> Result<(), CommandError> {
         Command::Diagnostics { file, .. } => diagnostics::collect(to, file).await,
         Command::Profile { kind, file, seconds, .. } => diagnostics::profile(to, kind, *seconds, file).await,
         Command::RestorePoint { command, .. } => {
-            let (client, is_change) = (connect(to).await?, command.is_change());
+            let client = connect(to).await?;
+            let is_change = command.is_change();
             wait_for_response(waiter, is_change, catalog::restore_point(&client, command, json)).await
         }
         Command::Context { command } => context::run(command, cli.context.as_ref(), &environment, json),
@@ -190,7 +193,8 @@ async fn wait_for_response<T>(
 ) -> Result<T, CommandError> {
     let why = "the node may be waiting for its archive or for other nodes";
     let why = if is_change { why } else { "the node may be busy or unreachable" };
-    let (what, why) = (|| "the node's response".to_owned(), || why.to_owned());
+    let what = || "the node's response".to_owned();
+    let why = || why.to_owned();
     waiter.wait(AwaitedResponse { what: &what, why: &why, is_change }, command).await?
 }
 

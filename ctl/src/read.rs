@@ -154,7 +154,8 @@ pub async fn run(client: &Client, request: &Request, waiter: ResponseWaiter) -> 
 }
 
 async fn print(client: &Client, request: &Request, waiter: ResponseWaiter) -> Result<(), CommandError> {
-    let (stream, as_of) = (&request.stream, request.options.as_of);
+    let stream = &request.stream;
+    let as_of = request.options.as_of;
     // Describing the past can take as long as opening a read of it.
     let timeout = if as_of.is_some() { waiter.timeout / 4 } else { DESCRIBE_TIMEOUT.min(waiter.timeout / 4) };
     let note = if request.has_partition {

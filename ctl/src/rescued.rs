@@ -1,7 +1,6 @@
 //! The `cluster rescued` command, which lists the outcomes of provisional acknowledgements whose leader failed.
 
 use duramen_types::HybridTime;
-use reqwest::Method;
 use serde_json::Value;
 
 use crate::admin::{ADMIN_ACTION_TIMEOUT, ADMIN_TIMEOUT, Action, call};

@@ -44,8 +44,9 @@ async fn start(client: &Client, stream: &StreamName, args: &StreamRestoreArgs, t
     options.as_of = target_time(client, &args.common, to).await?;
     options.mode =
         args.replace.then_some(RestoreMode::Replace).or(args.untrim.then_some(RestoreMode::Untrim));
-    (options.new_name, options.from_offset, options.rate) =
-        (args.new_name.clone(), args.from, args.common.rate);
+    options.new_name = args.new_name.clone();
+    options.from_offset = args.from;
+    options.rate = args.common.rate;
     options.keep_new = args.keep_new;
     options.partitioner = args.partitioner;
     options.restore_cursors = args.restore_cursors;
@@ -113,7 +114,8 @@ pub async fn tenant(client: &Client, args: &TenantRestoreArgs, to: &Connection) 
     let mut options = TenantRestoreOptions::default();
     options.as_of = target_time(client, &args.common, to).await?;
     options.deleted_since = args.deleted_since.as_deref().map(read::parse_as_of).transpose()?;
-    (options.prefix, options.rate) = (args.prefix.clone(), args.common.rate);
+    options.prefix = args.prefix.clone();
+    options.rate = args.common.rate;
     // Without a time, this also brings back streams that were deleted on purpose weeks ago.
     let must_confirm = options.as_of.or(options.deleted_since).is_none() && !args.common.yes;
     options.dry_run = args.common.dry_run || must_confirm;

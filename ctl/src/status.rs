@@ -1,7 +1,6 @@
 //! The `status` and `metrics` commands.
 
 use duramen_types::counted;
-use reqwest::Method;
 use serde_json::Value;
 
 use crate::admin::{self, ADMIN_TIMEOUT, Action, call};

@@ -106,8 +106,8 @@ impl CommandError {
             Self::AmbiguousBranch(meant, source) => (branch_selection::question(meant, *source), Vec::new()),
             Self::ClockJump(target, jump) => (print::clock_jump(*target, jump), Vec::new()),
         };
-        let (message, causes) =
-            (redacted(&message), causes.iter().map(|cause| redacted(cause)).collect::<Vec<_>>());
+        let message = redacted(&message);
+        let causes = causes.iter().map(|cause| redacted(cause)).collect::<Vec<_>>();
         let code = self.code();
         if as_json {
             let (retryable, effect) = match self {

@@ -353,7 +353,8 @@ enum ExitReason {
 /// Logs the ignored environment variables that may have been meant as settings.
 fn warn_about_ignored_variables(loaded: &Loaded) {
     for unread in &loaded.unread {
-        let (variable, instead) = (&unread.name, unread.instead());
+        let variable = &unread.name;
+        let instead = unread.instead();
         tracing::warn!(variable, instead, "ignoring an environment variable that is not a setting");
     }
 }
@@ -430,7 +431,8 @@ async fn run_node(
     let mut reporters = JoinSet::new();
     reporters.spawn(service_manager::watchdog(node.clone()));
     reporters.spawn({
-        let (node, config) = (node.clone(), Arc::clone(&config));
+        let node = node.clone();
+        let config = Arc::clone(&config);
         async move { cloudwatch::report(node, &config).await }
     });
     let mut reload = Reloader::new(loaded, node.clone(), level);

@@ -119,7 +119,8 @@ async fn append_and_read_allocations_stay_within_bounds() {
         tenant: TenantName::parse("default").unwrap(),
         name: StreamName::parse(name).unwrap(),
     };
-    let (small, large) = (stream("small"), stream("large"));
+    let small = stream("small");
+    let large = stream("large");
     for stream in [&small, &large] {
         node.create_stream(stream, StreamConfig::default()).await.unwrap();
     }

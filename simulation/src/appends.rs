@@ -154,7 +154,8 @@ impl Stream {
             if known.epoch != epoch {
                 *known = ProducerState { epoch, batches: Vec::new() };
             }
-            let (records, base) = (values.len() as u32, self.values.len() as u64);
+            let records = values.len() as u32;
+            let base = self.values.len() as u64;
             known.batches.push(AcceptedBatch { sequence, records, base, time: None });
             let forgotten = known.batches.len().saturating_sub(RETAINED_BATCHES);
             known.batches.drain(..forgotten);

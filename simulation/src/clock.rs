@@ -71,7 +71,8 @@ impl SimClock {
     /// Attaches the clock to a new process's runtime when the machine's monotonic time is `age`.
     pub(crate) fn start_process_at(&self, age: Duration) {
         let mut inner = self.inner.lock();
-        (inner.before, inner.process_start) = (age, Some(Instant::now()));
+        inner.before = age;
+        inner.process_start = Some(Instant::now());
     }
 
     /// Converts the machine's monotonic time `age` to an `Instant` of the current process's runtime.

@@ -130,7 +130,8 @@ impl Cluster {
     pub fn turn(&mut self) -> Result<()> {
         self.now += TIME_STEP;
         self.wires.deliver(self.now);
-        let (mut ended, mut restarted) = (Vec::new(), Vec::new());
+        let mut ended = Vec::new();
+        let mut restarted = Vec::new();
         for (at, machine) in self.machines.iter_mut().enumerate() {
             machine.run(self.now);
             match machine.failure() {

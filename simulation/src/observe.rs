@@ -25,7 +25,8 @@ pub fn is_failure(error: &anyhow::Error) -> bool {
 pub async fn now(node: &Node) -> Result<Log> {
     let tenant = TenantName::parse("default")?;
     let page = node.list_streams(&tenant, "", None, 1000).await?;
-    let (mut log, mut fenced) = (Log::new(), Vec::new());
+    let mut log = Log::new();
+    let mut fenced = Vec::new();
     for info in page.streams {
         let name = info.stream.name.as_str().to_owned();
         let values = read(node, &name, None).await.with_context(|| format!("reading {name}"))?;

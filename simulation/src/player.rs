@@ -129,7 +129,8 @@ impl Player {
         let open = |stream: &TrackedStream| stream.pending.is_none() || stream.unacked.is_some();
         let open = self.streams.iter().filter(|(_, stream)| open(stream));
         let Some((name, tracked)) = open.choose(random) else { return Ok(false) };
-        let (name, unacked) = (name.clone(), tracked.unacked.is_some());
+        let name = name.clone();
+        let unacked = tracked.unacked.is_some();
         let stream = if unacked { None } else { tracked.now.clone() };
         (&name, node.latest_time()).hash(&mut self.history);
         let played = match stream {
@@ -212,7 +213,8 @@ impl Player {
                 let was_made = false;
                 stream.resolve(by, was_made);
             } else {
-                let (seen, expected) = (summarise(seen), summarise(expected.as_ref()));
+                let seen = summarise(seen);
+                let expected = summarise(expected.as_ref());
                 let possible = possible.map(|possible| summarise(possible.as_ref()));
                 anyhow::bail!("stream {name} is {seen}, it should be {expected} (or {possible:?})");
             }

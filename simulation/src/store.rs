@@ -305,8 +305,10 @@ impl ObjectStore for FaultyStore {
         if fault != Fault::CorruptBody || found.range.is_empty() {
             return Ok(found);
         }
-        let (meta, range, attributes, extensions) =
-            (found.meta.clone(), found.range.clone(), found.attributes.clone(), found.extensions.clone());
+        let meta = found.meta.clone();
+        let range = found.range.clone();
+        let attributes = found.attributes.clone();
+        let extensions = found.extensions.clone();
         let mut body = found.bytes().await?.to_vec();
         let at = self.random_below(body.len());
         if self.random_below(2) == 0 {
@@ -320,9 +322,11 @@ impl ObjectStore for FaultyStore {
 
     fn delete_stream(&self, paths: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
         // Delete with one request per object, as the archive's store does.
-        let (inner, state) = (Arc::clone(&self.inner), Arc::clone(&self.state));
+        let inner = Arc::clone(&self.inner);
+        let state = Arc::clone(&self.state);
         let delete = move |path: Result<Path>| {
-            let (inner, state) = (Arc::clone(&inner), Arc::clone(&state));
+            let inner = Arc::clone(&inner);
+            let state = Arc::clone(&state);
             async move {
                 let path = path?;
                 let (latency, fault) = state.lock().draw(Access::Write);
@@ -373,7 +377,8 @@ impl FaultyStore {
         prefix: Option<&Path>,
         list: BoxStream<'static, Result<ObjectMeta>>,
     ) -> BoxStream<'static, Result<ObjectMeta>> {
-        let (state, prefix) = (Arc::clone(&self.state), prefix.map(ToString::to_string).unwrap_or_default());
+        let state = Arc::clone(&self.state);
+        let prefix = prefix.map(ToString::to_string).unwrap_or_default();
         async move {
             let (latency, fault) = state.lock().draw(Access::Read);
             tokio::time::sleep(latency).await;

@@ -106,14 +106,16 @@ impl World {
     /// Hydrates the archive onto a new disk as the branch `restored`. The new disk replaces the machine's disk, and `config` is switched to
     /// the new branch.
     pub fn restore(&mut self, config: &mut Config, seed: u64) -> Result<()> {
-        let (disk, branch) = (SimDisk::new(seed), BranchName::parse("restored")?);
+        let disk = SimDisk::new(seed);
+        let branch = BranchName::parse("restored")?;
         let options = HydrateOptions {
             branch: Some(branch.clone()),
             disk: Arc::new(disk.clone()),
             ..HydrateOptions::new(NodeId::new(config.node.id))
         };
         let parent = config.archive.branch.clone().unwrap_or_default();
-        let (store, data) = (self.store(), &config.node.data);
+        let store = self.store();
+        let data = &config.node.data;
         self.live(duramen_restore_core::hydrate(&store, &parent, &Target::LatestPerShard, data, &options))?;
         self.disk = disk;
         config.archive.branch = Some(branch);

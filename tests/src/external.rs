@@ -1,6 +1,5 @@
 //! External tools that some tests need. They are not built from this repository, and may be missing from a machine.
 
-use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 

@@ -65,10 +65,14 @@ async fn serve(
     while let Ok((socket, _)) = listener.accept().await {
         // Keeps small responses from waiting for the TCP acknowledgement of earlier ones. A failure here only makes them slower.
         let _ = socket.set_nodelay(true);
-        let (service, writes, replaces) = (service.clone(), Arc::clone(&writes), replaces.clone());
+        let service = service.clone();
+        let writes = Arc::clone(&writes);
+        let replaces = replaces.clone();
         let requests = Arc::clone(&requests);
         let service = service_fn(move |request: hyper::Request<hyper::body::Incoming>| {
-            let (service, writes, replaces) = (service.clone(), Arc::clone(&writes), replaces.clone());
+            let service = service.clone();
+            let writes = Arc::clone(&writes);
+            let replaces = replaces.clone();
             requests.fetch_add(1, Ordering::Relaxed);
             async move {
                 let _one_at_a_time = match *request.method() {

@@ -37,7 +37,8 @@ impl Load {
         let stop = Arc::new(AtomicBool::new(false));
         let writers = streams.iter().map(|(stream, ack)| {
             let url = format!("{url}/v1/tenants/default/streams/{stream}/records?ack={ack}");
-            let (stop, stream) = (Arc::clone(&stop), (*stream).to_owned());
+            let stop = Arc::clone(&stop);
+            let stream = (*stream).to_owned();
             let acknowledged = Arc::new(AtomicU64::new(0));
             let count = Arc::clone(&acknowledged);
             let write = move || {
@@ -104,7 +105,8 @@ impl Written {
 
 /// Reads a stream that a [`Load`] appended to, and returns the record numbers. The result is empty if the stream does not exist.
 pub fn numbers(url: &str, stream: &str) -> Result<Vec<u64>> {
-    let (agent, mut numbers) = (agent(), Vec::new());
+    let agent = agent();
+    let mut numbers = Vec::new();
     loop {
         let from = numbers.len();
         let url = format!("{url}/v1/tenants/default/streams/{stream}/records?from={from}&limit=100");

@@ -33,7 +33,8 @@ impl OtherHost {
     fn set_up(&self) -> Result<()> {
         let Self { name, .. } = self;
         // Interface names must be short.
-        let (here, there) = (format!("{name}a"), format!("{name}b"));
+        let here = format!("{name}a");
+        let there = format!("{name}b");
         ip(&["netns", "add", name])?;
         ip(&["link", "add", &here, "type", "veth", "peer", "name", &there, "netns", name])?;
         ip(&["addr", "add", &format!("{}/24", self.here()), "dev", &here])?;

@@ -24,7 +24,8 @@ impl Proxy {
     pub fn start(name: &str, config: &str, address: SocketAddr) -> Result<Option<Self>> {
         let Some(program) = tool(name)? else { return Ok(None) };
         let directory = tempfile::tempdir()?;
-        let (file, mut command) = (directory.path().join("config"), Command::new(program));
+        let file = directory.path().join("config");
+        let mut command = Command::new(program);
         if name == "nginx" {
             let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
                 .map(|kind| format!("{kind}_temp_path {kind};"))

@@ -20,7 +20,9 @@ pub struct Block {
 /// Each block is named after the most recent bold text at the start of a line, or else after the section.
 pub fn shell_blocks(document: &str, section: &str) -> Vec<Block> {
     let mut blocks: Vec<Block> = Vec::new();
-    let (mut inside, mut fence, mut name) = (false, None, section.to_owned());
+    let mut inside = false;
+    let mut fence = None;
+    let mut name = section.to_owned();
     for line in document.lines() {
         match fence {
             None if line.starts_with("## ") => inside = line.trim_start_matches('#').trim() == section,

@@ -133,7 +133,8 @@ fn append_without_retries(
     stop: &AtomicBool,
     count: &AtomicUsize,
 ) -> Result<Vec<String>> {
-    let (mut acknowledged, mut sent) = (Vec::new(), 0);
+    let mut acknowledged = Vec::new();
+    let mut sent = 0;
     while !stop.load(Ordering::Relaxed) {
         sent += 1;
         let value = format!("{name} {sent}");
@@ -158,7 +159,8 @@ fn graceful_leader_stop_neither_rejects_nor_loses_appends() -> Result<()> {
         let leader = cluster.leader()?;
         cluster.nodes.swap(0, leader);
         let (leads, others) = cluster.nodes.split_at_mut(1);
-        let (stop, count) = (&AtomicBool::new(false), &AtomicUsize::new(0));
+        let stop = &AtomicBool::new(false);
+        let count = &AtomicUsize::new(0);
         let until_more = || {
             let goal = count.load(Ordering::Relaxed) + 20;
             Deadline::after_secs(30).wait(|| {
@@ -189,7 +191,8 @@ fn graceful_leader_stop_neither_rejects_nor_loses_appends() -> Result<()> {
         leads[0].start_again()?;
         cluster.wait_until_healthy(0)?;
     }
-    let (url, stream) = (cluster.nodes[0].client_url(), StreamName::parse("plain")?);
+    let url = cluster.nodes[0].client_url();
+    let stream = StreamName::parse("plain")?;
     let mut found = tokio::runtime::Runtime::new()?.block_on(read_all(&url, &stream))?;
     found.sort();
     let count = found.len();

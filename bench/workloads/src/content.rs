@@ -79,9 +79,11 @@ fn text(random: &mut SmallRng, bytes: usize) -> Vec<u8> {
     const PATHS: [&str; 6] = ["orders", "customers", "invoices", "parcels", "stock", "sessions"];
     let mut value = String::with_capacity(bytes + 160);
     while value.len() < bytes {
-        let (verb, path) = (VERBS[random.random_range(0..5)], PATHS[random.random_range(0..6)]);
-        let (id, micros, user) =
-            (random.random_range(0..10_000_000), random.random_range(90..90_000), random.random::<u32>());
+        let verb = VERBS[random.random_range(0..5)];
+        let path = PATHS[random.random_range(0..6)];
+        let id = random.random_range(0..10_000_000);
+        let micros = random.random_range(90..90_000);
+        let user = random.random::<u32>();
         value.push_str(&format!(
             "{{\"level\":\"info\",\"method\":\"{verb}\",\"path\":\"/v1/{path}/{id}\",\"status\":200,\
              \"micros\":{micros},\"user\":\"{user:08x}\"}}\n"
@@ -99,7 +101,8 @@ mod tests {
     fn records_have_the_requested_size_and_differ() {
         for content in [Content::Text, Content::Random, Content::Mixed] {
             let mut records = Records::new(content, 1024, 1);
-            let (first, second) = (records.next().clone(), records.next().clone());
+            let first = records.next().clone();
+            let second = records.next().clone();
             assert_eq!(first.value.as_ref().unwrap().len(), 1024);
             assert_ne!(first, second);
         }

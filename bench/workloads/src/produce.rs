@@ -87,7 +87,8 @@ pub async fn one_at_a_time(target: &Target, workload: &str, how: Singles) -> Res
             let stream = stream(workload, number);
             let options = AppendOptions { acknowledgement: target.ack, ..AppendOptions::default() };
             tokio::spawn(async move {
-                let (stream, mut latencies) = (stream?, Latencies::new()?);
+                let stream = stream?;
+                let mut latencies = Latencies::new()?;
                 let mut begun = clock.monotonic();
                 while begun < seconds {
                     if as_calls {
@@ -270,7 +271,8 @@ pub(crate) async fn scheduled_with(
         .zip(records)
         .enumerate()
         .map(|(number, ((client, appender), records))| {
-            let ((due, pending), stop) = (mpsc::unbounded_channel(), Arc::clone(stop));
+            let (due, pending) = mpsc::unbounded_channel();
+            let stop = Arc::clone(stop);
             tokio::spawn(async move {
                 let sent = send_on_schedule(&appender, records, how, begin, number, due, &stop);
                 let (sent, latencies) = tokio::join!(sent, collect_latencies(pending, how.clock));

@@ -35,7 +35,8 @@ impl Relays {
             .map(|_| std::net::TcpListener::bind("127.0.0.1:0"))
             .collect::<Result<Vec<_>, _>>()?;
         let addresses = listeners.iter().map(std::net::TcpListener::local_addr).collect::<Result<_, _>>()?;
-        let (one_way, (_stop, stopped)) = (Arc::default(), oneshot::channel());
+        let one_way = Arc::default();
+        let (_stop, stopped) = oneshot::channel();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         for (listener, target) in listeners.into_iter().zip(targets) {
             runtime.spawn(accept(listener, *target, Arc::clone(&one_way)));
@@ -66,14 +67,16 @@ async fn relay(mut client: TcpStream, target: SocketAddr, delay: Arc<Mutex<Durat
     let mut server = TcpStream::connect(target).await?;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
-    let ((from_client, to_client), (from_server, to_server)) = (client.split(), server.split());
+    let (from_client, to_client) = client.split();
+    let (from_server, to_server) = server.split();
     tokio::try_join!(forward(from_client, to_server, &delay), forward(from_server, to_client, &delay))
         .map(drop)
 }
 
 /// Keeps reading while earlier chunks wait, so the delay doesn't limit the bandwidth.
 async fn forward(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, delay: &Mutex<Duration>) -> Result<()> {
-    let (clock, (sender, mut chunks)) = (SystemClock::new(), mpsc::channel(MAX_CHUNKS));
+    let clock = SystemClock::new();
+    let (sender, mut chunks) = mpsc::channel(MAX_CHUNKS);
     let read = async move {
         let mut buffer = vec![0; CHUNK_BYTES];
         while let length @ 1.. = from.read(&mut buffer).await? {
@@ -99,7 +102,8 @@ mod tests {
 
     #[tokio::test]
     async fn round_trip_takes_at_least_the_delay() {
-        let (listener, delay) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Duration::from_millis(100));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let delay = Duration::from_millis(100);
         let relays = Relays::start(&[listener.local_addr().unwrap()]).unwrap();
         let mut client = TcpStream::connect(relays.addresses[0]).await.unwrap();
         let mut server = listener.accept().await.unwrap().0;

@@ -79,7 +79,8 @@ async fn restore(arguments: &[String]) -> Result<(Duration, duramen_restore::Rea
     let [what, url, name, rest @ ..] = arguments else { anyhow::bail!("a restore needs a URL and a branch") };
     let clock = SystemClock::new();
     let store = Store::open(url, &StoreOptions::default(), Arc::new(clock), Random::from_system()).await?;
-    let (parent, name) = (BranchName::parse(PARENT_BRANCH)?, BranchName::parse(name)?);
+    let parent = BranchName::parse(PARENT_BRANCH)?;
+    let name = BranchName::parse(name)?;
     if what == VERIFY {
         let report = duramen_restore::verify(&store, &name, &VerifyOptions::new(Depth::Full)).await?;
         anyhow::ensure!(report.is_clean(), "the archive is corrupt: {report:?}");

@@ -19,7 +19,9 @@ pub struct Secure {
 impl Secure {
     pub fn new() -> Result<Arc<Self>> {
         let authority = Authority::new()?;
-        let (ca, own, peer) = (authority.file(), authority.for_loopback()?, authority.for_peer()?);
+        let ca = authority.file();
+        let own = authority.for_loopback()?;
+        let peer = authority.for_peer()?;
         let (token, file) =
             (Secret::from_random(rand::rngs::StdRng::from_os_rng().random()), ca.with_file_name("token"));
         std::fs::File::create(&file)?.write_all(token.expose().as_bytes())?;

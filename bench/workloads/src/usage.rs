@@ -21,7 +21,8 @@ pub fn cpu(pid: u32) -> Result<Duration> {
     // The process name is in parentheses and may contain any character.
     let fields = stat.rsplit_once(')').map_or("", |(_, fields)| fields);
     let mut ticks = fields.split_whitespace().skip(11).map_while(|field| field.parse::<u64>().ok());
-    let (user, system) = (ticks.next(), ticks.next());
+    let user = ticks.next();
+    let system = ticks.next();
     let ticks =
         user.zip(system).map(|(user, system)| user + system).context("/proc/PID/stat has no times")?;
     Ok(Duration::from_millis(ticks * 1000 / TICKS_PER_SECOND))

@@ -121,7 +121,8 @@ pub struct FeatureLevels {
 
 impl FeatureLevels {
     pub fn new(active: FeatureLevel, nodes: Vec<NodeLevels>) -> Self {
-        let (active, supported) = (active.get(), nodes.iter().map(|node| node.supported).min().flatten());
+        let active = active.get();
+        let supported = nodes.iter().map(|node| node.supported).min().flatten();
         Self { active, available: active.max(supported.unwrap_or_default()), nodes }
     }
 }

@@ -62,7 +62,9 @@ impl AccessProblem {
     }
 
     pub(crate) fn error(self, store: &Store, reason: impl Into<String>) -> Error {
-        let (key, url, reason) = (self.code().into(), Arc::clone(store.url()), reason.into());
+        let key = self.code().into();
+        let url = Arc::clone(store.url());
+        let reason = reason.into();
         let operation = Operation::Read;
         match self {
             Self::Moved => Error::Newer { key, url, reason: DecodeError::invalid("archive", reason) },

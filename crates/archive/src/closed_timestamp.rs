@@ -160,7 +160,8 @@ impl Closed {
             let shard = u16::try_from(item.shard).map_err(|_| {
                 DecodeError::invalid(FRAME.what, format!("{} is not a valid shard number", item.shard))
             })?;
-            let (end, closed) = (Index::new(item.end), HybridTime::from_micros(item.closed));
+            let end = Index::new(item.end);
+            let closed = HybridTime::from_micros(item.closed);
             Ok(ClosedShard { shard: ShardId::new(shard), end, closed })
         });
         let shards = shards.collect::<Result<Vec<_>, DecodeError>>()?;
@@ -274,7 +275,8 @@ impl ClosedTimeSearch {
     /// Starts with the closed timestamps that follow from the archived entries and the branch's restore position.
     async fn archived(view: &BranchView) -> Result<Self> {
         let cut = view.branch().cut.as_ref().map_or(HybridTime::ZERO, |cut| cut.time);
-        let (ends, closed) = (BTreeMap::new(), BTreeMap::new());
+        let ends = BTreeMap::new();
+        let closed = BTreeMap::new();
         let mut known = Self {
             ends,
             closed,

@@ -95,13 +95,14 @@ impl<'a> ArchiveCopy<'a> {
         observer: &'a (dyn Fn(Progress) + Sync),
     ) -> Result<Self> {
         destination::check_separate(source, destination)?;
-        let (identity, relocation) = (Identity::open(source).await?, Relocation::to(destination));
+        let identity = Identity::open(source).await?;
+        let relocation = Relocation::to(destination);
         let is_fenced = match Relocation::read(source).await? {
             Some(other) if other != relocation => return Err(other.error(source).into()),
             found => found.is_some(),
         };
-        let (fence, transfer) =
-            (Fence { source, identity, relocation }, Transfer { source, destination, observer });
+        let fence = Fence { source, identity, relocation };
+        let transfer = Transfer { source, destination, observer };
         Ok(Self { source, destination, identity, fence, transfer, is_fenced })
     }
 
@@ -112,7 +113,8 @@ impl<'a> ArchiveCopy<'a> {
         if stage < Stage::Finished {
             destination::inspect(self.destination, self.identity, &ends).await?;
             let plan = self.transfer.plan(&Selection::new(&ends, stage)).await?;
-            (report.copied, report.ignored) = (plan.totals, plan.ignored);
+            report.copied = plan.totals;
+            report.ignored = plan.ignored;
         }
         Ok(report)
     }
@@ -250,7 +252,8 @@ impl<'a> ArchiveCopy<'a> {
     }
 
     fn report(&self, stage: Stage) -> CopyReport {
-        let (fenced, finished) = (stage >= Stage::Fenced, stage == Stage::Finished);
+        let fenced = stage >= Stage::Fenced;
+        let finished = stage == Stage::Finished;
         CopyReport { fenced, finished, key_id: self.destination.key_id(), ..CopyReport::default() }
     }
 }

@@ -43,7 +43,8 @@ impl DeletionMarker {
     ) -> BoxFuture<'a, Result<Self, HistoryError>> {
         Box::pin(async move {
             let store = view.store();
-            let (manifests, mut notes) = (next_manifests(view).await?, BTreeMap::new());
+            let manifests = next_manifests(view).await?;
+            let mut notes = BTreeMap::new();
             for branch in view.line().map(|branch| branch.name.clone()).collect::<Vec<_>>() {
                 let mut numbers = Vec::new();
                 for shard in view.shard_ids() {

@@ -267,7 +267,9 @@ impl ObjectKey {
             ShardFolder::Segments => {
                 let (first, rest) = name.split_once('-')?;
                 let (end, id) = rest.split_once('-')?;
-                let (first, end, id) = (first.parse().ok()?, end.parse().ok()?, id.parse().ok()?);
+                let first = first.parse().ok()?;
+                let end = end.parse().ok()?;
+                let id = id.parse().ok()?;
                 Self::Segment { branch, shard, first, end, id }
             }
         })

@@ -27,7 +27,8 @@ impl Present {
         if self.branch.as_ref() != Some(&row.branch) {
             let folder = ShardFolder::Segments.prefix(&row.branch, row.shard);
             let before = format!("{folder}{:020}", row.row.first);
-            (self.listed, self.ahead) = (self.store.list(&folder, Some(&before)).boxed(), None);
+            self.listed = self.store.list(&folder, Some(&before)).boxed();
+            self.ahead = None;
             self.branch = Some(row.branch.clone());
         }
         let key = row.key().to_string();

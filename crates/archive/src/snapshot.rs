@@ -98,7 +98,8 @@ impl Snapshot {
 
     /// The key under which the snapshot belongs.
     pub fn key(&self) -> ObjectKey {
-        let (shard, index) = (self.state.shard(), self.state.end());
+        let shard = self.state.shard();
+        let index = self.state.end();
         ObjectKey::Snapshot { branch: self.branch.clone(), shard, index }
     }
 
@@ -126,7 +127,8 @@ impl Snapshot {
         if found == (archive, branch, shard, row.index, row.chain) {
             return Ok(());
         }
-        let (index, expected) = (self.state.end(), row.index);
+        let index = self.state.end();
+        let expected = row.index;
         let reason = format!(
             "its identity or chain value is wrong: it is for archive {}, branch {}, shard {}, index {index}, and should be for archive \
              {archive}, branch {branch}, shard {shard}, index {expected}",
@@ -202,7 +204,8 @@ mod tests {
     fn check_rejects_a_snapshot_under_the_wrong_key() {
         let snapshot = snapshot(60);
         let row = snapshot.row(&snapshot.encode());
-        let (archive, shard) = (snapshot.archive, snapshot.state.shard());
+        let archive = snapshot.archive;
+        let shard = snapshot.state.shard();
         snapshot.check(archive, &snapshot.branch, shard, &row).unwrap();
         let other = BranchName::parse("other").unwrap();
         let error = snapshot.check(archive, &other, shard, &row).unwrap_err();

@@ -153,7 +153,8 @@ impl Store {
         let location = options::StoreUrl::parse(url, options)?;
         let open::OpenedStore { objects, prefix, credentials } = open::open(&location, &clock).await?;
         let new = Self::new(objects, prefix, clock, random);
-        let (url, limits) = (Arc::clone(&location.display_url), Limits::from(&location.options));
+        let url = Arc::clone(&location.display_url);
+        let limits = Limits::from(&location.options);
         let keyring = Arc::new(Keyring::new(location.key.clone(), location.key_id));
         let is_remote = !matches!(location.scheme, options::Scheme::Memory | options::Scheme::File);
         let location = Some(Arc::new(location));
@@ -496,7 +497,8 @@ impl Store {
     }
 
     fn undecodable(&self, key: String, error: FormatError) -> Error {
-        let (key, url) = (key.into(), Arc::clone(&self.inner.url));
+        let key = key.into();
+        let url = Arc::clone(&self.inner.url);
         match error {
             FormatError::Damaged(reason) if crate::relocation::is_marker_error(&reason) => {
                 crate::AccessProblem::Moved

@@ -16,7 +16,8 @@ pub fn last_token_table<'a>(
         let tenant = TenantName::parse(RESERVED_TENANT).expect("reserved names keep the rules");
         let name = StreamName::parse(ACCESS_STREAM).expect("reserved names keep the rules");
         let shard = shard_of(&tenant, &name, view.identity().shards);
-        let (rows, start) = (view.shard(shard).await?, view.log(shard).await?.start().end);
+        let rows = view.shard(shard).await?;
+        let start = view.log(shard).await?.start().end;
         if rows.tip().end == start {
             return Ok(None);
         }

@@ -239,7 +239,8 @@ mod tests {
     #[tokio::test]
     async fn findings_remain_until_an_equally_deep_verification() {
         let store = memory();
-        let (mut known, mut micros) = (BTreeMap::new(), 0);
+        let mut known = BTreeMap::new();
+        let mut micros = 0;
         let mut standing = async |depth: Depth, branch: &str, found: &[(&str, &str)]| {
             micros += 10;
             let finding = |(key, problem): &(&str, &str)| Finding {
@@ -267,7 +268,8 @@ mod tests {
             (times, standing.findings.into_iter().collect::<Vec<_>>().join(" "))
         };
         let of = |full, quick, found: &str| ([full, quick], found.to_owned());
-        let (one, two) = (("a", "it is damaged"), ("a", "it has 3 bytes"));
+        let one = ("a", "it is damaged");
+        let two = ("a", "it has 3 bytes");
         assert_eq!(standing(Depth::Quick, "main", &[]).await, of(0, 10, ""));
         assert_eq!(standing(Depth::Quick, "main", &[("q", "it is missing")]).await, of(0, 20, "q"));
         assert_eq!(standing(Depth::Quick, "main", &[]).await, of(0, 30, ""));

@@ -69,7 +69,8 @@ impl BranchView {
 
     /// Opens several branches, whose views share the manifest logs that they have in common.
     pub async fn open_all(store: &Store, branches: &[BranchName]) -> Result<Vec<Self>> {
-        let (mut views, mut logs) = (Vec::new(), BTreeMap::new());
+        let mut views = Vec::new();
+        let mut logs = BTreeMap::new();
         for branch in branches {
             let mut inner =
                 Arc::into_inner(Self::open(store, branch).await?.inner).expect("it was not cloned");

@@ -305,9 +305,11 @@ impl Client {
         Req: Clone,
         Fut: Future<Output = Result<Response<Res>, Status>>,
     {
-        let (mut since, mut backoff) = (self.clock().monotonic(), retry::backoff(self.clock()).build());
+        let mut since = self.clock().monotonic();
+        let mut backoff = retry::backoff(self.clock()).build();
         loop {
-            let (failovers, leader) = (self.failovers(), stream.and_then(|stream| self.leader_of(stream)));
+            let failovers = self.failovers();
+            let leader = stream.and_then(|stream| self.leader_of(stream));
             let error = match self.attempt(leader, name, effect, message.clone(), &send).await {
                 Ok(response) => return Ok(response),
                 Err(error) => error,

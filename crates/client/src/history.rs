@@ -46,7 +46,8 @@ impl Client {
         page_size: u32,
         page: Option<&str>,
     ) -> Result<StreamEvents, Error> {
-        let (call, page_token) = ("reading a stream's history", page.unwrap_or_default().to_owned());
+        let call = "reading a stream's history";
+        let page_token = page.unwrap_or_default().to_owned();
         let request = v1::GetStreamHistoryRequest {
             tenant: self.tenant().to_string(),
             stream: stream.to_string(),
@@ -68,7 +69,8 @@ impl Client {
         page_size: u32,
         page: Option<&str>,
     ) -> Result<StreamEvents, Error> {
-        let (call, page_token) = ("listing deleted streams", page.unwrap_or_default().to_owned());
+        let call = "listing deleted streams";
+        let page_token = page.unwrap_or_default().to_owned();
         let request = v1::ListDeletedStreamsRequest {
             tenant: self.tenant().to_string(),
             prefix: prefix.to_owned(),

@@ -79,7 +79,8 @@ impl Client {
             entry.acks >= MIN_ACKS_FOR_LOOKUP && entry.acks.is_power_of_two()
         });
         if is_due == Some(true) {
-            let (client, stream) = (self.clone(), stream.clone());
+            let client = self.clone();
+            let stream = stream.clone();
             tokio::spawn(async move { client.find_leader(&stream).await });
         }
     }

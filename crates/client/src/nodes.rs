@@ -70,7 +70,8 @@ impl Nodes {
         connect_timeout: Duration,
     ) -> Result<Self, Error> {
         let hosts = urls.iter().map(|url| Host::new(url, credentials)).collect::<Result<_, _>>()?;
-        let (is_multi_node, mut node_timeout) = (urls.len() > 1, connect_timeout);
+        let is_multi_node = urls.len() > 1;
+        let mut node_timeout = connect_timeout;
         if is_multi_node {
             node_timeout = (connect_timeout / 5).max(MIN_NODE_TIMEOUT);
             let for_all = node_timeout.saturating_mul(u32::try_from(urls.len()).unwrap_or(u32::MAX));
@@ -131,11 +132,9 @@ impl Nodes {
     }
 
     async fn connect_any(self) -> ConnectResult {
-        let (first, node_timeout, mut failed) = (
-            self.next.load(Ordering::Relaxed),
-            self.node_timeout,
-            io::Error::other("no address to connect to"),
-        );
+        let first = self.next.load(Ordering::Relaxed);
+        let node_timeout = self.node_timeout;
+        let mut failed = io::Error::other("no address to connect to");
         for at in first..first + self.hosts.len() {
             let host = &self.hosts[at % self.hosts.len()];
             let late = |_| {

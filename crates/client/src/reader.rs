@@ -102,7 +102,8 @@ impl ReadBatch {
         for record in &self.decode()? {
             let record = record?;
             if self.wanted.contains(&record.offset) {
-                let (offset, record) = (record.offset, record.to_record());
+                let offset = record.offset;
+                let record = record.to_record();
                 wanted.push(ReadRecord { offset, time: self.time, record });
             }
         }

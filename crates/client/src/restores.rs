@@ -165,8 +165,8 @@ impl Client {
             dry_run: options.dry_run,
         };
         // A retry after the first attempt has finished would roll the stream back again.
-        let (call, effect) =
-            ("restoring a stream", if options.dry_run { Effect::None } else { Effect::Once });
+        let call = "restoring a stream";
+        let effect = if options.dry_run { Effect::None } else { Effect::Once };
         let extended = v1::RestoreTopicRequest {
             restore: Some(request),
             keep_new: options.keep_new,
@@ -192,8 +192,8 @@ impl Client {
             dry_run: options.dry_run,
             page_token: page.unwrap_or_default().to_owned(),
         };
-        let (call, effect) =
-            ("restoring a tenant", if options.dry_run { Effect::None } else { Effect::Once });
+        let call = "restoring a tenant";
+        let effect = if options.dry_run { Effect::None } else { Effect::Once };
         let page = self
             .call(call, effect, request, |mut log, request| async move { log.restore_tenant(request).await })
             .await?;
@@ -216,7 +216,8 @@ impl Client {
         stream: &StreamName,
         id: Option<StreamId>,
     ) -> Result<StreamRestore, Error> {
-        let (call, request) = ("describing a restore", self.select_restore(stream, id));
+        let call = "describing a restore";
+        let request = self.select_restore(stream, id);
         let restore = self
             .call(call, Effect::None, request, |mut log, request| async move {
                 log.get_stream_restore(request).await
@@ -252,7 +253,8 @@ impl Client {
         stream: &StreamName,
         id: Option<StreamId>,
     ) -> Result<StreamRestore, Error> {
-        let (call, request) = ("cancelling a restore", self.select_restore(stream, id));
+        let call = "cancelling a restore";
+        let request = self.select_restore(stream, id);
         let restore = self
             .call(call, Effect::Once, request, |mut log, request| async move {
                 log.cancel_stream_restore(request).await
@@ -267,7 +269,8 @@ impl Client {
         page_size: u32,
         page: Option<&str>,
     ) -> Result<Page<StreamRestore>, Error> {
-        let (call, page_token) = ("listing restores", page.unwrap_or_default().to_owned());
+        let call = "listing restores";
+        let page_token = page.unwrap_or_default().to_owned();
         let request =
             v1::ListStreamRestoresRequest { tenant: self.tenant().to_string(), page_size, page_token };
         let list = self

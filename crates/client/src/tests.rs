@@ -58,7 +58,8 @@ fn in_order(count: u64) -> Vec<u64> {
 /// The reset races with the client's handshake, so the test repeats the connection with varying delays.
 #[tokio::test]
 async fn connect_skips_a_node_that_resets_the_handshake() {
-    let (node, exiting) = (Node::start().await, tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let node = Node::start().await;
+    let exiting = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let urls = format!("http://{},{}", exiting.local_addr().unwrap(), node.url());
     let exiting = exiting.into_std().unwrap();
     exiting.set_nonblocking(false).unwrap();

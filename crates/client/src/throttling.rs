@@ -55,8 +55,10 @@ impl Throttling {
 
     /// Records that the node is delaying a streaming call because of a rate limit.
     pub(crate) fn note_notice(&self) {
-        let (now, mut times) = (self.clock.monotonic(), self.times.lock());
-        (times.progress, times.notified_until) = (now, now + SIGNAL_LIFETIME);
+        let now = self.clock.monotonic();
+        let mut times = self.times.lock();
+        times.progress = now;
+        times.notified_until = now + SIGNAL_LIFETIME;
     }
 
     /// Wakes the rejected call that has waited longest, because a call that the node had accepted has ended.

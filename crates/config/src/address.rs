@@ -58,7 +58,8 @@ pub(super) fn check_one(address: &str) -> Result<(), InvalidAddress> {
 
 /// Returns every mistake in a comma-separated list of addresses. Whitespace around an entry is allowed.
 pub(super) fn check_list(list: &str) -> Vec<InvalidAddress> {
-    let (mut seen, mut mistakes) = (BTreeSet::new(), Vec::new());
+    let mut seen = BTreeSet::new();
+    let mut mistakes = Vec::new();
     for address in list.split(',').map(str::trim) {
         let mistake = match canonical(address).map(|canonical| seen.insert(canonical)) {
             _ if address.is_empty() => InvalidAddress::new(list, Reason::EmptyEntry),
@@ -160,7 +161,8 @@ mod tests {
 
     #[test]
     fn each_malformed_address_gets_its_reason() {
-        let (long_label, long_name) = (format!("{}:1", "a".repeat(64)), format!("{}a:1", "a.".repeat(127)));
+        let long_label = format!("{}:1", "a".repeat(64));
+        let long_name = format!("{}a:1", "a.".repeat(127));
         for (list, reason) in [
             ("a:1 b:2 c:3", Reason::Separator),
             ("a:1;b:2;c:3", Reason::Separator),

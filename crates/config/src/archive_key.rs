@@ -14,7 +14,8 @@ pub(super) fn configured_key(archive: &Archive) -> Option<String> {
 }
 
 pub(super) fn validate(config: &Config, found: &mut Vec<(&'static str, String)>) {
-    let (archive, key) = (&config.archive, configured_key(&config.archive));
+    let archive = &config.archive;
+    let key = configured_key(&config.archive);
     let source = key.as_deref().and_then(|key| key.parse::<KeySource>().ok());
     if source.as_ref().and_then(KeySource::path).is_some_and(|path| is_inside(path, &config.node.data)) {
         let message =

@@ -121,7 +121,8 @@ impl Config {
 impl Loaded {
     /// The keys of the settings that have a different value in `other`, in declaration order.
     pub fn differences(&self, other: &Self) -> Vec<&'static str> {
-        let (mut one, mut other) = (self.config.clone(), other.config.clone());
+        let mut one = self.config.clone();
+        let mut other = other.config.clone();
         let pairs = one.settings().into_iter().zip(other.settings());
         let differing = pairs.filter(|(one, other)| one.value.toml() != other.value.toml());
         differing.map(|(setting, _)| setting.key).collect()

@@ -201,7 +201,8 @@ impl Loader {
             && let (Some(before), Some(source)) = (&self.config.archive.url, self.sources.get(key))
             && archive_location(before) != archive_location(text)
         {
-            let (before, after) = (redacted_archive(before), redacted_archive(text));
+            let before = redacted_archive(before);
+            let after = redacted_archive(text);
             warn(format!(
                 "{after:?} overrides {before:?} from {source}; set the archive URL in only one place"
             ));
@@ -396,7 +397,8 @@ fn unknown_key_message(key: &str, config: &mut Config) -> String {
 pub(super) fn is_similar(known: &str, given: &str) -> bool {
     let plain =
         |name: &str| name.chars().filter(char::is_ascii_alphanumeric).collect::<String>().to_lowercase();
-    let (known, given) = (plain(known), plain(given));
+    let known = plain(known);
+    let given = plain(given);
     let shared_start = known.chars().zip(given.chars()).take_while(|(a, b)| a == b).count();
     let shared_end = known.chars().rev().zip(given.chars().rev()).take_while(|(a, b)| a == b).count();
     let longest = known.len().max(given.len());

@@ -82,7 +82,8 @@ fn row(setting: &Setting<'_>) -> String {
         Some(limits) => format!("`{}` to `{}`", limits.lowest, limits.highest),
         None => setting.value.kind().description.to_owned(),
     };
-    let (key, description) = (setting.key, join_lines(setting.doc, " "));
+    let key = setting.key;
+    let description = join_lines(setting.doc, " ");
     format!("| `{key}` | `{}` | {default} | {description} | {values} |\n", variable(key))
 }
 

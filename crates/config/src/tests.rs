@@ -237,8 +237,8 @@ fn encryption_setting_is_never_ignored() {
     let with = |text: &str, name: &str, value: &str| {
         problems(&Layers { environment: vec![(format!("DURAMEN_{name}"), value.to_owned())], ..file(text) })
     };
-    let (plain, encrypted) =
-        ("[archive]\nurl = \"s3://b/p\"\n", "[archive]\nurl = \"s3://b/p?key=file:/k\"\n");
+    let plain = "[archive]\nurl = \"s3://b/p\"\n";
+    let encrypted = "[archive]\nurl = \"s3://b/p?key=file:/k\"\n";
     for (text, name, value) in [
         (plain, "ENCRYPTION_ENABLED", "true"),
         (plain, "KMS_KEY_ID", "hunter2"),

@@ -135,7 +135,8 @@ impl Certificate {
 
     /// Rereads the files, which blocks, and switches to them if they have changed. After an error the old certificate stays in use.
     pub fn renew(&self) -> Result<(), String> {
-        let (bytes, file) = (self.files.read()?, self.files.certificate.display());
+        let bytes = self.files.read()?;
+        let file = self.files.certificate.display();
         if bytes != self.loaded.load().bytes {
             let loaded = self.files.parse(bytes)?;
             if let Some(problem) = self.files.validity_problem(&loaded) {
@@ -232,7 +233,9 @@ impl CertificateFiles {
     }
 
     fn identity(&self, chain: &[u8], key: &[u8], warnings: &mut Vec<String>) -> Result<Identity, String> {
-        let (section, file, key_file) = (self.section, self.certificate.display(), self.key.display());
+        let section = self.section;
+        let file = self.certificate.display();
+        let key_file = self.key.display();
         let chain = self.certificates("certificate", &self.certificate, chain, warnings)?;
         let key = KeyFile::parse(key).map_err(|error| self.unusable("key", &self.key, error))?;
         if key.has_further_keys {

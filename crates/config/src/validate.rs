@@ -51,7 +51,8 @@ fn browser_hosts(config: &Config, found: &mut Vec<(&'static str, String)>) {
 }
 
 fn access(config: &Config, found: &mut Vec<(&'static str, String)>) {
-    let (listen, peers) = (&config.listen, &config.peers);
+    let listen = &config.listen;
+    let peers = &config.peers;
     let of_ports = [("listen.certificate", &listen.certificate), ("listen.key", &listen.key)];
     let of_peers =
         [("peers.certificate", &peers.certificate), ("peers.key", &peers.key), ("peers.ca", &peers.ca)];
@@ -202,7 +203,8 @@ fn kafka_addresses(config: &Config, found: &mut Vec<(&'static str, String)>) {
 }
 
 fn sizes(config: &Config, found: &mut Vec<(&'static str, String)>) {
-    let (log, wal) = (&config.log, &config.wal);
+    let log = &config.log;
+    let wal = &config.wal;
     if log.record_limit > log.batch_limit {
         found.push((
             "log.record_limit",

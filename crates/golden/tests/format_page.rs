@@ -89,7 +89,8 @@ fn python_reader_reads_every_golden_file() {
         Ok(output) => output,
         Err(_) => return duramen_testing::skip("there is no python3"),
     };
-    let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let out = String::from_utf8_lossy(&output.stdout);
+    let err = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{out}{err}");
     assert!(out.contains("every other golden file"), "{out}{err}");
 }
@@ -104,7 +105,8 @@ fn python_reader_rejects_altered_files() {
     let copy = std::env::temp_dir().join(format!("duramen-golden-{}", std::process::id()));
     let crates = ["crates/types", "crates/state", "crates/wal", "crates/archive", "crates/replication"];
     for folder in crates {
-        let (from, to) = (root().join(folder).join("tests/golden"), copy.join(folder).join("tests/golden"));
+        let from = root().join(folder).join("tests/golden");
+        let to = copy.join(folder).join("tests/golden");
         std::fs::create_dir_all(&to).unwrap();
         for file in std::fs::read_dir(from).unwrap() {
             let file = file.unwrap();

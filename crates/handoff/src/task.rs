@@ -63,7 +63,8 @@ pub(crate) struct Host(Arc<Task>);
 
 impl Host {
     pub(crate) fn new(runtime: runtime::Id, future: BoxFuture<'static, ()>) -> Self {
-        let (state, future) = (AtomicU8::new(WOKEN), Mutex::new(Some(future)));
+        let state = AtomicU8::new(WOKEN);
+        let future = Mutex::new(Some(future));
         Self(Arc::new(Task { runtime, state, future, host: AtomicWaker::new() }))
     }
 

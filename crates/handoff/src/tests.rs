@@ -25,7 +25,8 @@ fn waiting<T: Send + 'static>(
 
 #[test]
 fn woken_task_runs_on_the_waking_thread_only_if_allowed() {
-    let (own, other) = (runtime(1), runtime(1));
+    let own = runtime(1);
+    let other = runtime(1);
     for (entered, is_allowed, yields, runs_here) in [
         (&own, true, false, true),
         (&own, false, false, false),
@@ -62,7 +63,8 @@ fn panic_ends_only_its_own_task() {
 
 #[test]
 fn aborted_task_is_dropped_even_while_it_is_queued() {
-    let (runtime, resource) = (runtime(1), Arc::new(()));
+    let runtime = runtime(1);
+    let resource = Arc::new(());
     let (signal, task) = waiting(&runtime, std::future::ready(Arc::clone(&resource)));
     run_woken(runtime.handle(), || {
         signal.send(()).unwrap();
@@ -75,8 +77,11 @@ fn aborted_task_is_dropped_even_while_it_is_queued() {
 
 #[test]
 fn busy_task_gives_the_waking_thread_back() {
-    let (runtime, is_back) = (runtime(1), Arc::new(AtomicBool::new(false)));
-    let (seen, mut polls_here, here) = (Arc::clone(&is_back), 0, thread::current().id());
+    let runtime = runtime(1);
+    let is_back = Arc::new(AtomicBool::new(false));
+    let seen = Arc::clone(&is_back);
+    let mut polls_here = 0;
+    let here = thread::current().id();
     let busy = std::future::poll_fn(move |context| {
         polls_here += u32::from(thread::current().id() == here);
         assert!(polls_here < 1_000_000);
@@ -91,7 +96,8 @@ fn busy_task_gives_the_waking_thread_back() {
 
 #[test]
 fn wake_up_during_a_poll_causes_another_poll() {
-    let (runtime, (done, finished)) = (runtime(1), std::sync::mpsc::channel());
+    let runtime = runtime(1);
+    let (done, finished) = std::sync::mpsc::channel();
     let mut is_first = true;
     runtime.spawn(host(std::future::poll_fn(move |context| {
         if std::mem::take(&mut is_first) {
@@ -107,7 +113,8 @@ fn wake_up_during_a_poll_causes_another_poll() {
 #[test]
 fn no_wake_up_is_lost_between_workers_and_outside_threads() {
     const MESSAGES: u64 = 2000;
-    let (runtime, (first, mut last)) = (runtime(4), mpsc::unbounded_channel::<u64>());
+    let runtime = runtime(4);
+    let (first, mut last) = mpsc::unbounded_channel::<u64>();
     for _ in 0..50 {
         let (to, next) = mpsc::unbounded_channel();
         let mut from = std::mem::replace(&mut last, next);

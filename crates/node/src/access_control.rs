@@ -144,11 +144,13 @@ impl Access {
     /// Commits this node's bootstrap token and restrictions if the table lacks them, and drops the bootstrap tokens of removed nodes.
     async fn complete_table(&self) {
         let meta = self.local.shards.meta();
-        let (members, is_sure) = (meta.replica_set().replicas, meta.is_leader());
+        let members = meta.replica_set().replicas;
+        let is_sure = meta.is_leader();
         let has_left = |node| is_sure && members.iter().all(|member| member.number() != node);
         let is_complete = {
             let known = self.store.known.read();
-            let (table, restrictions) = (&known.stored.table, &known.stored.restrictions);
+            let table = &known.stored.table;
+            let restrictions = &known.stored.restrictions;
             table.restrictions == *restrictions
                 && known
                     .own

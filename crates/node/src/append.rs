@@ -241,7 +241,8 @@ impl Appends {
         admission: Admission,
     ) -> PendingAppend {
         let Admission { admitted, budget, place, acknowledgement } = admission;
-        let (records, bytes) = (header.records, u64::from(header.bytes));
+        let records = header.records;
+        let bytes = u64::from(header.bytes);
         let span = traced!(
             "append",
             tenant = %stream.tenant,

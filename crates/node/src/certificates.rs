@@ -17,7 +17,9 @@ pub(crate) async fn watch(
     local: Arc<LocalNode>,
     mut reloads: watch::Receiver<()>,
 ) {
-    let (mut logged, mut logged_warnings, mut failures) = (None, Vec::new(), 0);
+    let mut logged = None;
+    let mut logged_warnings = Vec::new();
+    let mut failures = 0;
     while !local.closing.is_cancelled() {
         let renewing = Arc::clone(&certificate);
         let error = local.blocking.run(move || renewing.renew().err()).await.ok().flatten();

@@ -156,7 +156,8 @@ impl Cursors {
     ) -> Result<CursorInfo> {
         let past_stream = self.reads.as_of.stream_at(stream, time).await?;
         let position = past_stream.stream().cursors.get(cursor).copied().ok_or_else(|| {
-            let (name, at) = (cursor.as_str(), rfc3339(time));
+            let name = cursor.as_str();
+            let at = rfc3339(time);
             let message =
                 format!("stream {stream} had no cursor {name:?} at {at}; check the name and the time");
             Error::new(Code::UnknownCursor, message)

@@ -78,7 +78,9 @@ impl Finalizer {
 
     /// Checks that the archive and every node respond, and that every node supports `level`. Returns the nodes, this one first.
     async fn check(&self, level: FeatureLevel) -> Result<Vec<ReplicaId>> {
-        let (mut nodes, mut silent, mut outdated) = (Vec::new(), Vec::new(), Vec::new());
+        let mut nodes = Vec::new();
+        let mut silent = Vec::new();
+        let mut outdated = Vec::new();
         for (node, has_responded) in self.cluster.probe_nodes().await {
             let levels = self.cluster.peers().and_then(|peers| peers.levels_of(node));
             if !has_responded {

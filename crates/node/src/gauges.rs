@@ -69,7 +69,8 @@ impl Gauges {
         }
         let observed = metrics.observed();
         observed.process();
-        let (mut restores, mut stalled) = (0, 0);
+        let mut restores = 0;
+        let mut stalled = 0;
         for shard in self.local.shards.data_replicas().iter().filter(|shard| shard.is_leader()) {
             for job in shard.view.state.read().restores().jobs().values() {
                 restores += 1;

@@ -37,7 +37,8 @@ impl Transport for Recorder {
         request: Bytes,
         limit: Duration,
     ) -> BoxFuture<'static, Result<Bytes, RpcError>> {
-        let (decoded, exchanges) = (Envelope::decode(&request).unwrap(), Arc::clone(&self.exchanges));
+        let decoded = Envelope::decode(&request).unwrap();
+        let exchanges = Arc::clone(&self.exchanges);
         let sending = self.tcp.send(address, request, limit);
         Box::pin(async move {
             let response = sending.await?;
@@ -160,7 +161,8 @@ async fn requests_of_a_follower_match_golden_files() {
 
     // The golden request names a node that doesn't exist. The follower's own number depends on timing.
     let golden = GOLDEN.assert_golden("peer-leave.bin", &4711_u64.to_le_bytes());
-    let (peers, to) = (follower.0.cluster.peers().unwrap(), leader.0.local.id());
+    let peers = follower.0.cluster.peers().unwrap();
+    let to = leader.0.local.id();
     let response =
         peers.send(to, &Message::decode(RequestKind::Leave.into(), golden.into()).unwrap(), TIMEOUT).await;
     assert!(matches!(&response, Err(RpcError::Refused(reason)) if reason.contains("4711")), "{response:?}");

@@ -49,7 +49,8 @@ impl Inner {
             Err(Invalid::Expired(_)) => "expired",
         };
         self.is_counted.store(true, Ordering::Relaxed);
-        let (tenant, host) = (tenant.map_or("", TenantName::as_str), self.caller.from.ip().to_string());
+        let tenant = tenant.map_or("", TenantName::as_str);
+        let host = self.caller.from.ip().to_string();
         self.node.metrics().access().would_refuse([reason, tenant, &host]);
     }
 }

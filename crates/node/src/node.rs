@@ -181,7 +181,8 @@ impl Node {
 
     /// Reads the certificate's files regularly and at each configuration reload, until the node stops.
     pub fn watch_certificate(&self, certificate: Arc<Certificate>) {
-        let (local, reloads) = (Arc::clone(&self.0.local), self.0.reloads.subscribe());
+        let local = Arc::clone(&self.0.local);
+        let reloads = self.0.reloads.subscribe();
         self.0.monitor.add_certificate(Arc::clone(&certificate));
         self.0.tasks.spawn("certificate reload", certificates::watch(certificate, local, reloads));
     }

@@ -67,7 +67,8 @@ impl ReservedStreams {
             max_record_bytes: MAX_BATCH_BYTES,
             ..Limits::default()
         };
-        let (mut builder, timestamp) = (BatchBuilder::new(limits), self.local.now_millis());
+        let mut builder = BatchBuilder::new(limits);
+        let timestamp = self.local.now_millis();
         let batch = values
             .iter()
             .try_for_each(|value| {
@@ -75,7 +76,8 @@ impl ReservedStreams {
             })
             .and_then(|()| builder.finish(Options::default()))
             .map_err(|error| Error::new(Code::Internal, format!("stream {stream}: {error}")))?;
-        let (header, records) = (BatchHeader { match_offset, ..BatchHeader::of(id, &batch) }, batch.count());
+        let header = BatchHeader { match_offset, ..BatchHeader::of(id, &batch) };
+        let records = batch.count();
         let (sender, outcome) = oneshot::channel();
         self.cluster.check_replicated(shard)?;
         shard.submit(Job::Append(

@@ -264,7 +264,8 @@ impl Retention {
         found: &mut SearchPositions,
     ) -> Result<Offset> {
         let LimitedStream { id, trimmed, next, .. } = *stream;
-        let (view, name) = (Arc::clone(&shard.view), stream.name.clone());
+        let view = Arc::clone(&shard.view);
+        let name = stream.name.clone();
         let kept = self.local.blocking.run(move || view.index.first_kept(id, limit));
         let kept = kept.await.map_err(|error| corrupt(&name, &error))?;
         let first = match kept.map_err(|error| corrupt(&name, &error))? {

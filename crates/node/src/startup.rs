@@ -127,7 +127,8 @@ fn start<'a>(
         let blocking = environment.blocking();
         let Environment { disk, clock, random, store, driver } = environment;
         let (directory, port) = open_directory(&disk, &*network, config).await?;
-        let (hybrid, metrics) = (Arc::new(HybridClock::new(Arc::clone(&clock))), Arc::new(Metrics::new()));
+        let hybrid = Arc::new(HybridClock::new(Arc::clone(&clock)));
+        let metrics = Arc::new(Metrics::new());
         let peer_port = port.as_ref().map(|port| PeerPort {
             network,
             address: config.listen.advertise_peers.clone().unwrap_or_else(|| port.address()),

@@ -200,7 +200,8 @@ impl StreamHistory {
         shard: &Arc<Shard>,
         tenant: &TenantName,
     ) -> Result<(Vec<StreamEvent>, HybridTime)> {
-        let (mut deleted, mut restored) = (Vec::new(), BTreeSet::new());
+        let mut deleted = Vec::new();
+        let mut restored = BTreeSet::new();
         let visit = |event: &Event| {
             match &event.change {
                 Change::Restored(job) if job.spec.source_name == event.name => {
@@ -232,7 +233,8 @@ impl StreamHistory {
         self.cluster.require_level(shard, FeatureLevel::STREAM_RESTORE).await?;
         self.cluster.read_barrier(shard).await?;
         let window_start = self.local.clock.cluster_time().before(self.local.settings.recovery_window);
-        let (mut journal, mut past_states) = (shard.view.state.read().journal().clone(), 0);
+        let mut journal = shard.view.state.read().journal().clone();
+        let mut past_states = 0;
         loop {
             let is_done = journal
                 .events()

@@ -63,8 +63,9 @@ pub(crate) struct StreamRestores {
 
 impl StreamRestores {
     pub(crate) fn new(directory: Arc<Directory>, reads: Arc<Reads>, access: Arc<Access>) -> Self {
-        let (local, cluster, catalog) =
-            (directory.local.clone(), directory.cluster.clone(), directory.catalog.clone());
+        let local = directory.local.clone();
+        let cluster = directory.cluster.clone();
+        let catalog = directory.catalog.clone();
         let history = StreamHistory::new(local.clone(), cluster.clone(), catalog.clone(), reads.clone());
         let holds = Holds::new(local.clone());
         Self {
@@ -164,7 +165,8 @@ impl StreamRestores {
 
     /// The time just before the event that the request undoes.
     async fn default_time(&self, request: &RestoreRequest) -> Result<HybridTime> {
-        let (stream, mode) = (&request.stream, request.effective_mode());
+        let stream = &request.stream;
+        let mode = request.effective_mode();
         let kind =
             if mode == RestoreMode::Untrim { StreamEventKind::Trimmed } else { StreamEventKind::Deleted };
         let select = |event: StreamEvent| (event.kind == kind).then_some(event.just_before);
@@ -192,11 +194,13 @@ impl StreamRestores {
 
     /// The request that brings back the source's `~rescued` stream, if the target lacks one.
     fn request_for_rescued(&self, request: &RestoreRequest, source: &Source) -> Option<RestoreRequest> {
-        let (tenant, name) = (request.stream.tenant.clone(), request.stream.name.rescued()?);
+        let tenant = request.stream.tenant.clone();
+        let name = request.stream.name.rescued()?;
         source.state.stream_id(&tenant, &name)?;
         let mut rescued = RestoreRequest::new(StreamRef { tenant, name });
         rescued.new_name = request.new_name.as_ref().and_then(|name| name.rescued());
-        (rescued.rate, rescued.dry_run) = (request.rate, request.dry_run);
+        rescued.rate = request.rate;
+        rescued.dry_run = request.dry_run;
         (!self.exists(&rescued.target())).then_some(rescued)
     }
 
@@ -377,8 +381,8 @@ impl StreamRestores {
     fn running(&self, stream: &StreamRef) -> Option<StreamRestore> {
         let state = self.local.shards.of_stream(stream).view.state.read();
         let id = state.restores().of_name(&stream.tenant, &stream.name)?;
-        let (mut restore, partitions) =
-            (describe_running(&state, id)?, Partitions::of(self, &state.restores().jobs().get(&id)?.spec));
+        let mut restore = describe_running(&state, id)?;
+        let partitions = Partitions::of(self, &state.restores().jobs().get(&id)?.spec);
         drop(state);
         partitions.iter().for_each(|partitions| partitions.add_progress(id, &mut restore));
         Some(restore)

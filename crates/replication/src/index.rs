@@ -193,7 +193,8 @@ impl HotIndex {
         sealed.seal(ends);
         let first = sealed.entries.start;
         let name = format!("{:04}-{:020}-{:020}.index", self.shard.get(), first.get(), end.get());
-        let (path, memory) = (self.directory.join(name), RwLock::new(Some(Arc::new(sealed))));
+        let path = self.directory.join(name);
+        let memory = RwLock::new(Some(Arc::new(sealed)));
         Arc::make_mut(&mut inner.sealed).push_back(Arc::new(SealedChunk { first, end, path, memory }));
     }
 
@@ -296,9 +297,11 @@ impl HotIndex {
             return Ok(());
         }
         let per_page = file::ITEMS_PER_PAGE as u32;
-        let (mut next, end) = (item.first.saturating_add(from), item.first.saturating_add(item.rows));
+        let mut next = item.first.saturating_add(from);
+        let end = item.first.saturating_add(item.rows);
         while next < end {
-            let (number, skip) = (next / per_page, next % per_page);
+            let number = next / per_page;
+            let skip = next % per_page;
             let Page::Rows(page) = self.page(part, Some((PageKind::Rows, number)))? else { return Ok(()) };
             let take = (end - next).min(per_page - skip);
             let range = usize::try_from(skip).unwrap_or(usize::MAX)
@@ -319,7 +322,8 @@ impl HotIndex {
         item: &StreamItem,
         before: impl Fn(&Row) -> bool,
     ) -> Result<u32, Error> {
-        let (mut low, mut high) = (0, item.rows);
+        let mut low = 0;
+        let mut high = item.rows;
         while low < high {
             let middle = low + (high - low) / 2;
             let mut found = None;

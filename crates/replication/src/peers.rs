@@ -355,7 +355,8 @@ impl Peers {
         }
         peer.advance_kept(status.reports.iter().map(|report| report.kept));
         peer.levels = if is_other_process { levels } else { peer.levels.merged(levels) };
-        (peer.heard, peer.greeting) = (Some(self.clock.wall().monotonic()), Some(status));
+        peer.heard = Some(self.clock.wall().monotonic());
+        peer.greeting = Some(status);
         Ok(())
     }
 
@@ -460,7 +461,8 @@ impl Peers {
     /// Stops exchanging entries and votes with a peer until its next status is recorded.
     pub fn undo_handshake(&self, replica: ReplicaId) {
         if let Some(peer) = self.known.write().get_mut(&replica) {
-            (peer.greeting, peer.levels) = (None, Levels::default());
+            peer.greeting = None;
+            peer.levels = Levels::default();
         }
     }
 

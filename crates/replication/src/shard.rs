@@ -213,7 +213,8 @@ impl Shard {
         let recovered_end = context.wal.log_state(id).end;
         let (mut store, mut machine, view) = recover(id, context, initial_membership)?;
         store.fall_back_to(archive);
-        let (window, unapplied) = (store.window.clone(), Arc::downgrade(&store.unapplied()));
+        let window = store.window.clone();
+        let unapplied = Arc::downgrade(&store.unapplied());
         let archived = watch::Sender::new(Index::ZERO);
         if context.peers.is_some() {
             machine.follow(archived.clone());

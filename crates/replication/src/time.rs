@@ -59,7 +59,8 @@ impl HybridClock {
 
     /// The wall clock, kept within 250 ms of the time that a majority of the voters' clocks has reached.
     pub fn cluster_time(&self) -> HybridTime {
-        let (local, bounds) = (self.clock.now(), *self.bounds.lock());
+        let local = self.clock.now();
+        let bounds = *self.bounds.lock();
         bounds.map_or(local, |bounds| bounds.clamp(local, self.clock.monotonic()))
     }
 
@@ -187,7 +188,8 @@ impl Age {
 
     /// The current time for the age of records. It increases with each call, unless the clock is set back.
     pub fn now(&mut self) -> HybridTime {
-        let (monotonic, shown) = (self.clock.monotonic(), self.clock.now());
+        let monotonic = self.clock.monotonic();
+        let shown = self.clock.now();
         self.sample(monotonic, shown);
         while let Some((sampled_at, origin)) = self.samples.front() {
             if monotonic.saturating_sub(*sampled_at) <= JUMP_TRUST_DELAY {

@@ -41,7 +41,8 @@ pub async fn clock_jump(view: &BranchView, target: HybridTime) -> Result<Option<
     if target > closed.latest() {
         return Ok(None);
     }
-    let (mut points, mut next) = (BTreeMap::new(), Vec::new());
+    let mut points = BTreeMap::new();
+    let mut next = Vec::new();
     for shard in view.shard_ids() {
         let (point, entry) = point::around(view, &view.readable(shard).await?, target).await?;
         points.insert(shard, point);

@@ -1,9 +1,8 @@
 //! Counts the streams and records of a history, which is how users see it, as opposed to shards and entries.
 
 use std::cmp::Reverse;
-use std::sync::Arc;
 
-use duramen_archive::{BranchView, EntryRow, Expired, History, ShardView, StoreSource, ViewRow};
+use duramen_archive::{BranchView, EntryRow, Expired, History, ShardView, ViewRow};
 use duramen_state::{ShardState, Stream};
 use duramen_types::{HybridTime, Index, Offset};
 use futures::future::join_all;
@@ -38,7 +37,8 @@ pub struct Content {
 
 impl Content {
     async fn of(state: &ShardState, history: &History, rows: &ShardView) -> Self {
-        let (mut content, mut trimmed) = (Self::default(), Vec::new());
+        let mut content = Self::default();
+        let mut trimmed = Vec::new();
         for (id, stream) in state.streams().filter(|(_, stream)| !stream.name.is_restoring()) {
             let records = stream.next.since(stream.trimmed);
             let bytes = estimated_bytes(stream, Offset::ZERO);
@@ -79,7 +79,8 @@ impl Content {
 
 /// Estimates the size of the untrimmed records from the average size of all records, which begin at `first`.
 fn estimated_bytes(stream: &Stream, first: Offset) -> u64 {
-    let (kept, appended) = (stream.next.since(stream.trimmed), stream.next.since(first));
+    let kept = stream.next.since(stream.trimmed);
+    let appended = stream.next.since(first);
     let bytes = u128::from(stream.appended_bytes) * u128::from(kept) / u128::from(appended.max(1));
     u64::try_from(bytes).unwrap_or(u64::MAX)
 }
@@ -103,7 +104,8 @@ pub async fn content(view: &BranchView, plan: &Plan) -> Result<Content> {
 pub(crate) async fn at_end(view: &BranchView) -> Result<Content> {
     let shards = stream::iter(view.shard_ids()).map(async |shard| {
         let rows = view.readable(shard).await?;
-        let (history, end) = (plan::history(view), rows.tip().end);
+        let history = plan::history(view);
+        let end = rows.tip().end;
         let mut state = history.nearest_state(&rows, end).await?;
         if state.end() > Index::ZERO && exceeds_replay_limit(&rows, state.end()).await? {
             return Ok(Content { as_of: Some(state.time()), ..Content::of(&state, &history, &rows).await });
@@ -145,7 +147,8 @@ pub async fn left_out(view: &BranchView, plan: &Plan) -> Result<Later> {
 
 /// Counts the user changes in `view` starting at the indexes in `from`, which has one index per shard.
 pub(crate) async fn later(view: &BranchView, from: &[Index]) -> Result<Later> {
-    let (mut later, mut segments) = (Later::default(), 0_u64);
+    let mut later = Later::default();
+    let mut segments = 0_u64;
     for (shard, from) in view.shard_ids().zip(from) {
         let mut cursor = view.shard(shard).await?.cursor(*from, None);
         while let Some(row) = cursor.next().await? {

@@ -129,7 +129,8 @@ impl Candidate {
         self.last_record = read::last_entry(&view).await?;
         if let Some(since) = since {
             let later = content::later(&view, &since.ends).await?;
-            (self.records, self.or_more) = (later.records, later.or_more);
+            self.records = later.records;
+            self.or_more = later.or_more;
         }
         Ok(())
     }

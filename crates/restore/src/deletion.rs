@@ -55,8 +55,8 @@ pub struct DeletedBranch {
 
 impl DeletedBranch {
     async fn of(view: &BranchView, marker: &DeletionMarker) -> Result<Self> {
-        let (was_owned, suspended) =
-            (marker.was_owned(view.store()).await?, marker.is_suspended(view).await?);
+        let was_owned = marker.was_owned(view.store()).await?;
+        let suspended = marker.is_suspended(view).await?;
         let floor = Floor::look(view.store()).await?.filter(|_| !suspended);
         let expires =
             floor.map(|floor| if was_owned { marker.deleted.after(floor.window()) } else { marker.deleted });

@@ -81,7 +81,8 @@ pub async fn drill(
         scratch => scratch,
     };
     let hold = HoldGuard::place(store, branch, "a restore drill is running").await?;
-    let (mut report, started) = (DrillReport::new(branch.clone()), store.clock().monotonic());
+    let mut report = DrillReport::new(branch.clone());
+    let started = store.clock().monotonic();
     let (result, _lock) = match scratch {
         Ok(scratch) => {
             let result = tokio::select! {
@@ -94,7 +95,8 @@ pub async fn drill(
         }
         Err(error) => (Err(error), None),
     };
-    (report.time, report.took_ms) = (store.clock().now(), millis_since(store, started));
+    report.time = store.clock().now();
+    report.took_ms = millis_since(store, started);
     // The verifier's credentials may not delete. The hold then lapses.
     hold.release().await;
     let error = match result {
@@ -140,7 +142,8 @@ async fn run(
 }
 
 async fn restore(view: &BranchView, plan: &Plan, scratch: &Scratch, options: &DrillOptions) -> Result<()> {
-    let (defaults, observer) = (HydrateOptions::new(NodeId::new(1)), options.observer.clone());
+    let defaults = HydrateOptions::new(NodeId::new(1));
+    let observer = options.observer.clone();
     let options = HydrateOptions {
         copy: true,
         parallelism: options.parallelism.unwrap_or(defaults.parallelism),

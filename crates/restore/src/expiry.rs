@@ -33,7 +33,8 @@ pub(crate) async fn check(
     if kept.as_ref().is_some_and(is_kept) {
         return Ok(Some(floor));
     }
-    let (url, branch) = (Arc::clone(store.url()), branch.name.clone());
+    let url = Arc::clone(store.url());
+    let branch = branch.name.clone();
     Err(Error::Expired { url, branch, earliest: kept.map(|kept| kept.time) })
 }
 

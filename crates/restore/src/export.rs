@@ -346,7 +346,8 @@ impl Export<'_> {
             [] => "the only tenant is default".to_owned(),
             names => format!("the tenants include {}", names.join(", ")),
         };
-        let (branch, at) = (self.report.branch.clone(), self.report.time);
+        let branch = self.report.branch.clone();
+        let at = self.report.time;
         Err(Error::UnknownStream { what: "tenant", name: tenant.to_string(), branch, at, hint })
     }
 
@@ -361,7 +362,8 @@ impl Export<'_> {
             [] => "names are case-sensitive, and each tenant has its own streams (see --tenant)".to_owned(),
             names => format!("similar names: {}", names.join(", ")),
         };
-        let (branch, at) = (self.report.branch.clone(), self.report.time);
+        let branch = self.report.branch.clone();
+        let at = self.report.time;
         Error::UnknownStream { what: "stream", name: format!("{tenant}/{stream}"), branch, at, hint }
     }
 
@@ -400,7 +402,8 @@ impl Export<'_> {
         range: &Range<Offset>,
         out: &mut Output<'_>,
     ) -> Result<()> {
-        let (base, bytes) = (found.base, &found.batch);
+        let base = found.base;
+        let bytes = &found.batch;
         let broken = |error: duramen_types::batch::Error| Error::Batch {
             stream: stream.name.to_string(),
             offset: base.get(),

@@ -314,7 +314,8 @@ pub(crate) async fn begin(
     to: &Path,
     options: &HydrateOptions,
 ) -> Result<DataDir> {
-    let (store, dir) = (view.store(), open_unused(&options.disk, to)?);
+    let store = view.store();
+    let dir = open_unused(&options.disk, to)?;
     loop {
         note(&dir, store, details, "nothing is downloaded yet".to_owned())?;
         duramen_failpoint::reached(Point::HydrateNoted);
@@ -342,7 +343,8 @@ async fn choose(
 
 /// Chooses the new branch and cluster for a plan of `view`; writes nothing.
 pub(crate) async fn name(view: &BranchView, plan: Plan, options: &HydrateOptions) -> Result<Details> {
-    let (store, parent) = (view.store(), &view.branch().name);
+    let store = view.store();
+    let parent = &view.branch().name;
     let branch = match &options.branch {
         Some(name) => name.clone(),
         // Nothing is archived yet, so the restore position has no time.
@@ -404,7 +406,8 @@ async fn check_reusable(store: &Store, found: &Branch, parent: &Branch, details:
     if ours && branch::is_reusable(store, found, parent, &details.plan.cut()).await? {
         return Ok(());
     }
-    let (url, branch) = (Arc::clone(store.url()), details.branch.clone());
+    let url = Arc::clone(store.url());
+    let branch = details.branch.clone();
     Err(duramen_archive::Error::BranchExists { url, branch }.into())
 }
 
@@ -482,7 +485,8 @@ pub(crate) fn download<'a>(
 
 /// Builds the report for a restore that completed in its first run.
 fn report(details: Details, fetched: fetch::FetchTotals) -> HydrateReport {
-    let (Details { branch, plan, .. }, fetch::FetchTotals { fetched, present }) = (details, fetched);
+    let Details { branch, plan, .. } = details;
+    let fetch::FetchTotals { fetched, present } = fetched;
     HydrateReport { branch, plan, dry_run: false, fetched, present, resumed: false, note: None }
 }
 
@@ -492,7 +496,8 @@ async fn identity(store: &Store, dir: &DataDir, details: &Details) -> Result<Ide
     if identity.archive == details.archive {
         return Ok(identity);
     }
-    let (url, dir) = (Arc::clone(store.url()), dir.root().to_owned());
+    let url = Arc::clone(store.url());
+    let dir = dir.root().to_owned();
     Err(Error::OtherArchive { dir, url, expected: details.archive, found: identity.archive })
 }
 

@@ -176,7 +176,9 @@ async fn list_branch(
     };
     let known = BranchFacts::read(store, &branch, archived).await?;
     listing.begins = branch.cut.map(|cut| cut.time);
-    (listing.ancestry, listing.creator, listing.created) = (branch.ancestry, branch.creator, branch.created);
+    listing.ancestry = branch.ancestry;
+    listing.creator = branch.creator;
+    listing.created = branch.created;
     Ok((listing, Some(known)))
 }
 

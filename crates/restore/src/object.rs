@@ -1,11 +1,9 @@
 //! Reads staged local files, and names the object of an error.
 
 use std::ops::Range;
-use std::sync::Arc;
 
 use bytes::Bytes;
-use duramen_archive::{RangeSource, SegmentError, SegmentIdentity, SegmentReader, ViewRow};
-use duramen_types::ArchiveId;
+use duramen_archive::{RangeSource, SegmentError};
 use duramen_wal::File;
 use futures::future::BoxFuture;
 

@@ -326,7 +326,8 @@ pub(crate) async fn cut_to_start(view: &BranchView, target: &Target) -> Result<P
     }
     let plan = cut(view, target).await?;
     let replayed = stream::iter(&plan.shards).map(async |planned| {
-        let (rows, end) = (view.readable(planned.shard).await?, planned.cut.end);
+        let rows = view.readable(planned.shard).await?;
+        let end = planned.cut.end;
         let snapshot = rows.snapshot_at(end).await?;
         let mut needs = Needs::default();
         needs.replayed = snapshot.map_or(Index::ZERO, |snapshot| snapshot.row.index);
@@ -366,9 +367,12 @@ fn reach(view: &BranchView, shard: ShardId, end: Index) -> BoxFuture<'_, Result<
 
 /// Checks and counts the needed segments before `end`.
 async fn segments(store: &Store, rows: &ShardView, needs: Needs, end: Index) -> Result<Reach> {
-    let (mut reach, mut missing, mut expired) = (Reach::default(), Vec::new(), Vec::new());
+    let mut reach = Reach::default();
+    let mut missing = Vec::new();
+    let mut expired = Vec::new();
     let mut cursor = rows.cursor(needs.start(), None);
-    let (mut present, mut notes) = (Present::new(store), ExpiryRecords::default());
+    let mut present = Present::new(store);
+    let mut notes = ExpiryRecords::default();
     while let Some(row) = cursor.next().await?.filter(|row| row.visible.start < end) {
         if !needs.has(&row) {
             continue;

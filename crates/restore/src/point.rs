@@ -2,9 +2,7 @@
 //!
 //! A lookup reads the entry table of the one segment that contains the point, regardless of the length of the history.
 
-use std::sync::Arc;
-
-use duramen_archive::{BranchView, EntryRow, HistoryPoint, SegmentError, ShardView, StoreSource, ViewRow};
+use duramen_archive::{BranchView, EntryRow, HistoryPoint, SegmentError, ShardView, ViewRow};
 use duramen_types::{HybridTime, Index, leaf};
 
 use crate::{Error, Result};
@@ -69,7 +67,8 @@ pub(crate) async fn from_preceding_entry(
         if let Some(obstacle) = shard.obstacle() {
             return Err(obstacle.clone().into());
         }
-        let (branch, end) = (view.branch().name.clone(), shard.tip().end);
+        let branch = view.branch().name.clone();
+        let end = shard.tip().end;
         return Err(Error::BeyondEnd { branch, shard: shard.shard(), asked: index, end });
     };
     if row.row.end == index {
@@ -124,7 +123,9 @@ async fn scan(view: &BranchView, row: &ViewRow, wanted: impl Fn(&EntryRow) -> bo
                 found = Scan::Stopped { before, time: entry.time };
             }
             chain = chain.extend(&leaf(entry.id, entry.time, &entry.head_bytes));
-            let (end, term, time) = (entry.id.index.next(), entry.id.term, entry.time);
+            let end = entry.id.index.next();
+            let term = entry.id.term;
+            let time = entry.time;
             before = Some(HistoryPoint { end, chain, term, time });
         }
     }

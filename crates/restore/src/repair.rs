@@ -128,7 +128,8 @@ pub async fn repair(store: &Store, data: &Path, options: &RepairOptions) -> Resu
     let view = BranchView::open(store, &branch).await?;
     let archived = archived(&view).await?;
     let ends = archived.iter().map(|(shard, (point, _))| (*shard, point.end)).collect();
-    let (wal, with) = (dir.wal(), Arc::clone(disk));
+    let wal = dir.wal();
+    let with = Arc::clone(disk);
     let recovered = tokio::task::spawn_blocking(move || salvage::salvage(&*with, &wal, &ends)).await;
     let mut recovered = recovered.map_err(|error| Error::Interrupted(error.to_string()))??;
     if let Some(reason) = find_divergence(&view, &recovered).await? {
@@ -161,9 +162,12 @@ pub async fn repair(store: &Store, data: &Path, options: &RepairOptions) -> Resu
     let closed = Closed::last_of(&view, node.node).await?.unwrap_or_default();
     // The bound must rise in any case, because that starts the leader epoch from which Kafka consumers learn of lost records.
     dir.stamp_after(closed.max(node.cut.unwrap_or_default().next()))?;
-    let (staged, clock, random) =
-        (data.join(STAGED_WAL_DIR), Arc::clone(store.clock()), store.random().clone());
-    let (wal, with, node) = (dir.wal(), Arc::clone(disk), node.node);
+    let staged = data.join(STAGED_WAL_DIR);
+    let clock = Arc::clone(store.clock());
+    let random = store.random().clone();
+    let wal = dir.wal();
+    let with = Arc::clone(disk);
+    let node = node.node;
     let write = move || {
         let written = log::write(Arc::clone(&with), &wal, &staged, node, clock, random, &recovered, &kept);
         if written.is_err() {
@@ -267,7 +271,8 @@ impl RepairState {
                 break;
             }
         }
-        let (end, known) = (state.end(), recovered.end_of(shard));
+        let end = state.end();
+        let known = recovered.end_of(shard);
         self.shards.push(RepairedShard { shard, archived: point.end, kept: end.since(point.end), end });
         if end < known {
             self.gone.push(Gone::new(shard, end..known, reason, recovered));

@@ -152,7 +152,8 @@ struct Salvage<'a> {
 
 impl Salvage<'_> {
     async fn with_archive(&self, survivors: Survivors, archive: &Archive) -> Result<SalvageReport> {
-        let (options, store) = (&self.options.restore, archive.view.store());
+        let options = &self.options.restore;
+        let store = archive.view.store();
         let prefers_survivor = options.copy && self.inputs.survivors.len() == 1;
         let survivors =
             survivors.read(archive.ends().filter(|_| !prefers_survivor).collect(), options).await?;
@@ -180,7 +181,8 @@ impl Salvage<'_> {
             let level = copy::write(&dir, details.node, prefix, &tails, &survivors, self.options).await?;
             self.activate(&dir, downloaded.node, level.max(downloaded.level), &survivors, &tails)?;
         }
-        (report.branch, report.plan) = (Some(details.branch), Some(details.plan));
+        report.branch = Some(details.branch);
+        report.plan = Some(details.plan);
         Ok(report)
     }
 

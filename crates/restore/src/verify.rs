@@ -249,7 +249,8 @@ fn verify_until_stable<'a>(
             context.found.lock().retain(|(key, _)| in_all(key));
             if context.found.lock().is_empty() {
                 let found: BTreeSet<_> = passes.into_iter().flatten().map(|(key, _)| key).collect();
-                let (url, branch) = (Arc::clone(store.url()), branch.clone());
+                let url = Arc::clone(store.url());
+                let branch = branch.clone();
                 return Err(Error::Inconclusive { url, branch, found: found.into_iter().collect() });
             }
             return report(&context, shards, since, start).await;
@@ -357,7 +358,8 @@ async fn open(context: &VerifyContext) -> Result<Option<BranchView>> {
 
 async fn verify_shards(context: &Arc<VerifyContext>, view: &BranchView) -> Result<Vec<VerifiedShard>> {
     let tasks = view.shard_ids().map(|shard| {
-        let (context, view) = (Arc::clone(context), view.clone());
+        let context = Arc::clone(context);
+        let view = view.clone();
         async move {
             // Spawn a task, so that hashing and decompression can use every core.
             let task = tokio::spawn(async move { shard::verify_shard(&context, &view, shard).await });

@@ -74,8 +74,8 @@ fn is_directly_from_insecure_page(config: &Config, request: &Request) -> bool {
 /// Any other host may belong to an attacker, who can point it first at their own page and then at this node (DNS rebinding).
 fn is_trusted(config: &Config, host: &[u8]) -> bool {
     Authority::try_from(host).is_ok_and(|authority| {
-        let (host, listed) =
-            (authority.host(), config.listen.browser_hosts.iter().flat_map(|hosts| hosts.split(',')));
+        let host = authority.host();
+        let listed = config.listen.browser_hosts.iter().flat_map(|hosts| hosts.split(','));
         listed.chain(["localhost"]).any(|name| name.trim().eq_ignore_ascii_case(host))
             || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
     })
@@ -124,7 +124,8 @@ mod tests {
 
     #[test]
     fn listed_host_or_tokens_admit_only_the_same_origin() {
-        let (mut listed, mut with_tokens) = (Config::default(), Config::default());
+        let mut listed = Config::default();
+        let mut with_tokens = Config::default();
         listed.listen.browser_hosts = Some("other, Node".to_owned());
         with_tokens.access.tokens = Some(Tokens::Require);
         for config in [&listed, &with_tokens] {

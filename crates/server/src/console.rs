@@ -83,8 +83,9 @@ mod tests {
             ("0.0.0.0:1", None, Some(true), true),
         ] {
             let mut config = Config::default();
-            (config.listen.admin, config.access.tokens, config.listen.console) =
-                (address.parse().unwrap(), tokens, console);
+            config.listen.admin = address.parse().unwrap();
+            config.access.tokens = tokens;
+            config.listen.console = console;
             assert_eq!(serves_streams(&config), expected, "{address} {tokens:?} {console:?}");
         }
     }

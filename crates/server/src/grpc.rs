@@ -139,14 +139,16 @@ pub(crate) async fn router(edge: &Arc<Edge>) -> Result<Router, tonic_reflection:
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
     };
     // Some tools support only the older version of reflection.
-    let (reflection, older) = (described().build_v1()?, described().build_v1alpha()?);
+    let reflection = described().build_v1()?;
+    let older = described().build_v1alpha()?;
     let routes = Routes::new(log).add_service(health).add_service(reflection).add_service(older);
     Ok(routes.prepare().into_axum_router().merge(streaming(&service)))
 }
 
 /// The routes of the streaming methods. They are more specific than tonic's routes, so they take precedence.
 fn streaming(service: &Arc<LogService>) -> Router {
-    let (reads, sessions) = (Arc::clone(service), Arc::clone(service));
+    let reads = Arc::clone(service);
+    let sessions = Arc::clone(service);
     let read = async move |request| {
         let result = match Incoming::request(request).await {
             Ok(request) => reads.read(request).await,

@@ -36,7 +36,8 @@ pub(crate) async fn handle(
     edge: &Edge,
     request: Request,
 ) -> Result<Pending, ProtocolError> {
-    let (cx, client) = (Context::new(&request, edge, Some(session)), session.client(&request.client_id));
+    let cx = Context::new(&request, edge, Some(session));
+    let client = session.client(&request.client_id);
     // Each handler is boxed, so that an idle connection doesn't hold the memory of the largest one.
     macro_rules! respond {
         ($handler:path $(, $argument:expr)?) => {{

@@ -133,7 +133,8 @@ impl Listeners {
         metrics: Arc<Metrics>,
     ) -> BoxFuture<'static, Result<Serving, Error>> {
         Box::pin(async move {
-            let (clients_address, admin_address) = (self.clients(), self.admin());
+            let clients_address = self.clients();
+            let admin_address = self.admin();
             let stopping = CancellationToken::new();
             let closing = CancellationToken::new();
             let span = tracing::error_span!("node", node = node.number());

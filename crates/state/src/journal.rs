@@ -157,7 +157,8 @@ impl Journal {
             evicted = self.events.pop_front();
             self.evicted = evicted.as_ref().map(|event| event.time);
         }
-        let (tenant, name) = (stream.tenant.clone(), stream.name.clone());
+        let tenant = stream.tenant.clone();
+        let name = stream.name.clone();
         self.events.push_back(Event {
             time,
             stream: id,

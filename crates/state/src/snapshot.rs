@@ -288,7 +288,9 @@ fn decode_producer(reader: &mut Reader<'_>, version: u32) -> Result<ProducerStat
     }
     let mut batches = VecDeque::with_capacity(REMEMBERED_BATCHES);
     for _ in 0..count {
-        let (sequence, records, base) = (reader.u32()?, reader.u32()?, Offset::new(reader.u64()?));
+        let sequence = reader.u32()?;
+        let records = reader.u32()?;
+        let base = Offset::new(reader.u64()?);
         let time = if version == VERSION_WITHOUT_BATCH_TIMES { last_seen } else { time(reader)? };
         batches.push_back(RememberedBatch { sequence, records, base, time });
     }
@@ -320,10 +322,12 @@ fn decode_window(reader: &mut Reader<'_>) -> Result<Window, DecodeError> {
         2 => WindowState::GivenUp,
         other => return reader.invalid(format!("unknown provisional window state {other}")),
     };
-    let (ended, refused) = (reader.option(time)?, reader.u64()?);
+    let ended = reader.option(time)?;
+    let refused = reader.u64()?;
     let rescued = decode_sorted(reader, 30, |reader| {
         let id = StreamId::new(reader.u64()?);
-        let (tenant, name) = (name(reader, TenantName::parse)?, name(reader, StreamName::parse)?);
+        let tenant = name(reader, TenantName::parse)?;
+        let name = name(reader, StreamName::parse)?;
         Ok((id, Rescued { tenant, name, first: Offset::new(reader.u64()?), records: reader.u64()? }))
     })?;
     Ok(Window { scope, state, ended, refused, rescued: rescued.into_iter().collect() })

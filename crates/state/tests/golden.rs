@@ -39,7 +39,8 @@ impl Driver {
 
     fn create(&mut self, tenant: &str, name: &str, config: StreamConfig) -> StreamId {
         let id = StreamId::new(self.state.end().get());
-        let (tenant, name) = (TenantName::parse(tenant).unwrap(), StreamName::parse(name).unwrap());
+        let tenant = TenantName::parse(tenant).unwrap();
+        let name = StreamName::parse(name).unwrap();
         self.control(ControlOp::CreateStream { tenant, name, config });
         id
     }
@@ -182,7 +183,8 @@ fn golden_log_outcomes_match_golden_file() {
 fn windows_match_golden_files() {
     use duramen_types::{ClusterId, NodeId, WindowOp, WindowScope};
 
-    let (cluster, age) = (ClusterId::from_bytes([5; 16]), std::time::Duration::from_secs(1));
+    let cluster = ClusterId::from_bytes([5; 16]);
+    let age = std::time::Duration::from_secs(1);
     let open = WindowOp::Open(WindowScope { cluster, node: NodeId::new(2), bytes: 16 << 20, age });
     let window = |op| EntryBody::Control(ControlOp::Window(op));
     let mut state = data_shard();
@@ -300,9 +302,11 @@ fn kafka_state_matches_golden_files() {
     let mut driver = Driver { state: ShardState::new(ShardId::new(1)), term: 1 };
     driver.control(ControlOp::SetLevel(FeatureLevel::KAFKA));
     let stream = driver.create("default", "s", StreamConfig::default());
-    let (tenant, name, config) =
-        (|| "default".parse().unwrap(), |name: &str| name.parse().unwrap(), StreamConfig::default);
-    let (version, zero) = (driver.state.time(), Offset::ZERO);
+    let tenant = || "default".parse().unwrap();
+    let name = |name: &str| name.parse().unwrap();
+    let config = StreamConfig::default;
+    let version = driver.state.time();
+    let zero = Offset::ZERO;
     let topic = Topic::new(
         version,
         TopicConfig { partitions: 3, settings: [("cleanup.policy".into(), "compact".into())].into() },

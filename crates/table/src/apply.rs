@@ -95,7 +95,8 @@ fn apply_records(
     update: &Update,
     wanted: Range<Offset>,
 ) -> Result<(), Error> {
-    let (rows, partition) = (generation.rows_table(), update.after.partition);
+    let rows = generation.rows_table();
+    let partition = update.after.partition;
     let cells = ", ?".repeat(generation.schema.columns().len());
     let mut put = sql.prepare_cached(&format!("REPLACE INTO {rows} VALUES (?, ?, ?, ?, ?{cells}, ?)"))?;
     let mut delete = sql.prepare_cached(&format!("DELETE FROM {rows} WHERE key = ? AND partition = ?"))?;
@@ -112,8 +113,9 @@ fn apply_records(
                 }
                 // A record that has expired already still replaces the key's older value.
                 Change::Put { key, value, expires_at, columns } => {
-                    let (id, key, value) =
-                        (row_id(partition, record.offset)?, text_or_blob(key), text_or_blob(value));
+                    let id = row_id(partition, record.offset)?;
+                    let key = text_or_blob(key);
+                    let value = text_or_blob(value);
                     let first: [&dyn ToSql; 5] = [&id, &key, &partition, &record.timestamp, &expires_at];
                     let cells = columns.iter().map(|cell| cell as &dyn ToSql);
                     put.execute(params_from_iter(

@@ -145,7 +145,9 @@ impl<'a> Attempt<'a> {
 
     /// Applies new records as they arrive, until the topic gets more partitions, the feed falls behind, or a rebuild is served.
     async fn tail(&mut self, goal: Goal, generation: i64, partitions: Vec<Partition>) -> Result<(), Error> {
-        let (client, source, count) = (self.client, self.source, partitions.len());
+        let client = self.client;
+        let source = self.source;
+        let count = partitions.len();
         let new_partition = async {
             loop {
                 tokio::time::sleep(DESCRIBE_INTERVAL).await;
@@ -180,7 +182,8 @@ impl<'a> Attempt<'a> {
         let transaction = move |sql: &_| {
             let mut generation = Generation::load(sql, generation)?.unless_stale()?;
             let is_bulk = !generation.is_built && !Generation::served(sql)?.serves_rows();
-            let (clock, mut records) = (SystemClock::new(), 0);
+            let clock = SystemClock::new();
+            let mut records = 0;
             for _ in 0..if is_bulk { BULK_QUEUES } else { 1 } {
                 let updates = queue.take();
                 apply(sql, &mut generation, &updates, now)?;

@@ -40,9 +40,12 @@ impl Feed {
             has_been_full: CancellationToken::new(),
         });
         let ends_if_full = slots > CONCURRENT_READS;
-        let (slots, mut reads) = (Arc::new(Semaphore::new(slots)), JoinSet::new());
+        let slots = Arc::new(Semaphore::new(slots));
+        let mut reads = JoinSet::new();
         for partition in partitions {
-            let (client, queue, slots) = (client.clone(), Arc::clone(&queue), Arc::clone(&slots));
+            let client = client.clone();
+            let queue = Arc::clone(&queue);
+            let slots = Arc::clone(&slots);
             reads.spawn(async move {
                 let _slot = slots.acquire().await;
                 tokio::select! {

@@ -59,7 +59,8 @@ pub struct Follower {
 impl Follower {
     /// Opens an existing table file. The tenant is that of the file, whichever the client has.
     pub async fn open(client: &Client, path: impl AsRef<Path>) -> Result<Self, Error> {
-        let (client, path) = (client.clone(), path.as_ref().to_owned());
+        let client = client.clone();
+        let path = path.as_ref().to_owned();
         blocking(move || Self::new(&client, Database::open(&path)?)).await
     }
 
@@ -70,13 +71,15 @@ impl Follower {
         source: Source,
         schema: Option<Schema>,
     ) -> Result<Self, Error> {
-        let (client, path) = (client.with_tenant(source.tenant.clone()), path.as_ref().to_owned());
+        let client = client.with_tenant(source.tenant.clone());
+        let path = path.as_ref().to_owned();
         if !path.metadata().is_ok_and(|file| file.len() > 0) {
             source.partitions(&client, &[]).await?;
         }
         blocking(move || {
             let database = Database::open_or_create(&path, &source, &schema.clone().unwrap_or_default())?;
-            let (stored, served) = (database.source()?, database.read(Generation::served)?);
+            let stored = database.source()?;
+            let served = database.read(Generation::served)?;
             if stored != source {
                 return Err(Error::OtherSource(stored));
             }
@@ -167,12 +170,14 @@ impl Follower {
     }
 
     async fn run(&self, goal: Goal) -> Result<(), Error> {
-        let (mut last_progress, mut delay) = (Instant::now(), MIN_RETRY_DELAY);
+        let mut last_progress = Instant::now();
+        let mut delay = MIN_RETRY_DELAY;
         loop {
             let mut attempt = self.attempt();
             let Err(error) = attempt.run(goal).await else { return Ok(()) };
             if attempt.has_progressed {
-                (last_progress, delay) = (Instant::now(), MIN_RETRY_DELAY);
+                last_progress = Instant::now();
+                delay = MIN_RETRY_DELAY;
             }
             let needs_restart = match error {
                 Error::Superseded => !matches!(goal, Goal::Rebuild { .. }),
@@ -199,7 +204,8 @@ impl Follower {
         if matches!(error, Error::Locked | Error::Stale(_)) {
             return;
         }
-        let (message, now) = (error.to_string(), SystemClock::new().now().as_micros());
+        let message = error.to_string();
+        let now = SystemClock::new().now().as_micros();
         let update = "UPDATE duramen_table SET last_error = ?, last_error_at = ?";
         let _ = self.database.write(move |sql| Ok(sql.execute(update, params![message, now])?)).await;
     }

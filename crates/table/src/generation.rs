@@ -36,7 +36,8 @@ impl Generation {
         sql.execute("INSERT INTO duramen_generations (schema) VALUES (?)", [schema.text()])?;
         let generation = Self::load(sql, sql.last_insert_rowid())?;
         let rows = generation.rows_table();
-        let (mut cells, mut indexes) = (String::new(), String::new());
+        let mut cells = String::new();
+        let mut indexes = String::new();
         for (number, column) in schema.columns().iter().enumerate() {
             let kind = match column.kind {
                 ColumnType::Text | ColumnType::Json => "TEXT",

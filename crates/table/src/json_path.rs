@@ -22,7 +22,8 @@ impl JsonPath {
     }
 
     pub fn parse(text: &str) -> Option<Self> {
-        let (mut rest, mut steps) = (text.strip_prefix('$')?, Vec::new());
+        let mut rest = text.strip_prefix('$')?;
+        let mut steps = Vec::new();
         while !rest.is_empty() {
             let (step, after) = parse_step(rest)?;
             steps.push(step);

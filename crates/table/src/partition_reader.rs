@@ -56,7 +56,8 @@ impl PartitionReader {
                 self.is_verified = true;
             }
             if let Some(last) = batches.last() {
-                let (next, time) = (last.wanted().end, last.time());
+                let next = last.wanted().end;
+                let time = last.time();
                 self.position =
                     self.position.merged(Position { next, last_time: time, current_at: time, ..before });
             }

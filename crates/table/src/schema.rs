@@ -95,7 +95,8 @@ impl Schema {
         if file.columns.len() > MAX_COLUMNS {
             return Err(SchemaError(vec![format!("it has more than {MAX_COLUMNS} columns")]));
         }
-        let (mut columns, mut problems) = (Vec::new(), Vec::new());
+        let mut columns = Vec::new();
+        let mut problems = Vec::new();
         for ColumnEntry { name, kind, path, index, expiry_header } in file.columns {
             problems.extend(
                 expiry_header.map(|_| "expiry_header must come before the first [[columns]]".to_owned()),

@@ -49,7 +49,8 @@ fn update(stream: &[Record], trimmed: usize, range: Range<usize>) -> Update {
     let batches = range.clone().map(|offset| {
         let mut builder = BatchBuilder::new(Limits::default());
         builder.push_record(&stream[offset]).unwrap();
-        let (base, time) = (Offset::new(offset as u64), HybridTime::from_micros(offset as u64 + 1));
+        let base = Offset::new(offset as u64);
+        let time = HybridTime::from_micros(offset as u64 + 1);
         TimedBatch { base, time, batch: builder.finish(Options::default()).unwrap() }
     });
     Update { before: position(range.start), after: position(range.end), batches: batches.collect() }
@@ -126,7 +127,8 @@ proptest! {
         steps in prop::collection::vec((0..2_usize, 0..8_usize, prop_oneof![4 => Just(0), 1 => 0..12_usize], any::<bool>()), 1..20),
     ) {
         let fixture = Fixture::new(&source(), WITH_EXPIRY);
-        let (mut next, mut trimmed) = ([0; 2], [0; 2]);
+        let mut next = [0; 2];
+        let mut trimmed = [0; 2];
         for (follower, count, trim, purges) in steps {
             trimmed[follower] = stream.len().min(trimmed[follower] + trim);
             let start = next[follower].max(trimmed[follower]);
@@ -261,8 +263,8 @@ fn rebuild_resumes_and_never_moves_readers_back_in_time() {
         let schema = schema.map(|text| Schema::parse(text).unwrap());
         fixture.database.write(|sql| Generation::for_rebuild(sql, schema)).unwrap().number
     };
-    let (abandoned, pending) =
-        (begin(None), begin(Some("columns = [{ name = 'n', path = '$', type = 'integer' }]")));
+    let abandoned = begin(None);
+    let pending = begin(Some("columns = [{ name = 'n', path = '$', type = 'integer' }]"));
     assert!(matches!(
         fixture.commit(abandoned, update(&stream, 0, 0..2), AFTER_PAST),
         Err(Error::Superseded)

@@ -363,7 +363,8 @@ impl Registry {
         }
         let recorder = builder.build_recorder();
         for metric in names::ALL {
-            let (name, help) = (metric.name.into(), SharedString::const_str(metric.help));
+            let name = metric.name.into();
+            let help = SharedString::const_str(metric.help);
             let unit = Unit::from_string(metric.unit);
             match metric.kind {
                 MetricType::Counter => recorder.describe_counter(name, unit, help),

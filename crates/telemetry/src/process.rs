@@ -19,7 +19,8 @@ fn parse_cpu_seconds(stat: &str) -> Option<f64> {
     // The process name is in parentheses, and may itself contain spaces and parentheses.
     let (_, fields) = stat.rsplit_once(") ")?;
     let mut times = fields.split(' ').skip(11).take(2).map(str::parse::<u64>);
-    let (user, kernel) = (times.next()?.ok()?, times.next()?.ok()?);
+    let user = times.next()?.ok()?;
+    let kernel = times.next()?.ok()?;
     // Linux reports these times in hundredths of a second.
     Some(float(user.saturating_add(kernel)) / 100.0)
 }

@@ -171,7 +171,8 @@ mod tests {
     fn request_is_in_flight_and_then_counted_by_status() {
         let metrics = Metrics::new();
         let read = Endpoint::Http("GET", "/v1/x/{x}");
-        let (mut one, two) = (metrics.requests().begin(read), metrics.requests().begin(read));
+        let mut one = metrics.requests().begin(read);
+        let two = metrics.requests().begin(read);
         one.ends(Ended::Http(200));
         drop(one);
         let mut call = metrics.requests().begin(Endpoint::Grpc("duramen.v1.Log/Append"));

@@ -59,7 +59,8 @@ fn names_end_in_their_unit_and_counters_in_total() {
 
 #[test]
 fn nodes_in_one_process_have_separate_metrics() {
-    let (one, other) = (Metrics::new(), Metrics::new());
+    let one = Metrics::new();
+    let other = Metrics::new();
     one.failed(&Error::new(Code::DiskFull, ""));
     let series = "duramen_errors_total{code=\"disk_full\"}";
     assert!(one.render().contains(&format!("{series} 1")));

@@ -135,7 +135,8 @@ fn likely_cause(line: &[u8], error: &serde_json::Error) -> Option<String> {
         return Some("the line contains NUL bytes, so it may be UTF-16: save the input as UTF-8".to_owned());
     }
     if let Err(wrong) = std::str::from_utf8(line) {
-        let (at, byte) = (wrong.valid_up_to(), line.get(wrong.valid_up_to())?);
+        let at = wrong.valid_up_to();
+        let byte = line.get(wrong.valid_up_to())?;
         return Some(format!(
             "byte 0x{byte:02X} at column {} is not valid UTF-8: if the text is from Windows, convert it \
              with `iconv -f WINDOWS-1252 -t UTF-8`",

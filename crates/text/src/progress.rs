@@ -40,7 +40,8 @@ impl ProgressDisplay {
 
     /// Adds completed work.
     pub fn advance(&self, objects: u64, bytes: u64) {
-        let (mut counts, now) = (self.counts.lock(), self.clock.monotonic());
+        let mut counts = self.counts.lock();
+        let now = self.clock.monotonic();
         counts.objects = counts.objects.saturating_add(objects);
         counts.bytes = counts.bytes.saturating_add(bytes);
         if let Some(bar) = &self.bar {
@@ -81,7 +82,9 @@ impl Counts {
         match self.total {
             Some((objects, bytes)) => {
                 let left = bytes.saturating_sub(self.bytes).checked_div(rate.max(1)).unwrap_or_default();
-                let (done, size, rate) = (mib(self.bytes), mib(bytes), mib(rate));
+                let done = mib(self.bytes);
+                let size = mib(bytes);
+                let rate = mib(rate);
                 format!(
                     "{} of {}, {done} of {size} MiB, {rate} MiB/s, ETA {left} s",
                     self.objects,

@@ -109,6 +109,7 @@ pub async fn expire(store: &Store, options: &Options<'_>) -> Result<Report> {
 
 /// Returns a key that no segment has. Deleting it tests whether the credentials may delete segments.
 fn delete_probe_key() -> ObjectKey {
-    let (branch, id) = (BranchName::default(), SegmentId::from_bytes([0; 16]));
+    let branch = BranchName::default();
+    let id = SegmentId::from_bytes([0; 16]);
     ObjectKey::Segment { branch, shard: ShardId::META, first: Index::ZERO, end: Index::ZERO, id }
 }

@@ -207,7 +207,9 @@ impl ShardArchiver {
 
     /// Builds the segment that follows `state`.
     async fn build(&self, wal: &Wal, state: &Arc<ShardState>, through: Index) -> Result<BuiltSegment> {
-        let (spec, wal, state) = (self.spec(), wal.clone(), Arc::clone(state));
+        let spec = self.spec();
+        let wal = wal.clone();
+        let state = Arc::clone(state);
         let work = move || build(&wal, ShardState::clone(&state), through, &spec);
         let built = self.settings.blocking.run_in_background(work).instrument(traced!("build")).await;
         built.map_err(|error| Error::Cancelled { shard: self.shard, reason: error.to_string() })?
@@ -218,7 +220,8 @@ impl ShardArchiver {
         let BuiltSegment { object, state } = built;
         let bytes = i64::try_from(object.facts.bytes).unwrap_or(i64::MAX);
         let span = traced!("upload", segment = %object.facts.identity.segment, bytes);
-        let (log, shared_permit) = (self.log.clone(), Arc::new(permit));
+        let log = self.log.clone();
+        let shared_permit = Arc::new(permit);
         let task_permit = Arc::clone(&shared_permit);
         let work = async move {
             let row = upload(&log, object).await;
@@ -305,7 +308,8 @@ impl ShardArchiver {
         if self.manifest().is_some() {
             return self.log.check_end().await;
         }
-        let (store, branch) = (self.log.store(), self.log.branch());
+        let store = self.log.store();
+        let branch = self.log.branch();
         let reason = match Owner::read(store, branch).await? {
             Some(owner) if owner.cluster == self.settings.committer.cluster => return Ok(()),
             Some(owner) => format!(

@@ -164,7 +164,9 @@ impl RestoreSpec {
 
     /// Reads what [`RestoreSpec::encode`] wrote.
     pub fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let (tenant, target, mode) = (reader.parsed()?, reader.parsed()?, reader.u8()?);
+        let tenant = reader.parsed()?;
+        let target = reader.parsed()?;
+        let mode = reader.u8()?;
         let spec = Self {
             tenant,
             name: target,
@@ -230,7 +232,8 @@ impl RestoreOp {
     pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         Ok(match reader.u8()? {
             1 => {
-                let (spec, mut cursors) = (Box::new(RestoreSpec::decode(reader)?), BTreeMap::new());
+                let spec = Box::new(RestoreSpec::decode(reader)?);
+                let mut cursors = BTreeMap::new();
                 for _ in 0..reader.count(11)? {
                     let cursor = name(reader, CursorName::parse)?;
                     if cursors.last_key_value().is_some_and(|(last, _)| *last >= cursor) {

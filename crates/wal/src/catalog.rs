@@ -74,13 +74,15 @@ impl Segment {
         term: Term,
         range: &Range<Index>,
     ) -> (u64, Vec<(Run, Range<usize>)>) {
-        let (mut bytes, mut parts) = (0_u64, Vec::new());
+        let mut bytes = 0_u64;
+        let mut parts = Vec::new();
         let summary = match &self.index {
             SegmentIndex::Open(table) => return (table.payload_bytes(shard, term, range), parts),
             SegmentIndex::Sealed(summary) => summary.0.get(&shard),
         };
         for run in summary.into_iter().flat_map(|summary| &summary.runs).filter(|run| run.term == term) {
-            let (start, end) = (range.start.max(run.first), range.end.min(run.end()));
+            let start = range.start.max(run.first);
+            let end = range.end.min(run.end());
             let row = |index: Index| usize::try_from(index.since(run.first)).unwrap_or(usize::MAX);
             if start >= end {
                 continue;

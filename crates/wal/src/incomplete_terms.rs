@@ -40,7 +40,8 @@ impl IncompleteTerms {
             let highest = extended.entry(shard.get()).or_default();
             *highest = term.get().max(*highest);
         }
-        let (path, bytes) = (dir.join(FILE), serde_json::to_vec(&extended).expect("numbers are JSON"));
+        let path = dir.join(FILE);
+        let bytes = serde_json::to_vec(&extended).expect("numbers are JSON");
         durable::write_file(disk, &path, &bytes).map_err(|source| Error::io("write", &path, source))?;
         self.0 = extended;
         Ok(())

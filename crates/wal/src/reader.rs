@@ -117,7 +117,8 @@ impl Shared {
 
     /// The total payload size of the entries in `range`.
     pub(crate) fn payload_bytes(&self, shard: ShardId, range: Range<Index>) -> Result<u64, Error> {
-        let (mut bytes, mut partial_runs) = (0_u64, Vec::new());
+        let mut bytes = 0_u64;
+        let mut partial_runs = Vec::new();
         {
             let state = self.state.lock();
             let cached_from = state.tails.cached_from(shard);
@@ -175,7 +176,8 @@ impl Shared {
         let cached_from = state.tails.cached_from(shard);
         if range.start >= cached_from {
             let mut cached = Vec::new();
-            let (mut next, mut bytes) = (range.start, 0_u64);
+            let mut next = range.start;
+            let mut bytes = 0_u64;
             while next < end
                 && let (Some(payload), Some(term)) =
                     (state.tails.cached(shard, next), state.tails.term(shard, next))
@@ -299,8 +301,10 @@ impl PinnedSegment {
     /// Reads a prefix of `rows` with a single file read, taking as many nearby records as the limits allow.
     fn read(&self, rows: &[Row], request: &ReadRequest) -> Result<Vec<(EntryId, Bytes)>, Error> {
         let Some(first) = rows.first() else { return Ok(Vec::new()) };
-        let (start, mut end) = (first.position, first.end());
-        let (mut count, mut payloads) = (1, u64::from(first.length));
+        let start = first.position;
+        let mut end = first.end();
+        let mut count = 1;
+        let mut payloads = u64::from(first.length);
         for row in rows.iter().skip(1) {
             payloads = payloads.saturating_add(row.length.into());
             let near = row.position >= end && row.position - end <= MAX_GAP_BYTES;

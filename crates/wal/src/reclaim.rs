@@ -87,7 +87,8 @@ impl Writer {
     fn copy_forward(&mut self, shared: &Shared, records: &[Record]) -> Result<(), Error> {
         // Queued submissions may truncate or purge some of these entries. Those records are not written yet, so they come after the copies
         // in write order and apply to the copies too.
-        let (group, sync) = (0, true);
+        let group = 0;
+        let sync = true;
         self.write_frame(shared, &[records], group, sync)?;
         self.sync(shared)?;
         add(&shared.counters.copied_forward, records.len() as u64);

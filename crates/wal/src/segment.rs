@@ -213,7 +213,8 @@ pub(crate) fn scan(
         }
         break;
     }
-    let (end, end_frame) = (scan.end, scan.end_frame);
+    let end = scan.end;
+    let end_frame = scan.end_frame;
     for_each_slot(file, path, header, end, limit, &mut |_, found| {
         match found {
             FrameSlot::Frame(frame) => {

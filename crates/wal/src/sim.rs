@@ -139,7 +139,8 @@ impl SimDisk {
         inner.inodes.retain(|inode, _| named.contains(inode));
         inner.locks.clear();
         inner.power_until = None;
-        (inner.sync_fails_from, inner.failed_sync) = (None, None);
+        inner.sync_fails_from = None;
+        inner.failed_sync = None;
         inner.powered = true;
         inner.generation += 1;
     }
@@ -148,7 +149,8 @@ impl SimDisk {
     pub fn kill(&self) {
         let mut inner = self.inner.lock();
         inner.locks.clear();
-        (inner.sync_fails_from, inner.failed_sync) = (None, None);
+        inner.sync_fails_from = None;
+        inner.failed_sync = None;
         inner.generation += 1;
     }
 
@@ -206,7 +208,8 @@ impl SimDisk {
 
     /// Overwrites these bytes of a file with zeros, durably. The file doesn't grow.
     pub fn zero(&self, path: &Path, bytes: Range<u64>) -> io::Result<()> {
-        let (start, end) = (position(bytes.start)?, position(bytes.end)?);
+        let start = position(bytes.start)?;
+        let end = position(bytes.end)?;
         self.corrupt(path, |data| data.iter_mut().take(end).skip(start).for_each(|byte| *byte = 0))
     }
 
@@ -323,7 +326,8 @@ impl Disk for SimDisk {
             if inner.names.keys().any(|path| path.starts_with(to)) {
                 return Err(io::ErrorKind::DirectoryNotEmpty.into());
             }
-            let (from, to) = (from.to_owned(), to.to_owned());
+            let from = from.to_owned();
+            let to = to.to_owned();
             return inner.change_name(NameChange::RenameDir { from, to });
         }
         let inode = *inner.names.get(from).ok_or(io::ErrorKind::NotFound)?;

@@ -117,7 +117,8 @@ pub(crate) fn fill(file: &File, path: &Path, from: u64, to: u64) -> Result<(), E
 /// recycled segment has made this file unnecessary.
 fn fill_in_chunks(shared: &Shared, file: &File, path: &Path, to: u64) -> Result<(), Error> {
     let mut direct = shared.disk.open_direct(path).map_err(|source| Error::io("open", path, source))?;
-    let (mut at, mut seen) = (0, frames(shared));
+    let mut at = 0;
+    let mut seen = frames(shared);
     loop {
         let next = to.min(at + CHUNK_BYTES);
         let start = shared.clock.monotonic();
@@ -193,7 +194,8 @@ fn wait_for_turn(
             return Err(shared.disk_full(&state));
         }
         let now = frames(shared);
-        let (count, bytes) = (now.0 - seen.0, now.1 - seen.1);
+        let count = now.0 - seen.0;
+        let bytes = now.1 - seen.1;
         *seen = now;
         if bytes < count.max(1) * LARGE_FRAME_BYTES {
             return Ok(());

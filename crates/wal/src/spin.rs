@@ -28,7 +28,8 @@ impl Spin {
             return;
         }
         if shared.state.lock().urgent > 0 {
-            (self.backoff_frames, self.skipped_frames) = (self.backoff_frames.max(BUSY_BACKOFF_FRAMES), 0);
+            self.backoff_frames = self.backoff_frames.max(BUSY_BACKOFF_FRAMES);
+            self.skipped_frames = 0;
             return;
         }
         if self.skipped_frames < self.backoff_frames {

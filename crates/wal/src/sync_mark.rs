@@ -169,7 +169,8 @@ impl SyncMarkFile {
     pub(crate) fn sync(&mut self, now: Duration) -> Result<(), Error> {
         if self.is_dirty {
             self.file.sync_data().map_err(|source| Error::io("fsync", &self.path, source))?;
-            (self.is_dirty, self.synced_at) = (false, now);
+            self.is_dirty = false;
+            self.synced_at = now;
         }
         Ok(())
     }
@@ -178,7 +179,8 @@ impl SyncMarkFile {
         // Reported as a failed fsync, which is never retried: the frame is in the segment already.
         let written = self.file.write_all_at(&mark.encode(), 0);
         written.map_err(|source| Error::io("fsync the sync mark in", &self.path, source))?;
-        (self.mark, self.is_dirty) = (mark, true);
+        self.mark = mark;
+        self.is_dirty = true;
         Ok(())
     }
 }
@@ -226,7 +228,8 @@ mod tests {
     #[test]
     fn tail_is_classified_by_mark_and_evidence() {
         let clean = TailState { frame: 10, synced_through: 9, is_cut: false, unsealed: Some((3, 65_536)) };
-        let (cut, exact) = (TailState { is_cut: true, ..clean }, SyncMark { is_exact: true, ..MARK });
+        let cut = TailState { is_cut: true, ..clean };
+        let exact = SyncMark { is_exact: true, ..MARK };
         for (mark, tail, expected) in [
             (MARK, clean, TailStatus::Intact),
             (MARK, TailState { frame: 9, ..clean }, TailStatus::Lost),

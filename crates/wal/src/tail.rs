@@ -269,7 +269,8 @@ impl Tails {
     pub(crate) fn cached_payload_bytes(&self, shard: ShardId, range: &Range<Index>) -> u64 {
         let Some(tail) = self.shards.get(&shard) else { return 0 };
         let place = |index: Index| usize::try_from(index.since(tail.recent_first())).unwrap_or(usize::MAX);
-        let (start, end) = (place(range.start), place(range.end).min(tail.recent.len()));
+        let start = place(range.start);
+        let end = place(range.end).min(tail.recent.len());
         if start >= end {
             return 0;
         }

@@ -69,7 +69,8 @@ pub(crate) fn write_until_stopped(shared: &Shared, turn: &Turn) {
         Fsync::Interval(interval) => (interval.min(IDLE_TIMEOUT), interval.min(IDLE_TIMEOUT)),
     };
     let written = || shared.counters.frame_bytes.load(Ordering::Relaxed);
-    let (mut spin, mut timeout) = (Spin::default(), idle);
+    let mut spin = Spin::default();
+    let mut timeout = idle;
     loop {
         let timed_out = {
             let mut state = shared.state.lock();
@@ -78,7 +79,8 @@ pub(crate) fn write_until_stopped(shared: &Shared, turn: &Turn) {
             }
             state.urgent == 0 && !state.reclaim && shared.work.wait_for(&mut state, timeout).timed_out()
         };
-        let (before, mut progress) = (written(), Progress::Idle);
+        let before = written();
+        let mut progress = Progress::Idle;
         let is_small = || written() - before <= SMALL_FRAME_BYTES;
         turn(&mut || {
             progress = step(shared, Writer::write_queued);

@@ -156,7 +156,8 @@ impl Wal {
         sync_dir()?;
         let mut mark = None;
         if policy != SyncMarkPolicy::Off {
-            let (frame, is_exact) = (recovered.next_frame - 1, recovered.was_mark_exact);
+            let frame = recovered.next_frame - 1;
+            let is_exact = recovered.was_mark_exact;
             let content = SyncMark { frame, is_exact, ..SyncMark::default() };
             mark = Some(SyncMarkFile::open(&*disk, dir, content, clock.monotonic())?);
             // A new mark file must survive a power cut like the frames that it will vouch for.

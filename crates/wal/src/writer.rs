@@ -378,7 +378,8 @@ impl Writer {
             if open.position == BLOCK {
                 return Ok(hard_state(shared));
             }
-            let (bytes, is_growing) = (FrameHeader::size_of(length), open.allocated < open.capacity);
+            let bytes = FrameHeader::size_of(length);
+            let is_growing = open.allocated < open.capacity;
             if open.position + bytes <= open.capacity && !(is_growing && spare::is_preferable(shared, bytes))
             {
                 return Ok(Vec::new());

@@ -51,8 +51,8 @@ pub async fn audit(client: &Client, to: &Connection, args: &AuditArgs) -> Result
         ),
         _ => error.into(),
     };
-    let (client, options) =
-        (client.with_tenant(reserved), ReadOptions { follow: args.follow, ..ReadOptions::default() });
+    let client = client.with_tenant(reserved);
+    let options = ReadOptions { follow: args.follow, ..ReadOptions::default() };
     let mut reader = open(&client, &stream, &start, &options).await.map_err(explained)?;
     while let Some(read) = reader.next().await.map_err(explained)? {
         let mut entry: Value =

@@ -3,7 +3,6 @@
 use bytesize::ByteSize;
 use clap::Args;
 use duramen_types::TenantName;
-use reqwest::Method;
 use serde_json::{Map, Value};
 
 use crate::admin::{ADMIN_TIMEOUT, Action, call, post};

@@ -8,7 +8,6 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use duramen_types::access::{Secret, Streams};
 use duramen_types::{TenantName, TokenName};
-use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::admin::{ADMIN_ACTION_TIMEOUT, ADMIN_TIMEOUT, Action, call, post};
@@ -143,7 +142,8 @@ async fn create(to: &Connection, args: &CreateArgs) -> Result<(), CommandError> 
     })?;
     let shown = args.out.is_none().then(|| secret.expose());
     if to.as_json {
-        (token["token"], token["secret_is_new"]) = (shown.into(), is_new.into());
+        token["token"] = shown.into();
+        token["secret_is_new"] = is_new.into();
         return output::json(&token);
     }
     let [_, rights, tenant, streams, expires] = row(&token);

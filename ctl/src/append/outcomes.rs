@@ -98,7 +98,8 @@ impl LineOutcomes {
 
     /// Formats the ranges with this outcome, such as "lines 2, 4-7, 9 to the end".
     fn list(&self, outcome: LineOutcome) -> String {
-        let (mut text, count) = (String::new(), self.of(outcome).count());
+        let mut text = String::new();
+        let count = self.of(outcome).count();
         for (at, range) in
             self.of(outcome).enumerate().filter(|(at, _)| *at < MAX_LISTED_RANGES || at + 1 == count)
         {

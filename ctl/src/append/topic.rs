@@ -33,7 +33,8 @@ pub async fn ensure_topic(
 
 async fn create(client: &Client, name: &StreamName, wanted: TopicDefinition) -> Result<(), CommandError> {
     let mut new = NewTopic::default();
-    (new.partitions, new.settings) = (Some(wanted.partitions), wanted.settings);
+    new.partitions = Some(wanted.partitions);
+    new.settings = wanted.settings;
     new.config = wanted.config.clone().unwrap_or_default();
     let created = client.create_topic(name, &new).await?;
     // The Kafka settings take precedence in a creation, but a later native change may have overridden them in the exported topic.

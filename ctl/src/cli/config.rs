@@ -43,7 +43,8 @@ impl ConfigArgs {
     pub fn topic(&self) -> Option<NewTopic> {
         let mut topic = NewTopic::default();
         topic.partitions = self.partitions.or(Some(1));
-        (topic.settings, topic.config) = (self.setting.iter().cloned().collect(), self.config());
+        topic.settings = self.setting.iter().cloned().collect();
+        topic.config = self.config();
         (topic.partitions != Some(1) || !topic.settings.is_empty()).then_some(topic)
     }
 

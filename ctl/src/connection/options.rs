@@ -82,7 +82,8 @@ pub(super) struct ConnectionFlags<'a> {
 
 impl Cli {
     pub(super) fn connection_flags(&self) -> ConnectionFlags<'_> {
-        let ((endpoint, tenant, admin), before) = (self.command.connection(), &self.before);
+        let (endpoint, tenant, admin) = self.command.connection();
+        let before = &self.before;
         ConnectionFlags {
             endpoint: endpoint.and_then(|arg| arg.endpoint.as_deref()).or(before.endpoint.as_deref()),
             admin: admin.and_then(|arg| arg.admin.as_deref()).or(before.admin.as_deref()),

@@ -79,7 +79,8 @@ fn ignored_variables_are_reported_only_if_relevant() {
         let to = Connection::new(&cli, &variable).unwrap();
         to.ignored_variables(&cli, &variable)
     };
-    let (url, tenant) = (("DURAMEN_URL", "DURAMEN_ENDPOINT"), ("DURAMEN_TENANT", "--tenant"));
+    let url = ("DURAMEN_URL", "DURAMEN_ENDPOINT");
+    let tenant = ("DURAMEN_TENANT", "--tenant");
     assert_eq!(ignored_variables("duramenctl stream list"), [url, tenant]);
     assert_eq!(ignored_variables("duramenctl stream list --endpoint http://a:1"), [tenant]);
     assert_eq!(ignored_variables("duramenctl stream list --tenant acme"), [url]);
@@ -139,7 +140,8 @@ fn address_precedence_is_flag_variable_context_default() {
 
 #[test]
 fn context_credentials_stay_with_the_hosts_of_the_context() {
-    let (token, ca) = (Some("/prod.token"), Some("/prod.pem"));
+    let token = Some("/prod.token");
+    let ca = Some("/prod.pem");
     for (line, expected) in [
         ("duramenctl read s", [token, ca]),
         ("duramenctl status --admin https://b.invalid:7702", [token, ca]),

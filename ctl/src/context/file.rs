@@ -156,7 +156,8 @@ mod tests {
     #[test]
     fn update_keeps_a_symbolic_link() {
         let directory = tempfile::tempdir().unwrap();
-        let (link, target) = (directory.path().join("link"), directory.path().join("target"));
+        let link = directory.path().join("link");
+        let target = directory.path().join("target");
         File::create(&target).unwrap();
         std::os::unix::fs::symlink(&target, &link).unwrap();
         add(&ContextFile(Some(link.clone())), "a");

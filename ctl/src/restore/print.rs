@@ -77,7 +77,8 @@ fn summary(restore: &StreamRestore) -> Vec<(&'static str, String)> {
 }
 
 pub fn plan(plan: &RestorePlan) -> Result {
-    let (restore, mut fields) = (&plan.restore, summary(&plan.restore));
+    let restore = &plan.restore;
+    let mut fields = summary(&plan.restore);
     if plan.kept_records > 0 {
         let kept = counted(plan.kept_records, "new record");
         fields.push(("keeps", format!("{kept}, included above")));
@@ -152,7 +153,8 @@ fn cursor_changes(changes: &[&CursorChange]) -> String {
 
 /// Prints what has become of a plan.
 pub fn outcome(plan: &RestorePlan, args: &RestoreArgs, to: &Connection) -> Result {
-    let (restore, stream) = (&plan.restore, &plan.restore.stream);
+    let restore = &plan.restore;
+    let stream = &plan.restore.stream;
     if to.as_json {
         let cursors = plan
             .cursors

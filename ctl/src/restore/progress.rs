@@ -30,8 +30,8 @@ impl Progress {
     }
 
     pub fn show(&mut self, restore: &StreamRestore) {
-        let (copied, elapsed) =
-            (self.completed + restore.position.since(restore.offsets.start), self.bar.elapsed());
+        let copied = self.completed + restore.position.since(restore.offsets.start);
+        let elapsed = self.bar.elapsed();
         self.bar.set_message(restore.stream.to_string());
         self.bar.set_position(copied);
         if let Some(due) = self.next_line.as_mut().filter(|due| elapsed >= **due) {

@@ -67,7 +67,8 @@ impl Reporter {
                 }
             }
             Event::Following => {
-                (self.bar, self.last_error) = (None, None);
+                self.bar = None;
+                self.last_error = None;
                 if !std::mem::replace(&mut self.is_following, true) {
                     self.print("note", "the table has caught up, and is following new records");
                 }
@@ -88,7 +89,8 @@ impl Reporter {
     }
 
     fn start(&mut self, records: u64, bytes: u64, is_first: bool) {
-        (self.bar, self.next_line) = (None, LINE_INTERVAL);
+        self.bar = None;
+        self.next_line = LINE_INTERVAL;
         let is_large = records >= LARGE_BACKLOG;
         if (is_large && self.last_error.is_none()) || (is_first && self.is_full && records > 0) {
             self.is_following = false;
@@ -105,7 +107,9 @@ impl Reporter {
         bar.inc(records);
         if bar.is_hidden() && bar.elapsed() >= self.next_line {
             self.next_line = bar.elapsed() + LINE_INTERVAL;
-            let (done, total, eta) = (bar.position(), bar.length().unwrap_or_default(), bar.eta().as_secs());
+            let done = bar.position();
+            let total = bar.length().unwrap_or_default();
+            let eta = bar.eta().as_secs();
             self.print("note", &format!("applied {done} of {} records, ETA {eta} s", total.max(done)));
         }
     }

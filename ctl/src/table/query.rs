@@ -48,7 +48,8 @@ pub async fn scan(
 ) -> Result<(), CommandError> {
     let prefix = decode(prefix, args.base64)?;
     let table = open_current(file, args.offline).await?;
-    let (mut out, mut count) = (io::BufWriter::with_capacity(64 << 10, io::stdout()), 0);
+    let mut out = io::BufWriter::with_capacity(64 << 10, io::stdout());
+    let mut count = 0;
     let stopped = table.scan(prefix, |row| {
         count += 1;
         match write_row(&mut out, &row, file.to.as_json) {

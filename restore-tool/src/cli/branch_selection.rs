@@ -66,7 +66,8 @@ pub(crate) async fn for_read(
         _ if is_quiet => {}
         true => print_notes(&meant, action),
         false => {
-            let (candidate_list, branch) = (candidate_list(&meant, on.source), &meant.branch);
+            let candidate_list = candidate_list(&meant, on.source);
+            let branch = &meant.branch;
             eprintln!(
                 "warning: {candidate_list}Using {branch}. To use another branch, add its --branch option."
             );
@@ -131,7 +132,8 @@ fn print_notes(meant: &Meant, action: &str) {
         );
     }
     for unused in &meant.unused {
-        let (other, at) = (&unused.branch, format_seconds(unused.begins));
+        let other = &unused.branch;
+        let at = format_seconds(unused.begins);
         eprintln!(
             "note: {action} {branch}. Branch {other} was created from it at {at}, but has no writes yet. To use that branch instead, \
              add --branch {other}"

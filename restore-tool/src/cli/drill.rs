@@ -50,7 +50,8 @@ pub(super) async fn run(store: &Store, common: &CommonArgs, args: DrillArgs, now
         CommandError::usage("cannot find the duramen binary, which a drill starts; set --duramen to its path")
     })?;
     let mut options = DrillOptions::new(args.scratch, duramen, args.keep_free.as_u64());
-    (options.target, options.parallelism) = (optional_target(&args.target, now)?, args.parallelism);
+    options.target = optional_target(&args.target, now)?;
+    options.parallelism = args.parallelism;
     // A timer can't answer a question, so an ambiguous choice drills every candidate.
     let branches = branch_selection::candidates(store, &args.on, "drilling").await?;
     if args.dry_run {
@@ -60,7 +61,8 @@ pub(super) async fn run(store: &Store, common: &CommonArgs, args: DrillArgs, now
         signal(kind)
             .map_err(|error| CommandError::Other(EXIT_FAILED, format!("cannot handle signals: {error}")))
     };
-    let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+    let mut interrupt = listen(SignalKind::interrupt())?;
+    let mut terminate = listen(SignalKind::terminate())?;
     let mut outcomes = Vec::new();
     for branch in &branches {
         let progress = Progress::new("restoring and comparing");
@@ -126,7 +128,8 @@ fn to_json(outcome: &DrillOutcome) -> Value {
 
 fn to_text(DrillOutcome { report, key, .. }: &DrillOutcome) -> String {
     let seconds = |millis| std::time::Duration::from_millis(millis).as_secs_f64();
-    let (mut text, result) = (String::new(), if report.passed() { "passed" } else { "FAILED" });
+    let mut text = String::new();
+    let result = if report.passed() { "passed" } else { "FAILED" };
     line!(text, "the drill of branch {} {result} after {:.1} s", report.branch, seconds(report.took_ms));
     if let Some(time) = report.target_time {
         line!(
@@ -143,7 +146,8 @@ fn to_text(DrillOutcome { report, key, .. }: &DrillOutcome) -> String {
             ByteSize(report.bytes),
             seconds(report.restore_ms)
         );
-        let (streams, records) = (counted(report.streams, "stream"), counted(report.records, "record"));
+        let streams = counted(report.streams, "stream");
+        let records = counted(report.records, "record");
         line!(text, "  compared   {streams}, {records}, {}", counted(report.cursors, "cursor"));
     }
     line!(text, "  report     {key}");

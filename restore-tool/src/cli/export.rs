@@ -107,7 +107,9 @@ pub(super) async fn run(
     let observer = progress.observer.clone();
     let done = if format == FormatArg::Parquet {
         let mut options = ParquetOptions::default();
-        (options.text, options.limit, options.observer) = (text, limit, observer);
+        options.text = text;
+        options.limit = limit;
+        options.observer = observer;
         duramen_restore::export_parquet(store, &branch, &target, &streams, &options, &mut *out).await
     } else {
         let format = if format == FormatArg::JsonlGz { ExportFormat::JsonlGz } else { ExportFormat::Jsonl };
@@ -124,7 +126,9 @@ pub(super) async fn run(
     };
     file.map(OutputFile::publish).transpose()?;
     drop(progress);
-    let (records, streams, at) = (report.records, report.streams, when::format(report.time));
+    let records = report.records;
+    let streams = report.streams;
+    let at = when::format(report.time);
     match (as_json, output) {
         (true, Some(_)) => print::json(&report)?,
         // Standard output carries the records.

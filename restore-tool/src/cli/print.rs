@@ -148,13 +148,15 @@ fn shard(shard: ShardId) -> String {
 }
 
 fn content_summary(content: &Content) -> String {
-    let (streams, records) = (counted(content.streams, "stream"), counted(content.records, "record"));
+    let streams = counted(content.streams, "stream");
+    let records = counted(content.records, "record");
     let as_of = content.as_of.map(|time| format!(" at {}", when::format(time))).unwrap_or_default();
     format!("{streams}, {records}, {}{as_of}", size(content.bytes))
 }
 
 fn reach(reach: Reach) -> String {
-    let (segments, snapshots) = (counted(reach.segments, "segment"), counted(reach.snapshots, "snapshot"));
+    let segments = counted(reach.segments, "segment");
+    let snapshots = counted(reach.snapshots, "snapshot");
     format!("{segments}, {snapshots}, {}", size(reach.bytes))
 }
 
@@ -226,7 +228,8 @@ pub(crate) fn plan(plan: &Plan, details: &PlanDetails) -> String {
 
 pub(crate) fn branch(report: &BranchReport, details: &PlanDetails, archive: &str, dry_run: bool) -> String {
     let mut text = plan(&report.plan, details);
-    let (name, archive) = (&report.branch, redacted_archive(archive));
+    let name = &report.branch;
+    let archive = redacted_archive(archive);
     match (dry_run, report.created) {
         (true, _) => line!(text, "nothing was written (dry run); the branch would be named {name}"),
         (false, true) => line!(
@@ -244,8 +247,11 @@ pub(crate) fn branch(report: &BranchReport, details: &PlanDetails, archive: &str
 
 pub(crate) fn hydrated(report: &HydrateReport, details: &PlanDetails, archive: &str, to: &Path) -> String {
     let mut text = plan(&report.plan, details);
-    let (name, to, archive) = (&report.branch, to.display(), redacted_archive(archive));
-    let (fetched, present) = (reach(report.fetched), reach(report.present));
+    let name = &report.branch;
+    let to = to.display();
+    let archive = redacted_archive(archive);
+    let fetched = reach(report.fetched);
+    let present = reach(report.present);
     let had = |word: &str| match report.present.objects() {
         0 => String::new(),
         _ => format!("; {present} {word} already present"),
@@ -287,7 +293,8 @@ fn verify_report(report: &VerifyReport) -> String {
     for finding in &verdict.findings {
         line!(text, "{}: {}", finding.key, finding.problem);
     }
-    let (objects, bytes) = (counted(verdict.objects, "object"), size(verdict.bytes));
+    let objects = counted(verdict.objects, "object");
+    let bytes = size(verdict.bytes);
     let result = match verdict.findings.len() {
         0 => "no corruption found".to_owned(),
         count => counted(count, "finding"),
@@ -383,7 +390,8 @@ pub(crate) fn repaired(report: &RepairReport) -> String {
     for note in &report.notes {
         line!(text, "note: {note}");
     }
-    let (removed, left) = (report.removed.len(), report.left.len());
+    let removed = report.removed.len();
+    let left = report.left.len();
     if left > 0 {
         let files = counted(left, "file");
         line!(

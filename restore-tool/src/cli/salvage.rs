@@ -141,7 +141,9 @@ fn describe(text: &mut String, shard: &SalvagedShard, has_archive: bool) {
     }
     line!(text, "shard {}: {}", shard.shard, parts.join(", "));
     if shard.missing_entries > 0 {
-        let (id, missing, end) = (shard.shard, counted(shard.missing_entries, "entry"), shard.end);
+        let id = shard.shard;
+        let missing = counted(shard.missing_entries, "entry");
+        let end = shard.end;
         line!(
             text,
             "LOST: shard {id}: {missing} from index {end} on, because no survivor can read that index"

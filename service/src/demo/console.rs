@@ -76,7 +76,8 @@ pub async fn run(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
     .await?;
     duramen_restore_core::verify(&store, &main_branch()?, &VerifyOptions::new(Depth::Full)).await?;
 
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
     say(&format!("\nThe web console is at http://{}/ui/\n", node.admin()));
     say(
         "Open Streams, drag the time slider to just before a mistake, check the records, and restore the stream.",

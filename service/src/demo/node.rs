@@ -36,7 +36,8 @@ impl DemoNode {
         config.archive.url = Some(archive.to_owned());
         config.archive.branch = branch.cloned();
         let anywhere = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        (config.listen.clients, config.listen.admin) = (anywhere, anywhere);
+        config.listen.clients = anywhere;
+        config.listen.admin = anywhere;
         config
     }
 

@@ -71,7 +71,8 @@ pub async fn play(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
     let begun = clock.monotonic();
     let mut narrator = Narrator { clock: Arc::clone(&clock), step: 0 };
     let input = input::read(args)?;
-    let (data, other) = (directory.join("node"), directory.join("branch-node"));
+    let data = directory.join("node");
+    let other = directory.join("branch-node");
     let url = url::Url::from_file_path(directory.join("archive"))
         .map_err(|()| anyhow::anyhow!("{} is not an absolute path", directory.display()))?
         .to_string();
@@ -214,7 +215,8 @@ pub async fn play(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
                 shell.restore(&format!("branch {branch} --branch main"))
             )],
             async {
-                let (parent, target) = (main_branch()?, Target::Time(restore_time));
+                let parent = main_branch()?;
+                let target = Target::Time(restore_time);
                 let report = duramen_restore_core::branch(
                     &store,
                     &parent,
@@ -276,7 +278,8 @@ pub async fn play(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
                 if let Some(stream) = undeleted {
                     restore_stream(&node, stream, &options).await?;
                 }
-                (options.mode, options.as_of) = (Some(RestoreMode::Replace), Some(restore_time));
+                options.mode = Some(RestoreMode::Replace);
+                options.as_of = Some(restore_time);
                 restore_stream(&node, &polluted, &options).await?;
                 let content = Content::of(&node.client).await?;
                 content.must_equal(&original, "the restored streams")?;
@@ -310,7 +313,8 @@ pub async fn play(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
             let report =
                 duramen_restore_core::hydrate(&store, &main_branch()?, &Target::Latest, &data, &options).await?;
             let Reach { segments, snapshots, bytes } = report.fetched;
-            let (segments, snapshots) = (counted(segments, "segment"), counted(snapshots, "snapshot"));
+            let segments = counted(segments, "segment");
+            let snapshots = counted(snapshots, "snapshot");
             let bytes = counted(bytes, "byte");
             Ok((
                 (),
@@ -408,7 +412,8 @@ pub fn record(text: &str) -> Record {
 }
 
 async fn append_all(node: &DemoNode, input: &Input) -> anyhow::Result<((), String)> {
-    let (mut count, mut batches) = (0u64, 0u64);
+    let mut count = 0u64;
+    let mut batches = 0u64;
     for (stream, records) in &input.streams {
         for batch in records.chunks(RECORDS_PER_APPEND) {
             let appended = node.client.append(stream, batch, &AppendOptions::default()).await?;

@@ -79,7 +79,8 @@ async fn only_administrative_actions_are_audited() {
     let ask = |method: Method, url: String, body: Value| {
         node.client.request(method, url).header("x-request-id", "of-an-administrator").json(&body)
     };
-    let (done, made) = (StatusCode::OK, StatusCode::CREATED);
+    let done = StatusCode::OK;
+    let made = StatusCode::CREATED;
     expect(ask(Method::POST, node.url("/v1/tenants"), json!({"name": "t"})), made).await;
     expect(ask(Method::PUT, node.stream("s"), Value::Null), made).await;
     expect_error(ask(Method::PUT, node.stream("s"), Value::Null), 409, "stream_exists").await;

@@ -193,7 +193,8 @@ async fn as_of_describes_past_streams_and_cursors() {
         .await;
     expect_error(node.client.get(format!("{cursor}?as_of=2100-01-01T00:00:00Z")), 400, "future_time").await;
 
-    let (stream, as_of) = ("s".to_owned(), Some(first));
+    let stream = "s".to_owned();
+    let as_of = Some(first);
     let get =
         v1::GetCursorRequest { stream: stream.clone(), cursor: "c".to_owned(), as_of, ..Default::default() };
     let found = node.log.get_cursor(get).await.unwrap().into_inner();

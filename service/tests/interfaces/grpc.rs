@@ -186,7 +186,8 @@ async fn small_batches_are_coalesced_in_order_within_read_limits() {
             ..v1::ReadRequest::default()
         };
         let mut responses = node.log.clone().read(request).await.unwrap().into_inner();
-        let (mut messages, mut bytes) = (0, Vec::new());
+        let mut messages = 0;
+        let mut bytes = Vec::new();
         next(&mut responses).await.unwrap().unwrap();
         while let Some(message) = next(&mut responses).await {
             let message = message.unwrap();

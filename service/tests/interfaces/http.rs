@@ -63,7 +63,8 @@ async fn page_limit_counts_decompressed_bytes() {
         };
         node.log.append(append).await.unwrap();
     }
-    let (mut next, mut pages) = (0, Vec::new());
+    let mut next = 0;
+    let mut pages = Vec::new();
     while next < 10 {
         let page =
             node.get(node.stream(&format!("s/records?from={next}&limit=10000&max_bytes=3500000"))).await;
@@ -291,7 +292,8 @@ async fn fenced_stream_requires_its_token() {
 
 /// Reads server-sent events until it has `count` records. Returns the type, id and data of every event.
 async fn events(mut response: reqwest::Response, count: usize) -> Vec<(String, String, Value)> {
-    let (mut text, mut found) = (String::new(), Vec::new());
+    let mut text = String::new();
+    let mut found = Vec::new();
     let mut records = 0;
     while records < count {
         let chunk = tokio::time::timeout(TIMEOUT, response.chunk()).await.expect("an event in time").unwrap();

@@ -74,9 +74,10 @@ impl Invariants {
                 known.0
             );
         }
-        let (synced, archived) =
-            (self.synced.entry((at, shard)).or_default(), self.archived.entry(shard).or_default());
-        (*synced, *archived) = (position.synced.max(*synced), position.archived.max(*archived));
+        let synced = self.synced.entry((at, shard)).or_default();
+        let archived = self.archived.entry(shard).or_default();
+        *synced = position.synced.max(*synced);
+        *archived = position.archived.max(*archived);
         Ok(())
     }
 

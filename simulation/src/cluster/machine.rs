@@ -145,8 +145,9 @@ impl Machine {
             driver: Some(driver(move || *latency.lock())),
         };
         let state = Arc::new(Mutex::new(ProcessState::Starting));
-        let (network, config, shared_state) =
-            (wires.end(&self.address), self.config.clone(), Arc::clone(&state));
+        let network = wires.end(&self.address);
+        let config = self.config.clone();
+        let shared_state = Arc::clone(&state);
         let release = self.release;
         runtime.block_on(async { self.clock.start_process_at(now) });
         runtime.spawn(async move {

@@ -82,7 +82,8 @@ impl Producers {
         match (self.running.last_mut(), error.code) {
             (Some(state), Code::OutOfOrderSequence | Code::UnknownProducer) if state.has_lost_batches => {
                 state.next = Producer { epoch: state.next.epoch + 1, sequence: 0, ..state.next };
-                (state.last_append, state.has_lost_batches) = (HybridTime::ZERO, false);
+                state.last_append = HybridTime::ZERO;
+                state.has_lost_batches = false;
             }
             (Some(state), Code::InvalidArgument) if state.predates_restore => drop(self.running.pop()),
             _ => bail!("{error}"),

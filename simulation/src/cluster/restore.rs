@@ -44,7 +44,8 @@ impl Cluster {
     pub fn restore(&mut self, target: &Target, method: RestoreMethod) -> Result<Plan> {
         (0..self.machines.len()).for_each(|at| self.end(at, End::Wiped));
         (self.invariants, self.levels) = Default::default();
-        let (store, parent) = (self.operator_store(), self.branch());
+        let store = self.operator_store();
+        let parent = self.branch();
         let name = BranchName::parse(&format!("restored-{}", self.now.as_millis()))?;
         let runtime =
             tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build()?;

@@ -203,7 +203,8 @@ impl Wires {
             && inner.random.random_ratio(repeated, 1000)
             && Envelope::decode(request).is_ok_and(|request| request.kind != Kind::Propose.into())
         {
-            let (from, to) = (message.from.clone(), message.to.clone());
+            let from = message.from.clone();
+            let to = message.to.clone();
             inner.post(Message {
                 from,
                 to,
@@ -256,7 +257,8 @@ impl Transport for Endpoint {
             recorded.extend(Envelope::decode(&request).map(|request| request.kind));
         }
         let (reply, receiver) = oneshot::channel();
-        let (from, to) = (self.address.clone(), address.to_owned());
+        let from = self.address.clone();
+        let to = address.to_owned();
         self.wires.send(Message { from, to: to.clone(), payload: Payload::Request(request), reply });
         async move {
             match tokio::time::timeout(limit, receiver).await {

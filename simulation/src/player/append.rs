@@ -235,7 +235,8 @@ fn assign_producer(
         attempt.producer = Some(Producer { id, epoch: random.random_range(0..3), sequence });
         return;
     };
-    let (epoch, next) = (known.epoch, known.next_sequence());
+    let epoch = known.epoch;
+    let next = known.next_sequence();
     let (epoch, sequence) = match random.random_range(0..100) {
         0..12 => {
             let batch = known.batches.choose(random).expect("a known producer has a batch");
@@ -277,7 +278,8 @@ async fn append_without_effect(
 }
 
 fn check_offsets(appended: &Appended, base: u64, records: u32) -> Result<()> {
-    let (first, next) = (appended.first.get(), appended.next.get());
+    let first = appended.first.get();
+    let next = appended.next.get();
     ensure!(first == base, "an append at {base} was acknowledged at {first}");
     ensure!(next == base + u64::from(records), "{records} records from {base} are said to end at {next}");
     Ok(())

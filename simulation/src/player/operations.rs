@@ -53,8 +53,10 @@ impl Player {
     ) -> Result<bool> {
         let parse = |token: &str| FencingToken::parse(token).expect("a valid token");
         let mut any = || random.random_bool(0.8).then(|| TOKENS.choose(random).copied()).flatten();
-        let (token, guessed) = (any(), any());
-        let (reference, wanted) = (stream_ref(name), token.map(parse));
+        let token = any();
+        let guessed = any();
+        let reference = stream_ref(name);
+        let wanted = token.map(parse);
         if guessed != stream.token.as_deref() && random.random_bool(0.4) {
             return match node.set_fencing_token(&reference, guessed.map(parse), wanted).await {
                 Err(error) if Rejection::from(&error) == Rejection::fenced(stream.token.as_ref()) => Ok(true),
@@ -93,7 +95,8 @@ impl Player {
         random: &mut StdRng,
     ) -> Result<bool> {
         let cursor = CURSORS.choose(random).expect("there are cursors");
-        let (parsed, reference) = (CursorName::parse(cursor)?, stream_ref(name));
+        let parsed = CursorName::parse(cursor)?;
+        let reference = stream_ref(name);
         if stream.cursors.contains_key(*cursor) && random.random_bool(0.2) {
             stream.cursors.remove(*cursor);
             let delete = node.delete_cursor(&reference, &parsed);

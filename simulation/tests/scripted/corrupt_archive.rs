@@ -64,7 +64,8 @@ fn unarchivable_shard_blocks_no_other_and_later_resumes() -> Result<()> {
             appended = node.status().await.shards.last().context("there are shards")?.committed;
             tokio::time::sleep(Duration::from_secs(10)).await;
         }
-        let (status, archive) = (node.status().await, node.archive_status().await?);
+        let status = node.status().await;
+        let archive = node.archive_status().await?;
         let [_, blocked, intact] = status.shards.as_slice() else { anyhow::bail!("{:?}", status.shards) };
         ensure!(blocked.archived < blocked.committed, "nothing follows what is gone: {blocked:?}");
         ensure!(intact.archived >= appended, "it waits for the other shard: {intact:?}, {appended}");
@@ -82,7 +83,8 @@ fn unarchivable_shard_blocks_no_other_and_later_resumes() -> Result<()> {
         ensure!(flushed.is_err_and(|error| error.message.contains("shard 1")), "a flush says what it lacks");
 
         // While no client appends, a shard that can't be archived must not cause any writes.
-        let (closed, log) = (objects(&world, "main/closed").await?.len(), committed(&node).await);
+        let closed = objects(&world, "main/closed").await?.len();
+        let log = committed(&node).await;
         tokio::time::sleep(Duration::from_secs(3600)).await;
         ensure!(objects(&world, "main/closed").await?.len() == closed, "more and more closed objects");
         ensure!(committed(&node).await == log, "more and more ticks");

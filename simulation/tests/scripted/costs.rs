@@ -139,7 +139,8 @@ fn hourly_requests_match_the_documented_counts() {
         // Let the node archive and close the remaining entries.
         tokio::time::sleep(Duration::from_secs(60)).await;
         run_of_schedule().await;
-        let (hour, run) = (hour(&node, &store, &[], 0).await, run_of_schedule().await);
+        let hour = hour(&node, &store, &[], 0).await;
+        let run = run_of_schedule().await;
         assert_documented(
             idle,
             Bill { put: hour.put + run.put, get: hour.get + run.get, list: hour.list + run.list },
@@ -179,7 +180,8 @@ async fn read(node: &Node, stream: &str) -> u64 {
         as_of: None,
         seen: HybridTime::ZERO,
     };
-    let (mut session, mut records) = (node.read(request).await.unwrap(), 0);
+    let mut session = node.read(request).await.unwrap();
+    let mut records = 0;
     while let Some(batch) = session.next().await {
         records += u64::from(batch.unwrap().records);
     }
@@ -211,7 +213,8 @@ fn sparse_stream_read_takes_one_request_per_segment() {
     world.live(async {
         let options = duramen_restore_core::BranchOptions::default();
         let target = duramen_restore_core::Target::Latest;
-        let (main, new) = (branch("main"), branch("again"));
+        let main = branch("main");
+        let new = branch("again");
         duramen_restore_core::branch(&store_of(&world), &main, Some(&new), &target, &options).await.unwrap();
     });
     // Start on an empty disk, so that every read goes to the archive.
@@ -269,7 +272,8 @@ fn start_list_and_verify_costs_do_not_grow_with_archive_age() {
         let report = duramen_restore_core::verify(&world.store(), &main, &options).await.unwrap();
         assert_eq!((report.is_clean(), report.since.is_some()), (true, since), "{report:?}");
     };
-    let (mut archived, mut young) = (0, None);
+    let mut archived = 0;
+    let mut young = None;
     for age in AGES {
         world.live(async {
             let node = Node::start_in(world.environment(), &config).await.unwrap();

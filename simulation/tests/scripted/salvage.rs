@@ -107,7 +107,8 @@ fn each_shard_comes_from_the_survivor_that_is_ahead() -> Result<()> {
         old.append_to_both(0, 2)?;
         old.flush(0)?;
         old.wait_for_spread_leaders()?;
-        let (first, second) = (old.leader(1)?, old.leader(2)?);
+        let first = old.leader(1)?;
+        let second = old.leader(2)?;
         old.set_store_down(true);
         old.cut(first, second);
         old.append(first, 1)?;
@@ -353,7 +354,8 @@ fn wrong_shard_count_in_node_json_is_rejected() -> Result<()> {
     on_large_stack(|| {
         for mut old in [half_archived()?, without_archive()?] {
             for count in [1, 3] {
-                let (rescue, file) = (old.rescue(&[0])?, Rescue::dir(0).join("node.json"));
+                let rescue = old.rescue(&[0])?;
+                let file = Rescue::dir(0).join("node.json");
                 let text = String::from_utf8(rescue.disk.content(&file)?)?;
                 let text = text.replace("\"shards\": 2", &format!("\"shards\": {count}"));
                 duramen_wal::durable::write_file(&rescue.disk, &file, text.as_bytes())?;
@@ -403,7 +405,8 @@ fn contradicted_commits_stop_salvage_and_are_kept_in_a_copy() -> Result<()> {
         let shared = old.acknowledged.clone();
         old.append_to_both(0, 2)?;
         old.cluster.wait(SECOND)?;
-        let (first_history, mut rescue) = (old.acknowledged.clone(), old.rescue(&[1])?);
+        let first_history = old.acknowledged.clone();
+        let mut rescue = old.rescue(&[1])?;
         old.restart_on(disks)?;
         old.acknowledged = shared;
         old.append_to_both(0, 3)?;

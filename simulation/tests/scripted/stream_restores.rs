@@ -102,7 +102,8 @@ impl Machine {
     }
 
     fn verify(&self) -> Result<()> {
-        let (store, branch) = (self.world.store(), self.config.archive.branch.clone().unwrap_or_default());
+        let store = self.world.store();
+        let branch = self.config.archive.branch.clone().unwrap_or_default();
         let report = self.world.live(Box::pin(duramen_restore_core::verify(
             &store,
             &branch,
@@ -155,7 +156,8 @@ async fn wait_for(node: &Node, name: &str, state: RestoreState) -> Result<Stream
 #[test]
 fn hold_keeps_the_source_while_a_restore_takes_weeks() -> Result<()> {
     let mut machine = Machine::new();
-    let ((expected, time), segment) = (machine.delete_orders()?, machine.segment_of_orders()?);
+    let (expected, time) = machine.delete_orders()?;
+    let segment = machine.segment_of_orders()?;
     machine.pass_days(2)?;
     // At this rate the node copies one batch after each start.
     machine.run(async |node| Ok(node.restore_stream(&undelete("orders", 1)).await?))?;
@@ -169,7 +171,8 @@ fn hold_keeps_the_source_while_a_restore_takes_weeks() -> Result<()> {
     machine.world.restore(&mut machine.config, 2)?;
     machine.run(async |node| {
         let mut expired = undelete("orders", 0);
-        (expired.mode, expired.as_of) = (Some(RestoreMode::Replace), Some(time));
+        expired.mode = Some(RestoreMode::Replace);
+        expired.as_of = Some(time);
         assert_eq!(node.restore_stream(&expired).await.unwrap_err().code, Code::NotCovered);
         assert_eq!(read(node, "orders").await?, expected);
         Ok(())
@@ -179,7 +182,8 @@ fn hold_keeps_the_source_while_a_restore_takes_weeks() -> Result<()> {
 #[test]
 fn missing_segment_stalls_only_its_restore_until_it_is_back() -> Result<()> {
     let machine = Machine::new();
-    let ((expected, _), segment) = (machine.delete_orders()?, machine.segment_of_orders()?);
+    let (expected, _) = machine.delete_orders()?;
+    let segment = machine.segment_of_orders()?;
     machine.run(async |node| Ok(node.restore_stream(&undelete("orders", 20_000)).await?))?;
     let objects = &machine.world.objects;
     let bytes = machine.world.live(async { objects.get(&segment).await?.bytes().await })?;
@@ -239,7 +243,9 @@ fn restore_resumes_on_a_hydrated_node_and_retention_applies() -> Result<()> {
         assert_eq!(read(node, "orders").await?, expected);
         let stream = stream_ref("orders");
         for (timestamp, offset) in [(0, 5), (11, 11), (39, 39)] {
-            let (stream, from, seen) = (stream.clone(), ReadFrom::Timestamp(timestamp), HybridTime::ZERO);
+            let stream = stream.clone();
+            let from = ReadFrom::Timestamp(timestamp);
+            let seen = HybridTime::ZERO;
             let request = ReadRequest {
                 stream,
                 from,
@@ -267,7 +273,8 @@ fn restore_resumes_on_a_hydrated_node_and_retention_applies() -> Result<()> {
 fn history_reaches_past_the_journal_without_a_scan() -> Result<()> {
     let mut machine = Machine::new();
     machine.config.wal.checkpoint_bytes = bytesize::ByteSize::mib(1);
-    let ((expected, _), segment) = (machine.delete_orders()?, machine.segment_of_orders()?);
+    let (expected, _) = machine.delete_orders()?;
+    let segment = machine.segment_of_orders()?;
     let stream = stream_ref("churn");
     machine.run(async |node| {
         for _ in 0..1100 {
@@ -276,7 +283,8 @@ fn history_reaches_past_the_journal_without_a_scan() -> Result<()> {
         }
         Ok(())
     })?;
-    let (objects, hidden) = (&machine.world.objects, Path::from("hidden"));
+    let objects = &machine.world.objects;
+    let hidden = Path::from("hidden");
     machine.world.live(objects.rename(&segment, &hidden))?;
     machine.run(async |node| {
         let mut deleted = node.deleted_streams(&stream.tenant).await?.events;

@@ -87,7 +87,8 @@ impl Harness {
         ensure!(self.live(&fresh, None)?.is_none(), "what was restored does not start");
         let started = fresh;
         let fresh = self.world.fork(2);
-        let (mut counts, mut failed) = (Counts::default(), Vec::new());
+        let mut counts = Counts::default();
+        let mut failed = Vec::new();
         for file in copies(&self.config.node.data.join("hydrated"))? {
             let content = std::fs::read(&file)?;
             let mut faults = vec![DiskFault::Unreadable];
@@ -240,7 +241,8 @@ fn restore_file(file: &Path, content: &[u8]) -> Result<()> {
 
 /// Lists the files under a directory recursively, sorted by path.
 fn copies(folder: &Path) -> Result<Vec<PathBuf>> {
-    let (mut found, mut folders) = (Vec::new(), vec![folder.to_owned()]);
+    let mut found = Vec::new();
+    let mut folders = vec![folder.to_owned()];
     while let Some(folder) = folders.pop() {
         for entry in std::fs::read_dir(folder)? {
             let path = entry?.path();

@@ -107,7 +107,9 @@ impl Harness {
     }
 
     fn fork(&self, seed: u64) -> Self {
-        let (world, players, config) = (self.world.fork(seed), self.players.clone(), self.config.clone());
+        let world = self.world.fork(seed);
+        let players = self.players.clone();
+        let config = self.config.clone();
         Self { seed, world, players, config, archived: self.archived }
     }
 
@@ -243,7 +245,8 @@ impl Harness {
     /// Flips a bit in the open WAL segment between two writes.
     fn corrupt_open_segment(mut self, random: &mut StdRng) -> Result<Outcome> {
         let Self { world, players, config, .. } = &mut self;
-        let (mut file, mut fault) = (PathBuf::new(), DiskFault::Unreadable);
+        let mut file = PathBuf::new();
+        let mut fault = DiskFault::Unreadable;
         let life = world.live(async {
             let node = Node::start_in(world.environment(), config).await?;
             for _ in 0..UNARCHIVED_ROUNDS {
@@ -258,7 +261,8 @@ impl Harness {
                 |file: &PathBuf| file.starts_with(&log) && file.extension().is_some_and(|e| e == "wal");
             file = world.disk.files().into_iter().rfind(is_segment).context("the node has a log")?;
             let written = world.disk.content(&file)?.iter().rposition(|byte| *byte != 0).unwrap_or(0);
-            let (byte, bit) = (random.random_range(0..=written as u64), random.random_range(0..8));
+            let byte = random.random_range(0..=written as u64);
+            let bit = random.random_range(0..8);
             fault = DiskFault::Bit { byte, bit };
             world.disk.flip_bit(&file, byte, bit)?;
             for player in &mut *players {

@@ -22,7 +22,8 @@ const SEED_VARIABLE: &str = "DURAMEN_FULL_DISK_GAME";
 pub fn run() -> Result<()> {
     if let Some(full) = support::setting::<String>("DURAMEN_FULL_DISK") {
         let (seed, at) = full.split_once(':').context("DURAMEN_FULL_DISK is SEED:OPERATION")?;
-        let (seed, at) = (seed.parse()?, at.parse()?);
+        let seed = seed.parse()?;
+        let at = at.parse()?;
         return NextEvent::ALL.into_iter().try_for_each(|then| full_at(seed, at, then, true));
     }
     let tried: u64 = support::sample("DURAMEN_FULL_DISKS", 3, 20);
@@ -43,7 +44,8 @@ pub fn run() -> Result<()> {
 fn play(seed: u64, tried: u64) -> Result<()> {
     let total = support::seeded(seed, || Harness::new(seed).play_undisturbed())?;
     let step = (total / tried.max(1)).max(1);
-    let (mut runs, mut failed) = (0, Vec::new());
+    let mut runs = 0;
+    let mut failed = Vec::new();
     // Each seed starts at a different offset, so that the seeds cover different operations.
     for at in (1 + seed % step..=total).step_by(usize::try_from(step)?) {
         let turn = usize::try_from(at / step + seed)?;

@@ -10,7 +10,7 @@ mod simulation;
 
 use simulation::Simulation;
 
-use crate::{runner, seeds, support};
+use crate::{seeds, support};
 
 pub fn run() -> Result<()> {
     match support::setting::<u64>("DURAMEN_SIM_SEED") {

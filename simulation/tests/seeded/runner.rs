@@ -41,7 +41,8 @@ pub fn run_child(variable: &str, value: u64) -> Result<String> {
     // The arguments select the suite.
     program.args(std::env::args_os().skip(1));
     let output = program.env(variable, value.to_string()).output().context("cannot run this test binary")?;
-    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{variable}={value} failed ({}):\n{stdout}{stderr}", output.status);
     Ok(stdout.trim_end().to_owned())
 }

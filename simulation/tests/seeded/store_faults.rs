@@ -134,7 +134,8 @@ impl Harness {
             node.shutdown(SHUTDOWN_TIMEOUT).await?;
             let time = players.iter().find_map(|(player, _)| player.some_instant(random));
             let time = time.context("something was done")?;
-            let (archive, parent) = (world.store(), &config.archive.branch.clone().unwrap_or_default());
+            let archive = world.store();
+            let parent = &config.archive.branch.clone().unwrap_or_default();
             let mut change_faults = || store.set(limit_fault_rates(StoreFaults::random(random)));
 
             let full = VerifyOptions::new(Depth::Full);
@@ -149,7 +150,8 @@ impl Harness {
                 verified.verdict
             );
 
-            let (branch, target) = (BranchName::parse("there")?, Target::Time(time));
+            let branch = BranchName::parse("there")?;
+            let target = Target::Time(time);
             let options = BranchOptions::default();
             let made = until_it_succeeds(&mut change_faults, || {
                 duramen_restore_core::branch(&archive, parent, Some(&branch), &target, &options)
@@ -226,11 +228,13 @@ impl Harness {
         segments.retain(|file| file.starts_with(&log) && file.extension().is_some_and(|kind| kind == "wal"));
         let file = segments.choose(random).context("the node has a log")?;
         let written = world.disk.content(file)?.iter().rposition(|byte| *byte != 0).unwrap_or(0);
-        let (byte, bit) = (random.random_range(0..=written as u64), random.random_range(0..8));
+        let byte = random.random_range(0..=written as u64);
+        let bit = random.random_range(0..8);
         world.disk.flip_bit(file, byte, bit)?;
         let what = || format!("bit {bit} of byte {byte} in {}", file.display());
         world.live(async {
-            let (archive, data) = (world.store(), &config.node.data);
+            let archive = world.store();
+            let data = &config.node.data;
             let options = RepairOptions { disk: Arc::new(world.disk.clone()), ..RepairOptions::default() };
             let change_faults = || store.set(limit_fault_rates(StoreFaults::random(random)));
             let repaired =

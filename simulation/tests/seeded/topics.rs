@@ -19,7 +19,7 @@ mod site;
 
 use anyhow::{Context as _, Result};
 
-use crate::{runner, seeds, support};
+use crate::{seeds, support};
 
 const SEED_VARIABLE: &str = "DURAMEN_SIM_TOPIC_SEED";
 

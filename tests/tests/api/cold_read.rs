@@ -157,7 +157,8 @@ async fn appends_continue_while_a_read_waits_for_disk() -> Result<()> {
     let late = Arc::new(AtomicBool::new(false));
     let (done, finished) = std::sync::mpsc::channel::<()>();
     let watchdog = std::thread::spawn({
-        let (gate, late) = (Arc::clone(&gate), Arc::clone(&late));
+        let gate = Arc::clone(&gate);
+        let late = Arc::clone(&late);
         move || {
             if finished.recv_timeout(Duration::from_secs(20)).is_err() {
                 late.store(true, Ordering::Relaxed);

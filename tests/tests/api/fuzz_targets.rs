@@ -131,7 +131,8 @@ fn targets_survive_seed_corpus_and_mutations() -> Result<()> {
         let inputs = inputs(directory.path(), name)?;
         let mut random = StdRng::seed_from_u64(seed);
         let mutated = (0..count * percent / 100).map(|_| mutate(&mut random, &inputs));
-        let (begun, mut tried) = (Instant::now(), 0);
+        let begun = Instant::now();
+        let mut tried = 0;
         for input in inputs.iter().cloned().chain(mutated) {
             if !runs_without_panic(target, &input) {
                 let (_, file) = tempfile::NamedTempFile::with_prefix(format!("{name}-"))?.keep()?;

@@ -23,7 +23,8 @@ struct Proxied {
 impl Proxied {
     /// `location` is nginx's only location, in which `NODE` stands for the node's address.
     fn start(protocol: &str, location: &str) -> Result<Option<Self>> {
-        let (directory, [address]) = (tempfile::tempdir()?, free_addresses()?);
+        let directory = tempfile::tempdir()?;
+        let [address] = free_addresses()?;
         let node = NodeSettings::in_directory(directory.path()).set("log.record_limit", "4MiB").start()?;
         let location = location.replace("NODE", node.client_url().trim_start_matches("http://"));
         let config = format!("server {{ listen {address} {protocol}; location / {{ {location} }} }}");
@@ -102,8 +103,11 @@ fn record_above_the_proxy_limit_fails_without_effect() -> Result<()> {
 /// Runs the manual's configuration in front of three nodes, and kills one while a client appends and tails.
 async fn run_documented_configuration(name: &str) -> Result<()> {
     let Some(curl) = tool("curl")? else { return Ok(()) };
-    let (mut cluster, authority, [address]) = (Cluster::of_three()?, Authority::new()?, free_addresses()?);
-    let (pair, page) = (authority.for_loopback()?, text("docs/operations/proxies.md"));
+    let mut cluster = Cluster::of_three()?;
+    let authority = Authority::new()?;
+    let [address] = free_addresses()?;
+    let pair = authority.for_loopback()?;
+    let page = text("docs/operations/proxies.md");
     std::fs::copy(&pair.key, format!("{}.key", pair.certificate))?;
     let block =
         page.split("```").find_map(|block| block.strip_prefix(name)).context("the page has no such block")?;
@@ -119,7 +123,8 @@ async fn run_documented_configuration(name: &str) -> Result<()> {
     ensure!(!config.contains("10.0.0."), "an example address is left in {config}");
     let Some(_proxy) = Proxy::start(name, &config, address)? else { return Ok(()) };
 
-    let (url, stream) = (format!("https://{address}"), "s".parse()?);
+    let url = format!("https://{address}");
+    let stream = "s".parse()?;
     let credentials = Credentials::default().trusting(&authority.file())?;
     let client = Client::connect_as(&url, &credentials, ConnectOptions::default()).await?;
     let appender =
@@ -133,12 +138,14 @@ async fn run_documented_configuration(name: &str) -> Result<()> {
         .wait_for_line(Deadline::after_secs(60), |line| line.contains("the first record").then_some(()))?;
 
     let records: Vec<_> = (0..600).map(|number| record(format!("{number:010000}"))).collect();
-    let (mut acks, leader) = (Vec::new(), cluster.leader()?);
+    let mut acks = Vec::new();
+    let leader = cluster.leader()?;
     for record in &records {
         acks.push(appender.append(record).await?);
     }
     for (number, (ack, record)) in acks.into_iter().zip(records).enumerate() {
-        let (appended, read) = (ack.await?, reader.next().await?.context("the read has ended")?);
+        let appended = ack.await?;
+        let read = reader.next().await?.context("the read has ended")?;
         ensure!(
             read.offset == appended.offsets.start && read.record.value == record.value,
             "record {number} differs"

@@ -101,18 +101,21 @@ async fn local_purge_during_appends_keeps_unarchived_entries() -> Result<()> {
     config.local_retention.bytes = bytesize::ByteSize::b(0);
     let node = Node::start(&config).await?;
     let purges = async {
-        let (mut purges, mut first) = (0, 0);
+        let mut purges = 0;
+        let mut first = 0;
         while purges < 3 {
             append(&node, "busy", 50).await?;
             for shard in node.status().await.shards {
-                let (local, archived) = (shard.local_first, shard.archived);
+                let local = shard.local_first;
+                let archived = shard.archived;
                 ensure!(
                     local <= archived,
                     "shard {}: local from {local}, archived to {archived}",
                     shard.shard
                 );
                 if shard.shard == 1 && local > first {
-                    (purges, first) = (purges + 1, local);
+                    purges += 1;
+                    first = local;
                 }
             }
         }

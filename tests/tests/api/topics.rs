@@ -111,7 +111,8 @@ fn http_creates_changes_and_describes_a_topic() -> Result<()> {
 
 #[test]
 fn import_recreates_an_exported_topic() -> Result<()> {
-    let (old, new) = (Fixture::with_topic()?, Fixture::start()?);
+    let old = Fixture::with_topic()?;
+    let new = Fixture::start()?;
     // The stored `retention.ms` is now outdated.
     old.json("stream set t --retention-age 2h")?;
     old.json("tenant create acme")?;
@@ -121,7 +122,8 @@ fn import_recreates_an_exported_topic() -> Result<()> {
         old.json(&format!("stream create {name} --partitions 3"))?;
     }
     old.ctl("archive flush")?.succeed()?;
-    let (expected, exported) = (old.contents("t")?, old.export("t")?);
+    let expected = old.contents("t")?;
+    let exported = old.export("t")?;
 
     new.ctl("append --import --all")?.input(old.export("--all")?).succeed()?;
     new.ctl("append renamed --import")?.input(&exported).succeed()?;

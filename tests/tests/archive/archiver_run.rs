@@ -63,7 +63,8 @@ fn killed_node_tail_is_archived_and_restored_by_latest() -> Result<()> {
 #[test]
 fn corrupt_entry_blocks_only_the_rest_of_its_shard() -> Result<()> {
     let directory = tempfile::tempdir()?;
-    let (data, archive) = (directory.path().join("node"), directory.path().join("archive"));
+    let data = directory.path().join("node");
+    let archive = directory.path().join("archive");
     let url = format!("file://{}", archive.display());
     let mut node = NodeSettings::in_directory(&data)
         .archive_in_directory(&archive)
@@ -78,7 +79,8 @@ fn corrupt_entry_blocks_only_the_rest_of_its_shard() -> Result<()> {
         let mut names = (0..1000).filter_map(|n| StreamName::parse(&format!("stream-{n}")).ok());
         names.find(|name| shard_of(&tenant, name, 2) == ShardId::new(shard)).context("some name has the hash")
     };
-    let (damaged, intact) = (in_shard(1)?, in_shard(2)?);
+    let damaged = in_shard(1)?;
+    let intact = in_shard(2)?;
     // Pad the WAL so that the corruption is in a completed file, because the tail of the WAL is read at startup.
     let rest = format!("{}\n", "x".repeat(60_000)).repeat(40);
     for (stream, lines) in

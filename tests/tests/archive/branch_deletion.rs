@@ -59,7 +59,8 @@ fn revocation_outlives_the_segments_of_a_deleted_branch() -> Result<()> {
     let archive = Fixture::new()?;
     let mut node = archive.node("node").set("access.tokens", "require").start()?;
     let create = |name| ctl(&node, &format!("token create {name} --tenant default --allow read"));
-    let (kept, revoked) = (create("kept")?, create("revoked")?);
+    let kept = create("kept")?;
+    let revoked = create("revoked")?;
     node.terminate()?;
     let node_on = |name: &str| {
         archive.json(&format!("branch create {name} --latest"))?;

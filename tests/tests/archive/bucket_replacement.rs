@@ -176,7 +176,8 @@ fn emptied_bucket_stops_archiving_and_local_purges() -> Result<()> {
 #[test]
 fn node_never_writes_to_a_swapped_in_foreign_archive() -> Result<()> {
     let directory = tempfile::tempdir()?;
-    let (direct, other) = (DirectBucket::new()?, DirectBucket::new()?);
+    let direct = DirectBucket::new()?;
+    let other = DirectBucket::new()?;
     // The nodes archive only on request, so both archives get the same number of manifests.
     let mut node = settings(&directory.path().join("one"), &direct.bucket, "1h").start()?;
     let foreign = settings(&directory.path().join("two"), &other.bucket, "1h").start()?;
@@ -187,7 +188,8 @@ fn node_never_writes_to_a_swapped_in_foreign_archive() -> Result<()> {
         ensure!(status == 200, "{body}");
     }
     drop(foreign);
-    let (archive, foreign) = (direct.objects()?, other.objects()?);
+    let archive = direct.objects()?;
+    let foreign = other.objects()?;
     let manifests = |objects: &Objects| -> Vec<Path> {
         objects.keys().filter(|key| key.as_ref().contains("/manifest/")).cloned().collect()
     };
@@ -216,7 +218,8 @@ fn node_never_writes_to_a_swapped_in_foreign_archive() -> Result<()> {
 /// Checks that archiving resumes by itself once the archive is back, and that all records survive a crash. `large` is the number of 60 kB
 /// records.
 fn check_archiving_resumes(node: &mut NodeProcess, large: u64) -> Result<()> {
-    let (client, admin) = (node.client_url(), node.admin_url());
+    let client = node.client_url();
+    let admin = node.admin_url();
     let url = format!("{client}/v1/tenants/default/streams/s/records?ack=archived");
     node.process().wait_until(Deadline::after_secs(120), || {
         let response = agent().post(&url).send("after")?;

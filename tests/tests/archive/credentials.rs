@@ -40,7 +40,8 @@ fn metadata(credentials: String) -> impl Fn(&RecordedRequest) -> MockResponse + 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn container_credentials_come_from_the_configured_uri() -> Result<()> {
-    let (bucket, home) = (Bucket::create()?, tempfile::tempdir()?);
+    let bucket = Bucket::create()?;
+    let home = tempfile::tempdir()?;
     let answer = json(&bucket.session()?, HOUR)?;
     let service = MockService::start(move |asked| match asked.target.as_str() {
         "/v2/credentials/of-a-task" => (200, answer.clone()),
@@ -65,7 +66,8 @@ async fn container_credentials_come_from_the_configured_uri() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn instance_role_credentials_come_from_metadata() -> Result<()> {
-    let (bucket, home) = (Bucket::create()?, tempfile::tempdir()?);
+    let bucket = Bucket::create()?;
+    let home = tempfile::tempdir()?;
     let service = MockService::start(metadata(json(&bucket.session()?, HOUR)?)).await?;
     let tool = restore(&bucket, home.path())?
         .variable("AWS_EC2_METADATA_DISABLED", "false")
@@ -83,7 +85,8 @@ async fn instance_role_credentials_come_from_metadata() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn web_identity_is_exchanged_for_role_credentials() -> Result<()> {
-    let (bucket, home) = (Bucket::create()?, tempfile::tempdir()?);
+    let bucket = Bucket::create()?;
+    let home = tempfile::tempdir()?;
     let answer = xml("AssumeRoleWithWebIdentity", &bucket.session()?, HOUR)?;
     let service = MockService::start(move |_| (200, answer.clone())).await?;
     let token = home.path().join("token");
@@ -109,7 +112,8 @@ async fn web_identity_is_exchanged_for_role_credentials() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sso_login_provides_profile_credentials() -> Result<()> {
-    let (bucket, home) = (Bucket::create()?, tempfile::tempdir()?);
+    let bucket = Bucket::create()?;
+    let home = tempfile::tempdir()?;
     let session = bucket.session()?;
     let service = MockService::start(move |asked| match asked.target.as_str() {
         "/federation/credentials?role_name=archive&account_id=123456789012" => {
@@ -147,12 +151,14 @@ async fn sso_login_provides_profile_credentials() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn profile_supports_keys_credential_process_and_roles() -> Result<()> {
-    let (bucket, home) = (Bucket::create()?, tempfile::tempdir()?);
+    let bucket = Bucket::create()?;
+    let home = tempfile::tempdir()?;
     let environment = bucket.environment();
     let value = |name: &str| {
         environment.iter().find(|(given, _)| given == name).map_or("", |(_, value)| value.as_str())
     };
-    let (key, secret) = (value("AWS_ACCESS_KEY_ID"), value("AWS_SECRET_ACCESS_KEY"));
+    let key = value("AWS_ACCESS_KEY_ID");
+    let secret = value("AWS_SECRET_ACCESS_KEY");
     let session = bucket.session()?;
     let printed = serde_json::json!({
         "Version": 1, "AccessKeyId": session.access_key, "SecretAccessKey": session.secret_key,
@@ -189,7 +195,8 @@ async fn profile_supports_keys_credential_process_and_roles() -> Result<()> {
 /// The usual setup for users who run their own object store and use AWS for everything else.
 #[test]
 fn s3_endpoint_overrides_the_global_endpoint() -> Result<()> {
-    let (bucket, home) = (Bucket::create()?, tempfile::tempdir()?);
+    let bucket = Bucket::create()?;
+    let home = tempfile::tempdir()?;
     let closed_port = format!("http://{}", std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?);
     let here = bucket.server().endpoint();
     let tool = Tool::restore(&format!("s3://{}/duramen", bucket.name()))?
@@ -232,7 +239,8 @@ async fn virtual_hosted_style_puts_the_bucket_in_the_host_name() -> Result<()> {
 /// Rotating keys requires no restart.
 #[test]
 fn rejected_keys_are_reloaded_from_their_provider() -> Result<()> {
-    let (bucket, home) = (Bucket::create()?, tempfile::tempdir()?);
+    let bucket = Bucket::create()?;
+    let home = tempfile::tempdir()?;
     let environment = bucket.environment();
     let value = |name: &str| {
         environment.iter().find(|(given, _)| given == name).map_or("", |(_, value)| value.as_str())
@@ -254,8 +262,10 @@ fn rejected_keys_are_reloaded_from_their_provider() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn credentials_are_refreshed_shortly_before_expiry() -> Result<()> {
-    let (bucket, home) = (Bucket::create()?, tempfile::tempdir()?);
-    let (first, second) = (bucket.session()?, bucket.session()?);
+    let bucket = Bucket::create()?;
+    let home = tempfile::tempdir()?;
+    let first = bucket.session()?;
+    let second = bucket.session()?;
     ensure!(first != second || bucket.server().kind() == ServerKind::InProcess, "two sessions are one");
     let soon = json(&first, Duration::from_secs(240))?;
     let service = MockService::start(move |_| (200, soon.clone())).await?;
@@ -280,7 +290,8 @@ async fn credentials_are_refreshed_shortly_before_expiry() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn valid_credentials_are_kept_when_a_refresh_fails() -> Result<()> {
-    let (bucket, home) = (Bucket::create()?, tempfile::tempdir()?);
+    let bucket = Bucket::create()?;
+    let home = tempfile::tempdir()?;
     let soon = json(&bucket.session()?, Duration::from_secs(240))?;
     let is_first = std::sync::atomic::AtomicBool::new(true);
     let service = MockService::start(move |_| {
@@ -303,7 +314,8 @@ async fn valid_credentials_are_kept_when_a_refresh_fails() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_starts_without_credentials_and_archives_later() -> Result<()> {
-    let (bucket, directory) = (Bucket::create()?, tempfile::tempdir()?);
+    let bucket = Bucket::create()?;
+    let directory = tempfile::tempdir()?;
     let answer = json(&bucket.session()?, HOUR)?;
     let given = answer.clone();
     let service = MockService::start(move |_| (200, given.clone())).await?;

@@ -59,7 +59,9 @@ fn drill(archive: &Fixture, options: &str, code: i32) -> Result<Value> {
 
 /// Writes a stand-in for `duramen`. The script finds the real binary in `$duramen`, and the fixture's directory in `$here`.
 fn wrapper(archive: &Fixture, script: &str) -> Result<PathBuf> {
-    let (path, here, real) = (archive.path("wrapper"), archive.path(""), programs()?.duramen.display());
+    let path = archive.path("wrapper");
+    let here = archive.path("");
+    let real = programs()?.duramen.display();
     let text = format!("#!/bin/sh\nset -e\nduramen='{real}' here='{}'\n{script}\n", here.display());
     // Written by another process, because a file that a forking thread still has open for writing can't be run.
     Tool::at("/usr/bin/tee".as_ref()).args([&path]).input(text).succeed()?;
@@ -133,14 +135,16 @@ fn clean_drill_compares_everything_and_leaves_only_a_report() -> Result<()> {
 #[test]
 fn corrupt_segment_fails_drills_until_it_is_repaired() -> Result<()> {
     let archive = Fixture::after(&["archive flush", "append orders", "archive flush"])?;
-    let (passed, key) = (drill(&archive, "", 0)?, early_segment(&archive)?);
+    let passed = drill(&archive, "", 0)?;
+    let key = early_segment(&archive)?;
     archive.flip_bit(&key)?;
     for options in ["--latest", ""] {
         let report = drill(&archive, options, 3)?;
         ensure!(report["failure"].to_string().contains(&key), "{report}");
     }
     let number = |field: &str| passed[field].as_u64().context("not a number");
-    let (time, took) = (Duration::from_micros(number("time")?), Duration::from_millis(number("took_ms")?));
+    let time = Duration::from_micros(number("time")?);
+    let took = Duration::from_millis(number("took_ms")?);
     expect_metrics(
         &archive,
         &[
@@ -203,7 +207,8 @@ fn clean_drill_keeps_the_findings_of_a_full_verification() -> Result<()> {
 /// `DURAMEN_TEST_DRILLS=52` runs a year's drills.
 #[test]
 fn drills_alternate_and_do_not_hold_up_expiry() -> Result<()> {
-    let (archive, undrilled) = (Fixture::after(&TRIMMED)?, Fixture::new()?);
+    let archive = Fixture::after(&TRIMMED)?;
+    let undrilled = Fixture::new()?;
     duramen_tests::run(Command::new("cp").arg("-r").arg(archive.path("archive")).arg(undrilled.path("")))?;
     for number in 0..duramen_tests::setting::<u32>("DURAMEN_TEST_DRILLS")?.unwrap_or(6) {
         let report = drill(&archive, "", 0)?;
@@ -262,7 +267,9 @@ fn drill_does_not_follow_a_link_in_the_scratch_directory() -> Result<()> {
 
 #[test]
 fn node_of_a_drill_does_not_enforce_retention() -> Result<()> {
-    let (world, config, stream) = (World::new(1), duramen_simulation::config(), stream_ref("brief"));
+    let world = World::new(1);
+    let config = duramen_simulation::config();
+    let stream = stream_ref("brief");
     world.live(async {
         let node = Node::start_in(world.environment(), &config).await?;
         let retention = RetentionPolicy { age_seconds: Some(60), bytes: None };

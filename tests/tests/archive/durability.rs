@@ -106,11 +106,13 @@ async fn branch_writes_after_branch_point_despite_clock_rollback() -> Result<()>
         config.wal.segment_size = bytesize::ByteSize::mib(1);
         config.archive.url = Some(url.clone());
         config.archive.branch = Some(BranchName::parse(branch).unwrap());
-        let (disk, clock) = (Arc::new(disk.clone()), Arc::clone(&clock));
+        let disk = Arc::new(disk.clone());
+        let clock = Arc::clone(&clock);
         let environment = Environment { disk, clock, ..Environment::machine() };
         async move { Node::start_in(environment, &config).await }
     };
-    let (one, other) = (SimDisk::new(1), SimDisk::new(2));
+    let one = SimDisk::new(1);
+    let other = SimDisk::new(2);
     let node = start(&one, "main").await?;
     append(&node, "s", "first").await?;
     // The archive cycle that sets the closed timestamp runs long after the last write.
@@ -120,7 +122,8 @@ async fn branch_writes_after_branch_point_despite_clock_rollback() -> Result<()>
 
     let store =
         Store::open(&url, &StoreOptions::default(), Arc::clone(&clock) as _, Random::from_system()).await?;
-    let (main, name) = (BranchName::parse("main")?, BranchName::parse("again")?);
+    let main = BranchName::parse("main")?;
+    let name = BranchName::parse("again")?;
     let options = BranchOptions::default();
     let made = duramen_restore::branch(&store, &main, Some(&name), &Target::Latest, &options).await?;
     let cut = made.plan.time;

@@ -105,8 +105,9 @@ async fn archive_size_levels_off_and_recovery_window_restores() -> Result<()> {
     const DAYS: usize = 70;
     const RECORDS: usize = 16;
     let mib: usize = setting("DURAMEN_TEST_EXPIRY_MIB")?.unwrap_or(32);
-    let (bucket, directory, clock) =
-        (Bucket::create()?, tempfile::tempdir()?, Arc::new(OffsetClock::default()));
+    let bucket = Bucket::create()?;
+    let directory = tempfile::tempdir()?;
+    let clock = Arc::new(OffsetClock::default());
     let store = Store::new(bucket.store(), "log".into(), Arc::clone(&clock) as _, Random::from_system());
     let environment = || Environment {
         clock: Arc::clone(&clock) as _,
@@ -114,15 +115,20 @@ async fn archive_size_levels_off_and_recovery_window_restores() -> Result<()> {
         ..Environment::machine()
     };
     let mut config = Config::default();
-    (config.node.data, config.archive.url) = (directory.path().join("node"), Some(bucket.archive_url("log")));
-    (config.cluster.shards, config.local_retention.bytes.0) = (Some(1), 0);
-    (config.wal.segment_size.0, config.log.batch_limit.0) = (8 << 20, 2 << 20);
+    config.node.data = directory.path().join("node");
+    config.archive.url = Some(bucket.archive_url("log"));
+    config.cluster.shards = Some(1);
+    config.local_retention.bytes.0 = 0;
+    config.wal.segment_size.0 = 8 << 20;
+    config.log.batch_limit.0 = 2 << 20;
     let node = Node::start_in(environment(), &config).await?;
     for name in STREAMS {
         let retention = RetentionPolicy { age_seconds: Some(60), bytes: None };
         node.create_stream(&stream_ref(name), StreamConfig { retention, ..StreamConfig::default() }).await?;
     }
-    let (mut random, mut sizes, mut today) = (StdRng::seed_from_u64(1), Vec::new(), Vec::new());
+    let mut random = StdRng::seed_from_u64(1);
+    let mut sizes = Vec::new();
+    let mut today = Vec::new();
     let options = Options { window: Some(MINUTE * 10), floor: None, delete: true, lost: &[] };
     for _ in 0..DAYS {
         clock.advance(DAY - MINUTE * 2);
@@ -167,7 +173,8 @@ async fn archive_size_levels_off_and_recovery_window_restores() -> Result<()> {
 #[test]
 fn expiry_needs_confirmation_and_expired_targets_fail() -> Result<()> {
     let directory = tempfile::tempdir()?;
-    let (archive, copy) = (directory.path().join("archive"), directory.path().join("copy"));
+    let archive = directory.path().join("archive");
+    let copy = directory.path().join("copy");
     let url = format!("file://{}", archive.display());
     let settings =
         |data| NodeSettings::in_directory(data).archive_in_directory(&archive).set("cluster.shards", "1");
@@ -269,7 +276,8 @@ impl SmallArchive {
         let archive = directory.path().join("archive");
         let settings = NodeSettings::in_directory(&directory.path().join("node"));
         let settings = settings.archive_in_directory(&archive).set("cluster.shards", "1");
-        let (node, url) = (settings.start()?, format!("file://{}", archive.display()));
+        let node = settings.start()?;
+        let url = format!("file://{}", archive.display());
         let small = Self { node, archive, url, _directory: directory };
         small.write(2)?;
         Ok(small)
@@ -321,7 +329,8 @@ fn copy_branches_are_reported_before_they_expire() -> Result<()> {
 
 #[test]
 fn clock_ahead_warns_and_expires_no_later_writes() -> Result<()> {
-    let (small, window) = (SmallArchive::start()?, DAY * 30);
+    let small = SmallArchive::start()?;
+    let window = DAY * 30;
     small.expire_ahead(0, window, Horizon::Computed)?;
     let report = small.expire_ahead(60, window, Horizon::Computed)?;
     let output = report.to_string();

@@ -53,7 +53,8 @@ impl Fixture {
 
     /// The keys of the archive's objects that begin with `prefix`.
     pub fn keys(&self, prefix: &str) -> Result<BTreeSet<String>> {
-        let (mut keys, mut paths) = (BTreeSet::new(), vec![self.path("archive")]);
+        let mut keys = BTreeSet::new();
+        let mut paths = vec![self.path("archive")];
         while let Some(path) = paths.pop() {
             if path.is_file() {
                 keys.insert(path.strip_prefix(self.path("archive"))?.display().to_string());

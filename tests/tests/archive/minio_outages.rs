@@ -154,13 +154,15 @@ fn emptied_minio_is_rejected_until_its_data_is_restored() -> Result<()> {
     wait_for_acks(&mut node, &load, 1, 2)?;
 
     server.kill()?;
-    let (data, away) = (server.data()?, server.data()?.with_extension("away"));
+    let data = server.data()?;
+    let away = server.data()?.with_extension("away");
     std::fs::rename(&data, &away)?;
     server.start_again()?;
     wait_for_archive_error(&mut node, &[bucket.name()]).context("without the bucket")?;
     server.make_bucket(bucket.name())?;
     wait_for_archive_error(&mut node, &["no archive", "s3://", "archive.json"])?;
-    let (archived, admin) = (load.acknowledged()[1], node.admin_url());
+    let archived = load.acknowledged()[1];
+    let admin = node.admin_url();
     // Wait for several upload retries, so that the checks below cover real attempts to write.
     let attempts = metric(&admin, FAILED_UPLOADS_METRIC)? + 3.0;
     node.process().wait_until(Deadline::after_secs(90), || {
@@ -248,7 +250,8 @@ fn node_started_during_an_outage_reports_its_archive_lag() -> Result<()> {
             node.kill_9()?;
         }
         node.start_again()?;
-        let (admin, least) = (node.admin_url(), oldest.elapsed().as_secs_f64());
+        let admin = node.admin_url();
+        let least = oldest.elapsed().as_secs_f64();
         let status: Value = serde_json::from_str(&page(&admin, "/admin/archive/status")?)?;
         let most = cut.elapsed().as_secs_f64();
         let lag = status["lag_seconds"].as_f64().context("it has a lag")?;

@@ -68,7 +68,8 @@ async fn range_reads_and_listings_return_stored_data() {
 #[tokio::test]
 async fn buckets_are_isolated() {
     for server in servers() {
-        let (one, other) = (server.bucket().unwrap(), server.bucket().unwrap());
+        let one = server.bucket().unwrap();
+        let other = server.bucket().unwrap();
         let key = Path::from("key");
         create(&one, &key, "here").await.unwrap();
         assert!(matches!(other.store().head(&key).await, Err(Error::NotFound { .. })), "{:?}", server.kind());

@@ -15,7 +15,8 @@ fn check(url: &str, bucket: &Bucket) -> Result<Tool> {
 
 /// Terminates TLS in front of the bucket's server, and returns the archive URL for that address.
 fn with_tls(bucket: &Bucket, Pair { certificate, key }: &Pair) -> Result<Option<(Proxy, String)>> {
-    let ([address], endpoint) = (free_addresses()?, bucket.server().endpoint());
+    let [address] = free_addresses()?;
+    let endpoint = bucket.server().endpoint();
     let config = format!(
         "server {{ listen {address} ssl; ssl_certificate {certificate}; ssl_certificate_key {key};
          location / {{ proxy_pass {endpoint}; proxy_set_header Host $http_host; }} }}"
@@ -26,7 +27,8 @@ fn with_tls(bucket: &Bucket, Pair { certificate, key }: &Pair) -> Result<Option<
 
 #[test]
 fn private_ca_is_trusted_through_a_variable_or_the_profile() -> Result<()> {
-    let (bucket, authority) = (Bucket::create()?, Authority::new()?);
+    let bucket = Bucket::create()?;
+    let authority = Authority::new()?;
     let Some((_proxy, url)) = with_tls(&bucket, &authority.for_loopback()?)? else { return Ok(()) };
     let ca = authority.file().display().to_string();
     let profile = format!("{ca}.profile");
@@ -41,7 +43,8 @@ fn private_ca_is_trusted_through_a_variable_or_the_profile() -> Result<()> {
 
 #[test]
 fn trusted_self_signed_certificate_needs_name_and_validity() -> Result<()> {
-    let (bucket, directory) = (Bucket::create()?, tempfile::tempdir()?);
+    let bucket = Bucket::create()?;
+    let directory = tempfile::tempdir()?;
     let path = |name| directory.path().join(name).display().to_string();
     let pair = Pair { certificate: path("pem"), key: path("key") };
     for (name, days, problem) in
@@ -69,7 +72,8 @@ fn trusted_self_signed_certificate_needs_name_and_validity() -> Result<()> {
 
 #[test]
 fn failing_proxy_is_named_and_no_proxy_bypasses_it() -> Result<()> {
-    let (bucket, authority) = (Bucket::create()?, Authority::new()?);
+    let bucket = Bucket::create()?;
+    let authority = Authority::new()?;
     let Some((_proxy, url)) = with_tls(&bucket, &authority.for_loopback()?)? else { return Ok(()) };
     // The store itself serves as a proxy that opens no tunnel.
     let check = check(&url, &bucket)?
@@ -116,7 +120,8 @@ fn expiry_says_that_a_versioned_bucket_frees_no_space() -> Result<()> {
         return Ok(());
     }
     let Some(server) = S3Server::minio()? else { return Ok(()) };
-    let (bucket, directory) = (Arc::new(server).bucket()?, tempfile::tempdir()?);
+    let bucket = Arc::new(server).bucket()?;
+    let directory = tempfile::tempdir()?;
     let mut node = NodeSettings::in_directory(directory.path()).archive_in(&bucket, "a").start()?;
     node.append("s", "ack=archived", "x")?;
     node.terminate()?;

@@ -80,7 +80,8 @@ fn idle_node_reports_store_outage_and_recovery() -> Result<()> {
         let url = format!("{admin}{path}");
         Ok(serde_json::from_str(&agent.get(url).call()?.into_body().read_to_string()?)?)
     };
-    let (health, status) = (page("/health")?, page("/admin/archive/status")?);
+    let health = page("/health")?;
+    let status = page("/admin/archive/status")?;
     ensure!(health["condition"] == "degraded" && health.to_string().contains("store: "), "{health}");
     ensure!(status["reachable"] == false && status["troubles"][0]["part"] == "store", "{status}");
     let local = format!("{}/v1/tenants/default/streams/s/records", node.client_url());

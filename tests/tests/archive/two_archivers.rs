@@ -28,7 +28,8 @@ fn append(node: &NodeProcess, stream: &str, ack: &str, value: &str) -> Result<()
 
 /// Creates a data directory with three archived records, copies it, and returns the settings for both directories.
 fn twins(directory: &Path, bucket: &Bucket) -> Result<[NodeSettings; 2]> {
-    let (one, two) = (directory.join("one"), directory.join("two"));
+    let one = directory.join("one");
+    let two = directory.join("two");
     let mut node = settings(&one, bucket).start()?;
     for number in 0..3 {
         append(&node, "orders", "archived", &format!("common {number}"))?;
@@ -54,7 +55,8 @@ fn append_archived(node: &NodeProcess, name: &str, count: usize) -> Vec<String> 
 /// Waits until the status, metrics and health all report the conflict. Keeps appending to `stream`, because a node checks for a competing
 /// writer when it has something to archive.
 fn wait_for_conflict(node: &mut NodeProcess, stream: &str, parts: &[&str]) -> Result<()> {
-    let (admin, clients) = (node.admin_url(), node.client_url());
+    let admin = node.admin_url();
+    let clients = node.client_url();
     node.process().wait_until(Deadline::after_secs(60), || {
         agent().post(format!("{clients}/v1/tenants/default/streams/{stream}/records")).send("meanwhile")?;
         let read = |path| -> Result<String> {
@@ -95,7 +97,8 @@ fn one_of_two_copied_nodes_archives_and_the_other_reports() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let bucket = Bucket::create()?;
     let [one, two] = twins(directory.path(), &bucket)?;
-    let (mut one, mut two) = (one.start()?, two.start()?);
+    let mut one = one.start()?;
+    let mut two = two.start()?;
     let (first, second) = std::thread::scope(|scope| {
         let first = scope.spawn(|| append_archived(&one, "one", 6));
         let second = scope.spawn(|| append_archived(&two, "two", 6));

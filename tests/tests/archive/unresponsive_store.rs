@@ -130,7 +130,8 @@ async fn node_starts_despite_store_errors_and_archives_later() -> Result<()> {
     let objects = Arc::new(FaultyStore::new(Arc::new(InMemory::new()), 2));
     let store =
         Store::new(Arc::clone(&objects) as _, Path::default(), Arc::clone(&clock), Random::from_seed(2));
-    let (world, config) = (World::new(2), config());
+    let world = World::new(2);
+    let config = config();
     let environment = |world: &World| Environment {
         clock: Arc::clone(&clock),
         store: Some(store.clone()),

@@ -35,7 +35,9 @@ impl User {
 
 #[test]
 fn context_supplies_both_ports_token_ca_and_tenant() -> Result<()> {
-    let (user, directory, authority) = (User::new()?, tempfile::tempdir()?, Authority::new()?);
+    let user = User::new()?;
+    let directory = tempfile::tempdir()?;
+    let authority = Authority::new()?;
     let pair = authority.for_loopback()?;
     let node = NodeSettings::in_directory(directory.path())
         .set("cluster.shards", "1")
@@ -136,7 +138,8 @@ fn contexts_are_added_replaced_selected_and_removed() -> Result<()> {
     }
     user.ctl("status --admin localhost:1 --context test")?.fail(2, &["test", "dev, prod"])?;
     let token = Secret::from_random([7; 32]);
-    let (token, absent) = (token.expose(), user.0.path().join("absent"));
+    let token = token.expose();
+    let absent = user.0.path().join("absent");
     for arguments in [
         format!("new -e localhost:1 --admin localhost:2 --token-file {token}"),
         format!("new -e https://user:{token}@localhost:1 --admin localhost:2"),

@@ -212,7 +212,8 @@ fn status_health_and_archive_are_rendered_for_people() -> Result<()> {
         ensure!(document["troubles"] == json!([]) && document["closed_through"].is_u64(), "{document}");
     }
 
-    let (output, document) = (fixture.text("status")?, fixture.json("status")?);
+    let output = fixture.text("status")?;
+    let document = fixture.json("status")?;
     for (name, key) in
         [("version", "version"), ("cluster", "cluster"), ("branch", "branch"), ("data directory", "data")]
     {
@@ -224,7 +225,8 @@ fn status_health_and_archive_are_rendered_for_people() -> Result<()> {
     );
     ensure!(row(&output, "1")?.starts_with("leader") && !output.contains("available_bytes"), "{output}");
 
-    let (output, document) = (fixture.text("health")?, fixture.json("health")?);
+    let output = fixture.text("health")?;
+    let document = fixture.json("health")?;
     ensure!(document["condition"] == "ok" && row(&output, "health")? == "ok", "{output}");
     for check in document["checks"].as_array().context("no checks")? {
         ensure!(row(&output, check["name"].as_str().context("no name")?)?.starts_with("ok"), "{output}");
@@ -240,7 +242,8 @@ fn status_health_and_archive_are_rendered_for_people() -> Result<()> {
 #[test]
 fn wrong_port_is_a_usage_error_that_names_the_right_one() -> Result<()> {
     let fixture = Fixture::start("require")?;
-    let (client, admin) = (fixture.node.client_url(), fixture.node.admin_url());
+    let client = fixture.node.client_url();
+    let admin = fixture.node.admin_url();
     for token in [fixture.node.first_token(), String::new()] {
         let ctl = |line: &str| anyhow::Ok(fixture.ctl(line)?.variable("DURAMEN_TOKEN", &token));
         for line in ["health", "health --wait", "status", "archive flush", "cluster wait-healthy"] {

@@ -78,7 +78,8 @@ fn replay(keep: &Path, arguments: &[&str]) -> String {
     let (ok, printed) = demo(&[arguments, &["--keep", keep.to_str().unwrap()]].concat());
     assert!(ok, "{printed}");
     let by_hand = run_printed_commands(&printed, keep.parent().unwrap());
-    let (demo, hand) = (sums(&printed, "cksum: "), sums(&by_hand, ""));
+    let demo = sums(&printed, "cksum: ");
+    let hand = sums(&by_hand, "");
     // The four checksums: the first read, the `as_of` read from before the incident, the read on the branch, and the read after the
     // disaster.
     assert!(demo.len() == 4 && demo.iter().all(|sum| *sum == demo[0]), "{printed}");

@@ -115,7 +115,8 @@ fn relative_archive_path_resolves_against_the_working_directory() -> Result<()> 
     let directory = tempfile::tempdir()?;
     let url = format!("file://{}", archive_with_one_record(directory.path())?);
     let programs = programs()?;
-    let (parent, sibling) = (directory.path().to_owned(), directory.path().join("node"));
+    let parent = directory.path().to_owned();
+    let sibling = directory.path().join("node");
     for (working, path) in [(&parent, "./archive"), (&sibling, "../archive")] {
         let restore = run_in(working, &programs.duramen_restore);
         let listing = json(&restore.clone().line("list --json --archive").args([path]))?;

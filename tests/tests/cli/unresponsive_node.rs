@@ -45,7 +45,9 @@ fn long_wait_prints_a_notice_and_times_out_with_outcome() -> Result<()> {
         let took = clock.monotonic();
         let lines: Vec<&str> = ran.stderr.lines().collect();
         ensure!(ran.code == exit && lines.len() == 3, "{line}: {ran:?}");
-        let (notice, error, hint) = (lines[0], lines[1], lines[2]);
+        let notice = lines[0];
+        let error = lines[1];
+        let hint = lines[2];
         ensure!(awaited.is_none_or(|fact| notice.contains(fact) && error.contains(fact)), "{line}: {ran:?}");
         ensure!(notice.contains("--timeout 4s"), "{line}: {ran:?}");
         ensure!(error.contains("4s") && error.contains(code), "{line}: {ran:?}");

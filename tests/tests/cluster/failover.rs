@@ -31,12 +31,15 @@ struct Producer {
 
 impl Producers {
     fn start(urls: &str, count: usize) -> Result<Self> {
-        let (runtime, stop) = (Runtime::new()?, Arc::new(AtomicBool::new(false)));
+        let runtime = Runtime::new()?;
+        let stop = Arc::new(AtomicBool::new(false));
         let start = |number: usize| {
             let stream = StreamName::parse(&format!("orders-{number}"))?;
             let acknowledged = Arc::new(AtomicUsize::new(0));
-            let (urls, name, stop, count) =
-                (urls.to_owned(), stream.clone(), Arc::clone(&stop), Arc::clone(&acknowledged));
+            let urls = urls.to_owned();
+            let name = stream.clone();
+            let stop = Arc::clone(&stop);
+            let count = Arc::clone(&acknowledged);
             let task = runtime.spawn(async move {
                 let appender = client(&urls).await?.appender(&name, AppenderOptions::default());
                 while !stop.load(Ordering::Relaxed) {

@@ -14,7 +14,8 @@ use super::{Cluster, client, read_all, record};
 const STREAM: &str = "readings";
 
 fn read(cluster: &Cluster, stream: &str) -> Result<Vec<String>> {
-    let (runtime, stream) = (Runtime::new()?, StreamName::parse(stream)?);
+    let runtime = Runtime::new()?;
+    let stream = StreamName::parse(stream)?;
     Deadline::after_secs(60).wait(|| runtime.block_on(read_all(&cluster.urls(), &stream)))
 }
 
@@ -48,9 +49,10 @@ fn only_local_appends_are_acknowledged_without_followers() -> Result<()> {
 #[test]
 fn acknowledged_records_are_kept_rescued_or_reported_lost() -> Result<()> {
     let mut cluster = Cluster::of_three()?;
-    let (kills, mut acknowledged) =
-        (setting("DURAMEN_TEST_KILLS")?.unwrap_or(3_usize).max(2), BTreeMap::<String, Value>::new());
-    let (mut sent, mut displacing) = (0, 0);
+    let kills = setting("DURAMEN_TEST_KILLS")?.unwrap_or(3_usize).max(2);
+    let mut acknowledged = BTreeMap::<String, Value>::new();
+    let mut sent = 0;
+    let mut displacing = 0;
     while displacing < kills {
         ensure!(sent < 100 * kills, "no leader acknowledges an append before the commit");
         cluster.wait_until_healthy(0)?;
@@ -89,7 +91,8 @@ fn acknowledged_records_are_kept_rescued_or_reported_lost() -> Result<()> {
     let windows: Vec<Value> = serde_json::from_str(&ctl("rescued --json")?)?;
     let lost =
         windows.iter().find(|window| window["fate"] == "possibly_lost").context("nothing is reported")?;
-    let (stream, rescued) = (read(&cluster, STREAM)?, read(&cluster, "readings~rescued")?);
+    let stream = read(&cluster, STREAM)?;
+    let rescued = read(&cluster, "readings~rescued")?;
     for (value, answer) in &acknowledged {
         let offset = usize::try_from(answer["first_offset"].as_u64().context("it has an offset")?)?;
         let is_reported = answer["term"] == lost["term"] && answer["time"].as_u64() > lost["time"].as_u64();
@@ -125,16 +128,17 @@ fn plain_appender_follows_leader_through_rolling_restart() -> Result<()> {
     let mut cluster = Cluster::with(|node| node.set("cluster.lease", "5s"))?;
     let leader = cluster.leader()?;
     cluster.nodes.swap(2, leader);
-    let (runtime, urls, (stop, mut stopped)) =
-        (Runtime::new()?, cluster.urls(), tokio::sync::oneshot::channel());
+    let runtime = Runtime::new()?;
+    let urls = cluster.urls();
+    let (stop, mut stopped) = tokio::sync::oneshot::channel();
     let producer = runtime.spawn(async move {
         let options = AppenderOptions {
             idempotent: false,
             acknowledgement: Some(Acknowledgement::Local),
             ..AppenderOptions::default()
         };
-        let (appender, mut sent) =
-            (client(&urls).await?.appender(&StreamName::parse(STREAM)?, options), Vec::new());
+        let appender = client(&urls).await?.appender(&StreamName::parse(STREAM)?, options);
+        let mut sent = Vec::new();
         while stopped.try_recv().is_err() {
             appender.append(&record(sent.len().to_string())).await?.await?;
             sent.push(sent.len().to_string());

@@ -25,7 +25,8 @@ fn mismatched_node_is_rejected_and_cluster_stays_healthy() -> Result<()> {
         NodeSettings::in_directory(&root.join(name)).archive_in_directory(&root.join(archive))
     };
 
-    let (archive, ours) = (archive_id(&root.join("archive"))?, cluster_id(cluster.nodes[0].data())?);
+    let archive = archive_id(&root.join("archive"))?;
+    let ours = cluster_id(cluster.nodes[0].data())?;
     expect_start_failure(fourth("new").set("cluster.shards", "2"), &["cluster.shards", " 1", " 2"])?;
     expect_start_failure(
         fourth("new").set("archive.branch", "other"),

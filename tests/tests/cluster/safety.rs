@@ -107,8 +107,8 @@ fn flipped_bit_in_last_frame_loses_no_quorum_write() -> Result<()> {
     std::fs::write(&file, &bytes)?;
     Tool::node()?.line("doctor --data").args([&data]).fail(3, &[])?;
 
-    let (corrupt, stale) =
-        (UnreadyNode::spawn(&cluster.settings[0])?, UnreadyNode::spawn(&cluster.settings[2])?);
+    let corrupt = UnreadyNode::spawn(&cluster.settings[0])?;
+    let stale = UnreadyNode::spawn(&cluster.settings[2])?;
     corrupt.wait_until_unready("startup")?;
     ensure!(corrupt.get("/live")?.0 == 200 && std::fs::read(&file)? == bytes);
     Deadline::after_secs(60).wait(|| {
@@ -152,8 +152,8 @@ fn assert_copy_has_last(cluster: &Cluster) -> Result<()> {
 fn accept_tail_loss_resumes_and_is_audited() -> Result<()> {
     let cluster = acknowledged_by_two()?;
     cut_wal_tail(&cluster)?;
-    let (mut suspect, stale) =
-        (UnreadyNode::spawn(&cluster.settings[0])?, UnreadyNode::spawn(&cluster.settings[2])?);
+    let mut suspect = UnreadyNode::spawn(&cluster.settings[0])?;
+    let stale = UnreadyNode::spawn(&cluster.settings[2])?;
     suspect.wait_until_unready("membership")?;
     stale.wait_until_unready("shards")?;
     stale.ctl("node accept-tail-loss")?.fail(1, &[])?;
@@ -212,7 +212,8 @@ fn ignored_node_keeps_its_records_among_old_nodes() -> Result<()> {
     let cluster = acknowledged_by_two_at(FeatureLevel::BASE)?;
     cut_wal_tail(&cluster)?;
     let old = |at: usize| cluster.settings[at].clone().program(&release.duramen);
-    let (mut suspect, _stale) = (UnreadyNode::spawn(&cluster.settings[0])?, UnreadyNode::spawn(&old(2))?);
+    let mut suspect = UnreadyNode::spawn(&cluster.settings[0])?;
+    let _stale = UnreadyNode::spawn(&old(2))?;
     let accepted =
         Deadline::after_secs(60).wait(|| suspect.ctl("node accept-tail-loss --json")?.succeed())?;
     let accepted: Value = serde_json::from_str(&accepted)?;
@@ -229,8 +230,8 @@ fn ignored_node_keeps_its_records_among_old_nodes() -> Result<()> {
 #[test]
 fn rolled_back_member_rejoins_without_a_supervisor() -> Result<()> {
     let mut cluster = Cluster::of_three()?;
-    let (data, snapshot) =
-        (cluster.nodes[0].data().to_owned(), cluster.nodes[0].data().with_extension("snapshot"));
+    let data = cluster.nodes[0].data().to_owned();
+    let snapshot = cluster.nodes[0].data().with_extension("snapshot");
     cluster.nodes[0].terminate()?;
     Tool::at(Path::new("cp")).line("-a").args([&data, &snapshot]).succeed()?;
     cluster.nodes[0].start_again()?;

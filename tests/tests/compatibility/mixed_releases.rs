@@ -61,7 +61,9 @@ impl Deployment {
         };
         let mut settings: Vec<_> = (0..count).map(node).collect();
         if let Some(authority) = authority {
-            let (own, peer, ca) = (authority.for_loopback()?, authority.for_peer()?, authority.file());
+            let own = authority.for_loopback()?;
+            let peer = authority.for_peer()?;
+            let ca = authority.file();
             let secure = |node: NodeSettings| {
                 node.set("listen.certificate", &own.certificate)
                     .set("listen.key", &own.key)

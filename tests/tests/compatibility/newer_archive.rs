@@ -84,7 +84,8 @@ fn tools_report_a_newer_archive_and_change_nothing() -> Result<()> {
         let orphan = ObjectKey::Segment { branch, shard, first, end, id: SegmentId::from_bytes([7; 16]) };
         std::fs::copy(&segment, archive.join(orphan.to_string()))?;
 
-        let (url, before) = (format!("file://{}", archive.display()), files(&archive)?);
+        let url = format!("file://{}", archive.display());
+        let before = files(&archive)?;
         let mut tools = vec![Tool::restore(&url)?.line("verify"), Tool::restore(&url)?.line("verify --full")];
         if folder == "manifest" {
             tools.push(Tool::restore(&url)?.line("export orders --latest"));

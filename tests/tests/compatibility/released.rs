@@ -210,7 +210,8 @@ fn check_finalized(stored: &ReleaseData, stored_level: u16) -> Result<()> {
 
 /// Runs expiry with the retention horizon at the incident and then at the present, and checks restores after each run.
 fn check_expiry(stored: &ReleaseData) -> Result<()> {
-    let (url, now) = (format!("file://{}", stored.archive().display()), || SystemClock::new().now());
+    let url = format!("file://{}", stored.archive().display());
+    let now = || SystemClock::new().now();
     let restored = |name: &str, target: &str| {
         stored.restore("verify --full --branch main")?.succeed()?;
         let line = format!("hydrate --copy --branch main {target} --to");

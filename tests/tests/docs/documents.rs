@@ -41,7 +41,9 @@ fn commands(text: &str) -> BTreeSet<String> {
 /// Splits a command into words. Spaces inside quotes and parentheses don't separate words.
 fn words(command: &str) -> Vec<&str> {
     let mut words = Vec::new();
-    let (mut start, mut quote, mut depth) = (0, None, 0);
+    let mut start = 0;
+    let mut quote = None;
+    let mut depth = 0;
     for (at, character) in command.char_indices() {
         match (character, quote) {
             (_, Some(open)) if character == open => quote = None,
@@ -158,7 +160,8 @@ fn documented_commands_and_options_exist() -> Result<()> {
     // This page is generated from the help texts, and its usage lines are not commands.
     pages.retain(|page| !page.ends_with("docs/reference/cli.md"));
     let mut help = HelpCache::default();
-    let (mut wrong, mut checked) = (Vec::new(), 0);
+    let mut wrong = Vec::new();
+    let mut checked = 0;
     for page in pages {
         for command in commands(&std::fs::read_to_string(&page)?) {
             checked += 1;

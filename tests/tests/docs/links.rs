@@ -28,7 +28,8 @@ fn anchors(text: &str) -> BTreeSet<String> {
         let heading = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
         let slug = heading.replace(|c: char| !c.is_alphanumeric() && !matches!(c, '-' | '_'), "");
         // A repeated heading gets a numeric suffix.
-        let (mut anchor, mut repeats) = (slug.clone(), 0);
+        let mut anchor = slug.clone();
+        let mut repeats = 0;
         while !anchors.insert(anchor) {
             repeats += 1;
             anchor = format!("{slug}-{repeats}");
@@ -61,7 +62,8 @@ fn check(page: &Path, link: &str) -> Result<()> {
 
 #[test]
 fn relative_links_and_anchors_resolve() -> Result<()> {
-    let (mut broken, mut checked) = (Vec::new(), 0);
+    let mut broken = Vec::new();
+    let mut checked = 0;
     for page in files_below(workspace())? {
         for link in relative_links(&std::fs::read_to_string(&page)?) {
             checked += 1;

@@ -65,7 +65,8 @@ impl Machine {
         let path =
             [bin.display().to_string(), programs.display().to_string(), std::env::var("PATH")?].join(":");
         let [clients, admin, peers @ ..] = free_addresses::<7>()?;
-        let (ports, peers) = ([clients.port(), admin.port()], peers.map(|address| address.to_string()));
+        let ports = [clients.port(), admin.port()];
+        let peers = peers.map(|address| address.to_string());
         let (before, leaving) = Default::default();
         let machine =
             Self { root: root.to_owned(), bucket, ports, path, before, peers, leaving, scheme: "http" };
@@ -184,8 +185,9 @@ impl Machine {
     /// Performs the steps of a section that run on the other machines. Nodes with empty data directories wait until this machine's node
     /// runs.
     fn prepare_cluster_scenario(&mut self, section: &str) -> Result<()> {
-        let (own, others, more) =
-            (self.peers[0].clone(), self.peers[1..3].join(" "), self.peers[3..].join(" "));
+        let own = self.peers[0].clone();
+        let others = self.peers[1..3].join(" ");
+        let more = self.peers[3..].join(" ");
         let setup = match section {
             "Single node to three" => format!(
                 "printf 'DURAMEN_CLUSTER__LEASE=1s\\nDURAMEN_LISTEN__PEERS={own}\\n' >> /etc/duramen/duramen.env
@@ -231,7 +233,8 @@ impl Machine {
 
     /// The steps of "Cluster shrink" that follow its commands.
     fn finish_shrinking(&self) -> Result<()> {
-        let (staying, left) = (self.peers[..3].join(" "), self.peers[3..].join(" "));
+        let staying = self.peers[..3].join(" ");
+        let left = self.peers[3..].join(" ");
         let steps = format!(
             "{OTHER_NODES}destroy_others {left}
              set_join {staying}
@@ -298,7 +301,8 @@ fn runbook_commands_succeed() -> Result<()> {
     let mut machine = Machine::set_up(directory.path(), Bucket::create()?)?;
     let mut without = Vec::new();
     for scenario in SCENARIOS {
-        let (section, commands) = (scenario.title, scenario.commands()?);
+        let section = scenario.title;
+        let commands = scenario.commands()?;
         machine.prepare_scenario(section)?;
         if commands.is_empty() {
             without.push(section);
@@ -380,7 +384,8 @@ fn scenarios_state_their_symptom_and_success_check() -> Result<()> {
         "Cluster point-in-time restore",
     ];
     for scenario in SCENARIOS {
-        let (title, text) = (scenario.title, scenario.text()?);
+        let title = scenario.title;
+        let text = scenario.text()?;
         ensure!(planned.contains(&title) || text.contains("**Symptom:** "), "{title} has no symptom");
         ensure!(
             matches!(title, "Running the commands" | "Daily check") || text.contains("**Done when** "),
@@ -391,8 +396,8 @@ fn scenarios_state_their_symptom_and_success_check() -> Result<()> {
         ensure!(hidden.is_none(), "{title}: {hidden:?}");
         // An operator may run any section in a new shell, so each must load the credentials itself.
         for section in scenario.sections()? {
-            let (archive, loads) =
-                (section.find("\nduramen-restore "), section.find("\nset -a; . /etc/duramen/duramen.env"));
+            let archive = section.find("\nduramen-restore ");
+            let loads = section.find("\nset -a; . /etc/duramen/duramen.env");
             ensure!(
                 archive.is_none() || loads.is_some_and(|loads| Some(loads) < archive),
                 "{title}: no credentials"

@@ -53,7 +53,8 @@ fn stream_restore_page_prints_the_shown_output() -> Result<()> {
 #[test]
 fn tables_page_prints_the_shown_output() -> Result<()> {
     let Some(_) = duramen_tests::tool("sqlite3")? else { return Ok(()) };
-    let (page, directory) = (text("docs/develop/tables.md"), tempfile::tempdir()?);
+    let page = text("docs/develop/tables.md");
+    let directory = tempfile::tempdir()?;
     let schema = Document::parse(&page).blocks.into_iter().filter(|block| block.language == "toml");
     #[expect(clippy::disallowed_methods, reason = "the page asks the reader to save this file")]
     std::fs::write(

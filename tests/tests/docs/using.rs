@@ -255,7 +255,8 @@ fn rust_examples_behave_as_documented() -> Result<()> {
 
 #[test]
 fn curl_examples_and_read_start_positions_work() -> Result<()> {
-    let (producing, consuming) = (text("docs/develop/producing.md"), text("docs/develop/consuming.md"));
+    let producing = text("docs/develop/producing.md");
+    let consuming = text("docs/develop/consuming.md");
     let directory = tempfile::tempdir()?;
     let node = NodeSettings::in_directory(&directory.path().join("node")).start()?;
     // The sections build on each other, so their order matters.

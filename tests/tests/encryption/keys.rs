@@ -50,7 +50,8 @@ fn wrong_or_missing_key_stops_archiving_but_not_appends() -> Result<()> {
 #[test]
 fn recovery_file_outlives_rotation_and_the_loss_of_all_keys() -> Result<()> {
     let site = Site::new()?;
-    let (old, new) = (site.url("archive", &site.generate("old")?), site.generate("new")?);
+    let old = site.url("archive", &site.generate("old")?);
+    let new = site.generate("new")?;
     let mut node = site.node("data", &old).start()?;
     append(&node, "archived", "first")?;
     wait_for_check(&node, "archive_key", "degraded", "key export")?;
@@ -99,8 +100,9 @@ fn key_commands_never_overwrite_or_misplace_a_secret() -> Result<()> {
 #[test]
 fn request_for_encryption_never_leaves_a_plain_archive() -> Result<()> {
     let site = Site::new()?;
-    let (plain, encrypted, variable) =
-        (site.url("archive", ""), site.url("archive", &site.generate("key")?), "DURAMEN_ENCRYPTION_ENABLED");
+    let plain = site.url("archive", "");
+    let encrypted = site.url("archive", &site.generate("key")?);
+    let variable = "DURAMEN_ENCRYPTION_ENABLED";
     ensure!(
         site.node("data", &plain).variable(variable, "true").start_expecting_failure()?.1.contains(variable)
     );

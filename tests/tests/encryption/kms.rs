@@ -51,8 +51,8 @@ fn kms_keys_rotate_and_each_failure_has_its_own_error() -> Result<()> {
             && !site.path("archive/archive.json").exists()
     );
     archive_one(kms.node(site.node("data", &old)), "first")?;
-    let (archiver, verify) =
-        (kms.tool(Tool::archiver(&old)?), kms.tool(Tool::restore(&new)?.line("verify --full")));
+    let archiver = kms.tool(Tool::archiver(&old)?);
+    let verify = kms.tool(Tool::restore(&new)?.line("verify --full"));
     fails_with(verify.clone(), 1, "key_wrong")?;
     archiver.clone().args(["key", "add", &kms.keys[1]]).succeed()?;
     fails_with(verify.clone().variable("AWS_SECRET_ACCESS_KEY", "wrong"), 1, "key_denied")?;

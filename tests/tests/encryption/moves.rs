@@ -20,8 +20,12 @@ fn cluster_moves_under_load_with_copy_killed_at_every_step() -> Result<()> {
     if duramen_tests::needs_full_tier() {
         return Ok(());
     }
-    let (site, old_bucket, bucket) = (Site::new()?, Bucket::create()?, Bucket::create()?);
-    let (old, new, key) = (old_bucket.archive_url("log"), bucket.archive_url("log"), site.generate("key")?);
+    let site = Site::new()?;
+    let old_bucket = Bucket::create()?;
+    let bucket = Bucket::create()?;
+    let old = old_bucket.archive_url("log");
+    let new = bucket.archive_url("log");
+    let key = site.generate("key")?;
     let mut cluster = Cluster::with(|node| {
         node.archive_in(&old_bucket, "log").set("cluster.shards", "2").set("log.append_timeout", "3s")
     })?;
@@ -96,7 +100,8 @@ fn cluster_moves_under_load_with_copy_killed_at_every_step() -> Result<()> {
 #[test]
 fn fenced_node_keeps_its_records_and_resumes_after_an_abort() -> Result<()> {
     let site = Site::new()?;
-    let (old, new) = (site.url("old", ""), site.url("new", &site.generate("key")?));
+    let old = site.url("old", "");
+    let new = site.url("new", &site.generate("key")?);
     let mut node = site.node("data", &old).set("archive.segment_age", "1s").start()?;
     append(&node, "archived", "before")?;
     Tool::ctl(&node)?.line("archive flush").succeed()?;
@@ -161,7 +166,8 @@ fn released_node_is_fenced_and_level_1_rejects_encryption() -> Result<()> {
 #[test]
 fn printed_commands_apply_to_the_new_archive() -> Result<()> {
     let site = Site::new()?;
-    let (old_key, new_key) = (site.generate("old.key")?, site.generate("it's new.key")?);
+    let old_key = site.generate("old.key")?;
+    let new_key = site.generate("it's new.key")?;
     archive_one(site.node("data", &site.url("old", &old_key)), "first")?;
     let copy = Tool::archiver(&site.url("old", &old_key))?.args([
         "copy",

@@ -37,7 +37,8 @@ fn hashes(text: &str) -> Vec<[Vec<u8>; 2]> {
 
 #[test]
 fn no_record_name_hash_or_key_is_stored_or_logged() -> Result<()> {
-    let (site, [tenant, stream, cursor, point, record]) = (Site::new()?, NAMES);
+    let site = Site::new()?;
+    let [tenant, stream, cursor, point, record] = NAMES;
     let url = site.url("archive", &site.generate("key")?);
     let mut node = site
         .node("data", &url)
@@ -77,7 +78,8 @@ fn no_record_name_hash_or_key_is_stored_or_logged() -> Result<()> {
 
     // The decrypted copy shows that the search would find each planted value.
     Tool::archiver(&url)?.args(["copy", "--decrypt", "--to", &site.url("plain", "")]).succeed()?;
-    let (stored, plain) = (all_bytes(&site.path("archive"))?, all_bytes(&site.path("plain"))?);
+    let stored = all_bytes(&site.path("archive"))?;
+    let plain = all_bytes(&site.path("plain"))?;
     let mut planted = hashes(&manifest);
     ensure!(planted.len() >= 3, "{manifest}");
     planted.extend(
@@ -110,8 +112,8 @@ fn golden_archive_opens_and_verify_finds_tampering() -> Result<()> {
     for folder in ["manifest", "segments"] {
         let folder = fs::read_dir(site.path("golden/archive/main/shard-0001").join(folder))?;
         let files: Vec<_> = folder.map(|entry| Ok(entry?.path())).collect::<Result<_>>()?;
-        let (good, name) =
-            (fs::read(&files[0])?, files[0].strip_prefix(site.path("golden/archive"))?.display().to_string());
+        let good = fs::read(&files[0])?;
+        let name = files[0].strip_prefix(site.path("golden/archive"))?.display().to_string();
         for bad in [fs::read(&files[1])?, good[..good.len() - 1].to_vec(), vec![0; good.len()]] {
             fs::write(&files[0], bad)?;
             let ran = verify.run()?;
@@ -125,8 +127,8 @@ fn golden_archive_opens_and_verify_finds_tampering() -> Result<()> {
 #[test]
 fn python_reader_decrypts_the_golden_archive() -> Result<()> {
     let (site, Some(python)) = (Site::new()?, python()?) else { return Ok(()) };
-    let (reader, golden) =
-        (workspace().join("tests/format/decrypt.py"), workspace().join("tests/tests/golden/encrypted"));
+    let reader = workspace().join("tests/format/decrypt.py");
+    let golden = workspace().join("tests/tests/golden/encrypted");
     let records = fs::read_to_string(golden.join("orders.txt"))?;
     for key in ["test.key", "recovery.json"] {
         Tool::at(&python)

@@ -172,7 +172,8 @@ fn each_log_and_metric_line_is_a_single_write() -> Result<()> {
     command.stdin(Stdio::null()).stdout(OwnedFd::from(output)).stderr(OwnedFd::from(errors));
     let _node = KillOnDrop(command.spawn()?);
     let mut buffer = vec![0; 1 << 20];
-    let (mut log_lines, mut metric_lines) = (0, 0);
+    let mut log_lines = 0;
+    let mut metric_lines = 0;
     while log_lines == 0 || metric_lines < 3 {
         let length = reader.recv(&mut buffer).context("the node says nothing any more")?;
         let written = std::str::from_utf8(&buffer[..length])?;
@@ -214,7 +215,9 @@ fn every_documented_metric_is_emitted_as_valid_emf() -> Result<()> {
     ensure!(documented.len() > 20, "{documented:?}");
 
     let mut missing: BTreeSet<_> = documented.keys().cloned().collect();
-    let (mut seen, mut appends, mut counted) = (0, 0, 0.0);
+    let mut seen = 0;
+    let mut appends = 0;
+    let mut counted = 0.0;
     let deadline = Deadline::after_secs(120);
     while !missing.is_empty() {
         if deadline.has_passed() {

@@ -101,7 +101,8 @@ fn log_lines_have_the_fields_that_documented_queries_use() -> Result<()> {
     ensure!(unarchived["level"] == "WARN" && unarchived["entries"].as_u64() > Some(0), "{unarchived:#}");
     let output = node.process().output();
 
-    let (mut there, mut values) = (BTreeSet::new(), BTreeSet::new());
+    let mut there = BTreeSet::new();
+    let mut values = BTreeSet::new();
     let mut failing_parts = BTreeSet::new();
     for line in output.lines() {
         let line: Value = serde_json::from_str(line).with_context(|| format!("no JSON: {line}"))?;

@@ -149,8 +149,8 @@ async fn appends_continue_client_traces_and_archiving_is_traced() -> Result<()> 
     ensure!(stopped.success(), "{stopped}");
     let spans = collector.spans();
     check_append_spans(&spans, HTTP_TRACE_ID, "by-http")?;
-    let (append, archived) =
-        (single_span(&spans, HTTP_TRACE_ID, "append")?, single_span(&spans, HTTP_TRACE_ID, "archived")?);
+    let append = single_span(&spans, HTTP_TRACE_ID, "append")?;
+    let archived = single_span(&spans, HTTP_TRACE_ID, "archived")?;
     ensure!(archived.parent_span_id == append.span_id, "it waited for the archive: {archived:#?}");
     check_append_spans(&spans, GRPC_TRACE_ID, "by-grpc")?;
     ensure!(

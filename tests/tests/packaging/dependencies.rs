@@ -135,7 +135,8 @@ fn locked(file: &str) -> BTreeSet<String> {
 #[test]
 fn fuzz_lock_file_matches_the_workspace() {
     const FUZZ_ONLY: [&str; 3] = ["arbitrary ", "duramen-fuzz ", "libfuzzer-sys "];
-    let (here, mut there) = (locked("Cargo.lock"), locked("fuzz/Cargo.lock"));
+    let here = locked("Cargo.lock");
+    let mut there = locked("fuzz/Cargo.lock");
     there.retain(|package| !FUZZ_ONLY.iter().any(|alone| package.starts_with(alone)));
     let other: Vec<_> = there.difference(&here).collect();
     assert!(
@@ -164,8 +165,8 @@ fn each_kind_of_violation_is_detected() {
     assert!(one(Package { source: elsewhere, ..good.clone() })[0].ends_with("does not come from crates.io"));
     assert!(one(Package { name: "openssl-sys".to_owned(), ..good.clone() })[0].contains("is banned: rustls"));
 
-    let (old, new) =
-        (Package { name: "tokio".to_owned(), ..good.clone() }, Package { name: "tokio".to_owned(), ..good });
+    let old = Package { name: "tokio".to_owned(), ..good.clone() };
+    let new = Package { name: "tokio".to_owned(), ..good };
     let new = Package { version: "2.0.0".to_owned(), ..new };
     assert!(violations(&rules, &[old, new])[0].contains("tokio is there in several versions"));
 }
@@ -191,7 +192,8 @@ fn built(kinds: &str) -> BTreeSet<String> {
 /// `crates/failpoint` does nothing unless it depends on `fail`.
 #[test]
 fn failpoints_are_enabled_only_in_test_builds() {
-    let (shipped, tested) = (built("normal,build"), built("normal,build,dev"));
+    let shipped = built("normal,build");
+    let tested = built("normal,build,dev");
     assert!(shipped.contains("duramen-failpoint") && !shipped.contains("fail"));
     assert!(tested.contains("fail"));
 }

@@ -87,7 +87,8 @@ fn checkov_passes_and_every_skip_has_a_reason() -> Result<()> {
         ensure!(!holds_resources || read.contains(&name.as_str()), "checkov says nothing of {name}");
     }
     // checkov itself accepts a skip without a reason.
-    let (mut skipped, mut without) = (0, Vec::new());
+    let mut skipped = 0;
+    let mut without = Vec::new();
     for file in terraform_files(&workspace().join("terraform"))? {
         let text = std::fs::read_to_string(&file)?;
         skipped += text.matches("checkov:skip").count();

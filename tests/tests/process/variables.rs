@@ -8,7 +8,8 @@ use duramen_tests::{NodeSettings, Tool, programs};
 #[test]
 fn line_break_after_the_data_directory_never_hides_records() -> Result<()> {
     let directory = tempfile::tempdir()?;
-    let (plain, with_return) = (directory.path().join("data"), directory.path().join("data\r"));
+    let plain = directory.path().join("data");
+    let with_return = directory.path().join("data\r");
     let next_offset = |data| {
         anyhow::Ok(NodeSettings::in_directory(data).start()?.append("s", "", "x")?.1["next_offset"].clone())
     };

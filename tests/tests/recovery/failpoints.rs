@@ -73,7 +73,8 @@ fn cases(wanted: impl Fn(Scenario) -> bool) -> Vec<(Point, Scenario)> {
 /// Runs all cases, several at a time because they mostly wait.
 fn run_cases(cases: &[(Point, Scenario)], case: impl Fn(Point, Scenario) -> Result<()> + Sync) {
     const CONCURRENCY: usize = 4;
-    let (next, failed) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
+    let next = AtomicUsize::new(0);
+    let failed = Mutex::new(Vec::new());
     std::thread::scope(|scope| {
         for _ in 0..CONCURRENCY.min(cases.len()) {
             scope.spawn(|| {

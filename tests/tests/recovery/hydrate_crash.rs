@@ -181,7 +181,8 @@ fn killed_hydrate_blocks_startup_and_finishes_when_rerun() -> Result<()> {
     let objects = restored(&expected);
     ensure!(objects as u64 > SEGMENTS, "there are {objects} archived objects");
 
-    let (mut half, mut round) = (0, 0);
+    let mut half = 0;
+    let mut round = 0;
     while half < kills {
         round += 1;
         ensure!(round <= 20 * kills, "{half} of {round} restores could be killed halfway");

@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
@@ -33,7 +32,8 @@ async fn append_until_killed(
     let Ok(client) = Client::connect(&url).await else { return (from, from) };
     let options = AppenderOptions { batch_records: 7, ..AppenderOptions::default() };
     let appender: Appender = client.appender(&stream, options);
-    let (mut next, mut acknowledged) = (from, from);
+    let mut next = from;
+    let mut acknowledged = from;
     let mut waiting = std::collections::VecDeque::new();
     loop {
         let record = Record {

@@ -59,7 +59,8 @@ fn read(node: &NodeProcess) -> Result<Vec<String>> {
 #[test]
 fn appends_acknowledged_after_a_restore_are_in_the_stream() -> Result<()> {
     let scratch = tempfile::tempdir()?;
-    let (archive, restored) = (scratch.path().join("archive"), scratch.path().join("restored"));
+    let archive = scratch.path().join("archive");
+    let restored = scratch.path().join("restored");
     let [address] = free_addresses()?;
     let settings = |data: &str| {
         NodeSettings::in_directory(&scratch.path().join(data))

@@ -48,7 +48,8 @@ fn corrupt_record(wal: &Path) -> Result<String> {
 #[test]
 fn corrupt_wal_blocks_startup_until_repaired_from_the_archive() -> Result<()> {
     let directory = tempfile::tempdir()?;
-    let (data, archive) = (directory.path().join("node"), directory.path().join("archive"));
+    let data = directory.path().join("node");
+    let archive = directory.path().join("archive");
     let settings =
         NodeSettings::in_directory(&data).archive_in_directory(&archive).set("cluster.shards", "2");
     let mut node = settings.clone().start()?;
@@ -97,7 +98,8 @@ fn local_files_check(node: &NodeProcess) -> Result<Value> {
 #[test]
 fn read_reports_corruption_and_falls_back_to_the_archive() -> Result<()> {
     let directory = tempfile::tempdir()?;
-    let (data, archive) = (directory.path().join("node"), directory.path().join("archive"));
+    let data = directory.path().join("node");
+    let archive = directory.path().join("archive");
     let settings =
         NodeSettings::in_directory(&data).archive_in_directory(&archive).set("cluster.shards", "1");
     let mut node = settings.clone().start()?;
@@ -112,7 +114,8 @@ fn read_reports_corruption_and_falls_back_to_the_archive() -> Result<()> {
     // A sealed segment is not read in full at startup.
     let segment = corrupt_record(&data.join("wal"))?;
     let mut node = settings.clone().start()?;
-    let (endpoint, admin) = (node.client_url(), node.admin_url());
+    let endpoint = node.client_url();
+    let admin = node.admin_url();
     let check = local_files_check(&node)?;
     ensure!(check["condition"] == "ok", "{check}");
     for _ in 0..2 {
@@ -150,7 +153,8 @@ fn read_reports_corruption_and_falls_back_to_the_archive() -> Result<()> {
     let url = format!("file://{}", archive.display());
     Tool::restore(&url)?.args(["repair", "--data", &data.display().to_string()]).succeed()?;
     let node = settings.start()?;
-    let (endpoint, admin) = (node.client_url(), node.admin_url());
+    let endpoint = node.client_url();
+    let admin = node.admin_url();
     let after = ctl(&endpoint, &admin, &["read", "orders", "--json"], "")?;
     ensure!(after.starts_with(&before) && after.contains("a later record"), "{after}");
     ctl(&endpoint, &admin, &["health"], "")?;
@@ -160,7 +164,8 @@ fn read_reports_corruption_and_falls_back_to_the_archive() -> Result<()> {
 
 /// Returns the archived segments that a restore downloaded.
 fn hydrated_segments(folder: &Path) -> Result<Vec<std::path::PathBuf>> {
-    let (mut found, mut folders) = (Vec::new(), vec![folder.to_owned()]);
+    let mut found = Vec::new();
+    let mut folders = vec![folder.to_owned()];
     while let Some(folder) = folders.pop() {
         for entry in std::fs::read_dir(folder)? {
             let path = entry?.path();
@@ -177,7 +182,8 @@ fn hydrated_segments(folder: &Path) -> Result<Vec<std::path::PathBuf>> {
 #[test]
 fn repair_removes_corrupt_hydrated_files_that_the_archive_has() -> Result<()> {
     let directory = tempfile::tempdir()?;
-    let (archive, restored) = (directory.path().join("archive"), directory.path().join("restored"));
+    let archive = directory.path().join("archive");
+    let restored = directory.path().join("restored");
     let url = format!("file://{}", archive.display());
     let settings = NodeSettings::in_directory(&directory.path().join("node"))
         .archive_in_directory(&archive)
@@ -238,7 +244,8 @@ fn repair_removes_corrupt_hydrated_files_that_the_archive_has() -> Result<()> {
     ensure!(doctor()?.status.code() == Some(3), "a dry run changes nothing");
 
     // A file that has no copy in the archive is not removed, and is not reported as repaired.
-    let (main, away) = (archive.join("main"), directory.path().join("away"));
+    let main = archive.join("main");
+    let away = directory.path().join("away");
     std::fs::rename(&main, &away)?;
     let (code, left) = repair(&[])?;
     ensure!(code == 3 && left.contains("hydrated/") && !left.contains("dry run"), "{code} {left}");

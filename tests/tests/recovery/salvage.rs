@@ -75,7 +75,8 @@ fn lost_majority_keeps_all_120_acknowledged_records() -> Result<()> {
     let mut cluster =
         Cluster::with(|settings| settings.set("cluster.shards", "2").set("archive.segment_age", "10m"))?;
     let root = cluster.nodes[0].data().parent().context("the cluster has a directory")?.to_owned();
-    let (archive, survivor) = (root.join("archive"), root.join("survivor"));
+    let archive = root.join("archive");
+    let survivor = root.join("survivor");
     STREAMS.iter().try_for_each(|stream| append(&cluster.nodes[0], stream, 0..10))?;
     Deadline::after_secs(60).wait(|| ctl(&cluster.nodes[0], "archive flush"))?;
     STREAMS.iter().try_for_each(|stream| append(&cluster.nodes[0], stream, 10..20))?;
@@ -171,12 +172,14 @@ fn cluster_with_tokens(root: &Path, archive: Option<&Path>) -> Result<Vec<NodePr
 
 fn tokens_survive(has_archive: bool) -> Result<()> {
     let root = tempfile::tempdir()?;
-    let (archive, survivor) = (root.path().join("archive"), root.path().join("survivor"));
+    let archive = root.path().join("archive");
+    let survivor = root.path().join("survivor");
     let archive = has_archive.then_some(archive.as_path());
     let mut nodes = cluster_with_tokens(root.path(), archive)?;
     let create =
         |node: &NodeProcess, name| ctl(node, &format!("token create {name} --tenant default --allow read"));
-    let (early, revoked) = (create(&nodes[0], "early")?, create(&nodes[0], "revoked")?);
+    let early = create(&nodes[0], "early")?;
+    let revoked = create(&nodes[0], "revoked")?;
     // Every token change is archived immediately, so the archive is rolled back to this moment below.
     let older_archive = root.path().join("older-archive");
     if let Some(archive) = archive {
@@ -247,7 +250,8 @@ fn wrong_directories_are_rejected_and_nothing_is_written() -> Result<()> {
             .terminate()?;
     }
     let before = files(root.path())?;
-    let (own_archive, other_cluster) = (archive_id(&archive)?, cluster_id(&other)?);
+    let own_archive = archive_id(&archive)?;
+    let other_cluster = cluster_id(&other)?;
     /// The archive, `--from`, `--to`, the exit code, and a part of the message.
     type Case<'a> = (Option<&'a Path>, &'a [&'a Path], &'a Path, i32, &'a str);
     let cases: [Case<'_>; 8] = [

@@ -89,7 +89,8 @@ fn undelete_brings_back_offsets_cursors_and_settings() -> Result<()> {
 #[test]
 fn rollback_lowers_cursors_and_can_be_undone() -> Result<()> {
     let (_directory, node) = start(|settings| settings)?;
-    let (early, good) = (append(&node, "orders", 0..5)?, append(&node, "orders", 5..10)?);
+    let early = append(&node, "orders", 0..5)?;
+    let good = append(&node, "orders", 5..10)?;
     append(&node, "orders", 10..20)?;
     ctl(&node, "cursor commit orders ahead 18")?;
     ctl(&node, "cursor commit orders behind 4")?;
@@ -245,7 +246,8 @@ async fn clients_continue_through_an_untrim_whose_leader_is_killed() -> Result<(
     let mut cluster = Cluster::of_three()?;
     let leader = cluster.leader()?;
     cluster.nodes.swap(0, leader);
-    let (client, stream) = (Client::connect(&cluster.urls()).await?, "orders".parse()?);
+    let client = Client::connect(&cluster.urls()).await?;
+    let stream = "orders".parse()?;
     let time = append(&cluster.nodes[1], "orders", 0..60)?;
     let appender = client.appender(&stream, AppenderOptions::default());
     appender.append(&record("before".into())).await?.await?;
@@ -337,7 +339,8 @@ async fn commit_of_a_discarded_offset_is_rejected() -> Result<()> {
     let (_directory, node) = start(|settings| settings)?;
     let time = append(&node, "orders", 0..2)?;
     append(&node, "orders", 2..5)?;
-    let (client, stream) = (Client::connect(&node.client_url()).await?, "orders".parse()?);
+    let client = Client::connect(&node.client_url()).await?;
+    let stream = "orders".parse()?;
     let commit = async |cursor: &str, offset| {
         client
             .commit_cursor(&stream, &cursor.parse().unwrap(), Offset::new(offset))
@@ -376,7 +379,8 @@ fn http_position_stays_valid_only_if_its_records_were_kept() -> Result<()> {
         let commit = commit.send(json!({ "offset": offset }).to_string()).unwrap();
         assert_eq!([commit.status(), get(id, &offset.to_string()).status()], [status; 2], "{offset} in {id}");
     };
-    let (early, good) = (append(&node, "orders", 0..2)?, append(&node, "orders", 2..4)?);
+    let early = append(&node, "orders", 0..2)?;
+    let good = append(&node, "orders", 2..4)?;
     append(&node, "orders", 4..6)?;
     let mut ids = Vec::new();
     for (time, tail) in [(good, 4), (early, 2)] {

@@ -121,7 +121,8 @@ fn connect(url: &str) -> Result<TcpStream> {
 
 /// Starts a tailing read over HTTP/1 and checks its status. `stream` is a path like `acme/streams/s`.
 fn follow(node: &NodeProcess, token: &str, stream: &str) -> Result<TcpStream> {
-    let (mut connection, mut status) = (connect(&node.client_url())?, [0; 12]);
+    let mut connection = connect(&node.client_url())?;
+    let mut status = [0; 12];
     write!(
         connection,
         "GET /v1/tenants/{stream}/records?follow=true HTTP/1.1\r\nhost: x\r\nauthorization: Bearer {token}\r\n\r\n"

@@ -104,9 +104,11 @@ struct Neighbour {
 
 impl Neighbour {
     fn start(url: &str) -> Self {
-        let (acknowledged, stopping) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
+        let acknowledged = Arc::new(AtomicU64::new(0));
+        let stopping = Arc::new(AtomicBool::new(false));
         let url = format!("{url}/v1/tenants/default/streams/neighbour/records");
-        let (count, stop) = (Arc::clone(&acknowledged), Arc::clone(&stopping));
+        let count = Arc::clone(&acknowledged);
+        let stop = Arc::clone(&stopping);
         let thread = std::thread::spawn(move || {
             let agent = ureq::Agent::config_builder().timeout_global(Some(WAIT_TIMEOUT)).build().new_agent();
             while !stop.load(Ordering::Relaxed) {

@@ -80,14 +80,16 @@ fn table_equals_the_fold_of_the_topic_under_random_faults() -> Result<()> {
 
 impl History {
     fn start(seed: u64, file: PathBuf) -> Result<Self> {
-        let (cluster, runtime) = (Cluster::of_three()?, Runtime::new()?);
+        let cluster = Cluster::of_three()?;
+        let runtime = Runtime::new()?;
         Tool::ctl(&cluster.nodes[0])?
             .line(&format!("topic create users --partitions {PARTITIONS}"))
             .succeed()?;
         let client = runtime.block_on(Client::connect(&cluster.urls()))?;
         let topic = StreamName::parse("users")?;
         let partitions = (0..PARTITIONS).map(|number| {
-            let (name, _context) = (topic.partition(number), runtime.enter());
+            let name = topic.partition(number);
+            let _context = runtime.enter();
             Partition {
                 appender: client.appender(&name, AppenderOptions::default()),
                 name,
@@ -95,7 +97,8 @@ impl History {
                 trimmed: 0,
             }
         });
-        let (random, partitions) = (StdRng::seed_from_u64(seed), partitions.collect());
+        let random = StdRng::seed_from_u64(seed);
+        let partitions = partitions.collect();
         let mut history = Self { random, partitions, followers: Vec::new(), client, runtime, cluster, file };
         history.table("follow")?.line("--stream users --once --schema /dev/stdin").input(SCHEMA).succeed()?;
         history.start_followers()?;
@@ -185,7 +188,8 @@ impl History {
         // Without its spare space, the WAL has to grow for the next transaction.
         let sql = open(&self.file)?;
         sql.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |_| Ok(()))?;
-        let (before, deadline) = (warnings(self), Deadline::after_secs(90));
+        let before = warnings(self);
+        let deadline = Deadline::after_secs(90);
         let mut filler = tempfile::tempfile_in(self.file.parent().context("no directory")?)?;
         while warnings(self) == before {
             ensure!(!deadline.has_passed(), "no follower reports the full disk");
@@ -201,7 +205,8 @@ impl History {
         for follower in &mut self.followers {
             ensure!(follower.is_running(), "a follower has exited: {}", follower.output());
         }
-        let (mut sql, mut is_current) = (open(&self.file)?, true);
+        let mut sql = open(&self.file)?;
+        let mut is_current = true;
         let snapshot = sql.transaction()?;
         for (number, partition) in self.partitions.iter().enumerate() {
             let position =

@@ -27,7 +27,8 @@ pub fn measure(directory: &Path, size: usize, each: Duration) -> Result<Disk> {
     let data: Vec<u8> = (0..size).map(|at| (at * 31 % 251) as u8).collect();
     let clock = SystemClock::new();
     let mut latencies = Latencies::new()?;
-    let (mut writes, mut at) = (0_u64, 0_u64);
+    let mut writes = 0_u64;
+    let mut at = 0_u64;
     while clock.monotonic() < each {
         let begun = clock.monotonic();
         file.write_all_at(&data, at).context("writing")?;

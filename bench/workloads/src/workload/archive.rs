@@ -78,7 +78,8 @@ pub async fn cold(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>>
 }
 
 pub async fn undelete(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> {
-    let (name, bytes) = (workload.name(), bench.archive_bytes.min(2 << 30));
+    let name = workload.name();
+    let bytes = bench.archive_bytes.min(2 << 30);
     bench.factory.ensure_free_space(4 * bytes)?;
     let (mut node, archive) = bench.archived(&NO_LOCAL_RETENTION)?;
     let appended = local::fill(&node.target()?, &name, bench, bench.batch_records, bytes).await?;
@@ -95,16 +96,19 @@ pub async fn undelete(bench: &Bench, workload: Workload) -> Result<Vec<Measureme
     let node =
         tokio::task::spawn_blocking(move || node.stop().and_then(|()| node.start()).map(|_| node)).await??;
     let target = node.target()?;
-    let (client, pid) = (target.connect().await?, target.pid.context("the node's process is unknown")?);
+    let client = target.connect().await?;
+    let pid = target.pid.context("the node's process is unknown")?;
     let mut options = RestoreOptions::default();
     options.rate = Some(0);
-    let (idle, running) = (usage::memory(pid)?.resident, Meter::begin(Some(&target)));
+    let idle = usage::memory(pid)?.resident;
+    let running = Meter::begin(Some(&target));
     let restore =
         client.wait_for_restore(&client.restore_stream(&stream, &options).await?.restore, |_| ()).await?;
     anyhow::ensure!(restore.state == RestoreState::Finished, "the restore did not finish: {restore:?}");
     let counted = Totals { records: restore.offsets.end.get(), bytes: read.bytes, latency: None };
     let measured = running.end(&name, format!("{} MiB, without a rate limit", read.bytes >> 20), counted);
-    let (rate, extra) = (measured.mib_per_second, usage::memory(pid)?.peak.saturating_sub(idle));
+    let rate = measured.mib_per_second;
+    let extra = usage::memory(pid)?.peak.saturating_sub(idle);
     let measured = measured
         .with("extra memory mib", extra as f64 / MIB)
         .share("of a cold read", rate, Some(read.mib_per_second))

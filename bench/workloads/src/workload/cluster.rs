@@ -94,7 +94,9 @@ pub async fn idle(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>>
     tokio::time::sleep(4 * SETTLE_TIME).await;
     let targets = nodes.iter().map(ManagedNode::target).collect::<Result<Vec<_>>>()?;
     let cpu = || targets.iter().filter_map(Target::cpu).sum::<Duration>();
-    let (running, before, time) = (Meter::begin(None), cpu(), bench.seconds.max(Duration::from_secs(10)));
+    let running = Meter::begin(None);
+    let before = cpu();
+    let time = bench.seconds.max(Duration::from_secs(10));
     tokio::time::sleep(time).await;
     let memory = targets.iter().filter_map(Target::memory).map(|memory| memory.resident).max();
     let measured =
@@ -145,14 +147,16 @@ pub async fn rejoin(bench: &Bench, workload: Workload) -> Result<Vec<Measurement
 pub async fn stopped_follower(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> {
     const TURN: Duration = Duration::from_secs(20);
     let name = workload.name();
-    let ((_archive, healthy), (_other_archive, mut nodes)) = (cluster(bench)?, cluster(bench)?);
+    let (_archive, healthy) = cluster(bench)?;
+    let (_other_archive, mut nodes) = cluster(bench)?;
     until_healthy(&healthy).await?;
     until_healthy(&nodes).await?;
     let stream = stream(&name, 0)?;
     let stopped = (leader(&nodes, &stream)? + 1) % NODES;
     let target = nodes[leader(&nodes, &stream)?].target()?;
     nodes[stopped].signal(Signal::Stop)?;
-    let (mut with_all, mut without_one) = (Vec::new(), Vec::new());
+    let mut with_all = Vec::new();
+    let mut without_one = Vec::new();
     let measure = async {
         for seconds in turns(bench.sustained, TURN) {
             without_one.push(scheduled(&target, &name, steady_schedule(seconds)).await?);
@@ -188,7 +192,8 @@ pub async fn rolling_restart(bench: &Bench, workload: Workload) -> Result<Vec<Me
 
 /// Upgrades each node under load, rolls them back, upgrades them again and finalizes. Any failed append fails the workload.
 pub async fn rolling_upgrade(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> {
-    let (old, new) = (bench.old_program.clone(), bench.factory.program.clone());
+    let old = bench.old_program.clone();
+    let new = bench.factory.program.clone();
     let (_archive, nodes) = cluster_of(&NodeFactory { program: old.clone(), ..bench.factory.clone() })?;
     let finalize = |node: Target| node.post("/admin/finalize");
     let mut measured = restart_under_load(bench, workload, nodes, &[new.clone(), old, new], finalize).await?;
@@ -206,7 +211,9 @@ async fn restart_under_load(
     finish: fn(Target) -> Result<()>,
 ) -> Result<Measurement> {
     until_healthy(&nodes).await?;
-    let (target, name, done) = (all(&nodes)?, workload.name(), Arc::new(AtomicBool::new(false)));
+    let target = all(&nodes)?;
+    let name = workload.name();
+    let done = Arc::new(AtomicBool::new(false));
     let how = Schedule {
         producers: 8,
         rate: 1000.0,
@@ -309,6 +316,7 @@ async fn produce(target: Target, record_bytes: usize, progress: Arc<Mutex<Produc
         if progress.records > 0 {
             progress.longest = progress.longest.max(now.saturating_sub(progress.last));
         }
-        (progress.records, progress.last) = (progress.records + 1, now);
+        progress.records += 1;
+        progress.last = now;
     }
 }

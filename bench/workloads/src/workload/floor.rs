@@ -25,8 +25,11 @@ pub async fn run(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> 
     (0..FILE_BYTES / BLOCK_BYTES).try_for_each(|_| file.write_all(&[0; BLOCK_BYTES]))?;
     file.sync_all()?;
     let listener = TcpListener::bind("127.0.0.1:0")?;
-    let (client, server) = (TcpStream::connect(listener.local_addr()?)?, listener.accept()?.0);
-    let (bytes, seconds, running) = (bench.record_bytes, bench.seconds, Meter::begin(None));
+    let client = TcpStream::connect(listener.local_addr()?)?;
+    let server = listener.accept()?.0;
+    let bytes = bench.record_bytes;
+    let seconds = bench.seconds;
+    let running = Meter::begin(None);
     std::thread::spawn(move || serve(server, file, bytes));
     let latencies = tokio::task::spawn_blocking(move || produce(client, bytes, seconds)).await??;
     let records = latencies.count();
@@ -37,7 +40,9 @@ pub async fn run(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> 
 
 fn produce(mut connection: TcpStream, bytes: usize, seconds: Duration) -> Result<Latencies> {
     connection.set_nodelay(true)?;
-    let (record, mut latencies, clock) = (vec![b'.'; bytes], Latencies::new()?, SystemClock::new());
+    let record = vec![b'.'; bytes];
+    let mut latencies = Latencies::new()?;
+    let clock = SystemClock::new();
     while clock.monotonic() < seconds {
         let sent = clock.monotonic();
         connection.write_all(&record)?;
@@ -50,7 +55,8 @@ fn produce(mut connection: TcpStream, bytes: usize, seconds: Duration) -> Result
 /// Runs until the client disconnects or a write fails.
 fn serve(mut connection: TcpStream, file: File, bytes: usize) -> Result<()> {
     connection.set_nodelay(true)?;
-    let ((to_writer, received), (to_server, synced)) = (mpsc::channel::<Vec<u8>>(), mpsc::channel());
+    let (to_writer, received) = mpsc::channel::<Vec<u8>>();
+    let (to_server, synced) = mpsc::channel();
     let padded = bytes.next_multiple_of(BLOCK_BYTES);
     std::thread::spawn(move || {
         for (blocks, position) in received.into_iter().zip((0..FILE_BYTES).step_by(padded).cycle()) {

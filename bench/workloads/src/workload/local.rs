@@ -183,7 +183,9 @@ pub async fn read_all(
         client.reader(stream, ReadOptions { from: ReadFrom::Earliest, ..ReadOptions::default() });
     let running = Meter::begin(Some(target));
     let clock = SystemClock::new();
-    let (mut next, mut bytes, mut first) = (Offset::ZERO, 0, None);
+    let mut next = Offset::ZERO;
+    let mut bytes = 0;
+    let mut first = None;
     while let Some(batch) = reader.next_batch().await? {
         first.get_or_insert_with(|| clock.monotonic());
         for record in &batch.decode()? {

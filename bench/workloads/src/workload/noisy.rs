@@ -20,9 +20,11 @@ const TURN: Duration = Duration::from_secs(5);
 
 /// Measures in alternating turns: one node without a noisy tenant, and one node for each kind of noise.
 pub async fn run(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> {
-    let (batches, singles) = (Load::Batches(bench.batches()), Load::Singles(bench.singles(10)));
+    let batches = Load::Batches(bench.batches());
+    let singles = Load::Singles(bench.singles(10));
     let (baseline, _archive) = bench.fresh(&LIMITS[..1])?;
-    let (mut alone, mut limited) = (Vec::new(), Vec::new());
+    let mut alone = Vec::new();
+    let mut limited = Vec::new();
     for (what, load, limit) in [
         ("batches", batches, LIMITS[0]),
         ("batches", batches, LIMITS[1]),
@@ -64,7 +66,8 @@ async fn measure_quiet_tenant(
     seconds: Duration,
 ) -> Result<Measurement> {
     tokio::time::sleep(MARGIN).await;
-    let (record_bytes, clock) = (bench.record_bytes, SystemClock::new());
+    let record_bytes = bench.record_bytes;
+    let clock = SystemClock::new();
     let how = Schedule { producers: 1, rate: 1000.0, record_bytes, seconds, clock };
     produce::scheduled(target, &workload.name(), how).await
 }
@@ -76,7 +79,8 @@ async fn measure_with_noise(
     noisy: &Target,
     seconds: Duration,
 ) -> Result<Measurement> {
-    let (target, noisy) = (Target { tenant: None, ..noisy.clone() }, noisy.clone());
+    let target = Target { tenant: None, ..noisy.clone() };
+    let noisy = noisy.clone();
     // Run the noise on its own thread, like a separate client process.
     let noise = tokio::task::spawn_blocking(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

@@ -40,7 +40,8 @@ pub async fn network_delay(bench: &Bench, workload: Workload) -> Result<Vec<Meas
     let peers = free_addresses::<NODES>()?;
     let relays = Relays::start(&peers)?;
     let nodes = start(bench, &peers, &relays.addresses).await?;
-    let (mut direct, mut delayed) = (Vec::new(), Vec::new());
+    let mut direct = Vec::new();
+    let mut delayed = Vec::new();
     for seconds in turns(bench.seconds, TURN) {
         for (delay, results) in [(Duration::ZERO, &mut direct), (ROUND_TRIP, &mut delayed)] {
             relays.set_round_trip(delay);
@@ -58,13 +59,16 @@ pub async fn network_delay(bench: &Bench, workload: Workload) -> Result<Vec<Meas
 pub async fn quiet_failover(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> {
     let peers = free_addresses::<NODES>()?;
     let mut nodes = start(bench, &peers, &peers).await?;
-    let (stream, record) = (produce::stream(&workload.name(), 0)?, record(vec![b'.'; bench.record_bytes], 0));
-    let (running, mut pauses) = (Meter::begin(None), Vec::new());
+    let stream = produce::stream(&workload.name(), 0)?;
+    let record = record(vec![b'.'; bench.record_bytes], 0);
+    let running = Meter::begin(None);
+    let mut pauses = Vec::new();
     for _ in 0..bench.kills {
         let appender = all(&nodes)?.connect().await?.appender(&stream, AppenderOptions::default());
         appender.append(&record).await?.await?;
         tokio::time::sleep(IDLE_TIME).await;
-        let (killed, clock) = (leader(&nodes, &stream)?, SystemClock::new());
+        let killed = leader(&nodes, &stream)?;
+        let clock = SystemClock::new();
         nodes[killed].kill()?;
         appender.append(&record).await?.await?;
         pauses.push(clock.monotonic().as_secs_f64() * 1e3);

@@ -36,7 +36,8 @@ pub async fn run(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> 
                 }
             }
         }
-        let (plain, secure) = (merge_turns(&measured[0])?, compare_rate(&measured[1], &measured[0])?);
+        let plain = merge_turns(&measured[0])?;
+        let secure = compare_rate(&measured[1], &measured[0])?;
         all.push(plain);
         all.push(Measurement { setting: "the same with TLS and a token".to_owned(), ..secure });
     }

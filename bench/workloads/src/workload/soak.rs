@@ -132,7 +132,8 @@ async fn follow(target: Target, total: Arc<AtomicU64>) -> Result<()> {
         }
     };
     let cursor = CursorName::parse("soak")?;
-    let (mut next, mut committed) = (0, 0);
+    let mut next = 0;
+    let mut committed = 0;
     while next < total.load(Ordering::Relaxed) {
         let Ok(batch) = tokio::time::timeout(POLL_INTERVAL, reader.next_batch()).await else { continue };
         let batch = batch?.context("a tailing reader ended unexpectedly")?;
@@ -166,7 +167,8 @@ async fn far_behind(target: Target, name: String, seconds: Duration) -> Result<u
     let mut reader = client.reader(&produce::stream(&name, 0)?, options);
     let pace = BATCHES_MIB_PER_SECOND * MIB as f64 / BATCH_STREAMS as f64;
     let clock = SystemClock::new();
-    let (mut next, mut bytes) = (Offset::ZERO, 0_u64);
+    let mut next = Offset::ZERO;
+    let mut bytes = 0_u64;
     while clock.monotonic() < seconds - LAGGING_READER_DELAY.min(seconds / 4) {
         let batch = reader.next_batch().await?.context("a tailing reader ended unexpectedly")?;
         for record in &batch.decode()? {
@@ -195,7 +197,8 @@ async fn watch(target: Target, data: std::path::PathBuf, seconds: Duration) -> R
     let mut all = Vec::new();
     while clock.monotonic() < seconds {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let (target, log) = (target.clone(), data.join("wal"));
+        let target = target.clone();
+        let log = data.join("wal");
         let seen = tokio::task::spawn_blocking(move || {
             let resident = target.memory().context("cannot read the node's memory usage")?.resident;
             Ok::<_, anyhow::Error>(Sample { resident, lag: target.lag()?, local: bytes_in(&log) })
@@ -231,7 +234,8 @@ fn ensure_no_growth(what: &str, seen: &[Sample], value: fn(&Sample) -> u64) -> R
         values.sort_unstable();
         values.get(values.len() / 2).copied().unwrap_or_default()
     };
-    let (middle, last) = (median(third), median(2 * third));
+    let middle = median(third);
+    let last = median(2 * third);
     ensure!(
         last <= middle + middle / 10 + GROWTH_SLACK,
         "{what} keeps growing: the median was {} MiB in the last third of the run, and {} MiB in the middle third",

@@ -61,7 +61,8 @@ const fn scramble(number: u64) -> u64 {
 }
 
 pub async fn run(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> {
-    let (name, stream) = (workload.name(), StreamName::parse("bench-table")?);
+    let name = workload.name();
+    let stream = StreamName::parse("bench-table")?;
     let input = Input { keys: bench.table_keys, is_random: workload == Workload::TableRandom };
     let ctl = std::env::current_exe()?.with_file_name("duramenctl");
     ensure!(ctl.exists(), "{} is missing; run `cargo build --release --workspace --bins`", ctl.display());
@@ -76,7 +77,8 @@ pub async fn run(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> 
         let records = input.records(start..input.keys.min(start + LOAD_BATCH_RECORDS));
         client.append(&stream, &records, &AppendOptions::default()).await?;
     }
-    let (file, schema) = (directory.path().join("table.db"), directory.path().join("schema.toml"));
+    let file = directory.path().join("table.db");
+    let schema = directory.path().join("schema.toml");
     #[expect(clippy::disallowed_methods, reason = "the file is temporary")]
     std::fs::write(&schema, SCHEMA)?;
     let mut command = Command::new(ctl);
@@ -117,7 +119,8 @@ const fn totals(records: u64, latency: Option<crate::latency::Summary>) -> Total
 /// The rate at which SQLite alone inserts the same keys and values, with the same cache, durability and largest transaction.
 fn plain_sqlite_rate(file: &Path, input: Input) -> Result<f64> {
     const TRANSACTION_ROWS: u64 = 524_288;
-    let (mut sql, clock) = (rusqlite::Connection::open(file)?, SystemClock::new());
+    let mut sql = rusqlite::Connection::open(file)?;
+    let clock = SystemClock::new();
     sql.execute_batch("PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; PRAGMA cache_size = -49152;")?;
     sql.execute("CREATE TABLE plain (key TEXT UNIQUE, value TEXT)", [])?;
     for start in (0..input.keys).step_by(TRANSACTION_ROWS as usize) {
@@ -138,7 +141,8 @@ fn plain_sqlite_rate(file: &Path, input: Input) -> Result<f64> {
 fn lookups(table: &Table, input: Input) -> Result<Totals> {
     let mut latencies = Latencies::new()?;
     for number in 0..LOOKUPS {
-        let (key, clock) = (input.key(scramble(number) % input.keys), SystemClock::new());
+        let key = input.key(scramble(number) % input.keys);
+        let clock = SystemClock::new();
         table.get(key)?.context("a key is missing")?;
         latencies.record(clock.monotonic());
     }
@@ -154,7 +158,9 @@ async fn lag(
     duration: Duration,
 ) -> Result<Totals> {
     let position = || anyhow::Ok(table.status()?.positions.first().context("no position")?.next.get());
-    let (start, clock, ticks) = (position()?, SystemClock::new(), duration.div_duration_f64(TICK) as u32);
+    let start = position()?;
+    let clock = SystemClock::new();
+    let ticks = duration.div_duration_f64(TICK) as u32;
     let offset_at = |tick: u32| start + u64::from(tick) * per_tick;
     let produce = async {
         for tick in 0..ticks {
@@ -165,7 +171,8 @@ async fn lag(
         anyhow::Ok(())
     };
     let observe = async {
-        let (mut latencies, deadline) = (Latencies::new()?, Deadline::after(duration * 20));
+        let mut latencies = Latencies::new()?;
+        let deadline = Deadline::after(duration * 20);
         for tick in 0..ticks {
             while position()? < offset_at(tick + 1) {
                 ensure!(!deadline.has_passed(), "the table does not catch up");

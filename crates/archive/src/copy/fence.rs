@@ -87,7 +87,8 @@ impl Fence<'_> {
         if let Some(ObjectKey::Checkpoint { number, .. }) =
             self.source.last(&ShardFolder::Checkpoint.prefix(branch, shard)).await?
         {
-            (end.next, end.committed) = (number.next(), Index::MAX);
+            end.next = number.next();
+            end.committed = Index::MAX;
             after = number.previous().map(|number| end.manifest(number).to_string());
         }
         let listed: Vec<_> = self
@@ -101,7 +102,8 @@ impl Fence<'_> {
             match Relocation::from_marker(&bytes) {
                 Some(other) if other != self.relocation => return Err(other.error(self.source).into()),
                 Some(_) => {
-                    (end.next, end.is_fenced) = (number, true);
+                    end.next = number;
+                    end.is_fenced = true;
                     continue;
                 }
                 None => {}

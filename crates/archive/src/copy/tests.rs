@@ -79,7 +79,8 @@ async fn finish(source: &Store, destination: &Store) -> Result<CopyReport> {
 
 /// The plaintext of all objects that belong to a branch, except fence markers.
 async fn history(store: &Store) -> BTreeMap<String, Bytes> {
-    let (mut objects, mut listed) = (BTreeMap::new(), store.list("", None));
+    let mut objects = BTreeMap::new();
+    let mut listed = store.list("", None);
     while let Some(object) = listed.try_next().await.unwrap() {
         if let Some(key) = object.key.filter(|key| key.branch().is_some()) {
             objects.insert(object.path, store.get(&key, object.bytes).await.unwrap());
@@ -118,7 +119,8 @@ async fn crash_at_any_write_leaves_one_writable_archive() {
 async fn concurrent_runs_keep_every_commit_of_a_busy_writer() {
     for delay in 1..12 {
         let (source, _, destination) = setup(1).await;
-        let (log, mut committed) = (writer(&slowed(&source, 10), "main").await, Vec::new());
+        let log = writer(&slowed(&source, 10), "main").await;
+        let mut committed = Vec::new();
         let write = async {
             while let Ok(key) = archive(&log).await {
                 committed.push(key);
@@ -140,7 +142,8 @@ async fn concurrent_runs_keep_every_commit_of_a_busy_writer() {
 #[tokio::test(start_paused = true)]
 async fn only_one_of_two_destinations_finishes() {
     let (source, _, one) = setup(2).await;
-    let (source, other) = (slowed(&source, 1), with_key(&empty("other")));
+    let source = slowed(&source, 1);
+    let other = with_key(&empty("other"));
     let (won, lost) = tokio::join!(biased; finish(&source, &one), finish(&source, &other));
     won.unwrap();
     assert!(
@@ -165,7 +168,8 @@ async fn hold_prevents_the_fence_unless_a_node_placed_it() {
 #[tokio::test(start_paused = true)]
 async fn branch_of_a_restore_in_progress_is_fenced_and_copied() {
     let (source, log, destination) = setup(1).await;
-    let (slow, view) = (slowed(&source, 10), BranchView::open(&source, log.branch()).await.unwrap());
+    let slow = slowed(&source, 10);
+    let view = BranchView::open(&source, log.branch()).await.unwrap();
     let cut = Cut { time: log.tip().time, shards: vec![view.end(ShardId::META).await.unwrap(), log.tip()] };
     let restore = async {
         while Relocation::read(&source).await.unwrap().is_none() {
@@ -188,7 +192,8 @@ async fn branch_of_a_restore_in_progress_is_fenced_and_copied() {
 #[tokio::test]
 async fn check_finds_late_branches_and_lost_but_not_expired_segments() {
     let (source, log, destination) = setup(0).await;
-    let (expired, lost) = (archive(&log).await.unwrap(), archive(&log).await.unwrap());
+    let expired = archive(&log).await.unwrap();
+    let lost = archive(&log).await.unwrap();
     let check = async || open(&source, &destination).await.check().await;
     assert!(matches!(check().await, Err(CopyError::Unfinished)));
     finish(&source, &destination).await.unwrap();

@@ -109,7 +109,8 @@ pub(super) struct Transfer<'a> {
 impl Transfer<'_> {
     pub(super) async fn plan(&self, selection: &Selection<'_>) -> Result<Plan> {
         (self.observer)(Progress::Listing);
-        let (mut plan, mut missing) = (Plan::default(), self.missing(selection, None));
+        let mut plan = Plan::default();
+        let mut missing = self.missing(selection, None);
         while let Some(object) = missing.try_next().await? {
             if is_foreign(&object) {
                 plan.ignored.push(object.path);
@@ -151,7 +152,8 @@ impl Transfer<'_> {
     ) -> BoxStream<'a, Result<Listed>> {
         Box::pin(async_stream::try_stream! {
             let [mut source, mut destination] = [self.source, self.destination].map(|store| store.list_all(after.as_deref()));
-            let (mut copy, mut note) = (destination.try_next().await?, None);
+            let mut copy = destination.try_next().await?;
+            let mut note = None;
             while let Some(object) = source.try_next().await? {
                 while copy.as_ref().is_some_and(|copy| copy.path < object.path) {
                     copy = destination.try_next().await?;

@@ -73,7 +73,8 @@ fn encrypt_with_salt(
     context: &[u8],
     plaintext: &[impl AsRef<[u8]>],
 ) -> Vec<Bytes> {
-    let (message, mut input) = (Message::derive(key, &salt, context), Pieces::new(plaintext));
+    let message = Message::derive(key, &salt, context);
+    let mut input = Pieces::new(plaintext);
     let chunks = input.remaining / CHUNK_BYTES + 1;
     let encrypt_buffer = |first: usize| {
         let count = CHUNKS_PER_BUFFER.min(chunks - first);
@@ -176,7 +177,8 @@ impl<'a, T: AsRef<[u8]>> Pieces<'a, T> {
 
     /// Moves up to `limit` bytes to the end of `output`, and returns them.
     fn append_to<'b>(&mut self, output: &'b mut Vec<u8>, limit: usize) -> &'b mut [u8] {
-        let (start, length) = (output.len(), limit.min(self.remaining));
+        let start = output.len();
+        let length = limit.min(self.remaining);
         while output.len() < start + length {
             if self.current.is_empty() {
                 self.current = self.later.next().expect("bytes remain").as_ref();
@@ -200,7 +202,8 @@ mod tests {
 
     #[test]
     fn wycheproof_vectors_decrypt_and_encrypt() {
-        let (mut valid, mut invalid) = (0, 0);
+        let mut valid = 0;
+        let mut invalid = 0;
         for test in TestSet::load(TestName::Cobblestone256)
             .unwrap()
             .test_groups
@@ -218,7 +221,8 @@ mod tests {
             };
             assert_eq!(digest(&ring::digest::SHA512, &plaintext).as_ref(), &test.msg_sha512.unwrap()[..]);
             assert_eq!(stored_size(plaintext.len() as u64), stored.len() as u64);
-            let (salt, pieces) = (*stored.first_chunk().unwrap(), plaintext.chunks(5003).collect::<Vec<_>>());
+            let salt = *stored.first_chunk().unwrap();
+            let pieces = plaintext.chunks(5003).collect::<Vec<_>>();
             assert!(
                 encrypt_with_salt(&key.unwrap(), salt, &test.ctx, &pieces).concat() == stored,
                 "vector {}",

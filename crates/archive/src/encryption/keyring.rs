@@ -124,7 +124,8 @@ impl Keyring {
         Box::pin(async move {
             self.check_may_create(store)?;
             let Some(source) = &self.source else { return Ok(Descriptor { identity, key_id: None }) };
-            let (key, new) = (source.load(store).await?, ArchiveKey { identity, secret: Secret::generate() });
+            let key = source.load(store).await?;
+            let new = ArchiveKey { identity, secret: Secret::generate() };
             let wrapped = key.wrap(store, identity.archive, &new.secret).await?;
             Wrapping::write(store, new.id(), key.name(), &wrapped).await?;
             Ok(new.descriptor())

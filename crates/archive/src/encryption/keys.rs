@@ -45,7 +45,8 @@ pub async fn check_key(store: &Store) -> Result<Option<Identity>> {
 
 /// Lets `new` open the archive too. Returns false, and writes nothing, if it already does and is [active](KeyState::Active).
 pub async fn add_key(store: &Store, new: &KeySource) -> Result<bool> {
-    let (archive_key, new) = (archive_key(store).await?, new.load(store).await?);
+    let archive_key = archive_key(store).await?;
+    let new = new.load(store).await?;
     let does_open = Wrapping::find(store, &new, archive_key.descriptor()).await?.is_some();
     if does_open && (new.has_name(RECOVERY_NAME) || list_keys(store).await?.is_active(&new)) {
         return Ok(false);

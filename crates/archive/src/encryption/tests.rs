@@ -54,7 +54,8 @@ async fn every_range_near_a_chunk_boundary_equals_the_plaintext() {
         .flat_map(|chunk| [-17, -1, 0, 1, 16].map(|by| (chunk * CHUNK_BYTES).saturating_add_signed(by)))
         .collect();
     for &size in &edges {
-        let (key, plaintext) = (floor_key(size as u64), pattern(size));
+        let key = floor_key(size as u64);
+        let plaintext = pattern(size);
         store.create(&key, plaintext.clone()).await.unwrap();
         assert_eq!(store.size(&key).await.unwrap(), size as u64);
         assert_eq!(store.get(&key, size as u64).await.unwrap(), plaintext);
@@ -76,15 +77,20 @@ async fn every_range_near_a_chunk_boundary_equals_the_plaintext() {
 
 #[tokio::test]
 async fn replaced_renamed_truncated_and_plain_objects_are_corrupt() {
-    let (raw, other_raw, plaintext) = (memory(), memory(), pattern(2 * CHUNK_BYTES));
-    let (store, key, size) = (encrypt(&raw).await, floor_key(1), plaintext.len() as u64);
+    let raw = memory();
+    let other_raw = memory();
+    let plaintext = pattern(2 * CHUNK_BYTES);
+    let store = encrypt(&raw).await;
+    let key = floor_key(1);
+    let size = plaintext.len() as u64;
     let stored = async |store: &Store, raw: &Store, key| {
         replace(store, &key, plaintext.clone()).await;
         raw.get(&key, 2 * size).await.unwrap().to_vec()
     };
-    let (earlier, good) =
-        (stored(&store, &raw, floor_key(1)).await, stored(&store, &raw, floor_key(1)).await);
-    let (second, last) = (HEADER_BYTES + CHUNK_BYTES + 16, good.len() - 16);
+    let earlier = stored(&store, &raw, floor_key(1)).await;
+    let good = stored(&store, &raw, floor_key(1)).await;
+    let second = HEADER_BYTES + CHUNK_BYTES + 16;
+    let last = good.len() - 16;
     let mut forgeries = vec![
         plaintext.to_vec(),
         stored(&store, &raw, floor_key(2)).await,
@@ -111,7 +117,8 @@ async fn replaced_renamed_truncated_and_plain_objects_are_corrupt() {
 #[tokio::test]
 async fn header_is_fetched_once_and_again_after_a_rewrite() {
     let (raw, faults) = faulty(&[]);
-    let (store, key) = (encrypt(&raw).await, floor_key(1));
+    let store = encrypt(&raw).await;
+    let key = floor_key(1);
     for extra_requests in [1, 2] {
         replace(&store, &key, pattern(100)).await;
         faults.gets.store(0, Ordering::SeqCst);
@@ -124,7 +131,8 @@ async fn header_is_fetched_once_and_again_after_a_rewrite() {
 
 #[tokio::test]
 async fn mismatched_keys_have_their_own_errors_and_write_nothing() {
-    let (raw, plain) = (memory(), memory());
+    let raw = memory();
+    let plain = memory();
     let id = Some(ExpectedKeyId(encrypt(&raw).await.key_id()));
     let substituted = encrypt(&memory()).await;
     Identity::open_or_create(&plain, 1).await.unwrap();
@@ -191,7 +199,8 @@ async fn interrupted_and_concurrent_commands_keep_keys_working() {
 async fn invalid_wrappings_are_skipped_and_are_no_spare() {
     let raw = memory();
     let store = encrypt(&raw).await;
-    let (identity, first) = (Identity::open(&store).await.unwrap(), key(1).load(&raw).await.unwrap());
+    let identity = Identity::open(&store).await.unwrap();
+    let first = key(1).load(&raw).await.unwrap();
     for _ in 0..8 {
         let wrapped = first.wrap(&raw, identity.archive, &Secret::generate()).await.unwrap();
         Wrapping::write(&raw, store.key_id().unwrap(), first.name(), &wrapped).await.unwrap();
@@ -214,8 +223,8 @@ async fn invalid_wrappings_are_skipped_and_are_no_spare() {
 #[tokio::test]
 async fn key_files_survive_editors_and_reject_passwords() {
     let decode = |bytes: &[u8]| KeyFile::decode(bytes.to_vec()).map(|file| file.encode().to_string());
-    let (key, recovery) =
-        (KeyFile::generate().encode(), recovery_file(&encrypt(&memory()).await).await.unwrap().encode());
+    let key = KeyFile::generate().encode();
+    let recovery = recovery_file(&encrypt(&memory()).await).await.unwrap().encode();
     for text in [&*key, &*recovery] {
         let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
         let utf16: Vec<_> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
@@ -224,8 +233,8 @@ async fn key_files_survive_editors_and_reject_passwords() {
         }
     }
     let binary = hex::decode(key.trim()).unwrap();
-    let (base64, wrapped) =
-        (base64::prelude::BASE64_STANDARD.encode(&binary), format!("{}\n{}", &key[..60], &key[60..]));
+    let base64 = base64::prelude::BASE64_STANDARD.encode(&binary);
+    let wrapped = format!("{}\n{}", &key[..60], &key[60..]);
     for saved in [&binary, base64.as_bytes(), base64.trim_end_matches('=').as_bytes(), wrapped.as_bytes()] {
         assert_eq!(decode(saved).unwrap(), *key);
     }

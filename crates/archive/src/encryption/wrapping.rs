@@ -80,7 +80,9 @@ impl Wrapping {
         if let WrappingKey::File(KeyFile(Content::Recovery(found))) = key {
             return Ok(Some(found.clone()).filter(is_right));
         }
-        let (identity, mut wrappings, mut denial) = (descriptor.identity, Self::each(store), None);
+        let identity = descriptor.identity;
+        let mut wrappings = Self::each(store);
+        let mut denial = None;
         while let Some((_, wrapping)) = wrappings.try_next().await? {
             let wrapping =
                 wrapping.filter(|found| Some(found.key_id) == descriptor.key_id && key.has_name(&found.key));

@@ -32,7 +32,9 @@ impl History {
                 let index = reader.index();
                 let pages = index.entry_page_of(wanted.start)..index.entry_page_of(last) + 1;
                 for run in index.entry_page_runs(pages, history.inner.options.request_bytes) {
-                    let (row, reader, wanted) = (row.clone(), reader.clone(), wanted.clone());
+                    let row = row.clone();
+                    let reader = reader.clone();
+                    let wanted = wanted.clone();
                     let blocking = history.inner.options.blocking;
                     let work = async move {
                         let stored = reader.read_entry_pages(run.clone()).await?;

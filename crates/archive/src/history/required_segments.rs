@@ -67,7 +67,8 @@ impl History {
             return Ok(needs);
         }
         self.advance(view, &mut state, cut).await?;
-        let (errors, mut unreadable) = (&SegmentErrors::default(), None);
+        let errors = &SegmentErrors::default();
+        let mut unreadable = None;
         // A stream that never had a record is included, because a read from offset 0 starts at the stream's creation.
         let streams: Vec<_> = state
             .streams()

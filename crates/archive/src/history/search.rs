@@ -35,7 +35,9 @@ impl History {
         stream: StreamId,
         offset: Offset,
     ) -> Result<Index> {
-        let (errors, mut to, mut skipped) = (SegmentErrors::default(), view.tip().end, 0);
+        let errors = SegmentErrors::default();
+        let mut to = view.tip().end;
+        let mut skipped = 0;
         loop {
             let SearchResult { position, unreadable } =
                 self.search(view, stream, offset, to, &errors).await?;

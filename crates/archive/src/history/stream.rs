@@ -38,7 +38,9 @@ impl History {
     /// Read-ahead starts immediately and stops when the reader is dropped. It starts small and grows as the read continues, within the
     /// budget that all readers share. A corrupt segment after the range is not reported.
     pub fn stream(&self, view: &ShardView, stream: StreamId, range: Range<Offset>) -> StreamReader {
-        let (history, view, wanted) = (self.clone(), view.clone(), range.clone());
+        let history = self.clone();
+        let view = view.clone();
+        let wanted = range.clone();
         let ahead = self.inner.options.read_ahead;
         let steps = Pipeline::spawn(ahead, move |feeder| async move {
             if wanted.is_empty() {
@@ -46,7 +48,8 @@ impl History {
             }
             let start = history.position_of(&view, stream, wanted.start).await?;
             let mut segments = history.open_all(view.cursor(start, Some(stream)), view.tip().end);
-            let (mut step, own) = (1, Arc::new(Semaphore::new(1)));
+            let mut step = 1;
+            let own = Arc::new(Semaphore::new(1));
             while let Some((row, reader)) = segments.try_next().await? {
                 let rows = history.stream_rows(&row, &reader, stream, wanted.start).await?;
                 let beyond = rows.last().is_some_and(|row| row.end >= wanted.end) && !row.is_clipped();
@@ -97,7 +100,8 @@ impl History {
         stream: StreamId,
         from: Offset,
     ) -> Result<Vec<StreamRow>> {
-        let (segment, index) = (row.row.id, reader.index());
+        let segment = row.row.id;
+        let index = reader.index();
         let mut found = Vec::new();
         for number in index.stream_page_of(stream, from)..index.stream_pages() {
             let page = match self.inner.cache.stream_page(segment, number) {
@@ -144,7 +148,8 @@ impl History {
         reader: &SegmentReader,
         numbers: impl IntoIterator<Item = u32>,
     ) -> Result<Vec<Arc<Block>>> {
-        let (cache, segment) = (&self.inner.cache, row.row.id);
+        let cache = &self.inner.cache;
+        let segment = row.row.id;
         let held: Vec<_> = numbers.into_iter().map(|number| (number, cache.block(segment, number))).collect();
         let missing = held.iter().filter(|(_, block)| block.is_none()).map(|(number, _)| *number);
         let mut read = VecDeque::new();
@@ -202,7 +207,8 @@ impl StreamReader {
                 }
                 continue;
             };
-            let (stream, expected) = (self.stream, self.range.start);
+            let stream = self.stream;
+            let expected = self.range.start;
             if batch.base > expected {
                 return Err(HistoryError::Gap { stream, expected, found: batch.base });
             }

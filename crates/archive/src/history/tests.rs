@@ -223,7 +223,8 @@ async fn history_round_trips_across_segments() {
         let log = RandomLog::new(seed).take(150);
         write(&view, &ShardState::new(SHARD), &log, &[1, 17, 5, 40]).await;
         let model = Model::of(log);
-        let (history, shard) = (history(&view), view.shard(SHARD).await.unwrap());
+        let history = history(&view);
+        let shard = view.shard(SHARD).await.unwrap();
         model.check_states(&history, &shard, 1).await;
         model.check_times(&history, &shard).await;
         model.check_streams(&history, &shard).await;
@@ -236,7 +237,8 @@ async fn history_round_trips_across_segments() {
 async fn empty_history_has_the_initial_state() {
     let store = memory();
     let view = archive(&store).await;
-    let (history, shard) = (history(&view), view.shard(SHARD).await.unwrap());
+    let history = history(&view);
+    let shard = view.shard(SHARD).await.unwrap();
     assert_eq!(history.state_at(&shard, Index::ZERO).await.unwrap(), ShardState::new(SHARD));
     assert_eq!(history.cut_at_time(&shard, HybridTime::MAX).await.unwrap(), Index::ZERO);
     let beyond = history.state_at(&shard, Index::new(1)).await.unwrap_err();

@@ -109,7 +109,8 @@ impl ManifestLog {
     /// `newest` was just committed on top of `before`. Above the base feature level, the checkpoint leaves it out: readers skip the
     /// manifests that a checkpoint covers, and only a manifest tells an older release to stop.
     pub(super) async fn checkpoint_if_due(&self, before: &LogState, newest: &Manifest) {
-        let (current, covers_newest) = (self.state(), newest.level == FeatureLevel::BASE);
+        let current = self.state();
+        let covers_newest = newest.level == FeatureLevel::BASE;
         let covered = if covers_newest { &current } else { before };
         if covered.next.since(covered.uncovered) < self.shared.options.checkpoint_every {
             return;
@@ -122,7 +123,8 @@ impl ManifestLog {
                 }
             }
             Err(error) => {
-                let (branch, shard) = (&self.shared.branch, self.shared.shard);
+                let branch = &self.shared.branch;
+                let shard = self.shared.shard;
                 tracing::warn!(%branch, %shard, %error, "cannot write a manifest checkpoint");
             }
         }
@@ -208,7 +210,8 @@ impl ManifestLog {
     /// Rebuilds a page's rows from the manifests that committed them. Its snapshots are omitted, so readers use earlier snapshots.
     async fn rebuild_page(&self, found: &PageRef) -> Result<Page> {
         // Binary search for the last manifest whose `previous_end` is at or before the page's first index.
-        let (mut number, mut after) = (ManifestNumber::ZERO, self.next_number());
+        let mut number = ManifestNumber::ZERO;
+        let mut after = self.next_number();
         while after.since(number) > 1 {
             let middle = number.plus(after.since(number) / 2);
             let follows = self.read_committed(middle).await?.previous_end;

@@ -139,7 +139,8 @@ impl ManifestLog {
             if number == state.next {
                 self.apply(state, &manifest)?;
             } else if manifest.number < state.next {
-                let (key, copy) = (self.manifest_key(number), manifest.number);
+                let key = self.manifest_key(number);
+                let copy = manifest.number;
                 tracing::warn!(%key, "ignoring a stray copy of manifest {copy}");
             } else {
                 return Err(self.missing(state.next, &self.manifest_key(number)));
@@ -178,7 +179,8 @@ impl ManifestLog {
 
     fn missing(&self, number: ManifestNumber, later: &ObjectKey) -> Error {
         let url = std::sync::Arc::clone(self.shared.store.url());
-        let (key, later) = (self.manifest_key(number).to_string(), later.to_string());
+        let key = self.manifest_key(number).to_string();
+        let later = later.to_string();
         Error::MissingManifest { key: key.into(), later: later.into(), url }
     }
 }

@@ -219,7 +219,8 @@ impl ManifestLog {
     }
 
     fn check(&self, manifest: &Manifest) -> Result<()> {
-        let (rows, snapshots) = (manifest.rows.len(), manifest.snapshots.len());
+        let rows = manifest.rows.len();
+        let snapshots = manifest.snapshots.len();
         if rows == 0 && snapshots == 0 {
             return Err(self.discontinuous(manifest.previous_end, "a manifest must not be empty".to_owned()));
         }

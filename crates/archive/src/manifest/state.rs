@@ -42,7 +42,8 @@ impl HistoryPoint {
             ));
         }
         if row.chain_before != self.chain {
-            let (found, expected) = (row.chain_before, self.chain);
+            let found = row.chain_before;
+            let expected = self.chain;
             return Err(format!(
                 "segment {}..{} begins at chain {found}, not at {expected}",
                 row.first, row.end
@@ -75,7 +76,9 @@ pub(super) struct LogState {
 impl LogState {
     pub(super) fn new(start: HistoryPoint) -> Self {
         let zero = ManifestNumber::ZERO;
-        let (pages, tail, snapshots) = (vec![], vec![], vec![]);
+        let pages = vec![];
+        let tail = vec![];
+        let snapshots = vec![];
         Self {
             next: zero,
             uncovered: zero,
@@ -98,7 +101,8 @@ impl LogState {
             return Err(format!("it contains manifest {} instead of {}", manifest.number, self.next));
         }
         if manifest.previous_end != self.tip.end || manifest.previous_chain != self.tip.chain {
-            let (found, expected) = (manifest.previous_end, self.tip.end);
+            let found = manifest.previous_end;
+            let expected = self.tip.end;
             return Err(format!(
                 "it doesn't continue the history: it follows index {found}, the history ends at {expected}, and both the index and the \
                  chain value must match"
@@ -192,7 +196,8 @@ impl PageRef {
 
     /// Summarises `page`, given the hash and size of its encoding. Returns `None` if the page has no rows.
     pub(crate) fn of(page: &Page, hash: duramen_types::Hash, bytes: u64) -> Option<Self> {
-        let (first, last) = (page.rows.first()?, page.rows.last()?);
+        let first = page.rows.first()?;
+        let last = page.rows.last()?;
         let mut id = [0; 16];
         id.copy_from_slice(hash.as_bytes().first_chunk::<16>()?);
         let indexes = || page.snapshots.iter().map(|snapshot| snapshot.index);

@@ -180,7 +180,8 @@ async fn competing_writers_never_share_a_manifest_number() {
     let store = memory();
     let write = |store: Store| async move {
         let log = open(&store, SMALL_PAGES).await;
-        let (mut won, mut lost) = (0_u64, 0_u64);
+        let mut won = 0_u64;
+        let mut lost = 0_u64;
         while won < 30 {
             match extend(&log).await {
                 Ok(_) => won += 1,
@@ -205,7 +206,8 @@ async fn competing_writers_never_share_a_manifest_number() {
 #[tokio::test]
 async fn losing_commit_fails_without_effect() {
     let store = memory();
-    let (first, second) = (open(&store, SMALL_PAGES).await, open(&store, SMALL_PAGES).await);
+    let first = open(&store, SMALL_PAGES).await;
+    let second = open(&store, SMALL_PAGES).await;
     extend(&first).await.unwrap();
     let error = extend(&second).await.unwrap_err();
     assert!(
@@ -340,7 +342,8 @@ async fn open_reports_a_missing_manifest() {
 #[tokio::test]
 async fn follower_of_a_long_log_keeps_a_bounded_tail() {
     let store = memory();
-    let (log, follower) = (open(&store, SMALL_PAGES).await, open(&store, SMALL_PAGES).await);
+    let log = open(&store, SMALL_PAGES).await;
+    let follower = open(&store, SMALL_PAGES).await;
     for _ in 0..60 {
         extend(&log).await.unwrap();
         follower.refresh().await.unwrap();

@@ -371,7 +371,8 @@ fn check_identity(
     }
     let found = &trailer.identity;
     let swapped = |field, expected: &dyn ToString, found: &dyn ToString| {
-        let (expected, found) = (expected.to_string(), found.to_string());
+        let expected = expected.to_string();
+        let found = found.to_string();
         if expected == found {
             return Ok(());
         }

@@ -104,7 +104,9 @@ impl RangeSource for FileSource {
     }
 
     fn read(&self, range: Range<u64>) -> BoxFuture<'_, Result<Bytes, SegmentError>> {
-        let (file, name, blocking) = (Arc::clone(&self.file), self.name.clone(), self.blocking);
+        let file = Arc::clone(&self.file);
+        let name = self.name.clone();
+        let blocking = self.blocking;
         Box::pin(async move {
             let at = range.clone();
             let read = move || {

@@ -133,7 +133,8 @@ impl Trailer {
         let archive = ArchiveId::from_bytes(reader.array()?);
         let segment = SegmentId::from_bytes(reader.array()?);
         let branch = decode_branch(reader)?;
-        let (first, end) = (Index::new(reader.u64()?), Index::new(reader.u64()?));
+        let first = Index::new(reader.u64()?);
+        let end = Index::new(reader.u64()?);
         if first >= end {
             return reader.invalid(format!("it covers no entries: {first}..{end}"));
         }
@@ -141,15 +142,17 @@ impl Trailer {
         let last_time = HybridTime::from_micros(reader.u64()?);
         let chain_before = Hash::from_bytes(reader.array()?);
         let chain_after = Hash::from_bytes(reader.array()?);
-        let (batches, records) = (reader.u64()?, reader.u64()?);
+        let batches = reader.u64()?;
+        let records = reader.u64()?;
         let timestamps = match (reader.i64()?, reader.i64()?) {
             (min, max) if min <= max => Some((min, max)),
             (i64::MAX, i64::MIN) => None,
             (min, max) => return reader.invalid(format!("record timestamps run from {min} to {max}")),
         };
         let object = reader.u64()?;
-        let (blocks, entries, streams) =
-            (Extent::decode(reader)?, Extent::decode(reader)?, Extent::decode(reader)?);
+        let blocks = Extent::decode(reader)?;
+        let entries = Extent::decode(reader)?;
+        let streams = Extent::decode(reader)?;
         let envelope = Extent::decode(reader)?;
         if encryption == 0 && envelope != (Extent { position: 0, length: 0, crc: 0 }) {
             return reader.invalid("it has a key envelope, but is not encrypted");

@@ -207,7 +207,8 @@ impl SegmentReader {
             })?;
             let stated = expected.get(at).copied().flatten().map(|(fingerprint, _)| fingerprint);
             if stated != Some(fingerprint(batch, &hash)) {
-                let (stream, entry) = (batch.stream, batch.index);
+                let stream = batch.stream;
+                let entry = batch.index;
                 let reason = format!(
                     "the batch of stream {stream} in entry {entry} differs from the one that was written"
                 );

@@ -238,7 +238,8 @@ impl SegmentWriter {
 
     fn begin_page(&mut self, encoded: usize) {
         if self.pages.is_empty() || self.page_bytes + encoded > TARGET_ENTRY_PAGE_BYTES {
-            let (entry, batch) = (self.entries.len(), self.batches.len());
+            let entry = self.entries.len();
+            let batch = self.batches.len();
             self.pages.push(PendingPage { entry, batch, chain_before: self.chain });
             self.page_bytes = 0;
         }

@@ -54,8 +54,8 @@ impl HttpConnector for Connector {
 
 /// Matches the `NO_PROXY` entries that reqwest misses: `*` for an IP address, and entries with a port.
 fn excludes(no_proxy: &str, endpoint: &Url) -> bool {
-    let (host, port) =
-        (endpoint.host_str().unwrap_or_default(), endpoint.port_or_known_default().unwrap_or_default());
+    let host = endpoint.host_str().unwrap_or_default();
+    let port = endpoint.port_or_known_default().unwrap_or_default();
     let address = format!(".{host}:{port}");
     let matches = |entry: &str| address.ends_with(&format!(".{}", entry.trim_start_matches(['*', '.'])));
     no_proxy.to_ascii_lowercase().split(',').map(str::trim).any(|entry| entry == "*" || matches(entry))

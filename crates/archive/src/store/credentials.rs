@@ -87,7 +87,8 @@ impl CredentialChain {
             found = state.cached.as_ref().is_none_or(|before| !before.is_same(&fresh));
             if found {
                 tracing::info!("the object store rejected the credentials; switching to newly loaded ones");
-                (state.provider, state.cached) = (provider, Some(fresh));
+                state.provider = provider;
+                state.cached = Some(fresh);
             }
         }
         state.last_reload = Some((now, found));
@@ -307,8 +308,10 @@ mod tests {
     async fn reloads_of_rejected_credentials_are_rate_limited() {
         let key =
             |name: &str| SharedCredentialsProvider::new(Credentials::new(name, "secret", None, None, "test"));
-        let (time, written) = (TestClock::default(), Arc::new(parking_lot::Mutex::new("first")));
-        let (file, reads) = (Arc::clone(&written), Arc::new(AtomicU64::new(0)));
+        let time = TestClock::default();
+        let written = Arc::new(parking_lot::Mutex::new("first"));
+        let file = Arc::clone(&written);
+        let reads = Arc::new(AtomicU64::new(0));
         let counted = Arc::clone(&reads);
         let build_provider: ProviderFactory = Box::new(move || {
             counted.fetch_add(1, Ordering::SeqCst);

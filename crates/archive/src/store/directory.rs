@@ -49,7 +49,9 @@ impl Directory {
         prefix: Option<&Path>,
         offset: Option<&Path>,
     ) -> BoxStream<'static, Result<ObjectMeta>> {
-        let (root, prefix, offset) = (self.root.clone(), prefix.cloned(), offset.cloned());
+        let root = self.root.clone();
+        let prefix = prefix.cloned();
+        let offset = offset.cloned();
         let list = move || list_below(&root, prefix.as_ref(), offset.as_ref());
         stream::once(async move {
             let found = tokio::task::spawn_blocking(list).await??;

@@ -50,7 +50,8 @@ pub(super) struct EncryptedObject<'a> {
 impl EncryptedObject<'_> {
     pub(super) fn create(&self, plaintext: PutPayload) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            let (size, input) = (plaintext.content_length() as u64, plaintext.clone());
+            let size = plaintext.content_length() as u64;
+            let input = plaintext.clone();
             let stored = self
                 .compute(size, move |key, context| Ok(cobblestone::encrypt(key, context, input.as_ref())))
                 .await?;
@@ -126,7 +127,8 @@ impl EncryptedObject<'_> {
         );
         let (&header, (chunks, size)) = futures::try_join!(header, chunks)?;
         cobblestone::checked_plaintext_size(size).map_err(|error| self.corrupt(error))?;
-        let (skipped, length) = ((range.start % CHUNK_BYTES as u64) as usize, range.end - range.start);
+        let skipped = (range.start % CHUNK_BYTES as u64) as usize;
+        let length = range.end - range.start;
         let limit = (if size == size_if_last { size } else { stored.end } - stored.start) as usize;
         let decrypt = move |key: &Secret, context: &[u8]| {
             cobblestone::decrypt_chunks(key, context, &header, first, &chunks, limit)
@@ -143,7 +145,8 @@ impl EncryptedObject<'_> {
         bytes: u64,
         work: impl FnOnce(&Secret, &[u8]) -> Result<T, cobblestone::Error> + Send + 'static,
     ) -> Result<T> {
-        let (key, context) = (self.key.secret.clone(), self.key.context(self.path));
+        let key = self.key.secret.clone();
+        let context = self.key.context(self.path);
         let blocking =
             if bytes <= MAX_INLINE_BYTES { Blocking::Inline } else { Blocking::for_current_runtime() };
         match blocking.run(move || work(&key, &context)).await {

@@ -97,10 +97,8 @@ impl KmsKey {
     pub(crate) async fn open(arn: KeyArn, store: &Store) -> Result<Self> {
         let configure = async {
             tls::install_crypto_provider();
-            let (options, bundle) = (
-                StoreOptions { region: Some(arn.region.clone()), ..StoreOptions::default() },
-                CaBundle::for_aws().await?,
-            );
+            let options = StoreOptions { region: Some(arn.region.clone()), ..StoreOptions::default() };
+            let bundle = CaBundle::for_aws().await?;
             let environment = environment(&options, &bundle).await;
             let allows_http = |url: &Url| {
                 is_loopback_url(url) || store.location().is_some_and(|store| store.options.allow_http)
@@ -198,7 +196,8 @@ impl KmsKey {
             .body(body.to_string().into())?;
         AwsAuthorizer::new(credential, "kms", &self.arn.region).try_authorize(&mut request, None)?;
         let (head, body) = self.client.execute(request).await?.into_parts();
-        let (mut pieces, mut bytes) = (body.bytes_stream(), Vec::new());
+        let mut pieces = body.bytes_stream();
+        let mut bytes = Vec::new();
         while bytes.len() < MAX_RESPONSE_BYTES
             && let Some(piece) = pieces.try_next().await?
         {

@@ -229,7 +229,8 @@ pub(super) fn credential_chain(
     environment.credentials_provider().filter(|_| !options.anonymous).map(|provider| {
         let options = options.clone();
         let build_provider: ProviderFactory = Box::new(move || {
-            let (options, bundle) = (options.clone(), bundle.clone());
+            let options = options.clone();
+            let bundle = bundle.clone();
             Box::pin(async move { self::environment(&options, &bundle).await.credentials_provider() })
         });
         Arc::new(CredentialChain::new(provider, build_provider, Arc::clone(clock)))

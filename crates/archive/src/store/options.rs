@@ -386,7 +386,8 @@ mod tests {
     #[test]
     fn all_problems_are_reported_at_once_without_secrets() {
         let url = "s3://key:secret@bucket/?endpoint=http://example.com&attempts=0&colour=red&anonymous=maybe";
-        let (found, text) = (problem_list(url), problems(url));
+        let found = problem_list(url);
+        let text = problems(url);
         let facts = ["\"colour\"", "\"maybe\"", "credentials", "allow_http", "attempts"];
         assert_eq!(found.len(), facts.len(), "{found:?}");
         for (problem, fact) in found.iter().zip(facts) {

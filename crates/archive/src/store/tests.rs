@@ -252,7 +252,8 @@ async fn create_never_overwrites(store: &Store) {
 async fn one_of_many_creators_wins(store: &Store) {
     let key = floor_key(2);
     let writers = (0..8_u8).map(|writer| {
-        let (store, key) = (store.clone(), key.clone());
+        let store = store.clone();
+        let key = key.clone();
         tokio::spawn(async move { (writer, store.create(&key, Bytes::from(vec![writer; 1000])).await) })
     });
     let outcomes: Vec<_> = futures::future::try_join_all(writers).await.unwrap();

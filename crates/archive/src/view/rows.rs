@@ -52,7 +52,8 @@ impl ViewRow {
         let identity =
             SegmentIdentity { archive, branch: self.branch.clone(), shard: self.shard, segment: self.row.id };
         let reader = SegmentReader::open(source, self.row.bytes, &identity).await?;
-        let (trailer, stated) = (reader.index().trailer(), &self.row);
+        let trailer = reader.index().trailer();
+        let stated = &self.row;
         let same = trailer.first == stated.first
             && trailer.end == stated.end
             && trailer.first_time == stated.first_time
@@ -98,13 +99,15 @@ impl ShardView {
     /// An ancestor whose history stops before its part ends is a gap. If it stops because of an unreadable manifest, the view ends there
     /// instead.
     pub(super) fn new(shard: ShardId, parts: Vec<(Rows, Index, Option<Index>)>) -> Result<Self> {
-        let (mut joined, mut obstacle) = (Vec::with_capacity(parts.len()), None);
+        let mut joined = Vec::with_capacity(parts.len());
+        let mut obstacle = None;
         for (rows, from, end) in parts {
             let tip = rows.tip().end;
             let branch = rows.branch().clone();
             // An error after the end of an ancestor's part does not affect this view.
             obstacle = rows.obstacle().filter(|_| end.is_none_or(|end| tip < end)).cloned();
-            let (start, end) = (rows.start().end, end.unwrap_or(tip));
+            let start = rows.start().end;
+            let end = end.unwrap_or(tip);
             if start > from || (tip < end && obstacle.is_none()) {
                 let reason = format!("the branch has entries {start}..{tip}, but {from}..{end} are needed");
                 return Err(Error::Gap { branch, shard, reason });

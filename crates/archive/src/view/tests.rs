@@ -145,7 +145,8 @@ async fn branch_name_owner_and_identity_are_write_once() {
         "{unknown}"
     );
     assert!(["nowhere", "main"].iter().all(|branch| unknown.to_string().contains(branch)), "{unknown}");
-    let (us, them) = (ClusterId::from_random([1; 16]), ClusterId::from_random([2; 16]));
+    let us = ClusterId::from_random([1; 16]);
+    let them = ClusterId::from_random([2; 16]);
     assert_eq!(Owner::read(&store, &name("main")).await.unwrap(), None);
     let first = Owner::claim(&store, &name("main"), us).await.unwrap();
     assert_eq!(Owner::claim(&store, &name("main"), us).await.unwrap(), first);

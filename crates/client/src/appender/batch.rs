@@ -111,11 +111,14 @@ impl PendingBatch {
                 .ok()
                 .map(Content::Encoded)
         };
-        let (first, second) = (half(0..kept)?, half(kept..self.count)?);
+        let first = half(0..kept)?;
+        let second = half(kept..self.count)?;
         let mut waiters = self.waiters.split_off(kept_waiters);
         waiters.iter_mut().for_each(|waiter| waiter.shift(kept));
-        let (part, count) = (Some(*self.part.get_or_insert(0) + kept), self.count - kept);
-        (self.content, self.count) = (first, kept);
+        let part = Some(*self.part.get_or_insert(0) + kept);
+        let count = self.count - kept;
+        self.content = first;
+        self.count = kept;
         Some(Self { content: second, part, count, waiters, permit: self.permit.take(), ..*self })
     }
 

@@ -420,7 +420,8 @@ impl Pipeline {
         self.producer_state = self.producer_state.and_then(ProducerState::next_epoch);
         let mut failed = Vec::new();
         for mut batch in std::mem::take(&mut self.queue) {
-            (batch.is_in_doubt, batch.may_have_copies) = (false, false);
+            batch.is_in_doubt = false;
+            batch.may_have_copies = false;
             match batch.content.remove_stamp() {
                 Ok(()) => self.queue.push_back(batch),
                 Err(error) => failed.push(batch.done(Err(error.into()))),

@@ -254,8 +254,10 @@ impl Task {
     }
 
     async fn work(&mut self, mut session: Session) -> SessionEnd {
-        let (mut timeout, mut leader_check) = (Timer::new(), Timer::new());
-        let (mut is_open, opened) = (true, self.client.clock().monotonic());
+        let mut timeout = Timer::new();
+        let mut leader_check = Timer::new();
+        let mut is_open = true;
+        let opened = self.client.clock().monotonic();
         loop {
             if self.resume().await
                 && (self.pipeline.needs_producer() || self.failovers != self.client.failovers())
@@ -273,8 +275,8 @@ impl Task {
             if !is_open && self.pipeline.is_empty() {
                 return SessionEnd::Finished;
             }
-            let (deadline, linger) =
-                (self.deadline(), if is_contended { Duration::ZERO } else { SESSION_LINGER });
+            let deadline = self.deadline();
+            let linger = if is_contended { Duration::ZERO } else { SESSION_LINGER };
             let may_fail_over =
                 self.options.idempotent && deadline.is_some() && self.client.leaders().is_multi_node();
             tokio::select! {
@@ -441,7 +443,8 @@ impl Task {
     async fn wait_before_retry(&mut self, error: Error) {
         self.fail_over_from_leader_after(&error);
         self.buffer.set_last_error(Some(error.clone()));
-        let (delay, throttling) = (self.next_delay(), self.client.throttling());
+        let delay = self.next_delay();
+        let throttling = self.client.throttling();
         let spent = self
             .retry_state
             .as_mut()

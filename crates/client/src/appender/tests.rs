@@ -85,7 +85,9 @@ impl Model {
             }
             pipeline.push(SealedBatch { number, records, waiters, permit: None });
         }
-        let (log, wire, late) = (FakeLog::default(), VecDeque::new(), VecDeque::new());
+        let log = FakeLog::default();
+        let wire = VecDeque::new();
+        let late = VecDeque::new();
         (Self { pipeline, log, wire, late, allocated: 0 }, outcomes)
     }
 

@@ -34,7 +34,8 @@ mod tests {
     async fn cancelled_sleep_does_not_affect_the_next_one() {
         let mut timer = Timer::new();
         for seconds in [[1, 5], [5, 1], [u64::MAX, 2]] {
-            let ([cancelled, time], started) = (seconds.map(Duration::from_secs), Instant::now());
+            let [cancelled, time] = seconds.map(Duration::from_secs);
+            let started = Instant::now();
             assert_eq!(timer.sleep(cancelled).now_or_never(), None);
             timer.sleep(time).await;
             assert_eq!(started.elapsed(), time);

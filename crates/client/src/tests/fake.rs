@@ -315,7 +315,8 @@ impl log_server::Log for Service {
         use v1::append_session_response::Outcome;
         self.0.note(request.metadata());
         self.0.state.lock().sessions += 1;
-        let (shared, mut requests) = (Arc::clone(&self.0), request.into_inner());
+        let shared = Arc::clone(&self.0);
+        let mut requests = request.into_inner();
         let (sender, responses) = mpsc::channel(16);
         tokio::spawn(async move {
             while let Some(Ok(request)) = requests.next().await {
@@ -344,8 +345,9 @@ impl log_server::Log for Service {
     ) -> Result<Response<ResponseStream<v1::ReadResponse>>, Status> {
         self.0.note(request.metadata());
         let request = request.into_inner();
-        let (shared, mut tail, mut cut) =
-            (Arc::clone(&self.0), self.0.tail.subscribe(), self.0.cut.subscribe());
+        let shared = Arc::clone(&self.0);
+        let mut tail = self.0.tail.subscribe();
+        let mut cut = self.0.cut.subscribe();
         let (mut next, breaks) = {
             let mut state = shared.state.lock();
             state.reads += 1;
@@ -357,7 +359,8 @@ impl log_server::Log for Service {
             let first = shared.state.lock().response(next);
             let end = first.tail;
             let mut response = Some(first);
-            let (mut sent, mut records) = (0, 0);
+            let mut sent = 0;
+            let mut records = 0;
             loop {
                 if breaks == Some(sent) {
                     let _ = sender.send(Err(broken())).await;

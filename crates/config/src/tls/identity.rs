@@ -129,7 +129,8 @@ fn unsupported_key_type(certificate: &Certificate) -> Option<String> {
         rfc5912::SECP_256_R_1 | rfc5912::SECP_384_R_1 | rfc8410::ID_ED_25519 => return None,
         rfc5912::RSA_ENCRYPTION => {
             let numbers = Vec::<UintRef<'_>>::from_der(key.subject_public_key.raw_bytes()).ok()?;
-            let (bits, exponent) = (numbers.first()?.as_bytes().len() * 8, numbers.get(1)?.as_bytes());
+            let bits = numbers.first()?.as_bytes().len() * 8;
+            let exponent = numbers.get(1)?.as_bytes();
             if exponent.len() >= 3 {
                 return (![2048, 3072, 4096].contains(&bits)).then(|| format!("RSA with {bits} bits"));
             }
@@ -159,6 +160,7 @@ fn with_public_key(key: &PrivateKeyDer<'_>, certificate: &Certificate) -> Option
     let public = certificate.tbs_certificate().subject_public_key_info().subject_public_key.to_der().ok()?;
     let public =
         AnyRef::new(Tag::ContextSpecific { constructed: true, number: TagNumber(1) }, &public).ok()?;
-    let (version, private) = (field(sec1, 0)?, field(sec1, 1)?);
+    let version = field(sec1, 0)?;
+    let private = field(sec1, 1)?;
     Some(PrivateKeyDer::Sec1(vec![version, private, public].to_der().ok()?.into()))
 }

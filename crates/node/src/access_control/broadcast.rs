@@ -81,7 +81,8 @@ impl Broadcast {
     pub(super) async fn send_to_peers(&self) -> Vec<(u64, Option<RestrictResponse>)> {
         let Some(peers) = &self.peers else { return Vec::new() };
         let tell = async |replica| {
-            let (process, version) = (peers.status_of(replica)?.process, self.store.known.read().version);
+            let process = peers.status_of(replica)?.process;
+            let version = self.store.known.read().version;
             let last = self.responses.lock().get(&replica).copied();
             if let Some((.., response)) = last.filter(|last| (last.0, last.1) == (process, version)) {
                 return Some(response);

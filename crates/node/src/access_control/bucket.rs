@@ -41,7 +41,9 @@ mod tests {
 
     #[test]
     fn oversized_charge_passes_and_delays_later_calls() {
-        let (mut bucket, rate, at) = (Bucket::default(), 1 << 20, Duration::from_secs);
+        let mut bucket = Bucket::default();
+        let rate = 1 << 20;
+        let at = Duration::from_secs;
         bucket.fill(rate, at(0));
         assert_eq!(bucket.fill(rate, at(100)).wait(None, rate), None);
         let first = bucket.charge(10 << 20);

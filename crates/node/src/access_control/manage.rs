@@ -82,7 +82,8 @@ impl Access {
         let _ = timeout(REFRESH_TIMEOUT, self.sync.refresh()).await;
         self.broadcast.forget_responses();
         let table = self.store.known.read().effective();
-        let (nodes, mut tokens) = (self.nodes(&table.restrictions).await, table.tokens);
+        let nodes = self.nodes(&table.restrictions).await;
+        let mut tokens = table.tokens;
         tokens.sort_by(|one, other| one.name.cmp(&other.name));
         json!({ "mode": self.store.mode, "nodes": nodes, "tokens": Vec::from_iter(tokens.iter().map(|token| self.show_token(token))) })
     }
@@ -182,7 +183,8 @@ impl Access {
         changes: BTreeMap<Limit, LimitChange>,
     ) -> Result<Value> {
         self.tenants.check_exists(tenant).await?;
-        let (mut limits, now) = (BTreeMap::new(), self.local.latest_time().max(self.local.wall_time()));
+        let mut limits = BTreeMap::new();
+        let now = self.local.latest_time().max(self.local.wall_time());
         for (limit, change) in changes {
             let value = match (limit, change) {
                 (_, LimitChange::Default) => None,

@@ -291,7 +291,8 @@ impl Quotas {
     pub(super) fn sweep(&self) {
         let now = self.local.wall_time();
         let mut calls = self.calls.lock();
-        let (mut valid, mut left) = (HashMap::new(), HashMap::new());
+        let mut valid = HashMap::new();
+        let mut left = HashMap::new();
         for open in calls.open.values() {
             let is_valid = open.token.is_none_or(|hash| {
                 *valid.entry(hash).or_insert_with(|| self.store.known.read().find(&hash, now).is_ok())

@@ -40,7 +40,8 @@ impl Access {
 
     /// Loads, once, the parent's tokens that wait for acceptance. Accepts them if the configuration says so.
     pub(super) async fn load_parent_tokens(&self) {
-        let (known, accepts) = (&self.store.known, self.store.config.load().access.accept_restored);
+        let known = &self.store.known;
+        let accepts = self.store.config.load().access.accept_restored;
         let is_settled = || {
             let known = known.read();
             known.stored.table.accepted || known.of_parent.is_some()

@@ -168,7 +168,8 @@ impl TokenState {
     pub(super) fn adopt(&mut self, tail: Tail, table: Table) {
         self.stored.restrictions.merge(&table.restrictions);
         self.by_hash = by_hash(&table);
-        (self.stored.tail, self.stored.table) = (tail, table);
+        self.stored.tail = tail;
+        self.stored.table = table;
         self.version += 1;
     }
 

@@ -84,7 +84,9 @@ impl TableSync {
     }
 
     async fn read_table(&self) -> Result<()> {
-        let (known, stream, cluster) = (&self.store.known, reserved(ACCESS_STREAM), self.cluster);
+        let known = &self.store.known;
+        let stream = reserved(ACCESS_STREAM);
+        let cluster = self.cluster;
         loop {
             let tail = self.log.tail(&stream).await?.unwrap_or_default();
             if tail != known.read().stored.tail {

@@ -192,7 +192,8 @@ mod tests {
         let with = |limit: &str| {
             Table::decode(STORED.replace(r#""time":5,"value":3"#, limit).as_bytes()).unwrap().restrictions
         };
-        let (earlier, later) = (with(r#""time":5,"value":3"#), with(r#""time":6,"value":null"#));
+        let earlier = with(r#""time":5,"value":3"#);
+        let later = with(r#""time":6,"value":null"#);
         for (mut one, other) in [(earlier.clone(), &later), (later.clone(), &earlier)] {
             one.merge(other);
             assert_eq!(one, later);

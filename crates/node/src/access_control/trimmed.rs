@@ -42,7 +42,8 @@ impl<'a> TrimmedReader<'a> {
 
     /// `None` if the WAL doesn't have the record, or can't read it.
     async fn read_local(&self, id: StreamId, offset: Offset) -> Result<Option<(HybridTime, Bytes)>> {
-        let (shard, wal) = (Arc::clone(self.local.shards.of_stream(&self.name)), self.local.wal.clone());
+        let shard = Arc::clone(self.local.shards.of_stream(&self.name));
+        let wal = self.local.wal.clone();
         let read = move || {
             let mut rows = VecDeque::new();
             shard.view.index.locate(id, offset, None, &mut rows).ok()?;

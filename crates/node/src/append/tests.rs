@@ -127,7 +127,8 @@ async fn pending_append_and_read_keep_their_node_alive() {
     let node = Node(components.upgrade().expect("the append holds it"));
     pending.acknowledged().await.unwrap();
 
-    let (from, seen) = (duramen_api::ReadFrom::Earliest, duramen_types::HybridTime::ZERO);
+    let from = duramen_api::ReadFrom::Earliest;
+    let seen = duramen_types::HybridTime::ZERO;
     let request = duramen_api::ReadRequest {
         stream: stream("orders"),
         from,

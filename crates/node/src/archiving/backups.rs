@@ -83,7 +83,8 @@ impl ArchiveTask {
     }
 
     pub(crate) fn branches(&self) -> BoxFuture<'_, Result<Vec<ArchiveBranch>>> {
-        let (store, current) = (&self.context.store, &self.context.settings.branch);
+        let store = &self.context.store;
+        let current = &self.context.settings.branch;
         let load = async move {
             let described = futures::stream::iter(Branch::list(store).await?)
                 .map(|name| describe_branch(store, name, current));
@@ -100,12 +101,14 @@ async fn describe_branch(
     current: &BranchName,
 ) -> duramen_archive::Result<ArchiveBranch> {
     let mut described = ArchiveBranch::default();
-    (described.name, described.current) = (name.to_string(), name == *current);
+    described.name = name.to_string();
+    described.current = name == *current;
     match futures::try_join!(Branch::open(store, &name), DeletionMarker::read(store, &name)) {
         Ok((branch, marker)) => {
             described.parent = branch.ancestry.last().map(|parent| parent.branch.to_string());
             described.forked = branch.cut.map(|cut| cut.time.as_micros());
-            (described.created, described.creator) = (Some(branch.created.as_micros()), Some(branch.creator));
+            described.created = Some(branch.created.as_micros());
+            described.creator = Some(branch.creator);
             described.deleted = marker.map(|marker| marker.deleted.as_micros());
         }
         Err(error) if error.is_retryable() => return Err(error),

@@ -61,7 +61,8 @@ impl ColdReads {
         let mut segments = view.cursor(state.end(), None);
         while state.end() < cut {
             let step = async {
-                let (mut end, mut large) = (state.end(), 0);
+                let mut end = state.end();
+                let mut large = 0;
                 for _ in 0..SEGMENTS_PER_STEP {
                     let Some(row) = segments.next().await? else { break };
                     end = row.visible.end;
@@ -100,7 +101,8 @@ impl ColdReads {
 
     /// The last archived entry of each shard that has one, as the store has it now.
     pub(crate) async fn last_entries(&self) -> Result<BTreeMap<ShardId, EntryId>> {
-        let (opened, mut entries) = (self.context.opened().await?, BTreeMap::new());
+        let opened = self.context.opened().await?;
+        let mut entries = BTreeMap::new();
         for shard in opened.view.shard_ids() {
             let read = async {
                 let log = opened.view.log(shard).await?;
@@ -254,7 +256,8 @@ impl ColdReads {
         let open = async {
             let clock = self.context.clock.wall();
             let folders = &settings.restored;
-            let (branch, config) = (&settings.branch, &settings.archive);
+            let branch = &settings.branch;
+            let config = &settings.archive;
             open_restored(
                 folders,
                 settings.id?,

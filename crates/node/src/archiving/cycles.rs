@@ -83,7 +83,8 @@ impl Closing {
     /// Initialises from the archive: the closed timestamps of all nodes, and the time of this node's last object.
     pub(super) fn begin(&self, times: ClosedTimes, last: Option<HybridTime>) {
         let mut known = self.known.lock();
-        (known.times, known.last) = (times, last);
+        known.times = times;
+        known.last = last;
     }
 
     /// The earliest closed timestamp of all shards, which is the recovery point. `None` if it is unknown.

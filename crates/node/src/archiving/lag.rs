@@ -210,7 +210,8 @@ impl LagTracker {
             backlog.oldest = backlog.oldest.or(oldest);
             *backlog
         };
-        let (wal, id) = (self.context.wal.clone(), shard.id);
+        let wal = self.context.wal.clone();
+        let id = shard.id;
         let read = self.context.settings.blocking.run(move || {
             let bytes = wal.payload_bytes(id, archived..progress.end)?;
             Ok::<_, duramen_wal::Error>((bytes, first_user_time(&wal, id, archived..progress.user_end)?))

@@ -44,7 +44,8 @@ impl Purging {
     pub(super) async fn free_space_on_demand(self: Arc<Self>, opened: Arc<OpenArchive>) {
         let disk_space = &self.context.settings.room;
         // The first result tells the sequencers that waiting for space is worthwhile.
-        let (mut waiting, mut freed) = (0, Freed::Nothing);
+        let mut waiting = 0;
+        let mut freed = Freed::Nothing;
         let mut last_warning: Option<Instant> = None;
         loop {
             disk_space.answer(waiting, freed);
@@ -144,7 +145,8 @@ impl Purging {
             return false;
         }
         for handle in self.context.shards.replicas() {
-            let (shard, part) = (handle.id, Activity::Retention(handle.id));
+            let shard = handle.id;
+            let part = Activity::Retention(handle.id);
             let Some(end) = disposable.get(&shard).copied() else {
                 self.context.errors.clear(part);
                 continue;

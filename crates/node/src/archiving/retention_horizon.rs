@@ -84,7 +84,8 @@ impl Horizon {
                     .to_owned(),
             );
         }
-        let (kept, wanted) = (self.expiry()?.window, self.context.settings.archive.recovery_window);
+        let kept = self.expiry()?.window;
+        let wanted = self.context.settings.archive.recovery_window;
         (kept < wanted).then(|| {
             format!(
                 "archive.recovery_window is {}, but archive expiry keeps only {}; reduce the setting, or \

@@ -96,7 +96,9 @@ async fn lag_age_covers_entries_from_a_slow_upload() {
     let age = || archive.context.clock.wall().now().since(during).as_secs_f64();
     let deadline = archive.context.clock.wall().monotonic() + Duration::from_secs(60);
     loop {
-        let (least, lag, most) = (age(), lag(), age());
+        let least = age();
+        let lag = lag();
+        let most = age();
         assert!(lag >= least, "{lag} s, and it is at least {least} s old");
         if lag <= most + 0.05 {
             break;
@@ -132,7 +134,8 @@ async fn slow_shard_delays_neither_other_shards_nor_cycles() {
         let archived = || archived(shard) >= shard.view.progress().user_end;
         let deadline = archive.context.clock.wall().monotonic() + Duration::from_secs(60);
         while !archived() || !closed() {
-            let (archived, closed) = (archived(), closed());
+            let archived = archived();
+            let closed = closed();
             assert!(
                 archive.context.clock.wall().monotonic() < deadline,
                 "archived: {archived}, closed: {closed}"

@@ -129,7 +129,9 @@ impl Uploads {
         let Some(requests) = self.requests.get(&shard.id) else { return };
 
         let mut waiting = requests.waiting.subscribe();
-        let (mut tried, mut last, mut pause) = (0, None, Duration::ZERO);
+        let mut tried = 0;
+        let mut last = None;
+        let mut pause = Duration::ZERO;
         loop {
             let unless_waited_for = async {
                 tokio::time::sleep(pause).await;
@@ -150,7 +152,8 @@ impl Uploads {
                     if requests.failing.swap(false, Ordering::AcqRel) {
                         self.activity.notify_one();
                     }
-                    (last, pause) = (None, if waited_for { Duration::ZERO } else { REQUEST_PAUSE });
+                    last = None;
+                    pause = if waited_for { Duration::ZERO } else { REQUEST_PAUSE };
                 }
                 Err(_) if self.has_competing_writer() => {
                     // This is permanent: an operator has to decide which of the two writers continues.

@@ -106,7 +106,8 @@ impl WatermarkCache {
             return;
         }
         note.ends = ends;
-        let (disk, path) = (Arc::clone(&self.disk), self.path.clone());
+        let disk = Arc::clone(&self.disk);
+        let path = self.path.clone();
         let written = note.clone();
         let write = context.settings.blocking.run(move || {
             let bytes = serde_json::to_vec_pretty(&written)?;

@@ -50,7 +50,8 @@ impl Activation {
     }
 
     async fn raise_meta(&self, meta: &Shard) {
-        let (term, nodes) = (meta.term(), self.local.shards.replica_holders());
+        let term = meta.term();
+        let nodes = self.local.shards.replica_holders();
         let level = nodes.iter().map(|node| self.pin_of(*node)).min().unwrap_or(FeatureLevel::BASE);
         // If this node still leads after the pins were read, every later leader is pinned, and adds only pinned nodes. The entry is then
         // safe in whichever term it is committed.

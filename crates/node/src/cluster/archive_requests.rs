@@ -45,7 +45,8 @@ impl Cluster {
     /// Asks the leader of a shard to upload it soon.
     fn request_upload_from_leader(&self, shard: &Shard) {
         let Some((member, leader)) = self.member.as_ref().zip(shard.leader_id()) else { return };
-        let (peers, request) = (Arc::clone(&member.peers), Message::RequestUpload(shard.id));
+        let peers = Arc::clone(&member.peers);
+        let request = Message::RequestUpload(shard.id);
         tokio::spawn(async move {
             // If the request is lost, the leader's next archive cycle uploads the shard.
             let _ = peers.send(leader, &request, STATUS_TIMEOUT).await;

@@ -26,8 +26,9 @@ impl VoterTarget {
     ///
     /// Call it before the WAL is opened and before `peers.json` is written.
     pub(crate) fn load(directory: &DataDir, expected: usize, has_peer_port: bool) -> Result<Self, Error> {
-        let (disk, is_member, is_restored) =
-            (directory.disk(), directory.is_member()?, directory.is_activated()?);
+        let disk = directory.disk();
+        let is_member = directory.is_member()?;
+        let is_restored = directory.is_activated()?;
         // A node without a peer port never writes `peers.json`, so most single nodes need no flag until they get a port.
         let has_run_without_peers = !is_restored
             && disk.open_read(&directory.peers()).is_err()

@@ -96,7 +96,8 @@ impl StatusExchange {
     }
 
     fn own_status(&self) -> Hello {
-        let (me, description) = (&self.peers.me, &self.local.description);
+        let me = &self.peers.me;
+        let description = &self.local.description;
         let reaches = self.self_check.responded().into_iter().map(ReplicaId::get).collect();
         let status = PeerStatus {
             cluster: Some(me.cluster),
@@ -133,7 +134,8 @@ impl StatusExchange {
     /// Exchanges the status with every peer, and waits for their responses. Returns the nodes whose status was accepted.
     pub(super) fn run_once(&self) -> BoxFuture<'_, Vec<ReplicaId>> {
         Box::pin(async move {
-            let (peers, holders) = (&self.peers, self.local.shards.replica_holders());
+            let peers = &self.peers;
+            let holders = self.local.shards.replica_holders();
             let mut addresses: BTreeSet<String> = self.roster.expected.iter().cloned().collect();
             for (replica, peer) in peers.table() {
                 if !holders.contains(&replica) && peers.is_silent_for(replica, FORGOTTEN_AFTER) {
@@ -144,16 +146,19 @@ impl StatusExchange {
             }
             addresses.retain(|address| !address.is_empty() && *address != peers.address());
             let own = self.own_status();
-            let (responses, accepted) = (Mutex::new(BTreeMap::new()), Mutex::new(Vec::new()));
+            let responses = Mutex::new(BTreeMap::new());
+            let accepted = Mutex::new(Vec::new());
             let rejections = addresses.into_iter().map(async |address| {
-                let (sent, sent_at) = (self.local.wall_time(), self.local.uptime());
+                let sent = self.local.wall_time();
+                let sent_at = self.local.uptime();
                 let rejection = match peers.exchange_status(&address, &own, STATUS_TIMEOUT).await {
                     Ok(Hello { status: other, .. }) if other.id() == peers.id() => {
                         self.self_check.check_original(&other, &address).err()
                     }
                     Ok(Hello { status: other, levels, capabilities, kafka, .. }) => {
                         self.self_check.record_clock(other.id(), sent..self.local.wall_time(), other.wall);
-                        let (node, reaches) = (other.id(), other.reachable().collect());
+                        let node = other.id();
+                        let reaches = other.reachable().collect();
                         let round_trip = self.local.uptime().saturating_sub(sent_at);
                         let result = self
                             .accept_status(other, levels, capabilities, kafka, Some((&address, round_trip)))
@@ -176,7 +181,8 @@ impl StatusExchange {
             self.update_clock_bounds();
             let meta = self.local.shards.meta();
             // A deposed leader doesn't know the members that joined after its term, so only the current leader is believed.
-            let (leader, known) = (self.roster.leader_of(meta), peers.table());
+            let leader = self.roster.leader_of(meta);
+            let known = peers.table();
             let is_believed = |address: &String| {
                 leader.is_none_or(|leader| known.get(&leader).is_some_and(|peer| peer.address == *address))
             };
@@ -204,7 +210,8 @@ impl StatusExchange {
     }
 
     fn update_clock_bounds(&self) {
-        let (clock, voters) = (&self.local.clock, self.local.shards.members().voters);
+        let clock = &self.local.clock;
+        let voters = self.local.shards.members().voters;
         let mut clocks = self.clocks.lock();
         clocks.drop_silent_outliers(clock.cluster_time(), clock.wall().monotonic());
         clock.set_bounds(clocks.bounds(self.peers.id(), &voters, clock.local_clocks()));
@@ -220,7 +227,8 @@ impl StatusExchange {
             return Err(Rejection::OldSender(self.pin.pinned()));
         }
         if other.cluster.is_some() && other.id() != self.peers.id() {
-            let (meta, replica) = (self.local.shards.meta(), other.id());
+            let meta = self.local.shards.meta();
+            let replica = other.id();
             let was_removed =
                 !other.is_new && meta.is_leader() && !meta.replica_set().replicas.contains(&replica);
             match self.accept_status(other, levels, capabilities, kafka, None).await {
@@ -252,7 +260,8 @@ impl StatusExchange {
         kafka: KafkaAddresses,
         response: Option<(&str, Duration)>,
     ) -> Result<(), Rejection> {
-        let (this, (at, round_trip)) = (self.peers.id(), response.unzip());
+        let this = self.peers.id();
+        let (at, round_trip) = response.unzip();
         if let Some((ours, theirs)) =
             self.local.description.archive.zip(other.archive).filter(|(ours, theirs)| ours != theirs)
         {
@@ -288,7 +297,8 @@ impl StatusExchange {
 
     /// Ends the exchange of entries with a peer that doesn't support the active feature level, and pins this node if the peer is ahead.
     async fn follow_levels(&self, status: &PeerStatus, levels: Levels) -> Result<(), Rejection> {
-        let (active, other) = (self.pin.levels().active, self.peers.merged_levels(status, levels));
+        let active = self.pin.levels().active;
+        let other = self.peers.merged_levels(status, levels);
         if other.supported < active {
             self.peers.undo_handshake(status.id());
             return Err(Rejection::OldPeer(active));

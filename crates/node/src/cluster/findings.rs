@@ -71,7 +71,8 @@ pub(super) fn problems(status: &ClusterStatus, facts: &Facts) -> Vec<Finding> {
 }
 
 fn node_problems(status: &ClusterStatus, member: &MemberStatus) -> Vec<Finding> {
-    let (node, mut found) = (member.node, Vec::new());
+    let node = member.node;
+    let mut found = Vec::new();
     if let Some(error) = &member.trouble {
         found.push(of_node("node_ineligible", node, format_args!(": {error}")));
     }
@@ -183,7 +184,8 @@ mod tests {
             (|_, facts| facts.rejection = Some((1, "removed".to_owned())), "appends_rejected", Some(1)),
         ];
         for (fault, code, node) in faults {
-            let (mut status, mut facts) = (healthy(3), Facts { expected: 3, ..Facts::default() });
+            let mut status = healthy(3);
+            let mut facts = Facts { expected: 3, ..Facts::default() };
             assert_eq!((problems(&status, &facts).len(), warnings(&status, &facts).len()), (0, 0));
             fault(&mut status, &mut facts);
             assert_eq!(codes(problems(&status, &facts)), [(code, node)]);

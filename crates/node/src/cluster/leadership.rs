@@ -56,7 +56,8 @@ impl Leadership {
 
     /// The other voters that are eligible, could win an election, and have at least this uptime.
     fn candidates(&self, uptime: Duration) -> Loads {
-        let (peers, voters) = (&self.peers, self.local.shards.members().voters);
+        let peers = &self.peers;
+        let voters = self.local.shards.members().voters;
         let is_able = |status: Arc<PeerStatus>| {
             // A node that has just started has not reached any peer yet.
             let is_heard = status.uptime < MIN_UPTIME || status.reaches.len() >= voters.len() / 2;
@@ -83,7 +84,8 @@ impl Leadership {
     /// the same target.
     fn surplus(&self) -> Vec<(&Shard, ReplicaId)> {
         let me = self.peers.id();
-        let (mut own, mut others) = (self.load(me), self.candidates(MIN_UPTIME));
+        let mut own = self.load(me);
+        let mut others = self.candidates(MIN_UPTIME);
         // The last status of a node that has just exited may still call it eligible. A hand-over to it would stall the shard for a lease.
         let responded = self.self_check.responded();
         others.retain(|node, _| responded.contains(node));

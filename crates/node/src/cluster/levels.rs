@@ -94,7 +94,9 @@ mod tests {
 
     #[test]
     fn warning_follows_the_stage_of_the_upgrade() {
-        let (old, upgraded, pinned) = (Some((1, 1)), Some((2, 1)), Some((2, 2)));
+        let old = Some((1, 1));
+        let upgraded = Some((2, 1));
+        let pinned = Some((2, 2));
         for (active, nodes, available, code) in [
             (1, [upgraded, old], 1, None),
             (1, [upgraded, None], 1, None),

@@ -49,8 +49,9 @@ impl Member {
         voter_target: VoterTarget,
         config: &Config,
     ) -> Self {
-        let (local, lease, zone) =
-            (local.clone(), config.cluster.lease, config.node.zone.clone().unwrap_or_default());
+        let local = local.clone();
+        let lease = config.cluster.lease;
+        let zone = config.node.zone.clone().unwrap_or_default();
         let roster = Arc::new(Roster::new(local.clone(), peers.clone(), stored, voter_target, config));
         let tail = Arc::new(TailRecovery::new(
             peers.clone(),

@@ -120,7 +120,9 @@ impl Membership {
             .filter(|replica| near.contains(replica) && peers.get(replica).is_some_and(|peer| !is_new(peer)))
             .copied()
             .collect();
-        let (mut voters, mut replaced, mut further) = (now.voters.clone(), BTreeSet::new(), Vec::new());
+        let mut voters = now.voters.clone();
+        let mut replaced = BTreeSet::new();
+        let mut further = Vec::new();
         let address = |replica: &ReplicaId| peers.get(replica).map(|peer| &peer.address);
         for replica in ready {
             // A new node at the address of another replaces it, once that node has been unreachable for long enough.

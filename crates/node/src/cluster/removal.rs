@@ -32,7 +32,8 @@ impl Cluster {
             };
             // A follower makes every check itself, because the leader's rejections look like its failures on the wire.
             self.read_barrier(meta).await?;
-            let (members, is_leader) = (meta.replica_set(), meta.is_leader());
+            let members = meta.replica_set();
+            let is_leader = meta.is_leader();
             let Some(replica) = members.replicas.iter().copied().find(|replica| replica.number() == number)
             else {
                 let all: Vec<_> = members.replicas.iter().map(|replica| replica.to_string()).collect();

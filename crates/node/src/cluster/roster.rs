@@ -45,7 +45,8 @@ impl PeersFile {
 
     /// The stored file if it belongs to `me`, and otherwise an empty one.
     fn of(directory: &DataDir, me: &LocalIdentity) -> Self {
-        let (cluster, replica) = (me.cluster, me.replica);
+        let cluster = me.cluster;
+        let replica = me.replica;
         let stored = Self::read(directory).filter(|file| (file.cluster, file.replica) == (cluster, replica));
         stored.unwrap_or(Self { cluster, replica, joined: false, barred: None, peers: Vec::new() })
     }
@@ -215,7 +216,8 @@ impl Roster {
 
     /// See [`StoredRoster::departed`].
     pub(super) fn departed(&self) -> BTreeMap<ReplicaId, String> {
-        let (members, peers) = (self.local.shards.members().replicas, self.peers.table());
+        let members = self.local.shards.members().replicas;
+        let peers = self.peers.table();
         let others = peers.into_iter().filter(|(node, _)| members.contains(node));
         let current = others.map(|(node, peer)| (node, peer.address)).collect();
         self.stored.departed(&current, members.len() >= self.expected.len())
@@ -225,7 +227,8 @@ impl Roster {
     pub(super) async fn save(&self) {
         let mut written = self.stored.written.lock().await;
         let Some(directory) = self.local.directory.lock().clone() else { return };
-        let (mut peers, mut departed) = (self.known(), self.departed());
+        let mut peers = self.known();
+        let mut departed = self.departed();
         departed.retain(|node, _| peers.iter().all(|known| known.id() != *node));
         peers.extend(departed.into_iter().map(|(replica, address)| KnownPeer {
             replica: replica.get(),
@@ -246,7 +249,8 @@ impl Roster {
         if !is_due {
             return;
         }
-        let (copy, node) = (file.clone(), self.local.description.node);
+        let copy = file.clone();
+        let node = self.local.description.node;
         let loss = self.peers.fenced().filter(|fence| fence.allows_rejoin()).map(ToString::to_string);
         let write = move || {
             // First, because a crash that left only the fence would make the node wait for an operator.

@@ -132,7 +132,8 @@ impl Handler {
 
     /// Checks that the request is for this node and from its cluster, or from a node that wants to join it.
     fn check_envelope(&self, member: &Member, request: &Envelope) -> Result<(), Rejection> {
-        let (me, &Envelope { kind, cluster, .. }) = (&member.peers.me, request);
+        let me = &member.peers.me;
+        let &Envelope { kind, cluster, .. } = request;
         if member.peers.barred.get().is_some() {
             return Err(Rejection::Exiting);
         }

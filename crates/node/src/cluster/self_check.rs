@@ -179,7 +179,8 @@ impl SelfCheck {
     /// Fences this node if a majority has another history of a shard.
     pub(super) fn compare_histories(&self, other: &PeerStatus) {
         for (shard, report) in self.local.shards.paired_with(&other.reports) {
-            let (agrees, voters) = (shard.agrees(report), shard.replica_set().voters);
+            let agrees = shard.agrees(report);
+            let voters = shard.replica_set().voters;
             if let Some(fence) = self.state.lock().histories.record(shard.id, other.id(), agrees, &voters) {
                 self.peers.fence(fence);
             }

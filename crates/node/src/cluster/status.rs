@@ -74,15 +74,16 @@ impl Cluster {
             ..Facts::default()
         };
         if let Some(member) = &self.member {
-            (facts.expected, facts.departed) = (member.roster.expected.len(), member.roster.departed().len());
+            facts.expected = member.roster.expected.len();
+            facts.departed = member.roster.departed().len();
             facts.rejection = self.append_rejection(member).map(|reason| (self.local.number(), reason));
             let statuses = members.replicas.iter().filter_map(|node| member.peers.status_of(*node));
             let corruption = statuses
                 .filter_map(|status| Some((status.id().number(), covered_corruption(&status)?.to_owned())));
             facts.covered_corruption.extend(corruption);
         }
-        let (problems, mut warnings) =
-            (findings::problems(&status, &facts), findings::warnings(&status, &facts));
+        let problems = findings::problems(&status, &facts);
+        let mut warnings = findings::warnings(&status, &facts);
         let feature_levels = self.feature_levels();
         warnings.extend(levels::warning(&feature_levels));
         ClusterReport::new(status, problems, warnings, feature_levels)

@@ -223,7 +223,8 @@ impl TailRecovery {
 
     /// One round for one shard; returns the nodes that it still waits for.
     async fn advance(&self, shard: &Shard) -> BTreeSet<ReplicaId> {
-        let (guard, (probes, missing)) = (&shard.tail_guard, self.probe(shard).await);
+        let guard = &shard.tail_guard;
+        let (probes, missing) = self.probe(shard).await;
         let bound = if missing.is_empty() {
             Some(probes.bound())
         } else {

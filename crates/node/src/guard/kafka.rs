@@ -231,7 +231,8 @@ impl Client<'_> {
         had_effect: impl FnOnce(&T) -> bool,
     ) -> KafkaResult<T> {
         self.count_operation().await;
-        let (guard, client) = (&self.session.guard, format!("client_id={:?}", format!("{:.200}", self.id)));
+        let guard = &self.session.guard;
+        let client = format!("client_id={:?}", format!("{:.200}", self.id));
         let detail = entry.detail.iter().fold(client, |client, detail| format!("{client} {detail:.1000}"));
         let entry = guard.attributed(Entry {
             tenant: Some(self.session.tenant.to_string()),

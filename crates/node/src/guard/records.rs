@@ -36,8 +36,8 @@ impl Guard {
     pub async fn append(&self, request: AppendRequest) -> Result<Appended> {
         self.check_stream(&[Right::Append], &request.stream)?;
         self.count_call(&request.stream.tenant)?;
-        let (throttle, bytes) =
-            (self.node().access().quotas.throttle(&request.stream.tenant, Limit::AppendRate), cost(&request));
+        let throttle = self.node().access().quotas.throttle(&request.stream.tenant, Limit::AppendRate);
+        let bytes = cost(&request);
         throttle.take(bytes)?;
         let reservation = self.node().access().quotas.reserve_stream(&request.stream).await?;
         let pending = self.node().admit_or_refuse(request).await?;
@@ -103,7 +103,9 @@ impl Session {
         &mut self,
         request: AppendRequest,
     ) -> Result<impl Future<Output = Result<Appended>> + use<>> {
-        let (node, tenant, bytes) = (self.guard.node(), &request.stream.tenant, cost(&request));
+        let node = self.guard.node();
+        let tenant = &request.stream.tenant;
+        let bytes = cost(&request);
         self.guard.check_stream(&[Right::Append], &request.stream)?;
         let throttle = match &mut self.throttle {
             Some(throttle) if throttle.name == *tenant => throttle,

@@ -101,7 +101,8 @@ impl Guard {
         stream: &StreamRef,
         id: Option<StreamId>,
     ) -> Result<StreamRestore> {
-        let (entry, allowed) = (Entry::on("cancel_restore", stream), self.check_stream(&[Admin], stream));
+        let entry = Entry::on("cancel_restore", stream);
+        let allowed = self.check_stream(&[Admin], stream);
         let cancel = self.node().cancel_stream_restore(stream, id);
         self.act_with_detail(entry, Some(&stream.tenant), allowed, cancel, |restore| {
             Some(audit_detail(restore))

@@ -42,7 +42,9 @@ impl Probe {
             return check.clone();
         }
         let in_progress = state.in_progress.get_or_insert_with(|| {
-            let (disk, data, blocking) = (Arc::clone(&local.disk), local.root.clone(), local.blocking);
+            let disk = Arc::clone(&local.disk);
+            let data = local.root.clone();
+            let blocking = local.blocking;
             tokio::spawn(async move {
                 let written = blocking.run(move || write(&*disk, data)).await;
                 written.unwrap_or_else(|error| (Condition::Unhealthy, error.to_string()))
@@ -96,7 +98,8 @@ mod tests {
         let environment = Environment { disk: Arc::new(disk.clone()), ..Environment::machine() };
         let node = Node::start_in(environment, &config).await.unwrap();
         assert_eq!(node.health().await.condition, Condition::Ok);
-        let (before, start) = (disk.operations(), tokio::time::Instant::now());
+        let before = disk.operations();
+        let start = tokio::time::Instant::now();
         for _ in 0..1000 {
             node.health().await;
         }

@@ -238,7 +238,8 @@ impl OpenGroup<'_> {
         let result = call(&mut loaded.group, directory.local.uptime());
         if let Some(membership) = loaded.group.unsaved().filter(|_| self.key.as_of.is_none()).cloned() {
             loaded.subscriptions.follow(directory, tenant, &membership);
-            let (generation, members) = (membership.generation, membership.members.len());
+            let generation = membership.generation;
+            let members = membership.members.len();
             let is_new = self.stored(&View::Live, |stored| stored.membership.generation) != Some(generation);
             if let Err(error) = self.store(&loaded, GroupChange::Save(membership)).await {
                 *loaded = Loaded::default();
@@ -308,7 +309,8 @@ impl OpenGroup<'_> {
     }
 
     async fn lock(&self) -> KafkaResult<MutexGuard<'_, Loaded>> {
-        let (mut loaded, directory) = (self.slot.loaded.lock().await, &self.coordinator.directory);
+        let mut loaded = self.slot.loaded.lock().await;
+        let directory = &self.coordinator.directory;
         let term = Term::new(self.shard.term());
         // The read barrier also waits for a lease that has lapsed briefly.
         let is_confirmed =

@@ -107,7 +107,8 @@ impl Fetching {
         // The total of the partitions' appended bytes at which the response has `min_bytes`.
         let mut enough = 0;
         loop {
-            let (mut lookup, mut sources) = (self.directory.lookup(view), Vec::with_capacity(items.len()));
+            let mut lookup = self.directory.lookup(view);
+            let mut sources = Vec::with_capacity(items.len());
             for item in items {
                 sources.push(locate(&mut lookup, item).await);
             }
@@ -159,9 +160,11 @@ impl Fetching {
         fetched: &mut Fetched,
     ) -> KafkaResult<FetchedPartition> {
         let Located { id, first, tail, appended_bytes, ref epochs, .. } = source.found;
-        let (max_bytes, at_least_one) =
-            (source.max_bytes.min(max_total.saturating_sub(fetched.bytes)), fetched.bytes == 0);
-        let (mut records, mut copied, mut end) = (Vec::new(), BytesMut::new(), source.from);
+        let max_bytes = source.max_bytes.min(max_total.saturating_sub(fetched.bytes));
+        let at_least_one = fetched.bytes == 0;
+        let mut records = Vec::new();
+        let mut copied = BytesMut::new();
+        let mut end = source.from;
         if source.from < tail && (max_bytes > 0 || at_least_one) {
             let estimate = appended_bytes
                 .div_ceil(tail.get())

@@ -130,7 +130,8 @@ impl<W> Group<W> {
         }
         let (is_restart, id) =
             if member_id.is_empty() { (previous.is_some(), new_id) } else { (false, member_id) };
-        let (former_leader, mut is_unchanged) = (self.current.leader.clone(), false);
+        let former_leader = self.current.leader.clone();
+        let mut is_unchanged = false;
         self.pending.remove(&id);
         if let Some(previous) = previous {
             let superseded =
@@ -141,7 +142,8 @@ impl<W> Group<W> {
                 } else {
                     old.protocols == member.protocols
                 };
-                (member.assignment, member.instance) = (old.assignment, old.instance);
+                member.assignment = old.assignment;
+                member.instance = old.instance;
             }
             if former_leader == previous {
                 self.current.leader.clone_from(&id);
@@ -381,7 +383,8 @@ impl<W> Group<W> {
 
     fn enter_phase(&mut self, state: GroupState, now: Duration) {
         let timeout = self.current.members.values().map(|member| member.rebalance_timeout_ms).max();
-        (self.state, self.deadline) = (state, now + millis(timeout.unwrap_or_default()));
+        self.state = state;
+        self.deadline = now + millis(timeout.unwrap_or_default());
     }
 
     /// Starts the next generation if all members have joined, or if the deadline has passed.

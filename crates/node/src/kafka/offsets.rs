@@ -121,7 +121,8 @@ impl GroupOffsets {
     }
 
     async fn prepare(&self, view: &View, items: Items<OffsetCommit>) -> Vec<KafkaResult<Write>> {
-        let (mut lookup, mut writes) = (self.directory.lookup(view), Vec::new());
+        let mut lookup = self.directory.lookup(view);
+        let mut writes = Vec::new();
         let shards: Vec<_> = items
             .iter()
             .flatten()
@@ -223,7 +224,8 @@ impl GroupOffsets {
             group.step(|_, _| ()).await?;
         }
         drop(group.slot.commits.write().await);
-        let (mut lookup, overlay) = (self.directory.lookup(view), self.past.lock().of(&group.key));
+        let mut lookup = self.directory.lookup(view);
+        let overlay = self.past.lock().of(&group.key);
         let partitions = match partitions {
             Some(partitions) => partitions,
             None => {
@@ -281,7 +283,8 @@ impl GroupOffsets {
 
     /// Deletes an empty group with its offsets, unless it was used after `cutoff`. Returns whether it did.
     pub(crate) async fn delete_group(&self, group: &OpenGroup<'_>, cutoff: HybridTime) -> KafkaResult<bool> {
-        let (_no_commits, id) = (group.slot.commits.write().await, &group.key.id);
+        let _no_commits = group.slot.commits.write().await;
+        let id = &group.key.id;
         let mut lookup = self.directory.lookup(&View::Live);
         group.step(|_, _| ()).await?;
         let partitions = partitions_of(&mut lookup, id, &stored_topics(&View::Live, group)).await?;
@@ -338,7 +341,8 @@ impl GroupOffsets {
 
     /// The group's total lag in a topic according to this node's replicas, or `None` if it has no offset there.
     pub(super) fn lag(&self, id: &GroupId, topic: &StreamName) -> Option<u64> {
-        let (lookup, topic) = (self.directory.lookup(&View::Live), topic_of(id, topic));
+        let lookup = self.directory.lookup(&View::Live);
+        let topic = topic_of(id, topic);
         let count = lookup.local_topic(&topic, |_, _, topic| topic.config.partitions).ok()?;
         let lag = |index| {
             let found = lookup.local(&Partition::new(&topic, index)).ok()?;

@@ -80,7 +80,8 @@ impl Producing {
         batches: Items<Bytes>,
     ) -> BoxFuture<'static, Vec<KafkaResult<Produced>>> {
         let mut lookup = self.directory.lookup(&View::Live);
-        let (mut outcomes, mut first_batches) = (Vec::<Outcome>::with_capacity(batches.len()), Vec::new());
+        let mut outcomes = Vec::<Outcome>::with_capacity(batches.len());
+        let mut first_batches = Vec::new();
         let mut undecided = BTreeSet::new();
         for item in batches {
             let (partition, bytes) = match item {
@@ -134,7 +135,8 @@ impl Producing {
         batch: Batch,
         acks: Acks,
     ) -> KafkaResult<Admitted> {
-        let (stream, defaults) = (&partition.stream, &self.directory.local.settings);
+        let stream = &partition.stream;
+        let defaults = &self.directory.local.settings;
         let found = lookup.led(partition).await?;
         let rules = self.rules(stream, &found, &batch)?;
         let new_producer = batch.producer().filter(|_| !rules.knows_producer);
@@ -160,8 +162,8 @@ impl Producing {
         let header =
             BatchHeader { any_sequence: new_producer.is_some(), ..BatchHeader::of(found.id, &batch) };
         let pending = self.appends.append_validated(stream.clone(), found.shard, header, batch, level).await;
-        let (pending, first) =
-            (pending.map_err(|error| recode_invalid(error, ErrorCode::PolicyViolation))?, found.first);
+        let pending = pending.map_err(|error| recode_invalid(error, ErrorCode::PolicyViolation))?;
+        let first = found.first;
         let outcome =
             Box::pin(
                 async move { Ok(Produced { base: pending.acknowledged().await?.first, first, arrival }) },
@@ -175,8 +177,8 @@ impl Producing {
         if state.restores().of_live(found.id).is_some() {
             return Err(restoring(name).into());
         }
-        let (topic, mut limits) =
-            (state.kafka().topics.of(found.id, stream), self.directory.local.settings.limits);
+        let topic = state.kafka().topics.of(found.id, stream);
+        let mut limits = self.directory.local.settings.limits;
         let topic_limit = settings::max_message_bytes(&topic.config);
         // Kafka limits only the size of a batch as it is sent, so applications rely on larger records in these two cases.
         if topic_limit.is_some() || batch.bytes().len() <= limits.max_record_bytes {
@@ -195,9 +197,11 @@ impl Producing {
     }
 
     async fn validate(&self, stream: &StreamRef, batch: Batch, rules: &Rules) -> KafkaResult<Batch> {
-        let (Rules { limits, requires_keys, .. }, codec, bytes) =
-            (rules, batch.compression(), batch.into_bytes());
-        let (limits, requires_keys) = (*limits, *requires_keys);
+        let Rules { limits, requires_keys, .. } = rules;
+        let codec = batch.compression();
+        let bytes = batch.into_bytes();
+        let limits = *limits;
+        let requires_keys = *requires_keys;
         let inline = if codec == Codec::None {
             limits
         } else {

@@ -87,7 +87,8 @@ mod tests {
 
     /// Fails the sequence `first` of epoch 0 with `code`, and returns the gate's errors for the `later` epochs and sequences.
     fn play(first: u32, code: ErrorCode, later: &[(u16, u32)]) -> Vec<i16> {
-        let (mut gate, name) = (SequenceGate::default(), StreamName::parse("t").unwrap());
+        let mut gate = SequenceGate::default();
+        let name = StreamName::parse("t").unwrap();
         let batch = |(epoch, sequence)| Producer { id: ProducerId::new(7), epoch, sequence };
         gate.record(&name, batch((0, first)), Some(code));
         later

@@ -61,7 +61,8 @@ impl Node {
                     format!("stream {name} is not a topic; use the name before the '~'"),
                 ));
             }
-            let (directory, catalog) = (&self.0.topics.directory, &self.0.catalog);
+            let directory = &self.0.topics.directory;
+            let catalog = &self.0.catalog;
             let find = |view: &View, stream: &StreamRef| {
                 let shard = directory.shard(stream);
                 view.read(shard, |state| {

@@ -161,7 +161,8 @@ impl AsOf {
     /// The jump began after the last entry of any shard that is not in the future. `known` is the time of one such entry.
     async fn check_before_jump(&self, time: HybridTime, known: HybridTime) -> Result<()> {
         let Some(ahead) = self.local.clock.jump() else { return Ok(()) };
-        let (horizon, mut before_jump) = (self.local.clock.cluster_time().after(JUMP_THRESHOLD), known);
+        let horizon = self.local.clock.cluster_time().after(JUMP_THRESHOLD);
+        let mut before_jump = known;
         for shard in self.local.shards.every_shard() {
             if before_jump >= time {
                 break;
@@ -199,7 +200,8 @@ impl AsOf {
                 Some(state) => state,
                 None => Arc::new(self.local_base(shard, time)?),
             };
-            let (this, from) = (self.clone(), Arc::clone(shard));
+            let this = self.clone();
+            let from = Arc::clone(shard);
             let replay = move || this.replay(&from, ShardState::clone(&base), time);
             let replayed = self.local.blocking.run(replay).await;
             let replayed = replayed.map_err(|error| {

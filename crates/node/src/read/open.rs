@@ -105,7 +105,8 @@ impl Reads {
     ) -> Result<ReadSession> {
         let past_stream = self.as_of.stream_at(name, time).await?;
         let found = past_stream.stream();
-        let (first, tail) = (found.trimmed, found.next);
+        let first = found.trimmed;
+        let tail = found.next;
         let cursor = match from {
             ReadFrom::Cursor(cursor) => found.cursors.get(cursor).map(|cursor| cursor.offset),
             _ => None,

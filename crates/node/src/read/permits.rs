@@ -272,7 +272,8 @@ mod tests {
                 pending::<()>().await;
             })
         };
-        let (first, second) = (stalled(Duration::ZERO), stalled(STALL_TIMEOUT / 2));
+        let first = stalled(Duration::ZERO);
+        let second = stalled(STALL_TIMEOUT / 2);
         tokio::time::sleep(100 * STALL_TIMEOUT).await;
         assert!(!first.is_finished() && !second.is_finished(), "nobody needs their places");
 
@@ -285,7 +286,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn unpolled_waiter_is_ended_after_its_grant() {
         let permits = ReadPermits::new(1, STALL_TIMEOUT);
-        let (holding, waiting, needing) = (Arc::clone(&permits), Arc::clone(&permits), Arc::clone(&permits));
+        let holding = Arc::clone(&permits);
+        let waiting = Arc::clone(&permits);
+        let needing = Arc::clone(&permits);
         let holder = call(async move {
             let _permit = permit(&holding).await;
             attended(tokio::time::sleep(3 * STALL_TIMEOUT)).await;

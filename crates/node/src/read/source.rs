@@ -192,7 +192,8 @@ impl BatchSource {
         tail: Offset,
     ) -> BoxFuture<'_, Result<Option<(Offset, i64)>>> {
         Box::pin(async move {
-            let (view, stream) = (Arc::clone(&self.extent.shard.view), self.extent.stream);
+            let view = Arc::clone(&self.extent.shard.view);
+            let stream = self.extent.stream;
             let hit = blocking(self.reads.local.blocking, move || {
                 view.index.locate_timestamp(stream, first, timestamp)
             })
@@ -358,8 +359,11 @@ impl BatchSource {
         if self.extent.shard.view.index.locate_in_memory(self.extent.stream, self.next, &mut self.rows) {
             return Ok(());
         }
-        let (view, stream, next) = (Arc::clone(&self.extent.shard.view), self.extent.stream, self.next);
-        let (hint, mut rows) = (self.last_entry, std::mem::take(&mut self.rows));
+        let view = Arc::clone(&self.extent.shard.view);
+        let stream = self.extent.stream;
+        let next = self.next;
+        let hint = self.last_entry;
+        let mut rows = std::mem::take(&mut self.rows);
         let found = blocking(self.reads.local.blocking, move || {
             let found = view.index.locate(stream, next, hint, &mut rows);
             (found, rows)
@@ -430,7 +434,8 @@ impl BatchSource {
                 break;
             }
         }
-        let (wal, shard) = (&self.reads.local.wal, self.extent.shard.id);
+        let wal = &self.reads.local.wal;
+        let shard = self.extent.shard.id;
 
         let found = match wal.entries_in_memory(shard, index..end, READ_AHEAD) {
             Ok(None) => {

@@ -161,7 +161,8 @@ pub(super) async fn bind(
         })?;
         if let Some(cut) = found.cut {
             // The restored states decide the level, once they are loaded.
-            (wanted.cut, level) = (Some(cut.time), FeatureLevel::BASE);
+            wanted.cut = Some(cut.time);
+            level = FeatureLevel::BASE;
         }
     }
     if DeletionMarker::read(&store, &branch).await?.is_some() {
@@ -251,8 +252,10 @@ pub(super) async fn seed_from_archive(
     if binding.away.is_some()
         && let Some(id) = binding.description.archive
     {
-        let (branch, clock) = (&binding.branch, context.clock.wall());
-        let (config, store) = (&config.archive, &binding.store);
+        let branch = &binding.branch;
+        let clock = context.clock.wall();
+        let config = &config.archive;
+        let store = &binding.store;
         let restored =
             archiving::open_restored(&folders, id, branch, config, clock, store, context.blocking).await;
         if let Some(restored) = restored {

@@ -43,7 +43,8 @@ pub(super) async fn join(opener: &Opener<'_>, transport: &dyn Transport) -> Resu
         }
         (None, None) => None,
     };
-    let (mut pause, mut last_warning) = (FIRST_RETRY, None);
+    let mut pause = FIRST_RETRY;
+    let mut last_warning = None;
     loop {
         let responses = addresses
             .iter()

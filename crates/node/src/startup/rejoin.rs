@@ -140,7 +140,8 @@ impl<'a> Quarantine<'a> {
     }
 
     fn local_obstacle(&self) -> Option<Obstacle> {
-        let (disk, wal) = (self.directory.disk(), self.directory.wal());
+        let disk = self.directory.disk();
+        let wal = self.directory.wal();
         let mut needed = self.config.wal.reserve.as_u64() + 2 * self.config.wal.segment_size.as_u64();
         if self.config.archive.url.is_none() {
             // Without an archive, the new member receives the whole log.
@@ -161,7 +162,8 @@ impl<'a> Quarantine<'a> {
     /// Sends this node's status to the others, so that their `cluster status` shows `problem` and their leaders accept a tick from this
     /// node.
     async fn exchange_status(&self, problem: String, levels: Levels) -> Exchange {
-        let (peers, me) = (&self.peers, &self.peers.me);
+        let peers = &self.peers;
+        let me = &self.peers.me;
         let status = PeerStatus {
             cluster: Some(me.cluster),
             replica: me.replica,
@@ -189,7 +191,8 @@ impl<'a> Quarantine<'a> {
                     exchange.objection = Some(Obstacle::Duplicate(address))
                 }
                 Ok(Hello { status: other, levels, .. }) => {
-                    let (node, shards) = (other.id(), other.shards);
+                    let node = other.id();
+                    let shards = other.shards;
                     exchange.members.extend(
                         peers
                             .record_status(Arc::new(other), levels, Some(&address))
@@ -209,7 +212,8 @@ impl<'a> Quarantine<'a> {
     /// Whether every shard has committed a tick by now. Each member is asked, and only a shard's leader complies.
     async fn verify_replaceable(&mut self, members: &BTreeMap<ReplicaId, u16>) -> bool {
         let Some(data_shards) = members.values().copied().max() else { return false };
-        let (peers, timeout) = (&self.peers, TICK_TIMEOUT + self.config.cluster.lease);
+        let peers = &self.peers;
+        let timeout = TICK_TIMEOUT + self.config.cluster.lease;
         let all = || (0..=data_shards).map(ShardId::new);
         let unproven = all().filter(|shard| !self.proven.contains(shard));
         let requests = unproven.flat_map(|shard| members.keys().map(move |node| (shard, *node)));

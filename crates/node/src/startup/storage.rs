@@ -80,8 +80,9 @@ enum Attempt {
 impl Opener<'_> {
     pub(super) async fn open(&self) -> Result<Storage, StartError> {
         if let Some(pinned) = self.directory.pinned_level().ok().filter(|pinned| *pinned > self.supported) {
-            let (dir, found, newest) =
-                (self.directory.root().to_owned(), pinned.get().into(), self.supported.get().into());
+            let dir = self.directory.root().to_owned();
+            let found = pinned.get().into();
+            let newest = self.supported.get().into();
             return Err(datadir::Error::Newer { dir, found, newest }.into());
         }
         let has_peers = has_had_peers(self.directory);
@@ -101,7 +102,8 @@ impl Opener<'_> {
             };
             self.metrics.observed().local_damage();
             let Some(port) = &self.peer_port else { return Err(StartError::Other(reason)) };
-            let (me, clock) = (port.me(cluster, replica), Arc::clone(self.clock));
+            let me = port.me(cluster, replica);
+            let clock = Arc::clone(self.clock);
             Quarantine::new(self.config, self.directory, me, port.transport(), clock, reason)
                 .run(self.status, self.supported)
                 .await?;
@@ -114,8 +116,9 @@ impl Opener<'_> {
             return Ok(corrupt);
         }
         let (description, binding) = self.join_and_bind().await?;
-        let (cluster, replica, is_member) =
-            (description.cluster, description.node.into(), directory.is_member()?);
+        let cluster = description.cluster;
+        let replica = description.node.into();
+        let is_member = directory.is_member()?;
         let voter_target =
             VoterTarget::load(directory, join_addresses(self.config).len(), self.peer_port.is_some())?;
         let peers = self.peer_port.as_ref().map(|port| {
@@ -192,7 +195,8 @@ impl Opener<'_> {
         is_member: bool,
         archive: Option<&Arc<ArchivedEntries>>,
     ) -> Result<Wal, StartError> {
-        let (disk, random) = (self.directory.disk(), self.random.clone());
+        let disk = self.directory.disk();
+        let random = self.random.clone();
         let policy = match self.peer_port {
             _ if is_member => SyncMarkPolicy::Verify,
             Some(_) => SyncMarkPolicy::Keep,
@@ -214,7 +218,8 @@ impl Opener<'_> {
         }
         // The streams of the further shards would seem not to exist.
         if wal.log_state(ShardId::new(description.shards.saturating_add(1))).end > Index::ZERO {
-            let (file, shards) = (self.directory.root().join(NODE), description.shards);
+            let file = self.directory.root().join(NODE);
+            let shards = description.shards;
             let reason =
                 format!("{} is corrupt: it specifies {shards} shards, but the WAL has more", file.display());
             return Err(io::Error::new(

@@ -48,7 +48,8 @@ pub(super) fn assemble(
     tasks: Tasks,
     config: &Config,
 ) -> Node {
-    let (pin, has_peers) = (Arc::new(pin), peers.is_some());
+    let pin = Arc::new(pin);
+    let has_peers = peers.is_some();
     let corruption = Arc::new(Corruption::new(local.clone(), has_peers));
     let cluster =
         Arc::new(Cluster::new(local.clone(), corruption.clone(), pin.clone(), peers, voter_target, config));

@@ -122,7 +122,9 @@ impl Copier {
         let Some(start) = self.position(copy) else { return Ok(Turn::Paused) };
         let (stream, offsets) = lineage::locate(spec, start);
         let mut session = restores.reads.range(&source, stream, offsets);
-        let (mut in_flight, started, mut next_check) = (InFlight::default(), Instant::now(), 0);
+        let mut in_flight = InFlight::default();
+        let started = Instant::now();
+        let mut next_check = 0;
         let read = async {
             while session.position() < spec.end && !self.is_turn_over(started) && pace.wait().await {
                 if self.copied >= next_check {
@@ -132,7 +134,8 @@ impl Copier {
                 let position = session.position();
                 let Some(batch) = session.next().await else { break };
                 let item = prepare(copy, spec, &source, position, batch?)?;
-                let ((sender, outcome), bytes) = (oneshot::channel(), u64::from(item.header.bytes));
+                let (sender, outcome) = oneshot::channel();
+                let bytes = u64::from(item.header.bytes);
                 self.shard.submit(Job::Append(item, Waiter::for_outcome(sender)));
                 in_flight.batches.push_back((bytes, outcome));
                 in_flight.bytes += bytes;

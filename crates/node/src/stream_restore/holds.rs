@@ -41,7 +41,8 @@ impl Holds {
     pub(super) async fn protect(&self, time: HybridTime) -> Result<Option<(BranchName, Uuid)>> {
         let Some(archive) = &self.local.archive else { return Ok(None) };
         let (view, history) = archive.cold.history().await?;
-        let (store, branch) = (history.store(), view.branch());
+        let store = history.store();
+        let branch = view.branch();
         let shared = self.placed.lock().filter(|(_, placed)| placed.elapsed() < SHARING_PERIOD);
         let id = match shared {
             Some((id, _)) => id,

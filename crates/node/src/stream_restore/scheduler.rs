@@ -60,7 +60,8 @@ impl Scheduler {
 
     /// Runs until the node begins to shut down.
     pub(crate) async fn run(mut self) {
-        let (restores, shard) = (self.restores.clone(), self.shard.clone());
+        let restores = self.restores.clone();
+        let shard = self.shard.clone();
         let work = async {
             loop {
                 tokio::select! {
@@ -106,7 +107,8 @@ impl Scheduler {
             self.jobs.clear();
             return None;
         }
-        let (state, now) = (self.shard.view.state.read(), Instant::now());
+        let state = self.shard.view.state.read();
+        let now = Instant::now();
         let jobs = state.restores().jobs();
         self.jobs.retain(|copy, _| jobs.contains_key(copy));
         let mut order = jobs.range(self.last.next()..).chain(jobs.range(..=self.last)).map(|(copy, _)| *copy);
@@ -134,10 +136,12 @@ impl Scheduler {
         if let Some(partitions) = &mut partitions {
             partitions.start(copy).await?;
         }
-        let (before, started) = (self.copier.position(copy), Instant::now());
+        let before = self.copier.position(copy);
+        let started = Instant::now();
         let turn = self.copier.copy(copy, &spec, &mut job.pace).await;
         if self.copier.position(copy) != before {
-            (job.failing_since, job.reported) = (None, None);
+            job.failing_since = None;
+            job.reported = None;
         } else if turn.is_err() {
             job.failing_since.get_or_insert(started);
         }
@@ -171,7 +175,8 @@ impl Scheduler {
         let result = self.commit(RestoreOp::Finish(copy), stream).await;
         let failure = result.as_ref().err().map(|error| error.code);
         if failure.is_none_or(Code::may_have_had_effect) {
-            let (outcome, detail) = (failure.map_or("ok", Code::as_str), Some(audit_detail(&restore)));
+            let outcome = failure.map_or("ok", Code::as_str);
+            let detail = Some(audit_detail(&restore));
             self.restores.access.trail.record(&Entry {
                 outcome,
                 detail,

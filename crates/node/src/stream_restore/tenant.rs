@@ -41,14 +41,17 @@ pub(crate) async fn restore_tenant(
             && name.as_partition().is_none()
             && allowed(name)
     };
-    let (missing, started) = (find_missing(restores, request, &names).await?, Instant::now());
+    let missing = find_missing(restores, request, &names).await?;
+    let started = Instant::now();
     let mut page = TenantRestorePage::default();
     for (done, (name, origin)) in missing.into_iter().enumerate() {
         if done == PAGE_STREAMS || (done > 0 && started.elapsed() > PAGE_DURATION) {
             return Ok(page);
         }
         let mut one = RestoreRequest::new(StreamRef { tenant: request.tenant.clone(), name: name.clone() });
-        (one.as_of, one.rate, one.dry_run) = (request.as_of, request.rate, request.dry_run);
+        one.as_of = request.as_of;
+        one.rate = request.rate;
+        one.dry_run = request.dry_run;
         match restore_one(restores, &one, origin, on_start).await {
             Ok(restore) => page.restores.push(restore),
             Err(error) => page.skipped.push((name.clone(), error)),
@@ -99,7 +102,8 @@ async fn find_missing(
             "`as_of` can't be combined with `deleted_since`; omit one of them",
         ));
     }
-    let (tenant, since) = (&request.tenant, request.as_of.or(request.deleted_since).unwrap_or_default());
+    let tenant = &request.tenant;
+    let since = request.as_of.or(request.deleted_since).unwrap_or_default();
     let deletions = restores.history.deleted(tenant, names, usize::MAX).await?.events.into_iter();
     let mut deleted = BTreeMap::new();
     for event in deletions.filter(|event| event.time >= since) {

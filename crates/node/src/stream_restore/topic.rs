@@ -107,7 +107,8 @@ impl<'a> Partitions<'a> {
             else {
                 return Ok(());
             };
-            (self.parent, self.topic) = (started.parent, started.topic);
+            self.parent = started.parent;
+            self.topic = started.topic;
             let mut begins = Vec::new();
             for index in 1..self.topic.jobs {
                 match self.job(index) {
@@ -258,6 +259,7 @@ pub(super) fn add_partition(total: &mut StreamRestore, partition: &StreamRestore
     total.discarded.end = total.discarded.end.plus(discarded.end.since(discarded.start));
     total.bytes = total.bytes.saturating_add(*bytes);
     if total.error.is_none() && error.is_some() {
-        (total.state, total.error) = (RestoreState::Stalled, error.clone());
+        total.state = RestoreState::Stalled;
+        total.error = error.clone();
     }
 }

@@ -92,8 +92,8 @@ impl Topics {
         for (setting, value) in &new.settings {
             settings::change(&mut topic.settings, setting, &SettingChange::Set(value.clone()))?;
         }
-        let (config, shard) =
-            (settings::stream_config(&topic.settings, &new.config), self.directory.shard(name));
+        let config = settings::stream_config(&topic.settings, &new.config);
+        let shard = self.directory.shard(name);
         if !new.settings.contains_key(RETENTION_BYTES) {
             topic.settings.remove(RETENTION_BYTES);
         }

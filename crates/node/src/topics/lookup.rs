@@ -241,7 +241,8 @@ impl Lookup<'_> {
             return Err(ErrorCode::UnknownTopicOrPartition
                 .with(format!("topic {} has no partition {}", partition.topic, partition.index)));
         }
-        let (shard, name) = (self.directory.shard(&partition.stream), &partition.stream);
+        let shard = self.directory.shard(&partition.stream);
+        let name = &partition.stream;
         if self.view.is_live() && !is_ready(shard) {
             return Err(ErrorCode::NotLeaderOrFollower.into());
         }

@@ -45,7 +45,9 @@ async fn reconcile_topics(directory: &Directory) {
 
 /// The shard's topics and tombstones whose version is not in `done`. Outdated versions are removed from `done`.
 fn unreconciled(shard: &Shard, done: &mut BTreeSet<HybridTime>) -> Vec<(HybridTime, StreamRef)> {
-    let (state, known, mut due) = (shard.view.state.read(), std::mem::take(done), Vec::new());
+    let state = shard.view.state.read();
+    let known = std::mem::take(done);
+    let mut due = Vec::new();
     let topics = &state.kafka().topics;
     let live =
         topics.stored().iter().filter(|(_, topic)| topic.config.partitions > 1).filter_map(|(id, topic)| {

@@ -97,7 +97,8 @@ impl PastViews {
         before_loading: impl Future<Output = ()>,
     ) -> KafkaResult<View> {
         let cell = {
-            let (mut cache, used) = (self.cache.lock(), Instant::now());
+            let mut cache = self.cache.lock();
+            let used = Instant::now();
             let cached = cache.entry(time).or_insert_with(|| Cached { used, states: Arc::default() });
             cached.used = used;
             Arc::clone(&cached.states)

@@ -36,8 +36,8 @@ impl Target {
             .map(|(id, stream)| (topics.of(id, stream).into_owned(), stream.config.clone()));
         let tombstone = topics.tombstones().get(&(name.tenant.clone(), name.name.clone()));
         let both = || topic.iter().map(|(topic, _)| topic).chain(tombstone);
-        let (version, partitions) =
-            (both().map(|topic| topic.version).max()?, both().map(|topic| topic.config.partitions).max()?);
+        let version = both().map(|topic| topic.version).max()?;
+        let partitions = both().map(|topic| topic.config.partitions).max()?;
         let is_due = partitions > 1
             && !name.name.is_system()
             && state.restores().of_name(&name.tenant, &name.name).is_none();

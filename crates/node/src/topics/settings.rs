@@ -201,12 +201,14 @@ pub(super) fn stream_config(values: &Values, config: &StreamConfig) -> StreamCon
 
 /// A topic's explicit settings, including changes that were made through the native interfaces.
 pub(super) fn explicit(topic: &TopicConfig, config: &StreamConfig) -> Values {
-    let (mut values, implied) = (topic.settings.clone(), stream_config(&topic.settings, config));
+    let mut values = topic.settings.clone();
+    let implied = stream_config(&topic.settings, config);
     let number = |number: u64| number.min(i64::MAX.cast_unsigned()).to_string();
     let timestamps = config
         .timestamps
         .map(|policy| if policy == TimestampPolicy::Arrival { LOG_APPEND_TIME } else { CREATE_TIME });
-    let (age, bytes) = (config.retention.age_seconds, config.retention.bytes);
+    let age = config.retention.age_seconds;
+    let bytes = config.retention.bytes;
     for (name, agrees, native) in [
         (
             RETENTION_MS,
@@ -268,7 +270,8 @@ mod tests {
             (Some(2), None, Some(TimestampPolicy::Arrival))
         );
         assert_eq!(explicit(&topic, &config), topic.settings);
-        (config.retention.age_seconds, config.timestamps) = (Some(60), None);
+        config.retention.age_seconds = Some(60);
+        config.timestamps = None;
         assert_eq!(
             explicit(&topic, &config),
             [(RETENTION_MS.into(), "60000".into()), (RETENTION_BYTES.into(), "-1".into())].into()

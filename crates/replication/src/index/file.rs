@@ -111,7 +111,8 @@ pub fn encode(chunk: &Chunk) -> Vec<u8> {
 }
 
 fn put_pages(bytes: &mut Vec<u8>, first: Index, kind: PageKind, items: impl Iterator<Item = Vec<u8>>) {
-    let (mut page, mut number) = (Vec::with_capacity(ITEM * ITEMS_PER_PAGE), 0);
+    let mut page = Vec::with_capacity(ITEM * ITEMS_PER_PAGE);
+    let mut number = 0;
     let mut put = |page: &mut Vec<u8>| {
         bytes.extend_from_slice(page);
         bytes.extend_from_slice(&page_crc(first, kind, number, page).to_le_bytes());
@@ -174,11 +175,14 @@ impl Directory {
         }
         let found = ShardId::new(reader.u16()?);
         reader.u16()?;
-        let (begin, end) = (Index::new(reader.u64()?), Index::new(reader.u64()?));
+        let begin = Index::new(reader.u64()?);
+        let end = Index::new(reader.u64()?);
         let mut trailer = [0; TRAILER];
         file.read_exact_at(&mut trailer, len.saturating_sub(TRAILER as u64))?;
         let mut reader = Reader::new(WHAT, &trailer);
-        let (rows, streams, stored) = (reader.u32()?, reader.u32()?, reader.u32()?);
+        let rows = reader.u32()?;
+        let streams = reader.u32()?;
+        let stored = reader.u32()?;
         let start = HEADER as u64 + length(rows) + length(streams);
         let listed = u64::from(pages(streams)) * 8;
         if start + listed + TRAILER as u64 != len {
@@ -335,7 +339,8 @@ mod tests {
         durable::write_file(&disk, path, bytes)?;
         let file = disk.open_read(path)?;
         let directory = Directory::read(&file, SHARD, FIRST)?;
-        let (mut rows, mut streams) = (Vec::new(), Vec::new());
+        let mut rows = Vec::new();
+        let mut streams = Vec::new();
         for page in 0..pages(directory.rows) {
             rows.extend_from_slice(&directory.rows(&file, page)?);
         }

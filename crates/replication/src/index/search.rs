@@ -210,7 +210,8 @@ impl HotIndex {
         stream: StreamId,
         beyond: impl Fn(&StreamEnd) -> bool,
     ) -> Result<usize, Error> {
-        let (mut low, mut high) = (0, parts.len());
+        let mut low = 0;
+        let mut high = parts.len();
         while low < high {
             let middle = low + (high - low) / 2;
             let Some(part) = parts.get(middle) else { break };

@@ -40,7 +40,8 @@ const KINDS: [RequestKind; 14] = [
 
 #[test]
 fn request_envelopes_match_golden_file() {
-    let (cluster, body) = (Some(ClusterId::from_bytes([7; 16])), Bytes::from_static(b"body"));
+    let cluster = Some(ClusterId::from_bytes([7; 16]));
+    let body = Bytes::from_static(b"body");
     let requests =
         KINDS.map(|kind| Request { kind, cluster, to: 1, from: joined(2), time: TIME, body: body.clone() });
     let encoded: Vec<u8> = requests.iter().flat_map(Request::encode).collect();

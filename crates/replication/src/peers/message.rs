@@ -57,7 +57,8 @@ impl QuietShard {
     }
 
     fn decode_all(bytes: &[u8]) -> Result<Vec<Self>, DecodeError> {
-        let (mut reader, mut shards) = (Reader::new("quiet shards", bytes), Vec::new());
+        let mut reader = Reader::new("quiet shards", bytes);
+        let mut shards = Vec::new();
         for _ in 0..reader.count(18)? {
             let shard = ShardId::new(reader.u16()?);
             let last = EntryId { index: Index::new(reader.u64()?), term: Term::new(reader.u64()?) };
@@ -236,7 +237,8 @@ mod tests {
             ),
         ];
         for (message, kind, body) in cases {
-            let (kind, body) = (kind.into(), Bytes::copy_from_slice(body));
+            let kind = kind.into();
+            let body = Bytes::copy_from_slice(body);
             assert_eq!(message.encode(), (kind, body.clone()));
             assert_eq!(format!("{:?}", Message::decode(kind, body).unwrap()), format!("{message:?}"));
         }

@@ -60,7 +60,8 @@ mod tests {
 
     #[test]
     fn joined_id_differs_from_the_node_id_that_it_displays() {
-        let (joined, first) = (ReplicaId::joined_at(Index::new(3)), ReplicaId::from(NodeId::new(3)));
+        let joined = ReplicaId::joined_at(Index::new(3));
+        let first = ReplicaId::from(NodeId::new(3));
         assert_eq!((joined.get(), first.get()), ((1 << 47) + 3, 3));
         assert_eq!([joined.to_string(), first.to_string()], ["3", "3"]);
     }

@@ -167,14 +167,17 @@ impl PeerStatus {
             majority: reader.u64()?,
             closed: list(&mut reader, |reader| reader.u64().map(HybridTime::from_micros))?,
             reports: list(&mut reader, |reader| {
-                let (received, synced, kept) = (reader.u64()?, reader.u64()?, reader.u64()?);
+                let received = reader.u64()?;
+                let synced = reader.u64()?;
+                let kept = reader.u64()?;
                 let marks = list(reader, |reader| {
                     Ok((Index::new(reader.u64()?), ChainValue::from_bytes(reader.array()?)))
                 })?;
                 Ok(ReplicaReport { received, synced, kept, marks })
             })?,
             known: list(&mut reader, |reader| {
-                let (replica, address) = (reader.u64()?, reader.short_text()?.to_owned());
+                let replica = reader.u64()?;
+                let address = reader.short_text()?.to_owned();
                 Ok(KnownPeer { replica, address, kept: list(reader, Reader::u64)? })
             })?,
             reaches: list(&mut reader, Reader::u64)?,

@@ -207,7 +207,9 @@ impl Envelope {
         };
         let cluster = reader.array()?;
         let cluster = (cluster != [0; 16]).then(|| ClusterId::from_bytes(cluster));
-        let (to, from, time) = (reader.u64()?, reader.u64()?, HybridTime::from_micros(reader.u64()?));
+        let to = reader.u64()?;
+        let from = reader.u64()?;
+        let time = HybridTime::from_micros(reader.u64()?);
         let body = body.slice(reader.position()..);
         Ok(Self { kind, cluster, to, from, time, body })
     }
@@ -229,7 +231,8 @@ pub fn encode_response(time: HybridTime, response: &PeerResponse) -> Bytes {
 pub fn decode_response(bytes: &Bytes) -> Result<(HybridTime, PeerResponse), DecodeError> {
     let body = verify_checksum(bytes)?;
     let mut reader = Reader::new(WHAT, &body);
-    let (is_rejected, time) = (reader.bool()?, HybridTime::from_micros(reader.u64()?));
+    let is_rejected = reader.bool()?;
+    let time = HybridTime::from_micros(reader.u64()?);
     let body = body.slice(reader.position()..);
     Ok((time, if is_rejected { Err(String::from_utf8_lossy(&body).into_owned()) } else { Ok(body) }))
 }
@@ -245,7 +248,8 @@ fn verify_checksum(bytes: &Bytes) -> Result<Bytes, DecodeError> {
     let Some((body, crc)) = bytes.split_last_chunk::<CRC>() else {
         return Err(DecodeError::Truncated { what: WHAT, at: 0, needed: CRC });
     };
-    let (stored, computed) = (u32::from_le_bytes(*crc), crc32fast::hash(body));
+    let stored = u32::from_le_bytes(*crc);
+    let computed = crc32fast::hash(body);
     if stored != computed {
         return Err(DecodeError::Checksum { what: WHAT, stored, computed });
     }
@@ -280,7 +284,8 @@ mod tests {
             time: HybridTime::ZERO,
             body,
         };
-        let (mut chunks, entry) = (Chunks::default(), Bytes::from_static(b"entry"));
+        let mut chunks = Chunks::default();
+        let entry = Bytes::from_static(b"entry");
         chunks.push(entry.clone(), Some(crc32fast::hash(&entry)));
         chunks.push(Bytes::from_static(b" and more"), None);
         let sent = envelope(Bytes::new()).encode_with(chunks);

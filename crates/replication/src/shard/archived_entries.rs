@@ -50,7 +50,8 @@ impl ArchivedEntries {
         }
         let view = view.shard(shard).await.map_err(HistoryError::from)?;
         let range = range.start..range.end.min(view.tip().end);
-        let (mut found, mut bytes) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut bytes = 0;
         if !range.is_empty() {
             let mut entries = history.entries(&view, range);
             while bytes < max_bytes

@@ -84,7 +84,8 @@ impl Checkpoint {
     fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let truncated = DecodeError::Truncated { what: WHAT, at: 0, needed: 4 };
         let (body, crc) = bytes.split_last_chunk::<4>().ok_or(truncated)?;
-        let (stored, computed) = (u32::from_le_bytes(*crc), crc32fast::hash(body));
+        let stored = u32::from_le_bytes(*crc);
+        let computed = crc32fast::hash(body);
         if stored != computed {
             return Err(DecodeError::Checksum { what: WHAT, stored, computed });
         }
@@ -242,8 +243,11 @@ impl Checkpoints {
         // Only the caller applies entries, so the index is sealed exactly at the state's end.
         view.seal_index();
         let checkpoint = Checkpoint { state: view.state.read().clone(), membership: membership.clone() };
-        let (shard, end) = (checkpoint.state.shard(), checkpoint.state.end());
-        let (disk, directory, view) = (Arc::clone(&self.disk), self.directory.clone(), Arc::clone(view));
+        let shard = checkpoint.state.shard();
+        let end = checkpoint.state.end();
+        let disk = Arc::clone(&self.disk);
+        let directory = self.directory.clone();
+        let view = Arc::clone(view);
         let wal = self.wal.clone();
         self.write(Some(end), move || {
             view.index.write_sealed().map_err(io_error)?;

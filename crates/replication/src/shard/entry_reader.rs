@@ -70,7 +70,8 @@ impl EntryReader {
         if let Some(entries) = in_memory.map_err(ReadError::Wal)? {
             return Ok(entries);
         }
-        let (reader, wanted) = (self.clone(), range.clone());
+        let reader = self.clone();
+        let wanted = range.clone();
         let local = match self.blocking.run(move || reader.read_intact_prefix(wanted)).await? {
             Err(error) if is_corruption(&error) => error,
             read => return read.map_err(ReadError::Wal),

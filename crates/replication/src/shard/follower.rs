@@ -100,7 +100,8 @@ impl Shard {
         };
         if agrees {
             let mut contact = self.contact.lock();
-            (contact.heard, contact.quiet_leader) = (Some(Instant::now()), Some(leader));
+            contact.heard = Some(Instant::now());
+            contact.quiet_leader = Some(leader);
         }
         agrees
     }
@@ -173,7 +174,8 @@ impl Shard {
         let response = self.raft.append_entries(request).await?;
         if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
             let mut contact = self.contact.lock();
-            (contact.heard, contact.quiet_leader) = (Some(Instant::now()), None);
+            contact.heard = Some(Instant::now());
+            contact.quiet_leader = None;
         }
         Ok(response)
     }

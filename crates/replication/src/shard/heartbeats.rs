@@ -18,7 +18,8 @@ const QUIET_SLOWDOWN: u32 = 3;
 
 /// Sends heartbeats for active shards and `QuietShards` for the others, until it is dropped. Calls `after_beat` each time.
 pub async fn send_heartbeats(shards: &[Arc<Shard>], peers: &Peers, lease: Duration, after_beat: impl Fn()) {
-    let (interval, mut announcements) = (lease / BEATS, FuturesUnordered::new());
+    let interval = lease / BEATS;
+    let mut announcements = FuturesUnordered::new();
     loop {
         let mut quiet = BTreeMap::<ReplicaId, Vec<_>>::new();
         // While `cluster.lease` is being changed node by node, a peer may start an election sooner than this node would.
@@ -55,8 +56,8 @@ pub async fn send_heartbeats(shards: &[Arc<Shard>], peers: &Peers, lease: Durati
 
 /// Tells a follower which shards are quiet, and wakes those that it doesn't confirm.
 async fn announce(peers: &Peers, to: ReplicaId, shards: Vec<(&Shard, QuietShard)>, timeout: Duration) {
-    let (message, sent) =
-        (Message::QuietShards(shards.iter().map(|(_, claim)| *claim).collect()), TokioInstant::now());
+    let message = Message::QuietShards(shards.iter().map(|(_, claim)| *claim).collect());
+    let sent = TokioInstant::now();
     let confirmations = peers.send(to, &message, timeout).await.unwrap_or_default();
     for (position, (shard, claim)) in shards.into_iter().enumerate() {
         if confirmations.get(position) == Some(&1) {

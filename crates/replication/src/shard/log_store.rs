@@ -226,7 +226,8 @@ impl RaftLogReader<ShardRaft> for LogStore {
         let mut begin = entry_id(range.start());
         while begin.term < last.term {
             // Invariant: `low` is in the term of `begin`, and `high` is in a later term.
-            let (mut low, mut high) = (begin.index.get(), last.index.get());
+            let mut low = begin.index.get();
+            let mut high = last.index.get();
             while high - low > 1 {
                 let middle = low + (high - low) / 2;
                 if term_of(middle)? == begin.term {
@@ -285,7 +286,9 @@ impl RaftLogStorage<ShardRaft> for LogStore {
         I::IntoIter: Send,
     {
         let mut records = Vec::new();
-        let (mut proposals, mut replicated, mut end) = (Vec::new(), Vec::new(), None);
+        let mut proposals = Vec::new();
+        let mut replicated = Vec::new();
+        let mut end = None;
         for entry in entries {
             let id: EntryId = entry_id(&entry.log_id);
             records.push(Record::Entry { shard: self.shard, id, payload: to_log(&entry).payload().clone() });

@@ -211,7 +211,8 @@ impl Proposal {
                 None => resources.shares.push(share),
             }
         }
-        (resources.predicted, resources.permit) = (bases, None);
+        resources.predicted = bases;
+        resources.permit = None;
     }
 
     /// Whether each batch got its predicted offset.

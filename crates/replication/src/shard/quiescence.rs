@@ -80,7 +80,8 @@ impl Quiescence {
 
     /// What to send at this beat. `leader` is `None` if this replica doesn't lead.
     pub fn beat(&self, leader: Option<Observation>) -> Beat {
-        let (mut state, now) = (self.state.lock(), Instant::now());
+        let mut state = self.state.lock();
+        let now = Instant::now();
         state.take_if(|state| leader.is_none_or(|leader| leader.term != state.term));
         let Some(Observation { term, replicated, all_respond, acknowledged }) = leader else {
             return Beat::Silent;

@@ -35,7 +35,8 @@ pub async fn check_member_replica(
     disk: &dyn Disk,
     checkpoints: &Path,
 ) -> io::Result<()> {
-    let (shard, log) = (reader.shard, reader.wal.log_state(reader.shard));
+    let shard = reader.shard;
+    let log = reader.wal.log_state(reader.shard);
     let checkpoint = match Checkpoint::load(disk, checkpoints, shard) {
         Err(_) if log.purged.is_none() => None,
         loaded => loaded?,

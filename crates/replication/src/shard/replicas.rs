@@ -66,8 +66,10 @@ impl Shard {
             let job = Job::Own(EntryBody::Archived { manifest, end }, Waiter::for_outcome(sender));
             jobs.upgrade()?.send(job).ok().map(|()| outcome)
         };
-        let (raft, term, archived, lease) =
-            (self.raft.clone(), self.term(), self.archived.subscribe(), self.lease);
+        let raft = self.raft.clone();
+        let term = self.term();
+        let archived = self.archived.subscribe();
+        let lease = self.lease;
         let is_needed = move || {
             *archived.borrow() <= end
                 && raft.is_leader()
@@ -225,7 +227,8 @@ impl Shard {
 
     /// On the leader: the replicas that are responsive and nearly caught up.
     pub fn caught_up_replicas(&self) -> BTreeSet<ReplicaId> {
-        let (behind, responsive) = (self.replication_lag(), self.responsive_replicas(hold_time(self.lease)));
+        let behind = self.replication_lag();
+        let responsive = self.responsive_replicas(hold_time(self.lease));
         let is_caught_up = |node: &ReplicaId| {
             responsive.contains(node) && behind.get(node).is_some_and(|lacks| *lacks <= CAUGHT_UP_LAG)
         };

@@ -97,7 +97,8 @@ fn write_append_head(request: &AppendEntriesRequest<ShardRaft>, out: &mut Writer
 
 /// The same bytes as [`Request::encode_for`], in chunks that share the entries' payloads and their checksums.
 pub(super) fn append_chunks(shard: ShardId, request: &AppendEntriesRequest<ShardRaft>) -> Chunks {
-    let (mut chunks, mut head) = (Chunks::default(), Writer::new());
+    let mut chunks = Chunks::default();
+    let mut head = Writer::new();
     write_append_head(request, head.u16(shard.get()));
     chunks.push(head.into_bytes().into(), None);
     for entry in &request.entries {
@@ -126,7 +127,8 @@ impl Body for AppendEntriesRequest<ShardRaft> {
 
     fn read(reader: &mut Reader<'_>, bytes: &Bytes) -> Result<Self, DecodeError> {
         let vote = RaftVote::read(reader, bytes)?;
-        let (prev_log_id, leader_commit) = (read_id(reader)?, read_id(reader)?);
+        let prev_log_id = read_id(reader)?;
+        let leader_commit = read_id(reader)?;
         let mut entries = Vec::new();
         for _ in 0..reader.count(17)? {
             let id = read_present_id(reader)?;
@@ -283,7 +285,8 @@ impl Body for InstallSnapshot {
     }
 
     fn read(reader: &mut Reader<'_>, bytes: &Bytes) -> Result<Self, DecodeError> {
-        let (vote, last) = (RaftVote::read(reader, bytes)?, entry_id(&read_present_id(reader)?));
+        let vote = RaftVote::read(reader, bytes)?;
+        let last = entry_id(&read_present_id(reader)?);
         Ok(Self { vote, last, membership: decode_stored_membership(reader.long_bytes()?)? })
     }
 }

@@ -232,7 +232,9 @@ impl Draft {
             let (shares, out) = shares.into_iter().partition(stays);
             return (Self { body, shares, keep }, out);
         };
-        let (mut kept, mut still, mut out) = (Vec::new(), Vec::new(), Vec::new());
+        let mut kept = Vec::new();
+        let mut still = Vec::new();
+        let mut out = Vec::new();
         for (share, part) in parts(shares, &items) {
             if stays(&share) {
                 still.push(Share { first: kept.len(), ..share });
@@ -353,7 +355,8 @@ impl Sequencer {
         last: &mut HybridTime,
         permit: Permit,
     ) -> Result<Permit, NotProposed> {
-        let ((sender, outcome), keep) = (oneshot::channel(), kept(&op));
+        let (sender, outcome) = oneshot::channel();
+        let keep = kept(&op);
         let share = Share { first: 0, waiting: Waiter::for_outcome(sender), is_forwarded: false };
         self.reserve_and_propose(term, Draft::with(EntryBody::Control(op), keep, share), last, permit).await;
         let deposed = || NotProposed::NotLeader(self.shard);
@@ -435,7 +438,9 @@ impl Sequencer {
 
     /// Coalesces `job` and the appends that are queued after it.
     fn coalesce(&mut self, job: Job, held_back: &mut Option<Job>) -> Draft {
-        let (mut items, mut shares, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut items = Vec::new();
+        let mut shares = Vec::new();
+        let mut bytes = 0;
         let mut next = Some(job);
         while let Some(job) = next.take() {
             match job {

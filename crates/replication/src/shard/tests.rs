@@ -19,7 +19,8 @@ use crate::index::page_cache;
 fn context(node: u64, disk: &SimDisk) -> ShardContext {
     let node = NodeId::new(node);
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-    let (checkpoints, index) = (PathBuf::from("/checkpoint"), PathBuf::from("/index"));
+    let checkpoints = PathBuf::from("/checkpoint");
+    let index = PathBuf::from("/index");
     for folder in [&checkpoints, &index] {
         disk.create_dir(folder).unwrap();
     }

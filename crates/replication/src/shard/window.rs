@@ -129,7 +129,8 @@ impl Window {
         let mut tail = self.tail.lock();
         let state = self.view.state.read();
         tail.forget_while(|past| past.term != id.term || past.index < state.end());
-        let (effects, mut bases) = (effects(entry.body()), Vec::new());
+        let effects = effects(entry.body());
+        let mut bases = Vec::new();
         for &(effect, amount) in &effects {
             let stream = match effect {
                 Effect::Adds(stream) if tail.sum(Effect::Obscures(stream)) == 0 => {

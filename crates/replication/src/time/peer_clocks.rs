@@ -100,7 +100,8 @@ impl PeerClocks {
         let others = voters.iter().filter(|voter| **voter != me);
         let mut offsets: Vec<Offset> = others.filter_map(|voter| Some(self.0.get(voter)?.offset)).collect();
         offsets.sort_unstable_by(|one, other| other.cmp(one));
-        let (majority, own) = (voters.len() / 2 + 1, offset_of(local.wall, local.monotonic));
+        let majority = voters.len() / 2 + 1;
+        let own = offset_of(local.wall, local.monotonic);
         let known: Vec<Offset> = offsets.iter().copied().chain(voters.contains(&me).then_some(own)).collect();
         if let Some(time) = time_without_slow_clocks(&known, majority, offset_of(local.log, local.monotonic))
         {
@@ -123,7 +124,8 @@ impl PeerClocks {
 fn time_without_slow_clocks(known: &[Offset], majority: usize, log: Offset) -> Option<Offset> {
     let (slow, others): (Vec<Offset>, Vec<Offset>) =
         known.iter().partition(|clock| **clock < log - micros(JUMP_THRESHOLD));
-    let (latest_slow, earliest_other) = (slow.iter().max()?, others.iter().min()?);
+    let latest_slow = slow.iter().max()?;
+    let earliest_other = others.iter().min()?;
     let is_undecided = slow.len() < majority && others.len() < majority;
     (is_undecided && earliest_other - log < log - latest_slow).then_some(*earliest_other)
 }

@@ -15,7 +15,8 @@ pub(crate) fn has_timestamp(name: &BranchName) -> bool {
 /// The default name for a branch of `parent` at `time`, such as `main-20261121t142959-000123`. A timestamp at the end of the parent's name
 /// is replaced.
 pub fn default_name(parent: &BranchName, time: HybridTime) -> BranchName {
-    let (copy, number) = (false, 1);
+    let copy = false;
+    let number = 1;
     numbered(parent, time, copy, number)
 }
 

@@ -133,7 +133,8 @@ impl BranchFacts {
 impl ArchiveProgress {
     /// Reads the progress of `view`, whose recovery point is `latest`.
     pub(crate) async fn of(view: &BranchView, latest: HybridTime) -> Result<Self> {
-        let (mut last, mut ends) = (HybridTime::ZERO, Vec::new());
+        let mut last = HybridTime::ZERO;
+        let mut ends = Vec::new();
         for shard in view.shard_ids() {
             let tip = view.end(shard).await?;
             last = last.max(tip.time);

@@ -48,7 +48,8 @@ pub async fn undelete_branch(store: &Store, branch: &BranchName, dry_run: bool) 
 
 /// Step 2.
 async fn check(view: &BranchView, marker: &DeletionMarker) -> Result<()> {
-    let (store, branch) = (view.store(), view.branch());
+    let store = view.store();
+    let branch = view.branch();
     let Some(floor) = Floor::newest(store).await? else { return Ok(()) };
     let has_lapsed = floor.kept(branch).is_none();
     if has_lapsed && branch.lapses() && ClosedTimes::of(view).await?.latest().max(branch.created) < floor.time
@@ -83,7 +84,8 @@ async fn position(view: &BranchView, floor: &Floor) -> Result<Kept> {
     if time <= start.time {
         return Ok(start);
     }
-    let (history, mut ends) = (plan::history(view), Vec::new());
+    let history = plan::history(view);
+    let mut ends = Vec::new();
     for shard in view.shard_ids() {
         match history.cut_at_time(&view.shard(shard).await?, time).await {
             Ok(end) => ends.push(end.max(start.end(shard))),
@@ -103,13 +105,16 @@ async fn noted_segments(
     shard: ShardId,
     cut: Index,
 ) -> Result<BTreeMap<BranchName, Vec<ViewRow>>> {
-    let (store, rows) = (view.store(), view.shard(shard).await?);
+    let store = view.store();
+    let rows = view.shard(shard).await?;
     let needs = plan::history(view).needs(&rows, cut).await?;
     if let Some(doubt) = &needs.doubt {
         check_not_expired(view, doubt).await?;
     }
-    let (mut present, mut notes) = (Present::new(store), ExpiryRecords::default());
-    let (mut cursor, mut noted) = (rows.cursor(needs.start(), None), BTreeMap::<_, Vec<_>>::new());
+    let mut present = Present::new(store);
+    let mut notes = ExpiryRecords::default();
+    let mut cursor = rows.cursor(needs.start(), None);
+    let mut noted = BTreeMap::<_, Vec<_>>::new();
     while let Some(row) = cursor.next().await? {
         if needs.has(&row) && notes.is_expired(store, &row).await? {
             if present.size_of(&row).await?.is_none() {

@@ -31,7 +31,8 @@ pub(super) async fn compare(
     let options = HistoryOptions { mirror: Some(data.join("hydrated")), ..HistoryOptions::default() };
     let downloaded =
         History::new(view.store().clone(), plan.archive, SegmentCache::new(CACHE_BYTES), options);
-    let (mut tenants, mut expected_names) = (BTreeSet::new(), BTreeSet::new());
+    let mut tenants = BTreeSet::new();
+    let mut expected_names = BTreeSet::new();
     for planned in &plan.shards {
         let rows = view.readable(planned.shard).await?;
         let state = plan::history(view).state_at(&rows, planned.cut.end).await?;
@@ -42,8 +43,8 @@ pub(super) async fn compare(
         let records: u64 = streams.iter().map(|(_, stream)| stream.next.since(stream.trimmed)).sum();
         let bytes_per_record = planned.reach.unwrap_or_default().bytes / records.max(1);
         for (id, stream) in streams {
-            let (client, name) =
-                (client.with_tenant(stream.tenant.clone()), format!("{}/{}", stream.tenant, stream.name));
+            let client = client.with_tenant(stream.tenant.clone());
+            let name = format!("{}/{}", stream.tenant, stream.name);
             let comparison = StreamComparison { client, name, id, stream };
             comparison.description().await?;
             report.cursors += comparison.cursors().await?;
@@ -135,7 +136,8 @@ impl StreamComparison<'_> {
     async fn records(&self, history: &History, rows: &ShardView, mut count: impl FnMut(u64)) -> Result<()> {
         let Self { client, name, id, stream } = self;
         let mut archived = history.stream(rows, *id, stream.trimmed..stream.next);
-        let (mut served, mut next) = (client.reader(&stream.name, ReadOptions::default()), stream.trimmed);
+        let mut served = client.reader(&stream.name, ReadOptions::default());
+        let mut next = stream.trimmed;
         loop {
             let expected = archived
                 .next()

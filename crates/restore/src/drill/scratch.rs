@@ -59,7 +59,8 @@ impl Scratch {
 
     /// Marks the restored data directory as a drill's, and creates the empty directory that the node gets as its archive.
     pub(super) fn prepare_for_node(&self, archive: &str) -> Result<()> {
-        let (marker, archive) = (self.data().join(datadir::DRILL), self.root.join(archive));
+        let marker = self.data().join(datadir::DRILL);
+        let archive = self.root.join(archive);
         File::create(&marker).map_err(failed("create", &marker))?;
         fs::create_dir(&archive).map_err(failed("create", &archive))
     }

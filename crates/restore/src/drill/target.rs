@@ -52,7 +52,8 @@ async fn restorable(view: &BranchView) -> Result<RangeInclusive<HybridTime>> {
 fn choose(last: Option<&DrillReport>, restorable: RangeInclusive<HybridTime>, random: u64) -> Target {
     match last.filter(|_| !restorable.is_empty()) {
         Some(last) if last.passed() && last.latest => {
-            let (first, end) = (restorable.start().as_micros(), restorable.end().as_micros());
+            let first = restorable.start().as_micros();
+            let end = restorable.end().as_micros();
             Target::Time(HybridTime::from_micros(first + random % (end - first).saturating_add(1)))
         }
         // A drill of another time could pass, and would clear the alert although nothing was repaired.
@@ -81,8 +82,9 @@ mod tests {
             (false, false, 9, 10, Target::Latest),
         ] {
             let mut last = DrillReport::default();
-            (last.latest, last.target_time, last.failure) =
-                (latest, Some(at(time)), (!passed).then(String::new));
+            last.latest = latest;
+            last.target_time = Some(at(time));
+            last.failure = (!passed).then(String::new);
             assert_eq!(choose(Some(&last), at(first)..=at(19), 103), expected, "{last:?}");
         }
     }

@@ -35,7 +35,8 @@ impl Topics {
                 && !stream.name.is_system()
                 && topic.config != TopicConfig::default()
             {
-                let (tenant, name) = (stream.tenant.clone(), stream.name.clone());
+                let tenant = stream.tenant.clone();
+                let name = stream.name.clone();
                 let TopicConfig { partitions, settings } = topic.config.clone();
                 let definition =
                     TopicDefinition { partitions, settings, config: Some(stream.config.clone()) };

@@ -102,10 +102,14 @@ pub(super) async fn fetch(
     };
     let wanted = wanted(view, &details.plan).await?;
     let parallelism = options.parallelism.clamp(1, MAX_PARALLELISM);
-    let (store, disk, hydrated, on) =
-        (view.store().clone(), Arc::clone(dir.disk()), dir.hydrated(), options.blocking);
+    let store = view.store().clone();
+    let disk = Arc::clone(dir.disk());
+    let hydrated = dir.hydrated();
+    let on = options.blocking;
     let requests = wanted.map_ok(move |wanted| {
-        let (store, disk, path) = (store.clone(), Arc::clone(&disk), hydrated.join(wanted.key().to_string()));
+        let store = store.clone();
+        let disk = Arc::clone(&disk);
+        let path = hydrated.join(wanted.key().to_string());
         async move {
             let location = if is_present(on, &disk, &path, wanted.bytes()).await? {
                 Location::Disk
@@ -142,7 +146,8 @@ pub(super) async fn outline(view: &BranchView, dir: &DataDir, options: &HydrateO
         }
     }
     for (key, bytes) in objects {
-        let (disk, path) = (Arc::clone(dir.disk()), dir.outline().join(key.to_string()));
+        let disk = Arc::clone(dir.disk());
+        let path = dir.outline().join(key.to_string());
         let write = {
             let path = path.clone();
             move || {
@@ -255,7 +260,8 @@ impl Downloader<'_> {
                     hasher.update(piece);
                 })
                 .await?;
-                let (found, expected) = (Hash::from_bytes(hasher.finalize().into()), snapshot.row.hash);
+                let found = Hash::from_bytes(hasher.finalize().into());
+                let expected = snapshot.row.hash;
                 if found == expected {
                     return Ok(());
                 }
@@ -272,7 +278,8 @@ impl Downloader<'_> {
     async fn sync_ancestors(&self, path: &Path) -> Result<()> {
         for folder in path.ancestors().skip(1).take_while(|folder| folder.starts_with(&self.hydrated)) {
             if self.synced_dirs.lock().await.insert(folder.to_owned()) {
-                let (disk, at) = (Arc::clone(&self.disk), folder.to_owned());
+                let disk = Arc::clone(&self.disk);
+                let at = folder.to_owned();
                 self.blocking(folder, "fsync", move || disk.sync_dir(&at)).await?;
             }
         }
@@ -280,7 +287,8 @@ impl Downloader<'_> {
     }
 
     async fn stage(&self, path: &Path) -> Result<Staged> {
-        let (disk, at) = (Arc::clone(&self.disk), path.to_owned());
+        let disk = Arc::clone(&self.disk);
+        let at = path.to_owned();
         let create = move || {
             if let Some(folder) = at.parent() {
                 disk.create_dir(folder)?;
@@ -308,7 +316,8 @@ impl Downloader<'_> {
                 Location::Disk | Location::Archive => self.store.get_pieces(&key, at..end).await?,
             };
             pieces.iter().for_each(|piece| seen(piece));
-            let (file, length) = (Arc::clone(file), end.saturating_sub(at));
+            let file = Arc::clone(file);
+            let length = end.saturating_sub(at);
             self.blocking(&self.hydrated.join(key.to_string()), "write", move || {
                 write_in_parts(&file, &pieces, at)
             })
@@ -323,7 +332,8 @@ impl Downloader<'_> {
     ///
     /// Runs on a blocking thread, so that hashing and decompression can use every core.
     async fn verify(&self, row: &ViewRow, file: &File) -> Result<()> {
-        let (archive, row) = (self.archive, row.clone());
+        let archive = self.archive;
+        let row = row.clone();
         let source = DiskSource { name: row.key().to_string(), file: Arc::clone(file) };
         let prove = async move { row.open_from(Arc::new(source), archive).await?.verify_full().await };
         match self.options.blocking.run(move || block_on(prove)).await {
@@ -363,7 +373,8 @@ impl Downloader<'_> {
 }
 
 async fn is_present(on: Blocking, disk: &Arc<dyn Disk>, path: &Path, bytes: u64) -> Result<bool> {
-    let (disk, at) = (Arc::clone(disk), path.to_owned());
+    let disk = Arc::clone(disk);
+    let at = path.to_owned();
     let found = move || match disk.open_read(&at) {
         Ok(file) => file.len().map(|len| len == bytes),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),

@@ -9,7 +9,8 @@ use crate::{Plan, Result, plan};
 ///
 /// It replays only shards whose manifests leave a doubt. In a finalized archive, that is usually just the small meta shard.
 pub(super) async fn at_restore_position(view: &BranchView, plan: &Plan) -> Result<FeatureLevel> {
-    let (history, mut level) = (plan::history(view), FeatureLevel::BASE);
+    let history = plan::history(view);
+    let mut level = FeatureLevel::BASE;
     for planned in &plan.shards {
         if view.highest_level(planned.shard).await? > level {
             let rows = view.readable(planned.shard).await?;

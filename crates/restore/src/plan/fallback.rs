@@ -20,10 +20,12 @@ pub(crate) async fn check_readable_to_end(view: &BranchView, closed: &ClosedTime
     for shard in view.shard_ids() {
         let end = view.shard(shard).await?.tip().end;
         let Some(later) = closed.beyond.get(&shard) else { continue };
-        let (store, branch) = (view.store(), view.branch().name.clone());
+        let store = view.store();
+        let branch = view.branch().name.clone();
         let next = ObjectKey::Manifest { branch, shard, number: view.log(shard).await?.next_number() };
         if uncommitted(store, &next, end).await?.is_some() {
-            let (key, later) = (next.to_string().into(), later.to_string().into());
+            let key = next.to_string().into();
+            let later = later.to_string().into();
             return Err(
                 duramen_archive::Error::MissingManifest { key, later, url: Arc::clone(store.url()) }.into()
             );
@@ -72,7 +74,8 @@ async fn first_unusable_segment(
     damaged: &BTreeSet<String>,
 ) -> Result<Option<ViewRow>> {
     let mut cursor = view.readable(shard).await?.cursor(duramen_types::Index::ZERO, None);
-    let (mut present, mut notes) = (Present::new(view.store()), ExpiryRecords::default());
+    let mut present = Present::new(view.store());
+    let mut notes = ExpiryRecords::default();
     while let Some(row) = cursor.next().await? {
         let is_there = present.size_of(&row).await? == Some(row.row.bytes)
             || notes.is_expired(view.store(), &row).await?;

@@ -89,7 +89,9 @@ pub(super) fn begin(dir: &DataDir, store: &Store, branch: &BranchName, repair: &
 pub(super) fn finish(dir: &DataDir, repair: RepairState) -> Result<RepairReport> {
     let disk = &**dir.disk();
     remove(dir, &dir.root().join(ACTIVATION_FILE))?;
-    let (aside, staged, wal) = (dir.root().join(&repair.aside), dir.root().join(STAGED_WAL_DIR), dir.wal());
+    let aside = dir.root().join(&repair.aside);
+    let staged = dir.root().join(STAGED_WAL_DIR);
+    let wal = dir.wal();
     let is_there = |path: &Path| disk.list(path).is_ok();
     let renamed = |path: &Path, result: std::io::Result<()>| {
         result.map_err(|source| Error::Io { action: "rename", path: path.to_owned(), source })

@@ -159,7 +159,8 @@ mod tests {
 
     #[test]
     fn entries_copied_forward_keep_their_successors() {
-        let (shard, mut recovered) = (ShardId::new(1), RecoveredWal::default());
+        let shard = ShardId::new(1);
+        let mut recovered = RecoveredWal::default();
         let blank = Entry::new(EntryHead { time: HybridTime::ZERO, body: EntryBody::Blank });
         // The segment with the originals of 5 and 6 was deleted after the WAL had copied them.
         for index in [7, 5, 6] {

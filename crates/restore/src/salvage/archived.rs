@@ -41,7 +41,8 @@ impl Archive {
     ///
     /// With `prefers_survivor` there is a single survivor, and the archive counts only as far as that survivor agrees with it.
     pub(super) async fn bases(&self, survivors: &Survivors, prefers_survivor: bool) -> Result<Vec<Base>> {
-        let (history, mut bases) = (plan::history(&self.view), Vec::new());
+        let history = plan::history(&self.view);
+        let mut bases = Vec::new();
         for (shard, rows) in survivors.shard_ids().zip(&self.shards) {
             let mut divergences = Vec::new();
             for replica in survivors.replicas(shard) {
@@ -84,7 +85,8 @@ impl Archive {
 ///
 /// Stops at the first timed entry that is the same in both, since two histories never rejoin. This usually reads one page.
 async fn divergence(history: &History, rows: &ShardView, replica: &Replica) -> Result<Option<Divergence>> {
-    let (mut page, mut divergence) = (Vec::<EntryRow>::new(), None::<Divergence>);
+    let mut page = Vec::<EntryRow>::new();
+    let mut divergence = None::<Divergence>;
     for (index, slot) in replica.entries.range(..rows.tip().end).rev() {
         if page.first().is_none_or(|first| first.id.index > *index) {
             page = entry_page(history, rows, *index).await?;

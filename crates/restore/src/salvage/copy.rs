@@ -85,8 +85,10 @@ pub(super) async fn write(
 ) -> Result<FeatureLevel> {
     let mut level = FeatureLevel::BASE;
     let blocking = options.restore.blocking;
-    let (disk, folder) = (Arc::clone(dir.disk()), dir.wal());
-    let (clock, random) = (Arc::clone(&options.clock), options.random.clone());
+    let disk = Arc::clone(dir.disk());
+    let folder = dir.wal();
+    let clock = Arc::clone(&options.clock);
+    let random = options.random.clone();
     let wal = Arc::new(run(blocking, move || Ok(NewWal::create(disk, &folder, node, clock, random)?)).await?);
     for (position, (base, selection)) in tails.iter().enumerate() {
         let shard = base.shard;
@@ -134,7 +136,8 @@ pub(super) async fn read_batch(
 }
 
 pub(super) fn next_batch(locations: &mut impl Iterator<Item = Located>) -> Option<Vec<Located>> {
-    let (mut batch, mut bytes) = (Vec::new(), 0);
+    let mut batch = Vec::new();
+    let mut bytes = 0;
     while bytes < BATCH_BYTES
         && batch.len() < BATCH_ENTRIES
         && let Some(next) = locations.next()
@@ -209,7 +212,8 @@ impl ShardWriter {
     }
 
     async fn flush(&mut self) -> Result<()> {
-        let (wal, records) = (Arc::clone(&self.wal), std::mem::take(&mut self.pending));
+        let wal = Arc::clone(&self.wal);
+        let records = std::mem::take(&mut self.pending);
         self.pending_bytes = 0;
         run(self.blocking, move || Ok(wal.write(records)?)).await
     }

@@ -90,8 +90,9 @@ impl Description {
                 if owner.is_some_and(|owner| owner.cluster == node.cluster) {
                     let Identity { archive, shards, .. } =
                         Identity::open(store).await.map_err(Error::from)?;
-                    (node.archive, node.branch, node.shards) =
-                        (Some(archive), Some(branch.to_string()), shards);
+                    node.archive = Some(archive);
+                    node.branch = Some(branch.to_string());
+                    node.shards = shards;
                     return Ok(());
                 }
             }

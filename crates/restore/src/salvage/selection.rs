@@ -27,7 +27,8 @@ pub(super) struct Base {
 impl Base {
     /// The base of a shard without an archive.
     pub(super) fn empty(shard: ShardId, survivors: usize) -> Self {
-        let (point, divergences) = (HistoryPoint::genesis(shard), vec![None; survivors]);
+        let point = HistoryPoint::genesis(shard);
+        let divergences = vec![None; survivors];
         Self { shard, point, closed: HybridTime::ZERO, divergences, archived: Index::ZERO }
     }
 }
@@ -96,7 +97,8 @@ pub(super) fn select(base: &Base, replicas: &[&Replica]) -> Result<Selection, Co
     let best = candidates.into_iter().enumerate().rev().max_by_key(|(_, candidate)| candidate.last());
     let (source, best) = best.filter(|(_, best)| best.last().is_some()).unzip();
     let best = best.unwrap_or_default();
-    let (last, entries) = (best.last(), best.entries);
+    let last = best.last();
+    let entries = best.entries;
     let end = last.map_or(base.point.end, |(_, index)| index.next());
 
     let known_committed = replicas.iter().map(|replica| replica.committed_end()).max().unwrap_or_default();
@@ -176,7 +178,9 @@ fn candidate(
             break;
         }
         candidate.entries.push((holder, slot));
-        (index, term, time) = (index.next(), slot.id.term, slot.time.unwrap_or(time));
+        index = index.next();
+        term = slot.id.term;
+        time = slot.time.unwrap_or(time);
     }
     Ok(candidate)
 }

@@ -146,7 +146,8 @@ impl Survivors {
     pub(super) async fn check_archive(&self, binding: &Binding, store: &Store) -> Result<()> {
         let Identity { archive: found, shards, .. } = Identity::open(store).await.map_err(Error::from)?;
         if found != binding.archive {
-            let (dir, url) = (binding.dir.clone(), Arc::clone(store.url()));
+            let dir = binding.dir.clone();
+            let url = Arc::clone(store.url());
             return Err(Error::OtherArchive { dir, url, expected: binding.archive, found }.into());
         }
         if shards != self.shards {
@@ -178,8 +179,8 @@ impl Survivor {
         if exists("restore.json") && !exists("activated.json") {
             return Err(SalvageError::UnfinishedSurvivor { dir: dir.to_owned() });
         }
-        let (damage, (replicas, segments)) =
-            (description.damage.iter().cloned().collect(), Default::default());
+        let damage = description.damage.iter().cloned().collect();
+        let (replicas, segments) = Default::default();
         Ok(Self { dir: dir.to_owned(), description, damage, replicas, segments, _lock: lock })
     }
 
@@ -276,7 +277,8 @@ fn agreed<'a, T: PartialEq + ToString>(
 
 /// Rejects a survivor that is named twice, and a target that is a survivor or lies within one.
 fn check_paths(from: &[PathBuf], to: &Path) -> Result<()> {
-    let (target, mut seen) = (resolve(to), Vec::new());
+    let target = resolve(to);
+    let mut seen = Vec::new();
     for dir in from {
         let resolved = resolve(dir);
         if target.starts_with(&resolved) {

@@ -23,7 +23,8 @@ enum TargetOutcome {
 /// The records of a branch at its end, sorted by stream and offset.
 async fn records(world: &World, of: &str) -> Vec<(String, u64, String)> {
     let mut out = Vec::new();
-    let (jsonl, observer) = (ExportFormat::Jsonl, Observer::default());
+    let jsonl = ExportFormat::Jsonl;
+    let observer = Observer::default();
     export(&world.store, &name(of), &Target::Latest, &Streams::All, jsonl, &mut out, &observer)
         .await
         .unwrap();
@@ -52,7 +53,8 @@ fn segments(dir: &Path) -> BTreeSet<String> {
 async fn check(world: &World, time: HybridTime, outcome: TargetOutcome, number: usize) {
     let what = format!("{time}, {outcome:?}");
     let before = world.keys().await;
-    let (branched, hydrated) = (name(&format!("branch-{number}")), name(&format!("hydrate-{number}")));
+    let branched = name(&format!("branch-{number}"));
+    let hydrated = name(&format!("hydrate-{number}"));
     let dir = tempfile::tempdir().unwrap();
     let target = Target::Time(time);
     let options = BranchOptions::default();

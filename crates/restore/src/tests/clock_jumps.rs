@@ -26,7 +26,8 @@ struct Log {
 
 impl Log {
     async fn new() -> Self {
-        let (directory, clock) = (tempfile::tempdir().unwrap(), TestClock::at(at(0)));
+        let directory = tempfile::tempdir().unwrap();
+        let clock = TestClock::at(at(0));
         let store =
             Store::in_directory(directory.path().to_owned(), Arc::clone(&clock) as _, Random::from_seed(7));
         Identity::open_or_create(&store, SHARDS).await.unwrap();
@@ -86,7 +87,8 @@ async fn target_inside_a_jump_is_rejected_with_the_position_before_it() {
     // The store's clock is no help here.
     log.append(at(HOUR + 20 * SECOND), at(2 * HOUR)).await;
 
-    let (target, now) = (at(30 * SECOND), at(40 * SECOND));
+    let target = at(30 * SECOND);
+    let now = at(40 * SECOND);
     assert!(log.is_rejected(target, now).await);
     let jump = clock_jump(&log.view(now).await, target).await.unwrap().unwrap();
     for before in [Target::Position(jump.position), Target::Time(jump.before)] {

@@ -241,7 +241,8 @@ async fn unknown_branch_resolves_to_itself() {
 async fn interrupted_restore_remembers_parent_and_copy_flag() {
     let (main, _) = World::filled().await;
     let directory = tempfile::tempdir().unwrap();
-    let (to, copy) = (directory.path().join("data"), directory.path().join("copy"));
+    let to = directory.path().join("data");
+    let copy = directory.path().join("copy");
     let options = HydrateOptions::new(NodeId::new(1));
     let of_copy = HydrateOptions { copy: true, ..options.clone() };
     assert_eq!(begun(&to, &options).unwrap(), None);

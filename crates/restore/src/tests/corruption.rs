@@ -24,7 +24,8 @@ fn folder(key: &ObjectKey) -> String {
 /// reports for both branches.
 async fn everything() -> World {
     let (mut world, latest) = World::filled().await;
-    let (main, options) = (name("main"), BranchOptions::default());
+    let main = name("main");
+    let options = BranchOptions::default();
     branch(&world.store, &main, Some(&name("other")), &Target::Time(latest), &options).await.unwrap();
     let clock = world.clock.clone();
     let mut other = World::on(world.store.clone(), clock, "other", ClusterId::from_bytes([2; 16])).await;
@@ -186,7 +187,8 @@ async fn stored_report_enables_incremental_verify() {
     assert!(third.verdict.findings.iter().any(|finding| finding.key == key.to_string()), "{third:?}");
     // Corruption in a range that an earlier report covers is reported again until it is fixed.
     let old = world.keys().await.into_iter().find(|key| matches!(key, ObjectKey::Segment { .. })).unwrap();
-    let (good, mut bad) = (world.read(&old).await, world.read(&old).await.to_vec());
+    let good = world.read(&old).await;
+    let mut bad = world.read(&old).await.to_vec();
     bad[40] ^= 1;
     world.replace(&old, Some(bad.into())).await;
     for options in [options, since.clone(), since] {

@@ -12,8 +12,10 @@ use crate::{
 };
 
 async fn exported(world: &World, target: &Target) -> String {
-    let (mut out, observer) = (Vec::new(), Observer::default());
-    let (main, jsonl) = (name("main"), ExportFormat::Jsonl);
+    let mut out = Vec::new();
+    let observer = Observer::default();
+    let main = name("main");
+    let jsonl = ExportFormat::Jsonl;
     export(&world.store, &main, target, &Streams::All, jsonl, &mut out, &observer).await.unwrap();
     String::from_utf8(out).unwrap()
 }

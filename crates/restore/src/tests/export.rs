@@ -62,7 +62,9 @@ async fn export_omits_trimmed_records_and_deleted_streams() {
     let found = lines(&world, trimmed, &one("a")).await;
     assert_eq!(found.iter().map(|line| line["offset"].as_u64().unwrap()).collect::<Vec<_>>(), [1, 2]);
     let target = Target::Time(latest);
-    let (main, observer, mut out) = (name("main"), Observer::default(), Vec::new());
+    let main = name("main");
+    let observer = Observer::default();
+    let mut out = Vec::new();
     let gone =
         export(&world.store, &main, &target, &one("a"), ExportFormat::Jsonl, &mut out, &observer).await;
     let error = gone.unwrap_err();
@@ -96,7 +98,8 @@ async fn parquet_export_closes_row_groups_at_64_mib() {
         world.append("a", &[&format!("{number:04}").repeat(128 << 10)]);
         world.archive(shard.get(), false).await;
     }
-    let (options, mut out) = (ParquetOptions::default(), Vec::new());
+    let options = ParquetOptions::default();
+    let mut out = Vec::new();
     export_parquet(&world.store, &name("main"), &Target::LatestPerShard, &one("a"), &options, &mut out)
         .await
         .unwrap();
@@ -113,7 +116,8 @@ async fn parquet_export_closes_row_groups_at_64_mib() {
 #[tokio::test]
 async fn parquet_export_reports_the_error_of_its_output() {
     let (world, _) = World::filled().await;
-    let (options, mut full) = (ParquetOptions::default(), &mut [0_u8; 100][..]);
+    let options = ParquetOptions::default();
+    let mut full = &mut [0_u8; 100][..];
     let error =
         export_parquet(&world.store, &name("main"), &Target::Latest, &Streams::All, &options, &mut full)
             .await

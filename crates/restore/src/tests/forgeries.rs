@@ -145,7 +145,8 @@ async fn verify_reports_closed_timestamps_that_contradict_history() {
 #[tokio::test]
 async fn verify_reports_branch_with_wrong_fork_point() {
     let (world, latest) = World::filled().await;
-    let (main, kid) = (name("main"), name("kid"));
+    let main = name("main");
+    let kid = name("kid");
     let options = BranchOptions::default();
     branch(&world.store, &main, Some(&kid), &Target::Time(latest), &options).await.unwrap();
     let key = ObjectKey::Branch(kid.clone());

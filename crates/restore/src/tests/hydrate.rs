@@ -54,7 +54,8 @@ async fn hydrate_copies_segments_verbatim() {
 async fn hydrate_never_shares_a_branch_between_directories() {
     let (world, _) = World::filled().await;
     let dir = tempfile::tempdir().unwrap();
-    let (first, second) = (dir.path().join("first"), dir.path().join("second"));
+    let first = dir.path().join("first");
+    let second = dir.path().join("second");
     let named = HydrateOptions { branch: Some(name("restored")), ..options() };
     hydrate(&world.store, &name("main"), &Target::Latest, &first, &named).await.unwrap();
     let error = hydrate(&world.store, &name("main"), &Target::Latest, &second, &named).await.unwrap_err();
@@ -65,7 +66,8 @@ async fn hydrate_never_shares_a_branch_between_directories() {
     assert!(!second.exists(), "nothing was begun there");
     // Without a name, each restore gets its own branch, even if they start concurrently.
     let begin = |to: &str| {
-        let (store, to) = (world.store.clone(), dir.path().join(to));
+        let store = world.store.clone();
+        let to = dir.path().join(to);
         async move { hydrate(&store, &name("main"), &Target::Latest, &to, &options()).await.unwrap().branch }
     };
     let (third, fourth, fifth) = tokio::join!(begin("third"), begin("fourth"), begin("fifth"));
@@ -79,16 +81,19 @@ async fn hydrate_resumes_after_kill_at_any_object() {
     for steps in 1..=29 {
         let dir = tempfile::tempdir().unwrap();
         let to = dir.path().join("data");
-        let (seen, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(Notify::new()));
+        let seen = Arc::new(AtomicU64::new(0));
+        let stop = Arc::new(Notify::new());
         let mut interrupted = options();
-        let (counted, stop_signal) = (Arc::clone(&seen), Arc::clone(&stop));
+        let counted = Arc::clone(&seen);
+        let stop_signal = Arc::clone(&stop);
         interrupted.observer = Observer::new(move |_| {
             if counted.fetch_add(1, Ordering::SeqCst) + 1 == steps {
                 stop_signal.notify_one();
             }
         });
         let run = {
-            let (store, to) = (world.store.clone(), to.clone());
+            let store = world.store.clone();
+            let to = to.clone();
             let named = name(&format!("killed-{steps}"));
             let interrupted = HydrateOptions { branch: Some(named), ..interrupted };
             async move { hydrate(&store, &name("main"), &Target::Latest, &to, &interrupted).await }

@@ -15,7 +15,9 @@ async fn planned(world: &World, target: &Target) -> Result<()> {
 }
 
 async fn exported(world: &World, target: &Target) -> Result<usize> {
-    let (main, observer, mut out) = (name("main"), Observer::default(), Vec::new());
+    let main = name("main");
+    let observer = Observer::default();
+    let mut out = Vec::new();
     let format = ExportFormat::Jsonl;
     export(&world.store, &main, target, &Streams::All, format, &mut out, &observer).await?;
     Ok(String::from_utf8(out).unwrap().lines().count())
@@ -23,7 +25,8 @@ async fn exported(world: &World, target: &Target) -> Result<usize> {
 
 /// The error of each command for a target that can't be restored.
 async fn command_errors(world: &World, target: &Target) -> Vec<Error> {
-    let (store, main) = (&world.store, name("main"));
+    let store = &world.store;
+    let main = name("main");
     let dir = tempfile::tempdir().unwrap();
     let to = dir.path().join("data");
     let options = HydrateOptions { parallelism: 1, ..HydrateOptions::new(NodeId::new(3)) };

@@ -133,7 +133,8 @@ async fn verify_prefetches_manifests_and_segments() {
     for depth in [Depth::Quick, Depth::Full] {
         let report = verify(&slow.store, &name("main"), &VerifyOptions::new(depth)).await.unwrap();
         assert!(report.is_clean(), "{report:?}");
-        let (segments, manifests) = (slow.take_traffic("segments"), slow.take_traffic("manifest"));
+        let segments = slow.take_traffic("segments");
+        let manifests = slow.take_traffic("manifest");
         // One more request compares the archive's id with a segment.
         assert_eq!(segments.total_and_peak().0, SEGMENTS + 1, "{depth:?}");
         for (_, peak) in [segments.total_and_peak(), manifests.total_and_peak()] {

@@ -29,7 +29,8 @@ fn node(world: &World, root: &Path) {
         for (shard, log) in (0..).map(ShardId::new).zip(&world.logs) {
             wal.submit(vec![Record::Vote { shard, bytes: "vote".into() }], Box::new(|done| done.unwrap()));
             for logged in log {
-                let (id, payload) = (logged.id, logged.entry.payload().clone());
+                let id = logged.id;
+                let payload = logged.entry.payload().clone();
                 wal.submit(vec![Record::Entry { shard, id, payload }], Box::new(|done| done.unwrap()));
                 while wal.drive().unwrap() == Progress::Wrote {}
             }
@@ -158,8 +159,10 @@ async fn repair_keeps_intact_entry_in_corrupt_frame() {
     let world = world().await;
     let dir = tempfile::tempdir().unwrap();
     // One frame holds an archived entry of shard 1 and an unarchived entry of shard 2.
-    let (one, other) = (&world.logs[1], &world.logs[2]);
-    let (archived, local) = (2, world.archived[2]);
+    let one = &world.logs[1];
+    let other = &world.logs[2];
+    let archived = 2;
+    let local = world.archived[2];
     node_with(&world, dir.path(), |wal| {
         let entry = |shard, at: usize, log: &[LogEntry]| Record::Entry {
             shard: ShardId::new(shard),

@@ -129,7 +129,9 @@ impl World {
         let state = &mut self.states[shard];
         let id = EntryId { index: state.end(), term: Term::new(self.term) };
         let applied = state.apply(id, entry.head(), &entry.head_bytes()).unwrap();
-        let (end, chain, time) = (state.end(), state.chain(), applied.time);
+        let end = state.end();
+        let chain = state.chain();
+        let time = applied.time;
         let after = HistoryPoint { end, chain, term: id.term, time };
         self.logs[shard].push(LogEntry { id, time, entry, outcomes: applied.batches.clone(), after });
         (id, applied.batches)
@@ -170,7 +172,8 @@ impl World {
             panic!("it was not appended: {outcomes:?}")
         };
         for (ahead, value) in (0..).zip(values) {
-            let (time, offset) = (self.now(), base.plus(ahead));
+            let time = self.now();
+            let offset = base.plus(ahead);
             self.records.push(ModelRecord {
                 time,
                 stream: stream.clone(),

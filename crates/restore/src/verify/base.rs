@@ -16,7 +16,8 @@ pub(super) struct VerifiedPrefix {
 impl VerifiedPrefix {
     pub(super) fn of(verdict: &Verdict, shard: ShardId) -> Option<Self> {
         let covered = verdict.shards.iter().find(|covered| covered.shard == shard)?;
-        let (end, chain) = (covered.end, covered.chain);
+        let end = covered.end;
+        let chain = covered.chain;
         let mut verified = Self { end, chain, manifest: None, checkpoint: None };
         for key in verdict.newest.iter().filter_map(|key| ObjectKey::parse(key)) {
             match key {

@@ -42,9 +42,11 @@ pub(super) async fn verify(context: &mut VerifyContext, view: &BranchView) -> Re
         }
         listed = stream::iter(newest.into_iter().map(Ok)).boxed();
     }
-    let (store, branch) = (context.store.clone(), context.branch.clone());
+    let store = context.store.clone();
+    let branch = context.branch.clone();
     let read = listed.map_ok(|object| {
-        let (store, branch) = (store.clone(), branch.clone());
+        let store = store.clone();
+        let branch = branch.clone();
         async move {
             Ok(match object.key {
                 Some(key @ ObjectKey::Closed { .. }) => {

@@ -83,7 +83,8 @@ impl ClosedClaims {
         let now = view.store().clock().now();
         for (item, key) in self.newest.values() {
             if item.closed > now && item.closed > last.after(MAX_CLOCK_LEAD) {
-                let (closed, last) = (when::format(item.closed), when::format(last));
+                let closed = when::format(item.closed);
+                let last = when::format(last);
                 let problem = format!(
                     "claims that shard {} is complete through {closed}, which is in the future; the last archived entry has time {last}",
                     item.shard

@@ -46,7 +46,8 @@ pub(super) async fn branches(context: &VerifyContext) -> Result<()> {
 
 /// Returns the branch's earlier reports, oldest first, and whether every report in the archive was readable.
 pub(super) async fn verdicts(context: &VerifyContext) -> Result<(Vec<Verdict>, bool)> {
-    let (mut verdicts, mut all) = (Vec::new(), true);
+    let mut verdicts = Vec::new();
+    let mut all = true;
     for (key, verdict) in Verdict::each(&context.store).await? {
         context.count_object(0);
         context.newest.see(&key);

@@ -40,7 +40,8 @@ pub(super) async fn check_archive_id(context: &mut VerifyContext, view: &BranchV
 
 /// Checks that each stream is in the shard that the shard count assigns it to.
 pub(super) fn check_shards(context: &VerifyContext, state: &ShardState) {
-    let (shards, shard) = (context.identity.shards, state.shard());
+    let shards = context.identity.shards;
+    let shard = state.shard();
     let misplaced =
         state.streams().find(|(_, stream)| shard_of(&stream.tenant, &stream.name, shards) != shard);
     if let Some((_, stream)) = misplaced {

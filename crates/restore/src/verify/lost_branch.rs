@@ -8,7 +8,8 @@ use crate::Result;
 
 /// Describes the evidence that the branch existed, if there is any: one of its objects, a report that lists it, or a descendant.
 pub(super) async fn evidence(context: &VerifyContext) -> Result<Option<String>> {
-    let (store, branch) = (&context.store, &context.branch);
+    let store = &context.store;
+    let branch = &context.branch;
     let mut own = store.list(&paths::branch_prefix(branch), None);
     while let Some(object) = own.try_next().await? {
         if object.key.as_ref().and_then(ObjectKey::branch) == Some(branch) {

@@ -204,7 +204,8 @@ impl ShardWalk<'_> {
                     .add_finding(&key, "its restore position doesn't match the history of its parent");
             }
             if cut.time < start.time {
-                let (time, last) = (when::format(cut.time), when::format(start.time));
+                let time = when::format(cut.time);
+                let last = when::format(start.time);
                 self.context.add_finding(
                     &key,
                     format!("its restore position has time {time}, but includes entries up to {last}"),
@@ -271,7 +272,8 @@ impl ShardWalk<'_> {
             match &context.owner {
                 Some(owner) if owner.cluster == manifest.committer.cluster => {}
                 Some(owner) => {
-                    let (found, expected) = (manifest.committer.cluster, owner.cluster);
+                    let found = manifest.committer.cluster;
+                    let expected = owner.cluster;
                     context.add_finding(
                         &key,
                         format!("committed by cluster {found}, but the branch belongs to cluster {expected}"),
@@ -329,7 +331,8 @@ impl ShardWalk<'_> {
             && row.first_time >= tip.time
             && row.last_term >= tip.term;
         if !joins {
-            let (first, end) = (row.first, row.end);
+            let first = row.first;
+            let end = row.end;
             self.context.add_finding(
                 key,
                 format!("its segment {first}..{end} doesn't continue the history at index {}", tip.end),

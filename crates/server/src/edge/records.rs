@@ -109,12 +109,11 @@ impl RecordChunks {
             Some(records) => records,
             None => Arc::new(open_batch(&self.served)?),
         };
-        let (max_bytes, max_records) = (
-            INITIAL_CHUNK_BYTES.saturating_mul(self.growth),
-            INITIAL_CHUNK_RECORDS.saturating_mul(self.growth),
-        );
+        let max_bytes = INITIAL_CHUNK_BYTES.saturating_mul(self.growth);
+        let max_records = INITIAL_CHUNK_RECORDS.saturating_mul(self.growth);
         let mut walk = records.iter_from(self.place);
-        let (mut chunk, mut bytes) = (Vec::new(), 0_usize);
+        let mut chunk = Vec::new();
+        let mut bytes = 0_usize;
         while let Some(record) = next_requested(&mut walk, &self.served)? {
             bytes = bytes.saturating_add(size(&record));
             if !chunk.is_empty() && (bytes > max_bytes || chunk.len() == max_records) {
@@ -183,7 +182,8 @@ mod tests {
             builder.push(0, None, Some(value), []).unwrap();
         }
         let batch = builder.finish(Options { compression: codec, ..Options::default() }).unwrap();
-        let (base, end) = (Offset::new(100), Offset::new(100 + u64::from(count)));
+        let base = Offset::new(100);
+        let end = Offset::new(100 + u64::from(count));
         ReadBatch {
             batch: batch.with_base_offset(base),
             base,
@@ -277,11 +277,14 @@ mod tests {
         let cache = DecompressionCache::default();
         let reader = |base: u64| {
             let mut served = served(Codec::Zstd, 30, &[7; 1_000_000]);
-            (served.base, served.from, served.end) =
-                (Offset::new(base), Offset::new(base), Offset::new(base + 30));
+            served.base = Offset::new(base);
+            served.from = Offset::new(base);
+            served.end = Offset::new(base + 30);
             RecordChunks::of(served).unwrap()
         };
-        let (mut one, mut same, mut equal) = (reader(100), reader(100), reader(500));
+        let mut one = reader(100);
+        let mut same = reader(100);
+        let mut equal = reader(500);
         assert_eq!((next(&mut one, &cache), next(&mut same, &cache)), (vec![100], vec![100]));
         assert!(cache.bytes() < 31_000_000);
         assert_eq!(next(&mut equal, &cache), [500], "its records have other offsets");

@@ -53,7 +53,8 @@ pub(super) async fn list_streams(
         token => Some(convert::name(StreamName::parse(token))?),
     };
     let limit = page::size(message.page_size);
-    let (prefix, after) = (&*message.prefix, after.as_ref());
+    let prefix = &*message.prefix;
+    let after = after.as_ref();
     let found =
         guard.list_streams(&tenant, prefix, after, limit, message.as_of.map(HybridTime::from_micros)).await?;
     Ok(v1::ListStreamsResponse {

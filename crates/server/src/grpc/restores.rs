@@ -77,7 +77,9 @@ pub(super) async fn restore_tenant(
     request.as_of = message.as_of.map(HybridTime::from_micros);
     request.deleted_since = message.deleted_since.map(HybridTime::from_micros);
     request.after = convert::name(non_empty(&message.page_token).map(StreamName::parse).transpose())?;
-    (request.prefix, request.rate, request.dry_run) = (message.prefix, message.rate, message.dry_run);
+    request.prefix = message.prefix;
+    request.rate = message.rate;
+    request.dry_run = message.dry_run;
     let page = guard.restore_tenant(&request).await?;
     let skipped = page.skipped.into_iter().map(|(stream, error)| v1::SkippedStream {
         stream: stream.into(),

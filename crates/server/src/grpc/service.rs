@@ -167,7 +167,8 @@ fn add_leader_header<T>(
     edge: &Arc<Edge>,
     request: &v1::DescribeStreamRequest,
 ) -> impl FnOnce(Response<T>) -> Response<T> + use<T> {
-    let (edge, stream) = (Arc::clone(edge), convert::stream_ref(&request.tenant, &request.stream));
+    let edge = Arc::clone(edge);
+    let stream = convert::stream_ref(&request.tenant, &request.stream);
     move |mut response| {
         if stream.is_ok_and(|stream| edge.leads(&stream)) {
             response.metadata_mut().insert(LEADS_HEADER, MetadataValue::from_static("true"));

@@ -87,7 +87,8 @@ async fn admit(
     queue: mpsc::Sender<Pending>,
     wants_notices: bool,
 ) {
-    let (notices, mut is_first) = (wants_notices.then_some(&queue), true);
+    let notices = wants_notices.then_some(&queue);
+    let mut is_first = true;
     loop {
         let next = async {
             wait_for_quota(&mut session, notices).await;

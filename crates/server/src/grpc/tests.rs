@@ -28,7 +28,8 @@ fn wire_error_carries_positions_and_retry_flags() {
 #[test]
 fn pages_cover_a_list_once_and_in_order() {
     let names: Vec<String> = (0..7).rev().map(|n| format!("n{n}")).collect();
-    let (mut token, mut seen) = (String::new(), Vec::new());
+    let mut token = String::new();
+    let mut seen = Vec::new();
     loop {
         let (found, next) = page(names.clone(), String::as_str, 3, &token).unwrap();
         assert!(found.len() <= 3);

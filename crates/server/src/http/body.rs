@@ -238,7 +238,8 @@ fn document(
     body: &[u8],
     mut take: impl FnMut(Record) -> Result<(), HttpError>,
 ) -> serde_json::Result<Result<(), HttpError>> {
-    let (mut count, mut rejected) = (0, None);
+    let mut count = 0;
+    let mut rejected = None;
     let each = |record: RecordIn| {
         count += 1;
         let taken = record.into_record(format_args!("record {count}")).and_then(&mut take);
@@ -410,7 +411,8 @@ mod tests {
 
     #[test]
     fn invalid_body_error_names_the_location_and_the_fix() {
-        let (json, lines) = ("application/json", "application/x-ndjson");
+        let json = "application/json";
+        let lines = "application/x-ndjson";
         for (kind, body, parts) in [
             (
                 json,

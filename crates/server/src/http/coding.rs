@@ -100,7 +100,8 @@ fn inflate(compressed: &[u8], limit: usize) -> io::Result<Option<Vec<u8>>> {
     let mut inflater = Decompress::new(is_zlib(compressed));
     let mut decompressed = Vec::new();
     loop {
-        let (before, had) = (inflater.total_in(), decompressed.len());
+        let before = inflater.total_in();
+        let had = decompressed.len();
         let rest = usize::try_from(before).ok().and_then(|at| compressed.get(at..)).unwrap_or_default();
         decompressed.reserve(INFLATE_STEP_BYTES);
         let status = inflater.decompress_vec(rest, &mut decompressed, FlushDecompress::None)?;

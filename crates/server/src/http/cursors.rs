@@ -100,7 +100,8 @@ pub(super) async fn get_cursor(
     Path((tenant, stream, cursor)): Path<(String, String, String)>,
     Query(when): Query<WhenQuery>,
 ) -> Result<Json<CursorJson>, HttpError> {
-    let (stream, cursor) = (stream_ref(&tenant, &stream)?, CursorName::parse(&cursor)?);
+    let stream = stream_ref(&tenant, &stream)?;
+    let cursor = CursorName::parse(&cursor)?;
     let info = guard.cursor(&stream, &cursor, when.time(&edge)?).await?;
     Ok(Json(info.into()))
 }
@@ -128,8 +129,10 @@ pub(super) async fn commit_cursor(
     headers: HeaderMap,
     JsonBody(position): JsonBody<PositionJson>,
 ) -> Result<Json<CursorJson>, HttpError> {
-    let (stream, cursor) = (stream_ref(&tenant, &stream)?, CursorName::parse(&cursor)?);
-    let (offset, read_from) = (Offset::new(position.offset), read_origin(&headers)?);
+    let stream = stream_ref(&tenant, &stream)?;
+    let cursor = CursorName::parse(&cursor)?;
+    let offset = Offset::new(position.offset);
+    let read_from = read_origin(&headers)?;
     Ok(Json(guard.commit_cursor_from(&stream, &cursor, offset, read_from).await?.into()))
 }
 
@@ -147,6 +150,7 @@ pub(super) async fn delete_cursor(
     Extension(guard): Extension<Guard>,
     Path((tenant, stream, cursor)): Path<(String, String, String)>,
 ) -> Result<Committed, HttpError> {
-    let (stream, cursor) = (stream_ref(&tenant, &stream)?, CursorName::parse(&cursor)?);
+    let stream = stream_ref(&tenant, &stream)?;
+    let cursor = CursorName::parse(&cursor)?;
     Ok(Committed(guard.delete_cursor(&stream, &cursor).await?))
 }

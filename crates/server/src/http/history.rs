@@ -122,7 +122,8 @@ pub(super) async fn list_deleted_streams(
     Path(tenant): Path<String>,
     Query(query): Query<DeletedQuery>,
 ) -> Result<Json<StreamEventsJson>, HttpError> {
-    let (tenant, after) = (TenantName::parse(&tenant)?, query.page.unwrap_or_default());
+    let tenant = TenantName::parse(&tenant)?;
+    let after = query.page.unwrap_or_default();
     Ok(Json(guard.deleted_streams(&tenant, &query.prefix, &after, page_size(query.limit)?).await?.into()))
 }
 
@@ -164,8 +165,8 @@ pub(super) async fn get_timeline(
     Path(tenant): Path<String>,
     Query(query): Query<TimelineQuery>,
 ) -> Result<Json<TimelineJson>, HttpError> {
-    let (tenant, stream) =
-        (TenantName::parse(&tenant)?, query.stream.as_deref().map(StreamName::parse).transpose()?);
+    let tenant = TenantName::parse(&tenant)?;
+    let stream = query.stream.as_deref().map(StreamName::parse).transpose()?;
     let timeline = guard.timeline(&tenant, stream.as_ref(), page_size(query.limit)?).await?;
     Ok(Json(TimelineJson {
         earliest: timeline.earliest.as_micros(),

@@ -209,11 +209,14 @@ pub(super) async fn restore_stream(
     Path((tenant, stream)): Path<(String, String)>,
     JsonBody(body): JsonBody<Option<NewRestoreJson>>,
 ) -> Result<(StatusCode, Json<RestorePlanJson>), HttpError> {
-    let (mut request, body) = (RestoreRequest::new(stream_ref(&tenant, &stream)?), body.unwrap_or_default());
+    let mut request = RestoreRequest::new(stream_ref(&tenant, &stream)?);
+    let body = body.unwrap_or_default();
     request.as_of = parse_time(&edge, "as_of", body.as_of)?;
     request.new_name = body.new_name.as_deref().map(StreamName::parse).transpose()?;
     request.from_offset = body.from_offset.map(Offset::new);
-    (request.mode, request.rate, request.dry_run) = (body.mode, body.rate, body.dry_run);
+    request.mode = body.mode;
+    request.rate = body.rate;
+    request.dry_run = body.dry_run;
     request.keep_new = body.keep_new;
     request.partitioner = body.partitioner;
     request.restore_cursors = body.restore_cursors;
@@ -315,7 +318,8 @@ pub(super) async fn list_stream_restores(
     Path(tenant): Path<String>,
     Query(query): Query<PageQuery>,
 ) -> Result<Json<RestoresJson>, HttpError> {
-    let (tenant, after) = (TenantName::parse(&tenant)?, query.page.unwrap_or_default());
+    let tenant = TenantName::parse(&tenant)?;
+    let after = query.page.unwrap_or_default();
     let (restores, next_page) = guard.stream_restores(&tenant, &after, page_size(query.limit)?).await?;
     Ok(Json(RestoresJson { restores: restores.into_iter().map(Into::into).collect(), next_page }))
 }
@@ -385,7 +389,9 @@ pub(super) async fn restore_tenant(
     request.as_of = parse_time(&edge, "as_of", body.as_of)?;
     request.deleted_since = parse_time(&edge, "deleted_since", body.deleted_since)?;
     request.after = body.page.as_deref().map(StreamName::parse).transpose()?;
-    (request.prefix, request.rate, request.dry_run) = (body.prefix, body.rate, body.dry_run);
+    request.prefix = body.prefix;
+    request.rate = body.rate;
+    request.dry_run = body.dry_run;
     let page = guard.restore_tenant(&request).await?;
     let skipped = page.skipped.into_iter().map(|(stream, error)| SkippedStreamJson {
         stream: stream.into(),

@@ -340,7 +340,8 @@ pub(super) async fn list_streams(
     let tenant = TenantName::parse(&tenant)?;
     let after = query.page.as_deref().map(StreamName::parse).transpose()?;
     let limit = page_size(query.limit)?;
-    let (prefix, after) = (&*query.prefix, after.as_ref());
+    let prefix = &*query.prefix;
+    let after = after.as_ref();
     let page = guard
         .list_streams(&tenant, prefix, after, limit, parse_as_of(&edge, query.as_of.as_deref())?)
         .await?;

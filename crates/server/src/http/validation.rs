@@ -59,7 +59,8 @@ impl RouteParameters {
             none if none.is_empty() => "accepts no parameters".to_owned(),
             known => format!("accepts {known}"),
         };
-        let (name, method) = (quote_truncated(&name), request.method());
+        let name = quote_truncated(&name);
+        let method = request.method();
         Err(HttpError::invalid(format!("unknown query parameter {name}; {method} {path} {known}")))
     }
 }

@@ -85,8 +85,8 @@ apis! {
 impl Api {
     /// The API and the version that the first bytes of a request name. ApiVersions may have any version, because it negotiates them.
     pub(crate) fn of(start: [u8; 4]) -> Result<(&'static Self, i16), ProtocolError> {
-        let (key, version) =
-            (i16::from_be_bytes([start[0], start[1]]), i16::from_be_bytes([start[2], start[3]]));
+        let key = i16::from_be_bytes([start[0], start[1]]);
+        let version = i16::from_be_bytes([start[2], start[3]]);
         let found = APIS.iter().find(|api| {
             api.key as i16 == key && (api.versions.contains(&version) || api.key == ApiKey::ApiVersions)
         });

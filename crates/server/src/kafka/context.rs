@@ -53,7 +53,8 @@ impl Context {
 
     /// Counts an error, and returns its code.
     pub(super) fn error(&self, error: &KafkaError) -> i16 {
-        let (api, code) = (self.api.name, error.code);
+        let api = self.api.name;
+        let code = error.code;
         self.metrics.kafka().failed(api, &format!("{code:?}"));
         // The alerts on corruption and on a full disk use the native error codes.
         if matches!(

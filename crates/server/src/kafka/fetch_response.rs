@@ -107,7 +107,8 @@ mod tests {
             .with_partitions(partitions);
         let response = FetchResponse::default().with_throttle_time_ms(5).with_responses(vec![topic]);
         for version in 4..=12 {
-            let (mut encoder, mut expected) = (FetchEncoder::new(version, 5, 1), Vec::new());
+            let mut encoder = FetchEncoder::new(version, 5, 1);
+            let mut expected = Vec::new();
             encoder.topic("t", 2);
             encoder.partition(0, Ok(found.clone()));
             encoder.partition(9, Err(6));

@@ -158,7 +158,8 @@ pub(super) async fn describe(
     client: &Client<'_>,
     request: DescribeGroupsRequest,
 ) -> DescribeGroupsResponse {
-    let (mut groups, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut groups = Vec::new();
+    let mut seen = BTreeSet::new();
     for id in request.groups {
         if seen.insert(id.clone()) {
             let group = match client.describe_group(&id).await {

@@ -42,7 +42,8 @@ impl Walker<'_> {
         if self.is_flexible {
             let tagged = self.varint()?;
             self.repeat(tagged, |this| {
-                let (_tag, size) = (this.varint()?, this.varint()?);
+                let _tag = this.varint()?;
+                let size = this.varint()?;
                 this.skip(size)
             })?;
         }

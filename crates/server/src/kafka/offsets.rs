@@ -66,7 +66,8 @@ pub(super) async fn fetch(
     request: OffsetFetchRequest,
 ) -> OffsetFetchResponse {
     if cx.version >= 8 {
-        let (mut groups, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut groups = Vec::new();
+        let mut seen = BTreeSet::new();
         for group in request.groups {
             if seen.insert(group.group_id.clone()) {
                 let wanted = group.topics.map(|topics| {

@@ -38,7 +38,8 @@ fn size(bytes: i32) -> usize {
 }
 
 pub(super) async fn produce(cx: Context, client: &Client<'_>, request: ProduceRequest) -> Pending {
-    let (mut batches, mut topics) = (Vec::new(), Vec::new());
+    let mut batches = Vec::new();
+    let mut topics = Vec::new();
     for topic in &request.topic_data {
         let partitions = topic.partition_data.iter();
         batches.extend(partitions.clone().map(|data| {
@@ -66,16 +67,18 @@ pub(super) async fn produce(cx: Context, client: &Client<'_>, request: ProduceRe
         0 | 1 => client.produce(Acks::Leader, batches).await,
         _ => Err(ErrorCode::InvalidRequiredAcks.into()),
     };
-    let (is_silent, throttle_time_ms) = (request.acks == 0, throttle_time_ms(client));
+    let is_silent = request.acks == 0;
+    let throttle_time_ms = throttle_time_ms(client);
     Box::pin(async move {
         let mut results = Results::new(async { Ok(admitted?.await) }.await);
         for partition in topics.iter_mut().flat_map(|topic| &mut topic.partition_responses) {
             let result = results.take();
-            (partition.error_code, partition.error_message) = (cx.code(&result), cx.message(&result));
+            partition.error_code = cx.code(&result);
+            partition.error_message = cx.message(&result);
             match result {
                 Ok(produced) => {
-                    (partition.base_offset, partition.log_start_offset) =
-                        (signed(produced.base), signed(produced.first));
+                    partition.base_offset = signed(produced.base);
+                    partition.log_start_offset = signed(produced.first);
                     partition.log_append_time_ms = produced.arrival.unwrap_or(-1);
                 }
                 // Closing the connection is the only way to make such a producer refresh its metadata.

@@ -77,7 +77,8 @@ impl Request {
                 request.items = walker.items;
             }
             if (api.key, version) == (ApiKey::OffsetCommit, 1) {
-                (request.body, request.version) = (upgrade_offset_commit(&request.body)?.into(), 2);
+                request.body = upgrade_offset_commit(&request.body)?.into();
+                request.version = 2;
             }
             Some(request)
         };
@@ -109,7 +110,8 @@ fn upgrade_offset_commit(mut rest: &[u8]) -> Option<Vec<u8>> {
         let length = usize::try_from(copy(rest, out, 2)?.get_i16()).unwrap_or_default();
         copy(rest, out, length).map(drop)
     }
-    let (rest, mut out) = (&mut rest, Vec::new());
+    let rest = &mut rest;
+    let mut out = Vec::new();
     // The group, the generation and the member are followed by a new field, the retention time.
     copy_text(rest, &mut out)?;
     copy(rest, &mut out, 4)?;

@@ -36,8 +36,8 @@ pub(super) async fn create(
     client: &Client<'_>,
     request: CreateTopicsRequest,
 ) -> CreateTopicsResponse {
-    let (mut topics, replicas) =
-        (Vec::new(), i16::try_from(client.cluster().replication_factor()).unwrap_or(i16::MAX));
+    let mut topics = Vec::new();
+    let replicas = i16::try_from(client.cluster().replication_factor()).unwrap_or(i16::MAX);
     for topic in &request.topics {
         let result =
             match check_count(request.topics.len()).and_then(|()| new_topic(topic, request.validate_only)) {

@@ -82,9 +82,11 @@ impl Acceptor {
                     continue;
                 }
             };
-            let (shared, metrics) = (Arc::clone(&shared), metrics.clone());
+            let shared = Arc::clone(&shared);
+            let metrics = metrics.clone();
             let connection = async move {
-                let (_open, (handshake, protocol)) = (metrics.opened(), &*shared);
+                let _open = metrics.opened();
+                let (handshake, protocol) = &*shared;
                 let serve = async {
                     match handshake.run(stream, client, Arc::clone(&slot.activity)).await? {
                         Some(accepted) => protocol(accepted).await,

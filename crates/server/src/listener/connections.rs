@@ -70,7 +70,8 @@ impl ConnectionTable {
                 break permit.ok()?;
             }
         };
-        (self.next, self.full_since) = (self.next + 1, None);
+        self.next += 1;
+        self.full_since = None;
         let activity = Arc::new(Activity { state: Mutex::new((0, Instant::now())), evicted: Notify::new() });
         self.hosts.lock().entry(host).or_default().insert(self.next, Arc::clone(&activity));
         Some(ConnectionSlot {
@@ -84,7 +85,8 @@ impl ConnectionTable {
     /// Evicts one connection if possible, and returns whether it did. An active connection is evicted only for a host that has fewer
     /// connections.
     fn evict_for(&self, newcomer: IpAddr) -> bool {
-        let (hosts, now) = (self.hosts.lock(), Instant::now());
+        let hosts = self.hosts.lock();
+        let now = Instant::now();
         let fair = hosts.get(&newcomer).map_or(0, HashMap::len) + 1;
         let all =
             hosts.values().flat_map(|of_host| of_host.values().map(|activity| (of_host.len(), activity)));
@@ -106,7 +108,8 @@ impl ConnectionSlot {
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        let (mut hosts, (host, number)) = (self.hosts.lock(), self.key);
+        let mut hosts = self.hosts.lock();
+        let (host, number) = self.key;
         let of_host = hosts.entry(host).or_default();
         of_host.remove(&number);
         if of_host.is_empty() {

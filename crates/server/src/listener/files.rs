@@ -24,8 +24,8 @@ pub fn raise_limit() {
 pub(super) fn fit(listen: &Listen) -> [Listen; 2] {
     let open = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     // Each Kafka port gets the same limit as the client port.
-    let ([clients, admin], ports) =
-        (shares(open), 1 + listen.kafka_addresses().iter().flatten().count() as u64);
+    let [clients, admin] = shares(open);
+    let ports = 1 + listen.kafka_addresses().iter().flatten().count() as u64;
     let fitted = [(clients / ports).max(MIN_CONNECTIONS), admin]
         .map(|most| listen.connections.min(usize::try_from(most).unwrap_or(usize::MAX)));
     if fitted.iter().any(|most| *most < listen.connections) {

@@ -179,7 +179,8 @@ async fn http2_connection<T>(
 where
     T: AsyncRead + AsyncWrite + Unpin + Send,
 {
-    let (limits, client) = (&http.limits, context.origin.client);
+    let limits = &http.limits;
+    let client = context.origin.client;
     let connection = http2::Builder::new(CallExecutor { client, span: Span::current() })
         .timer(TokioTimer::new())
         .max_header_list_size(u32::try_from(limits.header_limit.as_u64()).unwrap_or(u32::MAX))

@@ -63,8 +63,8 @@ impl KafkaPorts {
         is_external: bool,
         advertised: Option<String>,
     ) -> Result<(), ConnectionError> {
-        let (client, address) =
-            (accepted.client, advertised.map_or_else(|| reached_address(&accepted.stream), Ok)?);
+        let client = accepted.client;
+        let address = advertised.map_or_else(|| reached_address(&accepted.stream), Ok)?;
         let served =
             interruptible(client, connection::serve(&self, Listener { is_external, address }, accepted))
                 .await;
@@ -75,7 +75,8 @@ impl KafkaPorts {
 
     /// The client sees only that its connection was closed, so the reason must be in the server log.
     fn warn(&self, client: SocketAddr, error: &ProtocolError) {
-        let (mut warned, reason) = (self.warned.lock(), error.to_string());
+        let mut warned = self.warned.lock();
+        let reason = error.to_string();
         warned.retain(|_, since| since.elapsed() < WARNING_INTERVAL);
         if !matches!(error, ProtocolError::Io(_))
             && warned.len() < MAX_WARNINGS

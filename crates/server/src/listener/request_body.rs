@@ -215,7 +215,9 @@ impl<B: Body> BudgetedBody<B> {
                         *left = left.saturating_sub(taken.len());
                     }
                     if *have == GRPC_PREFIX_BYTES && *left == 0 {
-                        (*have, self.partial, self.waited) = (0, 0, Duration::ZERO);
+                        *have = 0;
+                        self.partial = 0;
+                        self.waited = Duration::ZERO;
                     }
                 }
             }
@@ -277,7 +279,8 @@ impl<B: Body> BudgetedBody<B> {
     /// Releases the body's budget and builds the error that ends it, in the form that its protocol's handler expects.
     fn cut(&mut self, cut: BodyError) -> axum::BoxError {
         self.reservation.release();
-        (self.next, self.deadline) = (None, None);
+        self.next = None;
+        self.deadline = None;
         // Replacing the semaphore handle also leaves its wait queue.
         self.waiting = PollSemaphore::new(Arc::clone(&self.receive_budget.budget));
         match self.framing {

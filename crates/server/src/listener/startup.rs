@@ -50,7 +50,8 @@ impl Listeners {
                 browser::check(&shared, &request)
                     .map(|()| respond(request.uri().path(), status.as_ref().and_then(StartupStatus::reason)))
             };
-            let (metrics, [_, limits]) = (Arc::new(Metrics::new()), files::fit(&config.listen));
+            let metrics = Arc::new(Metrics::new());
+            let [_, limits] = files::fit(&config.listen);
             let routers = Routers {
                 http: console.fallback(respond),
                 grpc: None,

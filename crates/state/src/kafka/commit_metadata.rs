@@ -22,8 +22,8 @@ impl CommitMetadata {
 
     /// Fails without an effect if the stream's metadata would exceed its limit.
     pub(crate) fn set(&mut self, stream: StreamId, cursor: &CursorName, text: &str) -> Result<(), Rejection> {
-        let (growth, limit) =
-            (text.len().saturating_sub(self.get(stream, cursor).len()), MAX_COMMIT_METADATA_BYTES_PER_STREAM);
+        let growth = text.len().saturating_sub(self.get(stream, cursor).len());
+        let limit = MAX_COMMIT_METADATA_BYTES_PER_STREAM;
         let used = || self.0.get(&stream).map_or(0, |cursors| cursors.values().map(String::len).sum());
         if growth > 0 && used() + growth > limit {
             return Err(Rejection::TooMany { what: "bytes of commit metadata in the stream", limit });

@@ -96,7 +96,8 @@ impl Groups {
 
     pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let groups = reader.sorted(|reader| {
-            let (id, membership) = (GroupId::decode(reader)?, Membership::decode(reader)?);
+            let id = GroupId::decode(reader)?;
+            let membership = Membership::decode(reader)?;
             Ok((id, StoredGroup { membership, topics: reader.set(Reader::parsed)?, updated: reader.time()? }))
         });
         groups.map(Self::new)

@@ -103,7 +103,8 @@ pub(super) fn create(
     stream: Stream,
     topic: &TopicConfig,
 ) -> Result<ControlResult, Rejection> {
-    let (time, event) = (stream.created, Change::Created(stream.config.clone()));
+    let time = stream.created;
+    let event = Change::Created(stream.config.clone());
     state.create_stream(id, stream)?;
     state.record(time, id, event);
     state.kafka.topics.by_stream.insert(id, Topic::new(time, topic.clone()));

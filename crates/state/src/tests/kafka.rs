@@ -86,7 +86,8 @@ fn late_reconciler_cannot_harm_a_newer_partition() {
 
 #[test]
 fn tombstone_covers_the_partitions_of_all_deletions() {
-    let (mut driver, key) = (Driver::with_journal(), (tenant("default"), stream_name("s")));
+    let mut driver = Driver::with_journal();
+    let key = (tenant("default"), stream_name("s"));
     let versions = [9, 3].map(|partitions| {
         let (tenant, name) = key.clone();
         run(
@@ -115,7 +116,8 @@ fn tombstone_covers_the_partitions_of_all_deletions() {
 
 #[test]
 fn commits_fail_separately_and_keep_their_metadata() {
-    let (mut driver, cursor) = (Driver::with_journal(), group().name);
+    let mut driver = Driver::with_journal();
+    let cursor = group().name;
     let [empty, stream] = ["a", "b"].map(|name| driver.create(name));
     driver.append(header(stream, 5));
     let beyond = Rejection::BeyondTail { offset: Offset::new(1), tail: Offset::ZERO };
@@ -151,7 +153,8 @@ fn epoch_records_tails_and_drops_members_once() {
     driver.append(header(stream, 4));
     run(&mut driver, save(1)).unwrap();
     run(&mut driver, ControlOp::BeginEpoch(history(1, 5))).unwrap();
-    let (epochs, tail) = (driver.state.kafka().epochs.of(stream), driver.tail(stream));
+    let epochs = driver.state.kafka().epochs.of(stream);
+    let tail = driver.tail(stream);
     assert_eq!((members(&driver), epochs.at(Offset::new(4)), epochs.at(Offset::new(5))), (1, 1, 2));
     assert_eq!([1, 2].map(|epoch| epochs.end_of(epoch, tail)), [(1, Offset::new(5)), (2, tail)]);
     assert_eq!(
@@ -180,7 +183,8 @@ fn decided_rollback_cannot_be_cancelled_and_starts_an_epoch() {
 
 #[test]
 fn repeated_job_cannot_roll_back_a_swapped_partition() {
-    let (mut driver, parent) = (Driver::with_journal(), Some(StreamId::new(99)));
+    let mut driver = Driver::with_journal();
+    let parent = Some(StreamId::new(99));
     run(&mut driver, sync(topic(1, 1, 2))).unwrap();
     let live = id_of(&driver, "s~1").unwrap();
     let Ok(ControlResult::Created(copy)) = run(&mut driver, begin("s~1", live, topic(1, 7, 2), parent))

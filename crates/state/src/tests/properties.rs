@@ -122,8 +122,9 @@ fn assert_rejects_out_of_order_entries(state: &mut ShardState) {
         assert_eq!(*state, before, "a rejected entry changed the state");
         error
     };
-    let (end, term, now) =
-        (before.end().get(), before.applied().unwrap().term.get(), before.time().as_micros());
+    let end = before.end().get();
+    let term = before.applied().unwrap().term.get();
+    let now = before.time().as_micros();
     assert!(matches!(reject(end + 1, term, tick(now + 1)), ApplyError::NotNext { .. }));
     assert!(matches!(reject(end - 1, term, tick(now + 1)), ApplyError::NotNext { .. }));
     assert!(matches!(reject(end, term - 1, tick(now + 1)), ApplyError::TermRegressed { .. }));

@@ -119,7 +119,8 @@ fn rescued_stream_inherits_only_retention_and_compression() {
 #[test]
 fn entry_with_two_streams_is_rescued_once_per_stream() {
     let mut driver = Driver::new();
-    let (one, other) = (driver.create("one"), driver.create("other"));
+    let one = driver.create("one");
+    let other = driver.create("other");
     driver.term = Term::new(4);
     // A rescue covers one stream, so a displaced entry with batches of two streams needs two rescues.
     let of_one = next(&driver);

@@ -37,8 +37,8 @@ fn step(driver: &mut Driver, op: RestoreOp) -> Result<ControlResult, Rejection> 
 }
 
 fn begin(driver: &mut Driver, spec: RestoreSpec) -> Result<StreamId, Rejection> {
-    let (copy, cursors) =
-        (StreamId::new(driver.state.end().get()), [("old".parse().unwrap(), Offset::new(7))].into());
+    let copy = StreamId::new(driver.state.end().get());
+    let cursors = [("old".parse().unwrap(), Offset::new(7))].into();
     step(driver, RestoreOp::Begin { spec: Box::new(spec), cursors }).map(|_| copy)
 }
 
@@ -113,7 +113,8 @@ fn live_stream_rejects_writes_until_the_restore_is_cancelled() {
     for batch in [header(stream, 1), produced(stream, 5, 2, 0, 0)] {
         assert_eq!(driver.append(batch), BatchOutcome::Rejected(Rejection::Restoring(copy)));
     }
-    let (to, config) = (Offset::new(1), StreamConfig::default());
+    let to = Offset::new(1);
+    let config = StreamConfig::default();
     for op in [
         ControlOp::TrimStream { stream, to },
         ControlOp::RetentionTrim { stream, to },

@@ -10,7 +10,8 @@ use crate::{ControlResult, ShardState};
 /// A data shard with at least one item in every list.
 fn data_shard() -> ShardState {
     let mut driver = Driver::new();
-    let (one, other) = (driver.create("one"), driver.create("other"));
+    let one = driver.create("one");
+    let other = driver.create("other");
     driver.append(header(one, 5));
     driver.term = Term::new(3);
     driver.append(produced(other, 2, 7, 1, 0));

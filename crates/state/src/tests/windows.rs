@@ -32,7 +32,8 @@ fn window_closes_only_in_its_term_and_settles_only_after() {
     assert_eq!(change(&mut driver, WindowOp::Close), []);
     change(&mut driver, OPEN);
     assert_eq!(change(&mut driver, WindowOp::Settle(Term::new(1))), [WindowState::Open]);
-    let (last, term) = (driver.state.time(), next_term(&mut driver));
+    let last = driver.state.time();
+    let term = next_term(&mut driver);
     assert_eq!(change(&mut driver, WindowOp::Close), [WindowState::Open]);
     assert_eq!(driver.state.windows()[&term].ended, Some(last));
     assert_eq!(change(&mut driver, WindowOp::Settle(term)), []);
@@ -41,7 +42,8 @@ fn window_closes_only_in_its_term_and_settles_only_after() {
 #[test]
 fn window_counts_rescued_and_rejected_records_once() {
     let mut driver = Driver::new();
-    let (kept, deleted) = (driver.create("kept"), driver.create("deleted"));
+    let kept = driver.create("kept");
+    let deleted = driver.create("deleted");
     change(&mut driver, OPEN);
     let term = next_term(&mut driver);
     driver.control(ControlOp::DeleteStream { stream: deleted }).unwrap();

@@ -57,13 +57,15 @@ impl Scrape {
             return None;
         }
         let rank = 0.99 * all;
-        let (mut lower, mut below) = (0.0, 0.0);
+        let mut lower = 0.0;
+        let mut below = 0.0;
         for &bound in bounds {
             let through = observed(bound);
             if through >= rank {
                 return Some(lower + (bound - lower) * (rank - below) / (through - below));
             }
-            (lower, below) = (bound, through);
+            lower = bound;
+            below = through;
         }
         Some(lower)
     }

@@ -31,7 +31,8 @@ fn close_to(value: &Value, expected: f64) {
 
 #[test]
 fn line_reports_increases_since_the_previous_line() {
-    let (metrics, mut lines) = (Metrics::new(), lines());
+    let metrics = Metrics::new();
+    let mut lines = lines();
     metrics.append_acknowledged(Acknowledgement::Local, 2, 100, 0.004);
     metrics.append_acknowledged(Acknowledgement::Archived, 1, 50, 5.0);
     metrics.failed(&Error::new(Code::Unavailable, ""));
@@ -50,7 +51,8 @@ fn line_reports_increases_since_the_previous_line() {
 
 #[test]
 fn percentile_covers_one_interval_and_is_absent_if_idle() {
-    let (metrics, mut lines) = (Metrics::new(), lines());
+    let metrics = Metrics::new();
+    let mut lines = lines();
     for _ in 0..100 {
         metrics.append_acknowledged(Acknowledgement::Local, 1, 1, 0.004);
     }
@@ -67,7 +69,8 @@ fn percentile_covers_one_interval_and_is_absent_if_idle() {
 
 #[test]
 fn ages_and_percentages_are_derived_and_zero_has_no_age() {
-    let (metrics, mut lines) = (Metrics::new(), lines());
+    let metrics = Metrics::new();
+    let mut lines = lines();
     metrics.observed().disk_size(1000);
     metrics.disk(150, false);
     metrics.observed().started(1_699_999_900.5);
@@ -92,7 +95,8 @@ fn ages_and_percentages_are_derived_and_zero_has_no_age() {
 
 #[test]
 fn archive_metrics_are_absent_without_an_archive() {
-    let (metrics, mut lines) = (Metrics::new(), lines());
+    let metrics = Metrics::new();
+    let mut lines = lines();
     let line = next(&mut lines, &metrics);
     assert!(line.get("archive_lag_age").is_none() && line.get("verification_age").is_none(), "{line:#}");
     archive(&metrics);
@@ -101,7 +105,8 @@ fn archive_metrics_are_absent_without_an_archive() {
 
 #[test]
 fn cluster_metrics_are_reported_only_in_a_cluster() {
-    let (metrics, mut lines) = (Metrics::new(), lines());
+    let metrics = Metrics::new();
+    let mut lines = lines();
     let line = next(&mut lines, &metrics);
     assert!(line.get("peer_silence").is_none() && line.get("voters_missing").is_none(), "{line:#}");
     let peer = |silent_seconds, behind| PeerUse { silent_seconds, behind };
@@ -121,7 +126,8 @@ fn cluster_metrics_are_reported_only_in_a_cluster() {
 
 #[test]
 fn health_value_increases_with_severity() {
-    let (metrics, mut lines) = (Metrics::new(), lines());
+    let metrics = Metrics::new();
+    let mut lines = lines();
     let values = [Condition::Ok, Condition::Degraded, Condition::Unhealthy].map(|condition| {
         let line: Value = serde_json::from_str(&lines.next(&metrics.render(), condition, NOW)).unwrap();
         line["health"].as_f64().unwrap()

@@ -26,10 +26,8 @@ pub(super) async fn next(
     };
     let now = store.clock().now();
     let written = inventory.written()?;
-    let (runs, writers) = (
-        advance_witness(last.map(|last| last.runs), now),
-        advance_witness(last.map(|last| last.writers), written),
-    );
+    let runs = advance_witness(last.map(|last| last.runs), now);
+    let writers = advance_witness(last.map(|last| last.writers), written);
     // If a run's clock was once ahead, the runs' count stalls and the writers' count takes over. Subtract one step, because the writers may
     // have been idle for that long at the first horizon.
     let age_seconds = runs.seconds.max(writers.seconds.saturating_sub(MAX_CLOCK_STEP.as_secs()));

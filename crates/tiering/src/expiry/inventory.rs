@@ -66,7 +66,8 @@ impl Inventory {
         for view in BranchView::open_all(store, &names).await? {
             branches.insert(view.branch().name.clone(), BranchSummary::of(view).await?);
         }
-        let (identity, cache) = (Identity::open(store).await?, SegmentCache::new(CACHE_BYTES));
+        let identity = Identity::open(store).await?;
+        let cache = SegmentCache::new(CACHE_BYTES);
         let history = History::new(store.clone(), identity.archive, cache, HistoryOptions::default());
         Ok(Self { identity, history, holds, lost, branches })
     }
@@ -138,7 +139,8 @@ impl BranchSummary {
 
 /// Returns the branches that any verification report mentions. Fails if the newest manifest that the reports list for any shard is missing.
 async fn branches_in_reports(store: &Store, lost: &AcceptedLosses) -> Result<BTreeSet<BranchName>> {
-    let (mut branches, mut manifests) = (BTreeSet::new(), BTreeMap::new());
+    let mut branches = BTreeSet::new();
+    let mut manifests = BTreeMap::new();
     for (_, verdict) in Verdict::each(store).await? {
         let verdict = verdict?;
         for key in verdict.newest.iter().filter_map(|key| ObjectKey::parse(key)) {

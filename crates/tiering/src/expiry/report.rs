@@ -104,7 +104,8 @@ impl Report {
         let mut noted = floor.written;
         if last.is_none() {
             // The first run notes and deletes nothing. That is left to the next run.
-            (noted, survey.to_delete) = (noted.after(DAY), Amount::default());
+            noted = noted.after(DAY);
+            survey.to_delete = Amount::default();
         }
         let had_lapsed = |name| last.is_some_and(|last| last.branches.get(name).is_some_and(Option::is_none));
         let lapsing = floor.branches.iter().filter(|(name, kept)| kept.is_none() && !had_lapsed(*name));

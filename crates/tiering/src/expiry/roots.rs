@@ -48,7 +48,8 @@ impl RetentionRoot {
             wanted.push((Some(reason), &hold.branch, kept.end(shard)));
         }
         wanted.sort();
-        let (mut roots, mut known) = (Vec::new(), BTreeSet::new());
+        let mut roots = Vec::new();
+        let mut known = BTreeSet::new();
         for (reason, branch, cut) in wanted {
             if known.insert((branch, cut)) {
                 let rows = inventory.branches[branch].view.shard(shard).await?;

@@ -67,16 +67,21 @@ impl Survey {
         floor: &Floor,
         lost: &AcceptedLosses,
     ) -> Result<()> {
-        let (store, branch, shard) = (log.store(), log.branch(), log.shard());
+        let store = log.store();
+        let branch = log.branch();
+        let shard = log.shard();
         let old = Expired::of(store, branch, shard).await?;
         if old.ranges.last().is_some_and(|last| last.end > log.tip().end) {
             return Err(Error::NotWhole(format!("manifests that {} refers to are missing", old.key())));
         }
-        let (mut note, mut changed) = (old.successor(), false);
-        let (mut cursor, mut present) = (log.rows().cursor(Index::ZERO, None), Present::new(store));
+        let mut note = old.successor();
+        let mut changed = false;
+        let mut cursor = log.rows().cursor(Index::ZERO, None);
+        let mut present = Present::new(store);
         while let Some(row) = cursor.next().await? {
             let seen = ViewRow { shard, branch: branch.clone(), visible: row.first..row.end, row };
-            let (row, size) = (&*seen.row, present.size_of(&seen).await?);
+            let row = &*seen.row;
+            let size = present.size_of(&seen).await?;
             let mut due =
                 old.at(row.first).map(|noted| if noted.due > floor.age_seconds { noted.due } else { 0 });
             let must_be_there = due.is_none_or(|due| due == NEVER_DUE);
@@ -89,7 +94,8 @@ impl Survey {
                 || roots.iter().find_map(|root| root.keeps(&seen)).or(is_first.then_some(Reason::Replay));
             let kept = size.map(|_| root());
             if matches!(kept, Some(Some(_))) && due.is_some_and(|due| due != NEVER_DUE) {
-                (changed, due) = (true, Some(NEVER_DUE));
+                changed = true;
+                due = Some(NEVER_DUE);
             }
             match kept {
                 None if must_be_there && root().is_none() => {
@@ -128,7 +134,8 @@ impl Survey {
         roots: &[RetentionRoot],
         lost: &AcceptedLosses,
     ) -> Result<()> {
-        let (branch, shard) = (log.branch(), log.shard());
+        let branch = log.branch();
+        let shard = log.shard();
         let mut kept = log.rows().snapshots().await?;
         kept.retain(|row| roots.iter().any(|root| root.keeps_snapshot(branch, row.index)));
         kept.retain(|row| !lost.has(&row.key(branch, shard)));

@@ -44,7 +44,8 @@ fn log(disk: &SimDisk) -> Wal {
 
 /// Creates an archiver for an empty archive.
 async fn archiver(store: &Store, segment_bytes: u64) -> ShardArchiver {
-    let (branch, cluster) = (BranchName::default(), ClusterId::from_bytes([1; 16]));
+    let branch = BranchName::default();
+    let cluster = ClusterId::from_bytes([1; 16]);
     let archive = Identity::open_or_create(store, 1).await.unwrap().archive;
     Branch::open_or_create_root(store, &branch, "test").await.unwrap();
     Owner::claim(store, &branch, cluster).await.unwrap();
@@ -122,7 +123,8 @@ async fn entries_before_a_corrupt_entry_are_archived_once() {
 
 /// Encodes the snapshot as a release with a different compressor might: with the state in a zstd frame of one raw block.
 fn encode_with_raw_block(snapshot: &Snapshot) -> Vec<u8> {
-    let (state, encoded) = (snapshot.state.encode(), snapshot.encode());
+    let state = snapshot.state.encode();
+    let encoded = snapshot.encode();
     let len = u32::try_from(state.len()).unwrap();
     assert!(len < 128 << 10, "a raw block has no more");
     let frame =
@@ -141,7 +143,8 @@ async fn leftover_snapshot_is_adopted_despite_other_compression() {
     let store = store().await;
     let mut archiver = archiver(&store, 1 << 20).await;
     archiver.cut(&log(&SimDisk::new(1)), Index::new(ENTRIES), |_| {}).await.unwrap();
-    let (archive, branch) = (archiver.settings.archive, BranchName::default());
+    let archive = archiver.settings.archive;
+    let branch = BranchName::default();
     let snapshot = Snapshot { archive, branch, state: ShardState::clone(archiver.boundary()) };
     let there = encode_with_raw_block(&snapshot);
     assert_eq!(Snapshot::decode(&there).unwrap(), snapshot);

@@ -146,7 +146,8 @@ impl BatchBuilder {
                 compressed
             }
         };
-        let (size, limit) = (bytes.len(), self.limits.max_batch_bytes);
+        let size = bytes.len();
+        let limit = self.limits.max_batch_bytes;
         if size > limit {
             return Err(Error::BatchTooLarge { size, limit });
         }
@@ -163,7 +164,8 @@ fn body_len<'h>(
     value: Option<&[u8]>,
     headers: impl Iterator<Item = (&'h str, Option<&'h [u8]>)>,
 ) -> usize {
-    let (mut size, mut count) = (1_usize, 0_usize);
+    let mut size = 1_usize;
+    let mut count = 0_usize;
     for (key, value) in headers {
         count = count.saturating_add(1);
         size = size.saturating_add(sized_len(Some(key.as_bytes()))).saturating_add(sized_len(value));

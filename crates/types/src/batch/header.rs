@@ -148,7 +148,8 @@ impl Header {
             return Ok((NO_PRODUCER, -1, -1));
         };
         let id = producer.id.get().cast_signed();
-        let (epoch, sequence) = (producer.epoch.cast_signed(), producer.sequence.cast_signed());
+        let epoch = producer.epoch.cast_signed();
+        let sequence = producer.sequence.cast_signed();
         if id < 0 || epoch < 0 || sequence < 0 {
             return Err(Error::Producer { id, epoch, sequence });
         }

@@ -59,7 +59,8 @@ pub fn validate(bytes: Bytes, limits: &Limits) -> Result<Batch, Error> {
 pub fn validate_and_repair(bytes: Bytes, limits: &Limits, requires_keys: bool) -> Result<Batch, Error> {
     let (batch, correction) = check(bytes, limits, requires_keys)?;
     let Some(max_timestamp) = correction else { return Ok(batch) };
-    let (header, mut bytes) = (Header { max_timestamp, ..batch.header }, into_mut(batch.bytes));
+    let header = Header { max_timestamp, ..batch.header };
+    let mut bytes = into_mut(batch.bytes);
     header.seal(&mut bytes);
     Ok(Batch { bytes: bytes.freeze(), header })
 }

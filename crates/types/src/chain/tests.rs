@@ -76,7 +76,8 @@ proptest! {
         let value = chain(1, &steps);
         prop_assert_eq!(chain(1, &steps), value);
         prop_assert_ne!(chain(2, &steps), value);
-        let (at, other) = (at.index(steps.len()), other.index(steps.len()));
+        let at = at.index(steps.len());
+        let other = other.index(steps.len());
         let changed = |change: &dyn Fn(&mut Vec<Step>)| {
             let mut copy = steps.clone();
             change(&mut copy);

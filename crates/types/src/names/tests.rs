@@ -172,7 +172,8 @@ proptest! {
 
     #[test]
     fn names_are_ordered_and_looked_up_like_their_text(one in "[a-z.-]{1,4}x", other in "[a-z.-]{1,4}x") {
-        let (a, b) = (StreamName::parse(&one).unwrap(), StreamName::parse(&other).unwrap());
+        let a = StreamName::parse(&one).unwrap();
+        let b = StreamName::parse(&other).unwrap();
         prop_assert_eq!(a.cmp(&b), one.cmp(&other));
         let set = std::collections::BTreeSet::from([a]);
         prop_assert_eq!(set.contains(other.as_str()), one == other);

@@ -44,7 +44,8 @@ proptest! {
 #[test]
 fn system_clock_is_plausible_and_monotonic() {
     let clock = SystemClock::new();
-    let (one, other) = (clock.monotonic(), clock.monotonic());
+    let one = clock.monotonic();
+    let other = clock.monotonic();
     assert!(one <= other);
     assert!(clock.now() > HybridTime::from_micros(1_700_000_000_000_000));
 }

@@ -59,7 +59,8 @@ impl DataDir {
     /// stay, because they belong to the cluster and the process.
     pub fn set_aside(&self, node: NodeId, reason: &str) -> Result<(), Error> {
         self.write(REJOIN, &RejoinMarker { node, reason: reason.to_owned(), is_released: true })?;
-        let (disk, lost) = (&*self.disk, self.root.join(LOST));
+        let disk = &*self.disk;
+        let lost = self.root.join(LOST);
         let move_all = || {
             disk.create_dir(&lost)?;
             for name in FOLDERS {

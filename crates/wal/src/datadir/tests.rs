@@ -263,7 +263,9 @@ fn metadata_files_match_golden_files() {
 
 #[test]
 fn pin_survives_every_other_change_of_node_json() {
-    let (disk, root, level) = (Arc::new(SimDisk::new(1)), Path::new("/data"), FeatureLevel::new(2));
+    let disk = Arc::new(SimDisk::new(1));
+    let root = Path::new("/data");
+    let level = FeatureLevel::new(2);
     let dir = DataDir::open(disk.clone(), root).unwrap();
     dir.bind(&description()).unwrap();
     dir.pin(level).unwrap();

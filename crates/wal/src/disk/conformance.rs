@@ -21,8 +21,8 @@ fn simulated_disk_conforms() {
 
 #[test]
 fn vectored_write_takes_more_slices_than_one_system_call() {
-    let (dir, bytes) =
-        (tempfile::tempdir().unwrap(), (0..9000).map(|at| (at % 251) as u8).collect::<Vec<_>>());
+    let dir = tempfile::tempdir().unwrap();
+    let bytes = (0..9000).map(|at| (at % 251) as u8).collect::<Vec<_>>();
     for disk in [&RealDisk as &dyn Disk, &SimDisk::new(1)] {
         disk.create_dir(dir.path()).unwrap();
         let file = disk.create(&dir.path().join("file")).unwrap();
@@ -42,7 +42,8 @@ fn conforms(disk: &dyn Disk, root: &Path) {
     assert_eq!(disk.list_dirs(&root.join("a")).unwrap(), ["b"]);
     assert_eq!(disk.list(&root.join("a")).unwrap(), Vec::<String>::new());
 
-    let (one, two) = (dir.join("one"), dir.join("two"));
+    let one = dir.join("one");
+    let two = dir.join("two");
     assert_eq!(disk.open(&one).unwrap_err().kind(), ErrorKind::NotFound);
     assert_eq!(disk.create(&root.join("absent/x")).unwrap_err().kind(), ErrorKind::NotFound);
     let file = disk.create(&one).unwrap();

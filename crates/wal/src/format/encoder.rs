@@ -34,7 +34,8 @@ impl<'a> FrameEncoder<'a> {
     }
 
     pub(crate) fn push(&mut self, record: &'a Record) {
-        let (start, payload) = (self.buffer.len(), record.payload());
+        let start = self.buffer.len();
+        let payload = record.payload();
         self.length += encoded_len(record);
         self.records += 1;
         if payload.len() < MIN_BORROWED_BYTES {
@@ -68,7 +69,8 @@ impl<'a> FrameEncoder<'a> {
         buffer[..FRAME_HEADER_BYTES].copy_from_slice(&header.encode(segment, position));
         let size = usize::try_from(header.size()).expect("a frame fits into memory");
         buffer.resize(buffer.len() + size - FRAME_HEADER_BYTES - length, 0);
-        let (mut slices, mut start) = (Vec::with_capacity(2 * borrowed.len() + 1), 0);
+        let mut slices = Vec::with_capacity(2 * borrowed.len() + 1);
+        let mut start = 0;
         for (end, payload) in borrowed {
             slices.extend([IoSlice::new(&buffer[start..end]), IoSlice::new(payload)]);
             start = end;

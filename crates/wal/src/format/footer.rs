@@ -284,7 +284,8 @@ impl Trailer {
         };
         input.take(12)?;
         let (covered, _) = bytes.split_at(input.position());
-        let (stored, computed) = (input.u32()?, position_bound_crc(segment, position, covered));
+        let stored = input.u32()?;
+        let computed = position_bound_crc(segment, position, covered);
         if stored != computed {
             return Err(DecodeError::Checksum { what: TRAILER, stored, computed });
         }

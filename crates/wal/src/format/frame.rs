@@ -53,7 +53,8 @@ impl FrameHeader {
         };
         input.take(4)?;
         let (covered, _) = bytes.split_at(input.position());
-        let (stored, computed) = (input.u32()?, position_bound_crc(segment, position, covered));
+        let stored = input.u32()?;
+        let computed = position_bound_crc(segment, position, covered);
         if stored != computed {
             return Err(DecodeError::Checksum { what: FORMAT_NAME, stored, computed });
         }
@@ -75,7 +76,8 @@ impl FrameHeader {
         let field = |at: usize| {
             bytes.get(at..).and_then(<[u8]>::first_chunk).map_or(0, |field| u64::from_le_bytes(*field))
         };
-        let (sequence, synced_through) = (field(8), field(16));
+        let sequence = field(8);
+        let synced_through = field(16);
         let has_predecessor = bytes.starts_with(MAGIC) && synced_through > 0;
         [sequence, if has_predecessor { synced_through.saturating_add(1) } else { 0 }]
     }

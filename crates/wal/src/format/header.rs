@@ -62,7 +62,8 @@ impl SegmentHeader {
         };
         input.take(4)?;
         let (covered, _) = bytes.split_at(input.position());
-        let (stored, computed) = (input.u32()?, crc32fast::hash(covered));
+        let stored = input.u32()?;
+        let computed = crc32fast::hash(covered);
         if stored != computed {
             return Err(DecodeError::Checksum { what: FORMAT_NAME, stored, computed });
         }

@@ -183,7 +183,8 @@ proptest! {
             prop_assert_eq!(body.len() - before, encoded_len(record));
         }
         let body = Bytes::from(body);
-        let (mut at, mut found) = (0, Vec::new());
+        let mut at = 0;
+        let mut found = Vec::new();
         while at < body.len() {
             let (record, len) = decode_record(&body[at..]).unwrap();
             found.push(record.to_record(&body));
@@ -220,7 +221,8 @@ fn frame_with_borrowed_payloads_equals_the_copied_frame() {
         id,
         payload: (0..=250).cycle().take(bytes).collect(),
     });
-    let (mut buffer, mut body) = (vec![9; 100], Vec::new());
+    let mut buffer = vec![9; 100];
+    let mut body = Vec::new();
     let mut encoder = FrameEncoder::new(&mut buffer);
     for record in &records {
         encoder.push(record);

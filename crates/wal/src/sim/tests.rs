@@ -8,7 +8,9 @@ use crate::Disk;
 
 #[test]
 fn full_disk_keeps_data_and_rejects_growth() {
-    let (dir, one, two) = (Path::new("/d"), Path::new("/d/one"), Path::new("/d/two"));
+    let dir = Path::new("/d");
+    let one = Path::new("/d/one");
+    let two = Path::new("/d/two");
     let mut cut = false;
     for seed in 0..20 {
         let disk = SimDisk::new(seed);
@@ -52,7 +54,8 @@ fn write_is_truncated_at_disk_capacity() {
 
 #[test]
 fn killed_process_cannot_access_the_disk() {
-    let (dir, one) = (Path::new("/d"), Path::new("/d/one"));
+    let dir = Path::new("/d");
+    let one = Path::new("/d/one");
     let disk = SimDisk::new(1);
     let killed = disk.of_process();
     killed.create_dir(dir).unwrap();
@@ -70,7 +73,9 @@ fn killed_process_cannot_access_the_disk() {
 
 #[test]
 fn corruption_and_written_back_changes_survive_a_power_cut() {
-    let (dir, kept, removed) = (Path::new("/d"), Path::new("/d/kept"), Path::new("/d/old/removed"));
+    let dir = Path::new("/d");
+    let kept = Path::new("/d/kept");
+    let removed = Path::new("/d/old/removed");
     for seed in 0..20 {
         let disk = SimDisk::new(seed);
         disk.create_dir(&dir.join("old")).unwrap();

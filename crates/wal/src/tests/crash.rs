@@ -17,7 +17,8 @@ fn options_for(seed: u64) -> crate::WalOptions {
 
 #[test]
 fn power_cut_at_any_operation_keeps_acknowledged_records() {
-    let (mut reclaimed, mut copied) = (0, 0);
+    let mut reclaimed = 0;
+    let mut copied = 0;
     for seed in 0..6 {
         let total = {
             let disk = SimDisk::new(seed);
@@ -118,7 +119,9 @@ fn recovery_makes_unsynced_entries_durable() {
 
 #[test]
 fn unsynced_frame_is_atomic_and_truncation_is_reported() {
-    let (mut whole, mut gone, mut reported) = (0, 0, 0);
+    let mut whole = 0;
+    let mut gone = 0;
+    let mut reported = 0;
     for seed in 0..200 {
         let disk = SimDisk::new(seed);
         let wal = fresh(&disk);

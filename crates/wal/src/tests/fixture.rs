@@ -83,7 +83,8 @@ pub(super) fn drive(wal: &Wal) {
 
 pub(super) fn all(wal: &Wal, n: u16) -> Vec<(EntryId, Bytes)> {
     let state = wal.log_state(shard(n));
-    let (mut next, mut entries) = (state.first, Vec::new());
+    let mut next = state.first;
+    let mut entries = Vec::new();
     while next < state.end {
         let more = wal.entries(shard(n), next..state.end, 3000).unwrap();
         assert!(!more.is_empty(), "at least one entry of {next}..{}", state.end);

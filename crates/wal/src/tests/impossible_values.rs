@@ -18,7 +18,8 @@ fn modified_wal(change: impl Fn(&mut SegmentHeader, &mut Trailer, &mut Summary))
         .unwrap();
     wal.shutdown().unwrap();
     let file = disk.open(&file(1)).unwrap();
-    let (mut head, mut end) = ([0; HEADER_BYTES], [0; TRAILER_BYTES]);
+    let mut head = [0; HEADER_BYTES];
+    let mut end = [0; TRAILER_BYTES];
     let at = file.len().unwrap() - TRAILER_BYTES as u64;
     file.read_exact_at(&mut head, 0).unwrap();
     file.read_exact_at(&mut end, at).unwrap();
@@ -38,7 +39,9 @@ fn modified_wal(change: impl Fn(&mut SegmentHeader, &mut Trailer, &mut Summary))
 #[test]
 fn segment_with_max_frame_number_is_rejected() {
     let disk = modified_wal(|header, trailer, _| {
-        (header.first_frame, trailer.first_frame, trailer.end_frame) = (u64::MAX, u64::MAX, u64::MAX);
+        header.first_frame = u64::MAX;
+        trailer.first_frame = u64::MAX;
+        trailer.end_frame = u64::MAX;
     });
     assert!(!inspect(&disk, Path::new(DIR)).unwrap().is_sound());
     open(&disk, options(), 2).unwrap_err();

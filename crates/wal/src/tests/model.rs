@@ -99,7 +99,8 @@ pub(super) fn submission(rng: &mut StdRng, model: &Model) -> Vec<Record> {
     // Shard 0 is mostly idle, so its entries must be copied forward while the other shards advance.
     let shard = ShardId::new(if rng.random_ratio(1, 60) { 0 } else { rng.random_range(1..4) });
     let now = model.shard(shard);
-    let (first, end) = (now.first, now.end());
+    let first = now.first;
+    let end = now.end();
     let id = |index: u64, term| EntryId { index: Index::new(index), term: Term::new(term) };
     let last = now.entries.last_key_value().map(|(_, (id, _))| *id);
     let term = last.or(now.purged).map_or(1, |id| id.term.get());

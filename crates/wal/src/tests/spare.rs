@@ -60,7 +60,8 @@ fn preallocation_pauses_during_large_frames() {
 
 #[test]
 fn preallocation_yields_to_the_writer_only_while_it_is_ahead() {
-    let (wal, mut space) = (fresh(&SimDisk::new(1)), SpaceAccount::new());
+    let wal = fresh(&SimDisk::new(1));
+    let mut space = SpaceAccount::new();
     space.opened(&spare::prepare(wal.shared(), BYTES, Preallocation::Off).unwrap());
     space.wrote(0, BYTES / 2, BYTES);
     for (percent, is_writer_active, millis) in [(49, true, 0), (51, true, 3), (60, true, 30), (60, false, 3)]

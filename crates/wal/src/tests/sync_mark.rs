@@ -16,7 +16,8 @@ const BLOCK: u64 = 4096;
 fn open(disk: &SimDisk) -> Result<Wal, Error> {
     let mut rng = StdRng::seed_from_u64(disk.operations());
     let ids = Box::new(move || SegmentId::from_random(rng.random()));
-    let (disk, clock) = (Arc::new(disk.clone()), Arc::new(StoppedClock));
+    let disk = Arc::new(disk.clone());
+    let clock = Arc::new(StoppedClock);
     Wal::open_with_mark(disk, Path::new(DIR), options(), SyncMarkPolicy::Verify, clock, ids)
         .map(|(wal, _)| wal)
 }

@@ -219,7 +219,8 @@ impl Rescue {
     }
 
     pub fn add_survivor(&mut self, old: &Scenario, survivor: usize) -> Result<()> {
-        let (disk, dir) = (old.cluster.machines[survivor].disk.fork(3), Self::dir(survivor));
+        let disk = old.cluster.machines[survivor].disk.fork(3);
+        let dir = Self::dir(survivor);
         disk.power_cut();
         for file in disk.files() {
             let copy = dir.join(file.strip_prefix(&self.to)?);
@@ -385,7 +386,8 @@ impl Rescue {
             "an older release would take the salvaged log for corrupt"
         );
         let mut new = self.start(machines)?;
-        (new.acknowledged, new.written) = (expected.clone(), 1000);
+        new.acknowledged = expected.clone();
+        new.written = 1000;
         new.append_to_both(machines - 1, 1)?;
         for machine in 0..machines {
             let found = new.read(machine)?;
@@ -411,7 +413,8 @@ impl Rescue {
 
     /// Both branches must have the same records at the time where the new one starts, which the old one had closed.
     fn check_closed_timestamp(&self, report: &SalvageReport, branch: &BranchName) -> Result<()> {
-        let (main, plan) = (BranchName::default(), report.plan.as_ref().context("a branch has a plan")?);
+        let main = BranchName::default();
+        let plan = report.plan.as_ref().context("a branch has a plan")?;
         let closed =
             self.run(async { ClosedTimes::of(&BranchView::open(&self.store(), &main).await?).await })?;
         ensure!(plan.time <= closed.latest());

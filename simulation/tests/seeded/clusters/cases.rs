@@ -412,7 +412,8 @@ fn history_from_the_archive() -> Result<Harness> {
     harness.cluster.end(2, End::Wiped);
     harness.cluster.start(2);
     harness.cluster.wait(5 * SECOND)?;
-    let (leader, new) = (first_indexes(&mut harness.cluster, 0)?, first_indexes(&mut harness.cluster, 2)?);
+    let leader = first_indexes(&mut harness.cluster, 0)?;
+    let new = first_indexes(&mut harness.cluster, 2)?;
     ensure!(leader[1] == 0 && new[1] > 0, "the leader's logs begin at {leader:?}, the new node's at {new:?}");
     Ok(harness)
 }
@@ -475,7 +476,8 @@ fn wiped_bootstrap_node() -> Result<Harness> {
     (1..3).for_each(|at| cluster.end(at, End::Killed));
     ensure!(start_and_write(cluster, 0, 10 * SECOND)?.is_err(), "it forgot that it was missed");
     cluster.end(0, End::Wiped);
-    (cluster.machines[0].config, cluster.spoiled) = (config, None);
+    cluster.machines[0].config = config;
+    cluster.spoiled = None;
     Ok(harness)
 }
 

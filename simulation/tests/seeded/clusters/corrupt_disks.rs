@@ -320,7 +320,8 @@ fn first_entry_corrupt() -> Result<Harness> {
         .iter()
         .for_each(|machine| machine.store.set(StoreFaults { down: true, ..StoreFaults::clear() }));
     stop(cluster, 1)?;
-    let (disk, mut copies) = (&cluster.machines[1].disk, Vec::new());
+    let disk = &cluster.machines[1].disk;
+    let mut copies = Vec::new();
     duramen_wal::salvage(
         disk,
         &cluster.machines[1].config.node.data.join("wal"),
@@ -415,7 +416,8 @@ fn lost_folder_in_use() -> Result<Harness> {
     let mut harness = three_nodes()?;
     let cluster = &mut harness.cluster;
     corrupt_first_frame(cluster, 1)?;
-    let (disk, lost) = (cluster.machines[1].disk.clone(), cluster.machines[1].config.node.data.join(".lost"));
+    let disk = cluster.machines[1].disk.clone();
+    let lost = cluster.machines[1].config.node.data.join(".lost");
     disk.create_dir(&lost)?;
     durable::write_file(&disk, &lost.join("earlier"), b"files")?;
     cluster.start(1);
@@ -446,7 +448,8 @@ fn removed_member_stays_out() -> Result<Harness> {
 /// Kills the node, and replaces `old` in its `node.json`.
 fn edit_node_json(cluster: &mut Cluster, at: usize, old: &str, new: &str) -> Result<()> {
     cluster.end(at, End::Killed);
-    let (disk, file) = (&cluster.machines[at].disk, cluster.machines[at].config.node.data.join("node.json"));
+    let disk = &cluster.machines[at].disk;
+    let file = cluster.machines[at].config.node.data.join("node.json");
     let text = String::from_utf8(disk.content(&file)?)?;
     ensure!(text.contains(old), "{text}");
     Ok(durable::write_file(disk, &file, text.replace(old, new).as_bytes())?)

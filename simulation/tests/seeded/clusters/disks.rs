@@ -106,7 +106,8 @@ fn work_until_next_entry(harness: &mut Harness, at: usize) -> Result<()> {
     let synced = |cluster: &Cluster| -> u64 {
         cluster.machines[at].positions().iter().flatten().map(|position| position.synced.get()).sum()
     };
-    let (before, longest) = (synced(&harness.cluster), Duration::from_millis(500));
+    let before = synced(&harness.cluster);
+    let longest = Duration::from_millis(500);
     let end = harness.cluster.now() + longest;
     harness.work_until("an entry is synced", longest, |cluster| {
         synced(cluster) != before || cluster.now() >= end

@@ -73,7 +73,8 @@ impl Profile {
 pub fn play(seed: u64) -> Result<String> {
     let size = if seed.is_multiple_of(4) { 5 } else { 3 };
     // The harness has a generator of its own, with `seed` itself.
-    let (mut cluster, mut random) = (Cluster::new(size, seed), StdRng::seed_from_u64(!seed));
+    let mut cluster = Cluster::new(size, seed);
+    let mut random = StdRng::seed_from_u64(!seed);
     let profile = Profile::draw(size, &mut random)?;
     if profile.has_upgrades {
         upgrades::mix_releases(&mut cluster, &mut random);
@@ -96,7 +97,8 @@ pub fn play(seed: u64) -> Result<String> {
     harness.kafka = profile.has_stream_restores.then(|| KafkaClients::new(seed));
     harness.kafka.iter_mut().for_each(|kafka| kafka.think_time = 2 * pace.think_time);
     let mut end = harness.cluster.now() + pace.duration;
-    let (mut bootstrapped, mut was_closed) = (harness.cluster.true_time(), HybridTime::ZERO);
+    let mut bootstrapped = harness.cluster.true_time();
+    let mut was_closed = HybridTime::ZERO;
     while harness.cluster.now() < end {
         if has_pauses && harness.random.random_ratio(2, 3) && harness.cluster.is_healthy() {
             let before = harness.cluster.now();
@@ -110,7 +112,8 @@ pub fn play(seed: u64) -> Result<String> {
         let (at, fault) = if profile.has_restores && harness.random.random_ratio(1, 8) {
             clear_faults(&mut harness.cluster);
             if restores::restore(&mut harness, bootstrapped)? {
-                (bootstrapped, was_closed) = (harness.cluster.true_time(), HybridTime::ZERO);
+                bootstrapped = harness.cluster.true_time();
+                was_closed = HybridTime::ZERO;
                 (0, "was restored with all others")
             } else {
                 (0, "had all faults cleared")
@@ -286,7 +289,8 @@ fn machine_fault(cluster: &Cluster, at: usize, profile: &Profile, random: &mut S
 }
 
 fn network_fault(cluster: &Cluster, at: usize, random: &mut StdRng) -> &'static str {
-    let (wires, here) = (&cluster.wires, &cluster.machines[at].address);
+    let wires = &cluster.wires;
+    let here = &cluster.machines[at].address;
     let all = || cluster.machines.iter().map(|machine| &machine.address);
     match random.random_range(0..6) {
         0..2 => {

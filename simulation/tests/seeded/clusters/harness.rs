@@ -185,7 +185,8 @@ pub fn store(cluster: &Cluster) -> Store {
 
 /// Returns the closed timestamp, up to which the archive is complete for all shards. Fails if one refers to unarchived entries.
 pub fn closed(cluster: &Cluster) -> Result<HybridTime> {
-    let (store, branch) = (store(cluster), cluster.branch());
+    let store = store(cluster);
+    let branch = cluster.branch();
     let read = async { ClosedTimes::of(&BranchView::open(&store, &branch).await?).await };
     let times = tokio::runtime::Builder::new_current_thread().enable_time().build()?.block_on(read)?;
     ensure!(times.beyond.is_empty(), "closed timestamps refer to unarchived entries: {:?}", times.beyond);

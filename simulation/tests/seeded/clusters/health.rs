@@ -106,7 +106,8 @@ fn as_of_inside_jump() -> Result<Harness> {
     ensure!(findings(cluster, 1)? == [vec![], vec!["log_time_ahead"]], "{:?}", findings(cluster, 1)?);
     let inside = cluster.true_time().before(SECOND);
     let mut read = |time: HybridTime| {
-        let (from, as_of) = (ReadFrom::Tail, Some(time));
+        let from = ReadFrom::Tail;
+        let as_of = Some(time);
         let request = ReadRequest {
             stream: stream_ref("orders"),
             from,
@@ -128,11 +129,12 @@ fn as_of_inside_jump() -> Result<Harness> {
 
 fn single_node_grows() -> Result<Harness> {
     let mut cluster = cluster_without_rebalancing(3);
-    let (join, peers) =
-        (cluster.machines[0].config.cluster.join.take(), cluster.machines[0].config.listen.peers.take());
+    let join = cluster.machines[0].config.cluster.join.take();
+    let peers = cluster.machines[0].config.listen.peers.take();
     start_and_write(&mut cluster, 0, Duration::ZERO)??;
     stop(&mut cluster, 0)?;
-    (cluster.machines[0].config.cluster.join, cluster.machines[0].config.listen.peers) = (join, peers);
+    cluster.machines[0].config.cluster.join = join;
+    cluster.machines[0].config.listen.peers = peers;
     start_and_write(&mut cluster, 0, Duration::ZERO)??;
     start_and_write(&mut cluster, 1, 5 * SECOND)??;
     ensure!(health(&mut cluster, 0)? == (Condition::Degraded, vec!["membership"]));
@@ -159,7 +161,8 @@ fn single_node_snapshot() -> Result<Harness> {
     let mut harness = bootstrap(cluster)?;
     let cluster = &mut harness.cluster;
     cluster.end(0, End::Killed);
-    (cluster.machines[0].disk, cluster.spoiled) = (snapshot, Some(0));
+    cluster.machines[0].disk = snapshot;
+    cluster.spoiled = Some(0);
     // The archive would show the rollback too.
     cluster.machines[0].store.set(StoreFaults { down: true, ..StoreFaults::clear() });
     let change = start_and_write(cluster, 0, Duration::ZERO);
@@ -307,7 +310,8 @@ fn partition_after_commit() -> Result<Harness> {
             |at: &usize| cluster.machines[*at].look(|node| node.leads(&stream_ref("changed"))) == Some(true);
         let leader_at = (0..3).find(leads).context("a node leads the stream's shard")?;
         let follower_at = (leader_at + 1) % 3;
-        let (leader, wires) = (cluster.machines[leader_at].node().context("it runs")?, cluster.wires.clone());
+        let leader = cluster.machines[leader_at].node().context("it runs")?;
+        let wires = cluster.wires.clone();
         let [to, from] = [leader_at, follower_at].map(|at| cluster.machines[at].address.clone());
         cluster.machines[leader_at].spawn(async move {
             while !change.is_visible(&leader).await {
@@ -349,7 +353,8 @@ fn exited_node_gets_no_shard() -> Result<Harness> {
     let mut cluster = Cluster::new(3, 1);
     for machine in &mut cluster.machines {
         // Raft counts a follower as responding for one lease.
-        (machine.config.cluster.shards, machine.config.cluster.lease) = (Some(6), 2 * SECOND);
+        machine.config.cluster.shards = Some(6);
+        machine.config.cluster.lease = 2 * SECOND;
     }
     let mut harness = Harness::bootstrap(cluster, 1)?;
     for at in 0..3 {

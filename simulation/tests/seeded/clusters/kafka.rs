@@ -24,7 +24,8 @@ pub const ALL: [Case; 3] = [
 const TOPIC: &str = "wide";
 
 fn group_survives_failovers() -> Result<Harness> {
-    let (mut harness, mut clients) = (three_nodes()?, KafkaClients::new(1));
+    let mut harness = three_nodes()?;
+    let mut clients = KafkaClients::new(1);
     clients.has_crashes = false;
     harness.cluster.until("both consumers have joined", WAIT_TIMEOUT, |cluster| {
         clients.turn(cluster).map(|()| clients.members() == 2)
@@ -95,11 +96,9 @@ fn interrupt<F: Future + Send + 'static>(
             .map(|shard| shard.applied.map_or(0, |id| id.index.get()))
             .sum::<u64>()
     };
-    let (end, until, request) = (
-        applied(cluster) + steps,
-        cluster.now() + SECOND,
-        request(cluster.machines[at].node().context("it is down")?),
-    );
+    let end = applied(cluster) + steps;
+    let until = cluster.now() + SECOND;
+    let request = request(cluster.machines[at].node().context("it is down")?);
     cluster.machines[at].spawn(async move { drop(request.await) });
     cluster.until("the steps are taken", WAIT_TIMEOUT, |cluster| {
         Ok(applied(cluster) >= end || cluster.now() >= until)
@@ -126,8 +125,10 @@ fn contents(cluster: &mut Cluster) -> Result<Vec<String>> {
 }
 
 fn roll_back_at_each_step() -> Result<Harness> {
-    let (mut harness, mut request) = (three_nodes()?, RestoreRequest::new(stream_ref(TOPIC)));
-    let (cluster, mut restored) = (&mut harness.cluster, 0);
+    let mut harness = three_nodes()?;
+    let mut request = RestoreRequest::new(stream_ref(TOPIC));
+    let cluster = &mut harness.cluster;
+    let mut restored = 0;
     (request.mode, request.as_of) = (Some(RestoreMode::Replace), Some(create(cluster)?));
     for steps in 1..=14 {
         if contents(cluster)?.len() == 3 {
@@ -157,7 +158,8 @@ fn roll_back_at_each_step() -> Result<Harness> {
 /// The undelete must bring back every acknowledged record.
 fn undelete_at_each_step() -> Result<Harness> {
     let mut harness = three_nodes()?;
-    let (cluster, mut expected) = (&mut harness.cluster, ["a", "b", "c"].map(str::to_owned));
+    let cluster = &mut harness.cluster;
+    let mut expected = ["a", "b", "c"].map(str::to_owned);
     create(cluster)?;
     for steps in 1..=5 {
         interrupt(cluster, steps, |node| async move { node.delete_stream(&stream_ref(TOPIC)).await })?;
@@ -170,7 +172,8 @@ fn undelete_at_each_step() -> Result<Harness> {
         assert_eq!(contents(cluster)?, expected, "after {steps} steps");
     }
     let acknowledged = cluster.ask(0, "a deletion under load", |node| async move {
-        let (topic, node) = (stream_ref(TOPIC), &node);
+        let topic = stream_ref(TOPIC);
+        let node = &node;
         let appends = futures::future::join_all((0..30).map(|millis| async move {
             tokio::time::sleep(Duration::from_millis(millis)).await;
             append(node, 1, "+").await.ok()

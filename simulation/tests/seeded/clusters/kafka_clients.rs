@@ -139,8 +139,9 @@ impl KafkaClients {
             }
             let machine = &cluster.machines[self.random.random_range(0..cluster.machines.len())];
             let Some(node) = machine.node() else { continue };
-            let (mut role, facts, (sender, response)) =
-                (actor.role.clone(), self.facts.clone(), oneshot::channel());
+            let mut role = actor.role.clone();
+            let facts = self.facts.clone();
+            let (sender, response) = oneshot::channel();
             actor.request = Some((cluster.now() + REQUEST_TIMEOUT, response));
             machine.spawn(async move {
                 let result = role.step(&node, &facts).await.or_else(|error| role.recover(error));
@@ -153,7 +154,8 @@ impl KafkaClients {
     /// Runs until every partition has got a new record, and the group has committed all acknowledged ones. Returns their number.
     pub fn check(&mut self, cluster: &mut Cluster) -> Result<u64> {
         let before = self.facts.lock().produced;
-        (self.has_crashes, self.think_time) = (false, 200);
+        self.has_crashes = false;
+        self.think_time = 200;
         let caught_up = cluster.until("the Kafka group catches up", CATCH_UP_TIMEOUT, |cluster| {
             self.turn(cluster)?;
             Ok(self.facts.lock().committed.iter().zip(before).all(|(committed, before)| *committed > before))
@@ -270,7 +272,8 @@ impl Consumer {
             }
             JoinOutcome::Joined(joined) => joined,
         };
-        (self.id, self.generation) = (joined.member_id, joined.generation);
+        self.id = joined.member_id;
+        self.generation = joined.generation;
         // Every computation gives another result, so an assignment that was handed out and then forgotten would show.
         let share = |at| {
             (0..PARTITIONS)
@@ -288,7 +291,8 @@ impl Consumer {
             .await?
             .remove(TOPIC)
             .unwrap_or_default();
-        let (mut facts, mut positions) = (facts.lock(), BTreeMap::new());
+        let mut facts = facts.lock();
+        let mut positions = BTreeMap::new();
         facts.assignments += 1;
         for index in assigned {
             let owner = *facts.owners.entry((self.generation, index)).or_insert(self.number);

@@ -93,7 +93,8 @@ fn acknowledged_by_isolated_leader() -> Result<(Harness, Appended)> {
 fn expect_records(cluster: &mut Cluster, at: usize, kept: usize, rescued: &[&str]) -> Result<()> {
     let log = cluster.ask(at, "the log is read", |node| async move { observe::now(&node).await })??;
     let values = |name: &str| log.get(name).map(|seen| seen.values.clone()).unwrap_or_default();
-    let (stream, rescue_stream) = (values(STREAM), values("readings~rescued"));
+    let stream = values(STREAM);
+    let rescue_stream = values("readings~rescued");
     ensure!(
         stream == vec!["kept"; kept] && rescue_stream == rescued,
         "{stream:?}, and rescued {rescue_stream:?}"
@@ -145,7 +146,8 @@ fn only_plain_batches() -> Result<Harness> {
     let behind = append(cluster, 0, local("behind a condition"))??;
     ensure!(!behind.provisional && behind.first.get() == 5, "{behind:?}");
     ensure!(is_provisional(cluster, local("plain"))?);
-    let (node, token) = (cluster.machines[0].node().context("it runs")?, FencingToken::parse("mine")?);
+    let node = cluster.machines[0].node().context("it runs")?;
+    let token = FencingToken::parse("mine")?;
     cluster.machines[0]
         .spawn(async move { drop(node.set_fencing_token(&stream_ref(STREAM), None, Some(token)).await) });
     cluster.wait(SECOND / 200)?;
@@ -189,7 +191,8 @@ fn majority_unreachable() -> Result<Harness> {
         (request("kept", Acknowledgement::Quorum), Code::UnknownOutcome),
         (local("refused"), Code::Unavailable),
     ] {
-        let (asked, ack) = (cluster.now(), append(cluster, 0, request)?);
+        let asked = cluster.now();
+        let ack = append(cluster, 0, request)?;
         let took = cluster.now().saturating_sub(asked);
         ensure!(
             ack.as_ref().is_err_and(|error| error.code == code) && took.as_secs() == 2,
@@ -374,7 +377,9 @@ fn all_lose_disks() -> Result<Harness> {
     (0..3).for_each(|at| cluster.end(at, End::Wiped));
     let name = BranchName::parse("restored")?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
-    let (store, parent, options) = (store(&cluster), BranchName::default(), BranchOptions::default());
+    let store = store(&cluster);
+    let parent = BranchName::default();
+    let options = BranchOptions::default();
     runtime.block_on(branch(&store, &parent, Some(&name), &Target::LatestPerShard, &options))?;
     cluster.invariants = Invariants::default();
     for machine in &mut cluster.machines {

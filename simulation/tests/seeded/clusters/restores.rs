@@ -18,7 +18,8 @@ const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(90);
 ///
 /// Does nothing and returns `false` if the archive has no such point yet. No other fault may be active.
 pub fn restore(harness: &mut Harness, earliest: HybridTime) -> Result<bool> {
-    let (closed, size) = (closed(&harness.cluster)?, harness.cluster.machines.len());
+    let closed = closed(&harness.cluster)?;
+    let size = harness.cluster.machines.len();
     if closed <= earliest {
         return Ok(false);
     }

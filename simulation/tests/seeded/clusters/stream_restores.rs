@@ -72,7 +72,8 @@ impl Restorer {
         let Some(earlier) = recent.choose(&mut self.random).copied() else {
             return self.append(machine, Acknowledgement::Quorum);
         };
-        let (stream, offset) = (stream_ref(STREAM), earlier.first.next());
+        let stream = stream_ref(STREAM);
+        let offset = earlier.first.next();
         let mut request = RestoreRequest::new(stream.clone());
         request.rate = [0, 1000, 5000].choose(&mut self.random).copied();
         match self.random.random_range(0..32) {
@@ -128,7 +129,8 @@ impl Restorer {
         F: Future<Output = duramen_api::Result<()>> + Send + 'static,
     {
         let Some(node) = machine.node() else { return };
-        let (request, responses) = (request(node, self.responses.clone()), self.responses.clone());
+        let request = request(node, self.responses.clone());
+        let responses = self.responses.clone();
         machine.spawn(async move {
             let error = request.await.err();
             responses.lock().internal_errors.extend(error.filter(|error| error.code == Code::Internal));
@@ -145,8 +147,8 @@ impl Restorer {
 
     /// Waits until all restores have ended, and checks them on one node. Returns how many have finished.
     pub fn check(&mut self, cluster: &mut Cluster) -> Result<usize> {
-        let (at, until) =
-            (self.random.random_range(0..cluster.machines.len()), cluster.now() + 3 * WAIT_TIMEOUT);
+        let at = self.random.random_range(0..cluster.machines.len());
+        let until = cluster.now() + 3 * WAIT_TIMEOUT;
         loop {
             let responses = self.responses.lock().clone();
             let checked = cluster.ask(at, "the restores are checked", |node| check(node, responses))?;
@@ -207,7 +209,8 @@ async fn check(node: Node, responses: Responses) -> Result<usize> {
 }
 
 async fn check_restore(node: &Node, event: &StreamEvent) -> Result<()> {
-    let (name, restore) = (event.stream.as_str(), event.restore.as_ref().context("it has no restore")?);
+    let name = event.stream.as_str();
+    let restore = event.restore.as_ref().context("it has no restore")?;
     let mut expected = stream_as_of(node, STREAM, restore.as_of).await?.context("its source is missing")?;
     let restored = stream_as_of(node, name, event.time).await?.context("its result is missing")?;
     if let Some(live) = stream_as_of(node, name, event.just_before).await? {
@@ -219,7 +222,8 @@ async fn check_restore(node: &Node, event: &StreamEvent) -> Result<()> {
                 restored.values.starts_with(&expected.values) && restored.values.ends_with(&live.values),
                 "{restored:?}"
             );
-            (expected.next, expected.values) = (live.next, restored.values.clone());
+            expected.next = live.next;
+            expected.values = restored.values.clone();
         }
         let lowered =
             live.cursors.iter().map(|(name, offset)| (name.clone(), expected.next.min(*offset))).collect();
@@ -240,8 +244,8 @@ async fn check_restore(node: &Node, event: &StreamEvent) -> Result<()> {
 
 /// Checks that no append was committed during a restore, and that each one was at its offset until the stream's next event.
 async fn check_appends(node: &Node, events: &[StreamEvent], appends: Vec<&(String, Appended)>) -> Result<()> {
-    let (mut states, last) =
-        (BTreeMap::new(), appends.iter().map(|(_, appended)| appended.time).max().unwrap_or_default());
+    let mut states = BTreeMap::new();
+    let last = appends.iter().map(|(_, appended)| appended.time).max().unwrap_or_default();
     for (value, appended) in appends {
         let next = events.iter().rev().find(|event| event.time > appended.time);
         let restore = next.and_then(|event| event.restore.as_ref());
@@ -270,9 +274,11 @@ fn value_at(stream: &Seen, offset: u64) -> Option<&String> {
 
 /// Fails the leader after each entry of a restore that it has synced, and after each one that it has applied.
 fn fail_at_each_step(mode: RestoreMode) -> Result<Harness> {
-    let (mut harness, mut restorer, stream) = (three_nodes()?, Restorer::new(1), stream_ref(STREAM));
-    let (cluster, shard) =
-        (&mut harness.cluster, usize::from(shard_of(&stream.tenant, &stream.name, 2).get()));
+    let mut harness = three_nodes()?;
+    let mut restorer = Restorer::new(1);
+    let stream = stream_ref(STREAM);
+    let cluster = &mut harness.cluster;
+    let shard = usize::from(shard_of(&stream.tenant, &stream.name, 2).get());
     let position = |cluster: &Cluster, at: usize| Some(cluster.machines[at].positions()?[shard]);
     let progress =
         |cluster: &Cluster, at| position(cluster, at).map(|position| (position.synced, position.applied));
@@ -288,7 +294,8 @@ fn fail_at_each_step(mode: RestoreMode) -> Result<Harness> {
         )
     })??;
     let mut request = RestoreRequest::new(stream);
-    (request.mode, request.as_of) = (Some(mode), Some(committed));
+    request.mode = Some(mode);
+    request.as_of = Some(committed);
     // The restore has four entries: its beginning, two batches and the swap.
     let rounds: Vec<_> = (1..=8).flat_map(|step| [(step, true), (step, false)]).collect();
     for &(step, is_killed) in &rounds {
@@ -306,7 +313,8 @@ fn fail_at_each_step(mode: RestoreMode) -> Result<Harness> {
         cluster.wait(SECOND / 10)?;
         restorer.send(&cluster.machines[leader], |node, responses| restore(node, responses, request.clone()));
         for _ in 0..step {
-            let (before, until) = (progress(cluster, leader), cluster.now() + SECOND / 10);
+            let before = progress(cluster, leader);
+            let until = cluster.now() + SECOND / 10;
             cluster.until("a step", WAIT_TIMEOUT, |cluster| {
                 Ok(progress(cluster, leader) != before || cluster.now() >= until)
             })?;
@@ -336,7 +344,9 @@ fn fail_at_each_step(mode: RestoreMode) -> Result<Harness> {
 
 /// The state that a leader has archived is outdated when it leads again, and the entries after that state may be purged by then.
 fn read_past_on_each_new_leader() -> Result<Harness> {
-    let (mut harness, mut restorer, stream) = (three_nodes()?, Restorer::new(1), stream_ref(STREAM));
+    let mut harness = three_nodes()?;
+    let mut restorer = Restorer::new(1);
+    let stream = stream_ref(STREAM);
     let shard = usize::from(shard_of(&stream.tenant, &stream.name, 2).get());
     let position = |cluster: &Cluster, at: usize| Some(cluster.machines[at].positions()?[shard]);
     let leads = |cluster: &Cluster, at| position(cluster, at).is_some_and(|position| position.leads);

@@ -110,7 +110,8 @@ pub fn upgrade_all(harness: &mut Harness) -> Result<()> {
 /// Starts finalizing on a node, and interrupts it at a random moment.
 fn finalize_with_crash(harness: &mut Harness, driver: usize) -> Result<&'static str> {
     start_finalizing(&harness.cluster.machines[driver]);
-    let (steps, size) = (harness.random.random_range(0..=STEPS), harness.cluster.machines.len());
+    let steps = harness.random.random_range(0..=STEPS);
+    let size = harness.cluster.machines.len();
     let end = harness.cluster.now() + 2 * SECOND;
     harness.work_until("a step is reached", 2 * SECOND, |cluster| {
         progress(cluster) >= steps || cluster.now() >= end
@@ -167,7 +168,8 @@ fn pin(machine: &Machine) -> FeatureLevel {
 
 /// The level of each shard's newest manifest.
 fn archived_levels(cluster: &Cluster) -> Result<Vec<FeatureLevel>> {
-    let (store, branch) = (store(cluster), cluster.branch());
+    let store = store(cluster);
+    let branch = cluster.branch();
     tokio::runtime::Builder::new_current_thread().enable_time().build()?.block_on(async {
         let view = BranchView::open(&store, &branch).await?;
         let mut levels = Vec::new();
@@ -183,7 +185,8 @@ fn archived_levels(cluster: &Cluster) -> Result<Vec<FeatureLevel>> {
 
 /// Checks that no manifest has a level that no replica has applied.
 pub fn check_archive(cluster: &Cluster) -> Result<()> {
-    let (archived, active) = (archived_levels(cluster)?, cluster.active_level());
+    let archived = archived_levels(cluster)?;
+    let active = cluster.active_level();
     ensure!(
         archived.iter().all(|level| *level <= active),
         "level {active} is active, but the archive has {archived:?}"
@@ -361,7 +364,8 @@ fn old_release_is_turned_away() -> Result<Harness> {
     ensure!(progress(&harness.cluster) == STEPS, "a new cluster starts at the newest level");
     stop(&mut harness.cluster, 2)?;
     let cluster = &mut harness.cluster;
-    (cluster.machines[2].release, cluster.spoiled) = (OLD, Some(2));
+    cluster.machines[2].release = OLD;
+    cluster.spoiled = Some(2);
     cluster.start(2);
     cluster.until("it exits", WAIT_TIMEOUT, |cluster| Ok(cluster.machines[2].failure().is_some()))?;
     cluster.end(2, End::Wiped);
@@ -410,19 +414,24 @@ fn snapshot_from_before(old: FeatureLevel) -> Result<Harness> {
     harness.work(3 * SECOND)?;
     let cluster = &mut harness.cluster;
     cluster.end(1, End::Killed);
-    (cluster.machines[1].disk, cluster.machines[1].release, cluster.spoiled) = (snapshot, old, Some(1));
+    cluster.machines[1].disk = snapshot;
+    cluster.machines[1].release = old;
+    cluster.spoiled = Some(1);
     cluster.start(1);
     cluster.until("it fences itself", 5 * SECOND, |cluster| Ok(cluster.machines[1].failure().is_some()))?;
     cluster.end(1, End::Wiped);
-    (cluster.machines[1].release, cluster.spoiled) = (NEW, None);
+    cluster.machines[1].release = NEW;
+    cluster.spoiled = None;
     Ok(harness)
 }
 
 fn node_json_lost() -> Result<Harness> {
     let mut cluster = Cluster::new(1, 1);
     let config = &mut cluster.machines[0].config;
-    (config.archive.url, config.cluster.join, config.listen.peers, config.cluster.level) =
-        (None, None, None, Some(OLD.get()));
+    config.archive.url = None;
+    config.cluster.join = None;
+    config.listen.peers = None;
+    config.cluster.level = Some(OLD.get());
     for _ in 0..2 {
         cluster.start(0);
         cluster.until("it runs", WAIT_TIMEOUT, |cluster| Ok(cluster.machines[0].node().is_some()))?;

@@ -31,7 +31,8 @@ impl Harness {
         })?;
         let now = duramen_wal::durable::read_file(&world.disk, file, 1 << 20);
         let now = now.context("the file was not rewritten")?;
-        let (same, text) = (wrong == Some(&*now), String::from_utf8(now)?);
+        let same = wrong == Some(&*now);
+        let text = String::from_utf8(now)?;
         ensure!(!same && text.contains("\"format_version\": 1"), "the file was not rewritten: {text}");
         Ok(())
     }
@@ -115,7 +116,8 @@ impl Harness {
         };
         let parent = config.archive.branch.take().unwrap_or_default();
         world.live(async {
-            let (store, data) = (world.store(), &config.node.data);
+            let store = world.store();
+            let data = &config.node.data;
             let restored =
                 duramen_restore_core::hydrate(&store, &parent, &Target::Latest, data, &options).await?;
             let time = restored.plan.time;

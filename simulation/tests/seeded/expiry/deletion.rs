@@ -18,7 +18,8 @@ use super::model::DAY;
 use super::scenarios::{SLOW, keys};
 
 async fn fork(deployment: &mut Deployment<'_>, parent: &BranchName, name: &str) -> Result<BranchName> {
-    let (name, options) = (BranchName::parse(name)?, BranchOptions::default());
+    let name = BranchName::parse(name)?;
+    let options = BranchOptions::default();
     let report =
         duramen_restore_core::branch(&deployment.store, parent, Some(&name), &Target::Latest, &options)
             .await?;
@@ -58,15 +59,16 @@ async fn undelete(deployment: &Deployment<'_>, name: &BranchName) -> Result<bool
         Err(DeletionError::Expired { .. }) if !is_promised() => return Ok(false),
         undeleted => ensure!(undeleted?),
     }
-    let (may_have_lapsed, kept) =
-        (!is_promised(), kept_from(deployment, name).await?.context("it is still lapsed")?);
+    let may_have_lapsed = !is_promised();
+    let kept = kept_from(deployment, name).await?.context("it is still lapsed")?;
     let mut model = deployment.model.lock();
     let line = model.lines.get_mut(name).context("its history")?;
     line.deleted = None;
     if may_have_lapsed {
         let mut last = line.moments.pop().context("a moment")?;
         last.time = last.time.max(kept);
-        (line.moments, line.was_revived) = (vec![last], true);
+        line.moments = vec![last];
+        line.was_revived = true;
     }
     Ok(true)
 }

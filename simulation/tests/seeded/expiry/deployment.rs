@@ -61,7 +61,8 @@ impl<'a> Deployment<'a> {
             ..Model::default()
         }));
         let expiry_store = Arc::new(FaultyStore::new(Arc::clone(&world.objects) as _, seed));
-        let (watching, clock) = (Arc::clone(&model), Arc::clone(&world.clock));
+        let watching = Arc::clone(&model);
+        let clock = Arc::clone(&world.clock);
         expiry_store.watch(move |operation, path| {
             let mut model = watching.lock();
             model.writes += 1;
@@ -73,7 +74,8 @@ impl<'a> Deployment<'a> {
         // Segments end only when the test flushes.
         config.archive.segment_age = Duration::from_secs(3600);
         config.archive.recovery_window = DAY * 1000;
-        let (random, disks) = (StdRng::seed_from_u64(seed), [(main(), world.disk.clone())].into());
+        let random = StdRng::seed_from_u64(seed);
+        let disks = [(main(), world.disk.clone())].into();
         Self {
             world,
             store: world.store(),
@@ -145,7 +147,8 @@ impl<'a> Deployment<'a> {
 
     async fn operate(&mut self, node: &Node, branch: &BranchName, moment: &mut ModelState) -> Result<()> {
         let name = *STREAMS.choose_weighted(&mut self.random, |name| if *name == "d" { 1 } else { 4 })?;
-        let (stream, records) = (stream_ref(name), moment.streams.entry(name.to_owned()).or_default());
+        let stream = stream_ref(name);
+        let records = moment.streams.entry(name.to_owned()).or_default();
         match (
             records.choose(&mut self.random).map(|record| record.offset + 1),
             self.random.random_range(0..10),
@@ -245,7 +248,8 @@ impl<'a> Deployment<'a> {
     /// Checks on every branch that each state from the retention horizon on can be restored. The state just before it must be restorable or
     /// expired.
     pub async fn check_restores(&self) -> Result<()> {
-        let (floor, lines) = (self.floor().await?, self.model.lock().lines.clone());
+        let floor = self.floor().await?;
+        let lines = self.model.lock().lines.clone();
         for (name, line) in lines {
             let view = BranchView::open(&self.store, &name).await?;
             let Some(kept) = floor.kept(view.branch()) else {
@@ -307,7 +311,9 @@ pub async fn export(
     time: HybridTime,
     observer: Observer,
 ) -> Result<Values> {
-    let (mut lines, mut values, target) = (Vec::new(), Values::new(), Target::Time(time));
+    let mut lines = Vec::new();
+    let mut values = Values::new();
+    let target = Target::Time(time);
     duramen_restore_core::export(
         &store,
         &branch,

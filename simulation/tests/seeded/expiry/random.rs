@@ -78,14 +78,16 @@ async fn branch_during_a_run(
     pause: Duration,
 ) -> Result<()> {
     let kind = if deployment.random.random_bool(0.4) { Branch::COPY } else { "" };
-    let (name, floor) = (BranchName::parse(&format!("{kind}day-{day}"))?, deployment.floor().await?.time);
+    let name = BranchName::parse(&format!("{kind}day-{day}"))?;
+    let floor = deployment.floor().await?.time;
     let mut moments = deployment.model.lock().lines[parent].moments.clone();
     moments.retain(|moment| moment.time >= floor);
     let moment =
         if deployment.random.random() { moments.first() } else { moments.choose(&mut deployment.random) };
     let time = moment.context("a moment")?.time;
-    let (target, options, hydrates) =
-        (Target::Time(time), deployment.hydrating(&name), deployment.random.random());
+    let target = Target::Time(time);
+    let options = deployment.hydrating(&name);
+    let hydrates = deployment.random.random();
     let make = async {
         sleep(pause).await;
         if hydrates {

@@ -115,7 +115,8 @@ async fn kills(deployment: &mut Deployment<'_>) -> Result<()> {
 async fn clock_ahead(deployment: &mut Deployment<'_>) -> Result<()> {
     // A restore drill on the same machine must not count as evidence that its clock is right.
     deployment.ahead = DAY * 60;
-    let (store, drill) = (deployment.store_ahead(), BranchName::parse("copy-ahead")?);
+    let store = deployment.store_ahead();
+    let drill = BranchName::parse("copy-ahead")?;
     duramen_restore_core::branch(&store, &main(), Some(&drill), &Target::Latest, &BranchOptions::default())
         .await?;
     for _ in 0..7 {
@@ -192,7 +193,8 @@ async fn half_copied(deployment: &mut Deployment<'_>) -> Result<()> {
     .await?;
     duramen_restore_core::verify(&deployment.store, &main(), &VerifyOptions::new(Depth::Quick)).await?;
     let hold = Hold::place(&deployment.store, &main(), "to be corrupted", DAY).await?;
-    let (objects, writes) = (&deployment.world.objects, deployment.model.lock().writes);
+    let objects = &deployment.world.objects;
+    let writes = deployment.model.lock().writes;
     let missing = ["/segments/", "/snapshots/", "/manifest/", "branches/side", "branches/main"]
         .map(|part| (part, true));
     let corrupt =
@@ -245,8 +247,8 @@ async fn half_copied(deployment: &mut Deployment<'_>) -> Result<()> {
 
 /// Returns a slow store, an observer, and a notification that fires when the observer first sees progress.
 fn watched(deployment: &Deployment<'_>) -> (Store, Observer, Arc<Notify>) {
-    let (slow, begun) =
-        (FaultyStore::new(Arc::clone(&deployment.world.objects) as _, 1), Arc::new(Notify::new()));
+    let slow = FaultyStore::new(Arc::clone(&deployment.world.objects) as _, 1);
+    let begun = Arc::new(Notify::new());
     slow.set(SLOW);
     let notifier = Arc::clone(&begun);
     (deployment.store.wrapped(|_| Arc::new(slow)), Observer::new(move |_| notifier.notify_one()), begun)
@@ -256,7 +258,8 @@ async fn slow_export(deployment: &mut Deployment<'_>) -> Result<()> {
     while deployment.last(&main()).streams.len() < 3 {
         deployment.days(1).await?;
     }
-    let (moment, (store, observer, begun)) = (deployment.last(&main()), watched(deployment));
+    let moment = deployment.last(&main());
+    let (store, observer, begun) = watched(deployment);
     let mut export = Box::pin(export(store, main(), moment.time, observer));
     tokio::select! {
         () = begun.notified() => deployment.model.lock().reading.push(moment.clone()),
@@ -271,10 +274,13 @@ async fn slow_export(deployment: &mut Deployment<'_>) -> Result<()> {
 }
 
 async fn resumed(deployment: &mut Deployment<'_>) -> Result<()> {
-    let (name, time, (store, observer, begun)) =
-        (BranchName::parse("resumed")?, deployment.last(&main()).time, watched(deployment));
+    let name = BranchName::parse("resumed")?;
+    let time = deployment.last(&main()).time;
+    let (store, observer, begun) = watched(deployment);
     let options = duramen_restore_core::HydrateOptions { observer, ..deployment.hydrating(&name) };
-    let (parent, target, to) = (main(), Target::Time(time), deployment.config.node.data.clone());
+    let parent = main();
+    let target = Target::Time(time);
+    let to = deployment.config.node.data.clone();
     let mut download = Box::pin(duramen_restore_core::hydrate(&store, &parent, &target, &to, &options));
     tokio::select! {
         () = begun.notified() => deployment.branched(&parent, time, &name),
@@ -330,16 +336,15 @@ async fn drills(deployment: &mut Deployment<'_>) -> Result<()> {
 async fn late_branch(deployment: &mut Deployment<'_>) -> Result<()> {
     until(deployment, is_due).await?;
     let moments = deployment.model.lock().lines[&main()].moments.clone();
-    let (name, time) = (
-        BranchName::parse("late")?,
-        moments[..moments.len() / 4].choose(&mut deployment.random).context("a moment")?.time,
-    );
+    let name = BranchName::parse("late")?;
+    let time = moments[..moments.len() / 4].choose(&mut deployment.random).context("a moment")?.time;
     ensure!(
         export(deployment.store.clone(), main(), time, Observer::default())
             .await
             .is_err_and(|error| has_expired(&error))
     );
-    let (store, options) = (deployment.store.ignoring_floor(), deployment.hydrating(&name));
+    let store = deployment.store.ignoring_floor();
+    let options = deployment.hydrating(&name);
     duramen_restore_core::hydrate(
         &store,
         &main(),
@@ -366,7 +371,8 @@ async fn old_local_log(deployment: &mut Deployment<'_>) -> Result<()> {
     deployment.config.local_retention.bytes = bytesize::ByteSize::gib(1);
     deployment.config.local_retention.age = None;
     deployment.days(18).await?;
-    let (disk, folder) = (&deployment.world.disk, deployment.config.node.data.join("checkpoint"));
+    let disk = &deployment.world.disk;
+    let folder = deployment.config.node.data.join("checkpoint");
     disk.list(&folder)?.iter().try_for_each(|file| disk.remove(&folder.join(file)))?;
     let node = deployment.start(&main()).await?;
     deployment.check_node(&node, &main()).await?;
@@ -375,17 +381,19 @@ async fn old_local_log(deployment: &mut Deployment<'_>) -> Result<()> {
 
 /// Pauses the creation of a branch after its planning, until the retention horizon has passed its restore position.
 async fn horizon_passes_new_branch(deployment: &mut Deployment<'_>) -> Result<()> {
-    let (name, parent, target) =
-        (BranchName::parse("passed")?, main(), Target::Time(deployment.last(&main()).time));
-    let (expiry_store, written) =
-        (FaultyStore::new(Arc::clone(&deployment.world.objects) as _, 1), Arc::new(Notify::new()));
+    let name = BranchName::parse("passed")?;
+    let parent = main();
+    let target = Target::Time(deployment.last(&main()).time);
+    let expiry_store = FaultyStore::new(Arc::clone(&deployment.world.objects) as _, 1);
+    let written = Arc::new(Notify::new());
     let notifier = Arc::clone(&written);
     expiry_store.set(StoreFaults { latency: Duration::from_secs(1), ..SLOW });
     expiry_store
         .watch(move |_, path| _ = path.as_ref().starts_with("branches/").then(|| notifier.notify_one()));
     let store = deployment.store.wrapped(|_| Arc::new(expiry_store));
-    let (options, to, hydrates) =
-        (deployment.hydrating(&name), deployment.config.node.data.clone(), deployment.random.random());
+    let options = deployment.hydrating(&name);
+    let to = deployment.config.node.data.clone();
+    let hydrates = deployment.random.random();
     let mut make = Box::pin(async {
         if hydrates {
             duramen_restore_core::hydrate(&store, &parent, &target, &to, &options).await.map(drop)
@@ -416,7 +424,8 @@ async fn longer_retention(deployment: &mut Deployment<'_>) -> Result<()> {
     );
     for name in deployment.last(&main()).streams.keys() {
         let info = node.describe_stream(&stream_ref(name)).await?;
-        let (rows, long_ago) = (view.shard(info.shard).await?, deployment.now().before(DAY * 1000));
+        let rows = view.shard(info.shard).await?;
+        let long_ago = deployment.now().before(DAY * 1000);
         let found = history.first_later(&rows, info.id, info.first..info.next, long_ago).await?;
         ensure!(found == Some(info.first), "{name}: {found:?}");
     }

@@ -247,7 +247,8 @@ async fn check_contents(node: &Node, players: &[(Player, StdRng)], probe: &Probe
         for (name, stream) in player.streams() {
             let values =
                 timeout(OPERATION_TIMEOUT, read(node, name)).await.context("reading does not end")??;
-            let (found, expected) = (values.len(), stream.seen().values.len());
+            let found = values.len();
+            let expected = stream.seen().values.len();
             ensure!(values == stream.seen().values, "stream {name} has {found} values, not these {expected}");
         }
     }

@@ -35,8 +35,9 @@ pub fn hydrating(tried: u64) -> Result<()> {
                 disk: Arc::new(harness.world.disk.clone()),
                 ..HydrateOptions::new(NodeId::new(harness.config.node.id))
             };
-            let (data, target, store) =
-                (&harness.config.node.data, Target::LatestPerShard, harness.world.store());
+            let data = &harness.config.node.data;
+            let target = Target::LatestPerShard;
+            let store = harness.world.store();
             let done =
                 harness.world.live(duramen_restore_core::hydrate(&store, &parent, &target, data, &options));
             harness.world.disk.kill();
@@ -145,7 +146,8 @@ fn corrupt_wal(harness: &mut Harness) -> Result<()> {
     })?;
     world.disk.kill();
     harness.world = world.fork(2);
-    let (disk, wal) = (&harness.world.disk, harness.config.node.data.join("wal"));
+    let disk = &harness.world.disk;
+    let wal = harness.config.node.data.join("wal");
     let files = disk.files();
     let log = files.iter().find(|file| file.extension().is_some_and(|extension| extension == "wal"));
     let log = log.context("there is no log")?;

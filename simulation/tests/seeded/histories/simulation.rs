@@ -185,7 +185,9 @@ impl Simulation {
             config: &self.config,
             followed: &self.followed,
         };
-        let (players, random, report) = (&mut self.players, &mut self.random, &mut self.report);
+        let players = &mut self.players;
+        let random = &mut self.random;
+        let report = &mut self.report;
         let lived = self.world.live(life.run(players, random, report));
         match lived {
             Ok(()) => {}
@@ -219,7 +221,9 @@ impl Simulation {
             config: &self.config,
             followed: &self.followed,
         };
-        let (players, random, report) = (&mut self.players, &mut self.random, &mut self.report);
+        let players = &mut self.players;
+        let random = &mut self.random;
+        let report = &mut self.report;
         self.world.live(async {
             let node = Node::start_in(life.world.environment(), life.config).await?;
             life.check(&node, players).await?;
@@ -361,7 +365,8 @@ impl ProcessRun<'_> {
             player.learn(&log, node.latest_time())?;
             for (name, stream) in player.streams() {
                 let Ok(info) = node.describe_stream(&stream_ref(name)).await else { continue };
-                let (shard, id) = (info.shard, info.id.get());
+                let shard = info.shard;
+                let id = info.id.get();
                 for ((.., offset), value) in self.followed.lock().range((shard, id, 0)..(shard, id, u64::MAX))
                 {
                     let held = usize::try_from(*offset).ok().and_then(|offset| stream.values.get(offset));

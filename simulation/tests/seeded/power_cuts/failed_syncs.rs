@@ -31,7 +31,8 @@ impl Termination {
 /// Fails about `tried` evenly spaced syncs of the workload, each in a separate run.
 pub(super) fn play(seed: u64, total: u64, tried: u64) -> Result<()> {
     let step = (total / tried.max(1)).max(1);
-    let (mut runs, mut at) = (0, 1 + seed % step);
+    let mut runs = 0;
+    let mut at = 1 + seed % step;
     while let Some(failed) = fail_at(seed, at, Termination::ALL[runs % Termination::ALL.len()], false)? {
         runs += 1;
         at = (at + step).max(failed + 1);
@@ -101,15 +102,19 @@ pub(super) fn hydrating() -> Result<()> {
                 blocking: Blocking::Inline,
                 ..HydrateOptions::new(NodeId::new(harness.config.node.id))
             };
-            let (store, parent) = (world.store(), harness.config.archive.branch.clone().unwrap_or_default());
-            let (target, data) = (Target::LatestPerShard, &harness.config.node.data);
+            let store = world.store();
+            let parent = harness.config.archive.branch.clone().unwrap_or_default();
+            let target = Target::LatestPerShard;
+            let data = &harness.config.node.data;
             world.live(duramen_restore_core::hydrate(&store, &parent, &target, data, &options))
         };
         let whole = SimDisk::new(8);
         hydrate(&harness.world.fork(8), &whole)?;
-        let (mut at, mut failed) = (1, 0);
+        let mut at = 1;
+        let mut failed = 0;
         loop {
-            let (world, disk) = (harness.world.fork(8), SimDisk::new(at));
+            let world = harness.world.fork(8);
+            let disk = SimDisk::new(at);
             disk.fail_sync_at(at);
             let first = hydrate(&world, &disk);
             let Some(operation) = disk.failed_sync() else { break };
@@ -125,7 +130,8 @@ pub(super) fn hydrating() -> Result<()> {
             let found = disk.files();
             let gone: Vec<_> = whole.files().into_iter().filter(|file| !found.contains(file)).collect();
             ensure!(gone.is_empty(), "a sync failed at operation {operation}, and {gone:?} are gone");
-            (at, failed) = (operation + 1, failed + 1);
+            at = operation + 1;
+            failed += 1;
         }
         println!("hydrate: each of {failed} syncs failed");
         Ok(())

@@ -37,13 +37,15 @@ fn duckdb_and_pyarrow_read_the_rows_of_the_json_export() -> Result<()> {
         ("empty", "nothing", "--format parquet", 0),
     ] {
         let export = export.clone().line(selection);
-        let (file, lines) = (directory.path().join(name), directory.path().join(format!("{name}.jsonl")));
+        let file = directory.path().join(name);
+        let lines = directory.path().join(format!("{name}.jsonl"));
         let expected = export.clone().line("--output").args([&lines]).succeed()?;
         let report = export.args(options.split_whitespace()).line("--output").args([&file]).succeed()?;
         ensure!(report == expected, "{report} instead of {expected}");
         let report: serde_json::Value = serde_json::from_str(&report)?;
         ensure!(report["records"] == records, "{report}");
-        let (stream, text) = (selection.split(' ').next(), options == "--text");
+        let stream = selection.split(' ').next();
+        let text = options == "--text";
         cases.push(serde_json::json!({ "file": file, "lines": lines, "stream": stream, "text": text, "report": report }));
     }
     let script = workspace().join("tests/format/parquet_export.py");
@@ -53,7 +55,8 @@ fn duckdb_and_pyarrow_read_the_rows_of_the_json_export() -> Result<()> {
 
 #[test]
 fn rejected_parquet_export_leaves_the_directory_unchanged() -> Result<()> {
-    let (directory, output) = (tempfile::tempdir()?, tempfile::tempdir()?);
+    let directory = tempfile::tempdir()?;
+    let output = tempfile::tempdir()?;
     let node = start(directory.path(), "old")?;
     fill(&node)?;
     let url = format!("file://{}", directory.path().join("old-archive").display());

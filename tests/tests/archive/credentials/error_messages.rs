@@ -21,7 +21,8 @@ fn expect_one_line_error(tool: &Tool, code: i32, parts: &[&str]) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn container_error_names_the_endpoint() -> Result<()> {
-    let (bucket, home) = (Bucket::create()?, tempfile::tempdir()?);
+    let bucket = Bucket::create()?;
+    let home = tempfile::tempdir()?;
     let service = MockService::start(|_| (200, String::new())).await?;
     let tool = restore(&bucket, home.path())?.variable("AWS_CONTAINER_CREDENTIALS_FULL_URI", &service.url());
     let provider = service.url();
@@ -40,7 +41,8 @@ async fn container_error_names_the_endpoint() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn disabled_metadata_or_missing_role_is_reported() -> Result<()> {
-    let (bucket, home) = (Bucket::create()?, tempfile::tempdir()?);
+    let bucket = Bucket::create()?;
+    let home = tempfile::tempdir()?;
     let service = MockService::start(|_| (403, String::new())).await?;
     let tool = restore(&bucket, home.path())?
         .variable("AWS_EC2_METADATA_DISABLED", "false")
@@ -78,7 +80,8 @@ async fn disabled_metadata_or_missing_role_is_reported() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn web_identity_error_names_role_and_token_file() -> Result<()> {
-    let (bucket, home) = (Bucket::create()?, tempfile::tempdir()?);
+    let bucket = Bucket::create()?;
+    let home = tempfile::tempdir()?;
     let service = MockService::start(|_| {
         (403, xml_error("AccessDenied", "Not authorized to perform sts:AssumeRoleWithWebIdentity"))
     })
@@ -101,7 +104,8 @@ async fn web_identity_error_names_role_and_token_file() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn wrong_session_token_is_reported_as_rejected_by_store() -> Result<()> {
-    let (bucket, home) = (Bucket::create()?, tempfile::tempdir()?);
+    let bucket = Bucket::create()?;
+    let home = tempfile::tempdir()?;
     if bucket.server().kind() == duramen_tests::ServerKind::InProcess {
         println!("passed over: only a MinIO looks at the token");
         return Ok(());

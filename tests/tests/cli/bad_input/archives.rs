@@ -35,7 +35,8 @@ fn foreign_archive_is_rejected_and_left_unchanged() -> Result<()> {
     }
     let url = |archive: &str| format!("file://{}", at.join(archive).display());
     let before = Tool::restore(&url("archive-two"))?.line("list --json").succeed()?;
-    let (own, foreign) = (archive_id(&at.join("archive-one"))?, archive_id(&at.join("archive-two"))?);
+    let own = archive_id(&at.join("archive-one"))?;
+    let foreign = archive_id(&at.join("archive-two"))?;
     // A data directory that belongs to another archive.
     expect_start_failure(
         settings(at, "one", "archive-two"),

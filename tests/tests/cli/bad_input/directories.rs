@@ -142,7 +142,8 @@ fn newer_directory_format_is_rejected_and_left_unchanged() -> Result<()> {
 #[test]
 fn non_data_directory_is_rejected_and_left_unchanged() -> Result<()> {
     let directory = tempfile::tempdir()?;
-    let (absent, other) = (directory.path().join("absent"), directory.path().join("other"));
+    let absent = directory.path().join("absent");
+    let other = directory.path().join("other");
     std::fs::create_dir(&other)?;
     #[expect(clippy::disallowed_methods, reason = "somebody's file")]
     std::fs::write(other.join("letter.txt"), "dear")?;
@@ -205,7 +206,8 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
 
 /// Rolls a data directory back to an old copy, so that the archive in `settings` is ahead of it.
 fn roll_back_directory(directory: &Path, settings: &NodeSettings) -> Result<()> {
-    let (data, old) = (directory.join("node"), directory.join("old"));
+    let data = directory.join("node");
+    let old = directory.join("old");
     let mut node = settings.clone().start()?;
     let append = |node: &NodeProcess| {
         Tool::ctl(node)?.line("append orders -").input("a record\n").succeed()?;
@@ -243,7 +245,8 @@ fn node_exits_if_it_detects_a_stale_directory_after_start() -> Result<()> {
         return Ok(());
     }
     let Some(server) = S3Server::minio()?.map(Arc::new) else { return Ok(()) };
-    let (directory, bucket) = (tempfile::tempdir()?, server.bucket()?);
+    let directory = tempfile::tempdir()?;
+    let bucket = server.bucket()?;
     let settings = NodeSettings::in_directory(&directory.path().join("node"))
         .archive_in(&bucket, "log")
         .set("cluster.shards", "1");

@@ -8,7 +8,8 @@ use super::*;
 #[test]
 fn unknown_stream_error_names_it_and_gives_a_hint() -> Result<()> {
     let mut fixture = Fixture::start_with(|settings| settings.set("log.auto_create_streams", "false"))?;
-    let (what, hint) = ("default/nobody", "create");
+    let what = "default/nobody";
+    let hint = "create";
     for line in [
         "read nobody",
         "stream describe nobody",
@@ -68,7 +69,9 @@ fn unknown_tenant_error_names_it_and_gives_a_hint() -> Result<()> {
 fn unknown_cursor_error_names_cursor_and_stream() -> Result<()> {
     let mut fixture = Fixture::start()?;
     fixture.ctl("append orders")?.input("x\n").succeed()?;
-    let (stream, cursor, hint) = ("default/orders", "\"me\"", "commit");
+    let stream = "default/orders";
+    let cursor = "\"me\"";
+    let hint = "commit";
     for line in ["cursor get orders me", "read orders --from cursor:me"] {
         fixture.ctl(line)?.fail(1, &[stream, cursor, "[unknown_cursor]", "duramenctl cursor list"])?;
     }

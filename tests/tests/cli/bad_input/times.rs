@@ -187,8 +187,8 @@ fn target_after_closed_timestamp_is_rejected_with_it() -> Result<()> {
 #[test]
 fn rejected_target_time_starts_no_restore_or_export() -> Result<()> {
     let fixture = start_fixture()?;
-    let (directory, file) =
-        (fixture.directory.path().join("restored"), fixture.directory.path().join("records"));
+    let directory = fixture.directory.path().join("restored");
+    let file = fixture.directory.path().join("records");
     for (time, parts) in [(FUTURE.1, [FUTURE.0, "future"]), (EARLY.1, [EARLY.0, "earliest restorable"])] {
         let hydrate =
             fixture.restore("hydrate --to")?.args([directory.as_os_str()]).args(["--target-time", time]);

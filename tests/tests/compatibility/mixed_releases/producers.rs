@@ -41,7 +41,8 @@ pub struct Producer {
 impl Producer {
     pub fn start(urls: Vec<String>, stream: &str, ids: IdPolicy) -> Self {
         let progress = Arc::new(Progress::default());
-        let (shared, stream) = (Arc::clone(&progress), stream.to_owned());
+        let shared = Arc::clone(&progress);
+        let stream = stream.to_owned();
         let thread = std::thread::spawn(move || {
             let written = produce(Nodes { agent: agent(), urls }, &stream, ids, &shared);
             written.inspect_err(|error| eprintln!("the producer of {stream} failed: {error:#}"))

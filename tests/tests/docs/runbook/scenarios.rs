@@ -171,7 +171,8 @@ fn section(page: &str, heading: &str) -> Result<String> {
 
 /// Concatenates the lines of all `sh` blocks.
 fn sh_blocks(markdown: &str) -> String {
-    let (mut commands, mut in_block) = (String::new(), false);
+    let mut commands = String::new();
+    let mut in_block = false;
     for line in markdown.lines() {
         match line {
             "```sh" => in_block = true,

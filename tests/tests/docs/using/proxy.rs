@@ -69,7 +69,8 @@ impl ProxyState {
         client.set_nodelay(true)?;
         node.set_nodelay(true)?;
         self.connections.lock().extend([client.try_clone()?, node.try_clone()?]);
-        let (mut to_client, mut to_node) = (client.try_clone()?, node.try_clone()?);
+        let mut to_client = client.try_clone()?;
+        let mut to_node = node.try_clone()?;
         // Request bytes since the last response.
         let request_bytes = Arc::new(AtomicUsize::new(0));
         let pending_bytes = Arc::clone(&request_bytes);

@@ -69,7 +69,8 @@ fn cluster_alerts_fire_only_after_nodes_are_lost() -> Result<()> {
         cluster.nodes[first].append("readings", "ack=local", "a record")?;
     }
     cluster.nodes[first].kill_9()?;
-    let (second, third) = ((first + 1) % 3, (first + 2) % 3);
+    let second = (first + 1) % 3;
+    let third = (first + 2) % 3;
     let load = Load::of_small_appends(&cluster.nodes[third]);
     wait_for_alert_naming(&mut prometheus, "DuramenNodeAway", address)?;
     wait_for_alert_naming(&mut prometheus, "DuramenFollowerBehind", address)?;

@@ -14,9 +14,11 @@ fn certificate_token_audit_expiry_and_key_alerts_fire() -> Result<()> {
     let (Some(program), Some(disk)) = (tool("prometheus")?, SmallDisk::mount(64 << 20)?) else {
         return Ok(());
     };
-    let (directory, authority) = (tempfile::tempdir()?, Authority::new()?);
-    let (pair, archive, rules) =
-        (authority.for_loopback()?, directory.path().join("archive"), directory.path().join("rules.yaml"));
+    let directory = tempfile::tempdir()?;
+    let authority = Authority::new()?;
+    let pair = authority.for_loopback()?;
+    let archive = directory.path().join("archive");
+    let rules = directory.path().join("rules.yaml");
     let key_file = directory.path().join("archive.key");
     std::fs::write(&key_file, "0123456789abcdef".repeat(4))?;
     let key = format!("file:{}", key_file.display());
@@ -57,7 +59,8 @@ fn certificate_token_audit_expiry_and_key_alerts_fire() -> Result<()> {
         accelerated_rules().replace("audit_failures_total[15s]", "audit_failures_total[10m]"),
     )?;
     let mut prometheus = Prometheus::start(&program, &[("test", node.admin_url())], &rules)?;
-    let (client, mut seen) = (prometheus.client(), BTreeSet::new());
+    let client = prometheus.client();
+    let mut seen = BTreeSet::new();
     prometheus.wait_until(Deadline::after_secs(180), || {
         for bytes in [500_000, 1] {
             append(&records(&node, "filling"), &"x".repeat(bytes))?;

@@ -20,7 +20,8 @@ fn comparison_operands(expression: &str) -> Vec<String> {
             ')' | '}' | ']' if !quoted => depth += 1,
             '(' | '{' | '[' if !quoted => depth -= 1,
             '>' | '=' if !quoted && depth == 0 => {
-                let (left, right) = (&expression[..at], &expression[at + 1..]);
+                let left = &expression[..at];
+                let right = &expression[at + 1..];
                 let comparison_operands =
                     [left.trim_end_matches(['=', '>', ' ']), right.trim()].map(str::to_owned);
                 return comparison_operands
@@ -83,8 +84,8 @@ fn panel_and_alert_queries_return_data_under_load() -> Result<()> {
     verify.args(["verify", "--full", "--archive", &bucket.archive_url("watched")]);
     let environment = bucket.environment();
     prometheus.wait_until(Deadline::after_secs(60), || run(verify.envs(environment.iter().cloned())))?;
-    let (scratch, drill) =
-        (tempfile::tempdir()?, Tool::restore(&bucket.archive_url("watched"))?.bucket(&bucket));
+    let scratch = tempfile::tempdir()?;
+    let drill = Tool::restore(&bucket.archive_url("watched"))?.bucket(&bucket);
     Tool::ctl(&node)?.line("archive flush").succeed()?;
     drill.line("drill --keep-free 0 --scratch").args([scratch.path()]).succeed()?;
 

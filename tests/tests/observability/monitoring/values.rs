@@ -15,7 +15,8 @@ fn script(python: &Path, name: &str) -> Command {
 #[test]
 fn panels_match_a_known_load_before_and_after_a_kill() -> Result<()> {
     let (Some(python), Some(prometheus)) = (python()?, tool("prometheus")?) else { return Ok(()) };
-    let (programs, bucket) = (programs()?, Bucket::create()?);
+    let programs = programs()?;
+    let bucket = Bucket::create()?;
     let mut check = script(&python, "check_values.py");
     check.arg("--grafana").arg(workspace().join("grafana")).arg("--prometheus").arg(prometheus);
     check.arg("--duramen").arg(&programs.duramen).arg("--restore").arg(&programs.duramen_restore);

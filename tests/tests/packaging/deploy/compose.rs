@@ -313,7 +313,8 @@ fn services_run_as_plain_processes() -> Result<()> {
 fn secure_override_sets_up_tls_and_a_scrape_token() -> Result<()> {
     let secure = yaml(&workspace().join("deploy/docker/compose.secure.yaml"))?;
     let (Some(first), Some(secure)) = (compose()?, secure) else { return Ok(()) };
-    let (services, directory) = (&secure["services"], tempfile::tempdir()?);
+    let services = &secure["services"];
+    let directory = tempfile::tempdir()?;
     let here = directory.path().display();
     let mut places = map_to_local_ports(["duramen:7702", "127.0.0.1:9092"].map(str::to_owned))?;
     places.extend(["/public", "/private"].map(|volume| (volume.to_owned(), here.to_string())));
@@ -361,7 +362,8 @@ fn cluster_override_forms_a_three_node_cluster() -> Result<()> {
     }
     let second = yaml(&workspace().join("deploy/docker/compose.cluster.yaml"))?;
     let (Some(first), Some(second)) = (compose()?, second) else { return Ok(()) };
-    let (alone, services) = (&first["services"], &second["services"]);
+    let alone = &first["services"];
+    let services = &second["services"];
     let names = ["duramen", "duramen-2", "duramen-3"];
     let mut published = BTreeSet::new();
     for name in names {

@@ -108,7 +108,8 @@ impl Machine {
         };
         std::fs::write(source.join("service/Cargo.toml"), manifest.to_string())?;
         std::fs::write(source.join("service/lib.rs"), "")?;
-        let (package, unpacked) = (source.join("duramen.deb"), source.join("unpacked"));
+        let package = source.join("duramen.deb");
+        let unpacked = source.join("unpacked");
         run(Command::new(cargo_deb)
             .args(["--no-build", "--no-strip", "--fast", "--offline", "--output"])
             .arg(&package)

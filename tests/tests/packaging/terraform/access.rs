@@ -60,7 +60,8 @@ fn secret_is_stored_privately_and_reloads_on_change() -> Result<()> {
         std::fs::write(root.path().join(name), format!("#!/bin/sh\n{does}\n"))?;
         std::fs::set_permissions(root.path().join(name), std::fs::Permissions::from_mode(0o755))?;
     }
-    let (here, key) = (root.path().display().to_string(), root.path().join("secrets/node.key"));
+    let here = root.path().display().to_string();
+    let key = root.path().join("secrets/node.key");
     let script = text("deploy/aws/duramen-secrets").replace("/etc/duramen", &here);
     let fetch = Tool::at("bash".as_ref())
         .args(["-c", &script, "", ARN, "duramen"])

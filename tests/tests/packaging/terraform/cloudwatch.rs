@@ -55,7 +55,9 @@ fn alarm_metrics(resources: &[Value]) -> Vec<(MetricReference, String)> {
 fn dashboard_metrics(resources: &[Value]) -> Result<(Vec<MetricReference>, Vec<String>)> {
     let body = text(&only(resources, "aws_cloudwatch_dashboard", "this")?["dashboard_body"]);
     let body: Value = serde_json::from_str(&body).context("a dashboard is JSON")?;
-    let (mut watched, mut queries, mut places) = (Vec::new(), Vec::new(), BTreeSet::new());
+    let mut watched = Vec::new();
+    let mut queries = Vec::new();
+    let mut places = BTreeSet::new();
     for widget in list(&body["widgets"]) {
         let place = (widget["y"].as_u64(), widget["x"].as_u64());
         ensure!(place.0.is_some() && places.insert(place), "two widgets are in one place: {widget:#}");
@@ -160,7 +162,8 @@ fn alarms_and_dashboards_match_the_emitted_metrics() -> Result<()> {
 #[test]
 fn each_cluster_metric_of_each_node_has_an_alarm() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
-    let (of_single_node, anchors) = (documented(false)?, anchors()?);
+    let of_single_node = documented(false)?;
+    let anchors = anchors()?;
     let mut expected = BTreeSet::new();
     for metric in documented(true)?.keys().filter(|metric| !of_single_node.contains_key(*metric)) {
         for node in ["1", "2", "3"] {

@@ -12,7 +12,8 @@ use super::{Terraform, only};
 #[test]
 fn kafka_port_is_closed_by_default() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
-    let (vm, ecs) = (terraform.apply("single-vm", "acme-duramen")?, terraform.apply("ecs", "acme-duramen")?);
+    let vm = terraform.apply("single-vm", "acme-duramen")?;
+    let ecs = terraform.apply("ecs", "acme-duramen")?;
     ensure!(allowed_cidrs(&vm, 9092).is_empty() && allowed_cidrs(&ecs, 9092).is_empty());
     ensure!(!user_data_files(&vm, "node")?["/etc/duramen/duramen.env"].contains("KAFKA"));
     ensure!(!container(only(&ecs, "aws_ecs_task_definition", "node")?)?.to_string().contains("9092"));

@@ -59,14 +59,13 @@ fn containers(task: &Value) -> Result<Value> {
 fn ecs_hydrate_task_targets_the_nodes_data_directory() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
     let resources = terraform.apply("ecs", "acme-duramen")?;
-    let (node, hydrate) = (
-        only(&resources, "aws_ecs_task_definition", "node")?,
-        only(&resources, "aws_ecs_task_definition", "hydrate")?,
-    );
+    let node = only(&resources, "aws_ecs_task_definition", "node")?;
+    let hydrate = only(&resources, "aws_ecs_task_definition", "hydrate")?;
     for same in ["task_role_arn", "execution_role_arn", "volume", "placement_constraints", "network_mode"] {
         ensure!(!node[same].is_null() && node[same] == hydrate[same], "{same}: {hydrate:#}");
     }
-    let (of_node, container) = (containers(node)?, containers(hydrate)?);
+    let of_node = containers(node)?;
+    let container = containers(hydrate)?;
     for same in ["image", "user", "mountPoints", "secrets"] {
         ensure!(of_node[same] == container[same], "{same}: {container:#}");
     }

@@ -129,8 +129,9 @@ fn window_days_adds_a_scheduled_expiry_task() -> Result<()> {
     std::fs::write(terraform.example("ecs").join("terraform.tfvars"), "window_days = 45")?;
     let resources = terraform.apply("ecs", "acme-duramen")?;
     let of = |kind| only(&resources, kind, "expiry");
-    let (role, attached, task) =
-        (of("aws_iam_role")?, of("aws_iam_role_policy_attachment")?, of("aws_ecs_task_definition")?);
+    let role = of("aws_iam_role")?;
+    let attached = of("aws_iam_role_policy_attachment")?;
+    let task = of("aws_ecs_task_definition")?;
     ensure!(attached["policy_arn"] == of("aws_iam_policy")?["arn"] && attached["role"] == role["name"]);
     ensure!(task["task_role_arn"] == role["arn"]);
     ensure!(
@@ -167,7 +168,8 @@ async fn boot_policy_allows_reading_only_the_package() -> Result<()> {
         .retain(|statement| statement["Action"].as_str().is_some_and(|action| action.starts_with("s3:")));
     ensure!(statements.len() == 1, "{text}");
     let Some(machine) = Session::of(&bucket, &policy)? else { return Ok(()) };
-    let (mine, theirs) = (Path::from("builds/duramen.tar.gz"), Path::from("builds/other.tar.gz"));
+    let mine = Path::from("builds/duramen.tar.gz");
+    let theirs = Path::from("builds/other.tar.gz");
     for key in [&mine, &theirs] {
         bucket.store().put(key, "x".into()).await?;
     }

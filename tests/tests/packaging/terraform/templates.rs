@@ -136,7 +136,8 @@ echo "$count" >"$cursor"
     let ended = copy.env("PATH", path).env("LOGS_DIRECTORY", &logs).status()?;
     ensure!(ended.success(), "{ended}");
     let read = |name: &str| std::fs::read_to_string(logs.join(name));
-    let (moved, rest) = (read("node.log.1")?, read("node.log")?);
+    let moved = read("node.log.1")?;
+    let rest = read("node.log")?;
     ensure!(moved == "line 1\nline 2\nline 3\n" && rest == "line 4\nline 5\n", "{moved:?} and {rest:?}");
 
     // The real `journalctl` has the options that the script uses.

@@ -39,7 +39,8 @@ fn settings(data: &Path, archive: &Path) -> NodeSettings {
 impl Template {
     fn new() -> Result<Self> {
         let directory = tempfile::tempdir()?;
-        let (data, archive) = (directory.path().join("data"), directory.path().join("archive"));
+        let data = directory.path().join("data");
+        let archive = directory.path().join("archive");
         let mut node = settings(&data, &archive).start()?;
         let append = |node: &_, from: usize| -> Result<()> {
             let lines: String = (from..from + RECORDS / 4).map(|n| format!("record {n}\n")).collect();

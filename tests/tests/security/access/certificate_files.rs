@@ -133,7 +133,8 @@ fn keytool_keystore_works_after_the_advised_conversion() -> Result<()> {
 
 #[test]
 fn expired_certificate_degrades_health_until_it_is_renewed() -> Result<()> {
-    let (files, expire) = (Files::new()?, "openssl x509 -in node.pem -key node.key -days 0 >tls.pem");
+    let files = Files::new()?;
+    let expire = "openssl x509 -in node.pem -key node.key -days 0 >tls.pem";
     assert!(files.warnings(expire)?.contains("expired"));
     let pair = files.prepare(expire)?;
     let (_directory, mut node) = start_with_tokens(|settings| with_certificate(settings, "listen", &pair))?;

@@ -44,7 +44,8 @@ fn blocked_tenant_fails_instead_of_waiting() -> Result<()> {
 #[test]
 fn throttled_read_outlasts_its_timeout() -> Result<()> {
     let (_directory, node) = start_with_tokens(|settings| settings)?;
-    let (ctl, lines) = (limited(&node, "--read-rate 50KB")?, format!("{}\nlast\n", "x".repeat(900_000)));
+    let ctl = limited(&node, "--read-rate 50KB")?;
+    let lines = format!("{}\nlast\n", "x".repeat(900_000));
     ctl.clone().line("append s --batch-records 1").input(&lines).succeed()?;
     ensure!(ctl.line("read s --format value --timeout 10s").succeed()? == lines);
     Ok(())
@@ -56,8 +57,8 @@ async fn throttled_append_outlasts_its_timeout() -> Result<()> {
         return Ok(());
     }
     let (_directory, node) = start_with_tokens(|settings| settings)?;
-    let (ctl, mut log) =
-        (limited(&node, "--append-rate 220KB")?, LogClient::connect(node.client_url()).await?);
+    let ctl = limited(&node, "--append-rate 220KB")?;
+    let mut log = LogClient::connect(node.client_url()).await?;
     // Five sessions wait for the first one's debt, and then run up 20 seconds of their own.
     let mut sessions = Vec::new();
     for _ in 0..6 {
@@ -73,7 +74,8 @@ async fn throttled_append_outlasts_its_timeout() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn running_clients_reread_a_rotated_token_file() -> Result<()> {
     let (directory, node) = start_with_tokens(|settings| settings)?;
-    let (file, stream) = (directory.path().join("app.token"), "s".parse()?);
+    let file = directory.path().join("app.token");
+    let stream = "s".parse()?;
     let create = |number| {
         anyhow::Ok(std::fs::write(
             &file,

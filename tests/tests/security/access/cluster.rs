@@ -69,14 +69,17 @@ async fn ca_rotates_online_and_revocation_needs_no_majority() -> Result<()> {
     if duramen_tests::needs_full_tier() {
         return Ok(());
     }
-    let (old, new) = (Authority::new()?, Authority::new()?);
-    let (pair, ca) = (old.for_peer()?, old.file());
+    let old = Authority::new()?;
+    let new = Authority::new()?;
+    let pair = old.for_peer()?;
+    let ca = old.file();
     let mut cluster = Cluster::with(|settings| {
         tls::with_certificate(settings, "peers", &pair)
             .set("peers.ca", &ca.display().to_string())
             .set("access.tokens", "require")
     })?;
-    let (renewed, read) = (new.for_peer()?, std::fs::read::<std::path::PathBuf>);
+    let renewed = new.for_peer()?;
+    let read = std::fs::read::<std::path::PathBuf>;
     let steps = [
         vec![(ca.clone(), [read(old.file())?, read(new.file())?].concat())],
         vec![

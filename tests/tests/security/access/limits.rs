@@ -19,7 +19,8 @@ async fn rate_limits_throttle_streams_and_reject_single_appends() -> Result<()> 
     let (_directory, node) = start_with_tokens(|settings| settings)?;
     let token = acme(&node, "--append-rate 220KB --read-rate 300KB")?;
     Tool::ctl(&node)?.line("tenant limit acme --append-rate 1KB").fail(1, &["log.batch_limit"])?;
-    let (mut log, clock) = (LogClient::connect(node.client_url()).await?, SystemClock::new());
+    let mut log = LogClient::connect(node.client_url()).await?;
+    let clock = SystemClock::new();
     let mut responses = session(&mut log, &token, vec![append("acme", "s", 300_000)?; 4]).await?;
     for _ in 0..4 {
         assert_eq!(next(&mut responses).await?, "ok");
@@ -68,7 +69,8 @@ async fn rate_limits_throttle_streams_and_reject_single_appends() -> Result<()> 
 fn stream_operation_and_call_limits_are_enforced() -> Result<()> {
     let (_directory, node) =
         start_with_tokens(|settings| settings.set("limits.streams", "2").set("listen.calls", "12"))?;
-    let (token, admin) = (acme(&node, "--streams 3 --operation-rate 1")?, node.first_token());
+    let token = acme(&node, "--streams 3 --operation-rate 1")?;
+    let admin = node.first_token();
     expect_status(&node, &token, "POST acme/streams/s/records x", 200)?;
     let create =
         |number| expect_status(&node, &token, &format!("POST acme/streams/s{number}/records x"), 409).is_ok();

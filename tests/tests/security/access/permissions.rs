@@ -85,15 +85,14 @@ async fn call(node: &NodeProcess, token: &str, path: &str, message: &[u8]) -> Re
 #[tokio::test]
 async fn every_grpc_method_requires_its_permission() -> Result<()> {
     let (_directory, node) = start_with_tokens(|settings| settings)?;
-    let (tokens, mut walked) = (tokens(&node)?, 0);
+    let tokens = tokens(&node)?;
+    let mut walked = 0;
     for file in prost_types::FileDescriptorSet::decode(duramen_proto::FILE_DESCRIPTOR_SET)?.file {
         for (service, method) in
             file.service.iter().flat_map(|service| service.method.iter().map(move |method| (service, method)))
         {
-            let (path, message) = (
-                format!("{}.{}/{}", file.package(), service.name(), method.name()),
-                message(&file, method.input_type()),
-            );
+            let path = format!("{}.{}/{}", file.package(), service.name(), method.name());
+            let message = message(&file, method.input_type());
             assert_eq!(call(&node, "", &path, &message).await?, "unauthenticated", "{path}");
             for (name, token) in &tokens {
                 let code = call(&node, token, &path, &message).await?;
@@ -124,7 +123,8 @@ fn every_http_route_requires_its_permission() -> Result<()> {
         let url = ["{tenant}", "{stream}", "{cursor}", "{name}", "{kind}"]
             .iter()
             .fold(url, |url, name| url.replace(name, "acme"));
-        let (method, url) = (method.to_uppercase(), url.replace("{node}", "9").replace("{seconds}", "1"));
+        let method = method.to_uppercase();
+        let url = url.replace("{node}", "9").replace("{seconds}", "1");
         let response = send("", &method, &url, "")?;
         ensure!(
             response.status() == 401 && response.headers()["www-authenticate"] == "Bearer",

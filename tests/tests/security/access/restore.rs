@@ -9,11 +9,14 @@ async fn restore_holds_clients_until_accepted_and_keeps_revocations() -> Result<
     let create = |node: &NodeProcess, name| {
         ctl(node, &format!("token create {name} --tenant default --allow read,append"))
     };
-    let (kept, revoked, admin) = (create(&node, "kept")?, create(&node, "revoked")?, node.first_token());
+    let kept = create(&node, "kept")?;
+    let revoked = create(&node, "revoked")?;
+    let admin = node.first_token();
     expect_status(&node, &kept, "POST default/streams/s/records x", 200)?;
     ctl(&node, "restore-point create before")?;
     ctl(&node, "archive flush")?;
-    let (later, leaked) = (create(&node, "later")?, create(&node, "leaked")?);
+    let later = create(&node, "later")?;
+    let leaked = create(&node, "leaked")?;
     ctl(&node, "tenant limit default --streams 7")?;
     if ctl_json(&node, "token revoke revoked")?["archived"] != true {
         ctl(&node, "archive flush")?;
@@ -75,8 +78,8 @@ async fn restore_holds_clients_until_accepted_and_keeps_revocations() -> Result<
 #[test]
 fn tokens_move_to_a_new_node_without_the_revoked_ones() -> Result<()> {
     const LIST: &str = "GET default/streams";
-    let ((directory, old), (_other, new)) =
-        (start_with_tokens(|settings| settings)?, start_with_tokens(|settings| settings)?);
+    let (directory, old) = start_with_tokens(|settings| settings)?;
+    let (_other, new) = start_with_tokens(|settings| settings)?;
     let create = |node, name: &str, is_new: bool| {
         let file = directory.path().join(name);
         let line = format!("token create {name} --tenant default --allow read,append --json --out");
@@ -86,7 +89,8 @@ fn tokens_move_to_a_new_node_without_the_revoked_ones() -> Result<()> {
     };
     let rejected = Tool::ctl(&old)?.line("token create kept --tenant absent --allow read --out");
     rejected.args([directory.path().join("kept")]).fail(1, &["absent"])?;
-    let (kept, revoked) = (create(&old, "kept", true)?, create(&old, "revoked", true)?);
+    let kept = create(&old, "kept", true)?;
+    let revoked = create(&old, "revoked", true)?;
     expect_status(&old, &kept, "POST default/streams/s/records x", 200)?;
     ctl(&old, "token revoke revoked")?;
     ctl(&old, "archive flush")?;

@@ -18,8 +18,8 @@ async fn token_cannot_see_or_change_anything_outside_its_scope() -> Result<()> {
         }
     }
     let create = |how| ctl(&node, &format!("token create --allow read,append,admin {how}"));
-    let (prefix, one) =
-        (create("prefix --tenant acme --streams acme.*")?, create("one --tenant acme --streams acme.a")?);
+    let prefix = create("prefix --tenant acme --streams acme.*")?;
+    let one = create("one --tenant acme --streams acme.a")?;
     let other = create("other --tenant duramen")?;
     for (token, query, names, next) in [
         (&prefix, "acme/streams?", "acme.a acme.ab", None),

@@ -6,7 +6,8 @@ use super::*;
 
 #[test]
 fn planted_secrets_appear_in_no_output() -> Result<()> {
-    let (authority, bucket) = (Authority::new()?, duramen_tests::s3_server()?.bucket()?);
+    let authority = Authority::new()?;
+    let bucket = duramen_tests::s3_server()?.bucket()?;
     let pair = authority.for_loopback()?;
     let (directory, mut node) = start_with_tokens(|settings| {
         tls::with_certificate(settings, "listen", &pair)

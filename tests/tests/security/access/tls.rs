@@ -33,7 +33,9 @@ fn loaded_field(certificate: &str) -> String {
 
 #[test]
 fn renewed_certificate_is_served_and_invalid_ones_are_ignored() -> Result<()> {
-    let (old, new, mount) = (Authority::new()?, Authority::new()?, tempfile::tempdir()?);
+    let old = Authority::new()?;
+    let new = Authority::new()?;
+    let mount = tempfile::tempdir()?;
     let at = |name: &str| mount.path().join(name).display().to_string();
     // Swap the files in the way that Kubernetes updates a mounted secret.
     let publish = |certificate: &str, key: &str| {
@@ -46,8 +48,8 @@ fn renewed_certificate_is_served_and_invalid_ones_are_ignored() -> Result<()> {
     let texts = |pair: Pair| {
         std::io::Result::Ok((std::fs::read_to_string(pair.certificate)?, std::fs::read_to_string(pair.key)?))
     };
-    let ((first, first_key), (second, second_key)) =
-        (texts(old.for_loopback()?)?, texts(new.for_loopback()?)?);
+    let (first, first_key) = texts(old.for_loopback()?)?;
+    let (second, second_key) = texts(new.for_loopback()?)?;
     publish(&first, &first_key)?;
     ["tls.crt", "tls.key"].iter().try_for_each(|name| symlink(format!("..data/{name}"), at(name)))?;
     let (_directory, mut node) = start_with_tokens(|settings| {
@@ -87,8 +89,10 @@ fn renewed_certificate_is_served_and_invalid_ones_are_ignored() -> Result<()> {
 
 #[test]
 fn peer_port_accepts_only_peer_certificates() -> Result<()> {
-    let (ours, leaving, strange, [address]) =
-        (Authority::new()?, Authority::new()?, Authority::new()?, free_addresses()?);
+    let ours = Authority::new()?;
+    let leaving = Authority::new()?;
+    let strange = Authority::new()?;
+    let [address] = free_addresses()?;
     let ca = ours.file().with_file_name("both.pem");
     std::fs::write(&ca, [std::fs::read(ours.file())?, std::fs::read(leaving.file())?].concat())?;
     let start = |pair: Pair| {
@@ -108,10 +112,8 @@ fn peer_port_accepts_only_peer_certificates() -> Result<()> {
     let showing = |pair: Option<Pair>| {
         let mut config = Credentials::default().trusting(&ours.file())?.tls()?;
         if let Some(pair) = pair {
-            let (chain, key) = (
-                vec![CertificateDer::from_pem_file(pair.certificate)?],
-                PrivateKeyDer::from_pem_file(pair.key)?,
-            );
+            let chain = vec![CertificateDer::from_pem_file(pair.certificate)?];
+            let key = PrivateKeyDer::from_pem_file(pair.key)?;
             let key = rustls::sign::CertifiedKey::from_der(chain, key, config.crypto_provider())?;
             config.client_auth_cert_resolver = Arc::new(rustls::sign::SingleCertAndKey::from(key));
         }
@@ -145,12 +147,13 @@ fn clients_are_served_during_stalled_handshakes_and_floods() -> Result<()> {
     let (_directory, mut node) = start_with_tokens(|settings| {
         with_certificate(settings, "listen", &pair).set("listen.header_timeout", "10m")
     })?;
-    let (url, config) =
-        (node.client_url(), Arc::new(Credentials::default().trusting(&authority.file())?.tls()?));
+    let url = node.client_url();
+    let config = Arc::new(Credentials::default().trusting(&authority.file())?.tls()?);
     let hello = || anyhow::Ok(ClientConnection::new(Arc::clone(&config), "127.0.0.1".try_into()?)?);
     let mut silent = Vec::new();
     for length in [0, 1, 20, usize::MAX].repeat(20) {
-        let (mut stream, mut bytes) = (connect(&url)?, Vec::new());
+        let mut stream = connect(&url)?;
+        let mut bytes = Vec::new();
         hello()?.write_tls(&mut bytes)?;
         stream.write_all(&bytes[..length.min(bytes.len())])?;
         silent.push(stream);

@@ -59,7 +59,8 @@ fn bootstrap_token_is_private_and_disabling_tokens_is_explicit() -> Result<()> {
     assert!(!file.exists() && !node.data().join("access.json").exists());
     restart(&mut node, "require")?;
     assert_eq!(file.metadata()?.permissions().mode() & 0o777, 0o600);
-    let (old, without) = (node.first_token(), Tool::ctl(&node)?.variable("DURAMEN_TOKEN", "").line("status"));
+    let old = node.first_token();
+    let without = Tool::ctl(&node)?.variable("DURAMEN_TOKEN", "").line("status");
     without.fail(1, &["401", "Authorization", "--token-file"])?;
     without.variable("DURAMEN_NODE__DATA", &node.data().display().to_string()).succeed()?;
     std::fs::remove_file(&file)?;
@@ -86,7 +87,8 @@ fn token_create_is_idempotent_and_denials_are_aggregated() -> Result<()> {
     let create = |more: &str| {
         ctl_json(&node, &format!("token create shop --allow read,append --out {} {more}", file.display()))
     };
-    let (mut first, mut second) = (create("--expires 1d")?, create("--expires 1d")?);
+    let mut first = create("--expires 1d")?;
+    let mut second = create("--expires 1d")?;
     assert_eq!([first["secret_is_new"].take(), second["secret_is_new"].take()], [true, false]);
     assert_eq!(first, second);
     assert!(create("--expires 90d").is_err() && create("").is_err());
@@ -112,7 +114,8 @@ fn revocations_and_limits_take_effect_on_a_full_disk() -> Result<()> {
         .start()?;
     let token = ctl(&node, "token create shop --allow read,append")?;
     expect_status(&node, &token, "POST default/streams/s/records x", 200)?;
-    let (follower, filler) = (follow(&node, &token, "default/streams/s")?, disk.path().join("filler"));
+    let follower = follow(&node, &token, "default/streams/s")?;
+    let filler = disk.path().join("filler");
     assert!(std::fs::write(&filler, vec![0; 64 << 20]).is_err());
     let url = node.client_url() + "/v1/tenants/default/streams/other/records";
     let response = eventually(|| {
@@ -121,7 +124,8 @@ fn revocations_and_limits_take_effect_on_a_full_disk() -> Result<()> {
         Ok(response)
     })?;
     // The message gives the request id, with which an operator can find the cause, and reveals no path.
-    let (body, request_id) = (response.body(), response.headers()["x-request-id"].to_str()?);
+    let body = response.body();
+    let request_id = response.headers()["x-request-id"].to_str()?;
     let message = serde_json::from_str::<Value>(body)?["error"]["message"].to_string();
     assert!(message.contains(request_id) && !body.contains(&disk.path().display().to_string()), "{body}");
     eventually(|| expect_status(&node, &token, "POST default/streams/s/records x", 507))?;
@@ -142,7 +146,8 @@ fn revocations_and_limits_take_effect_on_a_full_disk() -> Result<()> {
 
 #[test]
 fn security_manual_commands_succeed() -> Result<()> {
-    let (directory, [clients, admin]) = (tempfile::tempdir()?, free_addresses()?);
+    let directory = tempfile::tempdir()?;
+    let [clients, admin] = free_addresses()?;
     let page = duramen_tests::text("docs/operations/security.md")
         .replace(":7700", &format!(":{}", clients.port()))
         .replace(":7702", &format!(":{}", admin.port()));
@@ -178,7 +183,8 @@ fn security_manual_commands_succeed() -> Result<()> {
 async fn client_that_sends_its_whole_body_gets_the_auth_error() -> Result<()> {
     const PATH: &str = "/v1/tenants/default/streams/s/records";
     let (_directory, node) = start_with_tokens(|settings| settings)?;
-    let (url, body) = (node.client_url(), vec![b'x'; 16 << 20]);
+    let url = node.client_url();
+    let body = vec![b'x'; 16 << 20];
     for (token, status) in [(String::new(), 401), (ctl(&node, "token create reader --allow read")?, 403)] {
         let head = format!(
             "POST {PATH} HTTP/1.1\r\nhost: localhost\r\nauthorization: Bearer {token}\r\ncontent-length: {}\r\n",
@@ -186,7 +192,8 @@ async fn client_that_sends_its_whole_body_gets_the_auth_error() -> Result<()> {
         );
         // A client that sends `expect: 100-continue` is rejected before it sends the body.
         for rest in [[b"\r\n", &body[..]].concat(), b"expect: 100-continue\r\n\r\n".to_vec()] {
-            let (mut stream, mut response) = (connect(&url)?, [0; 12]);
+            let mut stream = connect(&url)?;
+            let mut response = [0; 12];
             stream.write_all(&[head.as_bytes(), &rest].concat())?;
             stream.read_exact(&mut response)?;
             assert_eq!(String::from_utf8_lossy(&response), format!("HTTP/1.1 {status}"));

@@ -69,7 +69,8 @@ fn connections_of_a_vanished_host_are_closed() -> Result<()> {
     let before = target.wait_for_connections(|open| open > 0)?;
     let follow =
         "GET /v1/tenants/default/streams/quiet/records?from=0&follow=true HTTP/1.1\r\nhost: x\r\n\r\n";
-    let (address, port) = (target.address.ip(), target.address.port());
+    let address = target.address.ip();
+    let port = target.address.port();
     let over_http = |request: &str| {
         let mut command = other.command("bash");
         let script = format!("exec 3<>/dev/tcp/{address}/{port} && printf '{request}' >&3 && exec cat <&3");
@@ -173,7 +174,8 @@ fn stalled_readers_do_not_block_active_readers() -> Result<()> {
     Tool::ctl(&target.node)?.line("append large -").input(&lines).succeed()?;
     let read = || v1::ReadRequest { stream: "large".to_owned(), follow: true, ..v1::ReadRequest::default() };
     let mut log = runtime.block_on(LogClient::connect(target.node.client_url()))?;
-    let (mut streams, mut calls) = (Vec::new(), Vec::new());
+    let mut streams = Vec::new();
+    let mut calls = Vec::new();
     for kind in ["?follow=true", "?limit=10000&max_bytes=16777216"].repeat(5) {
         let mut stream = target.connect()?;
         write!(stream, "GET /v1/tenants/default/streams/large/records{kind} HTTP/1.1\r\nhost: x\r\n\r\n")?;
@@ -281,7 +283,8 @@ fn stalled_readers_hold_no_decompressed_batch() -> Result<()> {
         format: v1::ReadFormat::Records.into(),
         ..v1::ReadRequest::default()
     };
-    let (mut streams, mut calls) = (Vec::new(), Vec::new());
+    let mut streams = Vec::new();
+    let mut calls = Vec::new();
     for _ in 0..READERS {
         let mut stream = target.connect()?;
         stream.write_all(
@@ -300,7 +303,8 @@ fn stalled_readers_hold_no_decompressed_batch() -> Result<()> {
     // An active reader gets every record, on a connection that the stalled readers don't block.
     let records = runtime.block_on(async {
         let mut log = LogClient::connect(target.node.client_url()).await?;
-        let (mut reader, mut records) = (log.read(read()).await?.into_inner(), 0);
+        let mut reader = log.read(read()).await?.into_inner();
+        let mut records = 0;
         while let Some(message) = reader.message().await? {
             records += message.records.len();
         }

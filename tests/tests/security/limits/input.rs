@@ -163,7 +163,8 @@ fn decompression_bombs_are_rejected_in_bounded_memory() -> Result<()> {
         let log = LogClient::connect(target.node.client_url()).await?;
         for batch in batches {
             let calls = (0..8).map(|_| {
-                let (mut log, batch) = (log.clone(), batch.clone());
+                let mut log = log.clone();
+                let batch = batch.clone();
                 async move { log.append(encoded(batch)).await }
             });
             for response in join_all(calls).await {

@@ -37,7 +37,8 @@ async fn mid_segment_branch_reads_only_its_own_history() {
         let child = BranchView::open(&store, &name("child")).await.unwrap();
         let whole: Vec<AppliedEntry> = parent.log[..first_cut].iter().cloned().chain(own).collect();
         let model = Model::of(whole);
-        let (history, shard) = (history(&child), child.shard(SHARD).await.unwrap());
+        let history = history(&child);
+        let shard = child.shard(SHARD).await.unwrap();
         model.check_states(&history, &shard, 3).await;
         model.check_times(&history, &shard).await;
         model.check_streams(&history, &shard).await;

@@ -16,7 +16,8 @@ async fn reads_and_searches_accept_a_first_offset_above_zero() {
         }
     }
     write(&view, &ShardState::new(SHARD), &log, &[7]).await;
-    let (history, shard) = (history(&view), view.shard(SHARD).await.unwrap());
+    let history = history(&view);
+    let shard = view.shard(SHARD).await.unwrap();
     let streams = Model::of(log).streams();
     let without_batches = (0..100).map(StreamId::new).find(|id| !streams.contains_key(id)).unwrap();
     for (stream, batches) in streams {

@@ -89,7 +89,8 @@ fn unsupported_features_are_rejected_by_name() {
 }
 
 async fn swap(store: &Store, a: &ObjectKey, b: &ObjectKey) {
-    let (left, right) = (store.get(a, 1 << 20).await.unwrap(), store.get(b, 1 << 20).await.unwrap());
+    let left = store.get(a, 1 << 20).await.unwrap();
+    let right = store.get(b, 1 << 20).await.unwrap();
     for (key, bytes) in [(a, right), (b, left)] {
         store.delete(key).await.unwrap();
         store.create(key, bytes).await.unwrap();
@@ -177,7 +178,8 @@ async fn corrupt_checkpoints_never_shorten_the_log() {
 #[tokio::test]
 async fn follower_never_moves_backwards() {
     let store = memory();
-    let (log, follower) = (open(&store, SMALL_PAGES).await, open(&store, SMALL_PAGES).await);
+    let log = open(&store, SMALL_PAGES).await;
+    let follower = open(&store, SMALL_PAGES).await;
     for _ in 0..14 {
         extend(&log).await.unwrap();
     }

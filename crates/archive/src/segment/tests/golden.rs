@@ -69,19 +69,23 @@ fn stored(bytes: &Bytes) -> Bytes {
             let raw = bytes.slice(part.position as usize..part.end() as usize);
             let raw = part.open("part", raw).unwrap();
             part.position = out.len() as u64;
-            (part.stored, part.codec, part.crc) = (part.raw, PartCodec::Stored, crc32fast::hash(&raw));
+            part.stored = part.raw;
+            part.codec = PartCodec::Stored;
+            part.crc = crc32fast::hash(&raw);
             out.extend_from_slice(&raw);
         }
         rows
     }
     fn place(directory: Vec<u8>, out: &mut Vec<u8>) -> Extent {
         let position = out.len() as u64;
-        let (length, crc) = (directory.len() as u32, crc32fast::hash(&directory));
+        let length = directory.len() as u32;
+        let crc = crc32fast::hash(&directory);
         out.extend_from_slice(&directory);
         Extent { position, length, crc }
     }
     let mut trailer = open(bytes).unwrap().index().trailer().clone();
-    let (mut at, mut out) = (LEAD.len() as u64, LEAD.to_vec());
+    let mut at = LEAD.len() as u64;
+    let mut out = LEAD.to_vec();
     let blocks: Vec<BlockEntry> = rows(bytes, &trailer.blocks, &mut at, &mut out);
     let entries: Vec<EntryPageEntry> = rows(bytes, &trailer.entries, &mut at, &mut out);
     let streams: Vec<StreamPageEntry> = rows(bytes, &trailer.streams, &mut at, &mut out);
@@ -100,7 +104,9 @@ fn read(bytes: &Bytes) -> Result<Content, SegmentError> {
     let reader = open(bytes)?;
     block_on(async {
         reader.verify_full().await?;
-        let (mut rows, mut streams, mut entries) = (Vec::new(), Vec::new(), Vec::new());
+        let mut rows = Vec::new();
+        let mut streams = Vec::new();
+        let mut entries = Vec::new();
         for page in 0..reader.index().entry_pages() {
             rows.extend(reader.entry_page(page).await?);
         }

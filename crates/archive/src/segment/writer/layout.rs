@@ -156,7 +156,8 @@ impl SegmentWriter {
             }
             for (slot, at) in (0_u32..).zip(&plan.order[range.clone()]) {
                 let PendingBatch { batch, timestamps, .. } = &self.batches[*at];
-                let (batch, timestamps) = (self.block_batch(*at, batch.clone()), *timestamps);
+                let batch = self.block_batch(*at, batch.clone());
+                let timestamps = *timestamps;
                 match rows.last_mut() {
                     Some(row) if row.stream == batch.stream && row.block == number => {
                         row.extend(&batch, timestamps);

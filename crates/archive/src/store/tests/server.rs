@@ -38,7 +38,8 @@ impl Server {
         tokio::spawn(async move {
             let http = Arc::new(Builder::new(TokioExecutor::new()));
             while let Ok((socket, _)) = listener.accept().await {
-                let (http, service) = (Arc::clone(&http), service.clone());
+                let http = Arc::clone(&http);
+                let service = service.clone();
                 tokio::spawn(async move {
                     let _ = http.serve_connection(TokioIo::new(socket), service).await;
                 });
@@ -109,7 +110,8 @@ impl S3 for Server {
             Some(range) => {
                 let range = range.check(length)?;
                 let text = format!("bytes {}-{}/{length}", range.start, range.end - 1);
-                let (from, to) = (usize::try_from(range.start).unwrap(), usize::try_from(range.end).unwrap());
+                let from = usize::try_from(range.start).unwrap();
+                let to = usize::try_from(range.end).unwrap();
                 (whole.slice(from..to), Some(text))
             }
         };

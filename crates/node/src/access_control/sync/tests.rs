@@ -101,7 +101,8 @@ impl Fixture {
             cut: None,
         };
         let store = TokenStore::open(&Config::default(), &directory, &node, &Random::from_system()).unwrap();
-        let (log, changes) = (Arc::new(ListLog::default()), Arc::new(AtomicU64::new(0)));
+        let log = Arc::new(ListLog::default());
+        let changes = Arc::new(AtomicU64::new(0));
         let counter = Arc::clone(&changes);
         let on_change = Box::new(move || _ = counter.fetch_add(1, Ordering::Relaxed));
         Self { sync: TableSync::new(Arc::new(store), log.clone(), CLUSTER, on_change), log, changes }

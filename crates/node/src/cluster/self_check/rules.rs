@@ -17,7 +17,8 @@ pub(super) fn clock_lead(during: Range<HybridTime>, theirs: HybridTime) -> f64 {
 /// This node's lead over the clocks of a majority, if it is too large. `leads` has one value for each voter, including this node.
 pub(super) fn clock_error(mut leads: Vec<f64>) -> Option<f64> {
     leads.sort_by(f64::total_cmp);
-    let (low, high) = (*leads.get(leads.len().checked_sub(1)? / 2)?, *leads.get(leads.len() / 2)?);
+    let low = *leads.get(leads.len().checked_sub(1)? / 2)?;
+    let high = *leads.get(leads.len() / 2)?;
     (low > MAX_CLOCK_LEAD).then_some(low).or((high < -MAX_CLOCK_LEAD).then_some(high))
 }
 
@@ -107,7 +108,9 @@ mod tests {
 
     #[test]
     fn rolled_back_replica_rejoins_unless_it_led_alone() {
-        let (end, reached, witness) = (Index::new(6), Index::new(7), ReplicaId::new(2));
+        let end = Index::new(6);
+        let reached = Index::new(7);
+        let witness = ReplicaId::new(2);
         assert!(rollback(SHARD, reached, reached, witness, || false).is_none());
         let fence = rollback(SHARD, end, reached, witness, || false).unwrap();
         assert_eq!(fence, Fence::MissingEntries { shard: SHARD, end, reached, witness });
@@ -117,7 +120,8 @@ mod tests {
 
     #[test]
     fn history_is_disputed_until_a_majority_decides() {
-        let (voters, mut histories) = (BTreeSet::from([1, 2, 3].map(ReplicaId::new)), Histories::default());
+        let voters = BTreeSet::from([1, 2, 3].map(ReplicaId::new));
+        let mut histories = Histories::default();
         let mut record = |node, agrees| {
             let is_fenced = histories.record(SHARD, ReplicaId::new(node), agrees, &voters).is_some();
             (is_fenced, histories.disputed_by(SHARD).map(ReplicaId::get))

@@ -168,7 +168,8 @@ impl Client<'_> {
         wanted: Option<BTreeSet<TopicPartition<'_>>>,
     ) -> KafkaResult<Offsets<FetchedOffset>> {
         let (view, group) = self.open_group(&[Read, Admin], name, true).await?;
-        let (mut offsets, mut allowed) = (Offsets::new(), Vec::new());
+        let mut offsets = Offsets::new();
+        let mut allowed = Vec::new();
         for named in wanted.iter().flatten() {
             let result = self.partition(&[Read, Admin], *named).map(|partition| allowed.push(partition));
             offsets.entry(named.topic.to_owned()).or_default().insert(named.index, result.map(|()| None));
@@ -193,7 +194,8 @@ impl Client<'_> {
     /// The groups that this node coordinates. Fails while a shard has no leader, because no node would list that shard's groups.
     pub async fn list_groups(&self) -> KafkaResult<Vec<GroupSummary>> {
         self.session.guard.check_tenant(&[Read, Admin], &self.session.tenant).map_err(of_group)?;
-        let (view, directory) = (self.view().await.map_err(of_group)?, &self.kafka().directory);
+        let view = self.view().await.map_err(of_group)?;
+        let directory = &self.kafka().directory;
         let mut lookup = directory.lookup(&view);
         for shard in directory.local.shards.data_replicas() {
             lookup.require(shard).await.map_err(of_group)?;

@@ -59,7 +59,8 @@ impl Client<'_> {
         positions: Vec<(TopicPartition<'_>, (FetchPosition, i32))>,
         mut limits: FetchLimits,
     ) -> KafkaResult<Fetched> {
-        let (view, positions) = (self.view().await?, self.led_items(&[Read], positions));
+        let view = self.view().await?;
+        let positions = self.led_items(&[Read], positions);
         wait_for(&self.session.reads).await;
         // A response that takes minutes to pay for would make the next request time out.
         let rate = self.session.reads.lock().rate().and_then(|rate| usize::try_from(rate).ok());
@@ -78,7 +79,8 @@ impl Client<'_> {
         queries: Vec<(TopicPartition<'_>, (i32, OffsetQuery))>,
     ) -> KafkaResult<Vec<KafkaResult<Option<FoundOffset>>>> {
         let view = self.view().await?;
-        let (mut lookup, mut results) = (self.kafka().directory.lookup(&view), Vec::new());
+        let mut lookup = self.kafka().directory.lookup(&view);
+        let mut results = Vec::new();
         for item in self.led_items(&[Read, Admin], queries) {
             let find = async {
                 let (partition, (epoch, query)) = item?;

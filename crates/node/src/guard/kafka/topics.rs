@@ -29,7 +29,9 @@ impl Client<'_> {
 
     /// The topics that the client may see, by id.
     pub async fn list_topics(&self) -> KafkaResult<BTreeMap<Uuid, StreamName>> {
-        let (view, directory, tenant) = (self.view().await?, &self.kafka().directory, &self.session.tenant);
+        let view = self.view().await?;
+        let directory = &self.kafka().directory;
+        let tenant = &self.session.tenant;
         let mut lookup = directory.lookup(&view).with_timeout(SYNC_TIMEOUT);
         lookup.sync(directory.local.shards.every_data_shard()).await;
         let with_id = |name| {
@@ -51,7 +53,8 @@ impl Client<'_> {
         names: &[&str],
         may_create: bool,
     ) -> (ClusterMetadata, Vec<KafkaResult<TopicMetadata>>) {
-        let (view, directory) = (self.view().await, &self.kafka().directory);
+        let view = self.view().await;
+        let directory = &self.kafka().directory;
         let is_usable = || view.as_ref().map_err(Clone::clone);
         let topics: Vec<_> =
             names.iter().map(|name| is_usable().and_then(|_| self.topic(ANY_RIGHT, name))).collect();
@@ -63,7 +66,8 @@ impl Client<'_> {
             && directory.local.settings.auto_create_streams
             && self.session.guard.is(|token| token.has_any(&[Append, Admin]));
         let mut creations = 0..if may_create { MAX_AUTO_CREATIONS } else { 0 };
-        let (cluster, mut results) = (self.cluster(), Vec::new());
+        let cluster = self.cluster();
+        let mut results = Vec::new();
         for topic in topics {
             let describe = async {
                 let topic = topic?;
@@ -86,7 +90,8 @@ impl Client<'_> {
 
     pub async fn describe_topics(&self, names: &[&str]) -> KafkaResult<Vec<KafkaResult<TopicInfo>>> {
         let view = self.view().await?;
-        let (mut lookup, mut results) = (self.kafka().directory.lookup(&view), Vec::new());
+        let mut lookup = self.kafka().directory.lookup(&view);
+        let mut results = Vec::new();
         for name in names {
             results.push(
                 async { self.kafka().topics.describe(&mut lookup, &self.topic(ANY_RIGHT, name)?).await }

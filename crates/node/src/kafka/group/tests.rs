@@ -114,7 +114,8 @@ fn restarted_static_member_keeps_its_assignment() {
 
 #[test]
 fn static_member_with_other_topics_starts_a_rebalance() {
-    let (mut driver, mut changed) = (Driver::stable(), request("", Some("A"), &["sticky"]));
+    let mut driver = Driver::stable();
+    let mut changed = request("", Some("A"), &["sticky"]);
     changed.member.protocols[0].1 = b"\0\0\0\0\0\x01\0\x01u"[..].into();
     assert_eq!(driver.join("a2", changed), "");
     assert_eq!(driver.beat("b", 2), Err(ErrorCode::RebalanceInProgress));

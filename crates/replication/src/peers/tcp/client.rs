@@ -94,7 +94,8 @@ async fn send(
         if !reply.is_closed() {
             number += 1;
             {
-                let (mut open, due) = (open.lock(), Instant::now() + limit.max(MIN_SILENCE_TIMEOUT));
+                let mut open = open.lock();
+                let due = Instant::now() + limit.max(MIN_SILENCE_TIMEOUT);
                 open.calls.insert(number, reply);
                 open.dead_at = Some(open.dead_at.map_or(due, |at| at.min(due)));
             }
@@ -115,7 +116,8 @@ async fn receive(from: &mut Incoming, open: &Mutex<PendingCalls>) -> io::Result<
             return Ok(number);
         }
         let mut open = open.lock();
-        (open.dead_at, open.heard) = (None, Some(Instant::now()));
+        open.dead_at = None;
+        open.heard = Some(Instant::now());
         if let Some(reply) = open.calls.remove(&number) {
             let _ = reply.send(Ok(body));
         }

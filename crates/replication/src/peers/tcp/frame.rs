@@ -31,8 +31,10 @@ impl Frame {
         if length > MAX_FRAME_BYTES {
             return Err(io::ErrorKind::InvalidData.into());
         }
-        let (number, limit) = (from.read_u64().await?, from.read_u32().await?);
-        let (mut body, mut rest) = (Vec::with_capacity(length), from.take(length as u64));
+        let number = from.read_u64().await?;
+        let limit = from.read_u32().await?;
+        let mut body = Vec::with_capacity(length);
+        let mut rest = from.take(length as u64);
         while body.len() < length {
             if rest.read_buf(&mut body).await? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());

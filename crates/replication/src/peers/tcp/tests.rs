@@ -28,7 +28,9 @@ impl RequestHandler for Echo {
 }
 
 async fn echo() -> (Tcp, String, Arc<Notify>, CancellationToken) {
-    let (tcp, release, stop) = (Tcp::default(), Arc::new(Notify::new()), CancellationToken::new());
+    let tcp = Tcp::default();
+    let release = Arc::new(Notify::new());
+    let stop = CancellationToken::new();
     let port = tcp.bind(([127, 0, 0, 1], 0).into()).await.unwrap();
     let address = port.address();
     tokio::spawn(port.serve(Arc::new(Echo(Arc::clone(&release))), stop.clone()));
@@ -59,8 +61,8 @@ async fn largest_entry_is_accepted_and_http_is_rejected() {
 #[tokio::test]
 async fn silent_connection_fails_all_its_requests() {
     let (tcp, address, ..) = echo().await;
-    let (patient, hasty) =
-        (tcp.send(&address, HELD, LONG), tcp.send(&address, HELD, Duration::from_millis(1)));
+    let patient = tcp.send(&address, HELD, LONG);
+    let hasty = tcp.send(&address, HELD, Duration::from_millis(1));
     let error = patient.await.unwrap_err();
     let RpcError::Lost(reason) = &error else { panic!("{error:?}") };
     // A request that ran into its own timeout is lost too, but its reason does not mention the connection.

@@ -37,7 +37,8 @@ fn fill_index(view: &View, mut n: u64) {
 
 /// The view and the state machine of an empty shard.
 fn machine(disk: &SimDisk, blocking: Blocking) -> (Arc<View>, Machine) {
-    let (index, checkpoints) = (Path::new("/index"), Path::new("/checkpoint"));
+    let index = Path::new("/index");
+    let checkpoints = Path::new("/checkpoint");
     disk.create_dir(index).unwrap();
     disk.create_dir(checkpoints).unwrap();
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
@@ -47,7 +48,8 @@ fn machine(disk: &SimDisk, blocking: Blocking) -> (Arc<View>, Machine) {
     let ids = Box::new(|| SegmentId::from_random([1; 16]));
     let wal = Wal::open(Arc::clone(&shared), Path::new("/wal"), options, Arc::new(SystemClock::new()), ids);
     let checkpoints = Checkpoints::new(shared, wal.unwrap().0, checkpoints.to_owned(), 256 << 20, blocking);
-    let (membership, metrics) = (sole_voter(1, None), Arc::new(Metrics::new()));
+    let membership = sole_voter(1, None);
+    let metrics = Arc::new(Metrics::new());
     let machine = Machine::new(Arc::clone(&view), membership, Arc::default(), checkpoints, metrics);
     (view, machine)
 }

@@ -48,7 +48,8 @@ async fn woken_leader_without_responses_alternates_with_silence() {
 
 #[tokio::test(start_paused = true)]
 async fn confirmations_expire_and_count_only_in_their_term() {
-    let ((quiescence, _), follower) = (quiet().await, ReplicaId::new(5));
+    let (quiescence, _) = quiet().await;
+    let follower = ReplicaId::new(5);
     quiescence.confirm(follower, LAST, Instant::now());
     advance(LEASE).await;
     assert_eq!([LEASE, 2 * LEASE].map(|age| quiescence.confirmed_within(age).len()), [0, 1]);

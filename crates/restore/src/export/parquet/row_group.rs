@@ -146,8 +146,10 @@ impl BinaryColumn {
         // Each call must begin with a new row.
         let mut rows = self.cells.chunk_by(|_, next| next.repetition > 0).peekable();
         while rows.peek().is_some() {
-            let (mut values, mut definitions, mut repetitions, mut bytes) =
-                (Vec::new(), Vec::new(), Vec::new(), 0);
+            let mut values = Vec::new();
+            let mut definitions = Vec::new();
+            let mut repetitions = Vec::new();
+            let mut bytes = 0;
             while let Some(row) = rows.next_if(|_| bytes < WRITE_BYTES) {
                 for cell in row {
                     let value;

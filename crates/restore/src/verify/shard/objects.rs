@@ -148,7 +148,8 @@ impl ShardWalk<'_> {
         });
         let Some(snapshot) = context.decoded(&key, decoded.map_err(Into::into))? else { return Ok(()) };
         if snapshot.state.time() != row.time {
-            let (time, stated) = (snapshot.state.time(), row.time);
+            let time = snapshot.state.time();
+            let stated = row.time;
             context.add_finding(
                 manifest,
                 format!("gives {key} the time {stated}, but that snapshot has time {time}"),

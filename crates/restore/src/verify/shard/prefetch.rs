@@ -19,7 +19,8 @@ type Prefetched<T> = BoxStream<'static, Result<(T, Option<Bytes>)>>;
 
 /// Lists the objects in a folder of manifests.
 pub(super) fn manifests(store: &Store, folder: &str, after: Option<&str>) -> Prefetched<Listed> {
-    let (listed, store) = (store.list(folder, after), store.clone());
+    let listed = store.list(folder, after);
+    let store = store.clone();
     ReadAhead::default().run(listed.err_into().map_ok(move |object| {
         let store = store.clone();
         async move {
@@ -69,7 +70,8 @@ impl SegmentPrefetch {
     }
 
     fn start_at(&self, rows: &ShardView, first: &ViewRow) -> Prefetched<ViewRow> {
-        let (store, is_full) = (self.store.clone(), self.is_full);
+        let store = self.store.clone();
+        let is_full = self.is_full;
         let rows = rows.cursor(first.visible.start, None).until(rows.tip().end);
         ReadAhead::default().run(rows.err_into().map_ok(move |row| {
             let store = store.clone();

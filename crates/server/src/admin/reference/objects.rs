@@ -238,7 +238,8 @@ pub(super) const ALL: &[(&str, &str, &[Field])] = &[
 /// Asserts that the object named like `T` lists exactly the fields of `T`, plus those that a response adds to it.
 #[track_caller]
 fn assert_fields<T: ToSchema>(added: &[&str]) {
-    let (name, schema) = (T::name(), serde_json::to_value(T::schema()).unwrap());
+    let name = T::name();
+    let schema = serde_json::to_value(T::schema()).unwrap();
     let serialised = schema["properties"].as_object().unwrap().keys().map(String::as_str);
     let expected: BTreeSet<&str> = serialised.chain(added.iter().copied()).collect();
     let (_, _, fields) = ALL.iter().find(|object| object.0 == name).unwrap();

@@ -69,7 +69,8 @@ impl Page {
     async fn next(&mut self) -> Result<Vec<RecordOut>> {
         while self.bytes_left.is_some() {
             if let Some((time, chunks)) = &mut self.batch {
-                let (time, encoding) = (*time, self.encoding);
+                let time = *time;
+                let encoding = self.encoding;
                 let make = |record: &RecordRef<'_>| (size(record), RecordOut::of(record, time, encoding));
                 let found = chunks.next(&self.edge.decompressed, make)?;
                 if !found.is_empty() {

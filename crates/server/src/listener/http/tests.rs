@@ -22,7 +22,8 @@ struct Running {
 async fn start(limits: Listen, http: Router) -> Running {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let (metrics, stop) = (Arc::new(Metrics::new()), CancellationToken::new());
+    let metrics = Arc::new(Metrics::new());
+    let stop = CancellationToken::new();
     let routers = Routers {
         http,
         grpc: None,
@@ -123,9 +124,11 @@ async fn connection_over_the_limit_evicts_an_idle_one() {
 
 #[tokio::test]
 async fn stopped_listener_finishes_requests_and_closes_its_port() {
-    let (entered, release) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
+    let entered = Arc::new(Notify::new());
+    let release = Arc::new(Notify::new());
     let slow = {
-        let (entered, release) = (Arc::clone(&entered), Arc::clone(&release));
+        let entered = Arc::clone(&entered);
+        let release = Arc::clone(&release);
         get(move || async move {
             entered.notify_one();
             release.notified().await;

@@ -46,8 +46,8 @@ pub(super) async fn serve(
     listener: Listener,
     accepted: Accepted,
 ) -> Result<(), ProtocolError> {
-    let (Accepted { stream, client, lacks_tls, activity, deadline, stop }, config) =
-        (accepted, &ports.edge.config);
+    let Accepted { stream, client, lacks_tls, activity, deadline, stop } = accepted;
+    let config = &ports.edge.config;
     // This comes first, so that the client doesn't send its token unencrypted.
     if lacks_tls && config.access.tokens != Some(Tokens::Accept) {
         return Err(Error::new(
@@ -79,7 +79,8 @@ pub(super) async fn serve(
     let Some((session, first)) = stop.run_until_cancelled(in_time).await.transpose()?.flatten() else {
         return Ok(());
     };
-    let (session, (queue, admitted)) = (Arc::new(session), mpsc::unbounded_channel());
+    let session = Arc::new(session);
+    let (queue, admitted) = mpsc::unbounded_channel();
     let requests = Requests { ports, session: &session, activity, stop, queue };
     // The requests before a bad one still get their responses.
     let read = async { Ok(requests.run(reader, first).await) };
@@ -152,7 +153,8 @@ impl Requests<'_> {
     ) -> Result<Option<InFlight>, ProtocolError> {
         let call = Arc::clone(&self.activity).begin();
         let (frame, mut received) = reader.frame(prefix).await?;
-        let (request, frame_size) = (Request::parse(&frame)?, frame.len());
+        let request = Request::parse(&frame)?;
+        let frame_size = frame.len();
         drop(frame);
         // The batches of a Produce request count against the receive budget until the append budget takes over.
         let key = request.api.key;
@@ -185,7 +187,8 @@ async fn send_responses(
         let response = flush_unless_ready(&mut writer, &mut request.response).await??;
         let mut parts: Vec<_> =
             response.parts.iter().filter(|part| !part.is_empty()).map(|part| IoSlice::new(part)).collect();
-        let (mut rest, mut progress) = (&mut parts[..], Instant::now());
+        let mut rest = &mut parts[..];
+        let mut progress = Instant::now();
         let delays_others =
             || request.memory.is_some() || (response.reservation.is_some() && session.is_short_of_memory());
         while !rest.is_empty() {

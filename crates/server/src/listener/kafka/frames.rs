@@ -42,7 +42,8 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             return Ok(None);
         }
         let read = async {
-            let (size, limit) = (self.input.read_i32().await?, self.max_bytes);
+            let size = self.input.read_i32().await?;
+            let limit = self.max_bytes;
             let size = usize::try_from(size)
                 .ok()
                 .filter(|size| (4..=limit).contains(size))
@@ -65,7 +66,8 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         &mut self,
         prefix: Prefix,
     ) -> Result<(Bytes, Option<OwnedSemaphorePermit>), ProtocolError> {
-        let (mut frame, mut reservation) = (prefix.start.to_vec(), None);
+        let mut frame = prefix.start.to_vec();
+        let mut reservation = None;
         self.fill(&mut frame, prefix.size.min(SMALL_FRAME_BYTES)).await?;
         if prefix.size > SMALL_FRAME_BYTES {
             reservation = Some(self.budget.reserve(prefix.size).await.ok_or(ProtocolError::OverBudget)?);
@@ -78,8 +80,8 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         let started = Instant::now();
         frame.reserve_exact(size - frame.len());
         while frame.len() < size {
-            let (earned, missing) =
-                (Duration::from_secs(frame.len() as u64 / MIN_BYTES_PER_SECOND), size - frame.len());
+            let earned = Duration::from_secs(frame.len() as u64 / MIN_BYTES_PER_SECOND);
+            let missing = size - frame.len();
             let deadline = Instant::now().min(started + earned) + self.grace;
             if timeout_at(deadline, self.input.read_buf(&mut frame.limit(missing)))
                 .await

@@ -38,7 +38,8 @@ async fn messages_pass_unchanged_and_release_their_budget() {
         let count = random.random_range(1..6);
         let sent: Vec<u8> = (0..count).flat_map(|_| message(random.random_range(0..3000))).collect();
         let (chunks, mut body) = body(true, &receive_budget);
-        let (mut got, mut rest) = (Vec::new(), &sent[..]);
+        let mut got = Vec::new();
+        let mut rest = &sent[..];
         while !rest.is_empty() {
             let (chunk, more) = rest.split_at(random.random_range(1..=rest.len().min(700)));
             rest = more;

@@ -144,7 +144,8 @@ fn validation_enforces_each_limit_exactly() {
     };
     let check = |limits: &Limits| validate(batch.bytes().clone(), limits);
     assert_eq!(check(&exact).unwrap(), batch);
-    let (size, limit) = (batch.bytes().len(), batch.bytes().len() - 1);
+    let size = batch.bytes().len();
+    let limit = batch.bytes().len() - 1;
     assert_eq!(check(&Limits { max_batch_bytes: limit, ..exact }), Err(Error::BatchTooLarge { size, limit }));
     assert_eq!(
         check(&Limits { max_record_bytes: largest - 1, ..exact }),

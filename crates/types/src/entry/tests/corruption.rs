@@ -87,7 +87,8 @@ fn huge_counts_and_lengths_are_rejected_before_allocating() {
 #[test]
 fn batch_length_mismatch_is_rejected() {
     let entry = samples().remove(4);
-    let (head, data) = (entry.head_bytes(), &b"first2third!"[..]);
+    let head = entry.head_bytes();
+    let data = &b"first2third!"[..];
     assert_eq!(Entry::from_parts(&head, data).unwrap(), entry);
     for data in [&data[1..], &data[..11], &[], b"first2third!!"] {
         let reason = invalid_reason(Entry::from_parts(&head, data).unwrap_err());

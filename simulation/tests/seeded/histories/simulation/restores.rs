@@ -68,7 +68,8 @@ impl ProcessRun<'_> {
 
     async fn branch(&self, config: &Config, time: HybridTime) -> Result<()> {
         let parent = &self.config.archive.branch.clone().unwrap_or_default();
-        let (name, options) = (config.archive.branch.as_ref(), BranchOptions::default());
+        let name = config.archive.branch.as_ref();
+        let options = BranchOptions::default();
         duramen_restore_core::branch(&self.world.store(), parent, name, &Target::Time(time), &options)
             .await?;
         Ok(())
@@ -83,8 +84,10 @@ impl ProcessRun<'_> {
         random: &mut StdRng,
         report: &mut Report,
     ) -> Result<()> {
-        let (store, parent) = (self.world.store(), &self.config.archive.branch.clone().unwrap_or_default());
-        let (target, data) = (Target::Time(time), &config.node.data);
+        let store = self.world.store();
+        let parent = &self.config.archive.branch.clone().unwrap_or_default();
+        let target = Target::Time(time);
+        let data = &config.node.data;
         let options = HydrateOptions {
             branch: config.archive.branch.clone(),
             parallelism: random.random_range(1..5),

@@ -60,7 +60,8 @@ fn rescued_batches_are_indexed_in_the_rescue_stream() {
     let mut rows = std::collections::VecDeque::new();
     assert!(view.index.locate(stream, Offset::ZERO, None, &mut rows).unwrap());
     let found: Vec<_> = rows.iter().map(|row| (row.base.get(), row.index, row.item, row.before)).collect();
-    let (one, other) = (first.index, second.index);
+    let one = first.index;
+    let other = second.index;
     assert_eq!(found, [(0, one, 0, 0), (3, one, 1, 4), (6, other, 0, 8), (9, other, 1, 12)]);
     rows.clear();
     view.index.locate(origin, Offset::ZERO, None, &mut rows).unwrap();

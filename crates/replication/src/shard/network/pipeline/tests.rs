@@ -60,7 +60,8 @@ fn id(index: u64) -> RaftLogId {
 impl<'a> Leader<'a> {
     /// A leader whose entry 1 is acknowledged, and which has further entries of these sizes.
     fn new(follower: &'a ScriptedFollower, sizes: &[usize]) -> Self {
-        let ((requests, stream), log_end) = (mpsc::unbounded(), watch::Sender::new(Index::ZERO));
+        let (requests, stream) = mpsc::unbounded();
+        let log_end = watch::Sender::new(Index::ZERO);
         let mut leader =
             Self { results: run(follower, stream, log_end.subscribe()).fuse(), requests, log_end, last: 0 };
         [0].iter().chain(sizes).for_each(|bytes| leader.append(*bytes));
