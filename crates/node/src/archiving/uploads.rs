@@ -233,8 +233,8 @@ impl Uploads {
             }
             Ok(cut) => {
                 debug_assert!(
-                    archiver.end() <= self.context.wal.log_state(shard.id).flushed,
-                    "shard {}: archived entries that are not durable",
+                    archiver.end() <= self.durable_end(shard),
+                    "shard {}: archived entries that a crash can lose",
                     shard.id
                 );
                 span.record("segments", number(cut.segments)).record("bytes", number(cut.bytes));
@@ -331,6 +331,15 @@ impl Uploads {
                 );
                 Err(if error.is_retryable() { UploadFailure::Transient } else { UploadFailure::Permanent })
             }
+        }
+    }
+
+    /// The end of the entries that survive a crash. In a cluster, a majority has every applied entry.
+    fn durable_end(&self, shard: &Shard) -> Index {
+        if shard.has_peers() {
+            shard.view.progress().end
+        } else {
+            self.context.wal.log_state(shard.id).flushed
         }
     }
 
