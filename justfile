@@ -12,27 +12,34 @@ install directory=cargo_bin:
         install -D -t {{ quote(directory) }} "${CARGO_TARGET_DIR:-target}/release/$binary" || exit; \
     done
 
-# Run the static checks and all tests, with larger simulation samples than CI uses
-check: && test
+# Run the static checks and the full tier of tests
+check: && full
     cargo fmt --all --check
     cargo check --locked --manifest-path fuzz/Cargo.toml
     cargo clippy --workspace --all-targets -- -D warnings
-    RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --document-private-items
+    tests/api/check
 
 # Apply clippy's automatic fixes and format the code
 fix:
     cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged
     cargo fmt --all
 
-# Run all tests, or the selected ones: `just test -p duramen-wal`
+# Run the default tier of tests, or the selected ones: `just test -p duramen-wal`
 test *arguments="--workspace":
     cargo test {{ arguments }}
 
-# Run the unit tests with fewer random cases, and skip the exhaustive ones
+# Run the full tier of tests, in which a missing tool is a failure
+full *arguments:
+    DURAMEN_TESTS=full cargo test --workspace {{ arguments }}
+
+# Run the unit tests of the default tier, with fewer random cases
 quick *arguments:
-    PROPTEST_CASES=8 RUST_TEST_THREADS=6 cargo test --workspace --lib --bins -- {{ arguments }} \
-        --skip every_bit_flip --skip every_corrupt_or_missing --skip power_cut_at_any_operation --skip power_cut_during_recovery \
-        --skip at_any_object --skip restore_is_exact --skip _conforms
+    PROPTEST_CASES=8 cargo test --workspace --lib --bins -- {{ arguments }}
+
+# Run the full tier's simulations with seeds that the commit hash determines, because fixed seeds find nothing new
+sims-of-commit:
+    DURAMEN_TESTS=full DURAMEN_SIM_FIRST=$((0x$(git rev-parse HEAD | cut -c1-7))) \
+        cargo test --workspace --test seeded -- histories clusters topics expiry
 
 # Run the single-node simulation with one seed
 sim seed:
@@ -66,6 +73,7 @@ deployments:
     tests/systemd/check
     tests/ecs/run target/debug
     tests/helm/check target/debug
+    for suite in terraform systemd helm; do tests/deployments/stamp record $suite; done
 
 # Run the store conformance suite against Azurite and SeaweedFS, or one of them: `just stores azurite`
 stores *names:
@@ -98,7 +106,7 @@ tables seeds="10":
 
 # Run the demo: append records, delete a stream, lose the disk and restore both
 demo *arguments:
-    cargo run --profile quick -- demo {{ arguments }}
+    cargo run -- demo {{ arguments }}
 
 # Run benchmarks: `just bench --list`, `just bench append-1 batches`
 bench *arguments:

@@ -94,7 +94,8 @@ fn without_package_variables(command: &mut Command) -> &mut Command {
             command.env_remove(name);
         }
     }
-    command
+    // `.ci/timed-test` sets this for the test harness.
+    command.env_remove("RUSTC_BOOTSTRAP")
 }
 
 /// Builds all targets of one kind, and returns the profile's directory.

@@ -57,7 +57,7 @@ fn containers(task: &Value) -> Result<Value> {
 /// The hydrate task has the node's volume, role and placement, and arguments that `duramen-restore` accepts.
 #[test]
 fn ecs_hydrate_task_targets_the_nodes_data_directory() -> Result<()> {
-    let Some(terraform) = Terraform::find()? else { return Ok(()) };
+    let Some(terraform) = Terraform::find_even_if_unchanged()? else { return Ok(()) };
     let resources = terraform.apply("ecs", "acme-duramen")?;
     let node = only(&resources, "aws_ecs_task_definition", "node")?;
     let hydrate = only(&resources, "aws_ecs_task_definition", "hydrate")?;
@@ -98,7 +98,7 @@ fn ecs_hydrate_task_targets_the_nodes_data_directory() -> Result<()> {
 /// In the machine's environment, the README's hydrate command rebuilds the directory of that machine's node.
 #[test]
 fn vm_hydrate_command_uses_the_machines_node_id() -> Result<()> {
-    let Some(terraform) = Terraform::find()? else { return Ok(()) };
+    let Some(terraform) = Terraform::find_even_if_unchanged()? else { return Ok(()) };
     let file = terraform.example("single-vm").join("main.tf");
     let text = std::fs::read_to_string(&file)?;
     ensure!(text.contains("{ \"1\" = { subnet_id"), "{text}");

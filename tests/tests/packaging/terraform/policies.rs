@@ -147,7 +147,7 @@ fn window_days_adds_a_scheduled_expiry_task() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn boot_policy_allows_reading_only_the_package() -> Result<()> {
-    let Some(terraform) = Terraform::find()? else { return Ok(()) };
+    let Some(terraform) = Terraform::find_even_if_unchanged()? else { return Ok(()) };
     let bucket = Bucket::create()?;
     if bucket.server().kind() == ServerKind::InProcess {
         println!("passed over: only a MinIO enforces policies");
@@ -183,7 +183,7 @@ async fn boot_policy_allows_reading_only_the_package() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn archive_policies_allow_only_each_roles_operations() -> Result<()> {
-    let Some(terraform) = Terraform::find()? else { return Ok(()) };
+    let Some(terraform) = Terraform::find_even_if_unchanged()? else { return Ok(()) };
     let bucket = Bucket::create()?;
     if bucket.server().kind() == ServerKind::InProcess {
         println!("passed over: only a MinIO enforces policies");

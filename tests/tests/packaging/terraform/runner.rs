@@ -72,7 +72,7 @@ impl Terraform {
         Self::find_even_if_unchanged()
     }
 
-    /// Like [`Self::find`], for the smoke test and for tests that also depend on the binaries.
+    /// Like [`Self::find`], for tests that also depend on the binaries.
     pub(super) fn find_even_if_unchanged() -> Result<Option<Self>> {
         if !Sandbox::is_available()? {
             return Ok(None);

@@ -152,7 +152,7 @@ echo "$count" >"$cursor"
 /// A weekly task verifies the archive, with a command that the binary accepts and the matching policies.
 #[test]
 fn schedules_run_the_verify_task_with_its_own_role() -> Result<()> {
-    let Some(terraform) = Terraform::find()? else { return Ok(()) };
+    let Some(terraform) = Terraform::find_even_if_unchanged()? else { return Ok(()) };
     let resources = terraform.apply("ecs", "acme-duramen")?;
     let task = only(&resources, "aws_ecs_task_definition", "verify")?;
     let containers: Value =
