@@ -222,6 +222,8 @@ impl Machine {
 
     /// Spawns a task in the process. The task is dropped when the process exits.
     pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+        // Boxed, so that the runtime's task code is compiled once instead of for every caller.
+        let work = futures::FutureExt::boxed(work);
         if let Some(process) = &self.process {
             process.runtime.spawn(work);
         }

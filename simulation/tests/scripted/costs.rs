@@ -115,6 +115,9 @@ fn documented_monthly_price_matches_request_counts() {
 
 #[test]
 fn hourly_requests_match_the_documented_counts() {
+    if duramen_testing::needs_full_tier() {
+        return;
+    }
     let (world, store) = world();
     world.live(async {
         let node = Node::start_in(world.environment(), &defaults()).await.unwrap();
@@ -151,6 +154,9 @@ fn hourly_requests_match_the_documented_counts() {
 
 #[test]
 fn store_faults_add_less_than_a_quarter_more_requests() {
+    if duramen_testing::needs_full_tier() {
+        return;
+    }
     let mut world = World::new(1);
     let faulty = FaultyStore::new(Arc::clone(&world.objects) as _, 1);
     // One request in ten fails.
@@ -190,6 +196,9 @@ async fn read(node: &Node, stream: &str) -> u64 {
 
 #[test]
 fn sparse_stream_read_takes_one_request_per_segment() {
+    if duramen_testing::needs_full_tier() {
+        return;
+    }
     let (world, store) = world();
     let mut config = defaults();
     config.cluster.shards = Some(1);
@@ -260,6 +269,9 @@ async fn archive_slowly(world: &World, node: &Node, records: u64) {
 
 #[test]
 fn start_list_and_verify_costs_do_not_grow_with_archive_age() {
+    if duramen_testing::needs_full_tier() {
+        return;
+    }
     let (world, store) = world();
     let mut config = defaults();
     config.cluster.shards = Some(1);

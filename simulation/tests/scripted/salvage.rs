@@ -256,6 +256,9 @@ fn crash_at_every_step(mut old: Scenario) -> Result<()> {
 
 #[test]
 fn power_cut_at_every_step_with_an_archive() -> Result<()> {
+    if duramen_testing::needs_full_tier() {
+        return Ok(());
+    }
     on_large_stack(|| crash_at_every_step(half_archived()?))
 }
 

@@ -47,8 +47,9 @@ pub fn run() -> Result<()> {
         return Ok(());
     }
     if support::setting::<u64>("DURAMEN_SIM_FIRST").is_none() {
-        runner::for_each(0..cases.len() as u64, |number| {
-            println!("{}", runner::run_child("DURAMEN_SIM_CLUSTER_CASE", number)?);
+        let step = duramen_testing::sample(8, 1);
+        runner::for_each(0..(cases.len() as u64).div_ceil(step), |number| {
+            println!("{}", runner::run_child("DURAMEN_SIM_CLUSTER_CASE", number * step)?);
             Ok(())
         })?;
     }

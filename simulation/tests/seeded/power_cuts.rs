@@ -12,6 +12,7 @@ use anyhow::{Context, Result, ensure};
 use duramen_node::Node;
 use duramen_restore_core::{BranchOptions, Target};
 use duramen_simulation::{FaultyStore, StoreFaults};
+use duramen_testing::is_full_tier;
 use duramen_types::BranchName;
 use duramen_wal::sim::SimDisk;
 
@@ -41,6 +42,9 @@ pub fn run() -> Result<()> {
         println!("{}", runner::run_child(SEED_VARIABLE, seed)?);
         Ok(())
     })?;
+    if !is_full_tier() {
+        return Ok(());
+    }
     failed_syncs::hydrating()?;
     entering_a_branch()
 }
@@ -52,7 +56,7 @@ fn play(seed: u64) -> Result<()> {
     let step = (total / cuts.max(1)).max(1);
     // Each seed starts at a different offset, so that the seeds cover different operations.
     for at in (1 + seed % step..=total).step_by(usize::try_from(step)?) {
-        cut_at(seed, at, (at / step).is_multiple_of(10))?;
+        cut_at(seed, at, is_full_tier() && (at / step).is_multiple_of(10))?;
     }
     println!("seed {seed}: {total} operations, the power failed at every {step}th");
     failed_syncs::play(seed, total, cuts)

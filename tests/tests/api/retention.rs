@@ -138,6 +138,9 @@ fn index_was_purged(disk: &SimDisk) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn archive_only_records_are_trimmed_by_size_and_age() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let disk = SimDisk::new(1);
     let mut config = Config::default();
     config.node.data = PathBuf::from("/data");
@@ -199,6 +202,9 @@ impl Clock for SkewedClock {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn forward_clock_jump_expires_nothing_early() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     const DAY: u64 = 24 * 3600;
     let directory = tempfile::tempdir()?;
     let mut config = Config::default();

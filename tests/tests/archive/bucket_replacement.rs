@@ -142,6 +142,9 @@ fn expect_flush_failure(node: &NodeProcess) -> Result<()> {
 
 #[test]
 fn emptied_bucket_stops_archiving_and_local_purges() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let directory = tempfile::tempdir()?;
     let direct = DirectBucket::new()?;
     let mut node = settings(directory.path(), &direct.bucket, "1s").start()?;

@@ -239,6 +239,10 @@ async fn virtual_hosted_style_puts_the_bucket_in_the_host_name() -> Result<()> {
 /// Rotating keys requires no restart.
 #[test]
 fn rejected_keys_are_reloaded_from_their_provider() -> Result<()> {
+    if duramen_tests::s3_server()?.kind() == duramen_tests::ServerKind::InProcess {
+        duramen_tests::skip("the in-process S3 server has other error codes than S3");
+        return Ok(());
+    }
     let bucket = Bucket::create()?;
     let home = tempfile::tempdir()?;
     let environment = bucket.environment();

@@ -59,6 +59,9 @@ fn expect_failing_metric(agent: &ureq::Agent, metrics: &str, wanted: &str) -> Re
 /// `/metrics`.
 #[test]
 fn idle_node_reports_store_outage_and_recovery() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let directory = tempfile::tempdir()?;
     let archive = directory.path().join("archive");
     let mut node = NodeSettings::in_directory(&directory.path().join("data"))

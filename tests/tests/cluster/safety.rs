@@ -98,6 +98,9 @@ fn running_on_two(level: FeatureLevel) -> Result<Cluster> {
 
 #[test]
 fn flipped_bit_in_last_frame_loses_no_quorum_write() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let mut cluster = acknowledged_by_two()?;
     let data = cluster.nodes[0].data().to_owned();
     let (file, mut bytes, at) = find_last(&data)?;
@@ -229,6 +232,9 @@ fn ignored_node_keeps_its_records_among_old_nodes() -> Result<()> {
 
 #[test]
 fn rolled_back_member_rejoins_without_a_supervisor() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let mut cluster = Cluster::of_three()?;
     let data = cluster.nodes[0].data().to_owned();
     let snapshot = cluster.nodes[0].data().with_extension("snapshot");
@@ -258,6 +264,9 @@ fn rolled_back_member_rejoins_without_a_supervisor() -> Result<()> {
 
 #[test]
 fn member_with_an_empty_node_json_rejoins() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let mut cluster = Cluster::of_three()?;
     append(&cluster, 0, LAST_RECORD)?;
     cluster.nodes[0].terminate()?;

@@ -161,6 +161,9 @@ fn key_from_a_pipe_serves_a_whole_command() -> Result<()> {
 
 #[test]
 fn stream_restore_without_the_key_names_the_cause_once() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let site = Site::new()?;
     archive_one(site.node("data", &site.url("archive", &site.generate("key")?)), "first")?;
     let node = site.node("data", &site.url("archive", &site.key("lost"))).start()?;

@@ -234,6 +234,9 @@ fn accept_restored_keeps_unarchived_tokens_and_revocations() -> Result<()> {
 
 #[test]
 fn accept_restored_works_without_an_archive() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     tokens_survive(false)
 }
 

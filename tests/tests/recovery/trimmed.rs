@@ -6,6 +6,9 @@ use serde_json::Value;
 
 #[test]
 fn plan_uses_the_last_snapshot_and_omits_trimmed_bytes() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     for is_scheduled in [false, true] {
         let directory = tempfile::tempdir()?;
         let archive = directory.path().join("archive");

@@ -160,6 +160,9 @@ async fn memory_conforms() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn directory_conforms() {
+    if duramen_testing::needs_full_tier() {
+        return;
+    }
     let root = tempfile::tempdir().unwrap();
     let store = open(&format!("file://{}/not/yet/there~%20x", root.path().display())).await;
     assert!(matches!(store.get(&check_key(1), 10).await, Err(Error::Missing(_))), "reading creates nothing");
@@ -169,6 +172,9 @@ async fn directory_conforms() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn s3_server_conforms() {
+    if duramen_testing::needs_full_tier() {
+        return;
+    }
     let endpoint = server::Server::start().await;
     let url = format!("s3://{}/some/prefix?endpoint={endpoint}&anonymous=true", server::BUCKET);
     conforms(&open(&url).await).await;
@@ -185,6 +191,9 @@ async fn successful_create_is_recognised_after_a_409() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_real_minio_conforms() {
+    if duramen_testing::needs_full_tier() {
+        return;
+    }
     let Some(minio) = minio::Minio::find().await else {
         assert!(std::env::var_os("DURAMEN_REQUIRE_MINIO").is_none(), "there is no MinIO, and it is required");
         duramen_testing::skip("no MinIO can be started");

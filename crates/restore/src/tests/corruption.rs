@@ -93,6 +93,9 @@ fn leaves_a_trace(key: &ObjectKey, keys: &[ObjectKey]) -> bool {
 
 #[tokio::test]
 async fn full_verify_reports_every_corrupt_or_missing_object() {
+    if duramen_testing::needs_full_tier() {
+        return;
+    }
     let world = everything().await;
     assert_eq!(found(&world, Depth::Full).await, Vec::<String>::new());
     let keys = world.keys().await;
@@ -152,6 +155,9 @@ fn kind_of(debug: String) -> String {
 
 #[tokio::test]
 async fn quick_verify_reports_every_truncated_object() {
+    if duramen_testing::needs_full_tier() {
+        return;
+    }
     let world = everything().await;
     assert_eq!(found(&world, Depth::Quick).await, Vec::<String>::new());
     for key in world.keys().await {

@@ -288,6 +288,10 @@ fn store_without_conditional_put_is_rejected_before_use() -> Result<()> {
 
 #[test]
 fn missing_bucket_and_unreachable_server_are_distinguished() -> Result<()> {
+    if duramen_tests::s3_server()?.kind() == duramen_tests::ServerKind::InProcess {
+        duramen_tests::skip("the in-process S3 server has other error codes than S3");
+        return Ok(());
+    }
     let bucket = Bucket::create()?;
     let directory = tempfile::tempdir()?;
     let url = bucket.archive_url("log").replace(bucket.name(), "no-such-bucket-here");

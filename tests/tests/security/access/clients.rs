@@ -35,6 +35,9 @@ fn append_shares_few_calls_among_many_streams() -> Result<()> {
 
 #[test]
 fn blocked_tenant_fails_instead_of_waiting() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let (_directory, node) = start_with_tokens(|settings| settings)?;
     let ctl = limited(&node, "--calls 0")?;
     assert_eq!(error_code(ctl.line("append s --timeout 30s").input("x\n"), 1)?, "rate_limited");
@@ -43,6 +46,9 @@ fn blocked_tenant_fails_instead_of_waiting() -> Result<()> {
 
 #[test]
 fn throttled_read_outlasts_its_timeout() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let (_directory, node) = start_with_tokens(|settings| settings)?;
     let ctl = limited(&node, "--read-rate 50KB")?;
     let lines = format!("{}\nlast\n", "x".repeat(900_000));

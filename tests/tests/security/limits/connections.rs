@@ -58,6 +58,9 @@ impl Target {
 /// A host that loses its power or its cable sends nothing: no FIN, no RST and no response.
 #[test]
 fn connections_of_a_vanished_host_are_closed() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let Some(other) = OtherHost::start()? else { return Ok(()) };
     let mut target = Target::start(|settings| {
         settings

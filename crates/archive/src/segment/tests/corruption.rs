@@ -34,6 +34,9 @@ fn small() -> Bytes {
 
 #[test]
 fn every_bit_flip_of_a_segment_is_an_error() {
+    if duramen_testing::needs_full_tier() {
+        return;
+    }
     let good = small();
     read_all(good.clone()).unwrap();
     for at in 0..good.len() {
@@ -76,6 +79,9 @@ impl RangeSource for CorruptOnceSource {
 
 #[test]
 fn corruption_in_transit_is_not_cached() {
+    if duramen_testing::needs_full_tier() {
+        return;
+    }
     let good = small();
     for at in 0..good.len() as u64 {
         let object = BytesSource::new("main/shard-0003/x", good.clone());
