@@ -4,6 +4,7 @@ cargo-semver-checks compares no types, and doesn't follow an item that is re-exp
 Types in signatures are compared by their names, because their modules may move.
 """
 
+import gc
 import json
 import sys
 from collections.abc import Iterator
@@ -116,6 +117,8 @@ class Workspace:
 
 
 def main() -> None:
+    # The collector would scan the millions of JSON objects again and again.
+    gc.disable()
     old, new = (Workspace(Path(directory)).api() for directory in sys.argv[1:3])
     allowed = {line for line in Path(sys.argv[3]).read_text().splitlines() if line and not line.startswith("#")}
     changed = {key for key, signature in old.items() if new.get(key) != signature}

@@ -20,6 +20,7 @@
 //! with a [`Deadline`]. Servers and processes stop when their handle is dropped, even if the test fails.
 
 mod authority;
+mod compat;
 mod copy;
 mod deadline;
 mod external;
@@ -42,6 +43,8 @@ mod small_disk;
 mod tool;
 
 pub use authority::{Authority, Pair};
+#[doc(hidden)]
+pub use compat::pass_over;
 pub use copy::copy_directory;
 pub use deadline::Deadline;
 pub use duramen_testing::{needs_full_tier, sample, skip};

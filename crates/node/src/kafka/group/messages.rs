@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use bytes::{Buf as _, Bytes};
+use bytes::Bytes;
 use duramen_types::kafka::GroupMember;
 
 use crate::kafka::ErrorCode;
