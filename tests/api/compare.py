@@ -80,7 +80,10 @@ class Workspace:
                 yield from self.describe(f"{path}::{name}", *found)
         elif kind == "function":
             inputs = [argument for _, argument in inner["sig"]["inputs"]]
-            signature = render(crate, inner["header"] | inner["sig"] | inner["generics"] | {"inputs": inputs, "is_const": False})
+            # An `impl Trait` argument is listed as a parameter too, under its spelling in the source.
+            params = [param for param in inner["generics"]["params"] if not param["name"].startswith("impl ")]
+            parts = inner["header"] | inner["sig"] | inner["generics"]
+            signature = render(crate, parts | {"inputs": inputs, "params": params, "is_const": False})
             if inner["header"]["is_const"]:
                 yield f"const {path}", ""
         elif kind in ("struct", "enum", "variant"):
