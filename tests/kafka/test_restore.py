@@ -102,7 +102,8 @@ def test_java_consumer_follows_a_broker_id_to_another_address(topic, tmp_path):
             produce_and_consume(consumer, "after")
 
 
-def test_consumers_notice_the_salvage_of_a_copied_directory(topic, tmp_path):
+@pytest.mark.parametrize("method", ["salvage", "move"])
+def test_consumers_notice_the_restore_of_a_copied_directory(topic, tmp_path, method):
     with Node(tmp_path, {"archive.url": None}) as node, RawClient(node.kafka) as client:
         client.create(topic)
         client.produce(topic, batch(["kept"]))
@@ -111,13 +112,20 @@ def test_consumers_notice_the_salvage_of_a_copied_directory(topic, tmp_path):
         node.start()
         client.produce(topic, batch(["lost"]))
         epoch = client.epoch(topic)
-        node.kill()
-        shutil.rmtree(node.data)
-        run(tmp_path, BINARIES / "duramen-restore", "salvage", "--from", tmp_path / "copy", "--to", node.data)
-        node.start()
-        client.produce(topic, batch(["new", "newer"]))
-        assert client.values(topic) == ["kept", "new", "newer"]
-        assert client.end_of_epoch(topic, epoch) == 1
+        with JavaConsumer(tmp_path, node.kafka, topic) as consumer:
+            wait_until_equal(consumer.records, [(0, "kept"), (1, "lost")])
+            with consumer.paused():
+                node.kill()
+                shutil.rmtree(node.data)
+                if method == "salvage":
+                    run(tmp_path, BINARIES / "duramen-restore", "salvage", "--from", tmp_path / "copy", "--to", node.data)
+                else:
+                    shutil.move(tmp_path / "copy", node.data)
+                node.start()
+                client.produce(topic, batch(["new", "newer"]))
+            assert client.values(topic) == ["kept", "new", "newer"]
+            assert client.end_of_epoch(topic, epoch) == 1
+            wait_until_equal(lambda: consumer.records()[2:], [(1, "new"), (2, "newer")])
 
 
 def test_epoch_never_goes_backwards(node, client, topic, group):

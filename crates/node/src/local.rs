@@ -55,6 +55,8 @@ pub(crate) struct LocalNode {
     pub(crate) random: Random,
     /// The monotonic time of the node's start.
     pub(crate) started: Duration,
+    /// Without an archive: when the node first started in the history of `description`.
+    pub(crate) first_start: Option<HybridTime>,
     pub(crate) shards: ShardMap,
     pub(crate) archive: Option<ArchiveTask>,
     pub(crate) metrics: Arc<Metrics>,

@@ -82,6 +82,8 @@ impl Retention {
     }
 
     /// Begins the epoch of each restored shard that has an age limit, which records its downtime. Age limits apply only after that.
+    ///
+    /// Without an archive, every shard records it, because nothing else could if a stream gets an age limit after another restore.
     async fn end_downtime(&self) {
         let has_age_limit = |shard: &Shard| {
             shard.view.state.read().streams().any(|(_, stream)| stream.config.retention.age_seconds.is_some())
@@ -92,7 +94,7 @@ impl Retention {
             for shard in self.local.shards.data_replicas() {
                 if let Some(op) = shard.view.pending_epoch()
                     && shard.is_leader()
-                    && has_age_limit(shard)
+                    && (has_age_limit(shard) || !self.local.has_archive())
                     && let Err(error) = self.catalog.control_shard(shard, op, "leader epoch").await
                 {
                     tracing::debug!(shard = %shard.id, %error, "failed to begin the epoch; retrying");
@@ -133,16 +135,15 @@ impl Retention {
         if shard.view.pending_epoch().is_some() {
             return None;
         }
-        let mut recorded = shard.view.state.read().downtime();
-        if self.local.archive.is_none()
-            && self.local.description.cut.is_some()
-            && shard.view.level() < FeatureLevel::TOPIC_RECOVERY
-        {
-            // Nothing records all periods, so the age of the salvaged records starts again.
-            let before_salvage = HybridTime::ZERO..self.local.description.created;
-            recorded = recorded.completed_by(&[before_salvage]);
-        }
-        let downtime = recorded.completed_by(self.archived_downtime.lock().as_deref()?);
+        let recorded = shard.view.state.read().downtime();
+        // Only the archive has all periods below feature level 3. Without it, the age of the restored records starts again.
+        let downtime = match self.local.first_start.filter(|_| self.local.description.cut.is_some()) {
+            Some(first_start) if recorded.end().is_none() => {
+                recorded.completed_by(&[HybridTime::ZERO..first_start])
+            }
+            _ if !self.local.has_archive() => recorded.with_unknown_past(),
+            _ => recorded.completed_by(self.archived_downtime.lock().as_deref()?),
+        };
         (downtime.end() != Some(HybridTime::MAX)).then_some(downtime)
     }
 

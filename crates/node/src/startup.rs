@@ -2,6 +2,7 @@
 
 mod binding;
 mod error;
+mod history;
 mod joining;
 mod rejoin;
 mod status;
@@ -146,9 +147,13 @@ fn start<'a>(
             peer_port,
             supported,
         };
-        let Storage { description, binding, is_member, wal, voter_target, peers, archived_entries } =
+        let Storage { mut description, binding, is_member, wal, voter_target, peers, archived_entries } =
             opener.open().await?;
         let advised = |error: StartError| if is_member { error.of_member() } else { error };
+        let first_start = match binding {
+            Some(_) => None,
+            None => Some(history::note_start(&directory, &mut description, &wal, clock.now(), &random)?),
+        };
         // Even if the clock was set back, no entry may get a time before the restore position, which may be later than the last entry.
         if let Some(cut) = description.cut {
             hybrid.recover(cut);
@@ -246,6 +251,7 @@ fn start<'a>(
             blocking,
             clock: hybrid,
             started: clock.monotonic(),
+            first_start,
             archive,
             metrics,
             closing,

@@ -11,32 +11,44 @@ use crate::kafka::epoch_at;
 /// Beyond this number, the two oldest periods are merged. That can only make records younger.
 const MAX_PERIODS: usize = 64;
 
-/// Disjoint periods, as a map from start to end.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Downtime(BTreeMap<HybridTime, HybridTime>);
+pub struct Downtime {
+    /// Disjoint periods, as a map from start to end.
+    periods: BTreeMap<HybridTime, HybridTime>,
+    /// The first period began below feature level 3, so it may have predecessors that were not recorded.
+    pub(crate) is_incomplete: bool,
+}
 
 impl Downtime {
+    /// Treats all time before the first period as downtime, if earlier periods may be missing.
+    #[must_use]
+    pub fn with_unknown_past(&self) -> Self {
+        let first = self.periods.first_key_value().filter(|_| self.is_incomplete);
+        let past = first.map(|(start, _)| HybridTime::ZERO..*start);
+        self.completed_by(past.as_slice())
+    }
+
     /// Adds the newest period, and merges it with those that it overlaps.
     pub(crate) fn add(&mut self, mut period: Range<HybridTime>) {
         if period.is_empty() {
             return;
         }
-        while let Some(last) = self.0.last_entry().filter(|last| *last.get() >= period.start) {
+        while let Some(last) = self.periods.last_entry().filter(|last| *last.get() >= period.start) {
             let (start, end) = last.remove_entry();
             period = period.start.min(start)..period.end.max(end);
         }
-        self.0.insert(period.start, period.end);
-        if self.0.len() > MAX_PERIODS
-            && let Some(((start, _), (_, end))) = self.0.pop_first().zip(self.0.pop_first())
+        self.periods.insert(period.start, period.end);
+        if self.periods.len() > MAX_PERIODS
+            && let Some(((start, _), (_, end))) = self.periods.pop_first().zip(self.periods.pop_first())
         {
-            self.0.insert(start, end);
+            self.periods.insert(start, end);
         }
     }
 
     /// Adds those of the `estimates` that start outside the known periods.
     #[must_use]
     pub fn completed_by(&self, estimates: &[Range<HybridTime>]) -> Self {
-        let known = || self.0.iter().map(|(start, end)| *start..*end);
+        let known = || self.periods.iter().map(|(start, end)| *start..*end);
         let missing =
             estimates.iter().filter(|estimate| !known().any(|period| period.contains(&estimate.start)));
         let mut periods: Vec<_> = missing.cloned().chain(known()).collect();
@@ -48,17 +60,17 @@ impl Downtime {
 
     /// The end of the newest period.
     pub fn end(&self) -> Option<HybridTime> {
-        self.0.last_key_value().map(|(_, end)| *end)
+        self.periods.last_key_value().map(|(_, end)| *end)
     }
 
     /// Whether a leader epoch may have begun in a history that a cluster restore has discarded.
     pub(crate) fn covers_epoch(&self, epoch: i32) -> bool {
-        self.0.iter().any(|(start, end)| (epoch_at(*start)..=epoch_at(*end)).contains(&epoch))
+        self.periods.iter().any(|(start, end)| (epoch_at(*start)..=epoch_at(*end)).contains(&epoch))
     }
 
     /// The log time of a record that is exactly `age` old at `now`.
     pub fn time_at_age(&self, mut now: HybridTime, mut age: Duration) -> HybridTime {
-        for (start, end) in self.0.iter().rev() {
+        for (start, end) in self.periods.iter().rev() {
             let uptime = now.since(*end);
             if age <= uptime {
                 break;
@@ -70,7 +82,8 @@ impl Downtime {
     }
 
     pub(crate) fn encode(&self, out: &mut Writer) {
-        out.list(&self.0, |out, (start, end)| out.time(*start).time(*end));
+        out.list(&self.periods, |out, (start, end)| out.time(*start).time(*end));
+        out.u8(self.is_incomplete.into());
     }
 
     pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -79,7 +92,7 @@ impl Downtime {
         if periods.is_empty() || !is_ordered {
             return reader.invalid("version 6 requires ordered periods of downtime");
         }
-        Ok(Self(periods))
+        Ok(Self { periods, is_incomplete: reader.bool()? })
     }
 }
 

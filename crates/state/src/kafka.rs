@@ -162,6 +162,9 @@ pub(crate) fn begin_epoch(state: &mut ShardState, history: HistoryId, time: Hybr
         if state.level >= FeatureLevel::TOPIC_RECOVERY {
             state.downtime = state.downtime();
             state.downtime.add(history.start..time);
+            // Level 1 has no epochs, so restores at that level have left no trace.
+            let was_at_level_1 = state.journal.opened > Some(history.start);
+            state.downtime.is_incomplete |= was_at_level_1 && state.downtime.end().is_some();
         }
         let visible = state.streams.iter().filter(|(_, stream)| !stream.name.is_restoring());
         state.kafka.epochs.begin(history, time, visible.map(|(id, stream)| (*id, stream.next)));

@@ -206,6 +206,7 @@ impl ShardState {
             && let Some(period) = self.kafka.epochs.last_downtime(self.time)
         {
             downtime.add(period);
+            downtime.is_incomplete = true;
         }
         downtime
     }

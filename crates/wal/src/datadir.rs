@@ -17,11 +17,13 @@
 //! admin.token       the bootstrap token; only the node's user can read it
 //! access.json       a copy of the table of tokens and limits, and the changes that are not yet in the table
 //! single-node       a flag: the directory has served as a single node, and has no other voter yet
+//! last-start.json   without an archive: the last start, and the evidence that the directory is not a copy
 //! rejoin.json       why a member's files are no longer usable, until they are moved to .lost/
 //! .lost/            the files of a corrupt member that has rejoined its cluster
 //! ```
 
 mod key_id_file;
+mod last_start;
 mod node_file;
 mod rejoin;
 mod unrelated_files;
@@ -38,6 +40,7 @@ use crate::disk::{Disk, LockGuard};
 use crate::durable;
 
 pub use key_id_file::KeyIdFile;
+pub use last_start::{LastStart, Provenance};
 pub use node_file::NodeFile;
 pub use rejoin::{LOST, RejoinMarker};
 pub use unrelated_files::others_in;
@@ -65,6 +68,7 @@ pub const ACCESS: &str = "access.json";
 pub const DRILL: &str = "drill";
 const ARCHIVED: &str = "archived.json";
 const SINGLE_NODE: &str = "single-node";
+const LAST_START: &str = "last-start.json";
 const REJOIN: &str = "rejoin.json";
 /// The size limit for metadata files. No valid file comes close to it.
 const MAX_JSON_BYTES: u64 = 16 * 1024 * 1024;

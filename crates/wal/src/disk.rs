@@ -104,6 +104,11 @@ pub trait DiskFile: Debug + Send + Sync {
 
     /// Truncates the file or extends it with zeros; durable after [`DiskFile::sync_data`].
     fn set_len(&self, len: u64) -> io::Result<()>;
+
+    /// A number that a rename or a restart keeps, and that a copy of the file doesn't share. `None` if the file system has none.
+    fn identity(&self) -> io::Result<Option<u64>> {
+        Ok(None)
+    }
 }
 
 #[cfg(test)]

@@ -2,5 +2,7 @@
 
 mod corrupt_archive;
 mod costs;
+mod downtime;
 mod salvage;
+mod stack;
 mod stream_restores;

@@ -12,7 +12,8 @@ use duramen_simulation::cluster::{Corruption, End, FileKind};
 use duramen_types::{BranchName, NodeId};
 use duramen_wal::Record;
 
-use self::scenario::{Rescue, SECOND, Scenario, on_large_stack};
+use self::scenario::{Rescue, SECOND, Scenario};
+use crate::stack::on_large_stack;
 
 fn beyond_archive(report: &SalvageReport) -> u64 {
     report.shards.iter().map(|shard| shard.records_beyond_archive).sum()

@@ -1,14 +1,12 @@
 //! A consumer gets every surviving record, or is told otherwise.
 
 use std::path::Path;
-use std::time::Duration;
+use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
-use duramen_tests::{Deadline, NodeProcess, NodeSettings, Tool, agent, programs};
+use duramen_tests::{NodeProcess, NodeSettings, Tool, agent};
 use serde_json::{Value, json};
 
-/// With the 10 s until retention first runs, this exceeds the age limit of `orders`.
-const DOWNTIME: Duration = Duration::from_secs(51);
 const ORIGIN_HEADERS: [&str; 2] = ["duramen-stream-id", "duramen-stream-epoch"];
 
 fn settings(scratch: &Path, data: &str) -> NodeSettings {
@@ -21,14 +19,12 @@ fn start(scratch: &Path, data: &str) -> Result<NodeProcess> {
     settings(scratch, data).start()
 }
 
-/// Replaces the node with one that is restored to a restore point of its branch, after `downtime`.
-fn restore(scratch: &Path, mut node: NodeProcess, point: &str, downtime: Duration) -> Result<NodeProcess> {
+/// Replaces the node with one that is restored to a restore point of its branch.
+fn restore(scratch: &Path, mut node: NodeProcess, point: &str) -> Result<NodeProcess> {
     let status: Value = serde_json::from_str(&ctl(&node, "status --json")?)?;
     let branch = status["branch"].as_str().context("the node has an archive")?;
     ctl(&node, "archive flush")?;
     node.kill_9()?;
-    // The elapsed time is the input of the test, so there is no condition to wait for.
-    std::thread::sleep(downtime);
     let url = format!("file://{}", scratch.join("archive").display());
     Tool::restore(&url)?
         .line(&format!("hydrate --branch {branch} --target-name {point} --new-branch from-{point} --to"))
@@ -106,7 +102,7 @@ fn position_survives_a_cluster_restore_only_if_its_records_do() -> Result<()> {
     ctl(&node, "restore-point create good")?;
     append(&node, "orders", 5)?;
     let before = origin(&node)?;
-    let node = restore(scratch.path(), node, "good", Duration::ZERO)?;
+    let node = restore(scratch.path(), node, "good")?;
     let after = origin(&node)?;
     append(&node, "orders", 20)?;
     assert_eq!(resume(&node, &before, 10)?, [200; 2]);
@@ -157,72 +153,43 @@ fn append_to_a_topic_says_that_it_covers_only_partition_0() -> Result<()> {
     Ok(())
 }
 
+/// Copies the files of `from` into `to`, as a backup tool does. Files that exist there are overwritten in place.
+fn copy_files(from: &Path, to: &Path) -> Result<()> {
+    let status = Command::new("cp").arg("-a").arg(from.join(".")).arg(to).status()?;
+    ensure!(status.success(), "cp exited with {status}");
+    Ok(())
+}
+
 #[test]
-fn downtime_does_not_age_records_after_restarts_and_further_restores() -> Result<()> {
-    if duramen_tests::needs_full_tier() {
-        return Ok(());
-    }
-    std::thread::scope(|scope| {
-        let cases = [(1, 1), (1, 2), (2, 2), (3, 1), (3, 2)];
-        let threads = cases.map(|(level, restores)| {
-            scope.spawn(move || {
-                check_downtime(level, restores).context(format!("level {level}, {restores} restores"))
-            })
-        });
-        check_salvage_without_archive()?;
-        threads.into_iter().try_for_each(|thread| thread.join().expect("it returns its failures"))
-    })
-}
-
-fn create_ageing_streams(node: &NodeProcess) -> Result<()> {
-    for (stream, age) in [("orders", 60), ("probe", 1)] {
-        ctl(node, &format!("stream create {stream} --retention-age {age}s"))?;
-    }
-    append(node, "orders", 10).map(drop)
-}
-
-fn check_downtime(level: u32, restores: usize) -> Result<()> {
+fn start_on_an_old_copy_rejects_the_positions_that_it_has_lost() -> Result<()> {
     let scratch = tempfile::tempdir()?;
-    let node = settings(scratch.path(), "data").set("cluster.level", &level.to_string()).start()?;
-    create_ageing_streams(&node)?;
-    ctl(&node, "restore-point create good")?;
-    let mut node = restore(scratch.path(), node, "good", DOWNTIME)?;
-    if restores == 2 {
-        // The data shard archives nothing on this branch.
-        ctl(&node, "restore-point create again")?;
-        node = restore(scratch.path(), node, "again", Duration::ZERO)?;
-    }
-    ctl(&node, "archive flush")?;
-    check_retention_keeps_orders(node)
-}
-
-fn check_salvage_without_archive() -> Result<()> {
-    let scratch = tempfile::tempdir()?;
-    let [copy, data] = ["copy", "data"].map(|name| scratch.path().join(name));
-    let mut node =
-        NodeSettings::in_directory(&copy).set("cluster.shards", "1").set("cluster.level", "1").start()?;
-    create_ageing_streams(&node)?;
+    let [data, backup] = ["data", "backup"].map(|name| scratch.path().join(name));
+    let mut node = NodeSettings::in_directory(&data).set("cluster.shards", "1").start()?;
+    append(&node, "orders", 10)?;
+    let original = origin(&node)?;
     node.terminate()?;
-    std::thread::sleep(DOWNTIME);
-    Tool::at(&programs()?.duramen_restore)
-        .line("salvage --from")
-        .args([&copy])
-        .line("--to")
-        .args([&data])
-        .succeed()?;
-    check_retention_keeps_orders(NodeSettings::in_directory(&data).set("cluster.shards", "1").start()?)
-}
+    copy_files(&data, &backup)?;
+    node.start_again()?;
+    assert_eq!(origin(&node)?, original, "a restart begins no history");
+    append(&node, "orders", 5)?;
 
-fn check_retention_keeps_orders(mut node: NodeProcess) -> Result<()> {
-    append(&node, "probe", 1)?;
+    // The second round restores the same copy again, so its history must differ from the first round's.
+    let mut before = original.clone();
+    for is_in_place in [true, false] {
+        node.kill_9()?;
+        if !is_in_place {
+            std::fs::remove_dir_all(&data)?;
+        }
+        copy_files(&backup, &data)?;
+        node.start_again()?;
+        append(&node, "orders", 20)?;
+        assert_eq!(resume(&node, &before, 15)?, [404; 2], "in place: {is_in_place}");
+        assert_eq!(resume(&node, &original, 10)?, [200; 2], "in place: {is_in_place}");
+        before = origin(&node)?;
+    }
+
     node.kill_9()?;
     node.start_again()?;
-    // Retention first runs after 10 s, and visits the streams in the order of their creation.
-    Deadline::after_secs(60).wait(|| {
-        ensure!(ctl(&node, "read probe")?.is_empty(), "retention has not run");
-        Ok(())
-    })?;
-    let kept = ctl(&node, "read orders")?.lines().count();
-    ensure!(kept == 10, "{kept} of 10 records are left");
+    assert_eq!(origin(&node)?, before, "a copy is detected only once");
     Ok(())
 }

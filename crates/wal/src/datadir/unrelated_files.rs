@@ -4,12 +4,12 @@ use std::io;
 use std::path::Path;
 
 use super::{
-    ACCESS, ACTIVATED, ADMIN_TOKEN, ARCHIVE_KEY_ID, ARCHIVE_URL, ARCHIVED, LOCK, NODE, PEERS, REJOIN,
-    RESTORE, SINGLE_NODE,
+    ACCESS, ACTIVATED, ADMIN_TOKEN, ARCHIVE_KEY_ID, ARCHIVE_URL, ARCHIVED, LAST_START, LOCK, NODE, PEERS,
+    REJOIN, RESTORE, SINGLE_NODE,
 };
 use crate::Disk;
 
-const FILES: [&str; 13] = [
+const FILES: [&str; 14] = [
     LOCK,
     NODE,
     RESTORE,
@@ -21,6 +21,7 @@ const FILES: [&str; 13] = [
     ACCESS,
     ADMIN_TOKEN,
     SINGLE_NODE,
+    LAST_START,
     REJOIN,
     "health.probe",
 ];

@@ -2,10 +2,10 @@
 
 use std::fs::{self, OpenOptions};
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt as _};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use rustix::buffer::spare_capacity;
 use rustix::fs::{FlockOperation, flock};
@@ -192,5 +192,13 @@ impl DiskFile for RealFile {
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.0.set_len(len)
+    }
+
+    /// The file's creation time, or else its inode number. The time is preferred, because inode numbers are reused.
+    fn identity(&self) -> io::Result<Option<u64>> {
+        let metadata = self.0.metadata()?;
+        let created = metadata.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+        let nanos = created.and_then(|since| u64::try_from(since.as_nanos()).ok());
+        Ok(Some(nanos.filter(|nanos| *nanos > 0).unwrap_or_else(|| metadata.ino())))
     }
 }

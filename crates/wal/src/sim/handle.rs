@@ -51,6 +51,10 @@ impl SimFile {
 }
 
 impl DiskFile for SimFile {
+    fn identity(&self) -> io::Result<Option<u64>> {
+        Ok(Some(self.inode))
+    }
+
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         let inner = self.lock_for_read()?;
         let inode = inner.inodes.get(&self.inode).ok_or(io::ErrorKind::NotFound)?;

@@ -31,12 +31,6 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 /// The values of one stream in shard 1 and of one in shard 2.
 pub type Records = [Vec<String>; 2];
 
-/// Without optimisation, a node's start needs more stack than a test thread has.
-pub fn on_large_stack(test: impl FnOnce() -> Result<()> + Send + 'static) -> Result<()> {
-    let thread = std::thread::Builder::new().stack_size(16 << 20).spawn(test)?;
-    thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-}
-
 /// The name of a stream in `shard`.
 fn stream(shard: u16) -> String {
     let is_in_shard =
