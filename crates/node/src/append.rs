@@ -313,7 +313,7 @@ impl Appends {
     async fn stream_for_append(&self, stream: &StreamRef) -> Result<Option<AppendTarget>> {
         let shard = self.local.shards.of_stream(stream);
         let find = || {
-            let state = shard.view.state.read();
+            let state = shard.local_state();
             // The state machine would reject the batch too, but only after the WAL and the archive have stored it.
             if state.restores().of_name(&stream.tenant, &stream.name).is_some() {
                 return Err(restoring(stream));

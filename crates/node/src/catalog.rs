@@ -11,7 +11,7 @@ use duramen_api::{
 };
 use duramen_archive::Random;
 use duramen_replication::shard::{Job, Outcome, Shard, Waiter};
-use duramen_state::{ControlResult, MAX_RESTORE_POINTS, Rejection, Stream};
+use duramen_state::{ControlResult, MAX_RESTORE_POINTS, Rejection, ShardState, Stream};
 use duramen_types::{
     ControlOp, FencingToken, HybridTime, Offset, ProducerId, RestorePointName, ShardId, StreamConfig,
     StreamId, StreamName, TenantName,
@@ -25,7 +25,10 @@ use crate::cluster::Cluster;
 use crate::errors::{
     not_proposed, reject_system_stream, rejected, rejected_in_meta, restoring, unknown_stream,
 };
-use crate::local::LocalNode;
+use crate::local::{LocalNode, Settings};
+use crate::query::ShardQuery;
+use crate::query::meta::{self, HasRestorePoint, HasTenant, RestorePoints};
+use crate::query::stream::RestoreStart;
 
 /// The number of attempts for a configuration change that conflicts with concurrent changes.
 pub(crate) const CONFIGURE_ATTEMPTS: usize = 8;
@@ -49,13 +52,13 @@ impl Catalog {
 
     pub(crate) async fn tenants(&self) -> Result<Vec<TenantInfo>> {
         self.cluster.read_barrier(self.local.shards.meta()).await?;
-        let state = self.local.shards.meta().view.state.read();
-        Ok(state.tenants().map(|(tenant, created)| TenantInfo { tenant: tenant.clone(), created }).collect())
+        let tenants = self.local.shards.query_meta(meta::Tenants);
+        Ok(tenants.into_iter().map(|(tenant, created)| TenantInfo { tenant, created }).collect())
     }
 
     /// Whether the tenant exists in this node's replica. There is no read barrier.
     pub(crate) fn has_tenant(&self, tenant: &TenantName) -> bool {
-        self.local.shards.meta().view.state.read().has_tenant(tenant)
+        self.local.shards.query_meta(HasTenant(tenant))
     }
 
     /// Fails with [`Code::UnknownTenant`] unless the tenant exists.
@@ -99,7 +102,7 @@ impl Catalog {
     /// Describes a stream as this node's replica has it.
     fn describe_local(&self, stream: &StreamRef) -> Option<StreamInfo> {
         let shard = self.local.shards.of_stream(stream);
-        let state = shard.view.state.read();
+        let state = shard.local_state();
         let id = state.stream_id(&stream.tenant, &stream.name)?;
         Some(self.info(shard.id, id, state.stream(id)?))
     }
@@ -127,13 +130,15 @@ impl Catalog {
             self.local.shards.every_data_shard().iter().map(|shard| self.cluster.read_barrier(shard)),
         )
         .await?;
-        let mut streams = Vec::new();
-        for shard in self.local.shards.every_data_shard() {
-            let state = shard.view.state.read();
-            // One extra item shows whether there is a further page.
-            let found = state.list(tenant, prefix, after).take(limit.saturating_add(1));
-            streams.extend(found.map(|(id, stream)| self.info(shard.id, id, stream)));
-        }
+        // One extra item shows whether there is a further page.
+        let query = ListStreams {
+            tenant,
+            prefix,
+            after,
+            limit: limit.saturating_add(1),
+            settings: &self.local.settings,
+        };
+        let streams = self.local.shards.query_data_shards(query).flatten().collect();
         Ok(page(streams, limit))
     }
 
@@ -209,8 +214,8 @@ impl Catalog {
 
     /// Whether [`Self::replace_restore_point`] stays within the limit of restore points. There is no read barrier.
     pub(crate) fn can_set_restore_point(&self, name: &RestorePointName) -> bool {
-        let state = self.local.shards.meta().view.state.read();
-        state.restore_points().len() < MAX_RESTORE_POINTS || state.restore_point(name).is_some()
+        let points = self.local.shards.query_meta(RestorePoints);
+        points.len() < MAX_RESTORE_POINTS || points.iter().any(|(existing, _)| existing == name)
     }
 
     /// Gives `name` to `time`, whether or not a restore point has that name already.
@@ -219,7 +224,7 @@ impl Catalog {
         name: &RestorePointName,
         time: HybridTime,
     ) -> Result<()> {
-        if self.local.shards.meta().view.state.read().restore_point(name).is_some() {
+        if self.local.shards.query_meta(HasRestorePoint(name)) {
             self.delete_restore_point(name).await?;
         }
         self.meta(ControlOp::CreateRestorePoint { name: name.clone(), time }, name.as_str()).await.map(drop)
@@ -241,8 +246,8 @@ impl Catalog {
 
     pub(crate) async fn restore_points(&self) -> Result<Vec<RestorePointInfo>> {
         self.cluster.read_barrier(self.local.shards.meta()).await?;
-        let state = self.local.shards.meta().view.state.read();
-        Ok(state.restore_points().map(|(name, time)| self.restore_point(name.clone(), time)).collect())
+        let points = self.local.shards.query_meta(RestorePoints);
+        Ok(points.into_iter().map(|(name, time)| self.restore_point(name, time)).collect())
     }
 
     pub(crate) async fn tick(&self, shard: &Shard) -> Result<HybridTime> {
@@ -326,7 +331,7 @@ impl Catalog {
         let shard = self.local.shards.of_stream(stream);
         self.cluster.read_barrier(shard).await?;
         let found = {
-            let state = shard.view.state.read();
+            let state = shard.local_state();
             let id = state.stream_id(&stream.tenant, &stream.name);
             id.and_then(|id| state.stream(id).map(|found| (id, look(found))))
         };
@@ -341,8 +346,7 @@ impl Catalog {
 
     /// The error for a stream that was not found. If a restore is bringing it back, the client should retry.
     fn missing(&self, stream: &StreamRef) -> Error {
-        let state = self.local.shards.of_stream(stream).view.state.read();
-        match state.restores().of_name(&stream.tenant, &stream.name) {
+        match self.local.shards.query(stream, RestoreStart) {
             Some(_) => restoring(stream),
             None => unknown_stream(stream),
         }
@@ -350,32 +354,48 @@ impl Catalog {
 
     /// The number of the tenant's streams, without a read barrier.
     pub(crate) fn count_streams(&self, tenant: &TenantName) -> u64 {
-        self.local
-            .shards
-            .every_shard()
-            .iter()
-            .map(|shard| shard.view.state.read().count_streams(tenant) as u64)
-            .sum()
+        self.local.shards.query_data_shards(StreamCount(tenant)).sum()
     }
 
     pub(crate) fn info(&self, shard: ShardId, id: StreamId, stream: &Stream) -> StreamInfo {
-        let settings = &self.local.settings;
-        StreamInfo {
-            stream: StreamRef { tenant: stream.tenant.clone(), name: stream.name.clone() },
-            id,
-            shard,
-            config: stream.config.clone(),
-            acknowledgement: stream.config.acknowledgement.unwrap_or(settings.acknowledgement),
-            compression: stream.config.compression.unwrap_or(settings.compression),
-            timestamps: stream.config.timestamps.unwrap_or(settings.timestamps),
-            created: stream.created,
-            last_append: stream.last_append,
-            first: stream.trimmed,
-            next: stream.next,
-            appended_bytes: stream.appended_bytes,
-            fenced: stream.fencing_token.is_some(),
-            cursors: stream.cursors.len(),
-        }
+        describe(&self.local.settings, shard, id, stream)
+    }
+}
+
+fn describe(settings: &Settings, shard: ShardId, id: StreamId, stream: &Stream) -> StreamInfo {
+    StreamInfo {
+        stream: StreamRef { tenant: stream.tenant.clone(), name: stream.name.clone() },
+        id,
+        shard,
+        config: stream.config.clone(),
+        acknowledgement: stream.config.acknowledgement.unwrap_or(settings.acknowledgement),
+        compression: stream.config.compression.unwrap_or(settings.compression),
+        timestamps: stream.config.timestamps.unwrap_or(settings.timestamps),
+        created: stream.created,
+        last_append: stream.last_append,
+        first: stream.trimmed,
+        next: stream.next,
+        appended_bytes: stream.appended_bytes,
+        fenced: stream.fencing_token.is_some(),
+        cursors: stream.cursors.len(),
+    }
+}
+
+/// The first `limit` of a tenant's streams whose names start with `prefix` and sort after `after`.
+struct ListStreams<'a> {
+    tenant: &'a TenantName,
+    prefix: &'a str,
+    after: Option<&'a StreamName>,
+    limit: usize,
+    settings: &'a Settings,
+}
+
+impl ShardQuery for ListStreams<'_> {
+    type Response = Vec<StreamInfo>;
+
+    fn evaluate(&self, state: &ShardState) -> Self::Response {
+        let found = state.list(self.tenant, self.prefix, self.after).take(self.limit);
+        found.map(|(id, stream)| describe(self.settings, state.shard(), id, stream)).collect()
     }
 }
 
@@ -409,4 +429,15 @@ fn patched(config: &StreamConfig, patch: &StreamConfigPatch) -> StreamConfig {
         config.rescue = rescue;
     }
     config
+}
+
+/// The number of a tenant's streams, including those that running restores will add.
+struct StreamCount<'a>(&'a TenantName);
+
+impl ShardQuery for StreamCount<'_> {
+    type Response = u64;
+
+    fn evaluate(&self, state: &ShardState) -> Self::Response {
+        state.count_streams(self.0) as u64
+    }
 }

@@ -17,6 +17,7 @@ use crate::catalog::Catalog;
 use crate::cluster::Cluster;
 use crate::local::LocalNode;
 use crate::positions::ReadOrigin;
+use crate::query::stream::{BoundsOf, CursorOffsets};
 use crate::read::{PastStream, Reads};
 
 /// How long a cursor lookup waits for the archive to provide the age of the cursor's next record.
@@ -55,13 +56,13 @@ impl Cursors {
         let (shard, id, before) = self.catalog.locate(stream, bounds).await?;
         // The operation names `id`, so it is rejected if another restore finishes after this check.
         if let Some(origin) = origin {
-            origin.check(&shard.view.state.read(), self.local.history.id(), stream, id, offset)?;
+            origin.check(&shard.local_state(), self.local.history.id(), stream, id, offset)?;
         }
         self.cluster.learn_majority_time().await?;
         let op = ControlOp::CommitCursor { stream: id, cursor: cursor.clone(), offset };
         let committed = self.catalog.control(&shard, op, stream).await?.0.applied.time;
         // The cursor is committed, so nothing may fail the request any more. That rules out a read barrier.
-        let bounds = shard.view.state.read().stream(id).map_or(before, bounds);
+        let bounds = shard.local_state().stream(id).map_or(before, bounds);
         let deadline = Instant::now() + COMMIT_LAG_TIMEOUT;
         Ok(self.cursor_info(stream, cursor.clone(), Cursor { offset, committed }, bounds, deadline).await)
     }
@@ -108,14 +109,9 @@ impl Cursors {
 
     /// The cursors before the stream's first readable offset, in this node's replica.
     pub(crate) fn passed(&self, stream: &StreamRef) -> Vec<CursorName> {
-        let state = self.local.shards.of_stream(stream).view.state.read();
-        let Some((_, found)) = state.find(&stream.tenant, &stream.name) else { return Vec::new() };
-        found
-            .cursors
-            .iter()
-            .filter(|(_, cursor)| cursor.offset < found.trimmed)
-            .map(|(name, _)| name.clone())
-            .collect()
+        let Some(bounds) = self.local.shards.query(stream, BoundsOf) else { return Vec::new() };
+        let cursors = self.local.shards.query(stream, CursorOffsets);
+        cursors.into_iter().filter(|(_, offset)| *offset < bounds.first).map(|(name, _)| name).collect()
     }
 
     pub(crate) async fn delete_cursor(&self, stream: &StreamRef, cursor: &CursorName) -> Result<HybridTime> {

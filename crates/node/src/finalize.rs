@@ -17,6 +17,7 @@ use crate::catalog::Catalog;
 use crate::cluster::{Cluster, name_nodes};
 use crate::local::LocalNode;
 use crate::pin::LevelPin;
+use crate::query::meta::HasRestorePoint;
 
 /// How long the shards may take to commit the new level, and how long archiving is retried.
 const STEP_TIMEOUT: Duration = Duration::from_secs(20);
@@ -124,7 +125,7 @@ impl Finalizer {
         self.cluster.read_barrier(meta).await?;
         let is_pinned = |node: &NodeLevels| node.pinned >= Some(level.get());
         let is_rising = self.cluster.feature_levels().nodes.iter().all(is_pinned);
-        if meta.view.level() >= level || (is_rising && meta.view.state.read().restore_point(name).is_some()) {
+        if meta.view.level() >= level || (is_rising && self.local.shards.query_meta(HasRestorePoint(name))) {
             // Another attempt has pinned every node. A later restore point might be above the old level already.
             return Ok(());
         }

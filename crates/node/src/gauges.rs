@@ -55,7 +55,7 @@ impl Gauges {
             .shards
             .replicas()
             .iter()
-            .map(|shard| shard.view.state.read().count_visible_streams())
+            .map(|shard| shard.local_state().count_visible_streams())
             .sum();
         metrics.streams(u64::try_from(streams).unwrap_or(u64::MAX));
         let used = self.appends.budget_used();
@@ -72,7 +72,7 @@ impl Gauges {
         let mut restores = 0;
         let mut stalled = 0;
         for shard in self.local.shards.data_replicas().iter().filter(|shard| shard.is_leader()) {
-            for job in shard.view.state.read().restores().jobs().values() {
+            for job in shard.local_state().restores().jobs().values() {
                 restores += 1;
                 stalled += u64::from(job.error.is_some());
             }
@@ -116,7 +116,7 @@ impl Gauges {
     /// `None` if the cursor no longer exists.
     fn cursor_lag(&self, id: &CursorId) -> Option<u64> {
         let stream = StreamRef { tenant: id.tenant.clone(), name: id.stream.clone() };
-        let state = self.local.shards.of_stream(&stream).view.state.read();
+        let state = self.local.shards.of_stream(&stream).local_state();
         let found = state.stream(state.stream_id(&stream.tenant, &stream.name)?)?;
         found.cursors.get(&id.cursor).map(|cursor| found.next.since(cursor.offset))
     }
@@ -129,7 +129,7 @@ fn sample_streams(
     tenants: &mut BTreeMap<String, TenantUse>,
     look: &mut Look<'_>,
 ) -> Option<StreamId> {
-    let state = shard.view.state.read();
+    let state = shard.local_state();
     let mut sampled = 0;
     for (id, stream) in state.streams_from(from).filter(|(_, stream)| !stream.name.is_restoring()) {
         if sampled >= SAMPLES_PER_LOCK {

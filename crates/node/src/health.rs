@@ -196,7 +196,7 @@ impl Monitor {
                     shard: shard.id.get(),
                     term: shard.term(),
                     leader: shard.is_leader(),
-                    streams: shard.view.state.read().count_visible_streams(),
+                    streams: shard.local_state().count_visible_streams(),
                     flushed: log.flushed.get(),
                     committed: progress.end.get(),
                     applied: progress.end.get(),

@@ -15,7 +15,7 @@
 //! | `access_control` | authentication, quotas and the audit trail |
 //! | `catalog` | tenants, streams and producers |
 //! | `cluster` | membership, leadership, self-checks and peer requests |
-//! | `corruption`, `pin`, `local`, `history`, `archiving`, `shard_map`, `tasks` | the resources that all components share |
+//! | `corruption`, `pin`, `local`, `history`, `archiving`, `shard_map`, `query`, `tasks` | the resources that all components share |
 
 pub mod access;
 mod access_control;
@@ -43,6 +43,7 @@ mod local;
 mod node;
 mod pin;
 mod positions;
+mod query;
 mod read;
 mod reserved_streams;
 mod retention;

@@ -48,7 +48,7 @@ impl Extent {
         match &self.scope {
             Scope::Past { first, tail } => Ok((*first, *tail)),
             Scope::Live(_) => {
-                let state = self.shard.view.state.read();
+                let state = self.shard.local_state();
                 let stream = state.stream(self.stream).ok_or_else(|| self.gone(&state))?;
                 Ok((stream.trimmed, stream.next))
             }
@@ -218,13 +218,13 @@ impl ReadSession {
     /// Like [`Self::check_resumes`], and also detects a restore of the whole cluster.
     pub fn check_origin(&self, origin: ReadOrigin) -> Result<()> {
         let Extent { shard, name, stream, .. } = self.source.extent();
-        origin.check(&shard.view.state.read(), self.reads.local.history.id(), name, *stream, self.position())
+        origin.check(&shard.local_state(), self.reads.local.history.id(), name, *stream, self.position())
     }
 
     /// An opaque number for the [`ReadOrigin`] of later reads and commits.
     pub fn stream_epoch(&self) -> u64 {
         positions::stream_epoch(
-            &self.extent().shard.view.state.read(),
+            &self.extent().shard.local_state(),
             self.reads.local.history.id(),
             self.extent().stream,
         )

@@ -16,6 +16,7 @@ use crate::catalog::Catalog;
 use crate::cluster::Cluster;
 use crate::errors::corrupt;
 use crate::local::LocalNode;
+use crate::query::stream::{BoundsOf, LiveId};
 use crate::read::Reads;
 
 /// Gives access control the shards as a [`ReservedLog`].
@@ -90,9 +91,8 @@ impl ReservedStreams {
 
 impl ReservedLog for ReservedStreams {
     fn local_tail(&self, stream: &StreamRef) -> Option<Tail> {
-        let state = self.local.shards.of_stream(stream).view.state.read();
-        let found = state.stream(state.stream_id(&stream.tenant, &stream.name)?)?;
-        Some(Tail { next: found.next, time: found.last_append })
+        let found = self.local.shards.query(stream, BoundsOf)?;
+        Some(Tail { next: found.tail, time: found.last_append })
     }
 
     fn tail<'a>(&'a self, stream: &'a StreamRef) -> BoxFuture<'a, Result<Option<Tail>>> {
@@ -103,9 +103,8 @@ impl ReservedLog for ReservedStreams {
     }
 
     fn changes_of(&self, stream: &StreamRef) -> Option<Arc<Notify>> {
-        let view = &self.local.shards.of_stream(stream).view;
-        let id = view.state.read().stream_id(&stream.tenant, &stream.name)?;
-        Some(view.follow(id))
+        let id = self.local.shards.query(stream, LiveId)?;
+        Some(self.local.shards.of_stream(stream).view.follow(id))
     }
 
     fn value_at<'a>(&'a self, stream: &'a StreamRef, offset: Offset) -> BoxFuture<'a, Result<Bytes>> {

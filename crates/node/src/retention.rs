@@ -86,7 +86,7 @@ impl Retention {
     /// Without an archive, every shard records it, because nothing else could if a stream gets an age limit after another restore.
     async fn end_downtime(&self) {
         let has_age_limit = |shard: &Shard| {
-            shard.view.state.read().streams().any(|(_, stream)| stream.config.retention.age_seconds.is_some())
+            shard.local_state().streams().any(|(_, stream)| stream.config.retention.age_seconds.is_some())
         };
         let mut pause = MIN_EPOCH_PAUSE;
         self.local.history.later_than(None).await;
@@ -135,7 +135,7 @@ impl Retention {
         if shard.view.pending_epoch().is_some() {
             return None;
         }
-        let recorded = shard.view.state.read().downtime();
+        let recorded = shard.local_state().downtime();
         // Only the archive has all periods below feature level 3. Without it, the age of the restored records starts again.
         let downtime = match self.local.first_start.filter(|_| self.local.description.cut.is_some()) {
             Some(first_start) if recorded.end().is_none() => {
@@ -161,7 +161,7 @@ impl Retention {
 
     async fn retain_streams(&self, shard: &Arc<Shard>, age: &mut Age, found: &mut SearchPositions) {
         let limited: Vec<LimitedStream> = {
-            let state = shard.view.state.read();
+            let state = shard.local_state();
             found.retain(|stream, _| state.stream(*stream).is_some());
             let limited = state.streams().filter(|(id, stream)| {
                 stream.trimmed < stream.next
@@ -305,7 +305,7 @@ impl Retention {
 
 /// Names each cursor once, when it falls behind the first readable offset.
 fn warn_of_passed_cursors(shard: &Shard, stream: &LimitedStream, to: Offset) {
-    let state = shard.view.state.read();
+    let state = shard.local_state();
     let all = state.stream(stream.id).into_iter().flat_map(|found| &found.cursors);
     let cursors: Vec<_> = all
         .filter(|(_, cursor)| (stream.trimmed..to).contains(&cursor.offset))

@@ -10,11 +10,12 @@ use duramen_types::kafka::GroupId;
 use duramen_types::{ShardId, shard_of};
 
 use crate::failure::Failure;
+use crate::query::{ShardQuery, StreamQuery};
 
 /// All lookups of local replicas go through this map, and no other code relies on their positions in it.
 ///
-/// Startup opens a replica of every shard. Only [`Self::every_shard`], [`Self::of_stream`], [`Self::of_group`] and
-/// [`Self::replicas_of`] rely on that.
+/// Startup opens a replica of every shard. Only [`Self::every_shard`], [`Self::of_stream`], [`Self::of_group`],
+/// [`Self::replicas_of`] and the [queries](crate::query) rely on that.
 #[derive(Debug, Clone)]
 pub(crate) struct ShardMap {
     /// The cluster's number of data shards, which decides the shard of a stream.
@@ -67,6 +68,24 @@ impl ShardMap {
 
     pub(crate) fn of_group(&self, group: &GroupId) -> &Arc<Shard> {
         self.get(group.shard(self.data_shards)).expect("every node has every data shard")
+    }
+
+    /// Asks the shard of a stream.
+    pub(crate) fn query<Q: StreamQuery>(&self, stream: &StreamRef, query: Q) -> Q::Response {
+        query.evaluate(&self.of_stream(stream).local_state(), stream)
+    }
+
+    pub(crate) fn query_shard<Q: ShardQuery>(&self, id: ShardId, query: Q) -> Q::Response {
+        query.evaluate(&self.get(id).expect("every node has every shard").local_state())
+    }
+
+    pub(crate) fn query_meta<Q: ShardQuery>(&self, query: Q) -> Q::Response {
+        self.query_shard(ShardId::META, query)
+    }
+
+    /// Asks every data shard of the cluster, in order.
+    pub(crate) fn query_data_shards<Q: ShardQuery>(&self, query: Q) -> impl Iterator<Item = Q::Response> {
+        self.every_data_shard().iter().map(move |shard| query.evaluate(&shard.local_state()))
     }
 
     /// The voters and learners of a shard, as this node knows them.

@@ -426,7 +426,7 @@ mod tests {
         let meta = node.0.local.shards.meta();
         // Move past the checkpoint that the start wrote.
         node.tick(meta).await.unwrap();
-        let last = meta.view.state.read().applied().unwrap();
+        let last = meta.local_state().applied().unwrap();
         disk.hold_syncs(Path::new("/data/checkpoint"));
         let appending = async {
             while disk.held_syncs() == 0 {
@@ -492,7 +492,7 @@ mod tests {
         assert!(quiet.is_err(), "a node that is well does not end");
 
         let meta = node.0.local.shards.meta();
-        let last = meta.view.state.read().applied().unwrap();
+        let last = meta.local_state().applied().unwrap();
         // The library stops a shard whose WAL rejects a write. Only a bug could cause that.
         node.0.local.wal.shutdown().unwrap();
         // The purge is written asynchronously, so only the Raft group sees the error.

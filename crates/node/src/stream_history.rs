@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use duramen_api::{Code, Error, Result, StreamEvent, StreamEvents, StreamRef, StreamRestore, Timeline};
 use duramen_replication::shard::Shard;
-use duramen_state::{Change, Event, Restore};
+use duramen_state::{Change, Event, Journal, Restore, ShardState};
 use duramen_types::kafka::RestoreTotals;
 use duramen_types::{
     FeatureLevel, HybridTime, Offset, RestoreSpec, RestoreState, StreamEventKind, StreamId, StreamName,
@@ -24,7 +24,10 @@ use futures::future::try_join_all;
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
 use crate::local::LocalNode;
+use crate::query::ShardQuery;
+use crate::query::stream::TopicOf;
 use crate::read::Reads;
+use crate::shard_map::ShardMap;
 
 /// The maximum number of past states that one request loads for a shard.
 const MAX_PAST_STATES: usize = 32;
@@ -80,7 +83,7 @@ impl StreamHistory {
         };
         let shard = self.local.shards.of_stream(stream);
         let mut since = self.walk(shard, &stream.tenant, HybridTime::ZERO, visit).await?;
-        if may_have_had_partitions(shard, stream, &events) {
+        if may_have_had_partitions(&self.local.shards, stream, &events) {
             for shard in self.local.shards.every_data_shard() {
                 let (found, complete_since) = self.walk_topic(shard, stream, start).await?;
                 events.extend(found.iter().filter(|event| event.name != stream.name).map(describe_event));
@@ -137,7 +140,7 @@ impl StreamHistory {
         timeline.now = self.local.clock.cluster_time();
         timeline.earliest = timeline.now.before(self.local.settings.recovery_window);
         for shard in shards {
-            let journal = shard.view.state.read().journal().clone();
+            let journal = self.local.shards.query_shard(shard.id, CurrentJournal);
             let selected = journal.events().filter(|event| {
                 matches!(event.change, Change::Trimmed { .. } | Change::Deleted | Change::Restored(_))
                     && event.time > timeline.earliest
@@ -233,7 +236,7 @@ impl StreamHistory {
         self.cluster.require_level(shard, FeatureLevel::STREAM_RESTORE).await?;
         self.cluster.read_barrier(shard).await?;
         let window_start = self.local.clock.cluster_time().before(self.local.settings.recovery_window);
-        let mut journal = shard.view.state.read().journal().clone();
+        let mut journal = self.local.shards.query_shard(shard.id, CurrentJournal);
         let mut past_states = 0;
         loop {
             let is_done = journal
@@ -260,9 +263,8 @@ pub(crate) fn just_before(time: HybridTime) -> HybridTime {
 }
 
 /// A deletion doesn't record the partition count, so any deleted name may have been a topic.
-fn may_have_had_partitions(shard: &Shard, stream: &StreamRef, events: &[StreamEvent]) -> bool {
-    let state = shard.view.state.read();
-    let live = state.stream_id(&stream.tenant, &stream.name).and_then(|id| state.kafka().topics.get(id));
+fn may_have_had_partitions(shards: &ShardMap, stream: &StreamRef, events: &[StreamEvent]) -> bool {
+    let live = shards.query(stream, TopicOf);
     let is_sign = |event: &StreamEvent| {
         event.kind == StreamEventKind::Deleted
             || event.restore.as_ref().is_some_and(|restore| restore.partitions > 1)
@@ -373,4 +375,15 @@ fn without_partial_totals(restore: StreamRestore) -> StreamRestore {
 /// The totals of a topic's other partitions, once they are copied.
 fn decided(spec: &RestoreSpec) -> RestoreTotals {
     spec.topic.as_ref().and_then(|topic| topic.decided).unwrap_or_default()
+}
+
+/// The shard's latest events.
+struct CurrentJournal;
+
+impl ShardQuery for CurrentJournal {
+    type Response = Journal;
+
+    fn evaluate(&self, state: &ShardState) -> Self::Response {
+        state.journal().clone()
+    }
 }

@@ -25,7 +25,8 @@ use duramen_api::{
 use duramen_replication::time::rfc3339;
 use duramen_state::ShardState;
 use duramen_types::{
-    ControlOp, FeatureLevel, HybridTime, RestoreMode, RestoreOp, StreamEventKind, StreamId, TenantName,
+    ControlOp, FeatureLevel, HybridTime, RestoreMode, RestoreOp, StreamEventKind, StreamId, StreamName,
+    TenantName,
 };
 use futures::future::try_join_all;
 use tokio_util::sync::CancellationToken;
@@ -40,6 +41,8 @@ use crate::access_control::Access;
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
 use crate::local::LocalNode;
+use crate::query::ShardQuery;
+use crate::query::stream::{LiveId, RunningJob, RunningRestore, TopicOf};
 use crate::read::Reads;
 use crate::stream_history::{NameFilter, StreamHistory, describe_job};
 use crate::topics::consumers::subscribed_group;
@@ -135,9 +138,12 @@ impl StreamRestores {
         self.cluster.require_level(shard, FeatureLevel::STREAM_RESTORE).await?;
         self.cluster.read_barrier(shard).await?;
         let Some(running) = self.running(&target) else { return Ok(None) };
-        let extension = running
-            .id
-            .and_then(|id| Some(shard.view.state.read().restores().jobs().get(&id)?.spec.extension.clone()))
+        let extension = self
+            .local
+            .shards
+            .query(&target, RunningRestore)
+            .filter(|found| running.id == Some(found.copy))
+            .map(|found| found.job.spec.extension)
             .unwrap_or_default();
         if (&running.source, running.mode) == (&request.stream.name, request.effective_mode())
             && request.keep_new == extension.keep_new.is_some()
@@ -284,10 +290,7 @@ impl StreamRestores {
 
     /// The number of partitions of a topic in this node's replica, or 0 if it doesn't exist.
     fn partition_count(&self, stream: &StreamRef) -> u32 {
-        let state = self.local.shards.of_stream(stream).view.state.read();
-        state
-            .find(&stream.tenant, &stream.name)
-            .map_or(0, |(id, found)| state.kafka().topics.of(id, found).config.partitions)
+        self.local.shards.query(stream, TopicOf).map_or(0, |topic| topic.config.partitions)
     }
 
     /// Describes a job after a change to it, so an error must not claim that nothing happened.
@@ -364,27 +367,20 @@ impl StreamRestores {
     ) -> Result<Vec<StreamRestore>> {
         self.catalog.check_tenant(tenant).await?;
         self.sync_all_shards().await?;
-        let mut targets = Vec::new();
-        for shard in self.local.shards.every_data_shard() {
-            let state = shard.view.state.read();
-            let specs = state.restores().jobs().values().map(|job| &job.spec);
-            let listed = specs.filter(|spec| {
-                spec.tenant == *tenant && spec.name.as_partition().is_none() && names(&spec.name)
-            });
-            targets.extend(listed.map(|spec| StreamRef { tenant: tenant.clone(), name: spec.name.clone() }));
-        }
+        let all = self.local.shards.query_data_shards(RestoredNames(tenant)).flatten();
+        let listed = all.filter(|name| name.as_partition().is_none() && names(name));
+        let mut targets: Vec<_> = listed.map(|name| StreamRef { tenant: tenant.clone(), name }).collect();
         targets.sort_unstable();
         Ok(targets.iter().filter_map(|target| self.running(target)).take(limit).collect())
     }
 
     /// The running restore of a name in this node's replicas, including the other partitions of its topic.
     fn running(&self, stream: &StreamRef) -> Option<StreamRestore> {
-        let state = self.local.shards.of_stream(stream).view.state.read();
-        let id = state.restores().of_name(&stream.tenant, &stream.name)?;
-        let mut restore = describe_running(&state, id)?;
-        let partitions = Partitions::of(self, &state.restores().jobs().get(&id)?.spec);
-        drop(state);
-        partitions.iter().for_each(|partitions| partitions.add_progress(id, &mut restore));
+        let RunningJob { copy, job, tail } = self.local.shards.query(stream, RunningRestore)?;
+        let mut restore = describe_job(copy, &job, tail);
+        if let Some(partitions) = Partitions::of(self, &job.spec) {
+            partitions.add_progress(copy, &mut restore);
+        }
         Some(restore)
     }
 
@@ -396,14 +392,19 @@ impl StreamRestores {
     }
 
     fn exists(&self, stream: &StreamRef) -> bool {
-        self.local
-            .shards
-            .of_stream(stream)
-            .view
-            .state
-            .read()
-            .stream_id(&stream.tenant, &stream.name)
-            .is_some()
+        self.local.shards.query(stream, LiveId).is_some()
+    }
+}
+
+/// The names that a tenant's running jobs restore.
+struct RestoredNames<'a>(&'a TenantName);
+
+impl ShardQuery for RestoredNames<'_> {
+    type Response = Vec<StreamName>;
+
+    fn evaluate(&self, state: &ShardState) -> Self::Response {
+        let specs = state.restores().jobs().values().map(|job| &job.spec);
+        specs.filter(|spec| spec.tenant == *self.0).map(|spec| spec.name.clone()).collect()
     }
 }
 

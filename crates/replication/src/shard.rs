@@ -282,6 +282,11 @@ impl Shard {
         self.raft.metrics().borrow_watched().current_term
     }
 
+    /// The applied state of this node's replica. No entry is applied while the guard exists, so don't keep it.
+    pub fn local_state(&self) -> parking_lot::RwLockReadGuard<'_, duramen_state::ShardState> {
+        self.view.state.read()
+    }
+
     /// Whether this node leads the shard.
     pub fn is_leader(&self) -> bool {
         self.raft.is_leader()

@@ -10,6 +10,7 @@ use duramen_types::{Entry, HybridTime, Offset, StreamId};
 use super::log::{ReservedLog, first_value};
 use crate::errors::corrupt;
 use crate::local::LocalNode;
+use crate::query::stream::LiveId;
 
 /// Reads one stream backwards from its tail, past its trim point. Each record must be a batch by itself.
 pub(super) struct TrimmedReader<'a> {
@@ -23,7 +24,7 @@ impl<'a> TrimmedReader<'a> {
     /// Starts at the tail that the cluster has committed.
     pub(super) async fn open(local: &'a LocalNode, log: &dyn ReservedLog, name: StreamRef) -> Result<Self> {
         let tail = log.tail(&name).await?;
-        let id = local.shards.of_stream(&name).view.state.read().stream_id(&name.tenant, &name.name);
+        let id = local.shards.query(&name, LiveId);
         Ok(Self { local, name, position: id.zip(tail.map(|tail| tail.next)) })
     }
 

@@ -11,6 +11,8 @@ use parking_lot::Mutex;
 
 use crate::cluster::Cluster;
 use crate::local::LocalNode;
+use crate::query::meta::TenantCreation;
+use crate::query::stream::TopicOf;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
@@ -40,20 +42,14 @@ impl Prerequisites {
             return;
         }
         let meta = self.local.shards.meta();
-        let created =
-            meta.view.state.read().tenants().find(|(name, _)| *name == tenant).map(|(_, time)| time);
+        let created = self.local.shards.query_meta(TenantCreation(tenant));
         self.archive(meta, created.unwrap_or(HybridTime::MAX)).await;
         self.tenants.lock().insert(tenant.clone());
     }
 
     async fn archive_topic(&self, stream: &StreamRef) {
         let Some((name, _)) = stream.name.as_partition() else { return };
-        let version = {
-            let state = self.local.shards.of_stream(stream).view.state.read();
-            state
-                .find(&stream.tenant, &stream.name)
-                .map(|(id, found)| state.kafka().topics.of(id, found).version)
-        };
+        let version = self.local.shards.query(stream, TopicOf).map(|topic| topic.version);
         let topic = StreamRef { tenant: stream.tenant.clone(), name };
         // If the partition has been deleted meanwhile, an undelete still needs the description.
         self.archive(self.local.shards.of_stream(&topic), version.unwrap_or(HybridTime::MAX)).await;

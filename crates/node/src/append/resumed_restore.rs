@@ -8,6 +8,7 @@ use duramen_api::{Result, StreamRef};
 use crate::cluster::Cluster;
 use crate::errors::restoring;
 use crate::local::LocalNode;
+use crate::query::stream::RestoreStart;
 
 /// Fails with a retryable error until such a restore has ended.
 pub(super) async fn check(local: &LocalNode, cluster: &Cluster, stream: &StreamRef) -> Result<()> {
@@ -19,10 +20,8 @@ pub(super) async fn check(local: &LocalNode, cluster: &Cluster, stream: &StreamR
     if shard.view.progress().time <= restored_to {
         Box::pin(cluster.read_barrier(shard)).await?;
     }
-    let state = shard.view.state.read();
-    let restores = state.restores();
-    match restores.of_name(&topic.tenant, &topic.name).and_then(|copy| restores.jobs().get(&copy)) {
-        Some(job) if job.started <= restored_to => Err(restoring(stream)),
+    match local.shards.query(&topic, RestoreStart) {
+        Some(started) if started <= restored_to => Err(restoring(stream)),
         _ => Ok(()),
     }
 }

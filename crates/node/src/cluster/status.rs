@@ -38,7 +38,7 @@ impl Cluster {
     pub(crate) fn positions(&self) -> Vec<Position> {
         let position = |shard: &Arc<Shard>| {
             let log = self.local.wal.log_state(shard.id);
-            let state = shard.view.state.read();
+            let state = shard.local_state();
             Position {
                 first: log.first,
                 synced: log.flushed,

@@ -1,15 +1,16 @@
 //! The outcome of provisional acknowledgements after their leader failed: possibly lost, rescued, or given up.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use duramen_api::status::{RescuedStream, WindowFate, WindowStatus};
 use duramen_api::{Code, Error, Result};
 use duramen_replication::peers::ReplicaId;
-use duramen_state::{Window, WindowState};
+use duramen_state::{ShardState, Window, WindowState};
 use duramen_types::{ShardId, Term, WindowOp};
 use futures::future::{join_all, try_join_all};
 
 use super::{Cluster, Member};
+use crate::query::ShardQuery;
 
 impl Cluster {
     pub(super) async fn rescue_windows(&self, member: &Member) {
@@ -45,7 +46,7 @@ impl Cluster {
     fn windows(&self, is_wanted: impl Fn(WindowFate) -> bool) -> Vec<WindowStatus> {
         let mut all = Vec::new();
         for shard in self.local.shards.every_shard() {
-            for (term, window) in shard.view.state.read().windows() {
+            for (term, window) in &self.local.shards.query_shard(shard.id, Windows) {
                 let fate = match window.state {
                     WindowState::Settled => WindowFate::Rescued,
                     WindowState::Open if window.scope.cluster == self.local.description.cluster => {
@@ -104,4 +105,15 @@ fn status(shard: ShardId, term: Term, window: &Window, fate: WindowFate) -> Opti
         streams: streams.collect(),
         records_of_deleted_streams: window.refused,
     })
+}
+
+/// The shard's provisional windows.
+struct Windows;
+
+impl ShardQuery for Windows {
+    type Response = BTreeMap<Term, Window>;
+
+    fn evaluate(&self, state: &ShardState) -> Self::Response {
+        state.windows().clone()
+    }
 }

@@ -148,7 +148,7 @@ impl Coordinator {
             .iter()
             .filter(|shard| shard.is_leader() && shard.view.pending_epoch().is_none())
         {
-            let state = shard.view.state.read();
+            let state = shard.local_state();
             let active =
                 state.kafka().groups.iter().filter(|(_, group)| !group.membership.members.is_empty());
             keys.extend(active.map(|(id, _)| GroupKey { id: id.clone(), as_of: None }));

@@ -71,7 +71,7 @@ async fn sample(kafka: &Kafka) {
             .shards
             .data_replicas()
             .iter()
-            .map(|shard| shard.view.state.read().kafka().producers.early_evictions())
+            .map(|shard| shard.local_state().kafka().producers.early_evictions())
             .sum();
         local.metrics.kafka().sampled(samples, evictions);
         sleep(SAMPLE_INTERVAL).await;

@@ -135,7 +135,7 @@ impl ClusterMetadata {
         let (id, count) =
             found.map_err(|error| synced.err().unwrap_or(error).retried_as(ErrorCode::LeaderNotAvailable))?;
         // Blocked producers refresh their metadata, and should then partition their next records for the restored topic.
-        let restored = lookup.running_restore(name, |job| {
+        let restored = lookup.running_restore(name).and_then(|job| {
             let topic = job.spec.extension.keep_new.and(job.spec.topic.as_ref())?;
             Some(topic.topic.config.partitions)
         });

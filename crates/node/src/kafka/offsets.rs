@@ -94,8 +94,9 @@ impl GroupOffsets {
         let writes = self.prepare(view, items).await;
         let lookup = self.directory.lookup(view);
         let is_overlooked = |write: &Write| {
-            lookup.running_restore(&write.partition.topic, |job| Some(overlooks(job, &group.key.id.name)))
-                == Some(true)
+            lookup
+                .running_restore(&write.partition.topic)
+                .is_some_and(|job| overlooks(&job, &group.key.id.name))
         };
         if writes.iter().flatten().any(is_overlooked) {
             return Err(ErrorCode::CoordinatorLoadInProgress.into());

@@ -172,7 +172,7 @@ impl Producing {
     }
 
     fn rules(&self, name: &StreamRef, found: &Located, batch: &Batch) -> KafkaResult<Rules> {
-        let state = found.shard.view.state.read();
+        let state = found.shard.local_state();
         let stream = state.stream(found.id).ok_or(ErrorCode::NotLeaderOrFollower)?;
         if state.restores().of_live(found.id).is_some() {
             return Err(restoring(name).into());

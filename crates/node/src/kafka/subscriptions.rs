@@ -13,15 +13,16 @@ use duramen_types::kafka::{GroupId, Membership};
 use duramen_types::{CursorName, HybridTime, RestoreMode, StreamId, StreamName, TenantName};
 
 use super::{ErrorCode, JoinRequest, KafkaResult};
+use crate::query::StreamQuery;
+use crate::query::stream::RunningRestore;
 use crate::topics::consumers::{subscribed_topics, topics_of};
 use crate::topics::lookup::{Directory, Located, Partition};
-use crate::topics::past::View;
 
 /// The topics of one group's members.
 #[derive(Debug, Default)]
 pub(super) struct Subscriptions(BTreeMap<StreamRef, LastSeen>);
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 struct LastSeen {
     /// The id of partition 0.
     stream: Option<StreamId>,
@@ -36,10 +37,7 @@ impl Subscriptions {
         subscriptions.follow(directory, tenant, &stored.membership);
         let since = stored.updated.before(LARGEST_SKEW);
         for (topic, seen) in &mut subscriptions.0 {
-            let state = directory.shard(topic).view.state.read();
-            let mut later = state.journal().events().take_while(|event| event.time >= since);
-            if later.any(|event| event.name == topic.name && event.tenant == *tenant && ends_positions(event))
-            {
+            if directory.local.shards.query(topic, EndedPositions { since }) {
                 seen.stream = Some(StreamId::ZERO);
             }
             seen.time = since;
@@ -52,10 +50,7 @@ impl Subscriptions {
         let known = std::mem::take(&mut self.0);
         for name in topics_of(membership) {
             let topic = StreamRef { tenant: tenant.clone(), name };
-            let current = || {
-                let state = directory.shard(&topic).view.state.read();
-                LastSeen { stream: state.stream_id(tenant, &topic.name), time: state.time() }
-            };
+            let current = || directory.local.shards.query(&topic, Follow(LastSeen::default())).0;
             let seen = known.get(&topic).copied().unwrap_or_else(current);
             self.0.insert(topic, seen);
         }
@@ -65,22 +60,45 @@ impl Subscriptions {
     pub(super) fn take_replaced(&mut self, directory: &Directory) -> Option<StreamName> {
         let mut replaced = None;
         for (topic, seen) in &mut self.0 {
-            let state = directory.shard(topic).view.state.read();
-            if let Some(current) = state.stream_id(&topic.tenant, &topic.name)
-                && let Some(previous) = seen.stream.replace(current)
-                && previous != current
-                && !is_untrim_of(&state, current, previous)
-            {
+            let is_replaced;
+            (*seen, is_replaced) = directory.local.shards.query(topic, Follow(*seen));
+            if is_replaced {
                 replaced = Some(topic.name.clone());
             }
-            // A member may be waiting for an added partition, and would start at its tail.
-            let mut later = state.journal().events().take_while(|event| event.time > seen.time);
-            if later.any(|event| event.cancelled_keep_new().is_some_and(|job| job.spec.live == seen.stream)) {
-                replaced = Some(topic.name.clone());
-            }
-            seen.time = state.time();
         }
         replaced
+    }
+}
+
+/// Whether an event at or after `since` has made the positions in the topic invalid.
+struct EndedPositions {
+    since: HybridTime,
+}
+
+impl StreamQuery for EndedPositions {
+    type Response = bool;
+
+    fn evaluate(&self, state: &ShardState, stream: &StreamRef) -> Self::Response {
+        let mut later = state.journal().events().take_while(|event| event.time >= self.since);
+        later.any(|event| event.name == stream.name && event.tenant == stream.tenant && ends_positions(event))
+    }
+}
+
+/// The topic's present, and whether its offsets have changed their meaning since it was last seen.
+struct Follow(LastSeen);
+
+impl StreamQuery for Follow {
+    type Response = (LastSeen, bool);
+
+    fn evaluate(&self, state: &ShardState, stream: &StreamRef) -> Self::Response {
+        let previous = self.0.stream;
+        let current = state.stream_id(&stream.tenant, &stream.name).or(previous);
+        let is_replaced =
+            current.zip(previous).is_some_and(|(current, previous)| !is_untrim_of(state, current, previous));
+        // A member may be waiting for an added partition, and would start at its tail.
+        let later = state.journal().events().take_while(|event| event.time > self.0.time);
+        let has_grown = later.filter_map(Event::cancelled_keep_new).any(|job| job.spec.live == current);
+        (LastSeen { stream: current, time: state.time() }, is_replaced || has_grown)
     }
 }
 
@@ -89,6 +107,7 @@ fn ends_positions(event: &Event) -> bool {
         || event.restored().is_some_and(|job| job.spec.mode != RestoreMode::Untrim)
 }
 
+/// Whether `current` is `previous`, or has come from it through untrims alone.
 fn is_untrim_of(state: &ShardState, current: StreamId, previous: StreamId) -> bool {
     let trimmed = |stream: &StreamId| {
         state.journal().restore_of(*stream).filter(|job| job.spec.mode == RestoreMode::Untrim)?.spec.live
@@ -102,13 +121,12 @@ pub(super) fn check_may_join(
     group: &GroupId,
     request: &JoinRequest,
 ) -> KafkaResult<()> {
-    let lookup = directory.lookup(&View::Live);
     // During a rollback, the member would read records that are about to be discarded.
-    let must_wait =
-        |job: &Restore| (job.spec.mode == RestoreMode::Replace || overlooks(job, &group.name)).then_some(());
+    let must_wait = |job: &Restore| job.spec.mode == RestoreMode::Replace || overlooks(job, &group.name);
     for name in subscribed_topics(&request.protocol_type, [&request.member]) {
         let topic = StreamRef { tenant: group.tenant.clone(), name };
-        if lookup.running_restore(&topic, must_wait).is_some() {
+        if directory.local.shards.query(&topic, RunningRestore).is_some_and(|running| must_wait(&running.job))
+        {
             return Err(ErrorCode::CoordinatorLoadInProgress.with(format!("topic {topic} is being restored")));
         }
     }
@@ -127,11 +145,26 @@ pub(super) fn was_added_under(
     partition: &Partition,
     found: &Located,
 ) -> bool {
-    let StreamRef { tenant, name } = &partition.topic;
-    let created = found.shard.view.state.read().stream(found.id).map(|stream| stream.created);
-    let state = directory.shard(&partition.topic).view.state.read();
-    let live = state.stream_id(tenant, name);
-    let mut cancelled = state.journal().events().filter_map(Event::cancelled_keep_new);
-    cancelled
-        .any(|job| job.spec.live == live && job.cursors.contains_key(group) && created > Some(job.started))
+    let created = found.shard.local_state().stream(found.id).map(|stream| stream.created);
+    created.is_some_and(|created| {
+        directory.local.shards.query(&partition.topic, CancelledUnder { group, created })
+    })
+}
+
+/// Whether a `--keep-new` of the live topic that covered the group began before `created`, and was cancelled.
+struct CancelledUnder<'a> {
+    group: &'a CursorName,
+    created: HybridTime,
+}
+
+impl StreamQuery for CancelledUnder<'_> {
+    type Response = bool;
+
+    fn evaluate(&self, state: &ShardState, stream: &StreamRef) -> Self::Response {
+        let live = state.stream_id(&stream.tenant, &stream.name);
+        let mut cancelled = state.journal().events().filter_map(Event::cancelled_keep_new);
+        cancelled.any(|job| {
+            job.spec.live == live && job.cursors.contains_key(self.group) && self.created > job.started
+        })
+    }
 }

@@ -27,6 +27,7 @@ use crate::kafka::{Kafka, maintenance};
 use crate::local::LocalNode;
 use crate::node::{Components, Node};
 use crate::pin::LevelPin;
+use crate::query::meta::HasTenant;
 use crate::read::Reads;
 use crate::reserved_streams::ReservedStreams;
 use crate::retention::Retention;
@@ -170,7 +171,7 @@ pub(super) async fn activate(
 async fn create_default_tenant(local: &LocalNode) -> Result<(), StartError> {
     let tenant = TenantName::parse("default").expect("the default tenant keeps the rule of names");
     let meta = local.shards.meta();
-    if meta.view.state.read().has_tenant(&tenant) {
+    if local.shards.query_meta(HasTenant(&tenant)) {
         return Ok(());
     }
     let (sender, outcome) = oneshot::channel();

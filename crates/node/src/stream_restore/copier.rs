@@ -107,7 +107,7 @@ impl Copier {
 
     /// The tail of the copy.
     pub(super) fn position(&self, copy: StreamId) -> Option<Offset> {
-        self.shard.view.state.read().stream(copy).map(|stream| stream.next)
+        self.shard.local_state().stream(copy).map(|stream| stream.next)
     }
 
     /// Takes one turn. It can be cancelled.
@@ -162,7 +162,7 @@ impl Copier {
     }
 
     fn is_turn_over(&self, started: Instant) -> bool {
-        started.elapsed() > TURN_DURATION && self.shard.view.state.read().restores().jobs().len() > 1
+        started.elapsed() > TURN_DURATION && self.shard.local_state().restores().jobs().len() > 1
     }
 
     /// Waits for the oldest batch in flight. If it fails, the later ones are abandoned.
@@ -177,7 +177,7 @@ impl Copier {
     }
 
     pub(super) async fn clear_error(&self, copy: StreamId, target: &StreamRef) -> Result<()> {
-        if self.shard.view.state.read().restores().jobs().get(&copy).is_some_and(|job| job.error.is_some()) {
+        if self.shard.local_state().restores().jobs().get(&copy).is_some_and(|job| job.error.is_some()) {
             let op = ControlOp::Restore(RestoreOp::Report { copy, error: None });
             self.restores.catalog.control(&self.shard, op, target).await?;
         }

@@ -3,10 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use duramen_api::{Code, Result, StreamRef};
+use duramen_state::ShardState;
 use duramen_types::kafka::{GroupId, KafkaOp};
-use duramen_types::{FeatureLevel, RestoreMode, RestoreSpec};
+use duramen_types::{FeatureLevel, RestoreMode, RestoreSpec, StreamName};
 
 use super::StreamRestores;
+use crate::query::ShardQuery;
+use crate::query::stream::RunningRestore;
 
 /// Adds the job's topic to every group that had a restored cursor's name at the restored time. The jobs of all partitions must have begun.
 pub(super) async fn register(restores: &StreamRestores, spec: &RestoreSpec) -> Result<()> {
@@ -19,10 +22,8 @@ pub(super) async fn register(restores: &StreamRestores, spec: &RestoreSpec) -> R
     let mut cursors = BTreeSet::new();
     for index in 0..topic.jobs {
         let partition = StreamRef { tenant: spec.tenant.clone(), name: spec.name.partition(index) };
-        let state = shards.of_stream(&partition).view.state.read();
-        let copy = state.restores().of_name(&partition.tenant, &partition.name);
-        let job = copy.and_then(|copy| state.restores().jobs().get(&copy));
-        cursors.extend(job.into_iter().flat_map(|job| job.cursors.keys().cloned()));
+        let running = shards.query(&partition, RunningRestore);
+        cursors.extend(running.into_iter().flat_map(|running| running.job.cursors.into_keys()));
     }
     let mut by_shard = BTreeMap::<_, Vec<_>>::new();
     for name in cursors {
@@ -32,16 +33,7 @@ pub(super) async fn register(restores: &StreamRestores, spec: &RestoreSpec) -> R
     for mut groups in by_shard.into_values() {
         let shard = shards.of_group(&groups[0]);
         restores.cluster.read_barrier(shard).await?;
-        groups.retain(|group| {
-            shard
-                .view
-                .state
-                .read()
-                .kafka()
-                .groups
-                .get(group)
-                .is_none_or(|stored| !stored.topics.contains(&spec.name))
-        });
+        groups.retain(|group| !shards.query_shard(shard.id, HasTopic { group, topic: &spec.name }));
         if groups.is_empty() || shard.view.level() < FeatureLevel::TOPIC_RECOVERY {
             continue;
         }
@@ -50,13 +42,25 @@ pub(super) async fn register(restores: &StreamRestores, spec: &RestoreSpec) -> R
             Err(error) if error.code == Code::NotCovered => continue,
             past => past?,
         };
-        groups.retain(|group| {
-            past.kafka().groups.get(group).is_some_and(|stored| stored.topics.contains(&spec.name))
-        });
+        groups.retain(|group| HasTopic { group, topic: &spec.name }.evaluate(&past));
         for group in groups {
             let op = KafkaOp::AddGroupTopic { group, topic: spec.name.clone() };
             restores.catalog.control_shard(shard, op.into(), "consumer group").await?;
         }
     }
     Ok(())
+}
+
+/// Whether the group exists, and may have offsets in the topic.
+struct HasTopic<'a> {
+    group: &'a GroupId,
+    topic: &'a StreamName,
+}
+
+impl ShardQuery for HasTopic<'_> {
+    type Response = bool;
+
+    fn evaluate(&self, state: &ShardState) -> Self::Response {
+        state.kafka().groups.get(self.group).is_some_and(|stored| stored.topics.contains(self.topic))
+    }
 }

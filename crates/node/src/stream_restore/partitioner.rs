@@ -10,6 +10,7 @@ use super::StreamRestores;
 use super::copier::stored_batch;
 use super::plan::Plan;
 use crate::errors::corrupt;
+use crate::query::stream::StoredTopic;
 
 /// A sample has the keys of the last records of the partitions that were appended to most.
 const SAMPLED_PARTITIONS: usize = 16;
@@ -50,12 +51,11 @@ pub(super) async fn choose(restores: &StreamRestores, plans: &[Plan]) -> Result<
     let topic = StreamRef { tenant: spec.tenant.clone(), name: spec.name.clone() };
     let partitions = spec.topic.as_ref().map_or(1, |restore| restore.topic.config.partitions);
     let has_same_partitions = spec.live.is_none_or(|live| {
-        let state = restores.local.shards.of_stream(&topic).view.state.read();
         // A topic that has grown to this count has older records in the wrong partitions.
-        state
-            .kafka()
-            .topics
-            .get(live)
+        restores
+            .local
+            .shards
+            .query(&topic, StoredTopic(live))
             .is_some_and(|live| live.config.partitions == partitions && live.version == live.id.0)
     });
     if partitions == 1 || has_same_partitions {

@@ -7,13 +7,16 @@ use duramen_api::{Code, Error, RestoreRequest, Result, StreamRef, TopicRestorePl
 use duramen_state::{Change, Event, ShardState};
 use duramen_types::kafka::TopicRestore;
 use duramen_types::{
-    CursorName, HybridTime, Index, KeepNew, Offset, RestoreMode, RestoreSpec, ShardId, StreamId, counted,
+    CursorName, HybridTime, Index, KeepNew, Offset, RestoreMode, RestoreSpec, ShardId, StreamId, Term,
+    counted,
 };
 use futures::future::BoxFuture;
 
 use super::effects::{Effects, deletion_after};
 use super::plan::{Plan, Source};
 use super::{StreamRestores, lineage, partitioner};
+use crate::query::StreamQuery;
+use crate::query::stream::BoundsOf;
 use crate::stream_history::just_before;
 use crate::topics::consumers::consuming_groups;
 use crate::topics::lookup::Partition;
@@ -66,16 +69,11 @@ impl<'a> Planner<'a> {
             self.states.insert(shard.id, Arc::clone(&source.state));
             let events = match detail {
                 Detail::WithWarnings => self.events_of(&request.stream).await?,
-                Detail::TotalsOnly => {
-                    let state = shard.view.state.read();
-                    let is_own =
-                        |event: &&Event| event.name == self.topic.name && event.tenant == self.topic.tenant;
-                    state.journal().events().filter(is_own).cloned().collect()
-                }
+                Detail::TotalsOnly => restores.local.shards.query(&request.stream, EventsOf(&self.topic)),
             };
             let target = restores.local.shards.of_stream(&request.target());
             let mut first =
-                Plan::new(request, self.as_of, Some(&source.state), &target.view.state.read(), events)?;
+                Plan::new(request, self.as_of, Some(&source.state), &target.local_state(), events)?;
             let jobs = first.spec.topic.as_ref().map_or(1, |topic| topic.jobs);
             if jobs > 1 || request.keep_new || first.spec.mode == RestoreMode::Replace {
                 restores.sync_all_shards().await?;
@@ -124,7 +122,7 @@ impl<'a> Planner<'a> {
             .filter(|_| topic.until_deletion && index < topic.topic.config.partitions);
         let source = self.source_of(&request.stream, deletion).await?;
         let mut plan = {
-            let now = self.restores.local.shards.of_stream(&request.target()).view.state.read();
+            let now = self.restores.local.shards.of_stream(&request.target()).local_state();
             match source {
                 Some(Source { time, state }) => Plan::new(&request, time, Some(&state), &now, events)?,
                 None if is_untrim => Plan::new(&request, self.as_of, None, &now, events)?,
@@ -234,20 +232,42 @@ impl<'a> Planner<'a> {
         for Plan { spec, events, .. } in plans {
             let Some(deletion) = deletion_after(events, self.as_of) else { continue };
             let name = StreamRef { tenant: spec.tenant.clone(), name: spec.source_name.clone() };
-            let state = self.restores.local.shards.of_stream(&name).view.state.read();
-            let created = state.term_at(Index::new(spec.source.get())).unwrap_or_default();
-            for (term, window) in state.windows().range(created..) {
-                if window.ended < Some(deletion.time) {
-                    by_window.insert((state.shard(), *term), window.refused);
-                }
-            }
+            let query = RejectedRescues { stream: spec.source, before: deletion.time };
+            by_window.extend(self.restores.local.shards.query(&name, query));
         }
         by_window.values().sum()
     }
 
     fn has_later_records(&self, stream: &StreamRef) -> bool {
-        let state = self.restores.local.shards.of_stream(stream).view.state.read();
-        state.find(&stream.tenant, &stream.name).is_some_and(|(_, found)| found.last_append > self.as_of)
+        self.restores.local.shards.query(stream, BoundsOf).is_some_and(|found| found.last_append > self.as_of)
+    }
+}
+
+/// The journal's events of a name, newest first.
+struct EventsOf<'a>(&'a StreamRef);
+
+impl StreamQuery for EventsOf<'_> {
+    type Response = Vec<Event>;
+
+    fn evaluate(&self, state: &ShardState, _: &StreamRef) -> Self::Response {
+        let is_own = |event: &&Event| event.name == self.0.name && event.tenant == self.0.tenant;
+        state.journal().events().filter(is_own).cloned().collect()
+    }
+}
+
+/// The number of rejected rescues of each provisional window that may have had records of `stream`, and ended before `before`.
+struct RejectedRescues {
+    stream: StreamId,
+    before: HybridTime,
+}
+
+impl StreamQuery for RejectedRescues {
+    type Response = Vec<((ShardId, Term), u64)>;
+
+    fn evaluate(&self, state: &ShardState, _: &StreamRef) -> Self::Response {
+        let created = state.term_at(Index::new(self.stream.get())).unwrap_or_default();
+        let ended = state.windows().range(created..).filter(|(_, window)| window.ended < Some(self.before));
+        ended.map(|(term, window)| ((state.shard(), *term), window.refused)).collect()
     }
 }
 

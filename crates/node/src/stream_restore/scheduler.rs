@@ -78,7 +78,7 @@ impl Scheduler {
 
     /// Returns when the shard has no job.
     async fn run_jobs(&mut self) {
-        while !self.shard.view.state.read().restores().jobs().is_empty() {
+        while !self.shard.local_state().restores().jobs().is_empty() {
             let Some(copy) = self.next_job() else {
                 sleep(POLL_INTERVAL).await;
                 continue;
@@ -107,7 +107,7 @@ impl Scheduler {
             self.jobs.clear();
             return None;
         }
-        let state = self.shard.view.state.read();
+        let state = self.shard.local_state();
         let now = Instant::now();
         let jobs = state.restores().jobs();
         self.jobs.retain(|copy, _| jobs.contains_key(copy));
@@ -116,7 +116,7 @@ impl Scheduler {
     }
 
     async fn take_turn(&mut self, copy: StreamId) -> Result<Turn> {
-        let spec = self.shard.view.state.read().restores().jobs().get(&copy).map(|job| job.spec.clone());
+        let spec = self.shard.local_state().restores().jobs().get(&copy).map(|job| job.spec.clone());
         let Some(spec) = spec else { return Ok(Turn::Paused) };
         let job = self.jobs.entry(copy).or_insert_with(|| JobState {
             pace: Pace::new(
@@ -170,7 +170,7 @@ impl Scheduler {
     }
 
     async fn finish(&self, copy: StreamId) -> Result<()> {
-        let Some(restore) = describe_running(&self.shard.view.state.read(), copy) else { return Ok(()) };
+        let Some(restore) = describe_running(&self.shard.local_state(), copy) else { return Ok(()) };
         let stream = &restore.stream;
         let result = self.commit(RestoreOp::Finish(copy), stream).await;
         let failure = result.as_ref().err().map(|error| error.code);
@@ -194,7 +194,7 @@ impl Scheduler {
 
     /// Delays the job's next turn, and reports an error that won't go away by itself.
     async fn note_failure(&mut self, copy: StreamId, error: &Error) {
-        let restore = describe_running(&self.shard.view.state.read(), copy);
+        let restore = describe_running(&self.shard.local_state(), copy);
         let Some((job, restore)) = self.jobs.get_mut(&copy).zip(restore) else { return };
         let failing_for = job.failing_since.get_or_insert_with(Instant::now).elapsed();
         job.pace.resume_at = Instant::now() + failing_for.clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
@@ -225,7 +225,7 @@ fn share_of_rate(spec: &RestoreSpec, shards: u16) -> Option<NonZeroU64> {
 
 /// Waits until the job has ended, or another node leads the shard.
 async fn interrupted(shard: &Shard, copy: StreamId) {
-    while shard.is_leader() && shard.view.state.read().restores().jobs().contains_key(&copy) {
+    while shard.is_leader() && shard.local_state().restores().jobs().contains_key(&copy) {
         sleep(POLL_INTERVAL).await;
     }
 }
@@ -234,15 +234,8 @@ async fn interrupted(shard: &Shard, copy: StreamId) {
 async fn renew_holds(restores: &StreamRestores, shard: &Shard) {
     loop {
         sleep(HOLD_CHECK_INTERVAL).await;
-        let holds: BTreeSet<_> = shard
-            .view
-            .state
-            .read()
-            .restores()
-            .jobs()
-            .values()
-            .filter_map(|job| job.spec.hold.clone())
-            .collect();
+        let holds: BTreeSet<_> =
+            shard.local_state().restores().jobs().values().filter_map(|job| job.spec.hold.clone()).collect();
         for (branch, id) in holds {
             if shard.is_leader()
                 && let Err(error) = restores.holds.renew(branch, id).await

@@ -117,7 +117,8 @@ async fn find_missing(
     for shard in restores.local.shards.every_data_shard() {
         let source = Source { time, state: restores.reads.as_of.state_as_of(shard, time).await? };
         let is_missing = |name: &StreamName| {
-            deleted.contains_key(name) || shard.view.state.read().stream_id(tenant, name).is_none()
+            deleted.contains_key(name)
+                || !restores.exists(&StreamRef { tenant: tenant.clone(), name: name.clone() })
         };
         let past = source
             .state

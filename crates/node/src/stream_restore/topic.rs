@@ -12,15 +12,18 @@ use std::ops::Range;
 use std::time::Duration;
 
 use duramen_api::{Code, Error, Result, StreamRef, StreamRestore};
+use duramen_state::ShardState;
 use duramen_types::kafka::{RestoreTotals, TopicRestore};
-use duramen_types::{ControlOp, Offset, RestoreOp, RestoreSpec, RestoreState, StreamId};
+use duramen_types::{ControlOp, Index, Offset, RestoreOp, RestoreSpec, RestoreState, StreamId};
 use futures::future::{BoxFuture, join_all};
 
+use super::StreamRestores;
 use super::copier::{Pace, Turn, archive_is_lagging};
 use super::keep_new::NewRecords;
 use super::planner::Planner;
-use super::{StreamRestores, describe_running};
-use crate::stream_history::replaced_offsets;
+use crate::query::stream::{RunningJob, RunningRestore};
+use crate::query::{ShardQuery, StreamQuery};
+use crate::stream_history::{describe_job, replaced_offsets};
 
 /// How long a turn waits for the archive before it fails.
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -66,10 +69,9 @@ impl<'a> Partitions<'a> {
 
     /// Like [`Self::of`], for a running job in this node's replica.
     pub(super) fn of_job(restores: &'a StreamRestores, stream: &StreamRef, id: StreamId) -> Option<Self> {
-        Self::of(
-            restores,
-            &restores.local.shards.of_stream(stream).view.state.read().restores().jobs().get(&id)?.spec,
-        )
+        let running =
+            restores.local.shards.query(stream, RunningRestore).filter(|running| running.copy == id)?;
+        Self::of(restores, &running.job.spec)
     }
 
     fn target(&self, index: u32) -> StreamRef {
@@ -78,16 +80,14 @@ impl<'a> Partitions<'a> {
 
     /// A partition's running job in this node's replica.
     fn job(&self, index: u32) -> Option<PartitionJob> {
-        let target = self.target(index);
-        let state = self.restores.local.shards.of_stream(&target).view.state.read();
-        let copy = state.restores().of_name(&target.tenant, &target.name)?;
-        let job = state.restores().jobs().get(&copy)?;
+        let RunningJob { copy, job, tail } =
+            self.restores.local.shards.query(&self.target(index), RunningRestore)?;
         Some(PartitionJob {
             copy,
             parent: job.spec.topic.as_ref()?.parent.unwrap_or(copy),
-            restore: describe_running(&state, copy)?,
+            restore: describe_job(copy, &job, tail),
             source_end: job.spec.end,
-            tail: state.stream(copy)?.next,
+            tail,
             live: job.spec.live,
             replaced: replaced_offsets(&job.spec, job.live_first..job.live_tail),
         })
@@ -189,7 +189,9 @@ impl<'a> Partitions<'a> {
             .collect();
         let uploads: Vec<_> = shards
             .values()
-            .map(|shard| cluster.wait_until_archived(shard, shard.view.state.read().user_end()))
+            .map(|shard| {
+                cluster.wait_until_archived(shard, self.restores.local.shards.query_shard(shard.id, UserEnd))
+            })
             .collect();
         tokio::time::timeout(ARCHIVE_TIMEOUT, join_all(uploads))
             .await
@@ -224,13 +226,36 @@ pub(super) async fn is_orphan(restores: &StreamRestores, spec: &RestoreSpec) -> 
     else {
         return Ok(false);
     };
-    let shard = restores.local.shards.of_stream(&StreamRef { tenant: spec.tenant.clone(), name });
-    let is_gone = || !shard.view.state.read().restores().jobs().contains_key(&parent);
+    let topic = StreamRef { tenant: spec.tenant.clone(), name };
+    let shard = restores.local.shards.of_stream(&topic);
+    let is_gone = || !restores.local.shards.query(&topic, HasJob(parent));
     if !is_gone() {
         return Ok(false);
     }
     restores.cluster.read_barrier(shard).await?;
     Ok(is_gone())
+}
+
+/// Whether the job with this id is running.
+struct HasJob(StreamId);
+
+impl StreamQuery for HasJob {
+    type Response = bool;
+
+    fn evaluate(&self, state: &ShardState, _: &StreamRef) -> Self::Response {
+        state.restores().jobs().contains_key(&self.0)
+    }
+}
+
+/// The index after the last entry that users caused.
+struct UserEnd;
+
+impl ShardQuery for UserEnd {
+    type Response = Index;
+
+    fn evaluate(&self, state: &ShardState) -> Self::Response {
+        state.user_end()
+    }
 }
 
 /// Commits the steps concurrently. A step of a job that has ended meanwhile is a transient failure.

@@ -16,6 +16,7 @@ use super::{ErrorCode, KafkaResult, Setting, SettingChange, settings};
 use crate::access_control::Access;
 use crate::catalog::CONFIGURE_ATTEMPTS;
 use crate::errors::reject_system_stream;
+use crate::query::stream::{LiveId, StoredTopic};
 
 /// The first bytes of every topic id. They keep it apart from the ids that Kafka reserves.
 const TOPIC_ID_PREFIX: u64 = u64::from_be_bytes(*b"topic\0\0\0");
@@ -99,7 +100,7 @@ impl Topics {
         }
         self.directory.catalog.check_tenant(&name.tenant).await?;
         self.directory.cluster.read_barrier(shard).await?;
-        if shard.view.state.read().stream_id(&name.tenant, &name.name).is_some() {
+        if self.directory.local.shards.query(name, LiveId).is_some() {
             return Err(ErrorCode::TopicAlreadyExists.with(format!("topic {name} already exists")));
         }
         let _reservation = self.access.quotas.reserve_streams(&name.tenant, partitions).await?;
@@ -183,7 +184,7 @@ impl Topics {
     async fn forget_size_setting(&self, name: &StreamRef, bytes: u64) -> Result<()> {
         let (shard, stream, config) =
             self.directory.catalog.locate(name, |found| found.config.clone()).await?;
-        let stored = shard.view.state.read().kafka().topics.get(stream).cloned();
+        let stored = self.directory.local.shards.query(name, StoredTopic(stream));
         if let Some(Topic { version, config: mut topic, .. }) = stored
             && !name.name.is_system()
             && topic.settings.remove(RETENTION_BYTES).is_some_and(|value| value.parse() == Ok(bytes))

@@ -4,47 +4,63 @@ use std::collections::BTreeSet;
 
 use bytes::Buf as _;
 use duramen_api::StreamRef;
-use duramen_state::StoredGroup;
+use duramen_state::{ShardState, StoredGroup};
 use duramen_types::kafka::{GroupId, GroupMember, Membership};
 use duramen_types::{CursorName, StreamName};
 
 use super::lookup::{Directory, Partition};
-use super::past::View;
+use crate::query::ShardQuery;
+use crate::query::stream::{CursorOffsets, TopicOf};
 
 /// A stored group whose members subscribe to the topic, according to this node's replicas.
 pub(crate) fn subscribed_group(directory: &Directory, topic: &StreamRef) -> Option<GroupId> {
     // A restored shard is about to drop its members.
     let mut shards =
         directory.local.shards.every_data_shard().iter().filter(|shard| shard.view.pending_epoch().is_none());
-    let subscribes = |(id, group): &(&GroupId, &StoredGroup)| {
-        id.tenant == topic.tenant && topics_of(&group.membership).contains(&topic.name)
-    };
-    shards.find_map(|shard| Some(shard.view.state.read().kafka().groups.iter().find(subscribes)?.0.clone()))
+    shards.find_map(|shard| directory.local.shards.query_shard(shard.id, Subscriber(topic)))
 }
 
 /// The stored groups that subscribe to the topic, or that have an offset in it.
 pub(crate) fn consuming_groups(directory: &Directory, topic: &StreamRef) -> BTreeSet<CursorName> {
-    let count = directory.lookup(&View::Live).local_topic(topic, |_, _, topic| topic.config.partitions);
-    let mut cursors = BTreeSet::new();
-    for index in 0..count.unwrap_or_default() {
-        let partition = Partition::new(topic, index).stream;
-        if let Some((_, stream)) =
-            directory.shard(&partition).view.state.read().find(&partition.tenant, &partition.name)
-        {
-            cursors.extend(stream.cursors.keys().cloned());
-        }
+    let shards = &directory.local.shards;
+    let count = shards.query(topic, TopicOf).map_or(0, |found| found.config.partitions);
+    let partitions = (0..count).map(|index| Partition::new(topic, index).stream);
+    let cursors =
+        partitions.flat_map(|partition| shards.query(&partition, CursorOffsets).into_keys()).collect();
+    shards.query_data_shards(Consumers { topic, cursors: &cursors }).flatten().collect()
+}
+
+/// A group whose members subscribe to the topic.
+struct Subscriber<'a>(&'a StreamRef);
+
+impl ShardQuery for Subscriber<'_> {
+    type Response = Option<GroupId>;
+
+    fn evaluate(&self, state: &ShardState) -> Self::Response {
+        let mut groups = state.kafka().groups.iter().filter(|(id, _)| id.tenant == self.0.tenant);
+        groups
+            .find(|(_, group)| topics_of(&group.membership).contains(&self.0.name))
+            .map(|(id, _)| id.clone())
     }
-    let mut names = BTreeSet::new();
-    for shard in directory.local.shards.every_data_shard() {
-        let state = shard.view.state.read();
-        for (id, group) in state.kafka().groups.iter().filter(|(id, _)| id.tenant == topic.tenant) {
-            let has_offset = group.topics.contains(&topic.name) && cursors.contains(&id.name);
-            if has_offset || topics_of(&group.membership).contains(&topic.name) {
-                names.insert(id.name.clone());
-            }
-        }
+}
+
+/// The groups that subscribe to the topic, or that own one of its `cursors`.
+struct Consumers<'a> {
+    topic: &'a StreamRef,
+    cursors: &'a BTreeSet<CursorName>,
+}
+
+impl ShardQuery for Consumers<'_> {
+    type Response = Vec<CursorName>;
+
+    fn evaluate(&self, state: &ShardState) -> Self::Response {
+        let StreamRef { tenant, name } = self.topic;
+        let consumes = |(id, group): &(&GroupId, &StoredGroup)| {
+            let has_offset = group.topics.contains(name) && self.cursors.contains(&id.name);
+            id.tenant == *tenant && (has_offset || topics_of(&group.membership).contains(name))
+        };
+        state.kafka().groups.iter().filter(consumes).map(|(id, _)| id.name.clone()).collect()
     }
-    names
 }
 
 pub(crate) fn topics_of(membership: &Membership) -> BTreeSet<StreamName> {

@@ -19,6 +19,7 @@ use crate::catalog::Catalog;
 use crate::cluster::Cluster;
 use crate::errors::restoring;
 use crate::local::LocalNode;
+use crate::query::stream::RunningRestore;
 
 /// The internal topic in which Kafka stores offsets. Some clients and tools expect it, so it appears as an empty, read-only topic.
 pub(crate) const OFFSETS_TOPIC: &str = "__consumer_offsets";
@@ -62,7 +63,7 @@ impl Located {
         if self.id == StreamId::ZERO {
             return Some(self.tail);
         }
-        Some(self.shard.view.state.read().stream(self.id)?.next)
+        Some(self.shard.local_state().stream(self.id)?.next)
     }
 
     /// The latest epoch that is not after a client's `epoch`, and the offset up to which that client's records are the partition's.
@@ -71,7 +72,7 @@ impl Located {
         // A discarded epoch may have begun at any offset, for example with a new topic of the same name.
         let is_discarded = known != epoch
             && epoch < self.epochs.current()
-            && !self.shard.view.state.read().has_begun_epoch(self.id, epoch);
+            && !self.shard.local_state().has_begun_epoch(self.id, epoch);
         (known, if is_discarded { end.min(self.first) } else { end })
     }
 
@@ -82,7 +83,7 @@ impl Located {
         if end >= self.first {
             return (known, end);
         }
-        let state = self.shard.view.state.read();
+        let state = self.shard.local_state();
         let restore = state.journal().restore_of(self.id).filter(|job| job.spec.mode != RestoreMode::Untrim);
         (known, restore.map_or(end, |job| end.max(job.spec.first)))
     }
@@ -290,21 +291,16 @@ impl Lookup<'_> {
             return Ok(());
         }
         self.require(self.directory.shard(&partition.topic)).await?;
-        match self.running_restore(&partition.topic, |job| Some(job.started)) == version {
+        match self.running_restore(&partition.topic).map(|job| job.started) == version {
             true => Err(restoring(&partition.topic).into()),
             false => Ok(()),
         }
     }
 
-    /// Looks at the job that is restoring a topic of the present, in this node's replica.
-    pub(crate) fn running_restore<T>(
-        &self,
-        topic: &StreamRef,
-        look: impl FnOnce(&Restore) -> Option<T>,
-    ) -> Option<T> {
-        let state = self.directory.shard(topic).view.state.read();
-        let copy = state.restores().of_name(&topic.tenant, &topic.name).filter(|_| self.view.is_live())?;
-        look(state.restores().jobs().get(&copy)?)
+    /// The job that is restoring a topic of the present.
+    pub(crate) fn running_restore(&self, topic: &StreamRef) -> Option<Restore> {
+        let running = self.directory.local.shards.query(topic, RunningRestore);
+        running.filter(|_| self.view.is_live()).map(|running| running.job)
     }
 
     /// Finds a partition that this node leads. It needs a read barrier only if the partition seems to be missing.

@@ -45,7 +45,7 @@ async fn reconcile_topics(directory: &Directory) {
 
 /// The shard's topics and tombstones whose version is not in `done`. Outdated versions are removed from `done`.
 fn unreconciled(shard: &Shard, done: &mut BTreeSet<HybridTime>) -> Vec<(HybridTime, StreamRef)> {
-    let state = shard.view.state.read();
+    let state = shard.local_state();
     let known = std::mem::take(done);
     let mut due = Vec::new();
     let topics = &state.kafka().topics;

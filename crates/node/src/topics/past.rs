@@ -33,7 +33,7 @@ pub(crate) enum View {
 impl View {
     pub(crate) fn read<T>(&self, shard: &Shard, look: impl FnOnce(&ShardState) -> T) -> T {
         match self {
-            Self::Live => look(&shard.view.state.read()),
+            Self::Live => look(&shard.local_state()),
             Self::Past(states) => look(states.get(&shard.id).expect("a view has every data shard")),
         }
     }

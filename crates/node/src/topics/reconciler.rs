@@ -6,12 +6,12 @@
 use duramen_api::StreamRef;
 use duramen_state::ShardState;
 use duramen_types::kafka::{KafkaOp, Topic};
-use duramen_types::{FeatureLevel, HybridTime, Offset, StreamConfig};
+use duramen_types::{FeatureLevel, HybridTime, Offset, StreamConfig, StreamId};
 use futures::future::{BoxFuture, join_all};
 
 use super::KafkaResult;
 use super::lookup::{Directory, Partition};
-use super::past::View;
+use crate::query::{ShardQuery, StreamQuery};
 
 /// The number of partitions that are changed at once, so that a large topic doesn't delay other writers for long.
 const CONCURRENCY: usize = 64;
@@ -44,23 +44,11 @@ impl Target {
         is_due.then_some(Self { topic, tombstone: tombstone.cloned(), version, partitions })
     }
 
-    /// The targets of the live topics whose partition 0 is in this shard.
-    fn all(state: &ShardState) -> Vec<(StreamRef, Self)> {
-        let streams = state.kafka().topics.stored().keys().filter_map(|id| state.stream(*id));
-        streams
-            .map(|stream| StreamRef { tenant: stream.tenant.clone(), name: stream.name.clone() })
-            .filter_map(|name| Self::of(state, &name).map(|target| (name, target)))
-            .collect()
-    }
-
     /// The operations that bring one partition up to date, in order.
     fn steps(&self, directory: &Directory, partition: &Partition) -> Vec<KafkaOp> {
         let StreamRef { tenant, name } = partition.stream.clone();
         let wanted = self.topic.clone().filter(|(topic, _)| partition.index < topic.config.partitions);
-        let existing = View::Live.read(directory.shard(&partition.stream), |state| {
-            let (id, stream) = state.find(&tenant, &name)?;
-            Some((id, state.kafka().topics.of(id, stream).into_owned(), stream.next > Offset::ZERO))
-        });
+        let existing = directory.local.shards.query(&partition.stream, ExistingPartition);
         let mut steps = Vec::new();
         if let Some((stream, found, has_records)) = existing {
             if found.version >= self.version {
@@ -83,14 +71,61 @@ impl Target {
 
     /// Whether the topic that a leftover belongs to was deleted. Otherwise a cluster restore has merely lost its description.
     fn has_deleted(&self, directory: &Directory, partition: &Partition, leftover: &Topic) -> bool {
-        let StreamRef { tenant, name } = &partition.topic;
         let has_tombstone = self.tombstone.as_ref().is_some_and(|tombstone| {
             partition.index < tombstone.config.partitions && leftover.version < tombstone.version
         });
-        let state = directory.shard(&partition.topic).view.state.read();
-        has_tombstone
-            || state.journal().has_version(tenant, name, leftover.version)
-            || state.journal().has_deleted_version(tenant, name, leftover.version)
+        has_tombstone || directory.local.shards.query(&partition.topic, KnowsVersion(leftover.version))
+    }
+}
+
+/// The target of one topic, unless there is nothing to do.
+struct TargetOf;
+
+impl StreamQuery for TargetOf {
+    type Response = Option<Target>;
+
+    fn evaluate(&self, state: &ShardState, stream: &StreamRef) -> Self::Response {
+        Target::of(state, stream)
+    }
+}
+
+/// The targets of the live topics whose partition 0 is in the shard.
+struct AllTargets;
+
+impl ShardQuery for AllTargets {
+    type Response = Vec<(StreamRef, Target)>;
+
+    fn evaluate(&self, state: &ShardState) -> Self::Response {
+        let streams = state.kafka().topics.stored().keys().filter_map(|id| state.stream(*id));
+        streams
+            .map(|stream| StreamRef { tenant: stream.tenant.clone(), name: stream.name.clone() })
+            .filter_map(|name| Target::of(state, &name).map(|target| (name, target)))
+            .collect()
+    }
+}
+
+/// A partition's id and topic, and whether it has ever had records.
+struct ExistingPartition;
+
+impl StreamQuery for ExistingPartition {
+    type Response = Option<(StreamId, Topic, bool)>;
+
+    fn evaluate(&self, state: &ShardState, stream: &StreamRef) -> Self::Response {
+        let (id, found) = state.find(&stream.tenant, &stream.name)?;
+        Some((id, state.kafka().topics.of(id, found).into_owned(), found.next > Offset::ZERO))
+    }
+}
+
+/// Whether the journal shows that the topic has had this version.
+struct KnowsVersion(HybridTime);
+
+impl StreamQuery for KnowsVersion {
+    type Response = bool;
+
+    fn evaluate(&self, state: &ShardState, stream: &StreamRef) -> Self::Response {
+        let StreamRef { tenant, name } = stream;
+        state.journal().has_version(tenant, name, self.0)
+            || state.journal().has_deleted_version(tenant, name, self.0)
     }
 }
 
@@ -102,7 +137,7 @@ pub(crate) fn reconcile<'a>(
     name: &'a StreamRef,
 ) -> BoxFuture<'a, KafkaResult<bool>> {
     Box::pin(async move {
-        let Some(target) = Target::of(&directory.shard(name).view.state.read(), name) else {
+        let Some(target) = directory.local.shards.query(name, TargetOf) else {
             return Ok(false);
         };
         let partitions: Vec<_> = (1..target.partitions).map(|index| Partition::new(name, index)).collect();
@@ -156,7 +191,7 @@ pub(crate) fn awaiting_adoption(directory: &Directory) -> Vec<StreamRef> {
     }
     let shards = directory.local.shards.every_data_shard().iter();
     for shard in shards.filter(|shard| shard.view.level() < FeatureLevel::TOPIC_RECOVERY) {
-        let targets = Target::all(&shard.view.state.read());
+        let targets = directory.local.shards.query_shard(shard.id, AllTargets);
         for (name, target) in targets {
             for partition in (1..target.partitions).map(|index| Partition::new(&name, index)) {
                 if matches!(target.steps(directory, &partition)[..], [KafkaOp::AdoptPartition { .. }]) {

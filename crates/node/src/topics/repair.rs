@@ -13,6 +13,8 @@ use futures::future::try_join_all;
 use super::KafkaResult;
 use super::lookup::{Directory, Partition};
 use super::reconciler::reconcile;
+use crate::query::StreamQuery;
+use crate::query::stream::LiveId;
 
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
@@ -58,7 +60,8 @@ async fn repair_all(directory: &Directory) -> KafkaResult<()> {
 async fn scan(directory: &Directory) -> KafkaResult<Vec<Disagreement>> {
     let shards = directory.local.shards.every_data_shard();
     try_join_all(shards.iter().map(|shard| directory.cluster.read_barrier(shard))).await?;
-    let locks: Vec<_> = shards.iter().map(|shard| shard.view.state.read()).collect();
+    // This is no query, because it compares whole states. It runs only after a restore.
+    let locks: Vec<_> = shards.iter().map(|shard| shard.local_state()).collect();
     Ok(find_disagreements(&locks.iter().map(|state| &**state).collect::<Vec<_>>()))
 }
 
@@ -70,10 +73,24 @@ async fn describe(
     config: StreamConfig,
 ) -> KafkaResult<()> {
     let shard = directory.shard(name);
-    let Some(op) = describing_op(&shard.view.state.read(), name, lost, config) else { return Ok(()) };
+    let Some(op) = directory.local.shards.query(name, DescribingOp { lost, config }) else { return Ok(()) };
     directory.catalog.control(shard, op.into(), name).await?;
     tracing::warn!(topic = %name, "recovered the description of a restored topic from its partitions");
     reconcile(directory, name).await.map(drop)
+}
+
+/// The operation that recovers a description.
+struct DescribingOp {
+    lost: Topic,
+    config: StreamConfig,
+}
+
+impl StreamQuery for DescribingOp {
+    type Response = Option<KafkaOp>;
+
+    fn evaluate(&self, state: &ShardState, stream: &StreamRef) -> Self::Response {
+        describing_op(state, stream, self.lost.clone(), self.config.clone())
+    }
 }
 
 /// Returns `None` if a later change has made the description obsolete.
@@ -115,7 +132,7 @@ async fn finish_deletion(
 ) -> KafkaResult<()> {
     for partition in partitions.iter().map(|index| Partition::new(name, *index).stream).collect::<Vec<_>>() {
         let shard = directory.shard(&partition);
-        let Some(stream) = shard.view.state.read().stream_id(&partition.tenant, &partition.name) else {
+        let Some(stream) = directory.local.shards.query(&partition, LiveId) else {
             continue;
         };
         directory
