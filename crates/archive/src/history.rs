@@ -23,9 +23,7 @@ use futures::TryStreamExt as _;
 use futures::stream::BoxStream;
 use tokio::sync::Semaphore;
 
-use crate::{
-    Blocking, Expired, SegmentCache, SegmentIdentity, SegmentIndex, SegmentReader, Store, ViewCursor, ViewRow,
-};
+use crate::{Blocking, Expired, SegmentCache, SegmentReader, Store, ViewCursor, ViewRow};
 
 pub use entries::Entries;
 pub use error::HistoryError;
@@ -142,27 +140,14 @@ impl History {
     ///
     /// Costs at most one request if the directories fit in the first read of the object's tail, and none if they are cached.
     pub async fn open(&self, row: &ViewRow) -> Result<SegmentReader> {
-        let source = source::open(&self.inner, &row.key())?;
+        let source = source::open(&self.inner, row)?;
         let segment = row.row.id;
         if let Some(index) = self.inner.cache.index(segment) {
             return Ok(SegmentReader::new(source, index));
         }
-        let identity = SegmentIdentity {
-            archive: self.inner.archive,
-            branch: row.branch.clone(),
-            shard: row.shard,
-            segment,
-        };
-        let index = SegmentIndex::load(source.as_ref(), row.row.bytes, &identity).await?;
-        let trailer = index.trailer();
-        let stated = (row.row.first, row.row.end, row.row.chain_before, row.row.chain_after);
-        if stated != (trailer.first, trailer.end, trailer.chain_before, trailer.chain_after) {
-            let reason = "the index range or chain values in its trailer don't match its manifest".to_owned();
-            return Err(HistoryError::Inconsistent { object: index.name().to_owned(), reason });
-        }
-        let index = Arc::new(index);
-        self.inner.cache.put_index(segment, Arc::clone(&index));
-        Ok(SegmentReader::new(source, index))
+        let reader = row.open_from(source, self.inner.archive).await?;
+        self.inner.cache.put_index(segment, Arc::clone(reader.index()));
+        Ok(reader)
     }
 }
 

@@ -16,7 +16,7 @@ use tokio::sync::OnceCell;
 
 use crate::{
     Branch, HistoryPoint, Identity, LogOptions, ManifestLog, ObjectKey, Result, SegmentError, SegmentReader,
-    Store, StoreSource,
+    Store,
 };
 
 pub use outline::Outline;
@@ -150,7 +150,7 @@ impl BranchView {
 
     /// Finds a row's segment in the store, and opens it without a cache.
     pub async fn open_segment(&self, row: &ViewRow) -> Result<SegmentReader, SegmentError> {
-        row.open_from(Arc::new(StoreSource::new(self.store(), row.key())), self.identity().archive).await
+        row.open_from(row.source(self.store()), self.identity().archive).await
     }
 
     /// An upper bound for the shard's feature level anywhere in this history. An ancestor may have reached it only after the fork.

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use super::Inner;
-use crate::{FileSource, ObjectKey, RangeSource, SegmentError, StoreSource};
+use crate::{FileSource, ObjectKey, RangeSource, SegmentError, ViewRow};
 
 /// Opens the mirror's copy of an object; `None` if there is no copy. An unreadable copy is an error.
 pub(super) fn open_mirror_copy(inner: &Inner, key: &ObjectKey) -> Result<Option<FileSource>, SegmentError> {
@@ -20,10 +20,10 @@ pub(super) fn open_mirror_copy(inner: &Inner, key: &ObjectKey) -> Result<Option<
     }
 }
 
-/// Opens the source of an object. An unreadable mirror copy is an error, and does not fall back to the store.
-pub(super) fn open(inner: &Inner, key: &ObjectKey) -> Result<Arc<dyn RangeSource>, SegmentError> {
-    if let Some(file) = open_mirror_copy(inner, key)? {
+/// Opens the source of a segment. An unreadable mirror copy is an error, and does not fall back to the store.
+pub(super) fn open(inner: &Inner, row: &ViewRow) -> Result<Arc<dyn RangeSource>, SegmentError> {
+    if let Some(file) = open_mirror_copy(inner, &row.key())? {
         return Ok(Arc::new(file));
     }
-    Ok(Arc::new(StoreSource::new(&inner.store, key.clone())))
+    Ok(row.source(&inner.store))
 }

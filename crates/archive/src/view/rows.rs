@@ -7,7 +7,7 @@ use duramen_types::{ArchiveId, BranchName, HybridTime, Index, ShardId, StreamId}
 use futures::stream::{self, BoxStream, StreamExt as _};
 
 use crate::{Error, HistoryPoint, ObjectKey, Result, RowCursor, Rows, SegmentRow, SnapshotRow};
-use crate::{RangeSource, SegmentError, SegmentIdentity, SegmentReader};
+use crate::{RangeSource, SegmentError, SegmentIdentity, SegmentReader, Store, StoreSource};
 
 /// An immutable view of one shard's whole history on a branch at one moment. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -41,6 +41,11 @@ impl ViewRow {
     /// The key of the segment's object.
     pub fn key(&self) -> ObjectKey {
         self.row.key(&self.branch, self.shard)
+    }
+
+    /// Finds the segment in the store. Every reader that starts from a row gets the segment's bytes here.
+    pub fn source(&self, store: &Store) -> Arc<dyn RangeSource> {
+        Arc::new(StoreSource::new(store, self.key()))
     }
 
     /// Opens the segment from `source`, and checks its trailer against the row.

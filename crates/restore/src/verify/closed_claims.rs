@@ -1,12 +1,9 @@
 //! Checks the claims of closed-timestamp objects against the archived entries.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_archive::{
-    BranchView, Closed, ClosedShard, ObjectKey, SegmentError, ShardView, StoreSource, ViewRow,
-};
+use duramen_archive::{BranchView, Closed, ClosedShard, ObjectKey, SegmentError, ShardView, ViewRow};
 use duramen_text::when;
 use duramen_types::{EntryId, HybridTime, NodeId, ShardId};
 
@@ -136,7 +133,7 @@ impl ClosedClaims {
 
 async fn in_segment(context: &VerifyContext, row: &ViewRow, item: &ClosedShard) -> Result<Option<EntryId>> {
     let found = async {
-        let source = Arc::new(StoreSource::new(&context.store, row.key()));
+        let source = row.source(&context.store);
         let reader = row.open_from(source, context.identity.archive).await?;
         for number in 0..reader.index().entry_pages() {
             for entry in reader.entry_page(number).await? {

@@ -1,8 +1,6 @@
 //! Checks the archive id and shard count in `archive.json` against the other objects.
 
-use std::sync::Arc;
-
-use duramen_archive::{BranchView, ObjectKey, SegmentError, StoreSource};
+use duramen_archive::{BranchView, ObjectKey, SegmentError};
 use duramen_state::ShardState;
 use duramen_types::{ArchiveId, Index, shard_of};
 
@@ -16,7 +14,7 @@ pub(super) async fn check_archive_id(context: &mut VerifyContext, view: &BranchV
     for shard in view.shard_ids() {
         let Ok(rows) = view.readable(shard).await else { continue };
         let Ok(Some(row)) = rows.cursor(Index::ZERO, None).next().await else { continue };
-        let source = Arc::new(StoreSource::new(&context.store, row.key()));
+        let source = row.source(&context.store);
         match row.open_from(source, context.identity.archive).await {
             Ok(_) => return Ok(()),
             Err(SegmentError::Swapped { field: "archive", found, .. }) => others.push(found),

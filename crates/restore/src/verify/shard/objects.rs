@@ -3,9 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use duramen_archive::{
-    Branch, BytesSource, ObjectKey, RangeSource, Snapshot, SnapshotRow, StoreSource, ViewRow,
-};
+use duramen_archive::{Branch, BytesSource, ObjectKey, RangeSource, Snapshot, SnapshotRow, ViewRow};
 use duramen_types::Hash;
 
 use super::ShardWalk;
@@ -31,10 +29,7 @@ impl ShardWalk<'_> {
                     Some(object) => {
                         (object.len() as u64, Arc::new(BytesSource::new(key.to_string(), object)))
                     }
-                    None => (
-                        context.store.size(key).await?,
-                        Arc::new(StoreSource::new(&context.store, key.clone())),
-                    ),
+                    None => (context.store.size(key).await?, row.source(&context.store)),
                 };
                 if length != row.row.bytes {
                     return Ok(Some(length));
@@ -56,7 +51,7 @@ impl ShardWalk<'_> {
                 }
             };
         }
-        let Some((source, hash)) = self.load(key, row.row.bytes, prefetched).await? else { return Ok(false) };
+        let Some((source, hash)) = self.load(key, row, prefetched).await? else { return Ok(false) };
         context.count_object(row.row.bytes);
         if hash != row.row.hash {
             context
@@ -85,9 +80,10 @@ impl ShardWalk<'_> {
     async fn load(
         &self,
         key: &ObjectKey,
-        bytes: u64,
+        row: &ViewRow,
         prefetched: Option<Bytes>,
     ) -> Result<Option<(Arc<dyn RangeSource>, Hash)>> {
+        let bytes = row.row.bytes;
         let context = self.context;
         if bytes <= MAX_IN_MEMORY_BYTES {
             let object = match prefetched {
@@ -111,8 +107,7 @@ impl ShardWalk<'_> {
             hasher.update(&piece);
             at = end;
         }
-        let source = StoreSource::new(&context.store, key.clone());
-        Ok(Some((Arc::new(source), Hash::from_bytes(hasher.finalize().into()))))
+        Ok(Some((row.source(&context.store), Hash::from_bytes(hasher.finalize().into()))))
     }
 
     /// Verifies one snapshot, and compares it with the replayed state if that is available.
