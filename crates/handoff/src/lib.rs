@@ -6,12 +6,16 @@
 //! Every task still has a Tokio task, its *host*, which owns it. Joining, aborting, panics and runtime shutdown therefore work as usual.
 //! The host polls the task whenever no handoff is possible, for example after an I/O event or a timer.
 
+#[cfg(test)]
+mod model;
 mod run_queue;
 mod task;
 #[cfg(test)]
 mod tests;
+mod wake_state;
 
 use std::panic::{AssertUnwindSafe, resume_unwind};
+use std::sync::atomic::AtomicU8;
 
 use futures::FutureExt as _;
 use futures::channel::oneshot;

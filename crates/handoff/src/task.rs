@@ -1,7 +1,6 @@
 //! A future that either its host or the thread that woke it may poll.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
 use std::task::{Context, Waker};
 
 use futures::future::BoxFuture;
@@ -10,15 +9,12 @@ use parking_lot::Mutex;
 use tokio::runtime;
 
 use crate::run_queue::RunQueue;
+use crate::wake_state::WakeState;
 
-const IDLE: u8 = 0;
-const WOKEN: u8 = 1;
-const RUNNING: u8 = 2;
-
-/// Invariant: if the state is exactly `WOKEN`, the task is in a run queue or its host has been woken.
+/// Invariant: a woken task that no thread is polling is in a run queue, or its host has been woken.
 pub(crate) struct Task {
     pub(crate) runtime: runtime::Id,
-    state: AtomicU8,
+    state: WakeState,
     /// `None` once it has finished or was aborted.
     future: Mutex<Option<BoxFuture<'static, ()>>>,
     host: AtomicWaker,
@@ -27,14 +23,14 @@ pub(crate) struct Task {
 impl Task {
     /// Polls the future, if it was woken and no other thread is polling it.
     pub(crate) fn run(self: &Arc<Self>) {
-        if self.state.compare_exchange(WOKEN, RUNNING, Ordering::AcqRel, Ordering::Acquire).is_err() {
+        if !self.state.begin_poll() {
             return;
         }
         let waker = waker_ref(self);
         self.future
             .lock()
             .take_if(|future| future.as_mut().poll(&mut Context::from_waker(&waker)).is_ready());
-        if self.state.fetch_and(!RUNNING, Ordering::AcqRel) & WOKEN != 0 {
+        if self.state.end_poll() {
             self.schedule();
         }
     }
@@ -52,7 +48,7 @@ impl Task {
 
 impl ArcWake for Task {
     fn wake_by_ref(task: &Arc<Self>) {
-        if task.state.fetch_or(WOKEN, Ordering::AcqRel) == IDLE {
+        if task.state.wake() {
             task.schedule();
         }
     }
@@ -63,7 +59,7 @@ pub(crate) struct Host(Arc<Task>);
 
 impl Host {
     pub(crate) fn new(runtime: runtime::Id, future: BoxFuture<'static, ()>) -> Self {
-        let state = AtomicU8::new(WOKEN);
+        let state = WakeState::new();
         let future = Mutex::new(Some(future));
         Self(Arc::new(Task { runtime, state, future, host: AtomicWaker::new() }))
     }
