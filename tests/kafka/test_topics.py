@@ -6,7 +6,7 @@ from codes import rejected
 from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
 from node import Node
 from processes import DEADLINE_SECONDS, wait_until_equal
-from raw import EARLIEST, RawClient
+from raw import EARLIEST, TOPIC_RESOURCE, RawClient
 
 
 def test_settings_read_back_as_set(node, client, topic):
@@ -21,6 +21,16 @@ def test_settings_read_back_as_set(node, client, topic):
     assert client.settings(topic).items() >= (settings | {"retention.ms": "-1", "compression.type": "zstd"}).items()
     with rejected(codes.INVALID_CONFIG):
         client.configure(topic, {"no.such.setting": "1"})
+
+
+def test_settings_without_an_effect_are_reported(node, client, topic):
+    client.create(topic)
+    client.configure(topic, {"retention.ms": "60000", "min.insync.replicas": "2"})
+    [warning] = [line for line in node.log.read_text().splitlines() if "WARN" in line and topic in line]
+    assert "min.insync.replicas" in warning and "retention.ms" not in warning
+    resource = {"resource_type": TOPIC_RESOURCE, "resource_name": topic, "configuration_keys": ["retention.ms", "min.insync.replicas"]}
+    [described] = client.call("DescribeConfigs", 4, resources=[resource], include_documentation=True).results
+    assert {config.name: bool(config.documentation) for config in described.configs} == {"min.insync.replicas": True, "retention.ms": False}
 
 
 def test_schema_registry_check_passes_on_its_second_start(tmp_path):

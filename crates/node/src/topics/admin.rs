@@ -106,6 +106,7 @@ impl Topics {
         let _reservation = self.access.quotas.reserve_streams(&name.tenant, partitions).await?;
         let mut info = self.info(Uuid::nil(), &topic, &config);
         if !new.dry_run {
+            settings::warn_of_ignored(name, &Default::default(), &topic.settings);
             let op =
                 KafkaOp::CreateTopic { tenant: name.tenant.clone(), name: name.name.clone(), config, topic };
             let (outcome, _) = self.directory.catalog.control(shard, op.into(), name).await?;
@@ -163,6 +164,7 @@ impl Topics {
         if change.dry_run || (topic == current && config == expected) {
             return Ok(false);
         }
+        settings::warn_of_ignored(name, &current.settings, &topic.settings);
         let op = KafkaOp::ConfigureTopic { stream, version, config, expected, topic };
         self.directory.catalog.control(shard, op.into(), name).await?;
         self.propagate(name).await;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use duramen_api::StreamRef;
 use duramen_types::kafka::TopicConfig;
 use duramen_types::{StreamConfig, TimestampPolicy};
 
@@ -16,6 +17,10 @@ const CREATE_TIME: &str = "CreateTime";
 const LOG_APPEND_TIME: &str = "LogAppendTime";
 /// Every partition has a copy of the settings.
 const MAX_VALUE_BYTES: usize = 1024;
+
+/// The settings that change a topic's behaviour. The others are only stored and reported.
+const EFFECTIVE: [&str; 5] =
+    ["cleanup.policy", MAX_MESSAGE_BYTES, TIMESTAMP_TYPE, RETENTION_BYTES, RETENTION_MS];
 
 /// Each setting's name, valid values and default. A setting that Kafka 4 has removed has no default, and is reported only if it is set.
 const DEFINITIONS: &[(&str, Rule, Option<&str>)] = &[
@@ -135,6 +140,13 @@ pub struct Setting {
     pub is_default: bool,
 }
 
+impl Setting {
+    /// Whether this is a topic setting that is only stored and reported.
+    pub fn has_no_effect(&self) -> bool {
+        DEFINITIONS.iter().any(|(name, ..)| *name == self.name) && !EFFECTIVE.contains(&self.name)
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SettingChange {
@@ -185,6 +197,16 @@ pub(super) fn change(values: &mut Values, name: &str, change: &SettingChange) ->
     }
     values.insert(name.to_owned(), value);
     Ok(())
+}
+
+/// Logs the settings without an effect that a change has set. The Kafka protocol has no way to warn the client.
+pub(super) fn warn_of_ignored(topic: &StreamRef, before: &Values, after: &Values) {
+    let changed = after.iter().filter(|(name, value)| before.get(*name) != Some(*value));
+    let settings: Vec<_> =
+        changed.map(|(name, _)| name.as_str()).filter(|name| !EFFECTIVE.contains(name)).collect();
+    if !settings.is_empty() {
+        tracing::warn!(%topic, ?settings, "stored topic settings that have no effect");
+    }
 }
 
 /// `config` with the retention and the timestamp policy that the settings select.

@@ -18,6 +18,7 @@ use super::topics::for_controller;
 const TOPIC_RESOURCE: i8 = 2;
 const BROKER_RESOURCE: i8 = 4;
 const TOPIC_SOURCE: i8 = 1;
+const NO_EFFECT: &str = "Duramen stores and reports this setting, but it has no effect.";
 const DEFAULT_SOURCE: i8 = 5;
 /// The most resources in a request whose response lists all settings of each. That takes about 10 KiB per resource.
 const MAX_RESOURCES: usize = 10_000;
@@ -67,8 +68,11 @@ pub(super) async fn describe(
             .flatten()
             .filter(|setting| keys.is_empty() || keys.iter().any(|key| key == setting.name));
         let configs = selected.map(|setting| {
+            let is_topic = resource.resource_type == TOPIC_RESOURCE;
+            let is_documented = request.include_documentation && is_topic && setting.has_no_effect();
             describe_setting(&setting, request.include_synonyms)
-                .with_read_only(resource.resource_type != TOPIC_RESOURCE)
+                .with_read_only(!is_topic)
+                .with_documentation(is_documented.then(|| NO_EFFECT.into()))
         });
         response
             .with_configs(configs.collect())
@@ -88,7 +92,6 @@ fn describe_setting(setting: &Setting, with_synonyms: bool) -> DescribeConfigsRe
         .with_value(own.value.clone())
         .with_config_source(own.source)
         .with_config_type(setting.kind as i8)
-        .with_documentation(None)
         .with_synonyms(if with_synonyms { vec![own] } else { Vec::new() })
 }
 
