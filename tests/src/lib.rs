@@ -7,6 +7,7 @@
 //! - [`example()`] builds the examples of the workspace's crates and returns the path of one.
 //! - [`Tool`] runs a binary to completion. [`Shell`] runs the commands in a document.
 //! - [`NodeProcess`] is a running `duramen serve` that can be killed, stopped and restarted. Its output is shown when a test panics.
+//! - [`wait_for_cluster_permit()`] limits the number of clusters that run at once.
 //! - [`copy_directory()`] copies a data directory.
 //! - [`Load`] appends numbered records until it is stopped, and tracks which of them must be in the log.
 //! - [`OtherHost`] is a network namespace, from which connections can be left half open.
@@ -20,6 +21,7 @@
 //! with a [`Deadline`]. Servers and processes stop when their handle is dropped, even if the test fails.
 
 mod authority;
+mod clusters;
 mod compat;
 mod copy;
 mod deadline;
@@ -43,6 +45,7 @@ mod small_disk;
 mod tool;
 
 pub use authority::{Authority, Pair};
+pub use clusters::{FAILOVER_LEASE, LEASE, wait_for_cluster_permit};
 #[doc(hidden)]
 pub use compat::pass_over;
 pub use copy::copy_directory;

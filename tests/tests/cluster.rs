@@ -13,7 +13,7 @@ use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use duramen_client::{AppenderOptions, Client, ConnectOptions, ReadOptions};
 use duramen_tests::{
-    Block, Deadline, NodeProcess, NodeSettings, Shell, Tool, free_addresses, shell_blocks, text,
+    Block, Deadline, LEASE, NodeProcess, NodeSettings, Shell, Tool, free_addresses, shell_blocks, text,
 };
 use duramen_types::StreamName;
 use duramen_types::batch::Record;
@@ -33,6 +33,7 @@ impl Cluster {
     }
 
     pub fn with(change: impl Fn(NodeSettings) -> NodeSettings) -> Result<Self> {
+        duramen_tests::wait_for_cluster_permit();
         let directory = tempfile::tempdir()?;
         let addresses = free_addresses::<6>()?.map(|address| address.to_string());
         let (peers, clients) = addresses.split_at(3);
@@ -45,8 +46,7 @@ impl Cluster {
                     .set("listen.peers", &peers[at])
                     .set("listen.clients", &clients[at])
                     .set("cluster.shards", "1")
-                    // Tests share the machine, and its load must not trigger elections.
-                    .set("cluster.lease", "1s")
+                    .set("cluster.lease", LEASE)
                     .set("archive.segment_age", "1s")
                     .set("log.record_limit", "256KiB")
                     .set("log.batch_limit", "512KiB")
@@ -298,12 +298,12 @@ fn free_port_prefix() -> Result<u16> {
 
 /// Runs `setup` and a section of the cluster guide in a new directory, on free ports, and returns its output.
 fn run_guide_section(setup: &[Block], section: &str, block_count: usize) -> Result<String> {
+    duramen_tests::wait_for_cluster_permit();
     let page = text("docs/operations/cluster.md");
     let directory = tempfile::tempdir()?;
     let tens = free_port_prefix()?;
     let mut shell = Shell::new(directory.path())?;
-    // A longer lease keeps a busy machine from looking like a dead node.
-    shell.variable("DURAMEN_CLUSTER__LEASE", "1s").variable("DURAMEN_CLUSTER__SHARDS", "1");
+    shell.variable("DURAMEN_CLUSTER__LEASE", LEASE).variable("DURAMEN_CLUSTER__SHARDS", "1");
     for block in setup {
         shell.block(block);
     }

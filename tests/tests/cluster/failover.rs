@@ -96,7 +96,8 @@ fn shards_led(node: &NodeProcess) -> usize {
 #[test]
 fn repeated_leader_kills_keep_each_record_exactly_once() -> Result<()> {
     let bucket = Bucket::create()?;
-    let lease: String = setting("DURAMEN_TEST_LEASE")?.unwrap_or_else(|| "1s".to_owned());
+    let lease: String =
+        setting("DURAMEN_TEST_LEASE")?.unwrap_or_else(|| duramen_tests::FAILOVER_LEASE.to_owned());
     let mut cluster = Cluster::with(|settings| {
         settings.archive_in(&bucket, "log").set("cluster.shards", "3").set("cluster.lease", &lease)
     })?;

@@ -41,6 +41,9 @@ impl Deployment {
         level: u16,
         authority: Option<&Authority>,
     ) -> Result<Self> {
+        if count > 1 {
+            duramen_tests::wait_for_cluster_permit();
+        }
         let directory = tempfile::tempdir()?;
         let addresses = free_addresses::<6>()?.map(|address| address.to_string());
         let (peers, clients) = addresses.split_at(3);
@@ -50,7 +53,7 @@ impl Deployment {
                 .set("listen.clients", &clients[index])
                 .set("cluster.shards", &DATA_SHARDS.to_string())
                 .set("cluster.level", &level.to_string())
-                .set("cluster.lease", "2s")
+                .set("cluster.lease", duramen_tests::LEASE)
                 .set("log.record_limit", "256KiB")
                 .set("log.batch_limit", "512KiB")
                 .set("wal.segment_size", "1MiB");

@@ -146,13 +146,14 @@ fn wait_for_status(node: &NodeProcess, token: &str, expected: u16) -> Result<()>
 
 /// Starts three nodes that require tokens. The first bootstraps the cluster, which also works without an archive.
 fn cluster_with_tokens(root: &Path, archive: Option<&Path>) -> Result<Vec<NodeProcess>> {
+    duramen_tests::wait_for_cluster_permit();
     let peers = free_addresses::<3>()?.map(|address| address.to_string());
     let start = |at: usize| {
         let settings = NodeSettings::in_directory(&root.join(format!("node-{at}")))
             .set("listen.peers", &peers[at])
             .set("access.tokens", "require")
             .set("cluster.shards", "1")
-            .set("cluster.lease", "1s")
+            .set("cluster.lease", duramen_tests::LEASE)
             .set("archive.segment_age", "10m")
             .set("log.record_limit", "256KiB")
             .set("log.batch_limit", "512KiB")

@@ -22,6 +22,7 @@ fn cluster_of_0_3_0_opens_intact_at_new_addresses() -> Result<()> {
 }
 
 fn check_opens_intact(commit: &str, level: u16) -> Result<()> {
+    duramen_tests::wait_for_cluster_permit();
     let directory = extract(&release(commit).join("cluster.tar.zst"))?;
     let root = directory.path();
     let peers = free_addresses::<3>()?.map(|address| address.to_string());
@@ -30,7 +31,7 @@ fn check_opens_intact(commit: &str, level: u16) -> Result<()> {
             .archive_in_directory(&root.join("archive"))
             .set("cluster.join", &peers.join(","))
             .set("listen.peers", peer)
-            .set("cluster.lease", "2s")
+            .set("cluster.lease", duramen_tests::LEASE)
             .set("access.tokens", "require")
             .set("access.audit_retention", CENTURY)
     });

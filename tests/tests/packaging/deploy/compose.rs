@@ -408,7 +408,8 @@ fn cluster_override_forms_a_three_node_cluster() -> Result<()> {
             published_addresses(if name == "duramen" { &alone[name] } else { &services[name] }, &own);
         let addresses = [shared.as_slice(), &own, &on_host].concat();
         // Tests share the machine, and its load must not trigger elections.
-        let node = node(&environment, &directory.path().join(name), &addresses)?.set("cluster.lease", "1s");
+        let node = node(&environment, &directory.path().join(name), &addresses)?
+            .set("cluster.lease", duramen_tests::LEASE);
         starting.push(std::thread::spawn(|| node.start()));
     }
     let nodes: Vec<_> =

@@ -128,9 +128,7 @@ fn stalled_tailing_readers_use_bounded_memory() -> Result<()> {
         )?;
         readers.push(stream);
     }
-    target.check_neighbour_progress()?;
-    std::thread::sleep(std::time::Duration::from_secs(2));
-    let after = target.peak_memory()?;
+    let after = target.settled_peak_memory()?;
     ensure!(after < before + 200, "100 readers that do not read took {before} to {after} MiB");
     target.check_neighbour_progress()?;
     drop(readers);
@@ -222,9 +220,7 @@ fn reader_permits_bound_the_memory_of_flow_blocked_reads() -> Result<()> {
     let before = target.peak_memory()?;
     let read = || v1::ReadRequest { stream: "large".to_owned(), ..v1::ReadRequest::default() };
     let calls = (0..60).map(|_| runtime.block_on(log.read(read()))).collect::<Result<Vec<_>, _>>()?;
-    std::thread::sleep(std::time::Duration::from_secs(3));
-    target.check_neighbour_progress()?;
-    let after = target.peak_memory()?;
+    let after = target.settled_peak_memory()?;
     ensure!(after < before + 250, "60 reads of 9 MB took {before} to {after} MiB");
     drop(calls);
     target.check_survival(before + 250)
