@@ -4,6 +4,7 @@ mod binding;
 mod error;
 mod history;
 mod joining;
+mod rejection;
 mod rejoin;
 mod status;
 mod storage;
@@ -30,6 +31,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::binding::seed_from_archive;
 pub use self::error::StartError;
+use self::rejection::Rejection;
 pub use self::status::StartupStatus;
 use self::storage::{Opener, PeerPort, Storage};
 use crate::access_control::TokenStore;
@@ -284,8 +286,7 @@ async fn open_directory(
     };
     if port.is_none() && directory.is_member()? {
         if config.wal.fsync == config::Fsync::Interval {
-            let reason = "this data directory belongs to a cluster: set wal.fsync to \"always\"";
-            return Err(StartError::Other(reason.to_owned()));
+            return Err(Rejection::MemberWithoutFsync.into());
         }
         port = Some(network.bind(config.peers_address()).await?);
     }

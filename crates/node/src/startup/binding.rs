@@ -16,6 +16,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::sync::oneshot;
 
 use super::StartError;
+use super::rejection::Rejection;
 use crate::archiving;
 
 /// The archive that a starting node is bound to.
@@ -85,7 +86,7 @@ pub(super) async fn bind(
         }
     };
     if config.archive.key.is_some() && store.key().is_none() {
-        return Err(StartError::Other("archive.key is set, but the supplied store has no key".to_owned()));
+        return Err(Rejection::StoreWithoutKey.into());
     }
     let branch = branch_of(&wanted, &config.archive)?;
     if let Some(archive) =
@@ -102,7 +103,7 @@ pub(super) async fn bind(
                     && member.is_none()
                     && matches!(DeletionMarker::read(&store, &branch).await, Ok(Some(_)))
                 {
-                    return Err(deleted_branch(&branch));
+                    return Err(Rejection::DeletedBranch(branch).into());
                 }
                 note_url(directory, url);
             }
@@ -116,11 +117,9 @@ pub(super) async fn bind(
                 });
             }
             Err(archiving::ClaimError::Archive(error @ duramen_archive::Error::UnknownBranch { .. })) => {
-                return Err(StartError::Other(format!(
-                    "{} refers to a branch that does not exist: {error}. Restore the file from a backup, \
-                     or rebuild the data directory with `duramen-restore hydrate`",
-                    directory.root().join("node.json").display()
-                )));
+                return Err(
+                    Rejection::UnknownBranch { file: directory.root().join("node.json"), error }.into()
+                );
             }
             Err(error) => return Err(error.into()),
         }
@@ -133,12 +132,9 @@ pub(super) async fn bind(
     let report = store.check().await;
     for probe in report.probes {
         if let ProbeOutcome::Failed(reason) = probe.outcome {
-            let message = format!(
-                "cannot use the archive at {}: the check \"{}\" failed: {reason}",
-                store.url(),
-                probe.name
+            return Err(
+                Rejection::UnusableStore { url: Arc::clone(store.url()), probe: probe.name, reason }.into()
             );
-            return Err(StartError::Other(message));
         }
     }
     if known.is_none() && config.cluster.shards.is_none() {
@@ -166,7 +162,7 @@ pub(super) async fn bind(
         }
     }
     if DeletionMarker::read(&store, &branch).await?.is_some() {
-        return Err(deleted_branch(&branch));
+        return Err(Rejection::DeletedBranch(branch).into());
     }
     wanted.archive = Some(identity.archive);
     wanted.branch = Some(branch.to_string());
@@ -190,18 +186,9 @@ async fn check_encryption_level(store: &Store, level: FeatureLevel) -> Result<()
         return Ok(());
     };
     match Identity::open(store).await {
-        Err(duramen_archive::Error::NoArchive { .. }) => {
-            Err(StartError::Other(format!("cannot create an encrypted archive: {too_low}")))
-        }
+        Err(duramen_archive::Error::NoArchive { .. }) => Err(Rejection::EncryptionLevel(too_low).into()),
         opened => Ok(opened.map(drop)?),
     }
-}
-
-fn deleted_branch(branch: &BranchName) -> StartError {
-    StartError::Other(format!(
-        "cannot start a new node on branch {branch}, because the branch is deleted; choose another one with --branch, or run \
-         `duramen-restore branch undelete {branch}`"
-    ))
 }
 
 /// Stores the archive's URL, for the error message of a later start without `archive.url`.
@@ -304,12 +291,7 @@ async fn seed_shard(
     let end = match log.purged {
         Some(purged) => purged.index.next(),
         None if archived == start.end => start.end,
-        None => {
-            return Err(StartError::Other(format!(
-                "shard {shard}: the WAL was lost: it is empty, but this node has archived entries up to \
-                 index {archived}. Rebuild the node in an empty directory with `duramen-restore hydrate`"
-            )));
-        }
+        None => return Err(Rejection::WalLost { shard, archived }.into()),
     };
     let state = match history.state_at(&shard_view, end).await {
         // The local Raft log starts before the retention horizon. Any archived state within that log is a valid start.
@@ -337,7 +319,7 @@ async fn seed_shard(
             let _ = done.send(result);
         }),
     );
-    written.await.map_err(|_| StartError::Other(format!("shard {shard}: the WAL has stopped")))??;
+    written.await.map_err(|_| Rejection::WalStopped(shard))??;
     Ok((shard, state))
 }
 

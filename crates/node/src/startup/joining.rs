@@ -15,6 +15,7 @@ use futures::stream::FuturesUnordered;
 use futures::{Stream, StreamExt as _};
 
 use super::StartError;
+use super::rejection::{Mismatch, Rejection};
 use super::storage::Opener;
 use crate::archiving;
 use crate::cluster::join_addresses;
@@ -154,48 +155,28 @@ async fn check(
     member: &PeerStatus,
     store: Option<&Store>,
 ) -> Result<(), StartError> {
-    let reject = |reason: String| Err(StartError::Other(reason));
-    if let Some(shards) = config.cluster.shards.filter(|shards| *shards != member.shards) {
-        return reject(format!(
-            "the cluster at {at} has {} shards, but cluster.shards is {shards} on this node; remove the setting",
-            member.shards
-        ));
+    let reject = |mismatch| Err(Rejection::Join { at: at.to_owned(), mismatch }.into());
+    if let Some(ours) = config.cluster.shards.filter(|shards| *shards != member.shards) {
+        return reject(Mismatch::Shards { ours, theirs: member.shards });
     }
     match (store, member.archive) {
         (Some(store), Some(theirs)) => {
-            let other = match Identity::open(store).await {
-                Ok(ours) => (ours.archive != theirs).then(|| format!("archive {}", ours.archive)),
-                Err(ArchiveError::NoArchive { .. }) => Some("none".to_owned()),
+            let ours = match Identity::open(store).await {
+                Ok(ours) => Some(ours.archive),
+                Err(ArchiveError::NoArchive { .. }) => None,
                 Err(error) => return Err(error.into()),
             };
-            if let Some(other) = other {
-                return reject(format!(
-                    "the cluster at {at} uses archive {theirs}, but {} contains {other}; set the same \
-                     archive.url on all nodes",
-                    store.url()
-                ));
+            if ours != Some(theirs) {
+                return reject(Mismatch::OtherArchive { url: store.url().clone(), ours, theirs });
             }
         }
-        (None, Some(theirs)) => {
-            return reject(format!(
-                "the cluster at {at} uses archive {theirs}, but this node has no archive; set the same \
-                 archive.url (--archive) as on the other nodes"
-            ));
-        }
-        (Some(_), None) => {
-            return reject(format!(
-                "the cluster at {at} has no archive, but archive.url is set on this node; remove the \
-                 setting, or set it on all nodes"
-            ));
-        }
+        (None, Some(theirs)) => return reject(Mismatch::MissingArchive(theirs)),
+        (Some(_), None) => return reject(Mismatch::UnexpectedArchive),
         (None, None) => {}
     }
     let branch = config.archive.branch.as_ref().map(ToString::to_string);
-    if let Some(branch) = branch.filter(|branch| member.archive.is_some() && *branch != member.branch) {
-        return reject(format!(
-            "the cluster at {at} uses branch {}, but archive.branch is {branch} on this node; remove the setting",
-            member.branch
-        ));
+    if let Some(ours) = branch.filter(|branch| member.archive.is_some() && *branch != member.branch) {
+        return reject(Mismatch::Branch { ours, theirs: member.branch.clone() });
     }
     Ok(())
 }

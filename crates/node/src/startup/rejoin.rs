@@ -18,6 +18,7 @@ use duramen_types::{FeatureLevel, ShardId};
 use duramen_wal::datadir::{DataDir, LOST};
 use futures::future::join_all;
 
+use super::rejection::Rejection;
 use super::{StartError, StartupStatus};
 use crate::cluster::{STATUS_TIMEOUT, is_removal, join_addresses, known_peers, store_fence};
 
@@ -97,11 +98,7 @@ impl<'a> Quarantine<'a> {
         supported: FeatureLevel,
     ) -> Result<(), StartError> {
         if self.addresses().is_empty() {
-            return Err(StartError::Other(format!(
-                "{}. This node belongs to a cluster, but knows no other member. Replace it only if the \
-                 cluster has a majority without it. {REPLACE_ADVICE}. {SALVAGE_ADVICE}",
-                self.corruption
-            )));
+            return Err(Rejection::CorruptWithoutPeers { corruption: self.corruption }.into());
         }
         let pinned = self.directory.pinned_level().unwrap_or(FeatureLevel::BASE);
         let levels = Levels::new(supported, pinned, FeatureLevel::BASE);

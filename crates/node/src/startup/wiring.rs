@@ -14,6 +14,7 @@ use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::StartError;
+use super::rejection::Rejection;
 use crate::access_control::{Access, TokenStore};
 use crate::append::Appends;
 use crate::catalog::Catalog;
@@ -176,18 +177,17 @@ async fn create_default_tenant(local: &LocalNode) -> Result<(), StartError> {
     }
     let (sender, outcome) = oneshot::channel();
     meta.submit(Job::Control(ControlOp::CreateTenant { tenant }, Waiter::for_outcome(sender)));
+    let failed = |reason: &dyn ToString| Rejection::DefaultTenant { reason: reason.to_string() }.into();
     match outcome.await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(NotProposed::Log(error))) => Err(match &*error {
             duramen_wal::Error::DiskFull { dir, available, reserve } => {
                 StartError::NoRoom { dir: dir.clone(), available: *available, reserve: *reserve }
             }
-            error => StartError::Other(format!("failed to create tenant `default`: {error}")),
+            error => failed(error),
         }),
-        Ok(Err(reason)) => Err(StartError::Other(format!("failed to create tenant `default`: {reason}"))),
-        Err(_) => {
-            Err(StartError::Other("failed to create tenant `default`: the meta shard has stopped".to_owned()))
-        }
+        Ok(Err(reason)) => Err(failed(&reason)),
+        Err(_) => Err(failed(&"the meta shard has stopped")),
     }
 }
 
