@@ -78,7 +78,7 @@ fn columns(columns: &[Column], value: &[u8], counters: &mut Counters) -> Vec<Val
     if columns.is_empty() {
         return Vec::new();
     }
-    let Some(document) = str::from_utf8(value).ok().and_then(Document::parse) else {
+    let Some(document) = str::from_utf8(without_registry_prefix(value)).ok().and_then(Document::parse) else {
         counters.not_json += 1;
         return vec![Value::Null; columns.len()];
     };
@@ -90,6 +90,16 @@ fn columns(columns: &[Column], value: &[u8], counters: &mut Counters) -> Vec<Val
         }),
     };
     columns.iter().map(cell).collect()
+}
+
+/// Removes the magic byte and the schema id that a Schema Registry serializer puts before a JSON object.
+///
+/// Other payloads keep the prefix, because a short Avro or Protobuf value can look like a JSON number.
+fn without_registry_prefix(value: &[u8]) -> &[u8] {
+    match value {
+        [0, _, _, _, _, json @ ..] if json.starts_with(b"{") => json,
+        _ => value,
+    }
 }
 
 /// Converts valid JSON text, if it has the column's type.
@@ -135,6 +145,21 @@ mod tests {
             ("1", Boolean, None),
         ] {
             assert_eq!(convert(json, kind), expected, "{json} as {kind}");
+        }
+    }
+
+    #[test]
+    fn json_after_a_schema_registry_prefix_fills_the_columns() {
+        let schema = Schema::parse("columns = [{ name = 'amount', type = 'integer' }]").unwrap();
+        for (value, expected, not_json) in [
+            (&b"\0\0\0\x01\xff{\"amount\":7}"[..], Value::Integer(7), 0),
+            (b"\x01\0\0\0\x01{\"amount\":7}", Value::Null, 1),
+            // This is the Avro encoding of 27.
+            (b"\0\0\0\0\x016", Value::Null, 1),
+        ] {
+            let mut counters = Counters::default();
+            assert_eq!(columns(schema.columns(), value, &mut counters), [expected], "{value:?}");
+            assert_eq!(counters.not_json, not_json, "{value:?}");
         }
     }
 
