@@ -1,12 +1,16 @@
 """`duramenctl stream restore` on a topic with several partitions."""
 
+import json
+
 import codes
 import pytest
 from batches import batch, numbered
 from codes import rejected
 from java_clients import JavaConsumer
 from member import StaticMember
+from node import Node
 from processes import CommandError, wait_until_equal
+from raw import RawClient
 
 PARTITIONS = 4
 
@@ -162,6 +166,11 @@ def test_history_covers_every_partition(node, client, topic):
         client.trim(topic, 3, partition)
     assert "12 records in 4 partitions" in node.ctl("stream", "history", topic)
     [before] = {event["just_before"] for event in node.ctl_json("stream", "history", topic) if event["kind"] == "trimmed"}
+    # The console's "Previous event" goes to this time.
+    timeline = json.loads(node.admin(f"/v1/tenants/default/timeline?stream={topic}"))["events"]
+    [marker] = {event["just_before"] for event in timeline}
+    assert len(timeline) == PARTITIONS
+    assert node.ctl_json("stream", "describe", f"{topic}~{PARTITIONS - 1}", "--as-of", str(marker))[0]["first_readable"] == 0
     node.ctl("stream", "restore", topic, "--untrim", "--as-of", before)
     assert contents(client, topic) == values
 
@@ -184,3 +193,54 @@ def test_right_untrim_follows_a_wrong_one_and_covers_added_partitions(node, clie
     later = fill(client, topic, "later", 1)
     node.ctl("stream", "restore", topic, "--untrim", "--restore-point", "right")
     assert contents(client, topic) == [old + new for old, new in zip(values, later, strict=True)]
+
+
+def test_warnings_cover_the_records_and_cursors_of_every_partition(node, client, topic, group):
+    def warnings(*options):
+        [plan] = node.ctl_json("stream", "restore", topic, "--restore-point", topic, "--dry-run", *options)
+        return plan["warnings"]
+
+    client.create(topic, PARTITIONS)
+    fill(client, topic, "kept", 3)
+    client.commit(f"{group}-behind", topic, 1, 2)
+    client.trim(topic, 2, 2)
+    node.ctl("restore-point", "create", topic)
+    client.trim(topic, 4, 3)
+    client.commit(f"{group}-past", topic, 5, 3)
+    untrim = warnings("--untrim")
+    assert [sum(f"{group}-{name}" in warning for warning in untrim) for name in ("behind", "past")] == [1, 1]
+
+    omitted = sum(map(len, fill(client, topic, "omitted", 10)))
+    client.delete(topic)
+    assert any(f"{omitted} records" in warning for warning in warnings())
+
+
+def test_offset_fetch_returns_the_epoch_of_a_restored_topic(node, client, topic, group):
+    client.create(topic)
+    client.produce(topic, batch(["kept"]))
+    client.delete(topic)
+    node.ctl("stream", "restore", topic)
+    client.produce(topic, batch(["new"]))
+    epoch = client.epoch(topic)
+    client.commit(group, topic, 2, epoch=epoch)
+    [found] = client.call("OffsetFetch", 7, group_id=group, topics=None).topics[0].partitions
+    assert found.committed_leader_epoch == epoch > 1
+
+
+def test_new_restore_options_wait_for_feature_level_3(tmp_path, topic):
+    with Node(tmp_path, {"cluster.level": 2}) as node, RawClient(node.kafka) as client:
+        client.create(topic, PARTITIONS)
+        old = fill(client, topic, "old", 3)
+        node.ctl("restore-point", "create", "good")
+        with pytest.raises(CommandError, match="finalize"):
+            node.ctl("stream", "restore", topic, "--restore-point", "good", "--replace", "--restore-cursors", "--yes")
+        client.delete(topic)
+        client.create(topic)
+        client.produce(topic, batch(["new"]))
+        with pytest.raises(CommandError, match="finalize"):
+            node.ctl("stream", "restore", topic, "--keep-new")
+        assert client.values(topic) == ["new"]
+
+        node.ctl("cluster", "finalize")
+        node.ctl("stream", "restore", topic, "--keep-new")
+        assert sorted(sum(contents(client, topic), [])) == sorted(sum(old, ["new"]))

@@ -31,6 +31,11 @@ pub fn common_tool(name: &str) -> Option<PathBuf> {
     found
 }
 
+/// Whether all of these [common tools](common_tool) are installed. If not, the caller should skip the test.
+pub fn has_tools(names: &[&str]) -> bool {
+    names.iter().all(|name| common_tool(name).is_some())
+}
+
 /// Finds the Python interpreter that has the packages of `tests/tools/requirements.txt`. If it is missing, behaves like [`tool`].
 pub fn python() -> Result<Option<PathBuf>> {
     if needs_full_tier() {

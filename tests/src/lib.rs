@@ -51,7 +51,7 @@ pub use compat::pass_over;
 pub use copy::copy_directory;
 pub use deadline::Deadline;
 pub use duramen_testing::{needs_full_tier, sample, skip};
-pub use external::{common_tool, python, run, tool};
+pub use external::{common_tool, has_tools, python, run, tool};
 pub use identity::{archive_id, cluster_id};
 pub use load::{Load, Written, agent, number_of, numbers};
 pub use node::{NodeProcess, NodeSettings, start_together};

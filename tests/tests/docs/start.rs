@@ -35,6 +35,24 @@ fn readme_session_prints_the_shown_output() -> Result<()> {
 }
 
 #[test]
+fn readme_examples_work_one_after_the_other() -> Result<()> {
+    if !duramen_tests::has_tools(&["kcat"]) {
+        return Ok(());
+    }
+    let page = text("README.md");
+    let mut session = Session::parse(&page)?;
+    for block in shell_blocks(&page, "Use it with Kafka clients") {
+        session.push(&block.commands);
+    }
+    let [kafka] = free_addresses()?;
+    session.replace("127.0.0.1:9092", &kafka.to_string())?;
+    let directory = tempfile::tempdir()?;
+    let outputs = session.run(shell_in(directory.path())?.0)?;
+    ensure!(outputs.last().is_some_and(|output| output.contains("payment 1")), "{outputs:?}");
+    Ok(())
+}
+
+#[test]
 fn quick_start_prints_the_shown_output() -> Result<()> {
     let mut session = Session::parse(&text("docs/start/quickstart.md"))?;
     let directory = tempfile::tempdir()?;
