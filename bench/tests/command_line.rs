@@ -95,6 +95,9 @@ fn closed_stdout_is_not_an_error() -> Result<()> {
 
 #[test]
 fn each_load_is_measured_without_and_with_tls_and_tokens() -> Result<()> {
+    if !duramen_tests::has_tools(&["openssl"]) {
+        return Ok(());
+    }
     let json = tempfile::NamedTempFile::new()?;
     let ran = bench("--no-ceilings --seconds 0.1 --record-bytes 16 tls-and-tokens --json")
         .arg(json.path())

@@ -321,6 +321,9 @@ fn run_guide_section(setup: &[Block], section: &str, block_count: usize) -> Resu
 /// The two examples share a test, because they would pick the same ports if they ran in parallel.
 #[test]
 fn commands_in_cluster_guide_work() -> Result<()> {
+    if !duramen_tests::has_tools(&["openssl"]) {
+        return Ok(());
+    }
     let output = run_guide_section(&[], "Three nodes on one machine", 2)?;
     // `cluster wait-healthy` fails the shell unless the cluster becomes healthy.
     for expected in ["healthy", "one", "two"] {

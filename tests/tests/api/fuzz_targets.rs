@@ -108,6 +108,9 @@ fn runs_without_panic(target: Target, input: &[u8]) -> bool {
 
 #[test]
 fn targets_survive_seed_corpus_and_mutations() -> Result<()> {
+    if !duramen_tests::has_tools(&["perl"]) {
+        return Ok(());
+    }
     // The panic hook below is process-wide. Run in a child process, so that the panics of other tests don't count.
     if std::env::var_os(CHILD_PROCESS_VARIABLE).is_none() {
         let name = std::thread::current().name().context("a test's thread has its name")?.to_owned();

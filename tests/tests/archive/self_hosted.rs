@@ -27,6 +27,9 @@ fn with_tls(bucket: &Bucket, Pair { certificate, key }: &Pair) -> Result<Option<
 
 #[test]
 fn private_ca_is_trusted_through_a_variable_or_the_profile() -> Result<()> {
+    if !duramen_tests::has_tools(&["openssl"]) {
+        return Ok(());
+    }
     let bucket = Bucket::create()?;
     let authority = Authority::new()?;
     let Some((_proxy, url)) = with_tls(&bucket, &authority.for_loopback()?)? else { return Ok(()) };
@@ -43,6 +46,9 @@ fn private_ca_is_trusted_through_a_variable_or_the_profile() -> Result<()> {
 
 #[test]
 fn trusted_self_signed_certificate_needs_name_and_validity() -> Result<()> {
+    if !duramen_tests::has_tools(&["openssl"]) {
+        return Ok(());
+    }
     let bucket = Bucket::create()?;
     let directory = tempfile::tempdir()?;
     let path = |name| directory.path().join(name).display().to_string();
@@ -72,6 +78,9 @@ fn trusted_self_signed_certificate_needs_name_and_validity() -> Result<()> {
 
 #[test]
 fn failing_proxy_is_named_and_no_proxy_bypasses_it() -> Result<()> {
+    if !duramen_tests::has_tools(&["openssl"]) {
+        return Ok(());
+    }
     let bucket = Bucket::create()?;
     let authority = Authority::new()?;
     let Some((_proxy, url)) = with_tls(&bucket, &authority.for_loopback()?)? else { return Ok(()) };

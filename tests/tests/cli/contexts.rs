@@ -35,6 +35,9 @@ impl User {
 
 #[test]
 fn context_supplies_both_ports_token_ca_and_tenant() -> Result<()> {
+    if !duramen_tests::has_tools(&["openssl"]) {
+        return Ok(());
+    }
     let user = User::new()?;
     let directory = tempfile::tempdir()?;
     let authority = Authority::new()?;

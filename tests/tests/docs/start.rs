@@ -54,6 +54,9 @@ fn readme_examples_work_one_after_the_other() -> Result<()> {
 
 #[test]
 fn quick_start_prints_the_shown_output() -> Result<()> {
+    if !duramen_tests::has_tools(&["curl"]) {
+        return Ok(());
+    }
     let mut session = Session::parse(&text("docs/start/quickstart.md"))?;
     let directory = tempfile::tempdir()?;
     let (shell, clients) = shell_in(directory.path())?;

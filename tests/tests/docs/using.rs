@@ -255,6 +255,9 @@ fn rust_examples_behave_as_documented() -> Result<()> {
 
 #[test]
 fn curl_examples_and_read_start_positions_work() -> Result<()> {
+    if !duramen_tests::has_tools(&["curl"]) {
+        return Ok(());
+    }
     let producing = text("docs/develop/producing.md");
     let consuming = text("docs/develop/consuming.md");
     let directory = tempfile::tempdir()?;

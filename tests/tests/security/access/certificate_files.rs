@@ -57,6 +57,9 @@ impl Files {
 
 #[test]
 fn usual_certificate_and_key_files_work() -> Result<()> {
+    if !duramen_tests::has_tools(&["openssl"]) {
+        return Ok(());
+    }
     let files = Files::new()?;
     for script in [
         "{ head -c -1 node.pem; cat middle.pem; } >tls.pem",
@@ -79,6 +82,9 @@ fn usual_certificate_and_key_files_work() -> Result<()> {
 
 #[test]
 fn unusable_files_are_reported_with_cause_and_fix() -> Result<()> {
+    if !duramen_tests::has_tools(&["openssl"]) {
+        return Ok(());
+    }
     let files = Files::new()?;
     assert_eq!(files.warnings(":")?, "");
     for (script, fact) in [
@@ -122,6 +128,9 @@ fn unusable_files_are_reported_with_cause_and_fix() -> Result<()> {
 
 #[test]
 fn keytool_keystore_works_after_the_advised_conversion() -> Result<()> {
+    if !duramen_tests::has_tools(&["openssl"]) {
+        return Ok(());
+    }
     let (Some(_), files) = (tool("keytool")?, Files::new()?) else { return Ok(()) };
     let generate = "keytool -genkeypair -keyalg EC -dname CN=node -ext san=ip:127.0.0.1 -storetype JKS -keystore node.jks \
                     -storepass secret -keypass secret; cp node.jks tls.pem";
@@ -133,6 +142,9 @@ fn keytool_keystore_works_after_the_advised_conversion() -> Result<()> {
 
 #[test]
 fn expired_certificate_degrades_health_until_it_is_renewed() -> Result<()> {
+    if !duramen_tests::has_tools(&["openssl"]) {
+        return Ok(());
+    }
     let files = Files::new()?;
     let expire = "openssl x509 -in node.pem -key node.key -days 0 >tls.pem";
     assert!(files.warnings(expire)?.contains("expired"));
@@ -154,6 +166,9 @@ fn expired_certificate_degrades_health_until_it_is_renewed() -> Result<()> {
 
 #[test]
 fn ctl_finds_tls_settings_in_the_environment_file() -> Result<()> {
+    if !duramen_tests::has_tools(&["openssl"]) {
+        return Ok(());
+    }
     let files = Files::new()?;
     let pair = files.prepare(":")?;
     let (_directory, node) = start_with_tokens(|settings| with_certificate(settings, "listen", &pair))?;

@@ -6,6 +6,9 @@ use super::*;
 
 #[test]
 fn planted_secrets_appear_in_no_output() -> Result<()> {
+    if !duramen_tests::has_tools(&["openssl"]) {
+        return Ok(());
+    }
     let authority = Authority::new()?;
     let bucket = duramen_tests::s3_server()?.bucket()?;
     let pair = authority.for_loopback()?;

@@ -31,8 +31,24 @@ fn loaded_field(certificate: &str) -> String {
     format!(r#""file":"{certificate}""#)
 }
 
+/// The certificate is self-signed and committed, so that TLS is also tested on a machine without `openssl`.
+#[test]
+fn both_ports_serve_clients_that_trust_the_certificate() -> Result<()> {
+    let [certificate, key] = ["pem", "key"]
+        .map(|kind| duramen_tests::workspace().join(format!("tests/tests/golden/tls/loopback.{kind}")));
+    let pair = Pair { certificate: certificate.display().to_string(), key: key.display().to_string() };
+    let (_directory, node) = start_with_tokens(|settings| with_certificate(settings, "listen", &pair))?;
+    trusting(&node, &certificate)?.line("append orders").input("first\n").succeed()?;
+    assert!(trusting(&node, &certificate)?.line("read orders").succeed()?.contains("first"));
+    trusting(&node, &certificate)?.line("status").succeed()?;
+    Tool::ctl(&node)?.line("read orders").fail(1, &[]).map(drop)
+}
+
 #[test]
 fn renewed_certificate_is_served_and_invalid_ones_are_ignored() -> Result<()> {
+    if !duramen_tests::has_tools(&["openssl"]) {
+        return Ok(());
+    }
     let old = Authority::new()?;
     let new = Authority::new()?;
     let mount = tempfile::tempdir()?;
@@ -89,6 +105,9 @@ fn renewed_certificate_is_served_and_invalid_ones_are_ignored() -> Result<()> {
 
 #[test]
 fn peer_port_accepts_only_peer_certificates() -> Result<()> {
+    if !duramen_tests::has_tools(&["openssl"]) {
+        return Ok(());
+    }
     let ours = Authority::new()?;
     let leaving = Authority::new()?;
     let strange = Authority::new()?;
@@ -142,6 +161,9 @@ fn peer_port_accepts_only_peer_certificates() -> Result<()> {
 
 #[test]
 fn clients_are_served_during_stalled_handshakes_and_floods() -> Result<()> {
+    if !duramen_tests::has_tools(&["openssl"]) {
+        return Ok(());
+    }
     let authority = Authority::new()?;
     let pair = authority.for_loopback()?;
     let (_directory, mut node) = start_with_tokens(|settings| {

@@ -146,6 +146,9 @@ fn revocations_and_limits_take_effect_on_a_full_disk() -> Result<()> {
 
 #[test]
 fn security_manual_commands_succeed() -> Result<()> {
+    if !duramen_tests::has_tools(&["openssl", "curl"]) {
+        return Ok(());
+    }
     let directory = tempfile::tempdir()?;
     let [clients, admin] = free_addresses()?;
     let page = duramen_tests::text("docs/operations/security.md")
