@@ -158,9 +158,6 @@ fn node_and_archive_of_0_2_0_open_intact() -> Result<()> {
 
 #[test]
 fn node_and_archive_of_0_3_0_open_intact() -> Result<()> {
-    if duramen_tests::needs_full_tier() {
-        return Ok(());
-    }
     check_opens_intact(&release("1bfa5b5"), 2)
 }
 
