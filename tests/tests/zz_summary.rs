@@ -12,5 +12,8 @@ fn main() -> anyhow::Result<()> {
         println!("To run one of them:  cargo test --workspace NAME");
         println!("To run all of them:  tests/tools/install && DURAMEN_TESTS=full cargo test --workspace");
     }
+    println!(
+        "Real Kafka clients, the console in a browser and slow deployment tests run separately:  just kafka; just console; just deployments"
+    );
     Ok(())
 }

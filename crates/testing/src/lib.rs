@@ -9,5 +9,5 @@ mod skips;
 mod tier;
 
 pub use help::check_help;
-pub use skips::{record_skip, take_skips};
+pub use skips::{record_skip, record_skip_of, take_skips};
 pub use tier::{is_full_tier, name_filters, needs_full_tier, sample, skip};

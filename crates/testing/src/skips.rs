@@ -10,7 +10,11 @@ use std::path::PathBuf;
 pub fn record_skip(reason: impl Display) {
     // The harness names each thread after its test.
     let thread = std::thread::current();
-    let test = thread.name().unwrap_or("an unnamed test");
+    record_skip_of(thread.name().unwrap_or("an unnamed test"), reason);
+}
+
+/// Like [`record_skip`], for a test without the standard harness. Call it in the process that Cargo has started.
+pub fn record_skip_of(test: &str, reason: impl Display) {
     let reason = reason.to_string().replace('\n', " ");
     // Unlike `eprintln!`, this is not captured. A run of one test binary has no summary.
     let _ = std::io::stderr().write_all(format!("SKIPPED {test}: {reason}\n").as_bytes());

@@ -53,6 +53,12 @@ fn main() -> Result<()> {
     let total = SystemClock::new();
     runner::for_each(0..suites.len() as u64, |number| {
         let (name, _) = suites[number as usize];
+        if !duramen_testing::is_full_tier() {
+            duramen_testing::record_skip_of(
+                name,
+                "most scenarios and seeds of a simulation are only in the full tier",
+            );
+        }
         let clock = SystemClock::new();
         let status = Command::new(std::env::current_exe()?).arg(name).status()?;
         ensure!(
