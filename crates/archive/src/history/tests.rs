@@ -12,8 +12,8 @@ use crate::manifest::tests::committer;
 use crate::segment::tests::log::{AppliedEntry, RandomLog};
 use crate::store::tests::memory;
 use crate::{
-    Branch, BranchView, Cut, Edit, HistoryPoint, Identity, ObjectKey, SegmentOptions, SegmentWriter,
-    ShardView, Snapshot,
+    Branch, BranchView, Cut, Edit, HistoryPoint, Identity, ObjectKey, SegmentIdentity, SegmentOptions,
+    SegmentWriter, ShardView, Snapshot,
 };
 
 mod branches;
