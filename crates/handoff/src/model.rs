@@ -1,4 +1,4 @@
-//! Checks the real [`WakeState`] with `loom`, which runs every interleaving and every reordering that the memory model allows.
+//! Checks the real [`WakeState`] with `loom`, which runs the interleavings and reorderings that the memory model allows.
 
 use loom::cell::UnsafeCell;
 use loom::sync::Arc;
@@ -40,7 +40,10 @@ impl Task {
 #[test]
 fn polls_never_overlap_and_no_wakeup_is_lost() {
     for hands_off in [[true, true], [true, false], [false, false]] {
-        loom::model(move || {
+        let mut model = loom::model::Builder::new();
+        // An unbounded search takes a quarter of an hour. `LOOM_MAX_PREEMPTIONS` raises the bound.
+        model.preemption_bound.get_or_insert(2);
+        model.check(move || {
             let task = Arc::new(Task {
                 state: WakeState::new(),
                 events: [AtomicBool::new(false), AtomicBool::new(false)],

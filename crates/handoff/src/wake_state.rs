@@ -1,4 +1,4 @@
-//! Decides which thread polls a task, and which one schedules it. `model.rs` checks every interleaving of these steps.
+//! Decides which thread polls a task, and which one schedules it. `model.rs` checks the interleavings of these steps.
 
 use std::sync::atomic::Ordering;
 
