@@ -34,8 +34,12 @@ impl ReadOrigin {
         let leader_epoch = (epoch as u32).cast_signed();
         let tail = state.stream(current).map_or(Offset::ZERO, |stream| stream.next);
         let (found, end) = state.kafka().epochs.of(current).end_of(leader_epoch, tail);
-        let has_survived =
-            self.stream == current && leader_epoch > 0 && found == leader_epoch && position <= end;
+        // Two histories that begin in the same second have the same epoch, so only an earlier epoch can be shared with the other one.
+        let shared = 1..state.kafka().epochs.first_of(history).unwrap_or(i32::MAX);
+        let has_survived = self.stream == current
+            && shared.contains(&leader_epoch)
+            && found == leader_epoch
+            && position <= end;
         if has_survived || position == Offset::ZERO {
             return Ok(());
         }
