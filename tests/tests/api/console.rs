@@ -15,7 +15,11 @@ fn every_module_that_the_page_imports_is_served() -> Result<()> {
         let (status, text) = node.admin_get(&format!("/ui/{path}"))?;
         ensure!(status == 200, "/ui/{path} has status {status}");
         let directory = &path[..path.rfind('/').map_or(0, |slash| slash + 1)];
-        let modules = text.split('"').filter(|quoted| quoted.ends_with(".js") && !quoted.contains(' '));
+        // Comments import types from a file that is not served.
+        let code = text.lines().filter(|line| !line.trim_start().starts_with(['/', '*']));
+        let modules = code
+            .flat_map(|line| line.split('"'))
+            .filter(|quoted| quoted.ends_with(".js") && !quoted.contains(' '));
         for module in modules.map(|module| resolve(&format!("{directory}{module}"))) {
             if seen.insert(module.clone()) {
                 pending.push(module);

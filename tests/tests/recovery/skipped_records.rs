@@ -177,9 +177,13 @@ fn start_on_an_old_copy_rejects_the_positions_that_it_has_lost() -> Result<()> {
     let mut before = original.clone();
     for is_in_place in [true, false] {
         node.kill_9()?;
-        if !is_in_place {
-            std::fs::remove_dir_all(&data)?;
-        }
+        // In place, the copy overwrites the top-level files. Later WAL segments must go, or no record would be lost.
+        let removed = if is_in_place {
+            ["wal", "checkpoint", "index"].map(|name| data.join(name)).to_vec()
+        } else {
+            vec![data.clone()]
+        };
+        removed.iter().try_for_each(std::fs::remove_dir_all)?;
         copy_files(&backup, &data)?;
         node.start_again()?;
         append(&node, "orders", 20)?;

@@ -66,13 +66,16 @@ impl Target {
     /// Waits until the node has served the neighbour for a while without needing more memory, and returns its peak.
     fn settled_peak_memory(&mut self) -> Result<u64> {
         const STABLE_ROUNDS: usize = 10;
-        Deadline::after_secs(120).wait(|| {
+        let deadline = Deadline::after_secs(120);
+        loop {
             let before = self.peak_memory()?;
             (0..STABLE_ROUNDS).try_for_each(|_| self.check_neighbour_progress())?;
             let after = self.peak_memory()?;
-            ensure!(after == before, "the node's memory has grown from {before} to {after} MiB");
-            Ok(after)
-        })
+            if after == before {
+                return Ok(after);
+            }
+            ensure!(!deadline.has_passed(), "the node's memory is still growing, at {after} MiB");
+        }
     }
 
     /// Checks that the node still serves requests, used at most `memory` MiB, stored each of the neighbour's records once, and stops
