@@ -68,6 +68,7 @@ pub use watermarks::archived_ends;
 pub use cold::ColdReader;
 pub(crate) use cold::ReadPurpose;
 pub(crate) use context::archive_error;
+pub(crate) use downtime::ArchivedDowntime;
 pub use open::{ClaimError, Entered, SHARDS_AT_ONCE, claim, open_history, store_options};
 pub use restored::{Folders, open_restored};
 

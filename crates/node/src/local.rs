@@ -55,7 +55,7 @@ pub(crate) struct LocalNode {
     pub(crate) random: Random,
     /// The monotonic time of the node's start.
     pub(crate) started: Duration,
-    /// Without an archive: when the node first started in the history of `description`.
+    /// When the node first started in the history of `description`. `None` for a cluster member with an archive.
     pub(crate) first_start: Option<HybridTime>,
     pub(crate) shards: ShardMap,
     pub(crate) archive: Option<ArchiveTask>,

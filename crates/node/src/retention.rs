@@ -20,6 +20,7 @@ use duramen_state::Downtime;
 use duramen_types::{ControlOp, FeatureLevel, HybridTime, Offset, RetentionPolicy, ShardId, StreamId};
 use parking_lot::Mutex;
 
+use crate::archiving::ArchivedDowntime;
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
 use crate::errors::corrupt;
@@ -62,8 +63,8 @@ pub(crate) struct Retention {
     cluster: Arc<Cluster>,
     catalog: Arc<Catalog>,
     reads: Arc<Reads>,
-    /// See [`ArchiveTask::downtime`](crate::archiving::ArchiveTask::downtime). `None` until it is loaded.
-    archived_downtime: Mutex<Option<Vec<Range<HybridTime>>>>,
+    /// `None` until it is loaded.
+    archived_downtime: Mutex<Option<ArchivedDowntime>>,
 }
 
 impl Retention {
@@ -109,14 +110,14 @@ impl Retention {
     async fn load_archived_downtime(&self) {
         let Some(archive) = self.local.archive.as_ref().filter(|_| self.local.description.cut.is_some())
         else {
-            *self.archived_downtime.lock() = Some(Vec::new());
+            *self.archived_downtime.lock() = Some(ArchivedDowntime::default());
             return;
         };
         loop {
             match archive.downtime().await {
-                Ok(periods) => {
-                    let is_final = periods.iter().all(|period| period.end < HybridTime::MAX);
-                    *self.archived_downtime.lock() = Some(periods);
+                Ok(archived) => {
+                    let is_final = archived.periods.iter().all(|period| period.end < HybridTime::MAX);
+                    *self.archived_downtime.lock() = Some(archived);
                     if is_final {
                         return;
                     }
@@ -136,14 +137,18 @@ impl Retention {
             return None;
         }
         let recorded = shard.local_state().downtime();
-        // Only the archive has all periods below feature level 3. Without it, the age of the restored records starts again.
-        let downtime = match self.local.first_start.filter(|_| self.local.description.cut.is_some()) {
-            Some(first_start) if recorded.end().is_none() => {
-                recorded.completed_by(&[HybridTime::ZERO..first_start])
+        let archived = self.archived_downtime.lock();
+        let ArchivedDowntime { since, periods } = archived.as_ref()?;
+        let mut downtime = recorded.completed_by(periods);
+        if let Some(cut) = self.local.description.cut {
+            // At feature level 1, only this node may know of a restore that has created no branch.
+            downtime = downtime.completed_by(self.local.first_start.map(|started| cut..started).as_slice());
+            if recorded.may_be_incomplete() {
+                // Nothing has all periods before that time, so the age of earlier records starts again.
+                let unknown = HybridTime::ZERO..since.or(recorded.start()).unwrap_or(cut);
+                downtime = downtime.completed_by(&[unknown]);
             }
-            _ if !self.local.has_archive() => recorded.with_unknown_past(),
-            _ => recorded.completed_by(self.archived_downtime.lock().as_deref()?),
-        };
+        }
         (downtime.end() != Some(HybridTime::MAX)).then_some(downtime)
     }
 

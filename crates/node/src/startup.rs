@@ -152,9 +152,10 @@ fn start<'a>(
         let Storage { mut description, binding, is_member, wal, voter_target, peers, archived_entries } =
             opener.open().await?;
         let advised = |error: StartError| if is_member { error.of_member() } else { error };
+        // A member's peers detect an outdated copy of its directory, and its archive has the downtime of its restores.
         let first_start = match binding {
-            Some(_) => None,
-            None => Some(history::note_start(&directory, &mut description, &wal, clock.now(), &random)?),
+            Some(_) if is_member => None,
+            _ => Some(history::note_start(&directory, &mut description, &wal, clock.now(), &random)?),
         };
         // Even if the clock was set back, no entry may get a time before the restore position, which may be later than the last entry.
         if let Some(cut) = description.cut {

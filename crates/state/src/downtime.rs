@@ -20,12 +20,14 @@ pub struct Downtime {
 }
 
 impl Downtime {
-    /// Treats all time before the first period as downtime, if earlier periods may be missing.
-    #[must_use]
-    pub fn with_unknown_past(&self) -> Self {
-        let first = self.periods.first_key_value().filter(|_| self.is_incomplete);
-        let past = first.map(|(start, _)| HybridTime::ZERO..*start);
-        self.completed_by(past.as_slice())
+    /// Whether restores below feature level 3 may have left periods out. Those precede [`Self::start`].
+    pub fn may_be_incomplete(&self) -> bool {
+        self.is_incomplete || self.periods.is_empty()
+    }
+
+    /// The start of the oldest period.
+    pub fn start(&self) -> Option<HybridTime> {
+        self.periods.first_key_value().map(|(start, _)| *start)
     }
 
     /// Adds the newest period, and merges it with those that it overlaps.

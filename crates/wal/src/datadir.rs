@@ -17,7 +17,7 @@
 //! admin.token       the bootstrap token; only the node's user can read it
 //! access.json       a copy of the table of tokens and limits, and the changes that are not yet in the table
 //! single-node       a flag: the directory has served as a single node, and has no other voter yet
-//! last-start.json   without an archive: the last start, and the evidence that the directory is not a copy
+//! last-start.json   the last start, and the evidence that the directory is not a copy
 //! rejoin.json       why a member's files are no longer usable, until they are moved to .lost/
 //! .lost/            the files of a corrupt member that has rejoined its cluster
 //! ```

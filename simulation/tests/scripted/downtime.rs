@@ -13,7 +13,7 @@ use duramen_simulation::{World, local_append, stream_ref};
 use duramen_types::{BranchName, FeatureLevel, NodeId, RetentionPolicy, StreamConfig};
 use duramen_wal::{Disk as _, durable};
 
-use self::Step::{Finalize, Hydrate, Salvage, StartOnCopy};
+use self::Step::{ArchiveCopy, Finalize, Hydrate, Salvage, StartOnCopy};
 use crate::stack::on_large_stack;
 
 const AGE_LIMIT: Duration = Duration::from_secs(600);
@@ -30,6 +30,8 @@ enum Step {
     Salvage,
     /// Starts the node on a file-by-file copy of its directory.
     StartOnCopy,
+    /// Gives the node an archive, and starts it on a copy.
+    ArchiveCopy,
     Finalize,
 }
 
@@ -94,6 +96,10 @@ impl Machine {
                     SalvageOptions::new(options, Arc::clone(&world.clock) as _, world.random.clone());
                 world.live(duramen_restore_core::salvage(None, &[from], to, &options))?;
             }
+            ArchiveCopy => {
+                self.config.archive.url = duramen_simulation::config().archive.url;
+                copy_directory(world, &from, to)?;
+            }
             StartOnCopy | Finalize => copy_directory(world, &from, to)?,
         }
         world.clock.jump(DOWNTIME_MICROS);
@@ -116,7 +122,7 @@ fn check(level: u16, steps: &'static [Step], age: Age) -> Result<()> {
         let mut config = duramen_simulation::config();
         config.cluster.level = Some(level);
         config.archive.segment_age = Duration::from_secs(5);
-        if !steps.contains(&Hydrate) {
+        if !steps.contains(&Hydrate) || steps.contains(&ArchiveCopy) {
             config.archive.url = None;
         }
         let mut machine = Machine { world: World::new(1), config, restores: 0 };
@@ -192,4 +198,12 @@ fn finalizing_does_not_forget_the_downtime_of_earlier_salvages() -> Result<()> {
 fn records_do_not_age_in_a_copy_of_the_directory() -> Result<()> {
     check(1, &[StartOnCopy], Age::StartsAgain)?;
     check(3, &[StartOnCopy, StartOnCopy], Age::Continues)
+}
+
+#[test]
+fn adding_an_archive_does_not_forget_earlier_downtime() -> Result<()> {
+    for level in 1..=2 {
+        check(level, &[Salvage, ArchiveCopy, Hydrate], Age::StartsAgain)?;
+    }
+    check(3, &[Salvage, ArchiveCopy, Hydrate], Age::Continues)
 }

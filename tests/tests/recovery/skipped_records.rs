@@ -153,6 +153,26 @@ fn append_to_a_topic_says_that_it_covers_only_partition_0() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn copy_that_is_not_behind_its_archive_rejects_lost_positions() -> Result<()> {
+    let scratch = tempfile::tempdir()?;
+    let [data, backup] = ["data", "backup"].map(|name| scratch.path().join(name));
+    let mut node = NodeSettings::in_directory(&data).set("cluster.shards", "1").start()?;
+    append(&node, "orders", 10)?;
+    node.terminate()?;
+    copy_files(&data, &backup)?;
+    node.start_again()?;
+    append(&node, "orders", 5)?;
+    let before = origin(&node)?;
+    node.kill_9()?;
+
+    let node = start(scratch.path(), "backup")?;
+    append(&node, "orders", 20)?;
+    assert_eq!(resume(&node, &before, 15)?, [404; 2]);
+    assert_eq!(resume(&node, &before, 10)?, [200; 2]);
+    Ok(())
+}
+
 /// Copies the files of `from` into `to`, as a backup tool does. Files that exist there are overwritten in place.
 fn copy_files(from: &Path, to: &Path) -> Result<()> {
     let status = Command::new("cp").arg("-a").arg(from.join(".")).arg(to).status()?;

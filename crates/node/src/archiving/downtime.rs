@@ -11,10 +11,17 @@ use duramen_types::HybridTime;
 
 use super::ArchiveTask;
 
-impl ArchiveTask {
+#[derive(Debug, Default)]
+pub(crate) struct ArchivedDowntime {
+    /// When the archive was created. It knows nothing of earlier restores. `None` if there is no archive.
+    pub(crate) since: Option<HybridTime>,
     /// The periods from each restore's target to the first closed timestamp of its branch, oldest first. The last one ends at
     /// [`HybridTime::MAX`] until this cluster has written one.
-    pub(crate) async fn downtime(&self) -> Result<Vec<Range<HybridTime>>> {
+    pub(crate) periods: Vec<Range<HybridTime>>,
+}
+
+impl ArchiveTask {
+    pub(crate) async fn downtime(&self) -> Result<ArchivedDowntime> {
         let (view, _) = self.cold.history().await?;
         let ancestry = &view.branch().ancestry;
         let children = ancestry.iter().skip(1).map(|ancestor| (&ancestor.branch, ancestor.time));
@@ -25,6 +32,6 @@ impl ArchiveTask {
             let started = self.context.bounded(first).await?.unwrap_or(HybridTime::MAX);
             periods.push(parent.time..started.min(inherited_until));
         }
-        Ok(periods)
+        Ok(ArchivedDowntime { since: view.line().next().map(|root| root.created), periods })
     }
 }

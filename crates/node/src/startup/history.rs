@@ -1,6 +1,6 @@
-//! How a node without an archive finds out that it starts on restored data (ADR 37).
+//! How a node finds out that it starts on restored data (ADR 37).
 //!
-//! A node with an archive compares its log with the archive instead, and rejects an outdated directory.
+//! The archive reveals an outdated directory only if it has later entries, which it lacks after an outage or if it is new.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! `last-start.json`: what a node without an archive knows about its previous start.
+//! `last-start.json`: what a node knows about its previous start.
 //!
 //! The file contains its own [identity](crate::DiskFile::identity), which a copy of it doesn't have. Each start writes a new file, so a
 //! copy is also recognised if it overwrites the original in place.
