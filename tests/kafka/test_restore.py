@@ -161,6 +161,8 @@ def test_epoch_never_goes_backwards(node, client, topic, group):
                 client.commit(group, topic, tail + 1, epoch=old)
         with rejected(codes.UNKNOWN_LEADER_EPOCH):
             client.fetch(topic, 0, epoch=epoch + 1)
+        # A client has a newer epoch after a return to the directories from before a restore.
+        assert client.end_of_epoch(topic, epoch + 1) == 0
         # Like -1, 0 means that the client has no epoch.
         assert client.fetch(topic, 0, epoch=0).records
         epochs.append(epoch)
