@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::document::{Document, MAX_DOCUMENT_BYTES};
 use crate::paths::{DocumentKey, drills_prefix};
-use crate::{Error, FormatError, Result, Store};
+use crate::{Branch, Error, FormatError, Result, Store};
 
 const DOCUMENT: Document = Document { format: "duramen-drill", oldest: 1, version: 1 };
 
@@ -89,6 +89,21 @@ impl DrillStatus {
     /// A corrupt report counts as a failed drill, because it may have been one.
     pub async fn read(store: &Store, branch: &BranchName) -> Result<Self> {
         Self::read_cached(store, branch, &mut BTreeMap::new()).await
+    }
+
+    /// Until the branch has had a drill, takes over a failure of the nearest ancestor that has had one, because they share their history.
+    ///
+    /// `self` is the branch's own status. A copy branch inherits nothing, because drills themselves run on one.
+    pub async fn or_inherited_failure(self, store: &Store, branch: &BranchName) -> Result<Self> {
+        if self.last.is_some() || *branch == BranchName::default() || Branch::is_copy(branch) {
+            return Ok(self);
+        }
+        for ancestor in Branch::open(store, branch).await?.ancestry.iter().rev() {
+            if let Some(last) = Self::read(store, &ancestor.branch).await?.last {
+                return Ok(Self { last: Some(last).filter(|last| !last.passed()), last_passed: None });
+            }
+        }
+        Ok(self)
     }
 
     /// Like [`Self::read`]. `passed` caches the branch's passed drills by number, because any number of them may follow a failure.

@@ -56,6 +56,8 @@ pub struct DrillOutcome {
     pub key: String,
     /// The error that the report's `failure` describes.
     pub error: Option<DrillError>,
+    /// The earlier target of a failed drill that this pass has cleared without testing it.
+    pub untested_failure: Option<duramen_types::HybridTime>,
 }
 
 /// Chooses a target as [`drill()`] does, and checks that its objects exist and fit the disk. Writes nothing.
@@ -105,6 +107,10 @@ pub async fn drill(
         result => result.err(),
     };
     report.failure = error.as_ref().map(DrillError::with_causes);
+    let untested_failure = match error {
+        None => Box::pin(target::untested_failure(store, &report)).await?,
+        Some(_) => None,
+    };
     let key = report.write(store).await.inspect_err(|_| {
         tracing::error!(
             passed = report.passed(),
@@ -112,7 +118,7 @@ pub async fn drill(
             "cannot store the drill's report"
         );
     })?;
-    Ok(DrillOutcome { report, key: key.to_string(), error })
+    Ok(DrillOutcome { report, key: key.to_string(), error, untested_failure })
 }
 
 async fn run(

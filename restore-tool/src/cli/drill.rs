@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use bytesize::ByteSize;
 use clap::Args;
-use duramen_archive::{DrillReport, Store};
+use duramen_archive::Store;
 use duramen_restore::{DrillError, DrillOptions, DrillOutcome};
 use duramen_text::when;
 use duramen_types::{BranchName, HybridTime, counted};
@@ -108,25 +108,28 @@ fn find_duramen() -> Option<PathBuf> {
     beside.into_iter().chain(on_path).find(|path| path.is_file())
 }
 
-/// Says so if a drill has passed without showing that any record can be restored.
-const fn warning(report: &DrillReport) -> Option<&'static str> {
-    if !report.passed() || report.records > 0 {
-        None
-    } else if report.latest {
-        Some("no record was compared, because the archive has none at its recovery point")
-    } else {
-        Some("no record was compared, because there was none at that time; run the drill with --latest")
-    }
+/// Says so if a drill has passed, but shows less than that suggests.
+fn warning(DrillOutcome { report, untested_failure, .. }: &DrillOutcome) -> Option<String> {
+    let untested = untested_failure.map(|time| {
+        format!("this clears the failed drill of an earlier time, which may still be unrestorable; test it with --target-time {}", when::format(time))
+    });
+    let nothing_compared = (report.passed() && report.records == 0).then(|| match report.latest {
+        true => "no record was compared, because the archive has none at its recovery point".to_owned(),
+        false => "no record was compared, because there was none at that time; run the drill with --latest"
+            .to_owned(),
+    });
+    untested.into_iter().chain(nothing_compared).reduce(|first, second| format!("{first}. Also, {second}"))
 }
 
 fn to_json(outcome: &DrillOutcome) -> Value {
     let mut report = json!(outcome.report);
     report["key"] = outcome.key.as_str().into();
-    report["warning"] = warning(&outcome.report).into();
+    report["warning"] = warning(outcome).into();
     report
 }
 
-fn to_text(DrillOutcome { report, key, .. }: &DrillOutcome) -> String {
+fn to_text(outcome: &DrillOutcome) -> String {
+    let DrillOutcome { report, key, .. } = outcome;
     let seconds = |millis| std::time::Duration::from_millis(millis).as_secs_f64();
     let mut text = String::new();
     let result = if report.passed() { "passed" } else { "FAILED" };
@@ -151,7 +154,7 @@ fn to_text(DrillOutcome { report, key, .. }: &DrillOutcome) -> String {
         line!(text, "  compared   {streams}, {records}, {}", counted(report.cursors, "cursor"));
     }
     line!(text, "  report     {key}");
-    if let Some(warning) = warning(report) {
+    if let Some(warning) = warning(outcome) {
         line!(text, "warning: {warning}");
     }
     text

@@ -356,6 +356,42 @@ fn snapshot_lets_a_restarted_node_archive_past_a_lost_segment() -> Result<()> {
 }
 
 #[test]
+fn restored_branch_inherits_a_failed_drill() -> Result<()> {
+    let archive =
+        Fixture::after(&["stream create other", "archive flush", "append orders", "archive flush"])?;
+    archive.flip_bit(&early_segment(&archive)?)?;
+    drill(&archive, "--latest", 3)?;
+    archive.restore("branch next --latest")?.succeed()?;
+    let node = archive.node("restored").set("archive.branch", "next").start()?;
+    Deadline::after_secs(30).wait(|| {
+        let (_, page) = node.admin_get("/metrics")?;
+        ensure!(page.lines().any(|line| line == "duramen_archive_drill_failed 1"), "no drill has failed");
+        Ok(())
+    })
+}
+
+#[test]
+fn later_drill_names_the_failed_time_that_it_has_not_tested() -> Result<()> {
+    let archive = Fixture::after(&[
+        "stream create other",
+        "archive flush",
+        "append orders",
+        "restore-point create before",
+        "archive flush",
+        "stream delete orders",
+        "snapshot",
+        "archive flush",
+    ])?;
+    archive.flip_bit(&early_segment(&archive)?)?;
+    drill(&archive, "--target-name before", 3)?;
+    for is_first in [true, false] {
+        let ran = command(&archive)?.line("--latest").run()?;
+        ensure!(ran.code == 0 && ran.stdout.contains("--target-time") == is_first, "{}", ran.stdout);
+    }
+    Ok(())
+}
+
+#[test]
 fn drill_of_an_earlier_time_keeps_the_failure() -> Result<()> {
     let archive = Fixture::after(&[
         "restore-point create empty",

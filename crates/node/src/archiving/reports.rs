@@ -65,8 +65,15 @@ impl Reports {
 
     pub(super) async fn refresh_drills(&self) {
         let mut passed = self.passed_drills.lock().await;
-        match DrillStatus::read_cached(&self.context.store, &self.context.settings.branch, &mut passed).await
-        {
+        let store = &self.context.store;
+        let branch = &self.context.settings.branch;
+        let read = async {
+            DrillStatus::read_cached(store, branch, &mut passed)
+                .await?
+                .or_inherited_failure(store, branch)
+                .await
+        };
+        match read.await {
             Ok(drills) => self.outcome.lock().drills = drills,
             Err(error) => tracing::warn!(%error, "failed to read the last drill report"),
         }

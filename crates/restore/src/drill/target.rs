@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use duramen_archive::{BranchView, ClosedTimes, DrillReport, DrillStatus, Floor, Store};
-use duramen_types::HybridTime;
+use duramen_types::{BranchName, HybridTime};
 
 use crate::{Error, Plan, Result, Target};
 
@@ -17,7 +17,7 @@ pub(super) async fn plan(
     let mut target = match requested {
         Some(target) => target.clone(),
         None => {
-            let last = DrillStatus::read(store, &report.branch).await?.last;
+            let last = last_drill(store, &report.branch).await?;
             choose(last.as_ref(), restorable(&view).await?, store.random().u64())
         }
     };
@@ -36,6 +36,19 @@ pub(super) async fn plan(
             }
         }
     }
+}
+
+/// The target of a failed drill of an earlier time, if it is still restorable. A pass of a later time clears that failure without testing it.
+pub(super) async fn untested_failure(store: &Store, passed: &DrillReport) -> Result<Option<HybridTime>> {
+    let last = last_drill(store, &passed.branch).await?;
+    let failed = last.filter(|last| !last.passed() && !last.latest && last.target_time < passed.target_time);
+    let Some(time) = failed.and_then(|failed| failed.target_time) else { return Ok(None) };
+    let view = BranchView::open(store, &passed.branch).await?;
+    Ok(restorable(&view).await?.contains(&time).then_some(time))
+}
+
+async fn last_drill(store: &Store, branch: &BranchName) -> Result<Option<DrillReport>> {
+    Ok(DrillStatus::read(store, branch).await?.or_inherited_failure(store, branch).await?.last)
 }
 
 /// The times that can be restored. The range may be empty.
