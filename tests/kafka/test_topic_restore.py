@@ -148,6 +148,20 @@ def test_rollback_plans_and_sets_the_offsets_of_every_partition(node, client, to
     member.heartbeat()
 
 
+def test_restored_group_keeps_an_offset_in_every_partition(node, client, topic, group):
+    """librdkafka commits nothing for an empty partition, and without an offset `auto.offset.reset=latest` would skip its new records."""
+    client.create(topic, 2)
+    client.produce(topic, batch(["kept"]), 1)
+    client.commit(group, topic, 1, 1)
+    node.ctl("restore-point", "create", topic)
+    client.produce(topic, batch(["bad"]), 0)
+    for name in group, f"{group}-later":
+        client.commit(name, topic, 1, 0)
+    node.ctl("stream", "restore", topic, "--restore-point", topic, "--replace", "--restore-cursors", "--yes")
+    assert client.committed(group) == {0: (0, ""), 1: (1, "")}
+    assert client.committed(f"{group}-later") == {}
+
+
 def test_undelete_brings_back_a_group_that_was_deleted_meanwhile(node, client, topic, group):
     client.create(topic, PARTITIONS)
     fill(client, topic, "kept", 3)

@@ -16,7 +16,7 @@ use super::effects::{Effects, deletion_after};
 use super::plan::{Plan, Source};
 use super::{StreamRestores, lineage, partitioner};
 use crate::query::StreamQuery;
-use crate::query::stream::BoundsOf;
+use crate::query::stream::{BoundsOf, CursorOffsets, TopicOf};
 use crate::stream_history::just_before;
 use crate::topics::consumers::consuming_groups;
 use crate::topics::lookup::Partition;
@@ -39,6 +39,8 @@ pub(super) struct Planner<'a> {
     events: BTreeMap<ShardId, Vec<Event>>,
     /// The groups that consume the live topic.
     groups: Option<BTreeSet<CursorName>>,
+    /// The cursors that any partition had at the restored time.
+    past_cursors: Option<BTreeSet<CursorName>>,
     /// See [`Effects::rewound`].
     rewound: BTreeSet<CursorName>,
 }
@@ -52,6 +54,7 @@ impl<'a> Planner<'a> {
             states: BTreeMap::new(),
             events: BTreeMap::new(),
             groups: None,
+            past_cursors: None,
             rewound: BTreeSet::new(),
         }
     }
@@ -80,6 +83,7 @@ impl<'a> Planner<'a> {
             }
             self.align(&mut first).await?;
             self.add_new_consumers(&mut first);
+            self.complete_restored_cursors(&mut first).await?;
             let mut plans = vec![first];
             for index in 1..jobs {
                 let plan = self.partition(&plans[0].spec, StreamId::ZERO, index).await?;
@@ -140,6 +144,7 @@ impl<'a> Planner<'a> {
         plan.spec.extension.keep_new = parent.extension.keep_new;
         if index < topic.topic.config.partitions {
             self.add_new_consumers(&mut plan);
+            self.complete_restored_cursors(&mut plan).await?;
         }
         // The parent must not begin unless every partition can.
         if !plan.spec.extension.ancestors.is_empty() {
@@ -202,6 +207,40 @@ impl<'a> Planner<'a> {
                 self.rewound.extend(added);
             }
         }
+    }
+
+    /// Keeps `--restore-cursors` from removing the offset of a consumer that existed at the restored time, but had committed only in other
+    /// partitions. Without an offset, it could start at the tail and skip new records.
+    async fn complete_restored_cursors(&mut self, plan: &mut Plan) -> Result<()> {
+        let Some(live) = plan.live.as_ref().filter(|_| plan.spec.extension.restores_cursors) else {
+            return Ok(());
+        };
+        let past = self.past_cursors().await?;
+        let missing =
+            live.cursors.keys().filter(|name| past.contains(*name) && !plan.cursors.contains_key(*name));
+        for name in missing.cloned().collect::<Vec<_>>() {
+            plan.cursors.insert(name.clone(), plan.spec.first);
+            self.rewound.extend((plan.spec.first < plan.spec.end).then_some(name));
+        }
+        Ok(())
+    }
+
+    async fn past_cursors(&mut self) -> Result<&BTreeSet<CursorName>> {
+        if self.past_cursors.is_none() {
+            let topic = self.topic.clone();
+            let count = TopicOf
+                .evaluate(&*self.state_of(&topic).await?, &topic)
+                .map_or(0, |found| found.config.partitions);
+            let mut names = BTreeSet::new();
+            for index in 0..count {
+                let partition = Partition::new(&topic, index).stream;
+                names.extend(
+                    CursorOffsets.evaluate(&*self.state_of(&partition).await?, &partition).into_keys(),
+                );
+            }
+            self.past_cursors = Some(names);
+        }
+        Ok(self.past_cursors.get_or_insert_default())
     }
 
     /// The number of records that the topic got between the restored time and its next deletion, including those of added partitions.
