@@ -112,25 +112,13 @@ impl DrillStatus {
         branch: &BranchName,
         passed: &mut BTreeMap<u64, DrillReport>,
     ) -> Result<Self> {
-        let decode = |bytes: &[u8]| match DrillReport::decode(bytes)? {
-            report if report.branch == *branch => Ok(report),
-            _ => Err(DecodeError::invalid(DOCUMENT.format, "its branch doesn't match its key").into()),
-        };
         let mut status = Self::default();
         let mut passed_targets = Vec::new();
         for number in numbers(store, branch).await?.into_iter().rev() {
-            let key = DocumentKey::DrillReport { branch: branch.clone(), number };
             // The newest report is always read, because its number is used again if it is deleted.
-            let read = match passed.get(&number).filter(|_| status != Self::default()) {
-                Some(report) => Ok(Some(report.clone())),
-                None => store.read_document(&key, MAX_DOCUMENT_BYTES, decode).await,
-            };
-            passed.remove(&number);
-            let report = match read {
-                Err(error) if error.is_damage() => {
-                    Some(DrillReport { failure: Some(error.to_string()), ..DrillReport::new(branch.clone()) })
-                }
-                read => read?,
+            let report = match passed.remove(&number).filter(|_| status != Self::default()) {
+                Some(report) => Some(report),
+                None => read_report(store, branch, number).await?,
             };
             let Some(report) = report else { continue };
             if report.passed() {
@@ -148,6 +136,40 @@ impl DrillStatus {
         }
         status.last = status.last.or_else(|| status.last_passed.clone());
         Ok(status)
+    }
+}
+
+/// The failures that no later drill has cleared, oldest first. A failure is left out if clearing a newer one would clear it too.
+pub(crate) async fn standing_failures(store: &Store, branch: &BranchName) -> Result<Vec<DrillReport>> {
+    let mut failures = Vec::new();
+    let mut newer_targets = Vec::new();
+    for number in numbers(store, branch).await?.into_iter().rev() {
+        let Some(report) = read_report(store, branch, number).await? else { continue };
+        if report.passed() && report.latest {
+            break;
+        }
+        let target = report.target_time;
+        if !report.passed() && newer_targets.iter().all(|newer| *newer < target) {
+            failures.push(report);
+        }
+        newer_targets.push(target);
+    }
+    failures.reverse();
+    Ok(failures)
+}
+
+/// Returns `None` if the report doesn't exist, and a failed drill if it is corrupt.
+async fn read_report(store: &Store, branch: &BranchName, number: u64) -> Result<Option<DrillReport>> {
+    let decode = |bytes: &[u8]| match DrillReport::decode(bytes)? {
+        report if report.branch == *branch => Ok(report),
+        _ => Err(DecodeError::invalid(DOCUMENT.format, "its branch doesn't match its key").into()),
+    };
+    let key = DocumentKey::DrillReport { branch: branch.clone(), number };
+    match store.read_document(&key, MAX_DOCUMENT_BYTES, decode).await {
+        Err(error) if error.is_damage() => {
+            Ok(Some(DrillReport { failure: Some(error.to_string()), ..DrillReport::new(branch.clone()) }))
+        }
+        read => read,
     }
 }
 

@@ -456,6 +456,31 @@ fn copy_takes_along_only_reports_of_failures() -> Result<()> {
 }
 
 #[test]
+fn copy_takes_along_a_failure_that_precedes_the_failure_of_an_earlier_time() -> Result<()> {
+    let archive = Fixture::after(&[
+        "restore-point create empty",
+        "stream create other",
+        "archive flush",
+        "append orders",
+        "archive flush",
+    ])?;
+    archive.flip_bit(&early_segment(&archive)?)?;
+    drill(&archive, "--latest", 3)?;
+    // This drill fails for lack of space, so that it can pass later.
+    let failed = archive.restore("drill --target-name empty --keep-free 1000TiB --scratch")?;
+    ensure!(failed.args([archive.path("scratch")]).run()?.code != 0);
+    let url = |name| format!("file://{}", archive.path(name).display());
+    for options in ["copy", "copy --finish"] {
+        Tool::archiver(&url("archive"))?.line(options).args(["--to", &url("moved")]).succeed()?;
+        assert_eq!(std::fs::read_dir(archive.path("moved").join("verdicts/drills/main"))?.count(), 2);
+    }
+    std::fs::remove_dir_all(archive.path("archive"))?;
+    std::fs::rename(archive.path("moved"), archive.path("archive"))?;
+    drill(&archive, "--target-name empty", 0)?;
+    expect_metrics(&archive, &["duramen_archive_drill_failed 1".to_owned()])
+}
+
+#[test]
 fn drill_warns_if_it_compared_no_record() -> Result<()> {
     let archive = Fixture::new()?;
     run_and_stop(archive.node("node"), &["restore-point create empty", "append orders"])?;

@@ -5,7 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::{Branch, DrillStatus, Error, Result, Store, Verdict, paths};
+use crate::drill_report::standing_failures;
+use crate::{Branch, Error, Result, Store, Verdict, paths};
 
 pub(super) async fn copy_failures(source: &Store, destination: &Store) -> Result<()> {
     let mut known = BTreeMap::new();
@@ -22,11 +23,11 @@ pub(super) async fn copy_failures(source: &Store, destination: &Store) -> Result
                 Err(error) => return Err(error),
             }
         }
-        let failed = DrillStatus::read(source, &branch).await?.last.filter(|last| !last.passed());
-        if let Some(report) = &failed
-            && DrillStatus::read(destination, &branch).await?.last != failed
-        {
-            report.write(destination).await?;
+        let copied = standing_failures(destination, &branch).await?;
+        for report in standing_failures(source, &branch).await? {
+            if !copied.contains(&report) {
+                report.write(destination).await?;
+            }
         }
     }
     Ok(())
