@@ -108,11 +108,21 @@ fn text(report: &SalvageReport, args: &SalvageArgs, common: &CommonArgs) -> Stri
         line!(text, "{ready}, and read the records from it");
         return text;
     }
-    line!(text, "{ready}, then start the other nodes with empty data directories");
+    let is_single_node = report.survivors.iter().all(|survivor| survivor.single_node);
     let until = match report.plan {
         Some(_) => "`duramenctl archive flush` and `duramen-restore verify --full` pass",
-        None => "the new cluster is healthy",
+        None => "`duramenctl health` passes",
     };
+    if is_single_node {
+        line!(text, "{ready}");
+        line!(text, "keep the old directory until {until}");
+        line!(
+            text,
+            "warning: never start a node on the old directory again. The new node would never see its appends"
+        );
+        return text;
+    }
+    line!(text, "{ready}, then start the other nodes with empty data directories");
     line!(text, "keep the surviving directories until {until}");
     line!(
         text,

@@ -242,6 +242,25 @@ fn accept_restored_works_without_an_archive() -> Result<()> {
 }
 
 #[test]
+fn idle_shard_of_a_single_node_is_complete_through_the_last_append() -> Result<()> {
+    let root = tempfile::tempdir()?;
+    let [old, new] = ["old", "new"].map(|name| root.path().join(name));
+    let mut node = NodeSettings::in_directory(&old).start()?;
+    ctl(&node, "stream create a")?;
+    append(&node, "a", 0..1)?;
+    let record: Value = serde_json::from_str(&ctl(&node, "read a --json")?)?;
+    node.terminate()?;
+
+    let report: Value =
+        serde_json::from_str(&salvage(None, &[&old], &new)?.line("--dry-run --json").succeed()?)?;
+    let appended_micros = record["timestamp"].as_u64().context("no timestamp")? * 1000;
+    ensure!(report["complete_through"].as_u64() >= Some(appended_micros), "{report} {record}");
+    let text = salvage(None, &[&old], &new)?.succeed()?;
+    ensure!(!text.contains("other nodes") && !text.contains("majority"), "{text}");
+    Ok(())
+}
+
+#[test]
 fn wrong_directories_are_rejected_and_nothing_is_written() -> Result<()> {
     let root = tempfile::tempdir()?;
     let [one, other, archive, other_archive, new] =

@@ -38,6 +38,8 @@ pub struct SalvageReport {
 #[non_exhaustive]
 pub struct SurvivorReport {
     pub dir: PathBuf,
+    /// Whether the directory belongs to a single node, rather than to a cluster member.
+    pub single_node: bool,
     /// Why the node was fenced from its cluster, if it was. Its entries are used all the same.
     pub fenced: Option<String>,
     /// One line for each place that could not be read.
@@ -71,10 +73,15 @@ pub struct SalvagedShard {
 
 impl SalvageReport {
     pub(super) fn new(survivors: &Survivors, tails: &Tails, dry_run: bool, resumed: bool) -> Self {
-        let shards: Vec<_> =
+        let mut shards: Vec<_> =
             tails.iter().map(|(base, selection)| SalvagedShard::new(survivors, base, selection)).collect();
+        let written_through = single_node_written_through(survivors, tails).unwrap_or_default();
+        for shard in &mut shards {
+            shard.complete_through = shard.complete_through.max(written_through);
+        }
         let reports = survivors.all.iter().map(|survivor| SurvivorReport {
             dir: survivor.dir.clone(),
+            single_node: survivor.is_single_node(),
             fenced: survivor.description.fenced.clone(),
             damage: survivor.damage.clone(),
         });
@@ -96,6 +103,19 @@ impl SalvageReport {
     pub fn is_complete(&self) -> bool {
         self.shards.iter().all(|shard| shard.missing_entries == 0)
     }
+}
+
+/// The time of the last entry of a single node whose WAL is kept whole.
+///
+/// All shards share the WAL, and a single node acknowledges only what it has written. So no shard lacks a record that was acknowledged
+/// before that entry, even if its own last entry is older. A cluster member can lag in one shard and not in another.
+fn single_node_written_through(survivors: &Survivors, tails: &Tails) -> Option<HybridTime> {
+    let is_intact =
+        survivors.all.iter().all(|survivor| survivor.is_single_node() && survivor.damage.is_empty());
+    let is_kept = tails.iter().all(|(_, tail)| tail.missing_entries == 0 && tail.records_left_out == 0);
+    let last_times =
+        tails.iter().filter_map(|(_, tail)| tail.entries.iter().rev().find_map(|(_, slot)| slot.time));
+    last_times.max().filter(|_| is_intact && is_kept)
 }
 
 impl SalvagedShard {

@@ -222,9 +222,13 @@ impl Survivor {
             }
             Ok(())
         })?;
-        let is_sole_voter = self.description.node.format_version != MEMBER_VERSION;
+        let is_sole_voter = self.is_single_node();
         self.replicas.iter_mut().for_each(|replica| replica.finish(is_sole_voter));
         Ok(last_shard)
+    }
+
+    pub(super) fn is_single_node(&self) -> bool {
+        self.description.node.format_version != MEMBER_VERSION
     }
 
     /// The path of the WAL segment that holds an entry.
