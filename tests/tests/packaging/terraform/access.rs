@@ -55,6 +55,9 @@ fn nodes_with_a_secret_do_not_set_allow_insecure() -> Result<()> {
 
 #[test]
 fn secret_is_stored_privately_and_reloads_on_change() -> Result<()> {
+    if !duramen_tests::has_tools(&["python3"]) {
+        return Ok(());
+    }
     let root = tempfile::tempdir()?;
     for (name, does) in [("aws", "cat"), ("chown", ":"), ("pkill", "echo reloaded")] {
         std::fs::write(root.path().join(name), format!("#!/bin/sh\n{does}\n"))?;
