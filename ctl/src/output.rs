@@ -205,6 +205,15 @@ pub fn visible(text: &str) -> String {
 
 /// Like [`visible`], but borrows the text if it has no control characters.
 pub fn escaped(text: &str) -> Cow<'_, str> {
+    escaped_if(text, is_control)
+}
+
+/// Escapes only control codes, for a pipe. Bidirectional controls and separators are part of the text that a program expects.
+pub fn escaped_codes(text: &str) -> Cow<'_, str> {
+    escaped_if(text, char::is_control)
+}
+
+fn escaped_if(text: &str, is_control: impl Fn(char) -> bool + Copy) -> Cow<'_, str> {
     // This is a fast pre-check. In UTF-8, all non-ASCII control characters start with one of three bytes, as do some printable ones.
     let may_control = |byte: u8| byte < b' ' || matches!(byte, 0x7f | 0xc2 | 0xd8 | 0xe2);
     if !text.bytes().any(may_control) || !text.contains(is_control) {

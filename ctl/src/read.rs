@@ -232,7 +232,7 @@ fn write_line(out: &mut impl io::Write, record: &RecordRef<'_>, is_terminal: boo
         if is_terminal {
             out.write_all(output::escaped(&name.replace('\\', r"\\")).replace('=', r"\=").as_bytes())?;
         } else {
-            out.write_all(output::escaped(name).as_bytes())?;
+            out.write_all(output::escaped_codes(name).as_bytes())?;
         }
         out.write_all(b"=")?;
         write_field(out, value, is_terminal)?;
@@ -244,7 +244,7 @@ fn write_line(out: &mut impl io::Write, record: &RecordRef<'_>, is_terminal: boo
 fn write_field(out: &mut impl io::Write, bytes: Option<&[u8]>, is_terminal: bool) -> io::Result<()> {
     match bytes {
         Some(bytes) if !is_terminal => bytes.utf8_chunks().try_for_each(|chunk| {
-            out.write_all(output::escaped(chunk.valid()).as_bytes())?;
+            out.write_all(output::escaped_codes(chunk.valid()).as_bytes())?;
             write!(out, "{}", chunk.invalid().escape_ascii())
         }),
         _ => write_bytes(out, bytes),
@@ -307,6 +307,14 @@ mod tests {
             write_bytes(&mut out, value).unwrap();
             assert_eq!(String::from_utf8(out).unwrap(), expected);
         }
+    }
+
+    #[test]
+    fn json_with_right_to_left_text_stays_valid_in_a_pipe() {
+        let json = "\"\u{200f}\u{5d0}\u{2028}\\n\"";
+        let mut out = Vec::new();
+        write_field(&mut out, Some(format!("{json}\t").as_bytes()), false).unwrap();
+        assert_eq!(String::from_utf8(out).unwrap(), format!("{json}\\t"));
     }
 
     #[test]
