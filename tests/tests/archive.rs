@@ -5,7 +5,7 @@ mod branch_deletion;
 mod branch_requests;
 mod bucket_replacement;
 mod create_only;
-mod credentials;
+pub mod credentials;
 mod drill;
 mod durability;
 pub mod expiry;

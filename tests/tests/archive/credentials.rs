@@ -4,7 +4,7 @@
 #![expect(clippy::disallowed_methods, reason = "a test's own files")]
 
 mod error_messages;
-pub(super) mod service;
+pub mod service;
 
 use std::path::Path;
 use std::time::Duration;

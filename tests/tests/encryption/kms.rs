@@ -1,4 +1,4 @@
-//! AWS KMS, as moto implements it. moto checks signatures and IAM policies here, but ignores the state of a key.
+//! AWS KMS, as moto implements it. moto checks signatures and IAM policies here, but ignores the state of a key. The default tier uses a mock.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -6,6 +6,7 @@ use std::process::Command;
 use duramen_tests::{Process, Signal, tool, workspace};
 
 use super::*;
+use crate::archive::credentials::service::MockService;
 
 struct Kms {
     process: Process,
@@ -33,6 +34,40 @@ impl Kms {
     fn node(&self, node: NodeSettings) -> NodeSettings {
         self.variables.iter().fold(node, |node, (name, value)| node.variable(name, value))
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn archive_opens_only_while_the_kms_decrypts_its_key() -> Result<()> {
+    let plaintext = parking_lot::Mutex::new(Value::Null);
+    let kms = MockService::start(move |request| {
+        let mut body: Value = serde_json::from_str(&request.body).unwrap_or_default();
+        let response = if request.header("x-amz-target") == "TrentService.Encrypt" {
+            *plaintext.lock() = body["Plaintext"].take();
+            serde_json::json!({ "CiphertextBlob": "d3JhcHBlZA==" })
+        } else {
+            serde_json::json!({ "Plaintext": (body["CiphertextBlob"] == "d3JhcHBlZA==").then(|| plaintext.lock().clone()) })
+        };
+        (200, response.to_string())
+    })
+    .await?;
+    let site = Site::new()?;
+    let url = site.url("archive", "aws-kms:arn:aws:kms:us-east-1:1:key/1");
+    let endpoint = kms.url();
+    let variables = [
+        ("AWS_EC2_METADATA_DISABLED", "true"),
+        ("AWS_ENDPOINT_URL_KMS", endpoint.as_str()),
+        ("AWS_ACCESS_KEY_ID", "key"),
+        ("AWS_SECRET_ACCESS_KEY", "secret"),
+    ];
+    let node =
+        variables.iter().fold(site.node("data", &url), |node, (name, value)| node.variable(name, value));
+    let restore =
+        variables.iter().fold(Tool::restore(&url)?, |tool, (name, value)| tool.variable(name, value));
+    archive_one(node, "first")?;
+    ensure!(exported(restore.clone())? == ["first"]);
+
+    kms.set_handler(|_| (400, r#"{"__type":"AccessDeniedException"}"#.to_owned()));
+    fails_with(restore.line("verify --full"), 1, "key_denied")
 }
 
 #[test]
