@@ -119,19 +119,18 @@ fn log_lines_have_the_fields_that_documented_queries_use() -> Result<()> {
             line.iter().filter_map(|(field, value)| Some((field.clone(), value.as_str()?.to_owned())));
         values.extend(texts);
     }
-    let page = text("docs/operations/monitoring.md");
+    let page = text("docs/reference/telemetry.md");
     let section = page.split("\n## ").find(|section| section.starts_with("Log queries\n"));
-    let queries = fenced_blocks(section.context("monitoring.md has no log queries")?);
+    let queries = fenced_blocks(section.context("telemetry.md has no log queries")?);
     let monitoring = text("terraform/modules/monitoring/main.tf");
     let query = monitoring.lines().find(|line| line.trim().starts_with("query ")).context("no query")?;
-    for (file, asked) in [("monitoring.md", queried_fields(&queries)), ("monitoring", queried_fields(query))]
-    {
+    for (file, asked) in [("telemetry.md", queried_fields(&queries)), ("monitoring", queried_fields(query))] {
         ensure!(asked.len() >= 6, "{file} asks for {asked:?}");
         let missing: Vec<_> = asked.difference(&there).collect();
         ensure!(missing.is_empty(), "{file} asks for {missing:?}, and lines have {there:?}");
     }
     for (file, compared) in
-        [("monitoring.md", filter_comparisons(&queries)), ("monitoring", filter_comparisons(query))]
+        [("telemetry.md", filter_comparisons(&queries)), ("monitoring", filter_comparisons(query))]
     {
         ensure!(compared.len() >= 2, "{file} compares {compared:?}");
         // The request id in a query is only a placeholder.
