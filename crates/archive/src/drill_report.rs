@@ -49,6 +49,8 @@ pub struct DrillStatus {
     /// The last drill, or a failed one before it if only earlier points in time have passed since.
     pub last: Option<DrillReport>,
     pub last_passed: Option<DrillReport>,
+    /// The latest [`DrillReport::reach`] of the passes that were read.
+    passed_through: Option<HybridTime>,
 }
 
 impl DrillReport {
@@ -59,6 +61,18 @@ impl DrillReport {
 
     pub const fn passed(&self) -> bool {
         self.failure.is_none()
+    }
+
+    /// A pass clears the earlier failures whose reach is no later than its own.
+    ///
+    /// A pass of the recovery point clears every failure, and nothing else clears a failure whose target is unknown.
+    fn reach(&self) -> HybridTime {
+        match self.target_time {
+            _ if self.passed() && self.latest => HybridTime::MAX,
+            Some(time) => time,
+            None if self.passed() => HybridTime::ZERO,
+            None => HybridTime::MAX,
+        }
     }
 
     /// Writes the report under the branch's next free number, and returns its key.
@@ -91,19 +105,34 @@ impl DrillStatus {
         Self::read_cached(store, branch, &mut BTreeMap::new()).await
     }
 
-    /// Until the branch has had a drill, takes over a failure of the nearest ancestor that has had one, because they share their history.
+    /// Takes over an ancestor's failure that the branch's own drills have not cleared, because they share their history.
     ///
     /// `self` is the branch's own status. A copy branch inherits nothing, because drills themselves run on one.
     pub async fn or_inherited_failure(self, store: &Store, branch: &BranchName) -> Result<Self> {
-        if self.last.is_some() || *branch == BranchName::default() || Branch::is_copy(branch) {
+        if self.is_conclusive() || *branch == BranchName::default() || Branch::is_copy(branch) {
             return Ok(self);
         }
+        let mut passed_through = self.passed_through;
         for ancestor in Branch::open(store, branch).await?.ancestry.iter().rev() {
-            if let Some(last) = Self::read(store, &ancestor.branch).await?.last {
-                return Ok(Self { last: Some(last).filter(|last| !last.passed()), last_passed: None });
+            let status =
+                Self::read_before(store, &ancestor.branch, &mut BTreeMap::new(), passed_through).await?;
+            if status.has_failed() {
+                return Ok(Self { last: status.last, ..self });
+            } else if status.is_conclusive() {
+                break;
             }
+            passed_through = status.passed_through;
         }
         Ok(self)
+    }
+
+    fn has_failed(&self) -> bool {
+        self.last.as_ref().is_some_and(|last| !last.passed())
+    }
+
+    /// Whether older reports can't change the result.
+    fn is_conclusive(&self) -> bool {
+        self.has_failed() || self.passed_through == Some(HybridTime::MAX)
     }
 
     /// Like [`Self::read`]. `passed` caches the branch's passed drills by number, because any number of them may follow a failure.
@@ -112,25 +141,33 @@ impl DrillStatus {
         branch: &BranchName,
         passed: &mut BTreeMap<u64, DrillReport>,
     ) -> Result<Self> {
-        let mut status = Self::default();
-        let mut passed_targets = Vec::new();
-        for number in numbers(store, branch).await?.into_iter().rev() {
+        Self::read_before(store, branch, passed, None).await
+    }
+
+    /// Reads the status as if passes with the reach `passed_through` followed the branch's reports.
+    async fn read_before(
+        store: &Store,
+        branch: &BranchName,
+        passed: &mut BTreeMap<u64, DrillReport>,
+        passed_through: Option<HybridTime>,
+    ) -> Result<Self> {
+        let mut status = Self { passed_through, ..Self::default() };
+        for (age, number) in numbers(store, branch).await?.into_iter().rev().enumerate() {
             // The newest report is always read, because its number is used again if it is deleted.
-            let report = match passed.remove(&number).filter(|_| status != Self::default()) {
+            let report = match passed.remove(&number).filter(|_| age > 0) {
                 Some(report) => Some(report),
                 None => read_report(store, branch, number).await?,
             };
             let Some(report) = report else { continue };
             if report.passed() {
-                passed_targets.push(report.target_time);
-                let is_conclusive = report.latest || status.last.is_some();
+                status.passed_through = status.passed_through.max(Some(report.reach()));
                 passed.insert(number, report.clone());
                 status.last_passed.get_or_insert(report);
-                if is_conclusive {
+                if status.is_conclusive() {
                     *passed = passed.split_off(&number);
                     break;
                 }
-            } else if passed_targets.iter().all(|target| *target < report.target_time) {
+            } else if status.passed_through < Some(report.reach()) {
                 status.last.get_or_insert(report);
             }
         }
@@ -142,17 +179,16 @@ impl DrillStatus {
 /// The failures that no later drill has cleared, oldest first. A failure is left out if clearing a newer one would clear it too.
 pub(crate) async fn standing_failures(store: &Store, branch: &BranchName) -> Result<Vec<DrillReport>> {
     let mut failures = Vec::new();
-    let mut newer_targets = Vec::new();
+    let mut newer_reach = None;
     for number in numbers(store, branch).await?.into_iter().rev() {
         let Some(report) = read_report(store, branch, number).await? else { continue };
-        if report.passed() && report.latest {
+        if newer_reach < Some(report.reach()) {
+            newer_reach = Some(report.reach());
+            failures.extend(Some(report).filter(|report| !report.passed()));
+        }
+        if newer_reach == Some(HybridTime::MAX) {
             break;
         }
-        let target = report.target_time;
-        if !report.passed() && newer_targets.iter().all(|newer| *newer < target) {
-            failures.push(report);
-        }
-        newer_targets.push(target);
     }
     failures.reverse();
     Ok(failures)

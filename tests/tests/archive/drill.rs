@@ -356,18 +356,32 @@ fn snapshot_lets_a_restarted_node_archive_past_a_lost_segment() -> Result<()> {
 }
 
 #[test]
-fn restored_branch_inherits_a_failed_drill() -> Result<()> {
-    let archive =
-        Fixture::after(&["stream create other", "archive flush", "append orders", "archive flush"])?;
-    archive.flip_bit(&early_segment(&archive)?)?;
+fn restored_branch_inherits_a_failed_drill_until_its_time_has_passed() -> Result<()> {
+    let archive = Fixture::after(&[
+        "restore-point create empty",
+        "stream create other",
+        "archive flush",
+        "append orders",
+        "archive flush",
+    ])?;
+    let segment = early_segment(&archive)?;
+    archive.flip_bit(&segment)?;
     drill(&archive, "--latest", 3)?;
+    archive.flip_bit(&segment)?;
     archive.restore("branch next --latest")?.succeed()?;
-    let node = archive.node("restored").set("archive.branch", "next").start()?;
-    Deadline::after_secs(30).wait(|| {
-        let (_, page) = node.admin_get("/metrics")?;
-        ensure!(page.lines().any(|line| line == "duramen_archive_drill_failed 1"), "no drill has failed");
-        Ok(())
-    })
+    for (target, failed) in [(None, 1), (Some("--target-name empty"), 1), (Some("--latest"), 0)] {
+        if let Some(target) = target {
+            command(&archive)?.line("--branch next").line(target).succeed()?;
+        }
+        let mut node = archive.node("restored").set("archive.branch", "next").start()?;
+        Deadline::after_secs(30).wait(|| {
+            let (_, page) = node.admin_get("/metrics")?;
+            ensure!(page.contains(&format!("\nduramen_archive_drill_failed {failed}\n")), "after {target:?}");
+            Ok(())
+        })?;
+        node.terminate()?;
+    }
+    Ok(())
 }
 
 #[test]
@@ -410,6 +424,18 @@ fn drill_of_an_earlier_time_keeps_the_failure() -> Result<()> {
     for number in 3..50 {
         std::fs::copy(&passed, folder.join(format!("{number:0digits$}.json")))?;
     }
+    expect_metrics(&archive, &["duramen_archive_drill_failed 1".to_owned()])
+}
+
+#[test]
+fn failure_without_a_target_outlasts_a_drill_of_an_earlier_time() -> Result<()> {
+    let archive =
+        Fixture::after(&["restore-point create empty", "archive flush", "append orders", "archive flush"])?;
+    let segment = archive.path("archive").join(early_segment(&archive)?);
+    std::fs::rename(&segment, archive.path("segment"))?;
+    ensure!(drill(&archive, "--latest", 3)?["target_time"].is_null());
+    std::fs::rename(archive.path("segment"), &segment)?;
+    drill(&archive, "--target-name empty", 0)?;
     expect_metrics(&archive, &["duramen_archive_drill_failed 1".to_owned()])
 }
 
