@@ -166,7 +166,7 @@ impl Salvage<'_> {
                 Details { salvage: Some(self.inputs.clone()), ..details }
             }
         };
-        let mut report = SalvageReport::new(&survivors, &tails, options.dry_run, self.begun.is_some());
+        let mut report = SalvageReport::new(&survivors, &tails, self.options, self.begun.is_some());
         topics::check(&mut report, Some(&archive.view), &tails, &survivors, self.options).await;
         if !options.dry_run {
             let dir = match &self.begun {
@@ -207,7 +207,7 @@ impl Salvage<'_> {
         let survivors = survivors.read(Default::default(), options).await?;
         let bases = survivors.shard_ids().map(|shard| Base::empty(shard, survivors.all.len())).collect();
         let tails = Tails::select(&survivors, bases)?;
-        let mut report = SalvageReport::new(&survivors, &tails, options.dry_run, self.begun.is_some());
+        let mut report = SalvageReport::new(&survivors, &tails, self.options, self.begun.is_some());
         topics::check(&mut report, None, &tails, &survivors, self.options).await;
         if options.dry_run {
             return Ok(report);

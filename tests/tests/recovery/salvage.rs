@@ -2,12 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use duramen_archive::Random;
+use duramen_restore::{HydrateOptions, SalvageOptions};
 use duramen_tests::{
     Deadline, NodeProcess, NodeSettings, Tool, agent, archive_id, cluster_id, copy_directory, free_addresses,
     programs,
 };
+use duramen_types::{Clock, HybridTime, SystemClock};
 use serde_json::Value;
 
 use crate::cluster::Cluster;
@@ -257,6 +262,33 @@ fn idle_shard_of_a_single_node_is_complete_through_the_last_append() -> Result<(
     ensure!(report["complete_through"].as_u64() >= Some(appended_micros), "{report} {record}");
     let text = salvage(None, &[&old], &new)?.succeed()?;
     ensure!(!text.contains("other nodes") && !text.contains("majority"), "{text}");
+    Ok(())
+}
+
+#[derive(Debug)]
+struct StoppedClock(HybridTime);
+
+impl Clock for StoppedClock {
+    fn now(&self) -> HybridTime {
+        self.0
+    }
+
+    fn monotonic(&self) -> Duration {
+        Duration::ZERO
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn log_that_is_ahead_of_the_clock_gets_a_note() -> Result<()> {
+    let root = tempfile::tempdir()?;
+    let [old, new] = ["old", "new"].map(|name| root.path().join(name));
+    NodeSettings::in_directory(&old).start()?.terminate()?;
+    for (now, notes) in [(SystemClock::new().now(), 0), (HybridTime::from_micros(1), 1)] {
+        let restore = HydrateOptions { dry_run: true, ..HydrateOptions::new("1".parse()?) };
+        let options = SalvageOptions::new(restore, Arc::new(StoppedClock(now)), Random::from_seed(1));
+        let report = duramen_restore::salvage(None, std::slice::from_ref(&old), &new, &options).await?;
+        assert_eq!(report.notes.len(), notes, "{report:?}");
+    }
     Ok(())
 }
 

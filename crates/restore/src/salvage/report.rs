@@ -5,10 +5,14 @@ use std::path::PathBuf;
 use duramen_types::{BranchName, ClusterId, HybridTime, Index, ShardId};
 use serde::Serialize;
 
+use super::SalvageOptions;
 use super::copy::Tails;
 use super::selection::{Base, Selection};
 use super::survivor::Survivors;
 use crate::{Plan, TopicDisagreement};
+
+const CLOCK_NOTE: &str = "the log's time is ahead of this machine's clock, so the reported times may be too late. Check the last \
+                          records of each stream to see what is lost";
 
 /// What [`salvage`](crate::salvage()) did, or would do.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -72,10 +76,13 @@ pub struct SalvagedShard {
 }
 
 impl SalvageReport {
-    pub(super) fn new(survivors: &Survivors, tails: &Tails, dry_run: bool, resumed: bool) -> Self {
+    pub(super) fn new(survivors: &Survivors, tails: &Tails, options: &SalvageOptions, resumed: bool) -> Self {
         let mut shards: Vec<_> =
             tails.iter().map(|(base, selection)| SalvagedShard::new(survivors, base, selection)).collect();
-        let written_through = single_node_written_through(survivors, tails).unwrap_or_default();
+        let now = options.clock.now();
+        let is_ahead = shards.iter().any(|shard| shard.complete_through > now);
+        let written_through =
+            single_node_written_through(survivors, tails).filter(|_| !is_ahead).unwrap_or_default();
         for shard in &mut shards {
             shard.complete_through = shard.complete_through.max(written_through);
         }
@@ -86,7 +93,7 @@ impl SalvageReport {
             damage: survivor.damage.clone(),
         });
         Self {
-            dry_run,
+            dry_run: options.restore.dry_run,
             resumed,
             old_cluster: survivors.cluster,
             branch: None,
@@ -95,7 +102,7 @@ impl SalvageReport {
             complete_through: shards.iter().map(|shard| shard.complete_through).min().unwrap_or_default(),
             shards,
             topic_disagreements: None,
-            notes: Vec::new(),
+            notes: is_ahead.then(|| CLOCK_NOTE.to_owned()).into_iter().collect(),
         }
     }
 
