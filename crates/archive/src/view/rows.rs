@@ -43,7 +43,9 @@ impl ViewRow {
         self.row.key(&self.branch, self.shard)
     }
 
-    /// Finds the segment in the store. Every reader that starts from a row gets the segment's bytes here.
+    /// Finds the segment in the store. Every reader of entries or records gets the segment's bytes here.
+    ///
+    /// Only `hydrate` and `verify` also fetch by [`Self::key`], because they copy or check the stored object as a whole.
     pub fn source(&self, store: &Store) -> Arc<dyn RangeSource> {
         Arc::new(StoreSource::new(store, self.key()))
     }

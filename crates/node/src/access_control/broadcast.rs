@@ -65,7 +65,8 @@ impl Broadcast {
             let news = Some(self.store.known.read())
                 .filter(|known| known.version != *saved)
                 .map(|known| (known.version, known.stored.clone()));
-            let (Some((version, stored)), files) = (news, self.store.files.clone()) else { return true };
+            let Some((version, stored)) = news else { return true };
+            let files = self.store.files.clone();
             let written = self.local.blocking.run(move || files.save(&stored).map(|()| *saved = version));
             matches!(written.await, Ok(Ok(())))
         };

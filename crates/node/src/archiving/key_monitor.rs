@@ -64,7 +64,8 @@ impl KeyMonitor {
         if self.store.key().is_none() {
             self.state.lock().error = None;
         }
-        let (Some(file), key_id) = (self.key_id_file.clone(), self.store.key_id()) else { return };
+        let Some(file) = self.key_id_file.clone() else { return };
+        let key_id = self.store.key_id();
         if let Some(key_id) = key_id {
             tracing::info!(%key_id, "the archive is encrypted");
         }

@@ -46,9 +46,8 @@ impl Horizon {
 
     /// Reads the newest horizon, unless that was tried within `fresh`. If the read fails, the previous value stays.
     pub(super) async fn refresh(&self, fresh: Duration) {
-        let (Some(opened), now) = (self.context.opening.opened(), self.context.clock.wall().now()) else {
-            return;
-        };
+        let Some(opened) = self.context.opening.opened() else { return };
+        let now = self.context.clock.wall().now();
         if self.read_at.lock().is_some_and(|last| (last..last.after(fresh)).contains(&now)) {
             return;
         }

@@ -100,7 +100,8 @@ pub(super) async fn remove_corrupt_copies(
     options: &RepairOptions,
 ) -> crate::Result<CorruptCopies> {
     let mut copies = CorruptCopies::default();
-    let (folder, Some(archive)) = (dir.hydrated(), node.archive) else { return Ok(copies) };
+    let Some(archive) = node.archive else { return Ok(copies) };
+    let folder = dir.hydrated();
     let io = |source| Error::Io { action: "read", path: folder.clone(), source };
     let found = damaged(&folder, archive).await.map_err(io)?;
     if !found.is_empty() {

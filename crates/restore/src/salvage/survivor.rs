@@ -180,8 +180,14 @@ impl Survivor {
             return Err(SalvageError::UnfinishedSurvivor { dir: dir.to_owned() });
         }
         let damage = description.damage.iter().cloned().collect();
-        let (replicas, segments) = Default::default();
-        Ok(Self { dir: dir.to_owned(), description, damage, replicas, segments, _lock: lock })
+        Ok(Self {
+            dir: dir.to_owned(),
+            description,
+            damage,
+            replicas: Vec::new(),
+            segments: Vec::new(),
+            _lock: lock,
+        })
     }
 
     /// Reads every valid record of the WAL, including those after corruption. Returns the highest shard that has a record.
