@@ -357,6 +357,9 @@ fn snapshot_lets_a_restarted_node_archive_past_a_lost_segment() -> Result<()> {
 
 #[test]
 fn restored_branch_inherits_a_failed_drill_until_its_time_has_passed() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let archive = Fixture::after(&[
         "restore-point create empty",
         "stream create other",
