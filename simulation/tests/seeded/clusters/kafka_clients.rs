@@ -52,6 +52,8 @@ pub struct Facts {
     owners: BTreeMap<(i32, u8), usize>,
     /// How often a member has received an assignment.
     assignments: usize,
+    /// Only an accepted tail loss may change a leader epoch.
+    has_new_epochs: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -114,6 +116,11 @@ impl KafkaClients {
 
     pub fn assignments(&self) -> usize {
         self.facts.lock().assignments
+    }
+
+    /// Call this before a tail loss is accepted.
+    pub fn allow_new_epochs(&self) {
+        self.facts.lock().has_new_epochs = true;
     }
 
     /// Each request goes to a random node, as if the client's metadata were always outdated.
@@ -318,13 +325,14 @@ impl Consumer {
     /// Alternates between fetching and committing.
     async fn consume(&mut self, client: &Client<'_>, facts: &Mutex<Facts>) -> Result<()> {
         let positions = self.positions.clone().unwrap_or_default();
+        let leader_epoch = if facts.lock().has_new_epochs { -1 } else { 1 };
         self.steps += 1;
         if self.steps.is_multiple_of(2) {
             client.heartbeat(GROUP, self.member()).await?;
             let offsets = positions.iter().map(|(index, offset)| {
                 (
                     partition(*index),
-                    OffsetCommit { offset: offset.cast_signed(), leader_epoch: 1, metadata: String::new() },
+                    OffsetCommit { offset: offset.cast_signed(), leader_epoch, metadata: String::new() },
                 )
             });
             for (result, (index, offset)) in client
@@ -340,16 +348,15 @@ impl Consumer {
         let Some((&index, &(mut position))) = positions.iter().cycle().nth(self.steps / 2 % 6) else {
             return Ok(());
         };
-        let wanted = FetchPosition { offset: position.cast_signed(), leader_epoch: 1, max_bytes: 1000 };
+        let wanted = FetchPosition { offset: position.cast_signed(), leader_epoch, max_bytes: 1000 };
         let limits = FetchLimits { max_wait: Duration::from_millis(50), min_bytes: 1, max_bytes: 1000 };
-        let mut records: Bytes = client
-            .fetch(vec![(partition(index), wanted)], limits)
-            .await?
-            .partitions
-            .remove(0)?
-            .records
-            .concat()
-            .into();
+        let mut records: Bytes =
+            match client.fetch(vec![(partition(index), wanted)], limits).await?.partitions.remove(0) {
+                Err(error) if error.code == ErrorCode::FencedLeaderEpoch && facts.lock().has_new_epochs => {
+                    return Ok(());
+                }
+                fetched => fetched?.records.concat().into(),
+            };
         while let Some(length) = records.get(8..12) {
             let size = 12 + u32::from_be_bytes(length.try_into()?) as usize;
             let (base, bytes) = batch::normalise(records.split_to(size))?;

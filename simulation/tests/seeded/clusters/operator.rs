@@ -36,6 +36,9 @@ pub fn release_stuck_nodes(harness: &mut Harness) -> Result<u32> {
     let mut released = 0;
     for at in 0..harness.cluster.machines.len() {
         if is_stuck(&harness.cluster, &harness.cluster.machines[at]) {
+            if let Some(kafka) = &harness.kafka {
+                kafka.allow_new_epochs();
+            }
             let accept = |node: Node| async move { node.accept_tail_loss().await };
             let outcome = harness.cluster.ask(at, "accept-tail-loss", accept)?;
             eprintln!("    {}: accept-tail-loss: {outcome:?}", harness.cluster.machines[at].address);

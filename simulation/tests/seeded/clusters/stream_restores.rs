@@ -196,7 +196,7 @@ async fn check(node: Node, responses: Responses) -> Result<usize> {
             );
         }
         for event in history.events.iter().filter(|event| event.kind == StreamEventKind::Restored) {
-            check_restore(&node, event).await.with_context(|| format!("{event:?}"))?;
+            check_restore(&node, event, &history.events).await.with_context(|| format!("{event:?}"))?;
             finished += 1;
         }
         if name == STREAM {
@@ -208,7 +208,7 @@ async fn check(node: Node, responses: Responses) -> Result<usize> {
     Ok(finished)
 }
 
-async fn check_restore(node: &Node, event: &StreamEvent) -> Result<()> {
+async fn check_restore(node: &Node, event: &StreamEvent, history: &[StreamEvent]) -> Result<()> {
     let name = event.stream.as_str();
     let restore = event.restore.as_ref().context("it has no restore")?;
     let mut expected = stream_as_of(node, STREAM, restore.as_of).await?.context("its source is missing")?;
@@ -218,9 +218,18 @@ async fn check_restore(node: &Node, event: &StreamEvent) -> Result<()> {
             node.describe_stream_as_of(&restore.stream, restore.started.context("it has no start")?).await?;
         ensure!(begun.next.get() == live.next, "records were appended during the restore");
         if restore.mode == RestoreMode::Untrim {
+            // An untrim must not bring back what a rollback has discarded since the restored time.
+            let is_between = |other: &&StreamEvent| restore.as_of < other.time && other.time < event.time;
+            for other in
+                history.iter().filter(is_between).filter(|other| other.kind == StreamEventKind::Restored)
+            {
+                expected
+                    .values
+                    .truncate(usize::try_from(other.offsets.end.get().saturating_sub(expected.first))?);
+            }
             ensure!(
                 restored.values.starts_with(&expected.values) && restored.values.ends_with(&live.values),
-                "{restored:?}"
+                "{restored:?} is not the union of {expected:?} and {live:?}"
             );
             expected.next = live.next;
             expected.values = restored.values.clone();
