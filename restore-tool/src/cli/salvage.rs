@@ -87,7 +87,11 @@ fn text(report: &SalvageReport, args: &SalvageArgs, common: &CommonArgs) -> Stri
     if report.complete_through == HybridTime::ZERO {
         line!(text, "records that only the lost nodes had may be lost, regardless of their age");
     } else {
-        line!(text, "records acknowledged after {} may be lost", when::format(report.complete_through));
+        line!(
+            text,
+            "records acknowledged after log time {} may be lost",
+            when::format(report.complete_through)
+        );
     }
     for topic in report.topic_disagreements.iter().flatten() {
         line!(text, "warning: {}", topic.message);

@@ -218,7 +218,7 @@ async fn check_restore(node: &Node, event: &StreamEvent, history: &[StreamEvent]
             node.describe_stream_as_of(&restore.stream, restore.started.context("it has no start")?).await?;
         ensure!(begun.next.get() == live.next, "records were appended during the restore");
         if restore.mode == RestoreMode::Untrim {
-            // An untrim must not bring back what a rollback has discarded since the restored time.
+            // Records that a rollback has discarded since the restored time are not expected back.
             let is_between = |other: &&StreamEvent| restore.as_of < other.time && other.time < event.time;
             for other in
                 history.iter().filter(is_between).filter(|other| other.kind == StreamEventKind::Restored)
