@@ -76,6 +76,8 @@ pub struct History {
     is_bulk_copy: bool,
 }
 
+duramen_types::impl_send_and_sync!(History { inner, is_bulk_copy });
+
 #[derive(Debug)]
 struct Inner {
     store: Store,

@@ -66,6 +66,8 @@ pub struct Store {
     inner: Arc<Inner>,
 }
 
+duramen_types::impl_send_and_sync!(Store { inner });
+
 #[derive(Clone)]
 struct Inner {
     objects: Arc<dyn ObjectStore>,

@@ -30,6 +30,8 @@ pub struct BranchView {
     inner: Arc<Inner>,
 }
 
+duramen_types::impl_send_and_sync!(BranchView { inner });
+
 struct Inner {
     store: Store,
     identity: Identity,

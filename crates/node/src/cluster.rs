@@ -80,6 +80,8 @@ pub(crate) struct Cluster {
     member: Option<Member>,
 }
 
+duramen_types::impl_send_and_sync!(Cluster { local, corruption, pin, activation, member });
+
 impl Cluster {
     /// `peers` is `None` for a single node without a peer port.
     pub(crate) fn new(

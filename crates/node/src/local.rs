@@ -64,6 +64,27 @@ pub(crate) struct LocalNode {
     pub(crate) closing: CancellationToken,
 }
 
+duramen_types::impl_send_and_sync!(LocalNode {
+    settings,
+    description,
+    history,
+    root,
+    checkpoints,
+    directory,
+    disk,
+    wal,
+    disk_space,
+    blocking,
+    clock,
+    random,
+    started,
+    first_start,
+    shards,
+    archive,
+    metrics,
+    closing
+});
+
 impl LocalNode {
     /// Switches to the history that begins at `start`, unless the current one is as late. That is durable when it returns.
     pub(crate) async fn begin_history(&self, start: HybridTime) -> Result<()> {

@@ -58,6 +58,24 @@ pub(crate) struct Components {
     pub(crate) peer_port_closed: Option<CancellationToken>,
 }
 
+duramen_types::impl_send_and_sync!(Components {
+    local,
+    cluster,
+    catalog,
+    appends,
+    reads,
+    cursors,
+    access,
+    restores,
+    topics,
+    kafka,
+    monitor,
+    finalizer,
+    tasks,
+    reloads,
+    peer_port_closed
+});
+
 impl Drop for Components {
     fn drop(&mut self) {
         // The aborted tasks release `local` only later, but the directory may be reopened at once.

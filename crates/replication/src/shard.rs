@@ -129,6 +129,25 @@ pub struct Shard {
     pub archived: watch::Sender<Index>,
 }
 
+duramen_types::impl_send_and_sync!(Shard {
+    id,
+    view,
+    raft,
+    jobs,
+    peers,
+    lease,
+    wal,
+    disk_space,
+    contact,
+    tail_guard,
+    window,
+    unapplied,
+    in_flight,
+    leader_lease,
+    recovered_end,
+    archived
+});
+
 impl std::fmt::Debug for Shard {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Shard").field("id", &self.id).field("progress", &self.view.progress()).finish()

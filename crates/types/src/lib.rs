@@ -3,6 +3,7 @@
 //! This crate does no I/O and uses no async runtime, and only [`SystemClock`] reads a clock. Every decoder accepts any bytes and returns a
 //! value or an error. It never panics and never sizes an allocation by unchecked input.
 
+mod auto_traits;
 mod chain;
 mod choice;
 mod codec;

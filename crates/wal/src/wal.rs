@@ -67,6 +67,8 @@ pub struct Wal {
     _stop: Arc<StopOnDrop>,
 }
 
+duramen_types::impl_send_and_sync!(Wal { shared, _stop });
+
 /// Stops the threads when the last handle is dropped.
 #[derive(Debug)]
 struct StopOnDrop(Arc<Shared>);

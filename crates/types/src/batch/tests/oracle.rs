@@ -18,6 +18,26 @@ const fn kafka_codec(codec: Codec) -> kafka::Compression {
     }
 }
 
+// The `zstd` feature of `kafka-protocol` would compile the C library a second time, so these two functions call it instead.
+fn their_encoding(records: &[kafka::Record], codec: Codec) -> Bytes {
+    let compress = |plain: &mut BytesMut, out: &mut BytesMut, _| {
+        out.extend_from_slice(&zstd::encode_all(&plain[..], 3)?);
+        Ok(())
+    };
+    let compress = (codec == Codec::Zstd).then_some(compress);
+    let options = kafka::RecordEncodeOptions { version: 2, compression: kafka_codec(codec) };
+    let mut encoded = BytesMut::new();
+    kafka::RecordBatchEncoder::encode_with_custom_compression(&mut encoded, records, &options, compress)
+        .unwrap();
+    encoded.freeze()
+}
+
+fn their_decoding(mut batch: Bytes, codec: Codec) -> kafka::RecordSet {
+    let decompress = |compressed: &mut Bytes, _| Ok(Bytes::from(zstd::decode_all(&compressed[..])?));
+    let decompress = (codec == Codec::Zstd).then_some(decompress);
+    kafka::RecordBatchDecoder::decode_with_custom_compression(&mut batch, decompress).unwrap()
+}
+
 /// Header keys are unique, because `kafka-protocol` stores headers in a map.
 fn any_record() -> impl Strategy<Value = Record> {
     let bytes = || option::of(vec(any::<u8>(), 0..200).prop_map(Bytes::from));
@@ -59,14 +79,11 @@ proptest! {
             records.iter().enumerate().map(|(index, record)| to_kafka(index, record, producer)).collect();
 
         let ours = build(&records, Options { compression, producer, arrival: None });
-        let decoded = kafka::RecordBatchDecoder::decode(&mut ours.bytes().clone()).unwrap();
+        let decoded = their_decoding(ours.bytes().clone(), compression);
         prop_assert_eq!(decoded.compression, kafka_codec(compression));
         prop_assert_eq!(&decoded.records, &theirs);
 
-        let mut encoded = BytesMut::new();
-        let options = kafka::RecordEncodeOptions { version: 2, compression: kafka_codec(compression) };
-        kafka::RecordBatchEncoder::encode(&mut encoded, &theirs, &options).unwrap();
-        let batch = check(encoded.freeze()).unwrap();
+        let batch = check(their_encoding(&theirs, compression)).unwrap();
         prop_assert_eq!(read_all(&batch).unwrap(), records);
         prop_assert_eq!(batch.producer(), producer);
         prop_assert_eq!(batch.max_timestamp(), ours.max_timestamp());
