@@ -102,13 +102,17 @@ def test_java_consumer_follows_a_broker_id_to_another_address(topic, tmp_path):
             produce_and_consume(consumer, "after")
 
 
-@pytest.mark.parametrize("method", ["salvage", "move"])
+@pytest.mark.parametrize("method", ["salvage", "move", "snapshot"])
 def test_consumers_notice_the_restore_of_a_copied_directory(topic, tmp_path, method):
     with Node(tmp_path, {"archive.url": None}) as node, RawClient(node.kafka) as client:
         client.create(topic)
         client.produce(topic, batch(["kept"]))
         node.kill()
         shutil.copytree(node.data, tmp_path / "copy")
+        if method == "snapshot":
+            # The node recognises the original by this file's metadata, which a block-level snapshot has too.
+            (tmp_path / "copy/last-start.json").unlink()
+            (tmp_path / "copy/last-start.json").hardlink_to(node.data / "last-start.json")
         node.start()
         client.produce(topic, batch(["lost"]))
         epoch = client.epoch(topic)
@@ -124,8 +128,46 @@ def test_consumers_notice_the_restore_of_a_copied_directory(topic, tmp_path, met
                 node.start()
                 client.produce(topic, batch(["new", "newer"]))
             assert client.values(topic) == ["kept", "new", "newer"]
-            assert client.end_of_epoch(topic, epoch) == 1
-            wait_until_equal(lambda: consumer.records()[2:], [(1, "new"), (2, "newer")])
+            # The copy doesn't know the epoch of the restart, so the consumer may have to read "kept" again.
+            assert client.end_of_epoch(topic, epoch) <= 1
+            wait_until_equal(lambda: consumer.records()[2:][-2:], [(1, "new"), (2, "newer")])
+
+
+def test_java_member_follows_a_return_to_the_original_directory(topic, tmp_path):
+    with Node(tmp_path, {"archive.url": None}) as node, RawClient(node.kafka) as client:
+        client.create(topic)
+        node.kill()
+        node.data.rename(tmp_path / "original")
+        shutil.copytree(tmp_path / "original", node.data)
+        node.start()
+        client.produce(topic, batch(["lost"]))
+        with JavaConsumer(tmp_path, node.kafka, topic, {"group.id": "java", "heartbeat.interval.ms": 200}) as java:
+            wait_until_equal(java.records, [(0, "lost")])
+            node.kill()
+            shutil.rmtree(node.data)
+            (tmp_path / "original").rename(node.data)
+            node.start()
+            client.produce(topic, batch(["new", "newer"]))
+            wait_until_equal(lambda: java.records()[-2:], [(0, "new"), (1, "newer")])
+
+
+def test_restarts_of_a_single_node_do_not_disturb_consumers(node, client, topic, tmp_path):
+    client.create(topic)
+    values = []
+    with (
+        GroupConsumer(node.kafka, "librdkafka", topic, {"enable.auto.commit": False}) as librdkafka,
+        JavaConsumer(tmp_path, node.kafka, topic, {"group.id": "java", "heartbeat.interval.ms": 200}) as java,
+        JavaConsumer(tmp_path, node.kafka, topic) as assigned,
+    ):
+        for restarts in 0, 1, 2:
+            for _ in range(restarts):
+                node.kill()
+                node.start()
+            values.append(f"after-{restarts}")
+            client.produce(topic, batch(values[-1:]))
+            # Nothing is committed, so a member that lost its partitions would read from the start.
+            for consumer in librdkafka, java, assigned:
+                wait_until_equal(consumer.records, list(enumerate(values)))
 
 
 def test_epoch_never_goes_backwards(node, client, topic, group):
@@ -134,11 +176,13 @@ def test_epoch_never_goes_backwards(node, client, topic, group):
     for name in "earlier", "later":
         client.produce(topic, batch([name]))
         node.ctl("restore-point", "create", name)
+    epochs = [client.epoch(topic)]
+    assert epochs == [1]
     # A restart raises the Raft term above that of the restore points.
     node.kill()
     node.start()
-    epochs = [client.epoch(topic)]
-    assert epochs == [1]
+    restarted = client.epoch(topic)
+    assert restarted > 1
 
     # The second restore goes back to a time before the first one's epoch began.
     for name, tail in ("later", 2), ("earlier", 1):
@@ -146,7 +190,7 @@ def test_epoch_never_goes_backwards(node, client, topic, group):
         node.start()
         assert client.produce(topic, batch(["new"])) == tail
         epoch = client.epoch(topic)
-        assert epoch > epochs[-1]
+        assert epoch > max(restarted, *epochs)
         assert [found.leader_epoch for found in parse(client.fetch(topic, 0, epoch=epoch).records)] == [1] * tail + [epoch]
         for old in epochs:
             # The restored log doesn't know at which offset a discarded epoch began.

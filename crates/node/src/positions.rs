@@ -27,24 +27,40 @@ impl ReadOrigin {
         current: StreamId,
         position: Offset,
     ) -> Result<()> {
-        let Some(epoch) = self.epoch.filter(|epoch| epoch >> 32 != fingerprint(history)) else {
-            return check(state, name, self.stream, current, position);
-        };
-        // Stream ids are log indexes, so another history may have given the id to another stream. Its epochs then start at offset 0.
+        let Some(epoch) = self.epoch else { return check(state, name, self.stream, current, position) };
         let leader_epoch = (epoch as u32).cast_signed();
-        let tail = state.stream(current).map_or(Offset::ZERO, |stream| stream.next);
-        let (found, end) = state.kafka().epochs.of(current).end_of(leader_epoch, tail);
+        let epochs = &state.kafka().epochs;
+        if epoch >> 32 == fingerprint(history) {
+            check(state, name, self.stream, current, position)?;
+            // A single node's disk may have been restored from a snapshot while it was stopped.
+            let leader_epoch =
+                if leader_epoch > 0 { leader_epoch } else { epochs.first_of(history).unwrap_or(1) };
+            let has_restarted = Some(leader_epoch) < epochs.newest();
+            if !has_restarted || is_within_epoch(state, current, leader_epoch, position) {
+                return Ok(());
+            }
+            return Err(reused(name, "has lost records in a restart of its node"));
+        }
         // Two histories that begin in the same second have the same epoch, so only an earlier epoch can be shared with the other one.
-        let shared = 1..state.kafka().epochs.first_of(history).unwrap_or(i32::MAX);
+        let shared = 1..epochs.first_of(history).unwrap_or(i32::MAX);
+        // Stream ids are log indexes, so another history may have given the id to another stream. Its epochs then start at offset 0.
         let has_survived = self.stream == current
             && shared.contains(&leader_epoch)
-            && found == leader_epoch
-            && position <= end;
+            && is_within_epoch(state, current, leader_epoch, position);
         if has_survived || position == Offset::ZERO {
             return Ok(());
         }
         Err(reused(name, "was restored with its cluster"))
     }
+}
+
+/// Whether the stream still has all records that a consumer has read up to `position`, with a read that began in `leader_epoch`.
+fn is_within_epoch(state: &ShardState, stream: StreamId, leader_epoch: i32, position: Offset) -> bool {
+    let epochs = &state.kafka().epochs;
+    let tail = state.stream(stream).map_or(Offset::ZERO, |stream| stream.next);
+    let (found, end) = epochs.of(stream).end_of(leader_epoch, tail);
+    position == Offset::ZERO
+        || ((found == leader_epoch || epochs.is_restart(leader_epoch)) && position <= end)
 }
 
 /// The upper half identifies the cluster's history. The lower half is the stream's leader epoch, or 0 if it has none in that history yet.

@@ -6,6 +6,7 @@ mod history;
 mod joining;
 mod rejection;
 mod rejoin;
+mod restart;
 mod status;
 mod storage;
 mod wiring;
@@ -153,7 +154,7 @@ fn start<'a>(
             opener.open().await?;
         let advised = |error: StartError| if is_member { error.of_member() } else { error };
         // A member's peers detect an outdated copy of its directory, and its archive has the downtime of its restores.
-        let first_start = match binding {
+        let noted = match binding {
             Some(_) if is_member => None,
             _ => Some(history::note_start(&directory, &mut description, &wal, clock.now(), &random)?),
         };
@@ -254,7 +255,7 @@ fn start<'a>(
             blocking,
             clock: hybrid,
             started: clock.monotonic(),
-            first_start,
+            first_start: noted.map(|noted| noted.first_start),
             archive,
             metrics,
             closing,
@@ -262,7 +263,8 @@ fn start<'a>(
         });
         let pin = LevelPin::new(Arc::clone(&local), supported, pinned);
         let node = wiring::assemble(local, pin, peers, voter_target, tokens, tasks, config);
-        wiring::activate(&node, port, is_member, age, config).await?;
+        let is_restart = noted.is_some_and(|noted| noted.is_restart);
+        wiring::activate(&node, port, is_member, is_restart, age, config).await?;
         Ok(node)
     })
 }

@@ -58,6 +58,11 @@ impl ShardState {
                 kafka::begin_epoch(self, *history, time);
                 Ok(ControlResult::Done)
             }
+            ControlOp::Restart => {
+                self.require_data_shard()?;
+                kafka::restart(self, time);
+                Ok(ControlResult::Done)
+            }
             ControlOp::CommitCursor { stream, cursor, offset } => {
                 self.commit_cursor(time, *stream, cursor, *offset, "").map(|()| ControlResult::Done)
             }

@@ -91,8 +91,8 @@ impl Downtime {
     pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let periods = reader.sorted(|reader| Ok((reader.time()?, reader.time()?)))?;
         let is_ordered = periods.iter().flat_map(|(start, end)| [start, end]).is_sorted();
-        if periods.is_empty() || !is_ordered {
-            return reader.invalid("version 6 requires ordered periods of downtime");
+        if !is_ordered {
+            return reader.invalid("the periods of downtime are not ordered");
         }
         Ok(Self { periods, is_incomplete: reader.bool()? })
     }

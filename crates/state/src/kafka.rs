@@ -6,8 +6,12 @@ mod groups;
 mod producers;
 mod topics;
 
+use std::collections::BTreeMap;
+
 use duramen_types::kafka::{GroupChange, HistoryId, KafkaOp};
-use duramen_types::{DecodeError, EntryId, FeatureLevel, HybridTime, Reader, RestoreSpec, StreamId, Writer};
+use duramen_types::{
+    DecodeError, EntryId, FeatureLevel, HybridTime, Offset, Reader, RestoreSpec, StreamId, Writer,
+};
 
 pub use self::commit_metadata::CommitMetadata;
 pub(crate) use self::epochs::epoch_at;
@@ -83,14 +87,13 @@ impl KafkaState {
     }
 
     pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let state = Self {
+        Ok(Self {
             topics: Topics::decode(reader)?,
             metadata: CommitMetadata::decode(reader)?,
             groups: Groups::decode(reader)?,
             epochs: Epochs::decode(reader)?,
             producers: KafkaProducers::decode(reader)?,
-        };
-        if state.is_empty() { reader.invalid("version 5 requires Kafka state") } else { Ok(state) }
+        })
     }
 }
 
@@ -166,10 +169,17 @@ pub(crate) fn begin_epoch(state: &mut ShardState, history: HistoryId, time: Hybr
             let was_at_level_1 = state.journal.opened > Some(history.start);
             state.downtime.is_incomplete |= was_at_level_1 && state.downtime.end().is_some();
         }
-        let visible = state.streams.iter().filter(|(_, stream)| !stream.name.is_restoring());
-        state.kafka.epochs.begin(history, time, visible.map(|(id, stream)| (*id, stream.next)));
+        state.kafka.epochs.begin(history, time, visible_tails(&state.streams));
         state.kafka.groups.drop_members(time);
     }
+}
+
+pub(crate) fn restart(state: &mut ShardState, time: HybridTime) {
+    state.kafka.epochs.restart(time, visible_tails(&state.streams));
+}
+
+fn visible_tails(streams: &BTreeMap<StreamId, Stream>) -> impl Iterator<Item = (StreamId, Offset)> {
+    streams.iter().filter(|(_, stream)| !stream.name.is_restoring()).map(|(id, stream)| (*id, stream.next))
 }
 
 fn stream_id(reader: &mut Reader<'_>) -> Result<StreamId, DecodeError> {

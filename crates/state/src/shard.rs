@@ -211,8 +211,12 @@ impl ShardState {
         downtime
     }
 
-    /// Whether the journal shows that a creation or a restore under the stream's name has begun the leader epoch in this history.
+    /// Whether a restart has begun the leader epoch in this history, or the journal shows that a creation or a restore under the stream's
+    /// name has.
     pub fn has_begun_epoch(&self, id: StreamId, epoch: i32) -> bool {
+        if self.kafka.epochs.is_restart(epoch) {
+            return true;
+        }
         let Some(stream) = self.stream(id) else { return false };
         let starts: Vec<i32> = self
             .journal

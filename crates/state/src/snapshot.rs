@@ -5,7 +5,7 @@
 //! body = shard u16 | feature level u16 | applied option (index u64, term u64) | time u64 | chain 32 | user end u64
 //!      | terms: count, (term u64, first u64)…  | rescued: count, (stream u64, term u64, index u64)…
 //!      | tenants: count, (text, created u64)… | restore points: count, (text, time u64)…
-//!      | streams: count, stream… | windows: count, window… | restores and journal | Kafka state | downtime
+//!      | streams: count, stream… | windows: count, window… | restores and journal | Kafka state | downtime | restarts
 //! window = term u64 | scope | state u8 | ended option u64 | refused u64
 //!        | rescued: count, (stream u64, tenant text, name text, first u64, records u64)…
 //! stream = id u64 | tenant text | name text | config | created u64 | last append u64 | next u64 | trimmed u64
@@ -13,7 +13,8 @@
 //!        | producers: count, (id u64, epoch u16, last seen u64, batches: u8, (sequence u32, records u32, base u64, time u64)…)…
 //! ```
 //!
-//! That is version 6. A shard without downtime is written as version 5, and one without Kafka state as version 4, which omit those parts.
+//! That is version 6. A shard without downtime and restarts is written as version 5, and one without Kafka state as version 4, which omit
+//! those parts.
 //! A state at the base feature level is written as version 3, which has no level, restores or journal. If it has no
 //! windows, it is written as version 2, which has no window list either. Version 1 has no times for remembered batches. It can still be
 //! read, and each batch then gets the time at which its producer was last seen.
@@ -57,7 +58,7 @@ impl ShardState {
             FeatureLevel::BASE if self.windows.is_empty() => VERSION_WITHOUT_WINDOWS,
             FeatureLevel::BASE => VERSION_WITHOUT_LEVEL,
             _ if self.kafka.is_empty() => VERSION_WITHOUT_KAFKA,
-            _ if self.downtime.end().is_none() => VERSION_WITHOUT_DOWNTIME,
+            _ if !needs_version_6(self) => VERSION_WITHOUT_DOWNTIME,
             _ => VERSION,
         };
         out.put(MAGIC).u32(version).u16(self.shard.get());
@@ -103,6 +104,7 @@ impl ShardState {
         }
         if version > VERSION_WITHOUT_DOWNTIME {
             self.downtime.encode(&mut out);
+            self.kafka.epochs.encode_restarts(&mut out);
         }
         let mut bytes = out.into_bytes();
         let crc = crc32fast::hash(&bytes);
@@ -188,8 +190,19 @@ fn decode_body(reader: &mut Reader<'_>, version: u32) -> Result<ShardState, Deco
     }
     if version > VERSION_WITHOUT_DOWNTIME {
         state.downtime = Downtime::decode(reader)?;
+        state.kafka.epochs.decode_restarts(reader)?;
+        if !needs_version_6(&state) {
+            return reader.invalid("version 6 requires downtime or restarts");
+        }
+    }
+    if version > VERSION_WITHOUT_KAFKA && state.kafka.is_empty() {
+        return reader.invalid("version 5 requires Kafka state");
     }
     Ok(state)
+}
+
+fn needs_version_6(state: &ShardState) -> bool {
+    state.downtime.end().is_some() || state.kafka.epochs.last_restart().is_some()
 }
 
 /// Decodes a list whose keys are strictly ascending. Each item takes at least `min_item_len` bytes.

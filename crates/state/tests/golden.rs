@@ -430,6 +430,7 @@ fn check_level_3(mut driver: Driver, mut spec: duramen_types::RestoreSpec) {
         KafkaOp::AdoptPartition { stream, config: StreamConfig::default(), topic: topic.clone() }.into(),
         KafkaOp::AddGroupTopic { group, topic: "s".parse().unwrap() }.into(),
         ControlOp::Restore(RestoreOp::Begin { spec: Box::new(spec), cursors: Default::default() }),
+        ControlOp::Restart,
     ] {
         let head = EntryHead { time, body: EntryBody::Control(op.clone()) };
         assert_eq!(head.body.feature_level(), FeatureLevel::TOPIC_RECOVERY);

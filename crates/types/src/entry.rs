@@ -124,8 +124,8 @@ impl EntryBody {
     /// Whether users caused this entry. Only such entries start the archive's age timer.
     pub const fn is_user(&self) -> bool {
         match self {
-            // Reading a restored cluster with a Kafka client must not make its branch look written to (ADR 15).
-            Self::Control(ControlOp::BeginEpoch(_)) => false,
+            // Restarting a restored cluster, or reading it with a Kafka client, must not make its branch look written to (ADR 15).
+            Self::Control(ControlOp::BeginEpoch(_) | ControlOp::Restart) => false,
             Self::Append(_) | Self::Control(_) | Self::Rescue { .. } => true,
             Self::Blank | Self::Membership(_) | Self::Tick | Self::Archived { .. } => false,
         }

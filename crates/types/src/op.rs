@@ -144,6 +144,8 @@ pub enum ControlOp {
     Kafka(Box<KafkaOp>),
     /// Starts a Kafka leader epoch in every stream and drops all group members, unless that was done for this history already.
     BeginEpoch(HistoryId),
+    /// A single node has started. Starts a Kafka leader epoch in every stream, and keeps the group members.
+    Restart,
 }
 
 /// A state change of a provisional window: a term in which the leader acknowledges `local` appends before they are committed.
@@ -215,6 +217,7 @@ impl ControlOp {
             Self::RetentionTrim { .. } => "retention_trim",
             Self::Kafka(_) => "kafka",
             Self::BeginEpoch(_) => "begin_epoch",
+            Self::Restart => "restart",
         }
     }
 
@@ -240,6 +243,7 @@ impl ControlOp {
             Self::Restore(_) | Self::RetentionTrim { .. } => FeatureLevel::STREAM_RESTORE,
             Self::Kafka(op) => op.feature_level(),
             Self::BeginEpoch(_) => FeatureLevel::KAFKA,
+            Self::Restart => FeatureLevel::TOPIC_RECOVERY,
         }
     }
 
@@ -305,6 +309,9 @@ impl ControlOp {
             }
             Self::Kafka(op) => op.encode(out.u8(19)),
             Self::BeginEpoch(history) => history.encode(out.u8(20)),
+            Self::Restart => {
+                out.u8(21);
+            }
         }
     }
 
@@ -355,6 +362,7 @@ impl ControlOp {
             }
             19 => Self::Kafka(Box::new(KafkaOp::decode(reader)?)),
             20 => Self::BeginEpoch(HistoryId::decode(reader)?),
+            21 => Self::Restart,
             other => return reader.invalid(format!("unknown control operation {other}")),
         })
     }

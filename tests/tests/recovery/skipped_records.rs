@@ -159,11 +159,11 @@ fn copy_that_is_not_behind_its_archive_rejects_lost_positions() -> Result<()> {
     let [data, backup] = ["data", "backup"].map(|name| scratch.path().join(name));
     let mut node = NodeSettings::in_directory(&data).set("cluster.shards", "1").start()?;
     append(&node, "orders", 10)?;
+    let before = origin(&node)?;
     node.terminate()?;
     copy_files(&data, &backup)?;
     node.start_again()?;
     append(&node, "orders", 5)?;
-    let before = origin(&node)?;
     node.kill_9()?;
 
     let node = start(scratch.path(), "backup")?;
@@ -190,7 +190,7 @@ fn start_on_an_old_copy_rejects_the_positions_that_it_has_lost() -> Result<()> {
     node.terminate()?;
     copy_files(&data, &backup)?;
     node.start_again()?;
-    assert_eq!(origin(&node)?, original, "a restart begins no history");
+    assert_eq!(resume(&node, &original, 10)?, [200; 2], "a restart keeps every position");
     append(&node, "orders", 5)?;
 
     // The second round restores the same copy again, so its history must differ from the first round's.
@@ -214,6 +214,48 @@ fn start_on_an_old_copy_rejects_the_positions_that_it_has_lost() -> Result<()> {
 
     node.kill_9()?;
     node.start_again()?;
-    assert_eq!(origin(&node)?, before, "a copy is detected only once");
+    assert_eq!(history_of(&origin(&node)?)?, history_of(&before)?, "a copy is detected only once");
+    Ok(())
+}
+
+fn history_of([_, epoch]: &[String; 2]) -> Result<u64> {
+    Ok(epoch.parse::<u64>()? >> 32)
+}
+
+/// Like a block-level snapshot, the copy can't be told from the original.
+fn take_snapshot(data: &Path, snapshot: &Path) -> Result<()> {
+    copy_files(data, snapshot)?;
+    std::fs::remove_file(snapshot.join("last-start.json"))?;
+    Ok(std::fs::hard_link(data.join("last-start.json"), snapshot.join("last-start.json"))?)
+}
+
+#[test]
+fn start_on_a_disk_snapshot_rejects_only_the_lost_positions() -> Result<()> {
+    let scratch = tempfile::tempdir()?;
+    let start = |data: &str| {
+        NodeSettings::in_directory(&scratch.path().join(data)).set("cluster.shards", "1").start()
+    };
+    let mut node = start("data")?;
+    append(&node, "orders", 10)?;
+    let before = origin(&node)?;
+    take_snapshot(node.data(), &scratch.path().join("snapshot"))?;
+    append(&node, "orders", 5)?;
+    node.kill_9()?;
+    node.start_again()?;
+    let after = origin(&node)?;
+    // Restarts without a loss keep every position, also if nothing is appended between them.
+    for _ in 0..2 {
+        node.terminate()?;
+        node.start_again()?;
+    }
+    assert_eq!([resume(&node, &before, 15)?, resume(&node, &after, 15)?], [[200; 2]; 2]);
+    node.kill_9()?;
+
+    let node = start("snapshot")?;
+    append(&node, "orders", 20)?;
+    assert_eq!(resume(&node, &before, 10)?, [200; 2]);
+    assert_eq!(resume(&node, &before, 15)?, [404; 2]);
+    assert_eq!(resume(&node, &after, 15)?, [404; 2]);
+    assert_eq!(resume(&node, &origin(&node)?, 30)?, [200; 2]);
     Ok(())
 }

@@ -16,16 +16,22 @@ const SEARCHED_ENTRIES: u64 = 16;
 /// The start of a copy's history is random within this period, so that two restores of one copy begin different histories.
 const MAX_JITTER: Duration = Duration::from_secs(1);
 
+#[derive(Debug, Clone, Copy)]
+pub(super) struct NotedStart {
+    /// The time of the node's first start in its current history.
+    pub(super) first_start: HybridTime,
+    /// Whether the node has run in this directory before.
+    pub(super) is_restart: bool,
+}
+
 /// Records this start, and begins a new history in `description` if the directory is a single node's copy. Call it before the shards start.
-///
-/// Returns the time of the node's first start in its current history.
 pub(super) fn note_start(
     directory: &DataDir,
     description: &mut NodeDescription,
     wal: &Wal,
     now: HybridTime,
     random: &Random,
-) -> Result<HybridTime, StartError> {
+) -> Result<NotedStart, StartError> {
     let previous = directory.last_start();
     // A member's peers know what it has stored, and detect an outdated copy.
     if let Some((previous, Provenance::Copy)) = previous
@@ -50,7 +56,7 @@ pub(super) fn note_start(
     if let Err(error) = directory.note_start(start) {
         tracing::warn!(%error, "failed to record the start");
     }
-    Ok(start.first_start)
+    Ok(NotedStart { first_start: start.first_start, is_restart: previous.is_some() })
 }
 
 /// The time of a shard's last entry that has one, if it is easy to find. An earlier time would only count more time as downtime.

@@ -13,8 +13,8 @@ use duramen_types::{ControlOp, Index, TenantName};
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::StartError;
 use super::rejection::Rejection;
+use super::{StartError, restart};
 use crate::access_control::{Access, TokenStore};
 use crate::append::Appends;
 use crate::catalog::Catalog;
@@ -97,6 +97,7 @@ pub(super) async fn activate(
     node: &Node,
     port: Option<Box<dyn Port>>,
     is_member: bool,
+    is_restart: bool,
     age: Age,
     config: &Config,
 ) -> Result<(), StartError> {
@@ -105,9 +106,9 @@ pub(super) async fn activate(
         // Before the first request, so that a new cluster never rejects a feature.
         cluster.activate_level().await;
     }
-    if config.listen.kafka.is_some()
-        && local.shards.data_replicas().iter().any(|shard| shard.view.pending_epoch().is_some())
-    {
+    let restarts_alone = is_restart && !is_member;
+    let is_restored = local.shards.data_replicas().iter().any(|shard| shard.view.pending_epoch().is_some());
+    if config.listen.kafka.is_some() && (is_restored || (restarts_alone && restart::is_too_early(local))) {
         // A leader epoch is a time in seconds, and must exceed one that the discarded history may have begun just now.
         tokio::time::sleep(Duration::from_micros(1_000_000 - local.wall_time().as_micros() % 1_000_000))
             .await;
@@ -143,6 +144,9 @@ pub(super) async fn activate(
         if let Some(reason) = archive.outdated() {
             return Err(StartError::Other(reason));
         }
+    }
+    if restarts_alone {
+        restart::begin_epochs(local, catalog).await;
     }
     if local.is_drill() {
         tracing::warn!(

@@ -106,7 +106,7 @@ fn kept(op: &ControlOp) -> Keep {
             | KafkaOp::AddGroupTopic { .. }
             | KafkaOp::RemoveTombstone { .. } => Keep::Quarter,
         },
-        ControlOp::BeginEpoch(_) => Keep::Eighth,
+        ControlOp::BeginEpoch(_) | ControlOp::Restart => Keep::Eighth,
         ControlOp::ConfigureStream { .. }
         | ControlOp::TrimStream { .. }
         | ControlOp::DeleteStream { .. }

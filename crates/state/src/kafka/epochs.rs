@@ -1,9 +1,10 @@
 //! Kafka leader epochs, from which a running consumer learns that a restore has reused offsets.
 //!
-//! An election truncates nothing that was readable, so only a restore, a repair or the reuse of a name starts an epoch. An epoch is a time
-//! in seconds, because it must also exceed the epochs of the history that the restore has discarded.
+//! An election truncates nothing that was readable, so only a restore, a repair or the reuse of a name starts an epoch. So does the restart
+//! of a single node, whose disk may have been restored from a snapshot. An epoch is a time in seconds, because it must also exceed the
+//! epochs of the history that the restore has discarded.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -19,6 +20,8 @@ use crate::MAX_EPOCHS_PER_STREAM;
 const FIRST_EPOCH: i32 = 1;
 /// 2026-01-01T00:00:00Z.
 const EPOCH_ORIGIN: HybridTime = HybridTime::from_micros(1_767_225_600_000_000);
+/// How many epochs of restarts a shard remembers. A consumer that holds an older one may be told to read again.
+const MAX_RESTARTS: usize = 1024;
 
 /// The first offset of each epoch of one stream, except the first epoch.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -44,6 +47,10 @@ impl EpochHistory {
     fn begin(&mut self, lowest: i32, start: Offset) {
         let epoch = lowest.max(self.current().saturating_add(1));
         self.0.retain(|_, earlier| *earlier < start);
+        self.push(epoch, start);
+    }
+
+    fn push(&mut self, epoch: i32, start: Offset) {
         self.0.insert(epoch, start);
         if self.0.len() > MAX_EPOCHS_PER_STREAM {
             self.0.pop_first();
@@ -53,15 +60,40 @@ impl EpochHistory {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Epochs {
-    /// The last `BeginEpoch`, and the epoch of the streams that were created after it.
+    /// The last `BeginEpoch`, and its epoch.
     latest: Option<(HistoryId, i32)>,
+    /// The epochs of the last `Restart`s. A stream remembers only those in which it got records, and the current one.
+    restarts: BTreeSet<i32>,
     by_stream: BTreeMap<StreamId, EpochHistory>,
 }
 
 impl Epochs {
     pub fn of(&self, stream: StreamId) -> EpochHistory {
-        let initial = || EpochHistory(self.latest.iter().map(|(_, epoch)| (*epoch, Offset::ZERO)).collect());
+        let initial = || EpochHistory(self.newest().map(|epoch| (epoch, Offset::ZERO)).into_iter().collect());
         self.by_stream.get(&stream).cloned().unwrap_or_else(initial)
+    }
+
+    /// The last epoch that began in all streams, which new streams get.
+    pub fn newest(&self) -> Option<i32> {
+        self.latest.map(|(_, epoch)| epoch).max(self.last_restart())
+    }
+
+    fn next(&self, time: HybridTime) -> i32 {
+        epoch_at(time).max(self.newest().unwrap_or(FIRST_EPOCH).saturating_add(1))
+    }
+
+    /// Whether an epoch that begins at `time` would exceed that time, because the previous one began in the same second.
+    pub fn would_run_ahead(&self, time: HybridTime) -> bool {
+        self.newest() == Some(epoch_at(time))
+    }
+
+    pub(crate) fn last_restart(&self) -> Option<i32> {
+        self.restarts.last().copied()
+    }
+
+    /// Whether a restart in this history has begun the epoch.
+    pub fn is_restart(&self, epoch: i32) -> bool {
+        self.restarts.contains(&epoch)
     }
 
     /// Whether the shard was restored or repaired, and has not begun an epoch since.
@@ -83,13 +115,32 @@ impl Epochs {
         time: HybridTime,
         tails: impl Iterator<Item = (StreamId, Offset)>,
     ) {
-        let epoch = epoch_at(time).max(self.latest.map_or(FIRST_EPOCH, |(_, epoch)| epoch).saturating_add(1));
+        let epoch = self.next(time);
         for (stream, tail) in tails {
             let mut epochs = self.of(stream);
             epochs.begin(epoch, tail);
             self.by_stream.insert(stream, epochs);
         }
         self.latest = Some((history, epoch));
+    }
+
+    /// Starts an epoch in which every position of this history stays valid.
+    pub(super) fn restart(&mut self, time: HybridTime, tails: impl Iterator<Item = (StreamId, Offset)>) {
+        let histories: Vec<_> = tails.map(|(stream, tail)| (stream, tail, self.of(stream))).collect();
+        // All streams get the same number, so that the shard can vouch for it.
+        let epoch = histories
+            .iter()
+            .map(|(.., epochs)| epochs.current().saturating_add(1))
+            .fold(self.next(time), i32::max);
+        for (stream, tail, mut epochs) in histories {
+            epochs.0.retain(|earlier, start| *start < tail || !self.is_restart(*earlier));
+            epochs.push(epoch, tail);
+            self.by_stream.insert(stream, epochs);
+        }
+        self.restarts.insert(epoch);
+        if self.restarts.len() > MAX_RESTARTS {
+            self.restarts.pop_first();
+        }
     }
 
     /// Starts an epoch at the first offset that a stream restore may give to another record.
@@ -156,9 +207,20 @@ impl Epochs {
         let start = |reader: &mut Reader<'_>| Ok((reader.u32()?.cast_signed(), Offset::new(reader.u64()?)));
         Ok(Self {
             latest: reader.option(|reader| Ok((HistoryId::decode(reader)?, reader.u32()?.cast_signed())))?,
+            restarts: BTreeSet::new(),
             by_stream: reader
                 .sorted(|reader| Ok((stream_id(reader)?, EpochHistory(reader.sorted(start)?))))?,
         })
+    }
+
+    /// The part that only version 6 of the shard state has.
+    pub(crate) fn encode_restarts(&self, out: &mut Writer) {
+        out.list(&self.restarts, |out, epoch| out.u32(epoch.cast_unsigned()));
+    }
+
+    pub(crate) fn decode_restarts(&mut self, reader: &mut Reader<'_>) -> Result<(), DecodeError> {
+        self.restarts = reader.set(|reader| Ok(reader.u32()?.cast_signed()))?;
+        Ok(())
     }
 }
 

@@ -164,6 +164,34 @@ fn epoch_records_tails_and_drops_members_once() {
 }
 
 #[test]
+fn restart_keeps_members_and_every_position() {
+    let mut driver = Driver::with_journal();
+    run(&mut driver, ControlOp::SetLevel(duramen_types::FeatureLevel::TOPIC_RECOVERY)).unwrap();
+    let stream = driver.create("s");
+    driver.append(header(stream, 5));
+    run(&mut driver, ControlOp::BeginEpoch(history(1, 5))).unwrap();
+    run(&mut driver, save(1)).unwrap();
+    let user_end = driver.state.user_end();
+    for _ in 0..2 * crate::MAX_EPOCHS_PER_STREAM {
+        run(&mut driver, ControlOp::Restart).unwrap();
+    }
+    assert_eq!(driver.state.user_end(), user_end);
+    assert_eq!(driver.state.kafka().groups.get(&group()).unwrap().membership.members.len(), 1);
+    driver.append(header(stream, 4));
+    let epochs = driver.state.kafka().epochs.of(stream);
+    let tail = driver.tail(stream);
+    let end = Offset::new(5);
+    assert_eq!(
+        [1, 2, 3, 130].map(|epoch| epochs.end_of(epoch, tail)),
+        [(1, end), (2, end), (2, end), (130, tail)]
+    );
+    assert_eq!([3, 131].map(|epoch| driver.state.has_begun_epoch(stream, epoch)), [true, false]);
+    let created = driver.create("t");
+    assert_eq!(driver.state.kafka().epochs.of(created).at(Offset::ZERO), 130);
+    assert_eq!(crate::ShardState::decode(&driver.state.encode()).unwrap(), driver.state);
+}
+
+#[test]
 fn decided_rollback_cannot_be_cancelled_and_starts_an_epoch() {
     let mut driver = Driver::with_journal();
     let live = driver.create("s");

@@ -327,7 +327,8 @@ impl Model {
             ControlOp::Restore(_)
             | ControlOp::RetentionTrim { .. }
             | ControlOp::Kafka(_)
-            | ControlOp::BeginEpoch(_) => {
+            | ControlOp::BeginEpoch(_)
+            | ControlOp::Restart => {
                 unreachable!("the histories stay at feature level 1")
             }
             ControlOp::Window(_) | ControlOp::SetLevel(_) => Ok(ControlResult::Done),
