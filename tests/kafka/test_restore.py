@@ -102,6 +102,24 @@ def test_java_consumer_follows_a_broker_id_to_another_address(topic, tmp_path):
             produce_and_consume(consumer, "after")
 
 
+def test_member_that_insists_on_the_wrong_coordinator_is_disconnected(group, tmp_path):
+    """After a restore has moved the coordinator's id to another address, kafka-python keeps using its connection to the old one."""
+    with Cluster(tmp_path, {"cluster.lease": "1s"}) as cluster, RawClient(cluster.kafka) as client:
+        coordinator = client.coordinator(group)
+        with RawClient(next(node.kafka for node in cluster.nodes if node.kafka != coordinator)) as member:
+            member.topics()
+
+            def is_disconnected():
+                try:
+                    member.connection.call("Heartbeat", 4, group_id=group, generation_id=1, member_id="member")
+                except codes.Rejected:
+                    return False
+                except ConnectionError:
+                    return True
+
+            wait_for("the node to close the connection", is_disconnected)
+
+
 @pytest.mark.parametrize("method", ["salvage", "move", "snapshot"])
 def test_consumers_notice_the_restore_of_a_copied_directory(topic, tmp_path, method):
     with Node(tmp_path, {"archive.url": None}) as node, RawClient(node.kafka) as client:
@@ -158,6 +176,7 @@ def test_restarts_of_a_single_node_do_not_disturb_consumers(node, client, topic,
         GroupConsumer(node.kafka, "librdkafka", topic, {"enable.auto.commit": False}) as librdkafka,
         JavaConsumer(tmp_path, node.kafka, topic, {"group.id": "java", "heartbeat.interval.ms": 200}) as java,
         JavaConsumer(tmp_path, node.kafka, topic) as assigned,
+        PythonConsumer(node.kafka, "python", topic, enable_auto_commit=False) as python,
     ):
         for restarts in 0, 1, 2:
             for _ in range(restarts):
@@ -166,8 +185,27 @@ def test_restarts_of_a_single_node_do_not_disturb_consumers(node, client, topic,
             values.append(f"after-{restarts}")
             client.produce(topic, batch(values[-1:]))
             # Nothing is committed, so a member that lost its partitions would read from the start.
-            for consumer in librdkafka, java, assigned:
+            for consumer in librdkafka, java, assigned, python:
                 wait_until_equal(consumer.records, list(enumerate(values)))
+
+
+def test_commit_may_repeat_an_epoch_from_before_a_restart(node, client, topic, group):
+    """Sarama repeats the epoch that it got with the group's offset, for as long as it is a member."""
+    client.create(topic)
+    epochs = []
+    for _ in range(3):
+        epochs.append(client.epoch(topic))
+        node.kill()
+        node.start()
+    client.produce(topic, batch(["a", "b"]))
+    for epoch in epochs:
+        client.commit(group, topic, 2, epoch=epoch)
+    assert client.committed(group) == {0: (2, "")}
+    node.ctl("stream", "restore", topic, "--replace", "--as-of", str(time.time_ns() // 1000), "--yes")
+    client.produce(topic, batch(["c"]))
+    for epoch in epochs:
+        with rejected(codes.OFFSET_OUT_OF_RANGE):
+            client.commit(group, topic, 3, epoch=epoch)
 
 
 def test_epoch_never_goes_backwards(node, client, topic, group):
@@ -207,6 +245,9 @@ def test_epoch_never_goes_backwards(node, client, topic, group):
             client.fetch(topic, 0, epoch=epoch + 1)
         # A client has a newer epoch after a return to the directories from before a restore.
         assert client.end_of_epoch(topic, epoch + 1) == 0
+        assert client.fetch(topic, 0, epoch=epoch, last_epoch=epoch + 1).records
+        with rejected(codes.FENCED_LEADER_EPOCH):
+            client.fetch(topic, 1, epoch=epoch, last_epoch=epoch + 1)
         # Like -1, 0 means that the client has no epoch.
         assert client.fetch(topic, 0, epoch=0).records
         epochs.append(epoch)

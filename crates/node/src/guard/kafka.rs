@@ -198,16 +198,20 @@ impl Client<'_> {
         let items = self.items(rights, items);
         let directory = &self.kafka().directory;
         let mut partitions = items.iter().flatten().peekable();
-        // Any node serves the past.
-        let is_misdirected = matches!(self.as_of, Ok(None))
-            && partitions.peek().is_some()
+        let is_for_others = partitions.peek().is_some()
             && partitions
                 .all(|(partition, _)| directory.has_other_leader(directory.shard(&partition.stream)));
-        match is_misdirected {
-            true => self.session.misdirection.lock().record(directory.local.uptime()),
+        self.note_destination(is_for_others);
+        items
+    }
+
+    /// Notes whether the request should have gone to other nodes.
+    fn note_destination(&self, is_for_others: bool) {
+        // Any node serves the past.
+        match is_for_others && matches!(self.as_of, Ok(None)) {
+            true => self.session.misdirection.lock().record(self.kafka().directory.local.uptime()),
             false => self.session.misdirection.lock().reset(),
         }
-        items
     }
 
     fn charge(&self, throttle: &Mutex<Throttle>, amount: u64) {

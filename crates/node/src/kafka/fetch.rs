@@ -218,7 +218,10 @@ async fn locate<'a>(
     }
     let found = found.in_epoch(position.leader_epoch)?;
     // The client has learned the new epoch, but has not checked its position. This error makes it do so.
-    if (1..found.epochs.current()).contains(last_epoch) && from > found.restored_end_of_epoch(*last_epoch).1 {
+    if *last_epoch >= 1
+        && *last_epoch != found.epochs.current()
+        && from > found.restored_end_of_epoch(*last_epoch).1
+    {
         return Err(ErrorCode::FencedLeaderEpoch.into());
     }
     if !(found.first..=found.tail).contains(&from) {

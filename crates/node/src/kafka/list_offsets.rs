@@ -42,14 +42,6 @@ pub(crate) async fn find(
     let record = match query {
         OffsetQuery::Earliest => return Ok(Some(at(found.first, None))),
         OffsetQuery::Latest => return Ok(Some(at(found.tail, None))),
-        // The client comes from a later history, which may differ from any offset on. Kafka's -1 would make librdkafka keep its position.
-        OffsetQuery::EndOfEpoch(epoch) if epoch > found.epochs.current() => {
-            return Ok(Some(FoundOffset {
-                offset: found.first,
-                timestamp: None,
-                leader_epoch: found.epochs.current(),
-            }));
-        }
         OffsetQuery::EndOfEpoch(epoch) => {
             let (leader_epoch, offset) = found.restored_end_of_epoch(epoch);
             return Ok((epoch >= 0).then_some(FoundOffset { offset, timestamp: None, leader_epoch }));

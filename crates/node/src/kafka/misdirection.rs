@@ -1,7 +1,7 @@
 //! Detects a client that takes this node for another broker.
 //!
-//! A restored cluster assigns new node ids, so a broker id can move to another address. The Java client keeps its connection for that id
-//! even after the metadata has changed, and would send its requests to the wrong node forever. Closing the connection makes it reconnect.
+//! A restored cluster assigns new node ids, so a broker id can move to another address. Java and kafka-python keep their connection for
+//! that id even after the metadata has changed, and would send their requests to the wrong node forever. Closing it makes them reconnect.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use std::time::Duration;
 const MAX_REQUESTS: u32 = 5;
 const MAX_DURATION: Duration = Duration::from_secs(2);
 
-/// A connection's current run of requests whose partitions are all led by other nodes.
+/// A connection's current run of requests whose partitions or groups are all led by other nodes.
 #[derive(Debug, Default)]
 pub(crate) struct Misdirection {
     requests: u32,

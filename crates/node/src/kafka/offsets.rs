@@ -364,7 +364,7 @@ async fn prepare_write(
         return Err(ErrorCode::OffsetMetadataTooLarge.into());
     }
     // Kafka accepts any offset, but a consumer that has survived a restore must not overwrite the restored position.
-    let end = if leader_epoch < 1 { found.tail } else { found.end_of_epoch(leader_epoch).1 };
+    let end = if leader_epoch < 1 { found.tail } else { found.commit_limit(leader_epoch) };
     match if offset == EARLIEST { Some(found.first) } else { u64::try_from(offset).ok().map(Offset::new) } {
         Some(offset) if offset > end => Err(ErrorCode::OffsetOutOfRange.into()),
         offset => {

@@ -67,18 +67,37 @@ impl Located {
     }
 
     /// The latest epoch that is not after a client's `epoch`, and the offset up to which that client's records are the partition's.
-    pub(crate) fn end_of_epoch(&self, epoch: i32) -> (i32, Offset) {
+    fn end_of_epoch(&self, epoch: i32) -> (i32, Offset) {
         let (known, end) = self.epochs.end_of(epoch, self.tail);
-        // A discarded epoch may have begun at any offset, for example with a new topic of the same name.
-        let is_discarded = known != epoch
+        (known, if self.is_discarded(epoch) { end.min(self.first) } else { end })
+    }
+
+    /// A discarded epoch may have begun at any offset, for example with a new topic of the same name.
+    fn is_discarded(&self, epoch: i32) -> bool {
+        self.epochs.end_of(epoch, self.tail).0 != epoch
             && epoch < self.epochs.current()
-            && !self.shard.local_state().has_begun_epoch(self.id, epoch);
-        (known, if is_discarded { end.min(self.first) } else { end })
+            && !self.shard.local_state().has_begun_epoch(self.id, epoch)
+    }
+
+    /// The highest offset that a client may commit with `epoch`. Members outlast a restart, and some repeat one epoch in all their commits.
+    pub(crate) fn commit_limit(&self, epoch: i32) -> Offset {
+        if self.is_discarded(epoch) {
+            return self.end_of_epoch(epoch).1;
+        }
+        let state = self.shard.local_state();
+        let mut later = self.epochs.after(epoch);
+        later
+            .find(|(later, _)| !state.kafka().epochs.is_restart(*later))
+            .map_or(self.tail, |(_, start)| start)
     }
 
     /// Like [`Self::end_of_epoch`], but never before the first offset that a restore has brought back. A client that went back further
     /// would be out of range, and `auto.offset.reset=latest` would then skip all records. A later trim must still be reported that way.
     pub(crate) fn restored_end_of_epoch(&self, epoch: i32) -> (i32, Offset) {
+        // The client comes from a later history, which may differ from any offset on. Kafka's -1 would make librdkafka keep its position.
+        if epoch > self.epochs.current() {
+            return (self.epochs.current(), self.first);
+        }
         let (known, end) = self.end_of_epoch(epoch);
         if end >= self.first {
             return (known, end);

@@ -34,7 +34,7 @@ pub(crate) enum ProtocolError {
     Unacknowledged(ErrorCode),
     #[error("this node is cut off from its cluster, or the connection has too many failed producers")]
     Unusable,
-    #[error("the client keeps sending requests for partitions that other nodes lead")]
+    #[error("the client keeps sending requests for partitions or groups that other nodes lead")]
     Misdirected,
     #[error("failed to encode the {api} response: {reason}")]
     Encode { api: &'static str, reason: String },

@@ -40,7 +40,12 @@ impl EpochHistory {
     /// The latest epoch that is not after `epoch`, and the offset at which it ends.
     pub fn end_of(&self, epoch: i32, tail: Offset) -> (i32, Offset) {
         let found = self.0.range(..=epoch).next_back().map_or(FIRST_EPOCH.min(epoch), |(found, _)| *found);
-        (found, self.0.iter().find(|(later, _)| **later > epoch).map_or(tail, |(_, start)| *start))
+        (found, self.after(epoch).next().map_or(tail, |(_, start)| start))
+    }
+
+    /// The later epochs with their first offsets, in order.
+    pub fn after(&self, epoch: i32) -> impl Iterator<Item = (i32, Offset)> {
+        self.0.iter().map(|(later, start)| (*later, *start)).filter(move |(later, _)| *later > epoch)
     }
 
     /// Starts an epoch of at least `lowest` at `start`.

@@ -62,6 +62,11 @@ impl Client<'_> {
         on_any_node: bool,
     ) -> KafkaResult<(View, OpenGroup<'_>)> {
         let id = self.group_id(rights, name)?;
+        if !on_any_node {
+            self.note_destination(
+                self.kafka().directory.has_other_leader(self.kafka().coordinator.shard(&id)),
+            );
+        }
         let view = self.view().await.map_err(of_group)?;
         let group = self.kafka().coordinator.open(GroupKey { id, as_of: self.as_of.clone()? });
         if !self.session.guard.is(|token| token.streams.is_none()) {
