@@ -26,9 +26,10 @@ use crate::errors::{
     not_proposed, reject_system_stream, rejected, rejected_in_meta, restoring, unknown_stream,
 };
 use crate::local::{LocalNode, Settings};
-use crate::query::ShardQuery;
 use crate::query::meta::{self, HasRestorePoint, HasTenant, RestorePoints};
 use crate::query::stream::RestoreStart;
+use crate::query::topic::TopicSummary;
+use crate::query::{ShardQuery, StreamQuery};
 
 /// The number of attempts for a configuration change that conflicts with concurrent changes.
 pub(crate) const CONFIGURE_ATTEMPTS: usize = 8;
@@ -378,6 +379,21 @@ fn describe(settings: &Settings, shard: ShardId, id: StreamId, stream: &Stream) 
         appended_bytes: stream.appended_bytes,
         fenced: stream.fencing_token.is_some(),
         cursors: stream.cursors.len(),
+    }
+}
+
+/// A stream, and its topic unless it is an ordinary stream.
+pub(crate) struct DescribePartition<'a>(pub(crate) &'a Settings);
+
+impl StreamQuery for DescribePartition<'_> {
+    type Response = Option<(StreamInfo, Option<TopicSummary>)>;
+
+    fn evaluate(&self, state: &ShardState, stream: &StreamRef) -> Self::Response {
+        let (id, found) = state.find(&stream.tenant, &stream.name)?;
+        Some((
+            describe(self.0, state.shard(), id, found),
+            state.kafka().topics.get(id).map(TopicSummary::from),
+        ))
     }
 }
 

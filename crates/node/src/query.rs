@@ -10,6 +10,7 @@
 
 pub(crate) mod meta;
 pub(crate) mod stream;
+pub(crate) mod topic;
 
 use duramen_api::StreamRef;
 use duramen_state::ShardState;

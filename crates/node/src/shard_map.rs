@@ -61,9 +61,12 @@ impl ShardMap {
         self.get(ShardId::META).expect("every node has shard 0")
     }
 
+    pub(crate) fn id_of_stream(&self, stream: &StreamRef) -> ShardId {
+        shard_of(&stream.tenant, &stream.name, self.data_shards)
+    }
+
     pub(crate) fn of_stream(&self, stream: &StreamRef) -> &Arc<Shard> {
-        self.get(shard_of(&stream.tenant, &stream.name, self.data_shards))
-            .expect("every node has every data shard")
+        self.get(self.id_of_stream(stream)).expect("every node has every data shard")
     }
 
     pub(crate) fn of_group(&self, group: &GroupId) -> &Arc<Shard> {

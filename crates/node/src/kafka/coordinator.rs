@@ -111,7 +111,7 @@ impl Coordinator {
         for shard in
             self.directory.local.shards.data_replicas().iter().filter(|shard| self.directory.leads(shard))
         {
-            view.read(shard, |state| {
+            view.read_replica(shard, |state| {
                 for (id, StoredGroup { membership, topics, .. }) in state.kafka().groups.iter() {
                     let state = if membership.members.is_empty() || !view.is_live() {
                         GroupState::Empty
@@ -271,7 +271,7 @@ impl OpenGroup<'_> {
 
     /// Looks at the stored group in this node's replica.
     pub(crate) fn stored<T>(&self, view: &View, look: impl FnOnce(&StoredGroup) -> T) -> Option<T> {
-        view.read(self.shard, |state| state.kafka().groups.get(&self.key.id).map(look))
+        view.read_replica(self.shard, |state| state.kafka().groups.get(&self.key.id).map(look))
     }
 
     /// The group's state and members, or `None` if it doesn't exist.

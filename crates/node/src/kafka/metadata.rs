@@ -131,7 +131,7 @@ impl ClusterMetadata {
     ) -> KafkaResult<TopicMetadata> {
         let directory = lookup.directory;
         let synced = lookup.require(directory.shard(name)).await;
-        let found = lookup.local_topic(name, |_, _, topic| (topic.id, topic.config.partitions));
+        let found = lookup.local_topic(name).map(|topic| (topic.id, topic.partitions));
         let (id, count) =
             found.map_err(|error| synced.err().unwrap_or(error).retried_as(ErrorCode::LeaderNotAvailable))?;
         // Blocked producers refresh their metadata, and should then partition their next records for the restored topic.

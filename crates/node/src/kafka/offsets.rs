@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use duramen_api::StreamRef;
 use duramen_replication::shard::Shard;
-use duramen_state::{ControlResult, Cursor};
+use duramen_state::{ControlResult, Cursor, ShardState};
 use duramen_types::kafka::{CommittedOffset, GroupChange, GroupId, KafkaOp};
-use duramen_types::{CursorName, HybridTime, Offset, ShardId, StreamName};
+use duramen_types::{CursorName, HybridTime, Offset, ShardId, StreamId, StreamName};
 use futures::future::join_all;
 use parking_lot::Mutex;
 
@@ -19,6 +19,7 @@ use super::coordinator::{Coordinator, GroupKey, OpenGroup};
 use super::subscriptions::{overlooks, was_added_under};
 use super::{ErrorCode, GroupState, KafkaError, KafkaResult, MemberRef};
 use crate::errors::rejected;
+use crate::query::ShardQuery;
 use crate::topics::lookup::{Directory, Items, Located, Lookup, Partition};
 use crate::topics::past::View;
 
@@ -147,8 +148,7 @@ impl GroupOffsets {
             // Deleted topics stay in the list while there is space, because a restore may bring back their offsets.
             if topics.len() > MAX_TOPICS_PER_GROUP {
                 let lookup = self.directory.lookup(&View::Live);
-                topics
-                    .retain(|name| lookup.local_topic(&topic_of(&group.key.id, name), |_, _, _| ()).is_ok());
+                topics.retain(|name| lookup.local_topic(&topic_of(&group.key.id, name)).is_ok());
             }
             if topics.len() > MAX_TOPICS_PER_GROUP {
                 return Err(ErrorCode::PolicyViolation
@@ -157,6 +157,15 @@ impl GroupOffsets {
             Ok(Some(GroupChange::SetTopics(topics)))
         };
         group.change_stored(decide).await
+    }
+
+    fn read_cursor(
+        &self,
+        view: &View,
+        found: &Located,
+        cursor: &CursorName,
+    ) -> Option<(CommittedOffset, HybridTime)> {
+        view.query_shard(&self.directory.local.shards, found.shard.id, CommitOf(found.id, cursor))
     }
 
     /// Commits the writes that change something, with one entry for many cursors of a shard.
@@ -168,7 +177,7 @@ impl GroupOffsets {
         let mut by_shard = BTreeMap::<ShardId, Vec<_>>::new();
         for (position, write) in writes.iter().enumerate() {
             let Ok(write) = write else { continue };
-            let (stored, time) = read_cursor(&View::Live, &write.found, cursor).unzip();
+            let (stored, time) = self.read_cursor(&View::Live, &write.found, cursor).unzip();
             if stored != write.offset || time.is_some_and(|time| time < recent) {
                 by_shard.entry(write.found.shard.id).or_default().push((position, write));
             }
@@ -245,7 +254,7 @@ impl GroupOffsets {
                 (view.is_live() && was_added_under(&self.directory, name, &partition, &found))
                     .then(|| CommittedOffset { offset: found.first, metadata: String::new() })
             };
-            let stored = || read_cursor(view, &found, name).map(|(offset, _)| offset).or_else(start);
+            let stored = || self.read_cursor(view, &found, name).map(|(offset, _)| offset).or_else(start);
             overlay
                 .get(&partition.stream.name)
                 .cloned()
@@ -294,7 +303,7 @@ impl GroupOffsets {
             return Err(ErrorCode::NonEmptyGroup.into());
         }
         let commits =
-            found.iter().filter_map(|(_, found)| Some(read_cursor(&View::Live, found, &id.name)?.1));
+            found.iter().filter_map(|(_, found)| Some(self.read_cursor(&View::Live, found, &id.name)?.1));
         if commits.chain(group.stored(&View::Live, |stored| stored.updated)).any(|time| time > cutoff) {
             return Ok(false);
         }
@@ -311,7 +320,7 @@ impl GroupOffsets {
     /// Deletes the shard's groups that have had no members and no commits for `kafka.offsets_retention`.
     pub(super) async fn expire(&self, shard: &Shard, now: HybridTime) {
         let cutoff = now.before(self.retention + self.retention / REFRESHES_PER_RETENTION);
-        let unused: Vec<_> = View::Live.read(shard, |state| {
+        let unused: Vec<_> = View::Live.read_replica(shard, |state| {
             state
                 .kafka()
                 .groups
@@ -344,10 +353,10 @@ impl GroupOffsets {
     pub(super) fn lag(&self, id: &GroupId, topic: &StreamName) -> Option<u64> {
         let lookup = self.directory.lookup(&View::Live);
         let topic = topic_of(id, topic);
-        let count = lookup.local_topic(&topic, |_, _, topic| topic.config.partitions).ok()?;
+        let count = lookup.local_topic(&topic).ok()?.partitions;
         let lag = |index| {
             let found = lookup.local(&Partition::new(&topic, index)).ok()?;
-            Some(found.tail.since(read_cursor(&View::Live, &found, &id.name)?.0.offset.max(found.first)))
+            Some(found.tail.since(self.read_cursor(&View::Live, &found, &id.name)?.0.offset.max(found.first)))
         };
         (0..count).filter_map(lag).reduce(u64::saturating_add)
     }
@@ -373,15 +382,17 @@ async fn prepare_write(
     }
 }
 
-/// The cursor's position, and the time of its commit.
-fn read_cursor(view: &View, found: &Located, cursor: &CursorName) -> Option<(CommittedOffset, HybridTime)> {
-    view.read(&found.shard, |state| {
-        let Cursor { offset, committed } = *state.stream(found.id)?.cursors.get(cursor)?;
-        Some((
-            CommittedOffset { offset, metadata: state.kafka().metadata.get(found.id, cursor).to_owned() },
-            committed,
-        ))
-    })
+/// The position of a stream's cursor, and the time of its commit.
+struct CommitOf<'a>(StreamId, &'a CursorName);
+
+impl ShardQuery for CommitOf<'_> {
+    type Response = Option<(CommittedOffset, HybridTime)>;
+
+    fn evaluate(&self, state: &ShardState) -> Self::Response {
+        let Cursor { offset, committed } = *state.stream(self.0)?.cursors.get(self.1)?;
+        let metadata = state.kafka().metadata.get(self.0, self.1).to_owned();
+        Some((CommittedOffset { offset, metadata }, committed))
+    }
 }
 
 fn stored_topics(view: &View, group: &OpenGroup<'_>) -> BTreeSet<StreamName> {
@@ -401,7 +412,7 @@ async fn partitions_of(
     for name in topics {
         let topic = topic_of(group, name);
         lookup.require(lookup.directory.shard(&topic)).await.map_err(retried)?;
-        let count = unless_unknown(lookup.local_topic(&topic, |_, _, topic| topic.config.partitions))?;
+        let count = unless_unknown(lookup.local_topic(&topic).map(|topic| topic.partitions))?;
         partitions.extend((0..count.unwrap_or_default()).map(|index| Partition::new(&topic, index)));
     }
     Ok(partitions)

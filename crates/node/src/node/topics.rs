@@ -8,7 +8,9 @@ use duramen_types::HybridTime;
 use futures::future::{BoxFuture, try_join_all};
 
 use super::Node;
+use crate::catalog::DescribePartition;
 use crate::errors::{missing_at, unknown_stream};
+use crate::query::topic::TopicSummary;
 use crate::topics::lookup::Partition;
 use crate::topics::past::View;
 use crate::topics::{NewTopic, TopicChange};
@@ -63,13 +65,9 @@ impl Node {
             }
             let directory = &self.0.topics.directory;
             let catalog = &self.0.catalog;
+            let local = &self.0.local;
             let find = |view: &View, stream: &StreamRef| {
-                let shard = directory.shard(stream);
-                view.read(shard, |state| {
-                    let (id, found) = state.find(&stream.tenant, &stream.name)?;
-                    let topic = state.kafka().topics.get(id).map(|topic| (topic.id, topic.config.partitions));
-                    Some((catalog.info(shard.id, id, found), topic))
-                })
+                view.query(&local.shards, stream, DescribePartition(&local.settings))
             };
             let view = match as_of {
                 None => catalog.describe_stream(name).await.map(|_| View::Live)?,
@@ -78,7 +76,7 @@ impl Node {
             let missing = || as_of.map_or_else(|| unknown_stream(name), |time| missing_at(name, time));
             let (first, topic) = find(&view, name).ok_or_else(missing)?;
             let mut streams = vec![first];
-            let Some((id, partitions)) = topic else {
+            let Some(TopicSummary { id, partitions, .. }) = topic else {
                 return Ok(TopicDescription { partitions: 1, settings: BTreeMap::new(), streams });
             };
             let settings = self.0.topics.describe(&mut directory.lookup(&view), name).await?.settings;
@@ -86,7 +84,7 @@ impl Node {
             let view = self.view_of(&others, as_of).await?;
             for (stream, topic) in others.iter().filter_map(|stream| find(&view, stream)) {
                 // A stream of that name may be the leftover of an earlier topic.
-                if topic.is_some_and(|(owner, _)| owner == id) {
+                if topic.is_some_and(|owner| owner.id == id) {
                     streams.push(stream);
                 }
             }

@@ -74,9 +74,8 @@ impl<'a> Planner<'a> {
                 Detail::WithWarnings => self.events_of(&request.stream).await?,
                 Detail::TotalsOnly => restores.local.shards.query(&request.stream, EventsOf(&self.topic)),
             };
-            let target = restores.local.shards.of_stream(&request.target());
-            let mut first =
-                Plan::new(request, self.as_of, Some(&source.state), &target.local_state(), events)?;
+            let plan = NewPlan { request, as_of: self.as_of, source: Some(&source.state), events: &events };
+            let mut first = restores.local.shards.query(&request.target(), plan)?;
             let jobs = first.spec.topic.as_ref().map_or(1, |topic| topic.jobs);
             if jobs > 1 || request.keep_new || first.spec.mode == RestoreMode::Replace {
                 restores.sync_all_shards().await?;
@@ -125,13 +124,13 @@ impl<'a> Planner<'a> {
         let deletion = deletion_after(&events, self.as_of)
             .filter(|_| topic.until_deletion && index < topic.topic.config.partitions);
         let source = self.source_of(&request.stream, deletion).await?;
-        let mut plan = {
-            let now = self.restores.local.shards.of_stream(&request.target()).local_state();
-            match source {
-                Some(Source { time, state }) => Plan::new(&request, time, Some(&state), &now, events)?,
-                None if is_untrim => Plan::new(&request, self.as_of, None, &now, events)?,
-                None => Plan::empty(&request, parent, &now, events),
-            }
+        let shards = &self.restores.local.shards;
+        let mut plan = if source.is_some() || is_untrim {
+            let as_of = source.as_ref().map_or(self.as_of, |source| source.time);
+            let source = source.as_ref().map(|source| &*source.state);
+            shards.query(&request.target(), NewPlan { request: &request, as_of, source, events: &events })?
+        } else {
+            shards.query(&request.target(), EmptyPlan { request: &request, parent, events: &events })
         };
         // Offset 0 always starts a batch, and reading it would cost a request to the archive for each partition.
         if plan.spec.first > Offset::ZERO {
@@ -279,6 +278,37 @@ impl<'a> Planner<'a> {
 
     fn has_later_records(&self, stream: &StreamRef) -> bool {
         self.restores.local.shards.query(stream, BoundsOf).is_some_and(|found| found.last_append > self.as_of)
+    }
+}
+
+/// [`Plan::new`] with the present of the target's shard.
+struct NewPlan<'a> {
+    request: &'a RestoreRequest,
+    as_of: HybridTime,
+    source: Option<&'a ShardState>,
+    events: &'a [Event],
+}
+
+impl StreamQuery for NewPlan<'_> {
+    type Response = Result<Plan>;
+
+    fn evaluate(&self, state: &ShardState, _: &StreamRef) -> Self::Response {
+        Plan::new(self.request, self.as_of, self.source, state, self.events.to_vec())
+    }
+}
+
+/// [`Plan::empty`] with the present of the target's shard.
+struct EmptyPlan<'a> {
+    request: &'a RestoreRequest,
+    parent: &'a RestoreSpec,
+    events: &'a [Event],
+}
+
+impl StreamQuery for EmptyPlan<'_> {
+    type Response = Plan;
+
+    fn evaluate(&self, state: &ShardState, _: &StreamRef) -> Self::Response {
+        Plan::empty(self.request, self.parent, state, self.events.to_vec())
     }
 }
 

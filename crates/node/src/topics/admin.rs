@@ -17,6 +17,7 @@ use crate::access_control::Access;
 use crate::catalog::CONFIGURE_ATTEMPTS;
 use crate::errors::reject_system_stream;
 use crate::query::stream::{LiveId, StoredTopic};
+use crate::query::topic::TopicDefinition;
 
 /// The first bytes of every topic id. They keep it apart from the ids that Kafka reserves.
 const TOPIC_ID_PREFIX: u64 = u64::from_be_bytes(*b"topic\0\0\0");
@@ -71,9 +72,8 @@ impl Topics {
 
     pub(crate) async fn describe(&self, lookup: &mut Lookup<'_>, name: &StreamRef) -> KafkaResult<TopicInfo> {
         lookup.require(self.directory.shard(name)).await?;
-        lookup.local_topic(name, |_, stream, topic| {
-            self.info(uuid(&self.directory, name, topic.id), &topic.config, &stream.config)
-        })
+        let TopicDefinition { config, topic, .. } = lookup.local_definition(name)?;
+        Ok(self.info(uuid(&self.directory, name, topic.id), &topic.config, &config))
     }
 
     fn info(&self, id: Uuid, topic: &TopicConfig, config: &StreamConfig) -> TopicInfo {
@@ -134,10 +134,9 @@ impl Topics {
     async fn try_alter(&self, name: &StreamRef, change: &TopicChange) -> KafkaResult<bool> {
         let shard = self.directory.shard(name);
         self.directory.cluster.read_barrier(shard).await?;
-        let (stream, expected, Topic { version, config: stored, .. }) = self
-            .directory
-            .lookup(&View::Live)
-            .local_topic(name, |id, stream, topic| (id, stream.config.clone(), topic.clone()))?;
+        let TopicDefinition { stream, config: expected, topic } =
+            self.directory.lookup(&View::Live).local_definition(name)?;
+        let Topic { version, config: stored, .. } = topic;
         let has_native_size_limit =
             expected.retention.bytes.is_some() && !is_size_limit_a_minimum(&stored, &expected);
         let mut current = TopicConfig { settings: settings::explicit(&stored, &expected), ..stored };
@@ -204,7 +203,8 @@ impl Topics {
         let found = || {
             self.directory
                 .lookup(&View::Live)
-                .local_topic(name, |_, _, topic| uuid(&self.directory, name, topic.id))
+                .local_topic(name)
+                .map(|topic| uuid(&self.directory, name, topic.id))
                 .ok()
         };
         if id.is_some() && id != found() {
@@ -224,7 +224,7 @@ impl Topics {
     ) -> KafkaResult<(Offset, Offset)> {
         let mut lookup = self.directory.lookup(&View::Live);
         let found = lookup.latest_led(partition).await?;
-        if !lookup.local_topic(&partition.topic, |_, _, topic| topic.config.allows_deletion())? {
+        if !lookup.local_definition(&partition.topic)?.topic.config.allows_deletion() {
             return Err(ErrorCode::PolicyViolation
                 .with(format!("the cleanup.policy of topic {} doesn't include `delete`", partition.topic)));
         }
@@ -245,12 +245,15 @@ impl Topics {
         self.directory.cluster.read_barrier(self.directory.shard(&topic)).await?;
         let shard = self.directory.shard(stream);
         self.directory.cluster.read_barrier(shard).await?;
-        let owner = View::Live.read(shard, |state| {
-            Some(state.kafka().topics.get(state.stream_id(&stream.tenant, &stream.name)?)?.id)
-        });
+        let shards = &self.directory.local.shards;
+        let owner = shards
+            .query(stream, LiveId)
+            .and_then(|id| shards.query(stream, StoredTopic(id)))
+            .map(|topic| topic.id);
         let is_member =
             |topic: &Topic| index < topic.config.partitions && owner.is_none_or(|owner| owner == topic.id);
-        match self.directory.lookup(&View::Live).local_topic(&topic, |_, _, topic| is_member(topic)) {
+        match self.directory.lookup(&View::Live).local_definition(&topic).map(|found| is_member(&found.topic))
+        {
             Ok(true) => Err(Error::new(
                 Code::InvalidArgument,
                 format!(

@@ -8,18 +8,21 @@ use std::time::Duration;
 
 use duramen_api::StreamRef;
 use duramen_replication::shard::Shard;
-use duramen_state::{EpochHistory, Restore, ShardState, Stream};
+use duramen_state::{EpochHistory, Restore};
 use duramen_types::kafka::Topic;
 use duramen_types::{FeatureLevel, Offset, RestoreMode, ShardId, StreamId, StreamName, TenantName};
 use futures::future::{BoxFuture, join_all};
 
 use super::past::View;
-use super::{ErrorCode, KafkaError, KafkaResult};
+use super::{ErrorCode, KafkaResult};
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
 use crate::errors::restoring;
 use crate::local::LocalNode;
-use crate::query::stream::RunningRestore;
+use crate::query::stream::{RunningRestore, StoredTopic};
+use crate::query::topic::{
+    Absence, DefinitionOf, PartitionOf, PartitionState, SummaryOf, TopicDefinition, TopicNames, TopicSummary,
+};
 
 /// The internal topic in which Kafka stores offsets. Some clients and tools expect it, so it appears as an empty, read-only topic.
 pub(crate) const OFFSETS_TOPIC: &str = "__consumer_offsets";
@@ -210,54 +213,42 @@ impl Lookup<'_> {
     pub(crate) fn topic_names(&self, tenant: &TenantName) -> Vec<StreamName> {
         let mut names = Vec::from_iter(StreamName::parse(OFFSETS_TOPIC));
         for shard in self.directory.local.shards.every_data_shard() {
-            self.view.read(shard, |state| {
-                names.extend(
-                    state
-                        .list(tenant, "", None)
-                        .map(|(_, stream)| &stream.name)
-                        .filter(|name| !name.is_system())
-                        .cloned(),
-                )
-            });
+            names.extend(self.view.query_shard(&self.directory.local.shards, shard.id, TopicNames(tenant)));
         }
         names.sort_unstable();
         names.dedup();
         names
     }
 
-    /// Looks at partition 0 of a topic in this node's replica.
-    pub(crate) fn local_topic<T>(
-        &self,
-        topic: &StreamRef,
-        look: impl FnOnce(StreamId, &Stream, &Topic) -> T,
-    ) -> KafkaResult<T> {
-        self.view.read(self.directory.shard(topic), |state| match state.find(&topic.tenant, &topic.name) {
-            Some((id, stream)) => Ok(look(id, stream, &state.kafka().topics.of(id, stream))),
-            None if topic.name.as_str() == OFFSETS_TOPIC => {
-                let empty = Stream::new(
-                    topic.tenant.clone(),
-                    topic.name.clone(),
-                    Default::default(),
-                    Default::default(),
-                );
-                Ok(look(StreamId::ZERO, &empty, &Topic::new(empty.created, Default::default())))
-            }
-            None => Err(self.missing(state, topic)),
-        })
+    /// Finds a topic without a read barrier.
+    pub(crate) fn local_topic(&self, topic: &StreamRef) -> KafkaResult<TopicSummary> {
+        let found = self.view.query(&self.directory.local.shards, topic, SummaryOf);
+        found.or_else(|absence| Ok((&self.built_in(topic, absence)?.topic).into()))
     }
 
-    fn missing(&self, state: &ShardState, topic: &StreamRef) -> KafkaError {
-        match state.restores().of_name(&topic.tenant, &topic.name) {
-            Some(_) if self.view.is_live() => restoring(topic).into(),
-            _ => ErrorCode::UnknownTopicOrPartition.with(format!("topic {topic} does not exist")),
+    /// Like [`Self::local_topic`], with the topic's settings.
+    pub(crate) fn local_definition(&self, topic: &StreamRef) -> KafkaResult<TopicDefinition> {
+        let found = self.view.query(&self.directory.local.shards, topic, DefinitionOf);
+        found.or_else(|absence| self.built_in(topic, absence))
+    }
+
+    /// The topic that exists without a stream, or the error for a missing one.
+    fn built_in(&self, topic: &StreamRef, absence: Absence) -> KafkaResult<TopicDefinition> {
+        match absence {
+            _ if topic.name.as_str() == OFFSETS_TOPIC => Ok(TopicDefinition {
+                stream: StreamId::ZERO,
+                config: Default::default(),
+                topic: Topic::new(Default::default(), Default::default()),
+            }),
+            Absence::Restoring if self.view.is_live() => Err(restoring(topic).into()),
+            _ => Err(ErrorCode::UnknownTopicOrPartition.with(format!("topic {topic} does not exist"))),
         }
     }
 
     /// Finds a partition in this node's replicas, which may be outdated.
     pub(crate) fn local(&self, partition: &Partition) -> KafkaResult<Located> {
-        let (topic, count) =
-            self.local_topic(&partition.topic, |_, _, topic| (topic.id, topic.config.partitions))?;
-        if partition.index >= count {
+        let topic = self.local_topic(&partition.topic)?;
+        if partition.index >= topic.partitions {
             return Err(ErrorCode::UnknownTopicOrPartition
                 .with(format!("topic {} has no partition {}", partition.topic, partition.index)));
         }
@@ -266,27 +257,15 @@ impl Lookup<'_> {
         if self.view.is_live() && !is_ready(shard) {
             return Err(ErrorCode::NotLeaderOrFollower.into());
         }
-        self.view.read(shard, |state| {
-            let (id, first, tail, appended_bytes) = match state.find(&name.tenant, &name.name) {
-                Some((id, stream)) if state.kafka().topics.of(id, stream).id == topic => {
-                    (id, stream.trimmed, stream.next, stream.appended_bytes)
-                }
-                _ if self.view.is_live() && name.name.as_str() != OFFSETS_TOPIC => {
-                    return Err(ErrorCode::NotLeaderOrFollower
-                        .with(format!("partition {name} is being created; try again")));
-                }
-                // In the past, a partition that had not been created yet is empty.
-                _ => Default::default(),
-            };
-            Ok(Located {
-                shard: Arc::clone(shard),
-                id,
-                first,
-                tail,
-                appended_bytes,
-                epochs: state.kafka().epochs.of(id),
-            })
-        })
+        let PartitionState { id, first, tail, appended_bytes, epochs } =
+            self.view.query(&self.directory.local.shards, name, PartitionOf(topic.id));
+        // In the past, a partition that had not been created yet is empty.
+        if id == StreamId::ZERO && self.view.is_live() && name.name.as_str() != OFFSETS_TOPIC {
+            return Err(
+                ErrorCode::NotLeaderOrFollower.with(format!("partition {name} is being created; try again"))
+            );
+        }
+        Ok(Located { shard: Arc::clone(shard), id, first, tail, appended_bytes, epochs })
     }
 
     /// Finds a partition with everything that was committed to it before the request.
@@ -305,8 +284,9 @@ impl Lookup<'_> {
         partition: &Partition,
         found: &Located,
     ) -> KafkaResult<()> {
-        let version = self.view.read(&found.shard, |state| Some(state.kafka().topics.get(found.id)?.version));
-        if version <= self.local_topic(&partition.topic, |_, _, topic| topic.version).ok() {
+        let stored = self.view.query(&self.directory.local.shards, &partition.stream, StoredTopic(found.id));
+        let version = stored.map(|topic| topic.version);
+        if version <= self.local_topic(&partition.topic).ok().map(|topic| topic.version) {
             return Ok(());
         }
         self.require(self.directory.shard(&partition.topic)).await?;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use duramen_api::StreamRef;
 use duramen_replication::shard::Shard;
 use duramen_state::ShardState;
 use duramen_types::{HybridTime, ShardId};
@@ -14,7 +15,9 @@ use tokio::time::Instant;
 
 use super::{ErrorCode, KafkaResult};
 use crate::local::LocalNode;
+use crate::query::{ShardQuery, StreamQuery};
 use crate::read::Reads;
+use crate::shard_map::ShardMap;
 
 const MARKER: &str = "as-of-";
 /// The number of points in time whose states are cached. Loading one replays every shard.
@@ -31,16 +34,41 @@ pub(crate) enum View {
 }
 
 impl View {
-    pub(crate) fn read<T>(&self, shard: &Shard, look: impl FnOnce(&ShardState) -> T) -> T {
+    /// Asks the shard of a stream.
+    pub(crate) fn query<Q: StreamQuery>(
+        &self,
+        shards: &ShardMap,
+        stream: &StreamRef,
+        query: Q,
+    ) -> Q::Response {
+        match self {
+            Self::Live => shards.query(stream, query),
+            Self::Past(states) => query.evaluate(state_of(states, shards.id_of_stream(stream)), stream),
+        }
+    }
+
+    pub(crate) fn query_shard<Q: ShardQuery>(&self, shards: &ShardMap, id: ShardId, query: Q) -> Q::Response {
+        match self {
+            Self::Live => shards.query_shard(id, query),
+            Self::Past(states) => query.evaluate(state_of(states, id)),
+        }
+    }
+
+    /// For an operation that runs on the shard's replica.
+    pub(crate) fn read_replica<T>(&self, shard: &Shard, look: impl FnOnce(&ShardState) -> T) -> T {
         match self {
             Self::Live => look(&shard.local_state()),
-            Self::Past(states) => look(states.get(&shard.id).expect("a view has every data shard")),
+            Self::Past(states) => look(state_of(states, shard.id)),
         }
     }
 
     pub(crate) const fn is_live(&self) -> bool {
         matches!(self, Self::Live)
     }
+}
+
+fn state_of(states: &States, shard: ShardId) -> &ShardState {
+    states.get(&shard).expect("a view has every data shard")
 }
 
 /// The time that a client id selects. A malformed time is an error, because the client must never get the present instead.

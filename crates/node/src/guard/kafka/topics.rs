@@ -36,7 +36,7 @@ impl Client<'_> {
         lookup.sync(directory.local.shards.every_data_shard()).await;
         let with_id = |name| {
             let topic = StreamRef { tenant: tenant.clone(), name };
-            let id = lookup.local_topic(&topic, |_, _, found| found.id).ok()?;
+            let id = lookup.local_topic(&topic).ok()?.id;
             Some((admin::uuid(directory, &topic, id), topic.name))
         };
         Ok(lookup

@@ -1,0 +1,109 @@
+//! The queries with which a request finds a topic and its partitions.
+
+use duramen_api::StreamRef;
+use duramen_state::{EpochHistory, ShardState};
+use duramen_types::kafka::{Topic, TopicId};
+use duramen_types::{HybridTime, Offset, StreamConfig, StreamId, StreamName, TenantName};
+
+use super::{ShardQuery, StreamQuery};
+
+/// The names of a tenant's topics.
+pub(crate) struct TopicNames<'a>(pub(crate) &'a TenantName);
+
+impl ShardQuery for TopicNames<'_> {
+    type Response = Vec<StreamName>;
+
+    fn evaluate(&self, state: &ShardState) -> Self::Response {
+        let names = state.list(self.0, "", None).map(|(_, stream)| &stream.name);
+        names.filter(|name| !name.is_system()).cloned().collect()
+    }
+}
+
+/// Why partition 0 of a topic was not found.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Absence {
+    Unknown,
+    Restoring,
+}
+
+impl Absence {
+    fn of(state: &ShardState, topic: &StreamRef) -> Self {
+        state.restores().of_name(&topic.tenant, &topic.name).map_or(Self::Unknown, |_| Self::Restoring)
+    }
+}
+
+/// The part of a topic's description that every request needs. It is cheap to copy.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct TopicSummary {
+    pub(crate) id: TopicId,
+    pub(crate) version: HybridTime,
+    pub(crate) partitions: u32,
+}
+
+impl From<&Topic> for TopicSummary {
+    fn from(topic: &Topic) -> Self {
+        Self { id: topic.id, version: topic.version, partitions: topic.config.partitions }
+    }
+}
+
+pub(crate) struct SummaryOf;
+
+impl StreamQuery for SummaryOf {
+    type Response = Result<TopicSummary, Absence>;
+
+    fn evaluate(&self, state: &ShardState, topic: &StreamRef) -> Self::Response {
+        let (id, stream) = state.find(&topic.tenant, &topic.name).ok_or_else(|| Absence::of(state, topic))?;
+        Ok(state.kafka().topics.of(id, stream).as_ref().into())
+    }
+}
+
+/// A topic's whole description, with the id and settings of partition 0.
+#[derive(Debug, Clone)]
+pub(crate) struct TopicDefinition {
+    pub(crate) stream: StreamId,
+    pub(crate) config: StreamConfig,
+    pub(crate) topic: Topic,
+}
+
+pub(crate) struct DefinitionOf;
+
+impl StreamQuery for DefinitionOf {
+    type Response = Result<TopicDefinition, Absence>;
+
+    fn evaluate(&self, state: &ShardState, topic: &StreamRef) -> Self::Response {
+        let (id, stream) = state.find(&topic.tenant, &topic.name).ok_or_else(|| Absence::of(state, topic))?;
+        let topic = state.kafka().topics.of(id, stream).into_owned();
+        Ok(TopicDefinition { stream: id, config: stream.config.clone(), topic })
+    }
+}
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct PartitionState {
+    /// Zero if the topic has no stream of this name.
+    pub(crate) id: StreamId,
+    pub(crate) first: Offset,
+    pub(crate) tail: Offset,
+    pub(crate) appended_bytes: u64,
+    pub(crate) epochs: EpochHistory,
+}
+
+/// The stream as a partition of this topic. A leftover of an earlier topic doesn't count.
+pub(crate) struct PartitionOf(pub(crate) TopicId);
+
+impl StreamQuery for PartitionOf {
+    type Response = PartitionState;
+
+    fn evaluate(&self, state: &ShardState, name: &StreamRef) -> Self::Response {
+        let kafka = state.kafka();
+        match state.find(&name.tenant, &name.name) {
+            Some((id, stream)) if kafka.topics.of(id, stream).id == self.0 => PartitionState {
+                id,
+                first: stream.trimmed,
+                tail: stream.next,
+                appended_bytes: stream.appended_bytes,
+                epochs: kafka.epochs.of(id),
+            },
+            _ => PartitionState { epochs: kafka.epochs.of(StreamId::ZERO), ..PartitionState::default() },
+        }
+    }
+}
