@@ -201,6 +201,11 @@ def test_commit_may_repeat_an_epoch_from_before_a_restart(node, client, topic, g
     for epoch in epochs:
         client.commit(group, topic, 2, epoch=epoch)
     assert client.committed(group) == {0: (2, "")}
+    # This library commits the epoch of its last record, so the records would be from a history that a disk snapshot has lost.
+    with RawClient(node.kafka) as exact:
+        exact.call("ApiVersions", 3, client_software_name="librdkafka", client_software_version="2.16")
+        with rejected(codes.OFFSET_OUT_OF_RANGE):
+            exact.commit(group, topic, 1, epoch=epochs[-1])
     node.ctl("stream", "restore", topic, "--replace", "--as-of", str(time.time_ns() // 1000), "--yes")
     client.produce(topic, batch(["c"]))
     for epoch in epochs:

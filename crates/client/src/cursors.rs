@@ -25,7 +25,7 @@ impl Client {
             cursor: cursor.to_string(),
             offset: offset.get(),
         };
-        let origin = self.stream_ids().for_commit(self.tenant(), stream, cursor).unwrap_or_default();
+        let origin = self.stream_ids().for_commit(self.tenant(), stream, cursor, offset).unwrap_or_default();
         let info = self
             .call("committing a cursor", Effect::Idempotent, request, |mut log, mut request| async move {
                 origin.add_to_request(request.metadata_mut());

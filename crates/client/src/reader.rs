@@ -14,7 +14,7 @@ use tonic::Streaming;
 
 use crate::connections::CallSlot;
 use crate::retry::{self, Effect};
-use crate::stream_ids::{Origin, numeric_header};
+use crate::stream_ids::{Origin, SeenTail, numeric_header};
 use crate::{Client, Error};
 
 const CALL: &str = "the read";
@@ -127,6 +127,7 @@ pub struct Reader {
     next: Option<Offset>,
     /// The stream that `next` refers to.
     origin: Origin,
+    seen_tail: SeenTail,
     skipped_records: u64,
     /// The offset at which the read ends. Without `follow`, this is the tail in the first response.
     end: Option<Offset>,
@@ -161,6 +162,7 @@ impl Client {
             is_fresh: false,
             next: None,
             origin: Origin::default(),
+            seen_tail: SeenTail::default(),
             skipped_records: 0,
             end: None,
             waiting: VecDeque::new(),
@@ -372,6 +374,7 @@ impl Reader {
                     &self.stream,
                     &self.options.from,
                     self.origin,
+                    self.seen_tail.clone(),
                 );
             }
             self.call = Some((response.into_inner(), slot));
@@ -408,6 +411,7 @@ impl Reader {
     fn take(&mut self, response: v1::ReadResponse) -> Result<(), Error> {
         self.client.note_seen(HybridTime::from_micros(response.time));
         self.tail = Offset::new(response.tail);
+        self.seen_tail.raise(self.tail.max(Offset::new(response.next_offset)));
         self.first_readable = Offset::new(response.first_readable);
         let reported_next = Offset::new(response.next_offset);
         let Some(mut next) = self.next else {

@@ -2,9 +2,11 @@
 //! restore has made invalid.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use duramen_proto::{STREAM_EPOCH_HEADER, STREAM_ID_HEADER};
-use duramen_types::{CursorName, StreamName, TenantName};
+use duramen_types::{CursorName, Offset, StreamName, TenantName};
 use parking_lot::Mutex;
 use tonic::metadata::MetadataMap;
 
@@ -55,11 +57,26 @@ struct Generations {
     reads: u64,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+/// The highest tail that a read has been told. Its epoch says nothing about later offsets.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct SeenTail(Arc<AtomicU64>);
+
+impl SeenTail {
+    pub(crate) fn raise(&self, tail: Offset) {
+        self.0.fetch_max(tail.get(), Ordering::Relaxed);
+    }
+
+    fn covers(&self, offset: Offset) -> bool {
+        offset.get() <= self.0.load(Ordering::Relaxed)
+    }
+}
+
+#[derive(Debug, Clone)]
 struct Read {
     /// Orders the reads of a client.
     number: u64,
     origin: Origin,
+    tail: SeenTail,
 }
 
 impl StreamIds {
@@ -69,11 +86,12 @@ impl StreamIds {
         stream: &StreamName,
         from: &ReadFrom,
         origin: Origin,
+        tail: SeenTail,
     ) {
         let cursor = if let ReadFrom::Cursor(cursor) = from { Some(cursor.clone()) } else { None };
         let mut map = self.0.lock();
         map.reads += 1;
-        let read = Read { number: map.reads, origin };
+        let read = Read { number: map.reads, origin, tail };
         map.insert((tenant.clone(), stream.clone(), cursor), read);
     }
 
@@ -83,15 +101,17 @@ impl StreamIds {
         tenant: &TenantName,
         stream: &StreamName,
         cursor: &CursorName,
+        offset: Offset,
     ) -> Option<Origin> {
         let keys = [None, Some(cursor.clone())].map(|cursor| (tenant.clone(), stream.clone(), cursor));
         let mut map = self.0.lock();
-        let read =
-            *keys.iter().filter_map(|key| map.current.get(key).or_else(|| map.previous.get(key))).max()?;
+        let reads = keys.iter().filter_map(|key| map.current.get(key).or_else(|| map.previous.get(key)));
+        let read = reads.max_by_key(|read| read.number)?.clone();
+        let origin = Origin { epoch: read.origin.epoch.filter(|_| read.tail.covers(offset)), ..read.origin };
         // A consumer may read once and then commit for months.
         let [_, own] = keys;
         map.insert(own, read);
-        Some(read.origin)
+        Some(origin)
     }
 }
 

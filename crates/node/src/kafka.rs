@@ -7,10 +7,11 @@
 //! | `maintenance` | the periodic jobs |
 //! | `offsets` | committed offsets, which are cursors |
 //! | `coordinator`, `group` | group membership: its storage and timers, and its rules |
-//! | `subscriptions`, `position_reset`, `epoch_echo` | making consumers forget or check their positions after a restore |
+//! | `subscriptions`, `position_reset`, `epoch_echo`, `commit_epochs` | making consumers forget or check their positions after a restore |
 //! | `produce`, `sequence_gate`, `fetch`, `list_offsets` | records |
 //! | `metadata`, `misdirection` | brokers and leaders, and clients that confuse them |
 
+pub(crate) mod commit_epochs;
 pub(crate) mod coordinator;
 pub(crate) mod epoch_echo;
 pub(crate) mod fetch;

@@ -36,17 +36,22 @@ impl ReadOrigin {
             let leader_epoch =
                 if leader_epoch > 0 { leader_epoch } else { epochs.first_of(history).unwrap_or(1) };
             let has_restarted = Some(leader_epoch) < epochs.newest();
-            if !has_restarted || is_within_epoch(state, current, leader_epoch, position) {
+            // The lost epoch is the higher one if the clock was set back with the disk.
+            let is_ahead = self.stream == current && leader_epoch > epochs.of(current).current();
+            let is_known = || state.has_begun_epoch(current, leader_epoch);
+            if !(has_restarted || is_ahead)
+                || is_within_epoch(state, current, leader_epoch, is_known, position)
+            {
                 return Ok(());
             }
-            return Err(reused(name, "has lost records in a restart of its node"));
+            return Err(reused(name, "may have lost records in a restart of its node"));
         }
         // Two histories that begin in the same second have the same epoch, so only an earlier epoch can be shared with the other one.
         let shared = 1..epochs.first_of(history).unwrap_or(i32::MAX);
         // Stream ids are log indexes, so another history may have given the id to another stream. Its epochs then start at offset 0.
         let has_survived = self.stream == current
             && shared.contains(&leader_epoch)
-            && is_within_epoch(state, current, leader_epoch, position);
+            && is_within_epoch(state, current, leader_epoch, || epochs.is_restart(leader_epoch), position);
         if has_survived || position == Offset::ZERO {
             return Ok(());
         }
@@ -55,12 +60,18 @@ impl ReadOrigin {
 }
 
 /// Whether the stream still has all records that a consumer has read up to `position`, with a read that began in `leader_epoch`.
-fn is_within_epoch(state: &ShardState, stream: StreamId, leader_epoch: i32, position: Offset) -> bool {
-    let epochs = &state.kafka().epochs;
+///
+/// `is_known` tells whether the epoch has begun in this history, if the stream doesn't remember it.
+fn is_within_epoch(
+    state: &ShardState,
+    stream: StreamId,
+    leader_epoch: i32,
+    is_known: impl FnOnce() -> bool,
+    position: Offset,
+) -> bool {
     let tail = state.stream(stream).map_or(Offset::ZERO, |stream| stream.next);
-    let (found, end) = epochs.of(stream).end_of(leader_epoch, tail);
-    position == Offset::ZERO
-        || ((found == leader_epoch || epochs.is_restart(leader_epoch)) && position <= end)
+    let (found, end) = state.kafka().epochs.of(stream).end_of(leader_epoch, tail);
+    position == Offset::ZERO || (position <= end && (found == leader_epoch || is_known()))
 }
 
 /// The upper half identifies the cluster's history. The lower half is the stream's leader epoch, or 0 if it has none in that history yet.

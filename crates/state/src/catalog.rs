@@ -174,6 +174,8 @@ impl ShardState {
         self.kafka.forget(id);
         if self.level < FeatureLevel::TOPIC_RECOVERY {
             self.forget_deleted(id);
+        } else {
+            self.kafka.epochs.keep(id);
         }
         if let Some(names) = self.names.get_mut(&stream.tenant) {
             names.remove(&stream.name);

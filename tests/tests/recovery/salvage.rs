@@ -260,6 +260,12 @@ fn idle_shard_of_a_single_node_is_complete_through_the_last_append() -> Result<(
         serde_json::from_str(&salvage(None, &[&old], &new)?.line("--dry-run --json").succeed()?)?;
     let appended_micros = record["timestamp"].as_u64().context("no timestamp")? * 1000;
     ensure!(report["complete_through"].as_u64() >= Some(appended_micros), "{report} {record}");
+    // A restart may have been on a disk snapshot, so it must not move the limit.
+    node.start_again()?;
+    node.terminate()?;
+    let restarted: Value =
+        serde_json::from_str(&salvage(None, &[&old], &new)?.line("--dry-run --json").succeed()?)?;
+    assert_eq!(restarted["complete_through"], report["complete_through"]);
     let text = salvage(None, &[&old], &new)?.succeed()?;
     ensure!(!text.contains("other nodes") && !text.contains("majority"), "{text}");
     Ok(())

@@ -259,3 +259,56 @@ fn start_on_a_disk_snapshot_rejects_only_the_lost_positions() -> Result<()> {
     assert_eq!(resume(&node, &origin(&node)?, 30)?, [200; 2]);
     Ok(())
 }
+
+#[test]
+fn restart_keeps_positions_across_undeletes_and_rollbacks() -> Result<()> {
+    let scratch = tempfile::tempdir()?;
+    let mut node = start(scratch.path(), "data")?;
+    append(&node, "orders", 10)?;
+    let original = origin(&node)?;
+    ctl(&node, "stream delete orders")?;
+    node.terminate()?;
+    node.start_again()?;
+    ctl(&node, "stream restore orders")?;
+    assert_eq!(resume(&node, &original, 10)?, [200; 2]);
+
+    ctl(&node, "restore-point create good")?;
+    let roll_back =
+        |node: &NodeProcess| ctl(node, "stream restore orders --restore-point good --replace --yes");
+    roll_back(&node)?;
+    let rolled_back = origin(&node)?;
+    roll_back(&node)?;
+    node.terminate()?;
+    node.start_again()?;
+    assert_eq!(resume(&node, &rolled_back, 10)?, [200; 2]);
+    Ok(())
+}
+
+#[test]
+fn position_in_an_epoch_after_the_current_one_is_rejected() -> Result<()> {
+    let scratch = tempfile::tempdir()?;
+    let node = start(scratch.path(), "data")?;
+    append(&node, "orders", 10)?;
+    let [id, epoch] = origin(&node)?;
+    let later = [id, (epoch.parse::<u64>()? + 100).to_string()];
+    assert_eq!([resume(&node, &later, 5)?, resume(&node, &later, 0)?], [[404; 2], [200; 2]]);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn client_may_commit_an_offset_that_it_has_not_read_after_a_restart() -> Result<()> {
+    let scratch = tempfile::tempdir()?;
+    let mut node = start(scratch.path(), "data")?;
+    append(&node, "orders", 10)?;
+    let client = duramen_client::Client::connect(&node.client_url()).await?;
+    let stream = "orders".parse()?;
+    client.reader(&stream, Default::default()).start().await?;
+    node.kill_9()?;
+    let url = node.client_url();
+    node.set("listen.clients", url.trim_start_matches("http://"));
+    node.start_again()?;
+    append(&node, "orders", 5)?;
+    client.commit_cursor(&stream, &"billing".parse()?, duramen_types::Offset::new(15)).await?;
+    assert!(ctl(&node, "cursor list orders --json")?.contains(r#""offset":15"#));
+    Ok(())
+}

@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use super::Right::{Admin, Append, Read};
 use super::{Action, Entry, Guard, Limit, Right, Token};
 use crate::access_control::Throttle;
+use crate::kafka::commit_epochs::CommitEpochs;
 use crate::kafka::misdirection::Misdirection;
 use crate::kafka::position_reset::PositionReset;
 use crate::kafka::sequence_gate::SequenceGate;
@@ -43,6 +44,7 @@ pub struct Session {
     gate: tokio::sync::Mutex<SequenceGate>,
     position_reset: Mutex<PositionReset>,
     needs_epoch_echo: AtomicBool,
+    commit_epochs: Mutex<CommitEpochs>,
     misdirection: Mutex<Misdirection>,
     /// An unusable time in the client id was logged already.
     has_warned: AtomicBool,
@@ -71,6 +73,7 @@ impl Guard {
             gate: Default::default(),
             position_reset: Mutex::default(),
             needs_epoch_echo: AtomicBool::new(false),
+            commit_epochs: Mutex::default(),
             misdirection: Mutex::default(),
             has_warned: AtomicBool::new(false),
         })
@@ -80,6 +83,7 @@ impl Guard {
 impl Session {
     /// Records the name of the client library, from the connection's ApiVersions request.
     pub fn set_software(&self, name: &str) {
+        *self.commit_epochs.lock() = CommitEpochs::of_software(name);
         if name == "kafka-python" {
             *self.position_reset.lock() = PositionReset::NotDue;
             self.needs_epoch_echo.store(true, Ordering::Relaxed);

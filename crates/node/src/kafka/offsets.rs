@@ -15,6 +15,7 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 
 use self::past::PastOffsets;
+use super::commit_epochs::CommitEpochs;
 use super::coordinator::{Coordinator, GroupKey, OpenGroup};
 use super::subscriptions::{overlooks, was_added_under};
 use super::{ErrorCode, GroupState, KafkaError, KafkaResult, MemberRef};
@@ -89,10 +90,11 @@ impl GroupOffsets {
         group: &OpenGroup<'_>,
         member: MemberRef<'_>,
         items: Items<OffsetCommit>,
+        epochs: CommitEpochs,
     ) -> KafkaResult<Vec<KafkaResult<()>>> {
         let _in_flight = group.slot.commits.read().await;
         group.step(|group, now| group.check_commit(member, now)).await??;
-        let writes = self.prepare(view, items).await;
+        let writes = self.prepare(view, items, epochs).await;
         let lookup = self.directory.lookup(view);
         let is_overlooked = |write: &Write| {
             lookup
@@ -122,7 +124,12 @@ impl GroupOffsets {
         Ok(self.write(&group.key.id.name, &writes).await)
     }
 
-    async fn prepare(&self, view: &View, items: Items<OffsetCommit>) -> Vec<KafkaResult<Write>> {
+    async fn prepare(
+        &self,
+        view: &View,
+        items: Items<OffsetCommit>,
+        epochs: CommitEpochs,
+    ) -> Vec<KafkaResult<Write>> {
         let mut lookup = self.directory.lookup(view);
         let mut writes = Vec::new();
         let shards: Vec<_> = items
@@ -132,7 +139,7 @@ impl GroupOffsets {
             .collect();
         lookup.sync(&shards).await;
         for item in items {
-            writes.push(prepare_write(&mut lookup, item).await.map_err(retried));
+            writes.push(prepare_write(&mut lookup, item, epochs).await.map_err(retried));
         }
         writes
     }
@@ -286,8 +293,13 @@ impl GroupOffsets {
             true => Err(ErrorCode::GroupSubscribedToTopic.into()),
             false => Ok((partition, OffsetCommit { offset: -1, ..OffsetCommit::default() })),
         };
-        let writes =
-            self.prepare(&View::Live, items.into_iter().map(|item| item.and_then(deletion)).collect()).await;
+        let writes = self
+            .prepare(
+                &View::Live,
+                items.into_iter().map(|item| item.and_then(deletion)).collect(),
+                CommitEpochs::default(),
+            )
+            .await;
         Ok(self.write(&group.key.id.name, &writes).await)
     }
 
@@ -365,6 +377,7 @@ impl GroupOffsets {
 async fn prepare_write(
     lookup: &mut Lookup<'_>,
     item: KafkaResult<(Partition, OffsetCommit)>,
+    epochs: CommitEpochs,
 ) -> KafkaResult<Write> {
     let (partition, OffsetCommit { offset, leader_epoch, metadata }) = item?;
     let found = lookup.latest(&partition).await?;
@@ -373,7 +386,7 @@ async fn prepare_write(
         return Err(ErrorCode::OffsetMetadataTooLarge.into());
     }
     // Kafka accepts any offset, but a consumer that has survived a restore must not overwrite the restored position.
-    let end = if leader_epoch < 1 { found.tail } else { found.commit_limit(leader_epoch) };
+    let end = epochs.limit(&found, leader_epoch);
     match if offset == EARLIEST { Some(found.first) } else { u64::try_from(offset).ok().map(Offset::new) } {
         Some(offset) if offset > end => Err(ErrorCode::OffsetOutOfRange.into()),
         offset => {

@@ -70,7 +70,7 @@ impl Located {
     }
 
     /// The latest epoch that is not after a client's `epoch`, and the offset up to which that client's records are the partition's.
-    fn end_of_epoch(&self, epoch: i32) -> (i32, Offset) {
+    pub(crate) fn end_of_epoch(&self, epoch: i32) -> (i32, Offset) {
         let (known, end) = self.epochs.end_of(epoch, self.tail);
         (known, if self.is_discarded(epoch) { end.min(self.first) } else { end })
     }
@@ -82,8 +82,8 @@ impl Located {
             && !self.shard.local_state().has_begun_epoch(self.id, epoch)
     }
 
-    /// The highest offset that a client may commit with `epoch`. Members outlast a restart, and some repeat one epoch in all their commits.
-    pub(crate) fn commit_limit(&self, epoch: i32) -> Offset {
+    /// The end of the epoch, as if restarts began none.
+    pub(crate) fn end_of_epoch_across_restarts(&self, epoch: i32) -> Offset {
         if self.is_discarded(epoch) {
             return self.end_of_epoch(epoch).1;
         }

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use duramen_types::{Entry, EntryId, HybridTime, Index, Term};
+use duramen_types::{ControlOp, Entry, EntryBody, EntryId, HybridTime, Index, Term};
 use duramen_wal::Record;
 
 /// How many archived entries are kept to compare the log with the archive.
@@ -37,6 +37,7 @@ pub(super) struct Slot {
     /// `None` for entries that have no time of their own.
     pub time: Option<HybridTime>,
     pub is_user: bool,
+    is_restart: bool,
     pub records: u32,
     /// Whether this survivor knew that the entry was committed. An entry may have been acknowledged without that.
     pub is_committed: bool,
@@ -53,10 +54,16 @@ impl Slot {
             head: checksum(&entry.head_bytes()),
             time: body.is_timed().then_some(entry.head().time),
             is_user: body.is_user(),
+            is_restart: matches!(body, EntryBody::Control(ControlOp::Restart)),
             records: body.batches().iter().map(|batch| batch.records).fold(0, u32::saturating_add),
             is_committed: false,
             location,
         })
+    }
+
+    /// The time before which this log has every acknowledged entry. A restart proves nothing, because it may have been on a disk snapshot.
+    pub(super) fn complete_through(&self) -> Option<HybridTime> {
+        self.time.filter(|_| !self.is_restart)
     }
 
     /// Whether both are the same entry. Ids alone don't decide that: a node that lost its vote may have used a term twice.

@@ -120,8 +120,9 @@ fn single_node_written_through(survivors: &Survivors, tails: &Tails) -> Option<H
     let is_intact =
         survivors.all.iter().all(|survivor| survivor.is_single_node() && survivor.damage.is_empty());
     let is_kept = tails.iter().all(|(_, tail)| tail.missing_entries == 0 && tail.records_left_out == 0);
-    let last_times =
-        tails.iter().filter_map(|(_, tail)| tail.entries.iter().rev().find_map(|(_, slot)| slot.time));
+    let last_times = tails
+        .iter()
+        .filter_map(|(_, tail)| tail.entries.iter().rev().find_map(|(_, slot)| slot.complete_through()));
     last_times.max().filter(|_| is_intact && is_kept)
 }
 

@@ -107,8 +107,9 @@ pub(super) fn select(base: &Base, replicas: &[&Replica]) -> Result<Selection, Co
     let committed_end = last_committed.map_or(base.point.end, |(_, slot)| slot.id.index.next());
     let committed = entries.iter().filter(|(_, slot)| slot.id.index < committed_end);
     // An uncommitted tail proves nothing: another leader may have acknowledged other records at the same time.
-    let complete_through =
-        committed.filter_map(|(_, slot)| slot.time).fold(base.closed.max(base.point.time), HybridTime::max);
+    let complete_through = committed
+        .filter_map(|(_, slot)| slot.complete_through())
+        .fold(base.closed.max(base.point.time), HybridTime::max);
     let last_term = last.map_or(base.point.term, |(term, _)| term);
     let unreachable =
         beyond_gaps.iter().filter(|(term, _)| *term >= last_term).map(|(_, index)| index.next());

@@ -52,14 +52,25 @@ impl EpochHistory {
     fn begin(&mut self, lowest: i32, start: Offset) {
         let epoch = lowest.max(self.current().saturating_add(1));
         self.0.retain(|_, earlier| *earlier < start);
-        self.push(epoch, start);
+        self.0.insert(epoch, start);
     }
 
-    fn push(&mut self, epoch: i32, start: Offset) {
-        self.0.insert(epoch, start);
-        if self.0.len() > MAX_EPOCHS_PER_STREAM {
-            self.0.pop_first();
+    /// Forgets an epoch if there are too many: the shortest one of `restarts`, or else the oldest one.
+    fn limit(&mut self, restarts: &BTreeSet<i32>) {
+        if self.0.len() <= MAX_EPOCHS_PER_STREAM {
+            return;
         }
+        let shortest = (self.0.iter().zip(self.0.iter().skip(1)))
+            .filter(|((epoch, _), _)| restarts.contains(epoch))
+            .map(|((epoch, start), (next, end))| (end.since(*start), *epoch, *next, *start))
+            .min();
+        let Some((_, epoch, next, start)) = shortest else {
+            self.0.pop_first();
+            return;
+        };
+        // Its records go to the next epoch. A later end of the previous one would make positions valid that a restore has lost.
+        self.0.remove(&epoch);
+        self.0.insert(next, start);
     }
 }
 
@@ -124,7 +135,7 @@ impl Epochs {
         for (stream, tail) in tails {
             let mut epochs = self.of(stream);
             epochs.begin(epoch, tail);
-            self.by_stream.insert(stream, epochs);
+            self.store(stream, epochs);
         }
         self.latest = Some((history, epoch));
     }
@@ -139,8 +150,8 @@ impl Epochs {
             .fold(self.next(time), i32::max);
         for (stream, tail, mut epochs) in histories {
             epochs.0.retain(|earlier, start| *start < tail || !self.is_restart(*earlier));
-            epochs.push(epoch, tail);
-            self.by_stream.insert(stream, epochs);
+            epochs.0.insert(epoch, tail);
+            self.store(stream, epochs);
         }
         self.restarts.insert(epoch);
         if self.restarts.len() > MAX_RESTARTS {
@@ -182,7 +193,17 @@ impl Epochs {
 
     fn extend(&mut self, mut epochs: EpochHistory, stream: StreamId, start: Offset, time: HybridTime) {
         epochs.begin(epoch_at(time).max(self.of(stream).current().saturating_add(1)), start);
+        self.store(stream, epochs);
+    }
+
+    fn store(&mut self, stream: StreamId, mut epochs: EpochHistory) {
+        epochs.limit(&self.restarts);
         self.by_stream.insert(stream, epochs);
+    }
+
+    /// Stores the epochs of a stream that is being deleted, so that an undelete finds them after later restarts too.
+    pub(crate) fn keep(&mut self, stream: StreamId) {
+        self.store(stream, self.of(stream));
     }
 
     /// The period from the last cluster restore's target to the start of its epoch, rounded up to a second. It is `None` if that epoch is

@@ -192,6 +192,26 @@ fn restart_keeps_members_and_every_position() {
 }
 
 #[test]
+fn many_restarts_never_extend_an_epoch() {
+    let mut driver = Driver::with_journal();
+    run(&mut driver, ControlOp::SetLevel(duramen_types::FeatureLevel::TOPIC_RECOVERY)).unwrap();
+    let stream = driver.create("s");
+    driver.append(header(stream, 5));
+    run(&mut driver, ControlOp::BeginEpoch(history(1, 5))).unwrap();
+    for _ in 0..2 * crate::MAX_EPOCHS_PER_STREAM {
+        driver.append(header(stream, 2));
+        run(&mut driver, ControlOp::Restart).unwrap();
+    }
+    let epochs = driver.state.kafka().epochs.of(stream);
+    let tail = driver.tail(stream);
+    assert_eq!([1, 2].map(|epoch| epochs.end_of(epoch, tail)), [(1, Offset::new(5)), (2, Offset::new(7))]);
+    assert_eq!(epochs.after(0).count(), crate::MAX_EPOCHS_PER_STREAM);
+    for epoch in 3..130 {
+        assert!(epochs.end_of(epoch, tail).1.get() <= 3 + 2 * epoch as u64, "{epoch}");
+    }
+}
+
+#[test]
 fn decided_rollback_cannot_be_cancelled_and_starts_an_epoch() {
     let mut driver = Driver::with_journal();
     let live = driver.create("s");

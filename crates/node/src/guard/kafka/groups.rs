@@ -148,7 +148,9 @@ impl Client<'_> {
     ) -> KafkaResult<Vec<KafkaResult<()>>> {
         self.count_operation().await;
         let (view, group) = self.group(&[Read], name).await?;
-        self.observe(self.kafka().offsets.commit(&view, &group, member, self.items(&[Read], offsets)).await)
+        let items = self.items(&[Read], offsets);
+        let epochs = *self.session.commit_epochs.lock();
+        self.observe(self.kafka().offsets.commit(&view, &group, member, items, epochs).await)
     }
 
     /// The group's offsets in the `wanted` partitions, or else all of its offsets.
