@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
-use duramen_tests::{NodeProcess, NodeSettings, Tool, agent};
+use duramen_tests::{NodeProcess, NodeSettings, Tool, agent, free_addresses};
 use serde_json::{Value, json};
 
 const ORIGIN_HEADERS: [&str; 2] = ["duramen-stream-id", "duramen-stream-epoch"];
@@ -298,14 +298,13 @@ fn position_in_an_epoch_after_the_current_one_is_rejected() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn client_may_commit_an_offset_that_it_has_not_read_after_a_restart() -> Result<()> {
     let scratch = tempfile::tempdir()?;
-    let mut node = start(scratch.path(), "data")?;
+    let [address] = free_addresses()?;
+    let mut node = settings(scratch.path(), "data").set("listen.clients", &address.to_string()).start()?;
     append(&node, "orders", 10)?;
     let client = duramen_client::Client::connect(&node.client_url()).await?;
     let stream = "orders".parse()?;
     client.reader(&stream, Default::default()).start().await?;
     node.kill_9()?;
-    let url = node.client_url();
-    node.set("listen.clients", url.trim_start_matches("http://"));
     node.start_again()?;
     append(&node, "orders", 5)?;
     client.commit_cursor(&stream, &"billing".parse()?, duramen_types::Offset::new(15)).await?;
