@@ -190,7 +190,9 @@ fn wait_for_turn(
         drop(state);
         let has_space = shared.refresh_space() >= (to - at) + shared.options.reserve_bytes;
         state = shared.state.lock();
-        if !has_space || state.spares.len() >= shared.options.spare_files {
+        // The writer can't use an unfinished file, so entries that are already admitted would otherwise go to the reserve.
+        let is_unclaimed = state.headroom(shared.options.reserve_bytes) >= to - at;
+        if !has_space || !is_unclaimed || state.spares.len() >= shared.options.spare_files {
             return Err(shared.disk_full(&state));
         }
         let now = frames(shared);

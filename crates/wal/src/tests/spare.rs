@@ -137,6 +137,20 @@ fn preallocation_does_not_use_the_reserve() {
 }
 
 #[test]
+fn preallocation_leaves_the_space_of_admitted_entries() {
+    let disk = SimDisk::new(1);
+    let options = WalOptions { reserve_bytes: 8 << 20, ..options() };
+    let (wal, _) = open(&disk, options.clone(), 1).unwrap();
+    disk.set_capacity(disk.used() + options.reserve_bytes + (8 << 20));
+    let reservation = wal.reserve(3 << 20, crate::Keep::All).unwrap();
+    // An unfinished file is of no use to the writer, which would then write these entries to the reserve.
+    let error = spare::prepare(wal.shared(), 6 << 20, Preallocation::Chunked).unwrap_err();
+    assert!(matches!(error, Error::DiskFull { .. }), "{error}");
+    drop(reservation);
+    spare::prepare(wal.shared(), 6 << 20, Preallocation::Chunked).unwrap();
+}
+
+#[test]
 fn recovery_on_a_full_disk_removes_spares_for_space() {
     let disk = SimDisk::new(1);
     let wal = fresh(&disk);
