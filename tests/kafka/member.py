@@ -45,6 +45,15 @@ class StaticMember:
     def heartbeat(self) -> None:
         self.client.call("Heartbeat", 4, member_id=self.id, generation_id=self.generation, **self.instance)
 
+    def commit(self, offset: int) -> None:
+        """Commits an offset in partition 0, without a leader epoch and without retries."""
+        position = {"partition_index": 0, "committed_offset": offset, "committed_leader_epoch": -1}
+        topics = [{"name": self.topic.decode(), "partitions": [position]}]
+        assert self.client.connection
+        self.client.connection.call(
+            "OffsetCommit", 8, member_id=self.id, generation_id_or_member_epoch=self.generation, topics=topics, **self.instance
+        )
+
     def leave(self) -> None:
         member = {"member_id": self.id, "group_instance_id": self.instance["group_instance_id"]}
         self.client.call("LeaveGroup", 4, group_id=self.instance["group_id"], members=[member])

@@ -11,10 +11,11 @@ from cluster import Cluster
 from codes import rejected
 from java_clients import JavaConsumer
 from librdkafka import GroupConsumer
+from member import StaticMember
 from node import BINARIES, Node
 from processes import run, wait_for, wait_until_equal
 from python_client import PythonConsumer
-from raw import RawClient
+from raw import RawClient, produce_request
 
 
 @pytest.fixture
@@ -120,17 +121,85 @@ def test_member_that_insists_on_the_wrong_coordinator_is_disconnected(group, tmp
             wait_for("the node to close the connection", is_disconnected)
 
 
+def take_snapshot(data, copy):
+    shutil.copytree(data, copy)
+    # The node recognises the original by this file's metadata, which a block-level snapshot has too.
+    (copy / "last-start.json").unlink()
+    (copy / "last-start.json").hardlink_to(data / "last-start.json")
+
+
+def start_on(node, copy):
+    node.kill()
+    shutil.rmtree(node.data)
+    copy.rename(node.data)
+    node.start()
+
+
+@pytest.mark.parametrize("level", [2, 3])
+def test_member_with_100_partitions_notices_a_snapshot(topic, tmp_path, level):
+    """At level 2, a restart begins no epoch, so the client can't check its position."""
+    partitions = range(100)
+
+    def produce(*values):
+        client.call(**produce_request(topic, dict.fromkeys(partitions, batch(list(values)))))
+
+    def lacking(*values):
+        return [index for index in partitions if not set(values) <= {value for _, value in java.records(index)}]
+
+    with Node(tmp_path, {"archive.url": None, "cluster.level": level}) as node, RawClient(node.kafka) as client:
+        client.create(topic, len(partitions))
+        with JavaConsumer(tmp_path, node.kafka, topic, {"group.id": "java", "heartbeat.interval.ms": 200}) as java:
+            produce("kept")
+            wait_until_equal(lambda: lacking("kept"), [])
+            node.kill()
+            take_snapshot(node.data, tmp_path / "copy")
+            node.start()
+            produce("lost")
+            wait_until_equal(lambda: lacking("lost"), [])
+            assert java.records(99) == [(0, "kept"), (1, "lost")]
+            with java.paused():
+                start_on(node, tmp_path / "copy")
+                produce("new", "newer")
+            wait_until_equal(lambda: lacking("new", "newer"), [])
+
+
+@pytest.mark.parametrize("is_lost", [False, True], ids=["restart", "snapshot"])
+def test_member_without_epochs_is_dropped_only_after_a_loss(topic, group, tmp_path, is_lost):
+    with Node(tmp_path, {"archive.url": None}) as node, RawClient(node.kafka) as client, RawClient(node.kafka) as other:
+        client.create(topic)
+        client.produce(topic, batch(["kept"]))
+        # Both members have the same client id and host.
+        member, neighbour = StaticMember(client, group, topic), StaticMember(other, "neighbour", topic)
+        node.kill()
+        node.start()
+        client.produce(topic, batch(["new", "newer"]))
+        other.fetch(topic, 1)
+        # The neighbour's fetch doesn't explain this commit.
+        with rejected(codes.COORDINATOR_LOAD_IN_PROGRESS):
+            member.commit(2)
+        if is_lost:
+            client.fetch(topic, 2)
+            with rejected(codes.UNKNOWN_MEMBER_ID):
+                member.commit(2)
+            assert client.committed(group) == {}
+        else:
+            client.fetch(topic, 1)
+            client.fetch(topic, 3)
+            member.commit(3)
+            neighbour.commit(3)
+            client.disconnect()
+            client.fetch(topic, 3)
+            member.heartbeat()
+            neighbour.heartbeat()
+
+
 @pytest.mark.parametrize("method", ["salvage", "move", "snapshot"])
 def test_consumers_notice_the_restore_of_a_copied_directory(topic, tmp_path, method):
     with Node(tmp_path, {"archive.url": None}) as node, RawClient(node.kafka) as client:
         client.create(topic)
         client.produce(topic, batch(["kept"]))
         node.kill()
-        shutil.copytree(node.data, tmp_path / "copy")
-        if method == "snapshot":
-            # The node recognises the original by this file's metadata, which a block-level snapshot has too.
-            (tmp_path / "copy/last-start.json").unlink()
-            (tmp_path / "copy/last-start.json").hardlink_to(node.data / "last-start.json")
+        (take_snapshot if method == "snapshot" else shutil.copytree)(node.data, tmp_path / "copy")
         node.start()
         client.produce(topic, batch(["lost"]))
         epoch = client.epoch(topic)

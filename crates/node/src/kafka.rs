@@ -7,7 +7,7 @@
 //! | `maintenance` | the periodic jobs |
 //! | `offsets` | committed offsets, which are cursors |
 //! | `coordinator`, `group` | group membership: its storage and timers, and its rules |
-//! | `subscriptions`, `position_reset`, `epoch_echo`, `commit_epochs` | making consumers forget or check their positions after a restore |
+//! | `subscriptions`, `position_reset`, `epoch_echo`, `commit_epochs`, `restart_watch` | making consumers forget or check their positions after a restore |
 //! | `produce`, `sequence_gate`, `fetch`, `list_offsets` | records |
 //! | `metadata`, `misdirection` | brokers and leaders, and clients that confuse them |
 
@@ -23,6 +23,7 @@ pub(crate) mod misdirection;
 pub(crate) mod offsets;
 pub(crate) mod position_reset;
 pub(crate) mod produce;
+pub(crate) mod restart_watch;
 pub(crate) mod sequence_gate;
 pub(crate) mod subscriptions;
 
@@ -59,6 +60,7 @@ pub(crate) struct Kafka {
     pub(crate) fetching: fetch::Fetching,
     pub(crate) coordinator: Arc<coordinator::Coordinator>,
     pub(crate) offsets: offsets::GroupOffsets,
+    pub(crate) restart_watch: restart_watch::RestartWatch,
 }
 
 impl Kafka {
@@ -66,7 +68,6 @@ impl Kafka {
         topics: Arc<Topics>,
         appends: Arc<Appends>,
         reads: Arc<Reads>,
-
         config: &Config,
     ) -> Self {
         let directory = topics.directory.clone();
@@ -81,6 +82,7 @@ impl Kafka {
                 coordinator.clone(),
                 config.kafka.offsets_retention,
             ),
+            restart_watch: restart_watch::RestartWatch::new(coordinator.clone()),
             coordinator,
             directory,
         }

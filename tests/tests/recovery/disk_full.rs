@@ -127,6 +127,30 @@ fn fill_up(disk: &SimDisk) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn restart_on_a_full_disk_begins_its_epoch_once_there_is_space() -> Result<()> {
+    let epoch = async |node: &Node| anyhow::Ok(node.read(all_of(stream(0))).await?.stream_epoch());
+    let disk = SimDisk::new(2);
+    let node = start(&disk, &config()).await?;
+    append(&node, 0).await?;
+    let before = epoch(&node).await?;
+    node.shutdown(Duration::from_secs(20)).await?;
+    drop(node);
+
+    disk.set_capacity(disk.used());
+    let node = start(&disk, &config()).await?;
+    ensure!(epoch(&node).await? == before, "the disk should have been too full for an epoch");
+    disk.set_capacity(u64::MAX);
+    let begun = async {
+        while epoch(&node).await? == before {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        anyhow::Ok(())
+    };
+    tokio::time::timeout(Duration::from_secs(60), begun).await.context("no epoch has begun")??;
+    Ok(node.shutdown(Duration::from_secs(20)).await?)
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn start_on_a_full_disk_fails_with_advice_and_keeps_data() -> Result<()> {
     let disk = SimDisk::new(2);
     let node = start(&disk, &config()).await?;

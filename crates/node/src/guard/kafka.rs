@@ -17,6 +17,7 @@ use crate::access_control::Throttle;
 use crate::kafka::commit_epochs::CommitEpochs;
 use crate::kafka::misdirection::Misdirection;
 use crate::kafka::position_reset::PositionReset;
+use crate::kafka::restart_watch::{Continued, Sender};
 use crate::kafka::sequence_gate::SequenceGate;
 use crate::kafka::{ErrorCode, Kafka, KafkaError, KafkaResult, Listener};
 use crate::topics::lookup::{Items, OFFSETS_TOPIC, Partition};
@@ -45,6 +46,7 @@ pub struct Session {
     position_reset: Mutex<PositionReset>,
     needs_epoch_echo: AtomicBool,
     commit_epochs: Mutex<CommitEpochs>,
+    continued: Continued,
     misdirection: Mutex<Misdirection>,
     /// An unusable time in the client id was logged already.
     has_warned: AtomicBool,
@@ -74,6 +76,7 @@ impl Guard {
             position_reset: Mutex::default(),
             needs_epoch_echo: AtomicBool::new(false),
             commit_epochs: Mutex::default(),
+            continued: Continued::default(),
             misdirection: Mutex::default(),
             has_warned: AtomicBool::new(false),
         })
@@ -139,6 +142,17 @@ impl Client<'_> {
 
     fn kafka(&self) -> &Kafka {
         &self.session.guard.node().0.kafka
+    }
+
+    /// The client id and the host, as they are stored for a group's member.
+    fn sender(&self) -> Sender {
+        let host = format!("/{}", self.session.guard.0.caller.from.ip().to_canonical());
+        Sender { client_id: format!("{:.250}", self.id), host }
+    }
+
+    /// Whether a position that comes with this leader epoch is one that the client checks after a restore.
+    fn checks_epochs(&self, leader_epoch: i32) -> bool {
+        leader_epoch >= 1 && *self.session.commit_epochs.lock() == CommitEpochs::Exact
     }
 
     async fn view(&self) -> KafkaResult<View> {

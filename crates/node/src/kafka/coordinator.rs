@@ -165,7 +165,7 @@ impl Coordinator {
 pub(crate) struct OpenGroup<'a> {
     coordinator: &'a Coordinator,
     shard: &'a Shard,
-    pub(super) key: GroupKey,
+    pub(crate) key: GroupKey,
     pub(super) slot: Arc<Slot>,
 }
 

@@ -3,6 +3,9 @@
 //! A disk snapshot has the same bytes and file metadata as the original, and a single node has no peer that knows better. But a consumer
 //! that has read the lost records is then beyond the end of its epoch, or holds an epoch that the node doesn't know.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use duramen_replication::shard::Shard;
 use duramen_types::ControlOp;
 use futures::future::join_all;
@@ -10,18 +13,28 @@ use futures::future::join_all;
 use crate::catalog::Catalog;
 use crate::local::LocalNode;
 
-/// Call it before the node serves clients.
-pub(super) async fn begin_epochs(local: &LocalNode, catalog: &Catalog) {
-    let begin = async |shard: &Shard| {
-        // A full disk must not prevent reads.
-        if let Err(error) = catalog.control_shard(shard, ControlOp::Restart, "leader epoch").await {
-            tracing::warn!(
-                shard = %shard.id, %error,
-                "failed to begin a leader epoch, so consumers would not notice if the disk was restored from a snapshot"
-            );
-        }
+/// An epoch needs less free space than an append, so a short interval lets it begin about as soon as appends can.
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Call it before the node serves clients. Returns the shards in which it has failed, because a full disk must not prevent reads.
+pub(super) async fn begin_epochs(local: &LocalNode, catalog: &Catalog) -> Vec<Arc<Shard>> {
+    let begin = async |shard: &Arc<Shard>| {
+        let error = catalog.control_shard(shard, ControlOp::Restart, "leader epoch").await.err()?;
+        tracing::warn!(shard = %shard.id, %error, "failed to begin a leader epoch; retrying");
+        Some(Arc::clone(shard))
     };
-    join_all(due_shards(local).map(begin)).await;
+    join_all(due_shards(local).map(begin)).await.into_iter().flatten().collect()
+}
+
+pub(super) async fn retry_epoch(shard: Arc<Shard>, catalog: Arc<Catalog>) {
+    while catalog.control_shard(&shard, ControlOp::Restart, "leader epoch").await.is_err() {
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// Whether restarts begin an epoch in every shard.
+pub(super) fn has_epochs(local: &LocalNode) -> bool {
+    due_shards(local).count() == local.shards.data_replicas().len()
 }
 
 /// Whether the epoch would have to exceed the clock. A restore that follows at once could then begin the same one.
@@ -30,9 +43,8 @@ pub(super) fn is_too_early(local: &LocalNode) -> bool {
 }
 
 /// A restored shard begins an epoch anyway, and nothing may be written to it before it is used.
-fn due_shards(local: &LocalNode) -> impl Iterator<Item = &Shard> {
-    let shards = local.shards.data_replicas().iter().map(|shard| &**shard);
-    shards.filter(|shard| {
+fn due_shards(local: &LocalNode) -> impl Iterator<Item = &Arc<Shard>> {
+    local.shards.data_replicas().iter().filter(|shard| {
         shard.view.level() >= ControlOp::Restart.feature_level() && shard.view.pending_epoch().is_none()
     })
 }

@@ -146,7 +146,12 @@ pub(super) async fn activate(
         }
     }
     if restarts_alone {
-        restart::begin_epochs(local, catalog).await;
+        let failed = restart::begin_epochs(local, catalog).await;
+        let has_epochs = failed.is_empty() && restart::has_epochs(local);
+        node.0.kafka.restart_watch.begin(&node.0.kafka.directory, has_epochs);
+        for shard in failed {
+            tasks.spawn_finite("leader epoch", restart::retry_epoch(shard, catalog.clone()));
+        }
     }
     if local.is_drill() {
         tracing::warn!(

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Buf as _;
 use duramen_api::StreamRef;
 use duramen_state::{ShardState, StoredGroup};
-use duramen_types::kafka::{GroupId, GroupMember, Membership};
+use duramen_types::kafka::{GroupId, GroupMember, MAX_PARTITIONS, Membership};
 use duramen_types::{CursorName, StreamName};
 
 use super::lookup::{Directory, Partition};
@@ -89,4 +89,23 @@ pub(crate) fn subscribed_topics<'a>(
             .for_each(|(_, subscription)| _ = read(subscription));
     }
     topics
+}
+
+/// The topics and partition numbers in a consumer's assignment. Every version starts with the version and this list.
+pub(crate) fn assigned_partitions(mut bytes: &[u8]) -> Vec<(StreamName, u32)> {
+    let mut partitions = Vec::new();
+    let mut read = || {
+        bytes.try_get_i16().ok()?;
+        for _ in 0..bytes.try_get_i32().ok()? {
+            let length = bytes.try_get_u16().ok()?;
+            let name = StreamName::parse(str::from_utf8(bytes.split_off(..usize::from(length))?).ok()?);
+            for _ in 0..bytes.try_get_i32().ok()? {
+                let index = bytes.try_get_u32().ok().filter(|index| *index < MAX_PARTITIONS)?;
+                partitions.extend(name.iter().map(|name| (name.clone(), index)));
+            }
+        }
+        Some(())
+    };
+    read();
+    partitions
 }

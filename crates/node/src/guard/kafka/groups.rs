@@ -8,6 +8,7 @@ use duramen_types::{CursorName, HybridTime, StreamName};
 use super::{Admin, Client, Entry, Read, Right, TopicPartition};
 use crate::kafka::coordinator::{GroupKey, OpenGroup};
 use crate::kafka::position_reset::{EMPTY_ASSIGNMENT, PositionReset};
+use crate::kafka::restart_watch::{Claim, Sender};
 use crate::kafka::{
     Assigned, Broker, ErrorCode, FetchedOffset, GroupState, GroupSummary, JoinOutcome, JoinRequest,
     KafkaError, KafkaResult, MemberRef, OffsetCommit, SyncRequest,
@@ -95,8 +96,7 @@ impl Client<'_> {
         let (_, group) = self.group(&[Read], name).await?;
         self.check_covers(&subscribed_topics(&request.protocol_type, [&request.member]))?;
         self.count_operation().await;
-        request.member.client_id = format!("{:.250}", self.id);
-        request.member.host = format!("/{}", self.session.guard.0.caller.from.ip().to_canonical());
+        Sender { client_id: request.member.client_id, host: request.member.host } = self.sender();
         self.observe(group.join(request).await)
     }
 
@@ -149,6 +149,16 @@ impl Client<'_> {
         self.count_operation().await;
         let (view, group) = self.group(&[Read], name).await?;
         let items = self.items(&[Read], offsets);
+        let watch = &self.kafka().restart_watch;
+        if view.is_live() && watch.is_active() {
+            let claims = Vec::from_iter(items.iter().flatten().map(|(partition, commit)| Claim {
+                partition: &partition.stream,
+                offset: commit.offset,
+                checks_epochs: self.checks_epochs(commit.leader_epoch),
+            }));
+            let member = (group.key.id.clone(), member.id.to_owned());
+            Box::pin(watch.check_commit(&self.sender(), member, &claims)).await?;
+        }
         let epochs = *self.session.commit_epochs.lock();
         self.observe(self.kafka().offsets.commit(&view, &group, member, items, epochs).await)
     }

@@ -8,6 +8,7 @@ use futures::future::BoxFuture;
 
 use super::{Admin, Append, Client, Read, TopicPartition, wait_for};
 use crate::guard::records::MIN_CHARGED_BYTES;
+use crate::kafka::restart_watch::Claim;
 use crate::kafka::{
     Acks, ErrorCode, FetchLimits, FetchPosition, Fetched, FoundOffset, KafkaError, KafkaResult, OffsetQuery,
     Produced, epoch_echo, list_offsets,
@@ -61,6 +62,16 @@ impl Client<'_> {
     ) -> KafkaResult<Fetched> {
         let view = self.view().await?;
         let positions = self.led_items(&[Read], positions);
+        let watch = &self.kafka().restart_watch;
+        if view.is_live() && watch.is_active() {
+            let claims = Vec::from_iter(positions.iter().flatten().map(|(partition, (position, _))| Claim {
+                partition: &partition.stream,
+                offset: position.offset,
+                checks_epochs: self.checks_epochs(position.leader_epoch),
+            }));
+            let checked = Box::pin(watch.check_fetch(&self.sender(), &self.session.continued, &claims)).await;
+            checked.map_err(|error| error.recoded(ErrorCode::NotLeaderOrFollower))?;
+        }
         wait_for(&self.session.reads).await;
         // A response that takes minutes to pay for would make the next request time out.
         let rate = self.session.reads.lock().rate().and_then(|rate| usize::try_from(rate).ok());
