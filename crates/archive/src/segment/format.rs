@@ -56,6 +56,8 @@ pub(super) const END_MAGIC: &[u8; 8] = b"DURASEGZ";
 /// The maximum raw size of a block or page. It bounds the memory that a reader allocates for one part.
 pub(super) const MAX_PART_BYTES: u32 = 96 << 20;
 pub(super) const TARGET_BLOCK_BYTES: usize = 1 << 20;
+/// The size up to which a block takes another stream's batches, so that the reader of a slow stream downloads little else.
+pub(super) const SHARED_BLOCK_BYTES: usize = 128 << 10;
 pub(super) const TARGET_ENTRY_PAGE_BYTES: usize = 128 << 10;
 pub(super) const TARGET_STREAM_PAGE_BYTES: usize = 32 << 10;
 

@@ -10,6 +10,7 @@ use super::*;
 
 mod corruption;
 mod golden;
+mod layout;
 pub(crate) mod log;
 mod memory;
 mod round_trip;

@@ -264,8 +264,8 @@ impl SegmentWriter {
     pub fn size_bound_with(&self, entry: &Entry) -> u64 {
         let streams = (self.streams.len() + entry.body().batches().len()) as u64;
         let raw = self.raw_bytes + raw_size(entry);
-        // A part ends only when the next item would exceed the target, so any two adjacent parts together exceed the target. A stream with
-        // a different compression setting can also end a block early.
+        // A part ends only when the next item would exceed the target, so any two adjacent parts together exceed the target. Each stream
+        // can also end a block early.
         let blocks = 2 * raw / TARGET_BLOCK_BYTES as u64 + 2 * streams + 2;
         let pages = 2 * raw / TARGET_ENTRY_PAGE_BYTES as u64 + 1;
         let rows = streams + blocks;

@@ -11,7 +11,7 @@ use duramen_types::{Compression, DecodeError, Hash, HybridTime, Offset, StreamId
 use super::super::block::{self, Block, BlockBatch};
 use super::super::directory::{BlockEntry, BlockKind, DirectoryRow, StreamPageEntry, encode_directory};
 use super::super::entries::{self, Location, TableBatch};
-use super::super::format::{LEAD, TARGET_BLOCK_BYTES, TARGET_STREAM_PAGE_BYTES};
+use super::super::format::{LEAD, SHARED_BLOCK_BYTES, TARGET_BLOCK_BYTES, TARGET_STREAM_PAGE_BYTES};
 use super::super::part::{Compressor, Part};
 use super::super::streams::{self, StreamRow};
 use super::super::trailer::{Extent, Trailer};
@@ -85,7 +85,8 @@ pub(super) fn lay_out(
     Ok(writer.append_trailer(object, blocks, entries, streams))
 }
 
-/// Sorts the batches, and starts a new block whenever the block is full or the kind or compression changes.
+/// Sorts the batches, and starts a new block whenever the block is full or the kind or compression changes. A stream continues the
+/// block of the previous one only if all its batches fit within [`SHARED_BLOCK_BYTES`].
 fn plan_blocks(
     batches: &[PendingBatch],
     compression: &(dyn Fn(StreamId) -> Compression + Sync),
@@ -100,20 +101,26 @@ fn plan_blocks(
     let mut order: Vec<usize> = (0..batches.len()).collect();
     order.sort_unstable_by_key(key);
     let mut blocks: Vec<(BlockKind, Compression, Range<usize>)> = Vec::new();
+    let encoded_len = |number: &usize| batches[*number].batch.len() + block::ROW_BYTES;
     let mut size = 0;
     let mut stream = None;
     let mut wanted = Compression::Zstd;
     for (at, number) in order.iter().enumerate() {
         let batch = &batches[*number];
         let kind = key(number).0;
+        let mut may_continue = true;
         if stream != Some(batch.stream) {
             stream = Some(batch.stream);
             wanted = compression(batch.stream);
+            if kind == BlockKind::Streams {
+                let own = order[at..].iter().take_while(|other| key(other).1 == key(number).1);
+                may_continue = size + own.map(encoded_len).sum::<usize>() <= SHARED_BLOCK_BYTES;
+            }
         }
-        let len = batch.batch.len() + block::ROW_BYTES;
+        let len = encoded_len(number);
         match blocks.last_mut() {
             Some((last, same, range))
-                if *last == kind && *same == wanted && size + len <= TARGET_BLOCK_BYTES =>
+                if may_continue && *last == kind && *same == wanted && size + len <= TARGET_BLOCK_BYTES =>
             {
                 range.end = at + 1;
                 size += len;
