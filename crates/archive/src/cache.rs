@@ -14,7 +14,9 @@ use crate::{Block, SegmentIndex, StreamRow};
 /// capacity.
 #[derive(Clone)]
 pub struct SegmentCache {
-    parts: Cache<CacheKey, CachedPart>,
+    blocks: Cache<CacheKey, CachedPart>,
+    /// Directories and stream pages have a quarter of the capacity to themselves, because a stream of blocks would evict them.
+    indexes: Cache<CacheKey, CachedPart>,
     lookups: Arc<Lookups>,
 }
 
@@ -50,22 +52,27 @@ const MIN_SHARDED_CAPACITY: usize = 64 << 20;
 impl SegmentCache {
     /// A cache of about `capacity` bytes.
     pub fn new(capacity: usize) -> Self {
-        let cache_shards = if capacity < MIN_SHARDED_CAPACITY { 1 } else { 8 };
-        let parts = CacheBuilder::new(capacity)
-            .with_name("archive blocks")
-            .with_shards(cache_shards)
-            .with_weighter(|_: &CacheKey, part: &CachedPart| part.weight())
-            .build();
-        Self { parts, lookups: Arc::default() }
+        let cache = |name: &'static str, capacity: usize| {
+            CacheBuilder::new(capacity)
+                .with_name(name)
+                .with_shards(if capacity < MIN_SHARDED_CAPACITY { 1 } else { 8 })
+                .with_weighter(|_: &CacheKey, part: &CachedPart| part.weight())
+                .build()
+        };
+        Self {
+            blocks: cache("archive blocks", capacity - capacity / 4),
+            indexes: cache("archive indexes", capacity / 4),
+            lookups: Arc::default(),
+        }
     }
 
     /// The bytes in use.
     pub fn usage(&self) -> usize {
-        self.parts.usage()
+        self.blocks.usage() + self.indexes.usage()
     }
 
     pub fn capacity(&self) -> usize {
-        self.parts.capacity()
+        self.blocks.capacity() + self.indexes.capacity()
     }
 
     /// Returns the number of cache hits and misses, in that order.
@@ -108,14 +115,21 @@ impl SegmentCache {
     }
 
     fn get(&self, segment: SegmentId, part: PartKey) -> Option<CachedPart> {
-        let found = self.parts.get(&CacheKey { segment, part }).map(|entry| entry.value().clone());
+        let found = self.cache_of(part).get(&CacheKey { segment, part }).map(|entry| entry.value().clone());
         let counter = if found.is_some() { &self.lookups.hits } else { &self.lookups.misses };
         counter.fetch_add(1, Ordering::Relaxed);
         found
     }
 
     fn put(&self, segment: SegmentId, part: PartKey, cached: CachedPart) {
-        self.parts.insert(CacheKey { segment, part }, cached);
+        self.cache_of(part).insert(CacheKey { segment, part }, cached);
+    }
+
+    const fn cache_of(&self, part: PartKey) -> &Cache<CacheKey, CachedPart> {
+        match part {
+            PartKey::Block(_) => &self.blocks,
+            PartKey::Index | PartKey::StreamPage(_) => &self.indexes,
+        }
     }
 }
 

@@ -5,13 +5,16 @@
 
 mod entries;
 mod error;
+mod in_flight;
 mod pages;
+mod parts;
 mod pipeline;
 mod read_ahead;
 mod replay;
 mod required_segments;
 mod retention;
 mod search;
+mod slices;
 mod source;
 mod stream;
 
@@ -30,6 +33,7 @@ pub use error::HistoryError;
 pub use read_ahead::ReadAhead;
 pub use required_segments::{Need, Needs};
 pub use retention::BytesBefore;
+pub use slices::{BlockKey, BlockSlice, Scan};
 pub use stream::StreamReader;
 
 /// The result of reading history.
@@ -83,6 +87,7 @@ struct Inner {
     store: Store,
     archive: ArchiveId,
     cache: SegmentCache,
+    requests: parts::Requests,
     /// One permit for each block of the `blocks_ahead` budget.
     ahead: Arc<Semaphore>,
     bulk_ahead: Arc<Semaphore>,
@@ -95,7 +100,7 @@ impl History {
         let ahead = Arc::new(Semaphore::new(options.blocks_ahead));
         let bulk_ahead = Arc::new(Semaphore::new(BULK_COPY_BLOCKS_AHEAD));
         Self {
-            inner: Arc::new(Inner { store, archive, cache, ahead, bulk_ahead, options }),
+            inner: Arc::new(Inner { store, archive, cache, requests: Default::default(), ahead, bulk_ahead, options }),
             is_bulk_copy: false,
         }
     }
@@ -136,20 +141,6 @@ impl History {
             async move { history.open(&row).await.map(|reader| (row, reader)) }
         });
         ReadAhead::within(self.read_ahead_budget()).run(requests)
-    }
-
-    /// Opens the row's segment, after checking that its trailer matches the manifest.
-    ///
-    /// Costs at most one request if the directories fit in the first read of the object's tail, and none if they are cached.
-    pub async fn open(&self, row: &ViewRow) -> Result<SegmentReader> {
-        let source = source::open(&self.inner, row)?;
-        let segment = row.row.id;
-        if let Some(index) = self.inner.cache.index(segment) {
-            return Ok(SegmentReader::new(source, index));
-        }
-        let reader = row.open_from(source, self.inner.archive).await?;
-        self.inner.cache.put_index(segment, Arc::clone(reader.index()));
-        Ok(reader)
     }
 }
 

@@ -72,7 +72,7 @@ mod snapshot;
 
 pub use cache::SegmentCache;
 pub use history::{
-    BytesBefore, Entries, History, HistoryError, HistoryOptions, Need, Needs, ReadAhead, StreamReader,
+    BlockKey, BlockSlice, BytesBefore, Entries, History, HistoryError, HistoryOptions, Need, Needs, ReadAhead, Scan, StreamReader,
 };
 pub use segment::{
     Block, BlockBatch, BytesSource, EntryRow, Fate, FileSource, Location, RangeSource, RejectionCode,

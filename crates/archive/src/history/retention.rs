@@ -62,7 +62,7 @@ impl History {
                     return Ok(None);
                 }
                 for block in &self.blocks(&row, &reader, [stream_row.block]).await? {
-                    let batches = batches_of(&reader, stream_row, block)?.iter();
+                    let batches = batches_of(&row, stream_row, block)?.iter();
                     let mut later = batches.filter(|batch| {
                         row.visible.contains(&batch.index) && batch.time > time && batch.end() > range.start
                     });

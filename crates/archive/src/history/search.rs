@@ -145,7 +145,7 @@ impl History {
                 }
                 let blocks = self.blocks(&row, &reader, [stream_row.block]).await?;
                 for block in &blocks {
-                    let batches = batches_of(&reader, stream_row, block)?;
+                    let batches = batches_of(&row, stream_row, block)?;
                     let in_view = batches.iter().filter(|batch| row.visible.contains(&batch.index));
                     for batch in in_view {
                         if let Some(offset) = first_record_at(batch, timestamp, &range)? {

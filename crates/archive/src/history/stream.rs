@@ -8,7 +8,7 @@ use duramen_types::{Index, Offset, StreamId};
 use futures::TryStreamExt as _;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::pipeline::{Pipeline, compute};
+use super::pipeline::Pipeline;
 use super::{History, HistoryError, Result};
 use crate::{Block, BlockBatch, SegmentReader, ShardView, StreamRow, ViewRow};
 
@@ -92,34 +92,6 @@ impl History {
         }
     }
 
-    /// Returns the stream's rows in one segment that end after `from`, using the cache.
-    pub(super) async fn stream_rows(
-        &self,
-        row: &ViewRow,
-        reader: &SegmentReader,
-        stream: StreamId,
-        from: Offset,
-    ) -> Result<Vec<StreamRow>> {
-        let segment = row.row.id;
-        let index = reader.index();
-        let mut found = Vec::new();
-        for number in index.stream_page_of(stream, from)..index.stream_pages() {
-            let page = match self.inner.cache.stream_page(segment, number) {
-                Some(page) => page,
-                None => {
-                    let page: Arc<[StreamRow]> = reader.stream_page(number).await?.into();
-                    self.inner.cache.put_stream_page(segment, number, Arc::clone(&page));
-                    page
-                }
-            };
-            found.extend(page.iter().filter(|row| row.stream == stream && row.end > from));
-            if page.last().is_some_and(|last| last.stream > stream) {
-                break;
-            }
-        }
-        Ok(found)
-    }
-
     /// Reads the batches of adjacent rows, and keeps those that are in the view and overlap `wanted`.
     async fn read_rows(
         self,
@@ -132,7 +104,7 @@ impl History {
         let blocks = self.blocks(&row, &reader, rows.iter().map(|row| row.block)).await?;
         let mut found = VecDeque::new();
         for (stream_row, block) in rows.iter().zip(blocks) {
-            let batches = batches_of(&reader, stream_row, &block)?;
+            let batches = batches_of(&row, stream_row, &block)?;
             let in_view = batches.iter().filter(|batch| row.visible.contains(&batch.index));
             found.extend(
                 in_view.filter(|batch| batch.base < wanted.end && batch.end() > wanted.start).cloned(),
@@ -140,39 +112,11 @@ impl History {
         }
         Ok(found)
     }
-
-    /// Returns the blocks `numbers`, which must be ascending. Adjacent blocks that are not cached are fetched in one request.
-    pub(super) async fn blocks(
-        &self,
-        row: &ViewRow,
-        reader: &SegmentReader,
-        numbers: impl IntoIterator<Item = u32>,
-    ) -> Result<Vec<Arc<Block>>> {
-        let cache = &self.inner.cache;
-        let segment = row.row.id;
-        let held: Vec<_> = numbers.into_iter().map(|number| (number, cache.block(segment, number))).collect();
-        let missing = held.iter().filter(|(_, block)| block.is_none()).map(|(number, _)| *number);
-        let mut read = VecDeque::new();
-        for run in reader.index().block_runs(missing, self.inner.options.request_bytes) {
-            let stored = reader.read_blocks(run.clone()).await?;
-            let index = Arc::clone(reader.index());
-            let decode = move || Ok(index.decode_blocks(run, &stored)?);
-            for (number, block) in compute(self.inner.options.blocking, decode).await? {
-                let block = Arc::new(block);
-                if !self.is_bulk_copy {
-                    cache.put_block(segment, number, Arc::clone(&block));
-                }
-                read.push_back(block);
-            }
-        }
-        let blocks = held.into_iter().map(|(_, block)| block.or_else(|| read.pop_front()));
-        Ok(blocks.map(|block| block.expect("each block is in the cache or was read")).collect())
-    }
 }
 
 /// Returns the batches in `block` that `row` describes, after checking that they match the row.
 pub(super) fn batches_of<'a>(
-    reader: &SegmentReader,
+    segment: &ViewRow,
     row: &StreamRow,
     block: &'a Block,
 ) -> Result<&'a [BlockBatch]> {
@@ -181,7 +125,7 @@ pub(super) fn batches_of<'a>(
     let batches = block.batches().get(slot..end).unwrap_or_default();
     let bounds = (batches.first().map(|batch| batch.base), batches.last().map(BlockBatch::end));
     if bounds != (Some(row.first), Some(row.end)) || batches.iter().any(|batch| batch.stream != row.stream) {
-        let object = reader.index().name().to_owned();
+        let object = segment.key().to_string();
         let reason = format!("block {} doesn't match the stream index", row.block);
         return Err(HistoryError::Inconsistent { object, reason });
     }

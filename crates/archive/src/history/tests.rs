@@ -167,6 +167,9 @@ impl Model {
                     "stream {stream} from {from} to {end}"
                 );
                 assert!(from >= end || reader.position() >= end);
+                if from < end {
+                    assert_eq!(scan_and_download(history, view, stream, from..end).await, found);
+                }
             }
             let mut none = history.stream(view, stream, tail..tail.plus(5));
             assert!(none.next().await.unwrap().is_none(), "stream {stream} at its tail");
@@ -209,6 +212,32 @@ impl Model {
             assert!(entries.next().await.unwrap().is_none());
         }
     }
+}
+
+async fn scan_and_download(
+    history: &History,
+    view: &ShardView,
+    stream: StreamId,
+    offsets: Range<Offset>,
+) -> Vec<(Offset, HybridTime, Index, Bytes)> {
+    let decoders = Arc::new(Semaphore::new(1));
+    let mut found = Vec::new();
+    let mut from = None;
+    for segments in 1.. {
+        let scan = history.scan(view, stream, offsets.clone(), from, segments).await;
+        for slice in scan.slices {
+            let block = history.download(&slice, 1, &decoders).await.unwrap().remove(0).unwrap();
+            assert_eq!(block.weight(), slice.block_weight());
+            let batches = slice.batches(&block).unwrap().iter();
+            let wanted = batches.filter(|batch| batch.base < offsets.end && batch.end() > offsets.start);
+            found.extend(wanted.map(|batch| (batch.base, batch.time, batch.index, batch.batch.clone())));
+        }
+        from = scan.next.unwrap();
+        if from.is_none() {
+            break;
+        }
+    }
+    found
 }
 
 fn count(batch: &Bytes) -> u64 {

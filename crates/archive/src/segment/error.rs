@@ -6,7 +6,7 @@ use std::path::Path;
 use duramen_types::{DecodeError, Index};
 
 /// A segment is unreadable or is not the expected segment.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, Clone, thiserror::Error)]
 pub enum SegmentError {
     /// The bytes are malformed or fail a checksum, or are [of a newer format](Self::is_newer).
     #[error(

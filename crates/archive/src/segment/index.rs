@@ -7,14 +7,14 @@ use std::ops::Range;
 use bytes::Bytes;
 use duramen_types::{DecodeError, HybridTime, Index, Offset, StreamId};
 
-use super::block::Block;
+use super::block::{Block, BlockBatch};
 use super::directory::{
     BlockEntry, BlockKind, DirectoryRow, EntryPageEntry, StreamPageEntry, decode_directory,
 };
 use super::entries::{self, EntryRow};
 use super::error::SegmentError;
 use super::format::{LEAD, SegmentIdentity};
-use super::part::{Part, length};
+use super::part::{Part, PartCodec, length};
 use super::source::RangeSource;
 use super::streams::StreamRow;
 use super::trailer::{Extent, Trailer};
@@ -149,6 +149,12 @@ impl SegmentIndex {
         self.blocks.get(length(number)).map_or(0, |block| length(block.part.raw))
     }
 
+    /// Returns the [weight](Block::weight) that a block has once it is decoded.
+    pub(crate) fn block_weight(&self, number: u32) -> usize {
+        let batches = self.blocks.get(length(number)).map_or(0, |block| length(block.batches));
+        self.block_size(number).saturating_add(batches.saturating_mul(size_of::<BlockBatch>()))
+    }
+
     /// Groups `numbers` into runs of adjacent blocks. A run of several blocks has at most `limit` stored bytes.
     pub(crate) fn block_runs(&self, numbers: impl IntoIterator<Item = u32>, limit: u64) -> Vec<Range<u32>> {
         let mut runs: Vec<Range<u32>> = Vec::new();
@@ -178,6 +184,22 @@ impl SegmentIndex {
                 self.decode_block(number, bytes).map(|block| (number, block))
             })
             .collect()
+    }
+
+    /// Decodes one of several adjacent blocks that were read in one request. It retains no memory of the others.
+    pub(crate) fn decode_block_of(
+        &self,
+        run: Range<u32>,
+        stored: &Bytes,
+        number: u32,
+    ) -> Result<Block, SegmentError> {
+        let range = self.block_range(number..number.saturating_add(1));
+        let mut bytes = slice(stored, self.block_range(run).start, &range).unwrap_or_default();
+        let is_raw = self.blocks.get(length(number)).is_some_and(|block| block.part.codec == PartCodec::Stored);
+        if is_raw && bytes.len() < stored.len() {
+            bytes = Bytes::copy_from_slice(&bytes);
+        }
+        self.decode_block(number, bytes)
     }
 
     /// Groups the entry pages `numbers` into runs. A run of several pages has at most `limit` stored bytes.

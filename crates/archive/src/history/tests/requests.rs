@@ -88,3 +88,32 @@ async fn paused_readers_have_bounded_read_ahead_and_block_nobody() {
     }
     assert!(fetched[1] * 2 < fetched[0], "{fetched:?}");
 }
+
+#[tokio::test]
+async fn concurrent_readers_share_their_requests() {
+    let counting = Arc::new(FaultyStore::new(Arc::new(InMemory::new())));
+    let store = over(Arc::clone(&counting) as Arc<dyn ObjectStore>);
+    let view = archive(&store).await;
+    let log = RandomLog::new(5).take(1000);
+    write(&view, &ShardState::new(SHARD), &log, &[1000]).await;
+    let shard = view.shard(SHARD).await.unwrap();
+    let streams = Model::of(log).streams();
+    let (stream, _) = streams.iter().max_by_key(|(_, batches)| batches.len()).unwrap();
+    let decoders = Arc::new(Semaphore::new(1));
+    let mut requests = Vec::new();
+    for readers in [1, 20] {
+        let cache = SegmentCache::new(64 << 20);
+        let history = History::new(store.clone(), view.identity().archive, cache, HistoryOptions::default());
+        let scan = history.scan(&shard, *stream, Offset::ZERO..Offset::MAX, None, 1).await;
+        let before = counting.gets.load(Ordering::Relaxed);
+        // With its only permit taken, no block reaches the cache before every reader has asked for it.
+        let permit = decoders.acquire().await.unwrap();
+        let downloads = (0..readers).map(|_| history.download(&scan.slices[0], 1, &decoders));
+        let mut downloads = std::pin::pin!(tokio::task::unconstrained(futures::future::join_all(downloads)));
+        assert!(futures::poll!(&mut downloads).is_pending());
+        drop(permit);
+        assert!(downloads.await.into_iter().all(|blocks| blocks.unwrap()[0].is_ok()));
+        requests.push(counting.gets.load(Ordering::Relaxed) - before);
+    }
+    assert_eq!(requests, [1, 1]);
+}
