@@ -154,6 +154,7 @@ pub fn config() -> Config {
     config.archive.url = Some("memory:".to_owned());
     config.archive.segment_age = Duration::from_secs(1);
     config.archive.cache = bytesize::ByteSize::mib(1);
+    config.archive.read_ahead = bytesize::ByteSize::mib(2);
     config.local_retention.bytes = bytesize::ByteSize::b(0);
     config
 }

@@ -49,7 +49,7 @@ class Rejected(Exception):
 
     def __init__(self, code: int, response: object) -> None:
         super().__init__(f"error {code} in {response!r:.1000}")
-        self.code = code
+        self.code, self.response = code, response
 
 
 @contextmanager

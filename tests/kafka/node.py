@@ -25,7 +25,7 @@ class Node:
         self.host = ".".join(["127", *(str(random.randrange(1, 255)) for _ in range(3))])
         self.directory, self.data, self.log = directory, directory / self.host, directory / f"{self.host}.log"
         self.kafka = f"{self.host}:{KAFKA_PORT}"
-        self.archive = directory / "archive"
+        self.archive = (settings or {}).get("archive.url") or directory / "archive"
         self.settings = {
             "node.data": self.data,
             "archive.url": self.archive,

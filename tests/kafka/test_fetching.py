@@ -50,6 +50,20 @@ def test_fetch_of_256_partitions_respects_the_limit(client, topic):
     client.delete(topic)
 
 
+def test_backlog_of_the_first_partitions_does_not_starve_the_last(client, topic):
+    """librdkafka names its partitions in a fixed order, and expects responses of up to 50 MiB."""
+    client.create(topic, 12)
+    records = batch(["x" * 900_000])
+    for partition in range(12):
+        client.produce(topic, records, partition)
+    served = set()
+    for _ in range(2):
+        [response] = client.call(**fetch_request(topic, dict.fromkeys(range(12), 0))).responses
+        served |= {partition.partition_index for partition in response.partitions if partition.records}
+    assert served == set(range(12))
+    client.delete(topic)
+
+
 def test_consumer_reads_from_the_archive_into_the_wal(tmp_path, topic, group):
     values = numbered("archived", 100)
     with Node(tmp_path) as node, RawClient(node.kafka) as client:

@@ -26,6 +26,9 @@ pub(super) fn memory(config: &Config) -> String {
             ),
             (readers, "listen.readers x 4 MiB, for archive reads"),
         ]);
+        if config.listen.kafka.is_some() {
+            parts.push((config.archive.read_ahead.as_u64(), "archive.read_ahead"));
+        }
     }
     let sum = parts.iter().fold(0_u64, |sum, (bytes, _)| sum.saturating_add(*bytes));
     let mut text = format!("# Maximum memory use with these settings: {} MiB\n", sum.div_ceil(MIB));

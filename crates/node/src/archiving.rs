@@ -3,6 +3,7 @@
 mod backup_health;
 mod backups;
 mod cold;
+mod cold_shard;
 mod compat;
 mod context;
 mod cycles;
@@ -67,6 +68,7 @@ pub use watermarks::archived_ends;
 
 pub use cold::ColdReader;
 pub(crate) use cold::ReadPurpose;
+pub(crate) use cold_shard::ColdShard;
 pub(crate) use context::archive_error;
 pub(crate) use downtime::ArchivedDowntime;
 pub use open::{ClaimError, Entered, SHARDS_AT_ONCE, claim, open_history, store_options};

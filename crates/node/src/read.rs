@@ -1,7 +1,9 @@
 //! Reads: one iterator over memory, local segments and archive.
 
 mod as_of;
+mod catch_up;
 mod chunks;
+mod miss;
 mod open;
 mod permits;
 mod source;
@@ -22,7 +24,8 @@ use crate::errors::{not_proposed, restoring};
 use crate::positions::{self, ReadOrigin};
 
 pub(crate) use as_of::PastStream;
-pub(crate) use chunks::{Chunk, ChunkReader, RawBatch};
+pub(crate) use catch_up::{CatchUp, CatchUps, ColdRequest, Room, StreamKey};
+pub(crate) use chunks::{Chunk, ChunkEnd, RawBatch};
 pub(crate) use open::Reads;
 use source::BatchSource;
 

@@ -14,6 +14,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio::sync::OnceCell;
 
+use super::ColdShard;
 use super::context::{Context, STORE_TIMEOUT, archive_error, store_timeout};
 use super::restored::{Readable, open_restored};
 use super::retention_horizon::Horizon;
@@ -121,7 +122,7 @@ impl ColdReads {
         if let Some(rest) = readable.rest {
             let view = self.view(&readable.view, shard).await?;
             let end = view.tip().end;
-            if !self.continues(shard, end) {
+            if !self.context.continues(shard, end) {
                 return Err(rest);
             }
             return self.context.bounded(readable.history.state_at(&view, end)).await.map(Arc::new);
@@ -139,6 +140,12 @@ impl ColdReads {
                 self.context.bounded(opened.history.state_at(&view, view.tip().end)).await.map(Arc::new)
             }
         }
+    }
+
+    pub(crate) async fn open_shard(&self, shard: ShardId) -> Result<ColdShard> {
+        let readable = self.readable().await?;
+        let view = self.view(&readable.view, shard).await?;
+        Ok(ColdShard { context: Arc::clone(&self.context), readable, view })
     }
 
     pub(crate) async fn open_reader(
@@ -179,7 +186,7 @@ impl ColdReads {
         let found = readable.history.offset_at_timestamp(&view, stream, from..end, timestamp);
         match (self.within(&readable, found).await?, readable.rest) {
             // The record may be in the part that the restore didn't download.
-            (None, Some(rest)) if !self.continues(shard, view.tip().end) => Err(rest),
+            (None, Some(rest)) if !self.context.continues(shard, view.tip().end) => Err(rest),
             (found, _) => Ok(found),
         }
     }
@@ -272,11 +279,6 @@ impl ColdReads {
         self.restored.get_or_init(|| open).await.as_ref()
     }
 
-    /// Whether the local log has everything from `end` on.
-    fn continues(&self, shard: ShardId, end: Index) -> bool {
-        self.context.wal.log_state(shard).purged.is_none_or(|purged| purged.index < end)
-    }
-
     /// A shard's archived history as it is known now.
     async fn view(&self, view: &BranchView, shard: ShardId) -> Result<ShardView> {
         let replica = self.context.shards.get(shard).filter(|shard| shard.has_peers());
@@ -304,13 +306,7 @@ impl ColdReads {
     ) -> Result<T> {
         let done =
             tokio::time::timeout(STORE_TIMEOUT, work).await.map_err(|_| self.context.store_timeout())?;
-        done.map_err(|error| {
-            readable
-                .rest
-                .clone()
-                .filter(|_| error.missing().is_some())
-                .unwrap_or_else(|| archive_error(&error))
-        })
+        done.map_err(|error| readable.error(&error))
     }
 }
 

@@ -7,6 +7,7 @@ use duramen_api::{Code, Error, Result};
 use duramen_archive::{HistoryError, Store};
 use duramen_replication::time::HybridClock;
 use duramen_telemetry::Metrics;
+use duramen_types::{Index, ShardId};
 use duramen_wal::Wal;
 use tokio_util::sync::CancellationToken;
 
@@ -51,6 +52,11 @@ impl Context {
             return Ok(Arc::clone(opened));
         }
         Err(self.not_open())
+    }
+
+    /// Whether the local log has everything from `end` on.
+    pub(super) fn continues(&self, shard: ShardId, end: Index) -> bool {
+        self.wal.log_state(shard).purged.is_none_or(|purged| purged.index < end)
     }
 
     pub(super) fn not_open(&self) -> Error {

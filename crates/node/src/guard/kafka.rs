@@ -15,6 +15,7 @@ use super::Right::{Admin, Append, Read};
 use super::{Action, Entry, Guard, Limit, Right, Token};
 use crate::access_control::Throttle;
 use crate::kafka::commit_epochs::CommitEpochs;
+use crate::kafka::fetch::FetchState;
 use crate::kafka::misdirection::Misdirection;
 use crate::kafka::position_reset::PositionReset;
 use crate::kafka::restart_watch::{Continued, Sender};
@@ -43,6 +44,7 @@ pub struct Session {
     reads: Mutex<Throttle>,
     operations: Mutex<Throttle>,
     gate: tokio::sync::Mutex<SequenceGate>,
+    fetches: FetchState,
     position_reset: Mutex<PositionReset>,
     needs_epoch_echo: AtomicBool,
     commit_epochs: Mutex<CommitEpochs>,
@@ -67,6 +69,7 @@ impl Guard {
             .map(|limit| Mutex::new(node.access().quotas.throttle(&tenant, limit)));
         Ok(Session {
             guard: self.clone(),
+            fetches: node.0.kafka.fetching.connect(tenant.clone()),
             tenant,
             listener,
             appends,

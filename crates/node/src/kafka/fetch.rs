@@ -1,30 +1,33 @@
 //! Fetch requests: waiting for records in many partitions, and reading them within the request's limits.
 
+mod response;
+
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
-use duramen_types::{Offset, batch};
-use futures::future::select_all;
+use bytes::Bytes;
+use duramen_types::{Offset, TenantName};
+use futures::future::{pending, select_all};
+use parking_lot::Mutex;
 use tokio::sync::futures::OwnedNotified;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until};
 
+use self::response::{Response, Turns};
 use super::{ErrorCode, KafkaResult};
-use crate::read::{Chunk, ChunkReader, RawBatch, Reads};
+use crate::read::{CatchUp, CatchUps, Reads, StreamKey};
 use crate::topics::lookup::{Directory, Items, Located, Lookup, Partition};
 use crate::topics::past::View;
 
 /// The most bytes of records in a response, unless its first batch is larger.
 const MAX_RESPONSE_BYTES: usize = 8 << 20;
-/// The total size of the responses that are being read or sent.
+/// The total size of the local records, and of the archived records, in the responses that are being read or sent.
 const SEND_BUDGET_BYTES: usize = 128 << 20;
+const COLD_SEND_BUDGET_BYTES: usize = 64 << 20;
 const MAX_WAIT: Duration = Duration::from_secs(300);
-/// How long a request waits for slow partitions in total. After that, each further partition gets [`MIN_READ_TIME`], so that an
-/// unresponsive archive doesn't starve the partitions that are local.
+/// How long a request waits for records that exist, even if that exceeds its `max_wait`.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
-const MIN_READ_TIME: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Clone, Copy)]
 pub struct FetchPosition {
@@ -63,8 +66,12 @@ pub struct Fetched {
     pub bytes: usize,
     /// The records' share of the send budget. Keep it until they are sent.
     pub reservation: Option<OwnedSemaphorePermit>,
+    /// The same for the records from the archive.
+    pub cold_reservation: Option<OwnedSemaphorePermit>,
     /// A partition has records that are not in this response.
     has_more: bool,
+    /// The next records of a partition are only in the archive.
+    is_cold: bool,
 }
 
 /// A partition with a valid position.
@@ -75,38 +82,66 @@ struct Source<'a> {
     max_bytes: usize,
 }
 
+impl Source<'_> {
+    fn key(&self) -> StreamKey {
+        (self.found.shard.id, self.found.id)
+    }
+}
+
+/// What a connection remembers between its fetches.
+#[derive(Debug)]
+pub(crate) struct FetchState {
+    catch_up: CatchUp,
+    turns: Mutex<Turns>,
+}
+
 #[derive(Debug)]
 pub(crate) struct Fetching {
     directory: Arc<Directory>,
-    pub(super) chunks: ChunkReader,
+    reads: Arc<Reads>,
+    pub(super) catch_ups: Arc<CatchUps>,
     budget: Arc<Semaphore>,
+    cold_budget: Arc<Semaphore>,
 }
 
 impl Fetching {
-    pub(super) fn new(directory: Arc<Directory>, reads: Arc<Reads>) -> Self {
+    pub(super) fn new(directory: Arc<Directory>, reads: Arc<Reads>, read_ahead_bytes: usize) -> Self {
         Self {
             directory,
-            chunks: ChunkReader::new(reads),
+            catch_ups: CatchUps::new(Arc::clone(&reads), read_ahead_bytes),
+            reads,
             budget: Arc::new(Semaphore::new(SEND_BUDGET_BYTES)),
+            cold_budget: Arc::new(Semaphore::new(COLD_SEND_BUDGET_BYTES)),
         }
+    }
+
+    pub(crate) fn connect(&self, tenant: TenantName) -> FetchState {
+        FetchState { catch_up: self.catch_ups.connect(tenant), turns: Mutex::default() }
     }
 
     /// Whether unsent responses may be delaying other fetches.
     pub(crate) fn is_short_of_memory(&self) -> bool {
-        self.budget.available_permits() < MAX_RESPONSE_BYTES
+        self.budget.available_permits().min(self.cold_budget.available_permits()) < MAX_RESPONSE_BYTES
     }
 
-    /// Responds when there are `min_bytes` of records, when a partition has an error, or after `max_wait`. No memory is held meanwhile.
+    /// Responds when there are `min_bytes` of records, when a partition has an error, or after `max_wait`. It holds nothing of the send
+    /// budgets meanwhile.
     pub(crate) async fn fetch(
         &self,
+        state: &FetchState,
         view: &View,
         items: &Items<(FetchPosition, i32)>,
         limits: FetchLimits,
     ) -> Fetched {
-        let deadline = Instant::now() + limits.max_wait.min(MAX_WAIT);
+        let _request = state.catch_up.begin_request();
+        let started = Instant::now();
+        let deadline = started + limits.max_wait.min(MAX_WAIT);
+        let cold_deadline = deadline.max(started + READ_TIMEOUT);
         // The total of the partitions' appended bytes at which the response has `min_bytes`.
         let mut enough = 0;
+        let mut cold_reservation = None;
         loop {
+            let downloaded = state.catch_up.changed();
             let mut lookup = self.directory.lookup(view);
             let mut sources = Vec::with_capacity(items.len());
             for item in items {
@@ -115,93 +150,37 @@ impl Fetching {
             let is_due =
                 sources.is_empty() || sources.iter().any(Result::is_err) || Instant::now() >= deadline;
             let appended: u64 = sources.iter().flatten().map(|source| source.found.appended_bytes).sum();
+            let mut awaits_archive = false;
             if is_due || appended >= enough {
-                let fetched = self.read(&sources, limits.max_bytes.min(MAX_RESPONSE_BYTES)).await;
-                if is_due || fetched.has_more || fetched.bytes >= limits.min_bytes {
-                    return fetched;
+                let response = Response::new(self, state, &sources, limits.max_bytes, cold_reservation.take());
+                let fetched = response.fill().await;
+                awaits_archive = fetched.is_cold
+                    && fetched.bytes == 0
+                    && fetched.partitions.iter().all(Result::is_ok)
+                    && Instant::now() < cold_deadline;
+                if !awaits_archive {
+                    if is_due || fetched.has_more || fetched.bytes >= limits.min_bytes {
+                        return fetched;
+                    }
+                    enough = appended + (limits.min_bytes - fetched.bytes) as u64;
                 }
-                enough = appended + (limits.min_bytes - fetched.bytes) as u64;
             }
-            if !view.is_live() {
-                sleep_until(deadline).await;
-            } else if let Some(changes) = subscribe(&sources) {
-                let _ = timeout_at(deadline, select_all(changes)).await;
+            tokio::select! {
+                biased;
+                () = any_change(&sources), if view.is_live() => {}
+                reservation = self.reserve_ready(state), if awaits_archive => cold_reservation = reservation,
+                () = downloaded, if awaits_archive => {}
+                () = sleep_until(if awaits_archive { cold_deadline } else { deadline }) => {}
             }
         }
     }
 
-    async fn read(&self, sources: &[KafkaResult<Source<'_>>], max_bytes: usize) -> Fetched {
-        let mut fetched = Fetched::default();
-        if sources.iter().flatten().any(|source| source.from < source.found.tail) {
-            // The client's limits don't bound the first batch, so the reservation can't depend on them.
-            fetched.reservation =
-                Arc::clone(&self.budget).acquire_many_owned(MAX_RESPONSE_BYTES as u32).await.ok();
+    /// Waits for a share of the send budget if archived records are ready, and otherwise forever.
+    async fn reserve_ready(&self, state: &FetchState) -> Option<OwnedSemaphorePermit> {
+        match state.catch_up.ready_bytes().min(MAX_RESPONSE_BYTES) {
+            0 => pending().await,
+            bytes => Arc::clone(&self.cold_budget).acquire_many_owned(bytes as u32).await.ok(),
         }
-        let deadline = Instant::now() + READ_TIMEOUT;
-        for source in sources {
-            let read = match source {
-                Ok(source) => self.read_partition(source, max_bytes, deadline, &mut fetched).await,
-                Err(error) => Err(error.clone()),
-            };
-            fetched.has_more |= read.is_err();
-            fetched.partitions.push(read);
-        }
-        if let Some(reservation) = &mut fetched.reservation {
-            drop(reservation.split(MAX_RESPONSE_BYTES.saturating_sub(fetched.bytes)));
-        }
-        fetched
-    }
-
-    async fn read_partition(
-        &self,
-        source: &Source<'_>,
-        max_total: usize,
-        deadline: Instant,
-        fetched: &mut Fetched,
-    ) -> KafkaResult<FetchedPartition> {
-        let Located { id, first, tail, appended_bytes, ref epochs, .. } = source.found;
-        let max_bytes = source.max_bytes.min(max_total.saturating_sub(fetched.bytes));
-        let at_least_one = fetched.bytes == 0;
-        let mut records = Vec::new();
-        let mut copied = BytesMut::new();
-        let mut end = source.from;
-        if source.from < tail && (max_bytes > 0 || at_least_one) {
-            let estimate = appended_bytes
-                .div_ceil(tail.get())
-                .saturating_mul(tail.since(source.from))
-                .min(max_bytes as u64);
-            let deadline = deadline.max(Instant::now() + MIN_READ_TIME);
-            let chunk = Chunk {
-                name: &source.partition.stream,
-                stream: id,
-                offsets: source.from..tail,
-                max_bytes,
-                at_least_one,
-                deadline,
-            };
-            let sink = |RawBatch { bytes, base, may_be_kept }: RawBatch<'_>| {
-                fetched.bytes += bytes.len();
-                if may_be_kept {
-                    batch::put_served(
-                        &mut copied,
-                        &bytes[..batch::SERVED_PREFIX_BYTES],
-                        base,
-                        epochs.at(base),
-                    );
-                    return records
-                        .extend([copied.split().freeze(), bytes.slice(batch::SERVED_PREFIX_BYTES..)]);
-                }
-                if records.is_empty() && copied.is_empty() {
-                    copied.reserve(bytes.len().max(estimate as usize));
-                }
-                batch::put_served(&mut copied, bytes, base, epochs.at(base));
-            };
-            end = Box::pin(self.chunks.read(chunk, sink)).await?;
-        }
-        records.extend((!copied.is_empty()).then(|| copied.freeze()));
-        fetched.has_more |= end < tail;
-        let preceding_epoch = epochs.at(Offset::new(source.from.get().saturating_sub(1)));
-        Ok(FetchedPartition { records, first, tail, last_stable: tail, preceding_epoch })
     }
 }
 
@@ -228,6 +207,13 @@ async fn locate<'a>(
         return Err(ErrorCode::OffsetOutOfRange.into());
     }
     Ok(Source { partition, found, from, max_bytes: position.max_bytes })
+}
+
+/// Waits until one of the partitions has changed since it was found.
+async fn any_change(sources: &[KafkaResult<Source<'_>>]) {
+    if let Some(changes) = subscribe(sources) {
+        select_all(changes).await;
+    }
 }
 
 /// Subscribes to the changes of the partitions. Returns `None` if one has changed since it was found.

@@ -4,10 +4,15 @@ use std::sync::Arc;
 
 use duramen_api::StreamRef;
 use duramen_types::Offset;
+use futures::future::BoxFuture;
+use futures::{FutureExt as _, StreamExt as _, stream};
 
 use super::KafkaResult;
 use crate::read::Reads;
 use crate::topics::lookup::Located;
+
+/// A search in the archive takes several round trips, so those of one request overlap.
+const MAX_CONCURRENT_SEARCHES: usize = 16;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
@@ -31,8 +36,24 @@ pub struct FoundOffset {
     pub leader_epoch: i32,
 }
 
-/// Returns `None` if no record or epoch matches.
-pub(crate) async fn find(
+type Search = KafkaResult<(StreamRef, Located, OffsetQuery)>;
+
+/// Returns one result for each search, in order. It is `None` if no record or epoch matches.
+pub(crate) fn find_all(
+    reads: Arc<Reads>,
+    searches: Vec<Search>,
+) -> BoxFuture<'static, Vec<KafkaResult<Option<FoundOffset>>>> {
+    let start = move |search: Search| {
+        let reads = Arc::clone(&reads);
+        async move {
+            let (name, found, query) = search?;
+            find(&reads, &name, &found, query).await
+        }
+    };
+    stream::iter(searches).map(start).buffered(MAX_CONCURRENT_SEARCHES).collect().boxed()
+}
+
+async fn find(
     reads: &Arc<Reads>,
     name: &StreamRef,
     found: &Located,

@@ -18,7 +18,7 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Runs the jobs. It never returns, and one job can't delay another.
 pub(crate) async fn run(kafka: Arc<Kafka>, age: Age) {
-    futures::join!(expire_members(&kafka), expire_groups(&kafka, age), sample(&kafka));
+    futures::join!(expire_members(&kafka), expire_groups(&kafka, age), sample(&kafka), kafka.fetching.catch_ups.sweep());
 }
 
 async fn expire_members(kafka: &Kafka) {
@@ -51,7 +51,6 @@ async fn sample(kafka: &Kafka) {
     let local = &kafka.directory.local;
     loop {
         kafka.past.sweep();
-        kafka.fetching.chunks.sweep();
         let mut samples = Vec::new();
         for group in kafka.coordinator.list(&View::Live, None) {
             let lags = group

@@ -14,7 +14,7 @@ use super::as_of::{AsOf, PastStream};
 use super::permits::ReadPermits;
 use super::source::BatchSource;
 use super::{Extent, ReadSession, Scope, below_trim};
-use crate::archiving::{ColdReader, ReadPurpose};
+use crate::archiving::{ArchiveTask, ColdReader, ReadPurpose};
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
 use crate::corruption::Corruption;
@@ -222,17 +222,18 @@ impl Reads {
         end: Offset,
         purpose: ReadPurpose,
     ) -> Result<ColdReader> {
-        match &self.local.archive {
-            Some(archive) => archive.cold.open_reader(shard.id, name, stream, from..end, purpose).await,
-            None => Err(Error::new(
-                Code::Corruption,
-                format!(
-                    "stream {name}: offset {from} is not in the WAL, and the node has no archive; run \
-                     `duramen doctor --data {}`",
-                    self.local.root.display()
-                ),
-            )),
-        }
+        self.archive_with(name, from)?.cold.open_reader(shard.id, name, stream, from..end, purpose).await
+    }
+
+    /// The archive, for an offset that is not in the WAL.
+    pub(super) fn archive_with(&self, name: &StreamRef, offset: Offset) -> Result<&ArchiveTask> {
+        self.local.archive.as_ref().ok_or_else(|| {
+            let message = format!(
+                "stream {name}: offset {offset} is not in the WAL, and the node has no archive; run `duramen doctor --data {}`",
+                self.local.root.display()
+            );
+            Error::new(Code::Corruption, message)
+        })
     }
 
     pub(super) async fn cold_timestamp(

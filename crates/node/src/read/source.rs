@@ -12,6 +12,7 @@ use duramen_types::batch::Batch;
 use duramen_types::{Entry, HybridTime, Index, Offset};
 use futures::future::BoxFuture;
 
+use super::miss::{Miss, missing_offset, not_indexed};
 use super::permits::ReadPermit;
 use super::{Extent, Reads};
 use crate::archiving::{ColdReader, ReadPurpose};
@@ -149,15 +150,6 @@ impl BatchSource {
         self.entries.clear();
     }
 
-    /// Ends the read, and returns its open archive reader for [`Self::resume_cold`].
-    pub(super) fn into_cold(self) -> Option<ColdReader> {
-        self.cold
-    }
-
-    pub(super) fn resume_cold(&mut self, reader: ColdReader) {
-        self.cold = Some(reader);
-    }
-
     /// Where the last fetched batch came from.
     const fn tier(&self) -> ReadSource {
         if self.cold.is_some() { ReadSource::Archive } else { ReadSource::Local }
@@ -207,7 +199,7 @@ impl BatchSource {
                     let had_gap = shard.has_gap();
                     match self.reads.cold_timestamp(shard, *stream, first, local, timestamp).await? {
                         Some(cold) => candidate = Some(cold),
-                        None if shard.has_gap() => return Err(self.not_indexed(first)),
+                        None if shard.has_gap() => return Err(not_indexed(&self.extent, first)),
                         // The unindexed entries were archived during the search, which may not have seen them.
                         None if had_gap => continue,
                         None => {}
@@ -269,11 +261,19 @@ impl BatchSource {
         if let Some(batch) = self.continue_cold(tail).await? {
             return Ok(batch);
         }
+        match self.fetch_if_local(tail).await? {
+            Ok(batch) => Ok(batch),
+            Err(miss) => self.fetch_cold(tail).await.map_err(|error| miss.error(&self.reads, error)),
+        }
+    }
+
+    /// Like [`Self::fetch`], without reading the archive.
+    pub(super) async fn fetch_if_local(&mut self, tail: Offset) -> Result<std::result::Result<ReadBatch, Miss>> {
         while self.rows.front().is_some_and(|row| row.end() <= self.next) {
             self.rows.pop_front();
         }
         let corruption = match self.fetch_local(tail).await {
-            Ok(Some(batch)) => return Ok(batch),
+            Ok(Some(batch)) => return Ok(Ok(batch)),
             Ok(None) => None,
             Err(error) if error.code == Code::Corruption => Some(error),
             Err(error) => return Err(error),
@@ -281,16 +281,8 @@ impl BatchSource {
         // The hot index may still list purged entries, so discard its rows.
         self.rows.clear();
         self.entries.clear();
-        // The batch is older than the WAL, in a lost index file, or corrupt. In each case the archive should have it.
-        let found = self.fetch_cold(tail).await;
-        let Some(corruption) = corruption else { return found };
-        self.reads.corruption.record(&corruption);
-        // Log why the archive failed too, but return the corruption, which is what needs a repair.
-        found.map_err(|error| {
-            tracing::error!(stream = %self.extent.name, error = %error.message, "the fallback read from \
-                the archive failed too");
-            self.reads.corruption.unservable(&self.extent.shard, corruption)
-        })
+        corruption.iter().for_each(|corruption| self.reads.corruption.record(corruption));
+        Ok(Err(Miss { extent: self.extent.clone(), corruption }))
     }
 
     /// The next batch from memory or the WAL, or `None` if neither has it.
@@ -325,32 +317,9 @@ impl BatchSource {
             match (self.continue_cold(tail).await?, rest) {
                 (Some(batch), _) => Ok(batch),
                 (None, Some(not_open)) => Err(not_open),
-                (None, None) => Err(self.missing_offset_error()),
+                (None, None) => Err(missing_offset(&self.extent, self.next)),
             }
         })
-    }
-
-    /// The error for a next offset that neither the WAL nor the archive has.
-    fn missing_offset_error(&self) -> Error {
-        if *self.extent.shard.archived.borrow() < self.extent.shard.view.progress().user_end {
-            return self.not_indexed(self.next);
-        }
-        Error::new(
-            Code::Corruption,
-            format!(
-                "stream {}: offset {} is neither in the WAL nor in the archive; run `duramen-restore verify`",
-                self.extent.name, self.next
-            ),
-        )
-    }
-
-    fn not_indexed(&self, offset: Offset) -> Error {
-        let message = format!(
-            "stream {}: offset {offset} is in the WAL, but its index file is missing; it can be read as \
-             soon as it is archived",
-            self.extent.name
-        );
-        Error::new(Code::Unavailable, message)
     }
 
     /// Looks up the rows from the next offset onwards. Index files are read on a thread that may block.

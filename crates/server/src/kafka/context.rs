@@ -20,8 +20,8 @@ const MAX_HEADER_BYTES: usize = 9;
 pub(crate) struct Response {
     /// The parts of the frame, starting with its length. There are none if the client expects no response.
     pub(crate) parts: Vec<Bytes>,
-    /// The frame's share of the node's send budget.
-    pub(crate) reservation: Option<OwnedSemaphorePermit>,
+    /// The frame's shares of the node's send budgets.
+    pub(crate) reservations: Vec<OwnedSemaphorePermit>,
 }
 
 pub(super) struct Context {
@@ -109,7 +109,7 @@ impl Context {
             self.size,
             parts.iter().map(Bytes::len).sum(),
         );
-        Response { parts, reservation: None }
+        Response { parts, reservations: Vec::new() }
     }
 
     fn failed(&self, reason: &dyn ToString) -> ProtocolError {

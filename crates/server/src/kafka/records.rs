@@ -125,7 +125,11 @@ pub(super) async fn fetch(
             FetchLimits { max_wait, min_bytes: size(request.min_bytes), max_bytes: size(request.max_bytes) },
         )
         .await;
-    let reservation = fetched.as_mut().ok().and_then(|fetched| fetched.reservation.take());
+    let reservations = (fetched.iter_mut())
+        .flat_map(|fetched| [fetched.reservation.take(), fetched.cold_reservation.take()])
+        .flatten()
+        .filter(|reservation| reservation.num_permits() > 0)
+        .collect();
     let mut results = Results::new(fetched.map(|fetched| fetched.partitions));
     let mut encoder = FetchEncoder::new(cx.version, throttle_time_ms(client), request.topics.len());
     for topic in request.topics {
@@ -138,7 +142,7 @@ pub(super) async fn fetch(
         }
         encoder.end_structure();
     }
-    Ok(Response { reservation, ..cx.frame(encoder.finish())? })
+    Ok(Response { reservations, ..cx.frame(encoder.finish())? })
 }
 
 /// The other negative timestamps are queries of later protocol versions.

@@ -76,7 +76,7 @@ impl Client<'_> {
         // A response that takes minutes to pay for would make the next request time out.
         let rate = self.session.reads.lock().rate().and_then(|rate| usize::try_from(rate).ok());
         limits.max_bytes = limits.max_bytes.min(rate.unwrap_or(usize::MAX));
-        let mut fetched = self.kafka().fetching.fetch(&view, &positions, limits).await;
+        let mut fetched = self.kafka().fetching.fetch(&self.session.fetches, &view, &positions, limits).await;
         if self.session.needs_epoch_echo.load(Ordering::Relaxed) {
             epoch_echo::add_empty_batches(&mut fetched, &positions);
         }
@@ -91,15 +91,15 @@ impl Client<'_> {
     ) -> KafkaResult<Vec<KafkaResult<Option<FoundOffset>>>> {
         let view = self.view().await?;
         let mut lookup = self.kafka().directory.lookup(&view);
-        let mut results = Vec::new();
+        let mut searches = Vec::new();
         for item in self.led_items(&[Read, Admin], queries) {
-            let find = async {
+            let locate = async {
                 let (partition, (epoch, query)) = item?;
                 let found = lookup.latest_led(&partition).await?.in_epoch(epoch)?;
-                list_offsets::find(&self.session.guard.node().0.reads, &partition.stream, &found, query).await
+                Ok((partition.stream, found, query))
             };
-            results.push(find.await);
+            searches.push(locate.await);
         }
-        Ok(results)
+        Ok(list_offsets::find_all(self.session.guard.node().0.reads.clone(), searches).await)
     }
 }

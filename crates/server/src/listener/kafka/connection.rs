@@ -190,7 +190,7 @@ async fn send_responses(
         let mut rest = &mut parts[..];
         let mut progress = Instant::now();
         let delays_others =
-            || request.memory.is_some() || (response.reservation.is_some() && session.is_short_of_memory());
+            || request.memory.is_some() || (!response.reservations.is_empty() && session.is_short_of_memory());
         while !rest.is_empty() {
             match timeout(grace, writer.write_vectored(rest)).await {
                 Ok(Ok(0)) => return Err(io::Error::from(io::ErrorKind::WriteZero).into()),

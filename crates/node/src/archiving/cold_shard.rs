@@ -1,0 +1,63 @@
+//! One shard's archived history, for a reader that plans its own downloads.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use duramen_api::{Error, Result};
+use duramen_archive::{Block, BlockSlice, Scan, ShardView};
+use duramen_types::{Index, Offset, StreamId};
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+
+use super::context::{Context, STORE_TIMEOUT};
+use super::restored::Readable;
+
+#[derive(Debug)]
+pub(crate) struct ColdShard {
+    pub(super) context: Arc<Context>,
+    pub(super) readable: Readable,
+    pub(super) view: ShardView,
+}
+
+impl ColdShard {
+    /// The reason why the archive may have more records than this history, if there is one.
+    pub(crate) const fn rest(&self) -> Option<&Error> {
+        self.readable.rest.as_ref()
+    }
+
+    /// Whether the WAL has all entries from `index` on.
+    pub(crate) fn is_local_from(&self, index: Index) -> bool {
+        self.context.continues(self.view.shard(), index)
+    }
+
+    /// Like [`History::scan`](duramen_archive::History::scan). It has a timeout.
+    pub(crate) async fn scan(
+        &self,
+        stream: StreamId,
+        offsets: Range<Offset>,
+        from: Option<Index>,
+        segments: usize,
+    ) -> (Vec<BlockSlice>, Result<Option<Index>>) {
+        let scan = self.readable.history.scan(&self.view, stream, offsets, from, segments);
+        let Ok(Scan { slices, next }) = timeout(STORE_TIMEOUT, scan).await else {
+            return (Vec::new(), Err(self.context.store_timeout()));
+        };
+        (slices, next.map_err(|error| self.readable.error(&error)))
+    }
+
+    /// Returns a result for each of `count` adjacent blocks, starting with that of `first`.
+    pub(crate) async fn download(
+        &self,
+        first: &BlockSlice,
+        count: usize,
+        decoders: &Arc<Semaphore>,
+    ) -> Vec<Result<Arc<Block>>> {
+        match timeout(STORE_TIMEOUT, self.readable.history.download(first, count, decoders)).await {
+            Ok(Ok(blocks)) => {
+                blocks.into_iter().map(|block| block.map_err(|error| self.readable.error(&error))).collect()
+            }
+            Ok(Err(error)) => vec![Err(self.readable.error(&error)); count],
+            Err(_) => vec![Err(self.context.store_timeout()); count],
+        }
+    }
+}

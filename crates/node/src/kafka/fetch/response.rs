@@ -1,0 +1,241 @@
+//! Fills one fetch response with local records, and with the archived records that are ready.
+
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use duramen_state::EpochHistory;
+use duramen_types::{Offset, batch};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::Instant;
+
+use super::{FetchState, Fetched, FetchedPartition, Fetching, MAX_RESPONSE_BYTES, READ_TIMEOUT, Source};
+use crate::kafka::KafkaResult;
+use crate::read::{Chunk, ChunkEnd, ColdRequest, RawBatch, Room, StreamKey};
+
+/// What a connection's next response must serve first, so that nothing starves.
+#[derive(Debug, Default)]
+pub(super) struct Turns {
+    /// The first local partition that got nothing because of [`MAX_RESPONSE_BYTES`], which the client doesn't know about.
+    passed_over: Option<StreamKey>,
+    /// It alternates while local and archived records compete, because only a response's first batch may be oversized.
+    is_archive_first: bool,
+}
+
+/// A partition that has records, with its position in the request.
+type Behind<'a> = (usize, &'a Source<'a>);
+
+pub(super) struct Response<'a> {
+    fetching: &'a Fetching,
+    state: &'a FetchState,
+    sources: &'a [KafkaResult<Source<'a>>],
+    /// The limit that the client has asked for.
+    max_bytes: usize,
+    fetched: Fetched,
+}
+
+impl<'a> Response<'a> {
+    pub(super) fn new(
+        fetching: &'a Fetching,
+        state: &'a FetchState,
+        sources: &'a [KafkaResult<Source<'a>>],
+        max_bytes: usize,
+        cold_reservation: Option<OwnedSemaphorePermit>,
+    ) -> Self {
+        let empty = |source: &KafkaResult<Source<'_>>| {
+            let Source { found, from, .. } = source.as_ref().map_err(Clone::clone)?;
+            Ok(FetchedPartition {
+                records: Vec::new(),
+                first: found.first,
+                tail: found.tail,
+                last_stable: found.tail,
+                preceding_epoch: found.epochs.at(Offset::new(from.get().saturating_sub(1))),
+            })
+        };
+        let partitions = sources.iter().map(empty).collect();
+        let fetched = Fetched { partitions, cold_reservation, ..Fetched::default() };
+        Self { fetching, state, sources, max_bytes, fetched }
+    }
+
+    pub(super) async fn fill(mut self) -> Fetched {
+        let FetchState { catch_up, turns } = self.state;
+        let behind: Vec<Behind<'a>> = (self.sources.iter().enumerate())
+            .filter_map(|(position, source)| Some((position, source.as_ref().ok()?)))
+            .filter(|(_, source)| source.from < source.found.tail)
+            .collect();
+        let cold_keys = catch_up.follow(behind.iter().map(|(_, source)| (source.key(), source.from)));
+        let (mut cold, local): (Vec<_>, Vec<_>) =
+            behind.into_iter().partition(|(_, source)| cold_keys.contains(&source.key()));
+        let whole = self.max_bytes.min(MAX_RESPONSE_BYTES);
+        let is_shared = !local.is_empty() && !cold.is_empty() && catch_up.ready_bytes() > 0;
+        let is_archive_first = is_shared && {
+            let mut turns = turns.lock();
+            turns.is_archive_first ^= true;
+            turns.is_archive_first
+        };
+        if is_archive_first {
+            self.take_cold(&cold, whole / 2);
+            Box::pin(self.read_local(local, whole)).await;
+        } else {
+            if !local.is_empty() {
+                cold.extend(Box::pin(self.read_local(local, if is_shared { whole / 2 } else { whole })).await);
+            }
+            self.take_cold(&cold, whole);
+        }
+        catch_up.read_ahead();
+        self.fetched.is_cold = !cold.is_empty();
+        self.fetched.has_more |= self.fetched.is_cold || self.fetched.partitions.iter().any(Result::is_err);
+        self.fetched
+    }
+
+    /// What may be added before the response has `limit` bytes.
+    const fn room(&self, limit: usize) -> Room {
+        Room { bytes: limit.saturating_sub(self.fetched.bytes), at_least_one: self.fetched.bytes == 0 }
+    }
+
+    /// Returns the partitions that have turned out to be cold.
+    async fn read_local(&mut self, mut local: Vec<Behind<'a>>, limit: usize) -> Vec<Behind<'a>> {
+        let passed_over = self.state.turns.lock().passed_over.take();
+        let first = local.iter().position(|(_, source)| Some(source.key()) == passed_over);
+        local.rotate_left(first.unwrap_or_default());
+        // The client's limits don't bound the first batch, so the reservation can't depend on them.
+        let reservation = Arc::clone(&self.fetching.budget).acquire_many_owned(MAX_RESPONSE_BYTES as u32).await;
+        let deadline = Instant::now() + READ_TIMEOUT;
+        let before = self.fetched.bytes;
+        let mut cold = Vec::new();
+        let mut passed_over = None;
+        for (position, source) in local {
+            let room = self.room(limit);
+            let end = match self.read_partition(position, source, room, deadline).await {
+                Ok(Some(end)) => end,
+                Ok(None) => {
+                    cold.push((position, source));
+                    source.from
+                }
+                Err(error) => {
+                    self.fetched.partitions[position] = Err(error);
+                    continue;
+                }
+            };
+            self.fetched.has_more |= end < source.found.tail;
+            if end == source.from && room.bytes < source.max_bytes && limit < self.max_bytes {
+                passed_over = passed_over.or(Some(source.key()));
+            }
+        }
+        self.state.turns.lock().passed_over = passed_over;
+        self.fetched.reservation = reservation.ok().map(|permit| shrunk(permit, self.fetched.bytes - before));
+        cold
+    }
+
+    /// Returns the offset after the last batch, or `None` if the partition is cold.
+    async fn read_partition(
+        &mut self,
+        position: usize,
+        source: &Source<'_>,
+        room: Room,
+        deadline: Instant,
+    ) -> KafkaResult<Option<Offset>> {
+        let Source { found, from, .. } = source;
+        let max_bytes = source.max_bytes.min(room.bytes);
+        if max_bytes == 0 && !room.at_least_one {
+            return Ok(Some(*from));
+        }
+        let average = found.appended_bytes.div_ceil(found.tail.get());
+        let estimate = average.saturating_mul(found.tail.since(*from)).min(max_bytes as u64);
+        let mut records = Records::new(&found.epochs, estimate as usize);
+        let chunk = Chunk {
+            name: &source.partition.stream,
+            stream: found.id,
+            offsets: *from..found.tail,
+            max_bytes,
+            at_least_one: room.at_least_one,
+            deadline,
+        };
+        match self.fetching.reads.read_chunk(chunk, |batch| records.push(&batch)).await? {
+            ChunkEnd::At(end) => {
+                self.add(position, records);
+                Ok(Some(end))
+            }
+            ChunkEnd::Cold(miss) => Ok(self.state.catch_up.add(miss, *from..found.tail).map(|()| None)?),
+        }
+    }
+
+    /// Adds the archived records that are ready, as far as the send budget has room now.
+    fn take_cold(&mut self, cold: &[Behind<'_>], limit: usize) {
+        let reserved = self.fetched.cold_reservation.take();
+        if cold.is_empty() {
+            return;
+        }
+        let catch_up = &self.state.catch_up;
+        let room = self.room(limit);
+        let reservation = reserved.or_else(|| {
+            let bytes = catch_up.ready_bytes().min(MAX_RESPONSE_BYTES);
+            Arc::clone(&self.fetching.cold_budget).try_acquire_many_owned(bytes as u32).ok()
+        });
+        let bytes = reservation.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
+        let room = Room { bytes: room.bytes.min(bytes), at_least_one: room.at_least_one && bytes > 0 };
+        let request = |(_, source): &Behind<'_>| ColdRequest {
+            key: source.key(),
+            offsets: source.from..source.found.tail,
+            max_bytes: source.max_bytes,
+        };
+        let taken = catch_up.take(&Vec::from_iter(cold.iter().map(request)), room);
+        let before = self.fetched.bytes;
+        for (&(position, source), batches) in cold.iter().zip(taken) {
+            match batches {
+                Ok(batches) => {
+                    let copied = batches.iter().filter(|batch| !batch.may_be_kept);
+                    let mut records = Records::new(&source.found.epochs, copied.map(|batch| batch.bytes.len()).sum());
+                    batches.iter().for_each(|batch| records.push(batch));
+                    self.add(position, records);
+                }
+                Err(error) => self.fetched.partitions[position] = Err(error.into()),
+            }
+        }
+        self.fetched.cold_reservation = reservation.map(|permit| shrunk(permit, self.fetched.bytes - before));
+    }
+
+    fn add(&mut self, position: usize, records: Records<'_>) {
+        if let Ok(partition) = &mut self.fetched.partitions[position] {
+            partition.records = records.finish();
+            self.fetched.bytes += partition.records.iter().map(Bytes::len).sum::<usize>();
+        }
+    }
+}
+
+/// Returns the part of a reservation that exceeds `bytes` to its budget.
+fn shrunk(mut reservation: OwnedSemaphorePermit, bytes: usize) -> OwnedSemaphorePermit {
+    drop(reservation.split(reservation.num_permits().saturating_sub(bytes)));
+    reservation
+}
+
+/// One partition's batches as a consumer receives them. Small batches are copied into one buffer.
+struct Records<'a> {
+    epochs: &'a EpochHistory,
+    parts: Vec<Bytes>,
+    copied: BytesMut,
+    /// The expected size of the copied batches.
+    estimate: usize,
+}
+
+impl<'a> Records<'a> {
+    fn new(epochs: &'a EpochHistory, estimate: usize) -> Self {
+        Self { epochs, parts: Vec::new(), copied: BytesMut::new(), estimate }
+    }
+
+    fn push(&mut self, RawBatch { bytes, base, may_be_kept }: &RawBatch) {
+        let epoch = self.epochs.at(*base);
+        if *may_be_kept {
+            batch::put_served(&mut self.copied, &bytes[..batch::SERVED_PREFIX_BYTES], *base, epoch);
+            return self.parts.extend([self.copied.split().freeze(), bytes.slice(batch::SERVED_PREFIX_BYTES..)]);
+        }
+        if self.parts.is_empty() && self.copied.is_empty() {
+            self.copied.reserve(bytes.len().max(self.estimate));
+        }
+        batch::put_served(&mut self.copied, bytes, *base, epoch);
+    }
+
+    fn finish(mut self) -> Vec<Bytes> {
+        self.parts.extend((!self.copied.is_empty()).then(|| self.copied.freeze()));
+        self.parts
+    }
+}

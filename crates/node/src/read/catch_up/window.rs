@@ -1,0 +1,168 @@
+//! The blocks that one connection holds or is downloading.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use duramen_api::Result;
+use duramen_archive::{Block, BlockKey, BlockSlice};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+
+use super::budget::{Account, MIN_SHARE_BYTES};
+use super::pending::Pending;
+use crate::archiving::ColdShard;
+
+const MAX_WINDOW_BYTES: usize = 32 << 20;
+const MAX_REQUESTS: usize = 64;
+/// The size up to which adjacent blocks are downloaded in one request.
+const MAX_REQUEST_BYTES: usize = 4 << 20;
+/// The memory that a block is assumed to take in addition to its contents, mostly for the task that downloads it.
+const BLOCK_OVERHEAD_BYTES: usize = 4 << 10;
+
+/// The part of a window in which a block is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Part {
+    /// Seven eighths, for the blocks that come next in log order.
+    InOrder,
+    /// One eighth, for partitions that would otherwise starve.
+    Urgent,
+}
+
+/// A block stays in the window for as long as a partition refers to it.
+#[derive(Debug)]
+pub(super) struct HeldBlock {
+    pub(super) download: Pending<Result<Arc<Block>>>,
+    pub(super) bytes: usize,
+    part: Part,
+    _memory: OwnedSemaphorePermit,
+}
+
+/// A block whose download has not started.
+#[derive(Debug)]
+struct Missing {
+    slice: BlockSlice,
+    shard: Arc<ColdShard>,
+    block: Arc<HeldBlock>,
+}
+
+#[derive(Debug)]
+pub(super) struct Window {
+    pub(super) account: Account,
+    blocks: BTreeMap<BlockKey, Weak<HeldBlock>>,
+    missing: Vec<Missing>,
+    /// It doubles whenever this much has been served, so that a client that stops early wastes little.
+    size: usize,
+    served: usize,
+    /// The size, or the account's share if that is lower.
+    limit: usize,
+    /// The bytes in each [`Part`].
+    held: [usize; 2],
+    largest_block: usize,
+    requests: Arc<Semaphore>,
+}
+
+impl Window {
+    pub(super) fn new(account: Account) -> Self {
+        Self {
+            account,
+            blocks: BTreeMap::new(),
+            missing: Vec::new(),
+            size: MIN_SHARE_BYTES,
+            served: 0,
+            limit: MIN_SHARE_BYTES,
+            held: [0; 2],
+            largest_block: 0,
+            requests: Arc::new(Semaphore::new(MAX_REQUESTS)),
+        }
+    }
+
+    pub(super) const fn limit(&self) -> usize {
+        self.limit
+    }
+
+    /// Returns the bytes that this has freed.
+    pub(super) fn release(&mut self, block: Arc<HeldBlock>) -> usize {
+        let Some(block) = Arc::into_inner(block) else { return 0 };
+        self.held[block.part as usize] -= block.bytes;
+        block.bytes
+    }
+
+    /// Releases a block whose slice has been served.
+    pub(super) fn release_served(&mut self, block: Arc<HeldBlock>) {
+        self.served += self.release(block);
+        if self.served >= self.size {
+            self.served = 0;
+            self.size = MAX_WINDOW_BYTES.min(2 * self.size);
+        }
+    }
+
+    /// Finds out how much room there is. Call it before [`Self::hold`].
+    pub(super) fn measure(&mut self) {
+        self.limit = self.size.min(self.account.share());
+        self.account.collect_credit();
+        self.held = [0; 2];
+        self.largest_block = 0;
+        self.blocks.retain(|_, block| {
+            let Some(block) = block.upgrade() else { return false };
+            self.held[block.part as usize] += block.bytes;
+            self.largest_block = self.largest_block.max(block.bytes);
+            true
+        });
+    }
+
+    /// Whether it holds more than [`Self::hold`] allows, because its share has shrunk.
+    pub(super) fn is_over_limit(&self) -> bool {
+        self.held.iter().sum::<usize>() > self.limit + 2 * self.largest_block
+    }
+
+    /// Returns the slice's block if the window has it, or has room for it. Each part may be exceeded by one block.
+    pub(super) fn hold(
+        &mut self,
+        slice: &BlockSlice,
+        shard: &Arc<ColdShard>,
+        part: Part,
+    ) -> Option<Arc<HeldBlock>> {
+        if let Some(block) = self.blocks.get(&slice.block()).and_then(Weak::upgrade) {
+            return Some(block);
+        }
+        let eighths = if part == Part::Urgent { 1 } else { 7 };
+        if self.held[part as usize] >= self.limit / 8 * eighths {
+            return None;
+        }
+        let bytes = slice.block_weight() + BLOCK_OVERHEAD_BYTES;
+        let _memory = self.account.take(bytes)?;
+        let block = Arc::new(HeldBlock { download: Pending::new(), bytes, part, _memory });
+        self.held[part as usize] += bytes;
+        self.blocks.insert(slice.block(), Arc::downgrade(&block));
+        self.missing.push(Missing { slice: slice.clone(), shard: Arc::clone(shard), block: Arc::clone(&block) });
+        Some(block)
+    }
+
+    /// Starts to download the blocks that [`Self::hold`] has added.
+    pub(super) fn download(&mut self, changed: &Arc<Notify>, decoders: &Arc<Semaphore>) {
+        self.account.return_credit();
+        let mut missing = std::mem::take(&mut self.missing);
+        missing.sort_by_key(|missing| missing.slice.block());
+        let mut bytes = 0;
+        let continues = |previous: &Missing, next: &Missing| {
+            bytes += previous.block.bytes;
+            let fits = bytes + next.block.bytes <= MAX_REQUEST_BYTES;
+            let continues = fits && previous.slice.block().is_followed_by(next.slice.block());
+            bytes = if continues { bytes } else { 0 };
+            continues
+        };
+        let mut runs: Vec<_> = missing.chunk_by(continues).collect();
+        runs.sort_by_key(|run| (run[0].block.part == Part::InOrder, run[0].slice.order()));
+        for run in runs {
+            let first = run[0].slice.clone();
+            let shard = Arc::clone(&run[0].shard);
+            let requests = Arc::clone(&self.requests);
+            let decoders = Arc::clone(decoders);
+            let downloads = Vec::from_iter(run.iter().map(|missing| &missing.block.download));
+            Pending::start(&downloads, changed, |promises| async move {
+                let _request = requests.acquire().await;
+                let blocks = Box::pin(shard.download(&first, promises.len(), &decoders)).await;
+                promises.into_iter().zip(blocks).for_each(|(promise, block)| promise.fulfil(block));
+            });
+        }
+    }
+}

@@ -1,0 +1,118 @@
+"""An S3 server in memory, which delays, counts and pauses the reads of segments."""
+
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from email.utils import formatdate
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import Self
+from urllib.parse import parse_qsl, unquote, urlsplit
+
+BUCKET = "/bucket/"
+LATENCY_SECONDS = 0.025
+
+
+class Store(ThreadingHTTPServer):
+    """It serves for the duration of a `with` block."""
+
+    request_queue_size = 512
+
+    def __init__(self) -> None:
+        super().__init__(("127.0.0.1", 0), Handler)
+        self.url = f"s3:/{BUCKET}archive?endpoint=http://127.0.0.1:{self.server_port}&path_style=true&allow_http=true"
+        self.objects: dict[str, bytes] = {}
+        # The size of each response with a part of a segment.
+        self.reads: list[int] = []
+        self.running = threading.Event()
+        self.running.set()
+
+    def __enter__(self) -> Self:
+        threading.Thread(target=self.serve_forever, args=[0.05], daemon=True).start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.shutdown()
+        self.socket.close()
+
+    def segments(self) -> dict[str, bytes]:
+        return {key: value for key, value in self.objects.copy().items() if "/segments/" in key}
+
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        self.running.clear()
+        try:
+            yield
+        finally:
+            self.running.set()
+
+
+class Handler(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True
+    server: Store
+
+    def handle(self) -> None:
+        # Nodes cancel requests, and are killed.
+        with suppress(ConnectionError):
+            super().handle()
+
+    def log_message(self, *_: object) -> None:
+        pass
+
+    @property
+    def key(self) -> str:
+        return unquote(urlsplit(self.path).path)[len(BUCKET) :]
+
+    def do_PUT(self) -> None:
+        length = int(self.headers["Content-Length"])
+        if len(body := self.rfile.read(length)) == length:
+            is_new = self.key not in self.server.objects and self.server.objects.setdefault(self.key, body) is body
+            self.reply(200 if is_new else 412)
+
+    def do_DELETE(self) -> None:
+        self.server.objects.pop(self.key, None)
+        self.reply(204)
+
+    def do_HEAD(self) -> None:
+        self.do_GET()
+
+    def do_GET(self) -> None:
+        if not self.key:
+            self.reply(200, self.listing(dict(parse_qsl(urlsplit(self.path).query))))
+        elif (body := self.server.objects.get(self.key)) is None:
+            self.reply(404)
+        elif wanted := self.headers["Range"]:
+            self.reply_with_range(body, *wanted.removeprefix("bytes=").split("-"))
+        else:
+            self.reply(200, body)
+
+    def reply_with_range(self, body: bytes, first: str, last: str) -> None:
+        selected = slice(int(first), int(last) + 1 if last else None) if first else slice(-int(last), None)
+        start, end, _ = selected.indices(len(body))
+        if "/segments/" in self.key:
+            self.server.reads.append(end - start)
+            time.sleep(LATENCY_SECONDS)
+            self.server.running.wait()
+        self.reply(206, body[selected], {"Content-Range": f"bytes {start}-{end - 1}/{len(body)}"})
+
+    def listing(self, query: dict[str, str]) -> bytes:
+        prefix, files, folders = query.get("prefix", ""), [], {}
+        for key, body in sorted(self.server.objects.copy().items()):
+            if not key.startswith(prefix) or key <= query.get("start-after", ""):
+                continue
+            if "delimiter" in query and (end := key.find("/", len(prefix))) >= 0:
+                folders[f"<CommonPrefixes><Prefix>{key[: end + 1]}</Prefix></CommonPrefixes>"] = None
+            else:
+                modified = time.strftime("<LastModified>%Y-%m-%dT%H:%M:%SZ</LastModified>", time.gmtime())
+                files.append(f"<Contents><Key>{key}</Key><Size>{len(body)}</Size>{modified}</Contents>")
+        return "".join(["<ListBucketResult>", *files, *folders, "</ListBucketResult>"]).encode()
+
+    def reply(self, status: int, body: bytes = b"", headers: dict[str, str] | None = None) -> None:
+        self.send_response(status)
+        common = {"Content-Length": str(len(body)), "ETag": '"constant"', "Last-Modified": formatdate(usegmt=True)}
+        for name, value in (common | (headers or {})).items():
+            self.send_header(name, value)
+        self.end_headers()
+        if self.command != "HEAD":
+            self.wfile.write(body)

@@ -1,0 +1,227 @@
+"""Fetches of records that are only in the archive, as after a restore. The store has 25 ms of latency."""
+
+import base64
+import random
+import struct
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+
+import codes
+import pytest
+from batches import batch, parse
+from cluster import Cluster
+from java_clients import JavaConsumer
+from librdkafka import GroupConsumer, new_producer
+from node import Node
+from processes import DEADLINE_SECONDS, wait_for, wait_until_equal
+from raw import RawClient, fetch_request, produce_request
+from store import Store
+from wire import Connection
+
+KIB, MIB = 1 << 10, 1 << 20
+NOISE = base64.b64encode(random.Random(1).randbytes(6 * MIB)).decode()
+
+
+@pytest.fixture
+def store():
+    with Store() as store:
+        yield store
+
+
+@contextmanager
+def node_on(store, tmp_path, settings=None):
+    with Node(tmp_path, {"archive.url": store.url, "archive.segment_age": "10m"} | (settings or {})) as node:
+        yield node
+
+
+def value(partition, offset, size):
+    """It names its position, and is hardly compressible."""
+    start = random.Random(partition << 32 | offset).randrange(len(NOISE) - size)
+    return f"{partition}:{offset}:{NOISE[start : start + size]}"
+
+
+def write(system, node, topics, rounds):
+    """`topics` has each topic's partition count, records per partition and round, and record size. A round ends the segments."""
+    with RawClient(system.kafka) as client:
+        for topic, (partitions, _, _) in topics.items():
+            client.create(topic, partitions)
+    with new_producer(system.kafka, {"enable.idempotence": True, "batch.size": 16384, "message.max.bytes": 8 * MIB}) as producer:
+        for number in range(rounds):
+            for topic, (partitions, records, size) in topics.items():
+                for offset in range(number * records, (number + 1) * records):
+                    for partition in range(partitions):
+                        producer.produce(topic, value(partition, offset, size), partition=partition)
+            assert producer.flush(DEADLINE_SECONDS) == 0
+            node.ctl("archive", "flush")
+
+
+def make_cold(node, store):
+    node.ctl("archive", "snapshot")
+    node.ctl("restore-point", "create", "all")
+    node.restore("all", "branch")
+    node.start()
+    store.reads.clear()
+
+
+def advance(offsets, response):
+    """Moves the offsets past the response's batches, which must follow on. Returns the partitions that had any."""
+    served = []
+    for partition in response.responses[0].partitions:
+        records, index, position = bytes(partition.records or b""), partition.partition_index, 0
+        while position < len(records):
+            base, length, last = struct.unpack_from(">qi11xi", records, position)
+            assert base <= offsets[index] <= base + last
+            assert f"{index}:{base}:".encode() in records[position : position + 100]
+            offsets[index], position = base + last + 1, position + 12 + length
+        served += [index] * bool(records)
+    return served
+
+
+def read_all(client, topic, offsets, end, **limits):
+    while unread := {index: offset for index, offset in offsets.items() if offset < end}:
+        assert advance(offsets, client.call(**fetch_request(topic, unread, **limits))), "a fetch has returned nothing"
+
+
+@pytest.mark.parametrize(("partitions", "records", "rounds"), [(100, 16, 3), (300, 1, 12)], ids=["wide", "thin"])
+def test_many_partitions_download_each_block_about_once(store, tmp_path, topic, partitions, records, rounds):
+    with node_on(store, tmp_path, {"archive.cache": "8MiB"}) as node:
+        write(node, node, {topic: (partitions, records, 10_000)}, rounds)
+        make_cold(node, store)
+        with RawClient(node.kafka) as client:
+            read_all(client, topic, dict.fromkeys(range(partitions), 0), records * rounds)
+        assert sum(store.reads) < 1.3 * sum(map(len, store.segments().values()))
+
+
+def test_one_small_fetch_downloads_little(store, tmp_path, topic):
+    with node_on(store, tmp_path) as node:
+        write(node, node, {topic: (100, 4, 100_000)}, 1)
+        make_cold(node, store)
+        with RawClient(node.kafka) as client:
+            offsets = dict.fromkeys(range(100), 0)
+            assert advance(offsets, client.call(**fetch_request(topic, offsets, max_bytes=1)))
+        assert sum(store.reads) < 5 * MIB
+
+
+def test_slow_partition_downloads_little_of_its_neighbours(store, tmp_path):
+    rounds = 6
+    with node_on(store, tmp_path, {"cluster.shards": 1}) as node:
+        write(node, node, {"before": (1, 40, 10_000), "slow": (1, 1, 1000), "after": (1, 40, 10_000)}, rounds)
+        make_cold(node, store)
+        with RawClient(node.kafka) as client:
+            read_all(client, "slow", {0: 0}, rounds)
+        assert len(store.reads) <= 2 * rounds
+        assert sum(store.reads) <= 192 * KIB * rounds
+
+
+def test_hanging_store_delays_no_local_records(store, tmp_path, topic):
+    with node_on(store, tmp_path) as node, ExitStack() as stack:
+        write(node, node, {topic: (2, 20, 10_000)}, 1)
+        make_cold(node, store)
+        client = stack.enter_context(RawClient(node.kafka))
+        client.produce(topic, batch([value(1, 20, 10)]), 1)
+        with store.paused():
+            waiting = [stack.enter_context(Connection(node.kafka)) for _ in range(40)]
+            for connection in waiting:
+                connection.send(**fetch_request(topic, {0: 0}), max_wait_ms=50_000, min_bytes=1)
+            wait_for("a request to the store", lambda: store.reads)
+            # Neither the other connections nor a cold partition in the same request hold it up.
+            offsets = {0: 0, 1: 20}
+            assert advance(offsets, client.call(**fetch_request(topic, offsets))) == [1]
+            client.connection.send(**fetch_request(topic, offsets), max_wait_ms=50_000, min_bytes=1)
+            node.append(f"{topic}~1", [value(1, 21, 10)])
+            assert advance(offsets, client.connection.receive()) == [1]
+            assert len(store.reads) == 1, "the connections should share their request"
+        for connection in waiting:
+            assert advance({0: 0}, connection.receive()) == [0]
+
+
+def test_connections_take_turns_with_little_memory(store, tmp_path, topic):
+    """The budget suffices for one connection, and a batch exceeds both the budget and the fetch limits."""
+    settings = {"archive.read_ahead": "2MiB", "archive.cache": "1MiB", "log.record_limit": "4MiB"}
+    with node_on(store, tmp_path, settings) as node, RawClient(node.kafka) as stopped:
+        write(node, node, {topic: (4, 100, 10_000), "large": (2, 1, 3 * MIB)}, 2)
+        make_cold(node, store)
+        assert stopped.fetch(topic, 0, partition_max_bytes=1).records
+
+        def read(number):
+            with RawClient(node.kafka) as client:
+                name, offsets, end = ("large", {0: 0, 1: 0}, 2) if number == 0 else (topic, {number % 4: 13 * number}, 200)
+                while unread := {index: offset for index, offset in offsets.items() if offset < end}:
+                    advance(offsets, client.call(**fetch_request(name, unread)))
+
+        with ThreadPoolExecutor(8) as pool:
+            list(pool.map(read, range(8), timeout=DEADLINE_SECONDS))
+
+
+def test_consumer_seeks_and_pauses(store, tmp_path, topic):
+    choices = random.Random(2)
+    with node_on(store, tmp_path, {"archive.read_ahead": "2MiB"}) as node, RawClient(node.kafka) as client:
+        write(node, node, {topic: (6, 30, 10_000)}, 4)
+        make_cold(node, store)
+        offsets = dict.fromkeys(range(6), 0)
+        for _ in range(40):
+            offsets[choices.randrange(6)] = choices.randrange(120)
+            wanted = {index: offsets[index] for index in choices.sample(range(6), 3) if offsets[index] < 120}
+            request = fetch_request(topic, wanted, partition_max_bytes=choices.choice([1, 50_000, MIB]))
+            assert not wanted or advance(offsets, client.call(**request))
+
+
+def test_corrupt_block_fails_only_its_partition_when_it_is_reached(store, tmp_path, topic):
+    with node_on(store, tmp_path, {"cluster.shards": 1}) as node, RawClient(node.kafka) as client:
+        write(node, node, {topic: (3, 30, 10_000)}, 2)
+        make_cold(node, store)
+        # The middle of a segment belongs to the second of three partitions.
+        key, intact = [item for item in store.segments().items() if len(item[1]) > 500_000][-1]
+        store.objects[key] = intact[: len(intact) // 2] + bytes(100) + intact[len(intact) // 2 + 100 :]
+        offsets, failed = dict.fromkeys(range(3), 0), set()
+        client.topics()
+        while unread := {index: offset for index, offset in offsets.items() if offset < 60 and index not in failed}:
+            try:
+                response = client.connection.call(**fetch_request(topic, unread))
+            except codes.Rejected as error:
+                response = error.response
+                failed |= {found.partition_index for found in response.responses[0].partitions if found.error_code}
+            advance(offsets, response)
+        assert sorted(offsets.values()) == [30, 60, 60]
+        store.objects[key] = intact
+        read_all(client, topic, offsets, 60)
+
+
+def test_real_consumers_catch_up_on_three_nodes_during_a_failover(store, tmp_path, topic, group):
+    partitions, settings = range(100), {"archive.url": store.url, "cluster.lease": "1s"}
+    with Cluster(tmp_path, settings) as cluster:
+        write(cluster, cluster.nodes[0], {topic: (len(partitions), 4, 10_000)}, 3)
+        cluster.nodes[0].ctl("restore-point", "create", "all")
+        cluster.nodes[0].restore("all", "branch", cluster.nodes[1:])
+        cluster.start()
+        store.reads.clear()
+        with RawClient(cluster.kafka) as client, ExitStack() as stack:
+            producer = client.new_producer()
+            for index in partitions:
+                client.produce(topic, batch([value(index, 12, 10_000)], producer=producer, sequence=0), index)
+            with store.paused():
+                librdkafka = stack.enter_context(GroupConsumer(cluster.kafka, group, topic))
+                java = stack.enter_context(JavaConsumer(tmp_path, cluster.kafka, topic))
+                wait_for("a request to the store", lambda: store.reads)
+                stack.enter_context(cluster.without(client.leader(topic)))
+            for index in partitions:
+                expected = [(offset, value(index, offset, 10_000)) for offset in range(13)]
+                wait_until_equal(lambda index=index: java.records(index), expected)
+                wait_until_equal(lambda index=index: list(dict(librdkafka.records(index)).items()), expected)
+
+
+def test_oversized_batches_of_both_tiers_get_their_turn(store, tmp_path, topic):
+    with node_on(store, tmp_path) as node, RawClient(node.kafka) as client:
+        write(node, node, {topic: (2, 4, 20_000)}, 1)
+        make_cold(node, store)
+        client.call(**produce_request(topic, {1: batch([value(1, 4, 20_000)])}))
+        offsets = {0: 0}
+
+        def has_caught_up():
+            # The local partition always has a batch, and only one batch fits.
+            response = client.call(**fetch_request(topic, {1: 4} | offsets, max_bytes=1))
+            [found] = [found for partition in response.responses[0].partitions for found in parse(partition.records or b"")]
+            offsets[0] += found.base_offset < 4
+            return offsets[0] == 4
+
+        wait_for("the cold partition", has_caught_up)
