@@ -9,6 +9,7 @@ import pytest
 from batches import batch
 from node import Node
 from processes import wait_until_equal
+from raw import RawClient, produce_request
 from wire import Connection
 
 MIB = 1 << 20
@@ -34,6 +35,7 @@ MALFORMED = {
     "negative-size": struct.pack(">ihh", -1, METADATA, 1),
     "largest-size": MAX_INT + bytes(100),
     "oversized": frame(METADATA, 1, bytes(11 * MIB)),
+    "oversized-produce": struct.pack(">ihh", 100 * MIB + 1, PRODUCE, 3),
     "http": b"GET / HTTP/1.1\r\n\r\n",
     "unknown-api": frame(999, 0, b""),
     "unknown-version": frame(METADATA, 99, bytes(8)),
@@ -88,6 +90,26 @@ def test_stalled_frames_are_closed_within_the_memory_budget(node):
     with ThreadPoolExecutor(len(parts)) as pool:
         list(pool.map(lambda part: send_until_closed(node, part), parts))
     assert node.peak_memory() - before < 320 * MIB
+
+
+def test_widest_produce_requests_are_served_within_the_memory_budget(tmp_path, topic):
+    """franz-go and Sarama fill a request with up to 100 MiB."""
+    partitions, clients = 100, 5
+    request = produce_request(topic, dict.fromkeys(range(partitions), batch(["x" * 1_000_000])))
+
+    def produce(_):
+        with Connection(node.kafka) as connection:
+            connection.call("Metadata", 12, topics=[])
+            [response] = connection.call(**request).responses
+            return [found.base_offset for found in response.partition_responses]
+
+    with Node(tmp_path, {"archive.url": None, "log.byte_budget": "32MiB"}) as node, RawClient(node.kafka) as client:
+        client.create(topic, partitions)
+        before = node.peak_memory()
+        with ThreadPoolExecutor(clients) as pool:
+            offsets = list(pool.map(produce, range(clients)))
+        assert {tuple(sorted(found)) for found in zip(*offsets, strict=True)} == {tuple(range(clients))}
+        assert node.peak_memory() - before < 450 * MIB
 
 
 def test_reason_for_closing_is_logged_once(tmp_path):

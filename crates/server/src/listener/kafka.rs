@@ -14,6 +14,7 @@ use duramen_node::kafka::Listener;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use self::frames::{FrameBudgets, WIDE_FRAME_BYTES};
 use super::accept::{Accepted, Acceptor, ConnectionError};
 use super::request_body::ReceiveBudget;
 use crate::edge::Edge;
@@ -21,6 +22,11 @@ use crate::kafka::ProtocolError;
 
 /// The total memory of large requests that are being handled. The largest request takes nearly all of it.
 const DECODE_BUDGET_BYTES: usize = 256 << 20;
+/// An ordinary frame may exceed `log.batch_limit` by this much, so that a batch just above the limit gets an error code.
+const FRAME_OVERHEAD_BYTES: usize = 1 << 20;
+/// The total memory of wide frames, and how long one waits for it. Clients give up sooner.
+const WIDE_BUDGET_BYTES: usize = 2 * WIDE_FRAME_BYTES;
+const WIDE_BUDGET_TIMEOUT: Duration = Duration::from_secs(60);
 /// Within this time, each reason for closing a connection is logged once, up to a number of reasons. Clients reconnect very often.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 const MAX_WARNINGS: usize = 20;
@@ -28,7 +34,7 @@ const MAX_WARNINGS: usize = 20;
 /// The state that the Kafka ports of a node share.
 pub(super) struct KafkaPorts {
     edge: Arc<Edge>,
-    receive_budget: ReceiveBudget,
+    frame_budgets: FrameBudgets,
     decode_budget: ReceiveBudget,
     warned: Mutex<BTreeMap<String, Instant>>,
 }
@@ -40,7 +46,13 @@ impl KafkaPorts {
             edge.config.listen.header_timeout,
             Arc::clone(&edge.metrics),
         );
-        Arc::new(Self { edge, receive_budget, decode_budget, warned: Mutex::default() })
+        let batch_limit = usize::try_from(edge.config.log.batch_limit.as_u64()).unwrap_or(usize::MAX);
+        let frame_budgets = FrameBudgets {
+            max_ordinary_bytes: batch_limit.saturating_add(FRAME_OVERHEAD_BYTES),
+            ordinary: receive_budget,
+            wide: ReceiveBudget::new(WIDE_BUDGET_BYTES, WIDE_BUDGET_TIMEOUT, Arc::clone(&edge.metrics)),
+        };
+        Arc::new(Self { edge, frame_budgets, decode_budget, warned: Mutex::default() })
     }
 
     /// Serves one port. Without an `advertised` address, each connection advertises the address that it has reached.

@@ -24,8 +24,6 @@ use crate::listener::connections::{Activity, OpenCall};
 
 /// The maximum number of unanswered Produce requests. Idempotent producers send at most five.
 const MAX_IN_FLIGHT: u32 = 64;
-/// A frame may exceed `log.batch_limit` by this much, so that a batch just above the limit gets an error code.
-const FRAME_OVERHEAD_BYTES: usize = 1 << 20;
 /// How long a client may leave a response unread if no other client needs its memory. Consumers don't read while they process records.
 const MAX_WRITE_STALL: Duration = Duration::from_secs(600);
 const WRITE_BUFFER_BYTES: usize = 4 << 10;
@@ -38,6 +36,8 @@ struct InFlight {
     response: Pending,
     call: OpenCall,
     memory: Option<OwnedSemaphorePermit>,
+    /// The reservation of a wide frame, which any one of its pending batches keeps in memory.
+    wide_frame: Option<OwnedSemaphorePermit>,
     _turn: OwnedSemaphorePermit,
 }
 
@@ -57,11 +57,7 @@ pub(super) async fn serve(
         .into());
     }
     let (input, output) = tokio::io::split(stream);
-    let max_bytes = usize::try_from(config.log.batch_limit.as_u64())
-        .unwrap_or(usize::MAX)
-        .saturating_add(FRAME_OVERHEAD_BYTES);
-    let mut reader =
-        FrameReader::new(input, ports.receive_budget.clone(), config.listen.header_timeout, max_bytes);
+    let mut reader = FrameReader::new(input, ports.frame_budgets.clone(), config.listen.header_timeout);
     let mut writer = BufWriter::with_capacity(WRITE_BUFFER_BYTES, output);
     let authenticate = Box::pin(authenticate(
         Handshake::new(&ports.edge, client, lacks_tls, listener),
@@ -165,6 +161,7 @@ impl Requests<'_> {
             _ => None,
         };
         received.take_if(|_| key != ApiKey::Produce);
+        let wide_frame = received.take_if(|_| prefix.is_wide);
         let handle = kafka::handle(self.session, &self.ports.edge, request);
         let response = match key {
             ApiKey::Fetch | ApiKey::JoinGroup | ApiKey::SyncGroup => {
@@ -172,7 +169,7 @@ impl Requests<'_> {
             }
             _ => Some(handle.await),
         };
-        Ok(response.transpose()?.map(|response| InFlight { response, call, memory, _turn: turn }))
+        Ok(response.transpose()?.map(|response| InFlight { response, call, memory, wide_frame, _turn: turn }))
     }
 }
 
@@ -185,6 +182,7 @@ async fn send_responses(
 ) -> Result<(), ProtocolError> {
     while let Some(mut request) = flush_unless_ready(&mut writer, admitted.recv()).await? {
         let response = flush_unless_ready(&mut writer, &mut request.response).await??;
+        drop(request.wide_frame.take());
         let mut parts: Vec<_> =
             response.parts.iter().filter(|part| !part.is_empty()).map(|part| IoSlice::new(part)).collect();
         let mut rest = &mut parts[..];

@@ -4,6 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use bytes::{BufMut as _, Bytes};
+use kafka_protocol::messages::ApiKey;
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, BufReader};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -14,25 +15,38 @@ use crate::listener::request_body::{MIN_BYTES_PER_SECOND, ReceiveBudget};
 /// The size of a frame that needs no share of the receive budget. It is also the limit before the authentication.
 pub(super) const SMALL_FRAME_BYTES: usize = 64 << 10;
 
+/// The size of the largest Produce request, which is Kafka's default for `socket.request.max.bytes`.
+pub(super) const WIDE_FRAME_BYTES: usize = 100 << 20;
+
+/// The memory for the frames of all connections.
+#[derive(Debug, Clone)]
+pub(super) struct FrameBudgets {
+    /// The size up to which a frame uses `ordinary`. Only a Produce request may be larger.
+    pub(super) max_ordinary_bytes: usize,
+    pub(super) ordinary: ReceiveBudget,
+    /// Larger frames take long to arrive, and would meanwhile block the requests of all ports if they used `ordinary`.
+    pub(super) wide: ReceiveBudget,
+}
+
 /// The beginning of a frame.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Prefix {
     size: usize,
     /// In a request, these are the API and its version.
     pub(super) start: [u8; 4],
+    pub(super) is_wide: bool,
 }
 
 pub(super) struct FrameReader<R> {
     input: BufReader<R>,
-    budget: ReceiveBudget,
+    budgets: FrameBudgets,
     /// The longest pause within a frame.
     grace: Duration,
-    max_bytes: usize,
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
-    pub(super) fn new(input: R, budget: ReceiveBudget, grace: Duration, max_bytes: usize) -> Self {
-        Self { input: BufReader::new(input), budget, grace, max_bytes }
+    pub(super) fn new(input: R, budgets: FrameBudgets, grace: Duration) -> Self {
+        Self { input: BufReader::new(input), budgets, grace }
     }
 
     /// Waits for the next frame for any length of time. Returns `None` if the client has closed the connection.
@@ -43,12 +57,17 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
         let read = async {
             let size = self.input.read_i32().await?;
-            let limit = self.max_bytes;
-            let size = usize::try_from(size)
-                .ok()
-                .filter(|size| (4..=limit).contains(size))
-                .ok_or(ProtocolError::FrameSize { size, limit })?;
-            Ok(Some(Prefix { size, start: self.input.read_u32().await?.to_be_bytes() }))
+            let ordinary = self.budgets.max_ordinary_bytes;
+            let widest = ordinary.max(WIDE_FRAME_BYTES);
+            let within = |limit: usize| {
+                let valid = usize::try_from(size).ok().filter(|size| (4..=limit).contains(size));
+                valid.ok_or(ProtocolError::FrameSize { size, limit })
+            };
+            within(widest)?;
+            let start = self.input.read_u32().await?.to_be_bytes();
+            let is_produce = start.starts_with(&(ApiKey::Produce as i16).to_be_bytes());
+            let size = within(if is_produce { widest } else { ordinary })?;
+            Ok(Some(Prefix { size, start, is_wide: size > ordinary }))
         };
         timeout(self.grace, read).await.map_err(|_| ProtocolError::TooSlow)?
     }
@@ -70,7 +89,8 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         let mut reservation = None;
         self.fill(&mut frame, prefix.size.min(SMALL_FRAME_BYTES)).await?;
         if prefix.size > SMALL_FRAME_BYTES {
-            reservation = Some(self.budget.reserve(prefix.size).await.ok_or(ProtocolError::OverBudget)?);
+            let budget = if prefix.is_wide { &self.budgets.wide } else { &self.budgets.ordinary };
+            reservation = Some(budget.reserve(prefix.size).await.ok_or(ProtocolError::OverBudget)?);
             self.fill(&mut frame, prefix.size).await?;
         }
         Ok((frame.into(), reservation))
