@@ -2,8 +2,9 @@
 
 import re
 import struct
+import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 
 import pytest
 from batches import batch
@@ -110,6 +111,27 @@ def test_widest_produce_requests_are_served_within_the_memory_budget(tmp_path, t
             offsets = list(pool.map(produce, range(clients)))
         assert {tuple(sorted(found)) for found in zip(*offsets, strict=True)} == {tuple(range(clients))}
         assert node.peak_memory() - before < 450 * MIB
+
+
+def test_quiet_connection_outlasts_the_header_timeout(node):
+    """Sarama's admin client connects at once, and may send its first request much later."""
+    with Connection(node.kafka) as quiet:
+        for _ in range(2):
+            # The node closes this one when the timeout has passed.
+            send_until_closed(node, b"\0")
+        quiet.call("Metadata", 12, topics=[])
+
+
+def test_quiet_connections_make_room_before_used_ones(tmp_path):
+    with Node(tmp_path, {"listen.connections": 8}) as node, Connection(node.kafka) as used, ExitStack() as stack:
+        used.call("Metadata", 12, topics=[])
+        quiet = [stack.enter_context(Connection(node.kafka)) for _ in range(7)]
+        # A connection counts as idle after a second.
+        time.sleep(2)
+        with Connection(node.kafka) as newcomer:
+            newcomer.call("Metadata", 12, topics=[])
+        used.call("Metadata", 12, topics=[])
+        quiet[0].wait_until_closed()
 
 
 def test_reason_for_closing_is_logged_once(tmp_path):

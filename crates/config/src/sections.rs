@@ -108,14 +108,15 @@ section! {
         /// Comma-separated host names under which browsers may use the node over plain HTTP, in addition to IP addresses and `localhost`.
         /// Other names are [open to DNS rebinding](../../SECURITY.md#requests-from-browsers).
         browser_hosts: Option<String> = None;
-        /// The maximum number of open connections on each port. When another connection arrives, the node closes the most idle connection
-        /// of the host that has the most connections.
+        /// The maximum number of open connections on each port. When another connection arrives, the node closes an idle connection that
+        /// has never made a request, or else the most idle connection of the host that has the most connections.
         connections: usize = 4096, in 1 => 1_000_000;
         /// The maximum number of open requests on the client port, including tailing reads and append sessions. Further requests are
         /// rejected with `rate_limited`.
         calls: usize = 100_000, in 1 => 100_000_000;
         /// How long a client may take to send a request's headers before its connection is closed. A request body or gRPC message is
-        /// rejected if it stalls, or arrives at less than 64 KiB/s, for longer than this.
+        /// rejected if it stalls, or arrives at less than 64 KiB/s, for longer than this. On a Kafka port, the time begins with the first
+        /// byte, which may take 10 minutes.
         header_timeout: Duration = 10 * SECOND, in SECOND => 600 * SECOND;
         /// The maximum size of a request's headers. A request with larger headers is rejected.
         header_limit: ByteSize = ByteSize::kib(32), in ByteSize::kib(8) => ByteSize::mib(1);

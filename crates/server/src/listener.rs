@@ -156,6 +156,7 @@ impl Listeners {
             let acceptor = |listener, metrics, limits, stop: &CancellationToken| Acceptor {
                 listener,
                 limits,
+                quiet_timeout: None,
                 certificate: self.certificate.clone(),
                 metrics,
                 stop: stop.clone(),

@@ -32,6 +32,8 @@ pub(super) type ConnectionError = Box<dyn std::error::Error + Send + Sync>;
 pub(super) struct Acceptor {
     pub(super) listener: TcpListener,
     pub(super) limits: Listen,
+    /// How long a new connection may send nothing. `None` if that time counts towards `listen.header_timeout`.
+    pub(super) quiet_timeout: Option<Duration>,
     pub(super) certificate: Option<Arc<Certificate>>,
     pub(super) metrics: ConnectionMetrics,
     /// Stops accepting, and tells each connection to close after its requests in flight.
@@ -59,9 +61,9 @@ impl Acceptor {
         P: Fn(Accepted) -> F + Send + Sync + 'static,
         F: Future<Output = Result<(), ConnectionError>> + Send,
     {
-        let Self { listener, limits, certificate, metrics, stop, span } = self;
+        let Self { listener, limits, quiet_timeout, certificate, metrics, stop, span } = self;
         let mut table = ConnectionTable::new(limits.connections, limits.header_timeout);
-        let shared = Arc::new((Handshake { limits, certificate, stop: stop.clone() }, protocol));
+        let shared = Arc::new((Handshake { limits, quiet_timeout, certificate, stop: stop.clone() }, protocol));
         let mut connections = JoinSet::new();
         loop {
             while connections.try_join_next().is_some() {}
@@ -113,6 +115,7 @@ impl Acceptor {
 /// Prepares a port's connections for their protocol.
 struct Handshake {
     limits: Listen,
+    quiet_timeout: Option<Duration>,
     certificate: Option<Arc<Certificate>>,
     stop: CancellationToken,
 }
@@ -125,7 +128,7 @@ impl Handshake {
         client: SocketAddr,
         activity: Arc<Activity>,
     ) -> Result<Option<Accepted>, ConnectionError> {
-        let Self { limits, certificate, stop } = self;
+        let Self { limits, quiet_timeout, certificate, stop } = self;
         stream.set_nodelay(true)?;
         // With TCP keepalive the kernel detects a dead peer on an idle connection, which HTTP/1 can't do by itself.
         SockRef::from(&stream).set_tcp_keepalive(
@@ -135,6 +138,11 @@ impl Handshake {
         #[cfg(target_os = "linux")]
         SockRef::from(&stream).set_tcp_notsent_lowat(MAX_UNSENT_BYTES)?;
 
+        if let Some(timeout) = *quiet_timeout
+            && before_deadline(stop, Instant::now() + timeout, stream.peek(&mut [0])).await?.is_none()
+        {
+            return Ok(None);
+        }
         let deadline = Instant::now() + limits.header_timeout;
         let secure = async {
             let mut byte = [0];

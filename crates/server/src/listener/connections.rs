@@ -1,8 +1,10 @@
 //! Tracks the open connections of a port. When the port is full, the most idle connection of the host with the most connections is evicted.
+//! Idle connections that have never made a call go first, because they may not even be authenticated.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -30,6 +32,7 @@ pub(super) struct ConnectionTable {
 pub(super) struct Activity {
     /// The number of open calls, and the last time that one made progress.
     state: Mutex<(usize, Instant)>,
+    was_used: AtomicBool,
     evicted: Notify,
 }
 
@@ -72,7 +75,7 @@ impl ConnectionTable {
         };
         self.next += 1;
         self.full_since = None;
-        let activity = Arc::new(Activity { state: Mutex::new((0, Instant::now())), evicted: Notify::new() });
+        let activity = Arc::new(Activity { state: Mutex::new((0, Instant::now())), was_used: AtomicBool::new(false), evicted: Notify::new() });
         self.hosts.lock().entry(host).or_default().insert(self.next, Arc::clone(&activity));
         Some(ConnectionSlot {
             activity,
@@ -93,7 +96,8 @@ impl ConnectionTable {
         let spare = all.filter_map(|(count, activity)| {
             let (calls, last) = *activity.state.lock();
             let is_idle = now - last >= if calls == 0 { IDLE_THRESHOLD } else { self.stalled };
-            (is_idle || count > fair).then_some(((is_idle, count, calls == 0, now - last), activity))
+            let is_unused = is_idle && !activity.was_used.load(Ordering::Relaxed);
+            (is_idle || count > fair).then_some(((is_unused, is_idle, count, calls == 0, now - last), activity))
         });
         spare.max_by_key(|(rank, _)| *rank).inspect(|(_, activity)| activity.evicted.notify_one()).is_some()
     }
@@ -121,6 +125,7 @@ impl Drop for ConnectionSlot {
 impl Activity {
     pub(super) fn begin(self: Arc<Self>) -> OpenCall {
         self.state.lock().0 += 1;
+        self.was_used.store(true, Ordering::Relaxed);
         let busy = OpenCall(self);
         busy.record_progress();
         busy

@@ -20,6 +20,8 @@ use super::request_body::ReceiveBudget;
 use crate::edge::Edge;
 use crate::kafka::ProtocolError;
 
+/// Kafka's default for `connections.max.idle.ms`. Some clients connect long before their first request, and never reconnect.
+const QUIET_TIMEOUT: Duration = Duration::from_secs(600);
 /// The total memory of large requests that are being handled. The largest request takes nearly all of it.
 const DECODE_BUDGET_BYTES: usize = 256 << 20;
 /// An ordinary frame may exceed `log.batch_limit` by this much, so that a batch just above the limit gets an error code.
@@ -62,7 +64,7 @@ impl KafkaPorts {
         is_external: bool,
         advertised: Option<String>,
     ) {
-        acceptor
+        Acceptor { quiet_timeout: Some(QUIET_TIMEOUT), ..acceptor }
             .run(move |accepted| {
                 Arc::clone(&self).serve_connection(accepted, is_external, advertised.clone())
             })

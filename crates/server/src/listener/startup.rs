@@ -63,6 +63,7 @@ impl Listeners {
                 unwritten: UnwrittenBytes::default(),
             };
             let acceptor = Acceptor {
+                quiet_timeout: None,
                 listener: TcpListener::from_std(socket.into())?,
                 limits,
                 certificate: self.certificate.clone(),

@@ -31,6 +31,7 @@ async fn start(limits: Listen, http: Router) -> Running {
         unwritten: UnwrittenBytes::default(),
     };
     let acceptor = Acceptor {
+        quiet_timeout: None,
         listener,
         metrics: metrics.connections(Port::Clients).clone(),
         limits,
