@@ -1,5 +1,7 @@
 """Idempotence, validation and compression of produced batches."""
 
+from urllib.request import Request, urlopen
+
 import codes
 import pytest
 from batches import batch, numbered, parse, without_max_timestamp
@@ -7,6 +9,7 @@ from codes import rejected
 from confluent_kafka import KafkaException
 from java_clients import JavaConsumer
 from librdkafka import deliver, new_producer
+from node import CLIENT_PORT
 from processes import DEADLINE_SECONDS, wait_until_equal
 from raw import produce_request
 from wire import Connection
@@ -54,6 +57,24 @@ def test_unknown_producer_starts_at_any_sequence(client, topic):
     with rejected(codes.OUT_OF_ORDER_SEQUENCE_NUMBER):
         client.produce(topic, batch(["gap"], producer=producer, sequence=19))
     assert client.produce(topic, batch(["b"], producer=producer, sequence=18)) == 1
+
+
+def test_producer_keeps_its_id_from_another_cluster(client, topic):
+    client.create(topic)
+    for offset, producer in enumerate([0, 4000, 2**62]):
+        moved = batch(["moved"], producer=producer, sequence=17)
+        assert client.produce(topic, moved) == offset
+        assert client.produce(topic, moved) == offset, "a retry should be recognised"
+    assert [found.producer_id for found in parse(client.fetch(topic, 0).records)] == [0, 4000, 2**62]
+
+
+def test_foreign_id_is_not_taken_for_a_native_one(node, client, topic):
+    """Release 0.2.0 has issued small ids, which native producers may still use."""
+    client.create(topic)
+    url = f"http://{node.host}:{CLIENT_PORT}/v1/tenants/default/streams/{topic}/records?producer=1:0:0"
+    urlopen(Request(url, b"native", {"Content-Type": "text/plain"}), timeout=DEADLINE_SECONDS).close()
+    client.produce(topic, batch(["moved"], producer=1, sequence=0))
+    assert client.values(topic) == ["native", "moved"]
 
 
 def test_forgotten_producer_continues(node, client, topic):

@@ -278,7 +278,7 @@ impl Appends {
     }
 
     /// Rejects an id that can't have been issued. If it were issued later, its owner's first batch would count as a duplicate.
-    pub(crate) async fn check_producer(&self, stream: &StreamRef, id: ProducerId) -> Result<()> {
+    async fn check_producer(&self, stream: &StreamRef, id: ProducerId) -> Result<()> {
         let meta = self.local.shards.meta();
         let is_known = || producer_id::is_accepted(id, meta.view.progress().end);
         if is_known() {

@@ -6,6 +6,7 @@
 //! | range | id |
 //! | --- | --- |
 //! | below the end of shard 0 | the index of the allocating entry |
+//! | 2⁴⁷..2⁴⁸ | never issued; it stands for an id from another Kafka cluster |
 //! | 2⁴⁸..2⁵² | the hybrid time of the allocating entry, in microseconds |
 //! | 2⁵²..2⁵³ | random |
 //!
@@ -16,6 +17,7 @@ use std::time::Duration;
 
 use duramen_types::{HybridTime, Index, ProducerId};
 
+const FOREIGN_IDS_START: u64 = 1 << 47;
 /// The years 1978 to 2112.
 const TIME_IDS: Range<u64> = 1 << 48..1 << 52;
 const RANDOM_IDS: Range<u64> = 1 << 52..1 << 53;
@@ -59,6 +61,11 @@ impl Allocation {
 /// Whether `id` can have been issued, in this history or in one that a restore rolled back, and won't be issued again.
 pub(crate) fn is_accepted(id: ProducerId, meta_end: Index) -> bool {
     id.get() < meta_end.get() || (TIME_IDS.start..RANDOM_IDS.end).contains(&id.get())
+}
+
+/// The id under which a stream tracks a Kafka producer. Kafka counts ids from 0, so one from another cluster could equal an index.
+pub(crate) const fn of_kafka_producer(id: ProducerId) -> ProducerId {
+    if id.get() < FOREIGN_IDS_START { ProducerId::new(FOREIGN_IDS_START + id.get()) } else { id }
 }
 
 #[cfg(test)]

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use duramen_api::{Code, Error, StreamRef, invalid_batch};
 use duramen_types::batch::{self, Batch, Codec, Limits, TimestampType};
-use duramen_types::{Acknowledgement, BatchHeader, Offset, StreamConfig, TimestampPolicy};
+use duramen_types::{Acknowledgement, BatchHeader, Offset, Producer, StreamConfig, TimestampPolicy};
 use futures::future::{BoxFuture, join_all, ready};
 use tokio::sync::Semaphore;
 
 use super::sequence_gate::SequenceGate;
 use super::{ErrorCode, KafkaError, KafkaResult};
 use crate::append::Appends;
+use crate::catalog::producer_id;
 use crate::errors::restoring;
 use crate::topics::lookup::{Directory, Items, Located, Lookup, Partition};
 use crate::topics::past::View;
@@ -142,10 +143,6 @@ impl Producing {
         let new_producer = batch.producer().filter(|_| !rules.knows_producer);
         if let Some(producer) = new_producer {
             gate.check(&stream.name, producer)?;
-            self.appends
-                .check_producer(stream, producer.id)
-                .await
-                .map_err(|error| recode_invalid(error, ErrorCode::UnknownProducerId))?;
         }
         let batch = self.validate(stream, batch, &rules).await?;
         let batch = match rules.config.timestamps.unwrap_or(defaults.timestamps) {
@@ -159,8 +156,11 @@ impl Producing {
             _ => Acknowledgement::Quorum,
         };
         // Only a batch that has passed the gate gets the flag. If the partition forgets a known producer, its pipelined batches fail.
-        let header =
-            BatchHeader { any_sequence: new_producer.is_some(), ..BatchHeader::of(found.id, &batch) };
+        let header = BatchHeader {
+            producer: tracked_producer(&batch),
+            any_sequence: new_producer.is_some(),
+            ..BatchHeader::of(found.id, &batch)
+        };
         let pending = self.appends.append_validated(stream.clone(), found.shard, header, batch, level).await;
         let pending = pending.map_err(|error| recode_invalid(error, ErrorCode::PolicyViolation))?;
         let first = found.first;
@@ -187,7 +187,7 @@ impl Producing {
         limits.max_batch_bytes = limits.max_batch_bytes.min(topic_limit.unwrap_or(usize::MAX));
         let now = state.time().max(self.directory.local.wall_time());
         let knows_producer =
-            batch.producer().is_some_and(|producer| stream.producer(now, producer.id).is_some());
+            tracked_producer(batch).is_some_and(|producer| stream.producer(now, producer.id).is_some());
         Ok(Rules {
             config: stream.config.clone(),
             limits,
@@ -228,6 +228,11 @@ impl Producing {
         tokio::task::consume_budget().await;
         validated.map_err(|error| rejected_batch(stream, &error))
     }
+}
+
+/// Any id is accepted, because a running producer keeps its id when it is moved here from another cluster (ADR 5).
+fn tracked_producer(batch: &Batch) -> Option<Producer> {
+    batch.producer().map(|producer| Producer { id: producer_id::of_kafka_producer(producer.id), ..producer })
 }
 
 fn rejected_batch(stream: &StreamRef, error: &batch::Error) -> KafkaError {
