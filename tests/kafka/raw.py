@@ -75,10 +75,10 @@ class RawClient:
         self.offset(topic, LATEST, partition)
         return self.addresses[0]
 
-    def create(self, topic: str, partitions: int = 1, settings: dict[str, str] | None = None) -> None:
+    def create(self, topic: str, partitions: int = 1, settings: dict[str, str] | None = None, replicas: int = -1) -> None:
         """Returns when every partition has a leader."""
         configs = [{"name": name, "value": value} for name, value in (settings or {}).items()]
-        new, retries = {"name": topic, "num_partitions": partitions, "replication_factor": -1, "configs": configs}, self.retries
+        new, retries = {"name": topic, "num_partitions": partitions, "replication_factor": replicas, "configs": configs}, self.retries
         try:
             self.call("CreateTopics", 7, topics=[new], timeout_ms=TIMEOUT_MS)
         except codes.Rejected as error:

@@ -16,7 +16,7 @@ from librdkafka import GroupConsumer, share
 from member import StaticMember
 from node import CLIENT_PORT, EXTERNAL_PORT
 from processes import wait_for, wait_until_equal
-from raw import RawClient, produce_request
+from raw import TOPIC_RESOURCE, RawClient, produce_request
 
 REQUESTED_KILLS = os.environ.get("DURAMEN_KAFKA_KILLS")
 KILLS = int(REQUESTED_KILLS or 3)
@@ -35,6 +35,27 @@ def cluster(tmp_path_factory):
 def client(cluster):
     with RawClient(cluster.kafka) as client:
         yield client
+
+
+@pytest.mark.parametrize(("requested", "listed"), [(1, 1), (2, 2), (5, 3), (-1, 3)])
+def test_topic_lists_the_replicas_that_it_asked_for(cluster, client, topic, requested, listed):
+    """Terraform's Kafka provider replaces a topic whose replication factor or settings have drifted."""
+
+    def check():
+        for partition in client.describe(topic).partitions:
+            assert (len(partition.replica_nodes), partition.replica_nodes[0]) == (listed, partition.leader_id)
+            assert set(partition.isr_nodes) <= set(partition.replica_nodes)
+        assert "replication.factor" not in client.settings(topic)
+
+    client.create(topic, 5, replicas=requested)
+    check()
+    client.call("AlterConfigs", 2, resources=[{"resource_type": TOPIC_RESOURCE, "resource_name": topic, "configs": []}])
+    client.configure(topic, {"replication.factor": None})
+    client.grow(topic, 7)
+    check()
+    client.delete(topic)
+    cluster.nodes[0].ctl("stream", "restore", topic)
+    check()
 
 
 def test_each_listener_advertises_its_own_addresses(cluster):

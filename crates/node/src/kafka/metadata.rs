@@ -6,11 +6,13 @@ use std::time::Duration;
 use duramen_api::StreamRef;
 use duramen_replication::peers::ReplicaId;
 use duramen_replication::shard::Shard;
+use duramen_state::ShardState;
 use duramen_types::{ClusterId, ShardId};
 use uuid::Uuid;
 
 use super::{ErrorCode, KafkaResult};
-use crate::topics::admin;
+use crate::query::StreamQuery;
+use crate::topics::{admin, settings};
 use crate::topics::lookup::{Directory, Lookup, OFFSETS_TOPIC, Partition};
 
 /// How long a metadata request waits for a shard. After that it reports what this node's replica has.
@@ -59,6 +61,30 @@ pub struct PartitionMetadata {
     pub replicas: Vec<i32>,
     /// The replicas that this node has heard from recently.
     pub online: Vec<i32>,
+}
+
+impl PartitionMetadata {
+    /// Lists no more replicas than the topic has asked for, because Terraform would replace a topic that reports another number.
+    fn limit_replicas(&mut self, factor: usize) {
+        if factor < self.replicas.len() {
+            // The leader stays first, because it is online.
+            self.replicas.sort_by_key(|id| !self.online.contains(id));
+            self.replicas.truncate(factor);
+            self.online.truncate(factor);
+        }
+    }
+}
+
+/// The replication factor that a topic has asked for.
+struct ReplicationFactor;
+
+impl StreamQuery for ReplicationFactor {
+    type Response = Option<usize>;
+
+    fn evaluate(&self, state: &ShardState, topic: &StreamRef) -> Self::Response {
+        let (id, stream) = state.find(&topic.tenant, &topic.name)?;
+        settings::replication_factor(&state.kafka().topics.of(id, stream).config)
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -113,7 +139,7 @@ impl ClusterMetadata {
         }
     }
 
-    /// The number of replicas of each partition.
+    /// The number of replicas of each partition, unless its topic has asked for fewer.
     pub fn replication_factor(&self) -> usize {
         self.shards.values().map(|shard| shard.replicas.len()).max().unwrap_or(1)
     }
@@ -147,8 +173,10 @@ impl ClusterMetadata {
             .map(|partition| directory.shard(&partition.stream).clone())
             .collect();
         lookup.sync(&missing).await;
+        let factor = lookup.view.query(&directory.local.shards, name, ReplicationFactor);
         let describe = |partition: &Partition| {
-            let shard = self.shards.get(&directory.shard(&partition.stream).id).cloned().unwrap_or_default();
+            let mut shard = self.shards.get(&directory.shard(&partition.stream).id).cloned().unwrap_or_default();
+            shard.limit_replicas(factor.unwrap_or(usize::MAX));
             let leader_epoch = lookup.local(partition).ok().map(|found| found.epochs.current());
             let (leader, leader_epoch) = shard.leader.zip(leader_epoch).unzip();
             PartitionMetadata { leader, leader_epoch, ..shard }

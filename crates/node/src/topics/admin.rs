@@ -1,6 +1,7 @@
 //! Creates, changes and deletes topics. Each of these is one entry in the shard of partition 0, which the other partitions follow.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU16;
 use std::sync::Arc;
 
 use duramen_api::{Code, Error, Result, StreamConfigPatch, StreamInfo, StreamRef};
@@ -11,7 +12,7 @@ use uuid::Uuid;
 use super::lookup::{Directory, Lookup, Partition};
 use super::past::View;
 use super::reconciler::reconcile;
-use super::settings::{RETENTION_BYTES, is_size_limit_a_minimum};
+use super::settings::{REPLICATION_FACTOR, RETENTION_BYTES, is_size_limit_a_minimum};
 use super::{ErrorCode, KafkaResult, Setting, SettingChange, settings};
 use crate::access_control::Access;
 use crate::catalog::CONFIGURE_ATTEMPTS;
@@ -40,6 +41,8 @@ pub struct NewTopic {
     /// Kafka settings. They take precedence over `config`.
     pub settings: BTreeMap<String, String>,
     pub config: StreamConfig,
+    /// The number of replicas that Kafka clients see. It doesn't change where the records are stored.
+    pub replication_factor: Option<NonZeroU16>,
     pub dry_run: bool,
 }
 
@@ -107,6 +110,8 @@ impl Topics {
         let mut info = self.info(Uuid::nil(), &topic, &config);
         if !new.dry_run {
             settings::warn_of_ignored(name, &Default::default(), &topic.settings);
+            let factor = new.replication_factor.map(|factor| (REPLICATION_FACTOR.to_owned(), factor.to_string()));
+            topic.settings.extend(factor);
             let op =
                 KafkaOp::CreateTopic { tenant: name.tenant.clone(), name: name.name.clone(), config, topic };
             let (outcome, _) = self.directory.catalog.control(shard, op.into(), name).await?;
@@ -146,7 +151,7 @@ impl Topics {
             topic.partitions = partitions;
         }
         if change.resets_others {
-            topic.settings.clear();
+            topic.settings.retain(|name, _| name == REPLICATION_FACTOR);
         }
         for (setting, change) in &change.settings {
             settings::change(&mut topic.settings, setting, change)?;

@@ -13,6 +13,8 @@ const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
 const RETENTION_MS: &str = "retention.ms";
 pub(super) const RETENTION_BYTES: &str = "retention.bytes";
 const TIMESTAMP_TYPE: &str = "message.timestamp.type";
+/// The replication factor that the topic's creation has asked for. It is stored like a setting, but clients can't see or change it.
+pub(super) const REPLICATION_FACTOR: &str = "replication.factor";
 const CREATE_TIME: &str = "CreateTime";
 const LOG_APPEND_TIME: &str = "LogAppendTime";
 /// Every partition has a copy of the settings.
@@ -170,7 +172,7 @@ pub(super) fn change(values: &mut Values, name: &str, change: &SettingChange) ->
     let (rule, value) = match (DEFINITIONS.iter().find(|(known, ..)| *known == name), change) {
         // MirrorMaker deletes every setting that its source knows and has not set.
         (_, SettingChange::Delete) => {
-            values.remove(name);
+            values.retain(|stored, _| stored != name || stored == REPLICATION_FACTOR);
             return Ok(());
         }
         (None, _) => return invalid(format!("{name:.100} is not a topic setting of Apache Kafka")),
@@ -268,6 +270,10 @@ pub(super) fn describe(values: &Values, batch_limit: usize) -> Vec<Setting> {
         })
     };
     DEFINITIONS.iter().filter_map(describe).collect()
+}
+
+pub(crate) fn replication_factor(topic: &TopicConfig) -> Option<usize> {
+    topic.settings.get(REPLICATION_FACTOR)?.parse().ok()
 }
 
 pub(crate) fn max_message_bytes(topic: &TopicConfig) -> Option<usize> {

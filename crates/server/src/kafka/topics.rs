@@ -1,4 +1,6 @@
-//! Creating, growing, trimming and deleting topics. Replica assignments and replication factors have no effect.
+//! Creating, growing, trimming and deleting topics. Replica assignments and replication factors change only what is reported.
+
+use std::num::NonZeroU16;
 
 use duramen_node::kafka::{Client, ErrorCode, KafkaResult, NewTopic, TopicChange, TopicPartition};
 use duramen_types::Offset;
@@ -55,10 +57,11 @@ pub(super) async fn create(
                     .with_config_source(source(&setting))
                     .with_value(Some(setting.value.into()))
             });
+            let requested = replication_factor(topic).and_then(|factor| i16::try_from(factor.get()).ok());
             response = response
                 .with_topic_id(info.id)
                 .with_num_partitions(info.partitions.cast_signed())
-                .with_replication_factor(replicas)
+                .with_replication_factor(requested.unwrap_or(replicas).min(replicas))
                 .with_configs(Some(configs.collect()));
         }
         topics.push(response);
@@ -80,7 +83,14 @@ fn new_topic(topic: &CreatableTopic, dry_run: bool) -> KafkaResult<NewTopic> {
         .configs
         .iter()
         .filter_map(|config| Some((config.name.to_string(), config.value.as_ref()?.to_string())));
-    Ok(NewTopic { partitions, settings: settings.collect(), dry_run, ..NewTopic::default() })
+    let replication_factor = replication_factor(topic);
+    Ok(NewTopic { partitions, settings: settings.collect(), replication_factor, dry_run, ..NewTopic::default() })
+}
+
+/// The factor that the request names, or that its assignments imply.
+fn replication_factor(topic: &CreatableTopic) -> Option<NonZeroU16> {
+    let implied = || u16::try_from(topic.assignments.first()?.broker_ids.len()).ok();
+    u16::try_from(topic.replication_factor).ok().or_else(implied).and_then(NonZeroU16::new)
 }
 
 pub(super) async fn delete(
