@@ -106,6 +106,11 @@ class RawClient:
         configs = [{"name": name, "config_operation": DELETE if value is None else SET, "value": value} for name, value in changes.items()]
         self.call("IncrementalAlterConfigs", 1, resources=[{"resource_type": TOPIC_RESOURCE, "resource_name": topic, "configs": configs}])
 
+    def sizes(self, topic: str | None = None, partitions: list[int] | None = None) -> dict[tuple[str, int], int]:
+        """The sizes of these partitions, or else of all, as far as one node lists them."""
+        [found] = self.call("DescribeLogDirs", 4, topics=topic and [{"topic": topic, "partitions": partitions}]).results
+        return {(topic.name, item.partition_index): item.partition_size for topic in found.topics for item in topic.partitions}
+
     def new_producer(self, transactional_id: str | None = None) -> int:
         return self.call("InitProducerId", 4, transactional_id=transactional_id, transaction_timeout_ms=TIMEOUT_MS).producer_id
 

@@ -152,3 +152,13 @@ def test_each_change_is_audited_once_with_the_client_id(secure_node, tenant):
     entries = wait_for("the last audit entry", complete_audit)
     assert [entry["act"] for entry in entries] == ["create_stream", "configure_stream", "trim_stream", "delete_group", "delete_stream"]
     assert all(entry["tenant"] == tenant.name and 'client_id="deploy-tool"' in entry["detail"] for entry in entries)
+
+
+def test_log_directory_shows_only_the_topics_of_the_token(tenant):
+    for topic in "orders", "secrets":
+        tenant.owner.create(topic)
+    limited = tenant.client(tenant.login("read", "--streams", "orders"))
+    assert set(limited.sizes()) - {("__consumer_offsets", 0)} == {("orders", 0)}
+    assert not limited.sizes("secrets", [0])
+    [found] = limited.call("DescribeLogDirs", 4, topics=[]).results
+    assert (found.log_dir, found.total_bytes) == ("/data", -1)

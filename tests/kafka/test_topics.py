@@ -81,3 +81,17 @@ def test_size_limit_is_a_minimum_only_if_kafka_has_set_it(node, client, topic):
         for _ in range(6):
             client.produce(name, batch(["x" * 600_000]), 1)
     wait_until_equal(lambda: [client.offset(name, EARLIEST, 1) for name in names], [4, 5, 5])
+
+
+def test_log_directory_has_the_sizes_of_the_readable_batches(node, client, topic):
+    client.create(topic, 3)
+    small, large = batch(["a", "b"]), batch(["x" * 10_000])
+    for records in large, small, small:
+        client.produce(topic, records, 1)
+    client.produce(topic, small, 2)
+    assert client.sizes(topic, [0, 1, 9]) == {(topic, 0): 0, (topic, 1): len(large) + 2 * len(small)}
+    client.trim(topic, 2, 1)
+    client.trim(topic, 2, 2)
+    assert [client.sizes()[topic, index] for index in range(3)] == [0, 2 * len(small), 0]
+    [found] = client.call("DescribeLogDirs", 4, topics=[]).results
+    assert found.log_dir == str(node.data) and 0 < found.usable_bytes <= found.total_bytes

@@ -8,7 +8,7 @@
 //! | `offsets` | committed offsets, which are cursors |
 //! | `coordinator`, `group` | group membership: its storage and timers, and its rules |
 //! | `subscriptions`, `position_reset`, `epoch_echo`, `commit_epochs`, `restart_watch` | making consumers forget or check their positions after a restore |
-//! | `produce`, `sequence_gate`, `fetch`, `list_offsets` | records |
+//! | `produce`, `sequence_gate`, `fetch`, `list_offsets`, `sizes` | records |
 //! | `metadata`, `misdirection` | brokers and leaders, and clients that confuse them |
 
 pub(crate) mod commit_epochs;
@@ -25,6 +25,7 @@ pub(crate) mod position_reset;
 pub(crate) mod produce;
 pub(crate) mod restart_watch;
 pub(crate) mod sequence_gate;
+pub(crate) mod sizes;
 pub(crate) mod subscriptions;
 
 use std::sync::Arc;
@@ -38,6 +39,7 @@ pub use self::list_offsets::{FoundOffset, OffsetQuery};
 pub use self::metadata::{Broker, ClusterMetadata, Listener, PartitionMetadata, TopicMetadata};
 pub use self::offsets::{FetchedOffset, OffsetCommit};
 pub use self::produce::{Acks, Produced};
+pub use self::sizes::LogDirectory;
 // Only the released paths of these items are here. No module below this one uses the guard.
 pub use crate::guard::kafka::{Client, Session, TopicPartition};
 pub use crate::topics::{

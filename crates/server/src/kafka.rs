@@ -7,6 +7,7 @@ mod fetch_response;
 mod groups;
 mod handshake;
 mod layout;
+mod log_dirs;
 mod metadata;
 mod offsets;
 mod records;
@@ -76,6 +77,7 @@ pub(crate) async fn handle(
         ApiKey::DeleteTopics => respond!(topics::delete),
         ApiKey::CreatePartitions => respond!(topics::create_partitions),
         ApiKey::DeleteRecords => respond!(topics::delete_records),
+        ApiKey::DescribeLogDirs => respond!(log_dirs::describe),
         ApiKey::DescribeConfigs => respond!(configs::describe, &edge.config),
         ApiKey::AlterConfigs => respond!(configs::alter),
         ApiKey::IncrementalAlterConfigs => respond!(configs::alter_incrementally),

@@ -48,7 +48,7 @@ impl Broker {
     }
 }
 
-const fn broker_id(node: ReplicaId) -> i32 {
+pub(crate) const fn broker_id(node: ReplicaId) -> i32 {
     (node.number() % (1 << 31)) as i32
 }
 

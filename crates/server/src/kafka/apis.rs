@@ -71,6 +71,7 @@ apis! {
     OffsetForLeaderEpoch(OffsetForLeaderEpochRequest) 2..=4 => [Since(3, &Fixed(4)), Structs(&[Text, Structs(&[Fixed(12)])])];
     DescribeConfigs(DescribeConfigsRequest) 1..=4 => [Structs(&[Fixed(1), Text, TEXTS]), Fixed(1), Since(3, &Fixed(1))];
     AlterConfigs(AlterConfigsRequest) 0..=2 => [Structs(&[Fixed(1), Text, Structs(&[Text, Text])]), Fixed(1)];
+    DescribeLogDirs(DescribeLogDirsRequest) 1..=4 => [TOPICS];
     SaslAuthenticate(SaslAuthenticateRequest) 0..=2 => [Blob];
     CreatePartitions(CreatePartitionsRequest) 0..=3 => [Structs(&[Text, Fixed(4), Structs(&[INTEGERS])]), Fixed(5)];
     DeleteGroups(DeleteGroupsRequest) 0..=2 => [TEXTS];

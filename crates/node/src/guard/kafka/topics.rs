@@ -1,17 +1,18 @@
 //! Metadata, and the administration of topics.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use duramen_api::StreamRef;
 use duramen_types::{Offset, StreamName};
 use uuid::Uuid;
 
 use super::{ANY_RIGHT, Admin, Append, Client, Entry, Right, TopicPartition};
-use crate::kafka::metadata::SYNC_TIMEOUT;
+use crate::kafka::metadata::{SYNC_TIMEOUT, broker_id};
 use crate::kafka::{
-    ClusterMetadata, ErrorCode, KafkaResult, NewTopic, SettingChange, TopicChange, TopicInfo, TopicMetadata,
+    ClusterMetadata, ErrorCode, KafkaResult, LogDirectory, NewTopic, SettingChange, TopicChange, TopicInfo, TopicMetadata, sizes,
 };
 use crate::topics::admin;
+use crate::topics::lookup::Partition;
 use crate::topics::past::View;
 
 /// The most topics that one metadata request creates. The client asks again for the others.
@@ -99,6 +100,48 @@ impl Client<'_> {
             );
         }
         Ok(results)
+    }
+
+    /// Describes the `wanted` partitions, or else all, as far as the client may see them and this node is listed as their replica.
+    pub async fn describe_log_directory(
+        &self,
+        wanted: Option<BTreeSet<TopicPartition<'_>>>,
+    ) -> KafkaResult<LogDirectory> {
+        self.count_operation().await;
+        let view = self.view().await?;
+        let directory = &self.kafka().directory;
+        let names: BTreeSet<String> = match &wanted {
+            Some(wanted) => wanted.iter().map(|partition| partition.topic.to_owned()).collect(),
+            None => self.list_topics().await?.into_values().map(String::from).collect(),
+        };
+        let mut lookup = directory.lookup(&view).with_timeout(SYNC_TIMEOUT);
+        lookup.sync(directory.local.shards.every_data_shard()).await;
+        let cluster = self.cluster();
+        let own = broker_id(directory.local.id());
+        let mut found = Vec::new();
+        for name in &names {
+            let Ok(topic) = self.topic(ANY_RIGHT, name) else { continue };
+            let Ok(described) = cluster.topic(&mut lookup, &topic).await else { continue };
+            for (index, partition) in (0..).zip(described.partitions) {
+                let named = TopicPartition { topic: name, index };
+                if partition.replicas.contains(&own)
+                    && wanted.as_ref().is_none_or(|wanted| wanted.contains(&named))
+                    && let Ok(located) = lookup.local(&Partition::new(&topic, index.cast_unsigned()))
+                {
+                    found.push((name.clone(), index, located));
+                }
+            }
+            tokio::task::consume_budget().await;
+        }
+        let is_admin = self.session.guard.is(|token| token.is_full_admin());
+        let mut listed = LogDirectory { path: is_admin.then(|| directory.local.root.clone()), ..Default::default() };
+        let measure = move || {
+            for (topic, index, located) in found {
+                listed.sizes.entry(topic).or_default().insert(index, sizes::retained_bytes(&located));
+            }
+            listed
+        };
+        Ok(directory.local.blocking.run(measure).await.map_err(|_| ErrorCode::KafkaStorageError)?)
     }
 
     pub async fn create_topic(&self, name: &str, new: &NewTopic) -> KafkaResult<TopicInfo> {
