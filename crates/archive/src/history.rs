@@ -100,7 +100,15 @@ impl History {
         let ahead = Arc::new(Semaphore::new(options.blocks_ahead));
         let bulk_ahead = Arc::new(Semaphore::new(BULK_COPY_BLOCKS_AHEAD));
         Self {
-            inner: Arc::new(Inner { store, archive, cache, requests: Default::default(), ahead, bulk_ahead, options }),
+            inner: Arc::new(Inner {
+                store,
+                archive,
+                cache,
+                requests: Default::default(),
+                ahead,
+                bulk_ahead,
+                options,
+            }),
             is_bulk_copy: false,
         }
     }

@@ -72,7 +72,8 @@ mod snapshot;
 
 pub use cache::SegmentCache;
 pub use history::{
-    BlockKey, BlockSlice, BytesBefore, Entries, History, HistoryError, HistoryOptions, Need, Needs, ReadAhead, Scan, StreamReader,
+    BlockKey, BlockSlice, BytesBefore, Entries, History, HistoryError, HistoryOptions, Need, Needs,
+    ReadAhead, Scan, StreamReader,
 };
 pub use segment::{
     Block, BlockBatch, BytesSource, EntryRow, Fate, FileSource, Location, RangeSource, RejectionCode,

@@ -78,7 +78,11 @@ impl Kafka {
             past: PastViews::new(directory.local.clone(), reads.clone()),
             topics,
             producing: produce::Producing::new(directory.clone(), appends),
-            fetching: fetch::Fetching::new(directory.clone(), reads, usize::try_from(config.archive.read_ahead.as_u64()).unwrap_or(usize::MAX)),
+            fetching: fetch::Fetching::new(
+                directory.clone(),
+                reads,
+                usize::try_from(config.archive.read_ahead.as_u64()).unwrap_or(usize::MAX),
+            ),
             offsets: offsets::GroupOffsets::new(
                 directory.clone(),
                 coordinator.clone(),

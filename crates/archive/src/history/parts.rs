@@ -17,12 +17,14 @@ use crate::{Block, SegmentError, SegmentIndex, SegmentReader, StreamRow, ViewRow
 /// The maximum number of concurrent requests for such parts.
 const MAX_REQUESTS: usize = 256;
 
+type StreamPage = Arc<[StreamRow]>;
+
 /// The requests of all readers of one [`History`].
 #[derive(Debug)]
 pub(super) struct Requests {
     permits: Semaphore,
     indexes: Mutex<InFlight<SegmentId, Arc<SegmentIndex>>>,
-    stream_pages: Mutex<InFlight<(SegmentId, usize), Arc<[StreamRow]>>>,
+    stream_pages: Mutex<InFlight<(SegmentId, usize), StreamPage>>,
     blocks: Mutex<InFlight<(SegmentId, u32), Arc<Block>>>,
 }
 
@@ -89,7 +91,7 @@ impl History {
         segment: SegmentId,
         reader: &SegmentReader,
         number: usize,
-    ) -> Result<Arc<[StreamRow]>, SegmentError> {
+    ) -> Result<StreamPage, SegmentError> {
         if let Some(page) = self.inner.cache.stream_page(segment, number) {
             return Ok(page);
         }
@@ -98,7 +100,7 @@ impl History {
             let reader = reader.clone();
             async move {
                 let _permit = inner.requests.permits.acquire().await;
-                let page: Arc<[StreamRow]> = reader.stream_page(number).await?.into();
+                let page: StreamPage = reader.stream_page(number).await?.into();
                 inner.cache.put_stream_page(segment, number, Arc::clone(&page));
                 Ok(page)
             }

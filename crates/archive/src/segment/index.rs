@@ -195,7 +195,8 @@ impl SegmentIndex {
     ) -> Result<Block, SegmentError> {
         let range = self.block_range(number..number.saturating_add(1));
         let mut bytes = slice(stored, self.block_range(run).start, &range).unwrap_or_default();
-        let is_raw = self.blocks.get(length(number)).is_some_and(|block| block.part.codec == PartCodec::Stored);
+        let is_raw =
+            self.blocks.get(length(number)).is_some_and(|block| block.part.codec == PartCodec::Stored);
         if is_raw && bytes.len() < stored.len() {
             bytes = Bytes::copy_from_slice(&bytes);
         }

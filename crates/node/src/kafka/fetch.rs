@@ -152,7 +152,8 @@ impl Fetching {
             let appended: u64 = sources.iter().flatten().map(|source| source.found.appended_bytes).sum();
             let mut awaits_archive = false;
             if is_due || appended >= enough {
-                let response = Response::new(self, state, &sources, limits.max_bytes, cold_reservation.take());
+                let response =
+                    Response::new(self, state, &sources, limits.max_bytes, cold_reservation.take());
                 let fetched = response.fill().await;
                 awaits_archive = fetched.is_cold
                     && fetched.bytes == 0

@@ -18,7 +18,12 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Runs the jobs. It never returns, and one job can't delay another.
 pub(crate) async fn run(kafka: Arc<Kafka>, age: Age) {
-    futures::join!(expire_members(&kafka), expire_groups(&kafka, age), sample(&kafka), kafka.fetching.catch_ups.sweep());
+    futures::join!(
+        expire_members(&kafka),
+        expire_groups(&kafka, age),
+        sample(&kafka),
+        kafka.fetching.catch_ups.sweep()
+    );
 }
 
 async fn expire_members(kafka: &Kafka) {

@@ -12,8 +12,8 @@ use uuid::Uuid;
 
 use super::{ErrorCode, KafkaResult};
 use crate::query::StreamQuery;
-use crate::topics::{admin, settings};
 use crate::topics::lookup::{Directory, Lookup, OFFSETS_TOPIC, Partition};
+use crate::topics::{admin, settings};
 
 /// How long a metadata request waits for a shard. After that it reports what this node's replica has.
 pub(crate) const SYNC_TIMEOUT: Duration = Duration::from_millis(200);
@@ -175,7 +175,8 @@ impl ClusterMetadata {
         lookup.sync(&missing).await;
         let factor = lookup.view.query(&directory.local.shards, name, ReplicationFactor);
         let describe = |partition: &Partition| {
-            let mut shard = self.shards.get(&directory.shard(&partition.stream).id).cloned().unwrap_or_default();
+            let mut shard =
+                self.shards.get(&directory.shard(&partition.stream).id).cloned().unwrap_or_default();
             shard.limit_replicas(factor.unwrap_or(usize::MAX));
             let leader_epoch = lookup.local(partition).ok().map(|found| found.epochs.current());
             let (leader, leader_epoch) = shard.leader.zip(leader_epoch).unzip();

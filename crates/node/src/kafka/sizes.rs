@@ -33,7 +33,8 @@ pub(crate) fn retained_bytes(found: &Located) -> u64 {
     let mut rows = VecDeque::new();
     // Reads report a corrupt index file.
     let _ = shard.view.index.locate(*id, *first, None, &mut rows);
-    let estimate = || u128::from(*appended_bytes) * u128::from(first.since(origin)) / u128::from(tail.since(origin));
+    let estimate =
+        || u128::from(*appended_bytes) * u128::from(first.since(origin)) / u128::from(tail.since(origin));
     let exact = rows.front().filter(|row| row.base <= *first).map(|row| row.before);
     appended_bytes.saturating_sub(exact.unwrap_or_else(|| estimate() as u64))
 }

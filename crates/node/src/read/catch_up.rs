@@ -84,7 +84,12 @@ impl CatchUps {
 
     pub(crate) fn connect(self: &Arc<Self>, tenant: TenantName) -> CatchUp {
         let state = State { plan: None, requests: 0, idle_since: Instant::now(), is_swept: false };
-        CatchUp { shared: Arc::clone(self), tenant, changed: Arc::default(), state: Arc::new(Mutex::new(state)) }
+        CatchUp {
+            shared: Arc::clone(self),
+            tenant,
+            changed: Arc::default(),
+            state: Arc::new(Mutex::new(state)),
+        }
     }
 
     /// Frees the memory of connections that have stopped asking. It never returns.

@@ -27,7 +27,8 @@ pub(crate) struct RawBatch {
 
 impl RawBatch {
     pub(super) const fn new(bytes: Bytes, base: Offset, buffer_bytes: usize) -> Self {
-        let may_be_kept = bytes.len() >= MIN_SHARED_BYTES && buffer_bytes <= MAX_RETENTION_FACTOR * bytes.len();
+        let may_be_kept =
+            bytes.len() >= MIN_SHARED_BYTES && buffer_bytes <= MAX_RETENTION_FACTOR * bytes.len();
         Self { bytes, base, may_be_kept }
     }
 }

@@ -268,7 +268,10 @@ impl BatchSource {
     }
 
     /// Like [`Self::fetch`], without reading the archive.
-    pub(super) async fn fetch_if_local(&mut self, tail: Offset) -> Result<std::result::Result<ReadBatch, Miss>> {
+    pub(super) async fn fetch_if_local(
+        &mut self,
+        tail: Offset,
+    ) -> Result<std::result::Result<ReadBatch, Miss>> {
         while self.rows.front().is_some_and(|row| row.end() <= self.next) {
             self.rows.pop_front();
         }

@@ -110,7 +110,8 @@ impl Topics {
         let mut info = self.info(Uuid::nil(), &topic, &config);
         if !new.dry_run {
             settings::warn_of_ignored(name, &Default::default(), &topic.settings);
-            let factor = new.replication_factor.map(|factor| (REPLICATION_FACTOR.to_owned(), factor.to_string()));
+            let factor =
+                new.replication_factor.map(|factor| (REPLICATION_FACTOR.to_owned(), factor.to_string()));
             topic.settings.extend(factor);
             let op =
                 KafkaOp::CreateTopic { tenant: name.tenant.clone(), name: name.name.clone(), config, topic };

@@ -84,7 +84,13 @@ fn new_topic(topic: &CreatableTopic, dry_run: bool) -> KafkaResult<NewTopic> {
         .iter()
         .filter_map(|config| Some((config.name.to_string(), config.value.as_ref()?.to_string())));
     let replication_factor = replication_factor(topic);
-    Ok(NewTopic { partitions, settings: settings.collect(), replication_factor, dry_run, ..NewTopic::default() })
+    Ok(NewTopic {
+        partitions,
+        settings: settings.collect(),
+        replication_factor,
+        dry_run,
+        ..NewTopic::default()
+    })
 }
 
 /// The factor that the request names, or that its assignments imply.

@@ -63,7 +63,8 @@ impl Acceptor {
     {
         let Self { listener, limits, quiet_timeout, certificate, metrics, stop, span } = self;
         let mut table = ConnectionTable::new(limits.connections, limits.header_timeout);
-        let shared = Arc::new((Handshake { limits, quiet_timeout, certificate, stop: stop.clone() }, protocol));
+        let shared =
+            Arc::new((Handshake { limits, quiet_timeout, certificate, stop: stop.clone() }, protocol));
         let mut connections = JoinSet::new();
         loop {
             while connections.try_join_next().is_some() {}

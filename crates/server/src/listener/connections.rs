@@ -75,7 +75,11 @@ impl ConnectionTable {
         };
         self.next += 1;
         self.full_since = None;
-        let activity = Arc::new(Activity { state: Mutex::new((0, Instant::now())), was_used: AtomicBool::new(false), evicted: Notify::new() });
+        let activity = Arc::new(Activity {
+            state: Mutex::new((0, Instant::now())),
+            was_used: AtomicBool::new(false),
+            evicted: Notify::new(),
+        });
         self.hosts.lock().entry(host).or_default().insert(self.next, Arc::clone(&activity));
         Some(ConnectionSlot {
             activity,
@@ -97,7 +101,8 @@ impl ConnectionTable {
             let (calls, last) = *activity.state.lock();
             let is_idle = now - last >= if calls == 0 { IDLE_THRESHOLD } else { self.stalled };
             let is_unused = is_idle && !activity.was_used.load(Ordering::Relaxed);
-            (is_idle || count > fair).then_some(((is_unused, is_idle, count, calls == 0, now - last), activity))
+            (is_idle || count > fair)
+                .then_some(((is_unused, is_idle, count, calls == 0, now - last), activity))
         });
         spare.max_by_key(|(rank, _)| *rank).inspect(|(_, activity)| activity.evicted.notify_one()).is_some()
     }

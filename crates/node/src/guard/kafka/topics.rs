@@ -9,7 +9,8 @@ use uuid::Uuid;
 use super::{ANY_RIGHT, Admin, Append, Client, Entry, Right, TopicPartition};
 use crate::kafka::metadata::{SYNC_TIMEOUT, broker_id};
 use crate::kafka::{
-    ClusterMetadata, ErrorCode, KafkaResult, LogDirectory, NewTopic, SettingChange, TopicChange, TopicInfo, TopicMetadata, sizes,
+    ClusterMetadata, ErrorCode, KafkaResult, LogDirectory, NewTopic, SettingChange, TopicChange, TopicInfo,
+    TopicMetadata, sizes,
 };
 use crate::topics::admin;
 use crate::topics::lookup::Partition;
@@ -134,7 +135,8 @@ impl Client<'_> {
             tokio::task::consume_budget().await;
         }
         let is_admin = self.session.guard.is(|token| token.is_full_admin());
-        let mut listed = LogDirectory { path: is_admin.then(|| directory.local.root.clone()), ..Default::default() };
+        let mut listed =
+            LogDirectory { path: is_admin.then(|| directory.local.root.clone()), ..Default::default() };
         let measure = move || {
             for (topic, index, located) in found {
                 listed.sizes.entry(topic).or_default().insert(index, sizes::retained_bytes(&located));

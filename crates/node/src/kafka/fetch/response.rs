@@ -77,7 +77,9 @@ impl<'a> Response<'a> {
             Box::pin(self.read_local(local, whole)).await;
         } else {
             if !local.is_empty() {
-                cold.extend(Box::pin(self.read_local(local, if is_shared { whole / 2 } else { whole })).await);
+                cold.extend(
+                    Box::pin(self.read_local(local, if is_shared { whole / 2 } else { whole })).await,
+                );
             }
             self.take_cold(&cold, whole);
         }
@@ -98,7 +100,8 @@ impl<'a> Response<'a> {
         let first = local.iter().position(|(_, source)| Some(source.key()) == passed_over);
         local.rotate_left(first.unwrap_or_default());
         // The client's limits don't bound the first batch, so the reservation can't depend on them.
-        let reservation = Arc::clone(&self.fetching.budget).acquire_many_owned(MAX_RESPONSE_BYTES as u32).await;
+        let reservation =
+            Arc::clone(&self.fetching.budget).acquire_many_owned(MAX_RESPONSE_BYTES as u32).await;
         let deadline = Instant::now() + READ_TIMEOUT;
         let before = self.fetched.bytes;
         let mut cold = Vec::new();
@@ -184,7 +187,8 @@ impl<'a> Response<'a> {
             match batches {
                 Ok(batches) => {
                     let copied = batches.iter().filter(|batch| !batch.may_be_kept);
-                    let mut records = Records::new(&source.found.epochs, copied.map(|batch| batch.bytes.len()).sum());
+                    let mut records =
+                        Records::new(&source.found.epochs, copied.map(|batch| batch.bytes.len()).sum());
                     batches.iter().for_each(|batch| records.push(batch));
                     self.add(position, records);
                 }
@@ -226,7 +230,9 @@ impl<'a> Records<'a> {
         let epoch = self.epochs.at(*base);
         if *may_be_kept {
             batch::put_served(&mut self.copied, &bytes[..batch::SERVED_PREFIX_BYTES], *base, epoch);
-            return self.parts.extend([self.copied.split().freeze(), bytes.slice(batch::SERVED_PREFIX_BYTES..)]);
+            return self
+                .parts
+                .extend([self.copied.split().freeze(), bytes.slice(batch::SERVED_PREFIX_BYTES..)]);
         }
         if self.parts.is_empty() && self.copied.is_empty() {
             self.copied.reserve(bytes.len().max(self.estimate));

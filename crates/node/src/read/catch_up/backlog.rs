@@ -102,7 +102,8 @@ impl Backlog {
         }
         self.segments_per_scan = self.segments_per_scan.min(max_segments);
         let stream = self.miss.extent.stream;
-        let request = ScanRequest { stream, offsets: self.offsets.clone(), from, segments: self.segments_per_scan };
+        let request =
+            ScanRequest { stream, offsets: self.offsets.clone(), from, segments: self.segments_per_scan };
         self.scanning = Scanning::Running(Pending::new());
         match &self.scanning {
             Scanning::Running(scan) => Some((request, scan)),
@@ -118,7 +119,9 @@ impl Backlog {
     /// Adds the next slice's block to the window. Returns false if there is no room.
     pub(super) fn hold_next(&mut self, window: &mut Window, part: Part) -> bool {
         let next = self.known.front().zip(self.shard.as_ref());
-        let Some(block) = next.and_then(|(slice, shard)| window.hold(slice, shard, part)) else { return false };
+        let Some(block) = next.and_then(|(slice, shard)| window.hold(slice, shard, part)) else {
+            return false;
+        };
         self.held.extend(self.known.pop_front().map(|slice| (slice, block)));
         true
     }
@@ -153,7 +156,11 @@ impl Backlog {
 
     /// Offers the batches of the next slice, whose download must have ended, until `accept` returns false. After an error, the backlog
     /// has ended.
-    pub(super) fn serve_slice(&mut self, window: &mut Window, accept: impl FnMut(RawBatch) -> bool) -> Served {
+    pub(super) fn serve_slice(
+        &mut self,
+        window: &mut Window,
+        accept: impl FnMut(RawBatch) -> bool,
+    ) -> Served {
         match self.offer_batches(accept) {
             Ok(Served::WholeSlice) => {
                 self.held.pop_front().into_iter().for_each(|(_, block)| window.release_served(block));
@@ -179,10 +186,15 @@ impl Backlog {
                 break;
             }
             if found.base > expected {
-                return Err(archive_error(&HistoryError::Gap { stream: found.stream, expected, found: found.base }));
+                return Err(archive_error(&HistoryError::Gap {
+                    stream: found.stream,
+                    expected,
+                    found: found.base,
+                }));
             }
-            let batch = Batch::from_trusted(found.batch.clone())
-                .map_err(|error| Error::new(Code::Corruption, format!("{error}; run `duramen-restore verify`")))?;
+            let batch = Batch::from_trusted(found.batch.clone()).map_err(|error| {
+                Error::new(Code::Corruption, format!("{error}; run `duramen-restore verify`"))
+            })?;
             if !accept(RawBatch::new(batch.into_bytes(), found.base, block.weight())) {
                 return Ok(Served::Stopped);
             }
@@ -204,7 +216,8 @@ impl Backlog {
         let extent = &self.miss.extent;
         Some(match error {
             Some(error) => {
-                let message = format!("stream {}, offset {}: {}", extent.name, self.position(), error.message);
+                let message =
+                    format!("stream {}, offset {}: {}", extent.name, self.position(), error.message);
                 Err(Error::new(error.code, message))
             }
             None if self.has_served => Ok(()),

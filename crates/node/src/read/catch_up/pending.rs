@@ -51,8 +51,10 @@ impl<T> Pending<T> {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let promise =
-            |pending: &&Self| Promise { result: Arc::downgrade(&pending.result), changed: Arc::clone(changed) };
+        let promise = |pending: &&Self| Promise {
+            result: Arc::downgrade(&pending.result),
+            changed: Arc::clone(changed),
+        };
         let task = Arc::new(Task(tokio::spawn(work(results.iter().map(promise).collect())).abort_handle()));
         for pending in results {
             pending.task.set(Arc::clone(&task)).expect("a result has only one task");

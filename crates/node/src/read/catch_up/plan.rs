@@ -75,13 +75,16 @@ impl Plan {
     fn shrink(&mut self) {
         let mut holders: Vec<_> = self.backlogs.values_mut().collect();
         while !holders.is_empty() {
-            holders.retain_mut(|backlog| self.window.is_over_limit() && backlog.release_last(&mut self.window));
+            holders
+                .retain_mut(|backlog| self.window.is_over_limit() && backlog.release_last(&mut self.window));
         }
     }
 
     fn hold_starving(&mut self, now: Instant, patience: Duration) {
         let is_starving = |backlog: &&mut Backlog| {
-            backlog.omitted_since.is_none() && !backlog.holds_blocks() && now - backlog.waiting_since >= patience
+            backlog.omitted_since.is_none()
+                && !backlog.holds_blocks()
+                && now - backlog.waiting_since >= patience
         };
         let mut starving: Vec<_> = self.backlogs.values_mut().filter(is_starving).collect();
         starving.sort_by_key(|backlog| (backlog.waiting_since, backlog.next_to_hold()));
@@ -91,7 +94,8 @@ impl Plan {
     }
 
     fn hold_in_order(&mut self, now: Instant) {
-        let mut wanted: Vec<_> = self.backlogs.values_mut().filter(|backlog| is_wanted(backlog, now)).collect();
+        let mut wanted: Vec<_> =
+            self.backlogs.values_mut().filter(|backlog| is_wanted(backlog, now)).collect();
         let entry = |number: usize, backlog: &Backlog| Some(Reverse((backlog.next_to_hold()?, number)));
         let mut queue: BinaryHeap<_> =
             wanted.iter().enumerate().filter_map(|(number, backlog)| entry(number, backlog)).collect();
@@ -133,7 +137,8 @@ impl Plan {
             let starving_since = Some(backlog.waiting_since).filter(|since| now - *since >= STARVATION_TIME);
             Some(Reverse((starving_since.unwrap_or(now), backlog.next_to_serve()?, number)))
         };
-        let first_entry = |(number, request): (usize, &ColdRequest)| entry(number, self.backlogs.get(&request.key)?);
+        let first_entry =
+            |(number, request): (usize, &ColdRequest)| entry(number, self.backlogs.get(&request.key)?);
         let mut queue: BinaryHeap<_> = requests.iter().enumerate().filter_map(first_entry).collect();
         while let Some(Reverse((.., number))) = queue.pop() {
             let response = &mut responses[number];
@@ -165,7 +170,8 @@ impl Plan {
     fn finish(&mut self, reads: &Reads, response: Response<'_>) -> Result<Vec<RawBatch>> {
         let ColdRequest { key, offsets, .. } = response.request;
         if response.batches.is_empty()
-            && let Some(backlog) = self.backlogs.get(key).filter(|backlog| backlog.position() == offsets.start)
+            && let Some(backlog) =
+                self.backlogs.get(key).filter(|backlog| backlog.position() == offsets.start)
             && let Some(Err(error)) = backlog.outcome()
         {
             let error = backlog.miss.error(reads, error);

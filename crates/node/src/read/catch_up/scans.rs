@@ -42,7 +42,8 @@ pub(super) async fn run(
     match archive.cold.open_shard(shard).await.map(Arc::new) {
         Ok(shard) => {
             let scans = requests.into_iter().zip(promises);
-            let scans = scans.map(move |(request, promise)| scan(Arc::clone(&shard), request, promise).boxed());
+            let scans =
+                scans.map(move |(request, promise)| scan(Arc::clone(&shard), request, promise).boxed());
             stream::iter(scans).buffer_unordered(MAX_CONCURRENT_SCANS).boxed().collect().await
         }
         Err(error) => {

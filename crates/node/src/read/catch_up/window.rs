@@ -133,7 +133,11 @@ impl Window {
         let block = Arc::new(HeldBlock { download: Pending::new(), bytes, part, _memory });
         self.held[part as usize] += bytes;
         self.blocks.insert(slice.block(), Arc::downgrade(&block));
-        self.missing.push(Missing { slice: slice.clone(), shard: Arc::clone(shard), block: Arc::clone(&block) });
+        self.missing.push(Missing {
+            slice: slice.clone(),
+            shard: Arc::clone(shard),
+            block: Arc::clone(&block),
+        });
         Some(block)
     }
 

@@ -187,8 +187,9 @@ async fn send_responses(
             response.parts.iter().filter(|part| !part.is_empty()).map(|part| IoSlice::new(part)).collect();
         let mut rest = &mut parts[..];
         let mut progress = Instant::now();
-        let delays_others =
-            || request.memory.is_some() || (!response.reservations.is_empty() && session.is_short_of_memory());
+        let delays_others = || {
+            request.memory.is_some() || (!response.reservations.is_empty() && session.is_short_of_memory())
+        };
         while !rest.is_empty() {
             match timeout(grace, writer.write_vectored(rest)).await {
                 Ok(Ok(0)) => return Err(io::Error::from(io::ErrorKind::WriteZero).into()),
