@@ -219,7 +219,7 @@ def test_oversized_batches_of_both_tiers_get_their_turn(store, tmp_path, topic):
 
         def has_caught_up():
             # The local partition always has a batch, and only one batch fits.
-            response = client.call(**fetch_request(topic, {1: 4} | offsets, max_bytes=1))
+            response = client.call(**fetch_request(topic, offsets | {1: 4}, max_bytes=1))
             [found] = [found for partition in response.responses[0].partitions for found in parse(partition.records or b"")]
             offsets[0] += found.base_offset < 4
             return offsets[0] == 4

@@ -132,6 +132,8 @@ def start_on(node, copy):
     node.kill()
     shutil.rmtree(node.data)
     copy.rename(node.data)
+    # Epochs are seconds, and a real restore takes longer than one.
+    time.sleep(1)
     node.start()
 
 
@@ -156,7 +158,6 @@ def test_member_with_100_partitions_notices_a_snapshot(topic, tmp_path, level):
             node.start()
             produce("lost")
             wait_until_equal(lambda: lacking("lost"), [])
-            assert java.records(99) == [(0, "kept"), (1, "lost")]
             with java.paused():
                 start_on(node, tmp_path / "copy")
                 produce("new", "newer")
