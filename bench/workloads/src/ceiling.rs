@@ -3,7 +3,7 @@
 mod disk;
 pub mod echo;
 mod pauses;
-mod store;
+pub mod store;
 
 use std::path::Path;
 use std::time::Duration;
@@ -12,8 +12,8 @@ use anyhow::Result;
 use comfy_table::{ContentArrangement, Table, presets};
 use serde::Serialize;
 
+use crate::archive::Archive;
 use crate::latency::Summary;
-use crate::node::Archive;
 use crate::workload::{STEADY_BYTES, STEADY_RATE, TAIL_RATE};
 
 /// The machine's performance ceilings. A field is `None` if it was not measured.

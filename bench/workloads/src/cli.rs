@@ -94,6 +94,9 @@ pub struct Cli {
     /// Archive size in the branch, hydrate and archiver workloads
     #[arg(long, default_value = "4GiB")]
     pub archive_bytes: ByteSize,
+    /// Milliseconds to add to every request to the object store [default: 25 in the Kafka workloads, otherwise none]
+    #[arg(long, value_name = "MS")]
+    store_latency: Option<u16>,
     /// Number of times that the failover workload kills the leader
     #[arg(long, default_value = "50")]
     pub kills: NonZeroUsize,
@@ -136,6 +139,10 @@ fn duration(text: &str) -> Result<Duration, String> {
 }
 
 impl Cli {
+    pub fn store_latency(&self) -> Option<Duration> {
+        self.store_latency.map(|millis| Duration::from_millis(millis.into()))
+    }
+
     /// Returns the credentials for the external node given by `--node`.
     pub fn credentials(&self) -> Result<Credentials, duramen_client::Error> {
         Credentials::from_files_or_environment(self.token_file.as_deref(), self.ca.as_deref())

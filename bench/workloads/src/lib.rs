@@ -2,9 +2,11 @@
 //!
 //! It doesn't depend on the node, so a change there doesn't recompile it.
 
+mod archive;
 mod ceiling;
 mod cli;
 mod content;
+mod kafka;
 mod latency;
 mod node;
 mod pace;
@@ -27,9 +29,10 @@ use anyhow::{Context, Result, bail};
 use clap::{CommandFactory as _, FromArgMatches as _};
 use tokio::signal::unix::{SignalKind, signal};
 
+use crate::archive::Archive;
 use crate::ceiling::Ceilings;
 use crate::cli::Cli;
-use crate::node::{Archive, NodeFactory, Target};
+use crate::node::{NodeFactory, Target};
 use crate::report::{Machine, Report};
 use crate::workload::{Bench, Workload};
 
@@ -117,7 +120,7 @@ async fn run_workloads(cli: &Cli, workloads: &[Workload], version: &'static str)
     };
     if !cli.no_ceilings {
         let archive = if cli.archive || workloads.iter().any(|each| each.has_archive()) {
-            Some(Archive::new()?)
+            Some(Archive::new(cli.store_latency())?)
         } else {
             None
         };
@@ -152,6 +155,7 @@ async fn run_workloads(cli: &Cli, workloads: &[Workload], version: &'static str)
         in_flight: cli.in_flight.get(),
         local_bytes: cli.local_bytes.as_u64(),
         archive_bytes: cli.archive_bytes.as_u64(),
+        store_latency: cli.store_latency(),
         kills: cli.kills.get(),
         table_keys: cli.table_keys.get() as u64,
         old_program: cli.old_program.clone(),

@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use duramen_client::{AppenderOptions, Client, ConnectOptions, Credentials};
-use duramen_tests::{Bucket, Deadline, Process, S3Server, ServerKind, Signal, s3_server};
+use duramen_tests::{Deadline, Process, Signal};
 use duramen_types::{Acknowledgement, Clock as _, SystemClock, TenantName};
 use duramen_wal::{Disk as _, RealDisk};
 use reqwest::Method;
 use tempfile::TempDir;
 
+use crate::archive::Archive;
 use crate::secure::Secure;
 use crate::usage;
 
@@ -65,38 +66,6 @@ struct NodeProcess {
     process: Process,
     clients: SocketAddr,
     admin: SocketAddr,
-}
-
-/// An object store bucket for use as an archive.
-#[derive(Debug)]
-pub struct Archive {
-    pub bucket: Bucket,
-    prefix: String,
-}
-
-impl Archive {
-    /// Creates a bucket on MinIO, or on the server that `DURAMEN_TEST_S3_ENDPOINT` names.
-    pub fn new() -> Result<Self> {
-        let server: Arc<S3Server> = s3_server()?;
-        if server.kind() == ServerKind::InProcess {
-            bail!(
-                "MinIO is not available ({}); set DURAMEN_TEST_S3_ENDPOINT to an S3 server, or skip the workloads that need an archive",
-                duramen_tests::object_store_used()?
-            );
-        }
-        Ok(Self { bucket: server.bucket()?, prefix: "bench".to_owned() })
-    }
-
-    /// The archive is encrypted if `DURAMEN_TEST_KEY` names a key.
-    pub fn url(&self) -> String {
-        let key = std::env::var("DURAMEN_TEST_KEY").map(|key| format!("&key={key}"));
-        self.bucket.archive_url(&self.prefix) + &key.unwrap_or_default()
-    }
-
-    /// Returns the environment variables that a process needs to access the bucket.
-    pub fn environment(&self) -> Vec<(String, String)> {
-        self.bucket.environment()
-    }
 }
 
 impl NodeFactory {

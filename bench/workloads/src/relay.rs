@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::Result;
@@ -23,8 +24,15 @@ const MAX_CHUNKS: usize = 256;
 pub struct Relays {
     /// The relay for each target, in order.
     pub addresses: Vec<SocketAddr>,
-    one_way: Arc<Mutex<Duration>>,
+    link: Arc<Link>,
     _stop: oneshot::Sender<()>,
+}
+
+#[derive(Debug, Default)]
+struct Link {
+    one_way: Mutex<Duration>,
+    /// The bytes that the targets have sent.
+    received: AtomicU64,
 }
 
 impl Relays {
@@ -35,51 +43,62 @@ impl Relays {
             .map(|_| std::net::TcpListener::bind("127.0.0.1:0"))
             .collect::<Result<Vec<_>, _>>()?;
         let addresses = listeners.iter().map(std::net::TcpListener::local_addr).collect::<Result<_, _>>()?;
-        let one_way = Arc::default();
+        let link = Arc::default();
         let (_stop, stopped) = oneshot::channel();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         for (listener, target) in listeners.into_iter().zip(targets) {
-            runtime.spawn(accept(listener, *target, Arc::clone(&one_way)));
+            runtime.spawn(accept(listener, *target, Arc::clone(&link)));
         }
         std::thread::spawn(move || runtime.block_on(stopped));
-        Ok(Self { addresses, one_way, _stop })
+        Ok(Self { addresses, link, _stop })
     }
 
     /// Sets the time that is added to each round trip, also on open connections.
     pub fn set_round_trip(&self, delay: Duration) {
-        *self.one_way.lock() = delay / 2;
+        *self.link.one_way.lock() = delay / 2;
+    }
+
+    /// The bytes that the targets have sent since the last call.
+    pub fn take_received(&self) -> u64 {
+        self.link.received.swap(0, Ordering::Relaxed)
     }
 }
 
-async fn accept(
-    listener: std::net::TcpListener,
-    target: SocketAddr,
-    delay: Arc<Mutex<Duration>>,
-) -> Result<()> {
+async fn accept(listener: std::net::TcpListener, target: SocketAddr, link: Arc<Link>) -> Result<()> {
     listener.set_nonblocking(true)?;
     let listener = TcpListener::from_std(listener)?;
     loop {
-        tokio::spawn(relay(listener.accept().await?.0, target, Arc::clone(&delay)));
+        tokio::spawn(relay(listener.accept().await?.0, target, Arc::clone(&link)));
     }
 }
 
-async fn relay(mut client: TcpStream, target: SocketAddr, delay: Arc<Mutex<Duration>>) -> Result<()> {
+async fn relay(mut client: TcpStream, target: SocketAddr, link: Arc<Link>) -> Result<()> {
     let mut server = TcpStream::connect(target).await?;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
     let (from_client, to_client) = client.split();
     let (from_server, to_server) = server.split();
-    tokio::try_join!(forward(from_client, to_server, &delay), forward(from_server, to_client, &delay))
-        .map(drop)
+    let sent = AtomicU64::default();
+    tokio::try_join!(
+        forward(from_client, to_server, &link.one_way, &sent),
+        forward(from_server, to_client, &link.one_way, &link.received)
+    )
+    .map(drop)
 }
 
 /// Keeps reading while earlier chunks wait, so the delay doesn't limit the bandwidth.
-async fn forward(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, delay: &Mutex<Duration>) -> Result<()> {
+async fn forward(
+    mut from: ReadHalf<'_>,
+    mut to: WriteHalf<'_>,
+    delay: &Mutex<Duration>,
+    bytes: &AtomicU64,
+) -> Result<()> {
     let clock = SystemClock::new();
     let (sender, mut chunks) = mpsc::channel(MAX_CHUNKS);
     let read = async move {
         let mut buffer = vec![0; CHUNK_BYTES];
         while let length @ 1.. = from.read(&mut buffer).await? {
+            bytes.fetch_add(length as u64, Ordering::Relaxed);
             let due = clock.monotonic() + *delay.lock();
             sender.send((due, buffer[..length].to_vec())).await?;
         }

@@ -12,7 +12,7 @@ use duramen_tests::{Deadline, Process};
 use duramen_types::{BranchName, Clock as _, NodeId, SystemClock};
 use serde::{Deserialize, Serialize};
 
-use crate::node::Archive;
+use crate::archive::Archive;
 use crate::usage;
 
 /// The arguments that make this binary run a restore. They are followed by the archive URL, the new branch and, for `hydrate`, a directory.

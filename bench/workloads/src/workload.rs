@@ -3,6 +3,7 @@
 mod archive;
 mod cluster;
 mod floor;
+mod kafka;
 mod load;
 mod local;
 mod noisy;
@@ -17,9 +18,10 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::ValueEnum;
 
+use crate::archive::Archive;
 use crate::ceiling::Ceilings;
 use crate::content::Content;
-use crate::node::{Archive, ManagedNode, NodeFactory, Target};
+use crate::node::{ManagedNode, NodeFactory, Target};
 use crate::report::Measurement;
 
 /// The rate of the steady workloads: 10 MiB/s of 8 KiB records.
@@ -72,6 +74,10 @@ pub enum Workload {
     SteadyArchive,
     /// One reader of a stream that is only in the archive
     Cold,
+    /// Kafka consumers of a topic of --archive-bytes (at most 1 GiB) that is only in the archive, with 1 to 1,000 partitions
+    KafkaCatchUp,
+    /// A live Kafka consumer's latency beside 200 that read the archive, also with a hanging store, and the memory with 1,000 of them
+    KafkaCrowd,
     /// Undelete of a stream of --archive-bytes (at most 2 GiB) that is only in the archive, compared with a cold read of it
     Undelete,
     /// Time to branch an archive of --archive-bytes and start a node on the branch, three times
@@ -172,6 +178,7 @@ pub struct Bench {
     pub in_flight: usize,
     pub local_bytes: u64,
     pub archive_bytes: u64,
+    pub store_latency: Option<Duration>,
     /// How many times the failover workload kills the leader.
     pub kills: usize,
     pub table_keys: u64,
@@ -206,6 +213,8 @@ impl Workload {
             Self::Sustained
                 | Self::SteadyArchive
                 | Self::Cold
+                | Self::KafkaCatchUp
+                | Self::KafkaCrowd
                 | Self::Undelete
                 | Self::Branch
                 | Self::Hydrate
@@ -246,6 +255,8 @@ impl Workload {
             Self::Sustained => archive::sustained(bench, self).await,
             Self::SteadyArchive => archive::steady(bench, self).await,
             Self::Cold => archive::cold(bench, self).await,
+            Self::KafkaCatchUp => kafka::catch_up(bench, self).await,
+            Self::KafkaCrowd => kafka::crowd(bench, self).await,
             Self::Undelete => archive::undelete(bench, self).await,
             Self::Branch => archive::branch(bench, self).await,
             Self::Hydrate => archive::hydrate(bench, self).await,
@@ -282,13 +293,13 @@ impl Bench {
     }
 
     fn fresh_of(&self, factory: &NodeFactory, settings: &[&str]) -> Result<(ManagedNode, Option<Archive>)> {
-        let archive = self.archive.then(Archive::new).transpose()?;
+        let archive = self.archive.then(|| Archive::new(self.store_latency)).transpose()?;
         Ok((factory.start(archive.as_ref(), settings)?, archive))
     }
 
     /// Starts a managed node with a new archive.
     fn archived(&self, settings: &[&str]) -> Result<(ManagedNode, Archive)> {
-        let archive = Archive::new()?;
+        let archive = Archive::new(self.store_latency)?;
         Ok((self.factory.start(Some(&archive), settings)?, archive))
     }
 

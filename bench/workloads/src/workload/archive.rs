@@ -8,8 +8,9 @@ use duramen_client::RestoreOptions;
 use duramen_types::{Clock as _, Offset, RestoreState, SystemClock};
 
 use super::{Bench, Workload, local};
+use crate::archive::Archive;
 use crate::content::Content;
-use crate::node::{Archive, ManagedNode, Target};
+use crate::node::{ManagedNode, Target};
 use crate::produce::{self, Batches};
 use crate::report::{Measurement, Meter, Totals};
 use crate::{restore, usage};
@@ -118,7 +119,7 @@ pub async fn undelete(bench: &Bench, workload: Workload) -> Result<Vec<Measureme
 }
 
 /// Prepares a node with an empty directory for a branch of the archive, without starting it.
-fn node_on_branch(bench: &Bench, archive: &Archive, branch: &str) -> Result<ManagedNode> {
+pub(super) fn node_on_branch(bench: &Bench, archive: &Archive, branch: &str) -> Result<ManagedNode> {
     let mut node = bench.factory.prepare()?;
     node.set_archive(archive);
     node.set(format!("archive.branch={branch}"));
@@ -223,7 +224,7 @@ fn rclone(bench: &Bench, archive: &Archive) -> Result<Option<Measurement>> {
         // rclone can't use a CA bundle with a server that has no TLS.
         .env_remove("AWS_CA_BUNDLE")
         .env("RCLONE_S3_PROVIDER", "Minio")
-        .env("RCLONE_S3_ENDPOINT", archive.bucket.server().endpoint())
+        .env("RCLONE_S3_ENDPOINT", archive.endpoint())
         .env("RCLONE_S3_ACCESS_KEY_ID", key("AWS_ACCESS_KEY_ID"))
         .env("RCLONE_S3_SECRET_ACCESS_KEY", key("AWS_SECRET_ACCESS_KEY"));
     let running = Meter::begin(None);
@@ -264,7 +265,7 @@ pub async fn archiver(bench: &Bench, workload: Workload) -> Result<Vec<Measureme
     let filled = produce::batches(&node.target()?, &name, how).await?;
     node.stop()?;
     // The WAL holds data and the archive is empty, as after an object store outage.
-    let archive = Archive::new()?;
+    let archive = Archive::new(bench.store_latency)?;
     node.set_archive(&archive);
     node.start()?;
     let target = node.target()?;

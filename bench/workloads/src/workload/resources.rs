@@ -7,7 +7,7 @@ use duramen_types::{StreamConfig, StreamName};
 use futures::future::try_join_all;
 
 use super::{Bench, Workload};
-use crate::node::Archive;
+use crate::archive::Archive;
 use crate::produce;
 use crate::report::{Measurement, Meter, Totals};
 
@@ -22,7 +22,7 @@ pub async fn restart(bench: &Bench, workload: Workload) -> Result<Vec<Measuremen
     let name = workload.name();
     bench.factory.ensure_free_space(bench.local_bytes)?;
     let mut node = bench.factory.prepare()?;
-    let archive = bench.archive.then(Archive::new).transpose()?;
+    let archive = bench.archive.then(|| Archive::new(bench.store_latency)).transpose()?;
     archive.iter().for_each(|archive| node.set_archive(archive));
     let mut all = Vec::new();
     let mut measured = |node: &mut crate::node::ManagedNode, what: &str| -> Result<()> {
