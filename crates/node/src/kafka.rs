@@ -33,7 +33,7 @@ use std::sync::Arc;
 use duramen_config::Config;
 
 pub use self::coordinator::GroupSummary;
-pub use self::fetch::{FetchLimits, FetchPosition, Fetched, FetchedPartition};
+pub use self::fetch::{FetchLimits, FetchPosition, FetchSession, Fetched, FetchedPartition};
 pub use self::group::{Assigned, GroupState, JoinOutcome, JoinRequest, Joined, MemberRef, SyncRequest};
 pub use self::list_offsets::{FoundOffset, OffsetQuery};
 pub use self::metadata::{Broker, ClusterMetadata, Listener, PartitionMetadata, TopicMetadata};

@@ -217,13 +217,16 @@ impl Client<'_> {
     /// Like [`Self::items`], for a request that must be sent to the leader of its partitions.
     fn led_items<T>(&self, rights: &[Right], items: Vec<(TopicPartition<'_>, T)>) -> Items<T> {
         let items = self.items(rights, items);
+        self.note_destination(self.have_other_leaders(&items));
+        items
+    }
+
+    /// Whether there are partitions, and other nodes lead all of them.
+    fn have_other_leaders<T>(&self, items: &Items<T>) -> bool {
         let directory = &self.kafka().directory;
         let mut partitions = items.iter().flatten().peekable();
-        let is_for_others = partitions.peek().is_some()
-            && partitions
-                .all(|(partition, _)| directory.has_other_leader(directory.shard(&partition.stream)));
-        self.note_destination(is_for_others);
-        items
+        partitions.peek().is_some()
+            && partitions.all(|(partition, _)| directory.has_other_leader(directory.shard(&partition.stream)))
     }
 
     /// Notes whether the request should have gone to other nodes.

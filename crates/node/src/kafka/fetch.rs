@@ -1,6 +1,8 @@
 //! Fetch requests: waiting for records in many partitions, and reading them within the request's limits.
 
 mod response;
+mod sessions;
+mod watchlist;
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -8,13 +10,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_types::{Offset, TenantName};
-use futures::future::{pending, select_all};
+use futures::future::{OptionFuture, pending, select_all};
 use parking_lot::Mutex;
 use tokio::sync::futures::OwnedNotified;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until};
 
 use self::response::{Response, Turns};
+pub use self::sessions::FetchSession;
+use self::sessions::{Session, Sessions};
+use self::watchlist::{Resolve, Watchlist};
 use super::{ErrorCode, KafkaResult};
 use crate::read::{CatchUp, CatchUps, Reads, StreamKey};
 use crate::topics::lookup::{Directory, Items, Located, Lookup, Partition};
@@ -29,7 +34,7 @@ const MAX_WAIT: Duration = Duration::from_secs(300);
 /// How long a request waits for records that exist, even if that exceeds its `max_wait`.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FetchPosition {
     pub offset: i64,
     /// The leader epoch that the client assumes, or -1.
@@ -60,8 +65,12 @@ pub struct FetchedPartition {
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct Fetched {
-    /// In the order of the request.
+    /// In the order of the request, or of `changed`.
     pub partitions: Vec<KafkaResult<FetchedPartition>>,
+    /// If the request has continued a session: the topics and indexes of the partitions that have records, an error or new bounds.
+    pub changed: Option<Vec<(Arc<str>, i32)>>,
+    /// The session that the next request may continue, or 0.
+    pub session_id: i32,
     /// The total size of the records.
     pub bytes: usize,
     /// The records' share of the send budget. Keep it until they are sent.
@@ -93,6 +102,8 @@ impl Source<'_> {
 pub(crate) struct FetchState {
     catch_up: CatchUp,
     turns: Mutex<Turns>,
+    /// A request takes it out, so a request that fails or is cancelled ends it.
+    pub(crate) session: Mutex<Option<Session>>,
 }
 
 #[derive(Debug)]
@@ -100,6 +111,7 @@ pub(crate) struct Fetching {
     directory: Arc<Directory>,
     reads: Arc<Reads>,
     pub(super) catch_ups: Arc<CatchUps>,
+    pub(crate) sessions: Sessions,
     budget: Arc<Semaphore>,
     cold_budget: Arc<Semaphore>,
 }
@@ -110,13 +122,18 @@ impl Fetching {
             directory,
             catch_ups: CatchUps::new(Arc::clone(&reads), read_ahead_bytes),
             reads,
+            sessions: Sessions::default(),
             budget: Arc::new(Semaphore::new(SEND_BUDGET_BYTES)),
             cold_budget: Arc::new(Semaphore::new(COLD_SEND_BUDGET_BYTES)),
         }
     }
 
     pub(crate) fn connect(&self, tenant: TenantName) -> FetchState {
-        FetchState { catch_up: self.catch_ups.connect(tenant), turns: Mutex::default() }
+        FetchState {
+            catch_up: self.catch_ups.connect(tenant),
+            turns: Mutex::default(),
+            session: Mutex::default(),
+        }
     }
 
     /// Whether unsent responses may be delaying other fetches.
@@ -125,12 +142,13 @@ impl Fetching {
     }
 
     /// Responds when there are `min_bytes` of records, when a partition has an error, or after `max_wait`. It holds nothing of the send
-    /// budgets meanwhile.
+    /// budgets meanwhile. The partitions of the `watchlist` that become active are added to `items`.
     pub(crate) async fn fetch(
         &self,
         state: &FetchState,
         view: &View,
-        items: &Items<(FetchPosition, i32)>,
+        items: &mut Items<(FetchPosition, i32)>,
+        mut watchlist: Option<(&mut Watchlist, &Resolve<'_>)>,
         limits: FetchLimits,
     ) -> Fetched {
         let _request = state.catch_up.begin_request();
@@ -142,13 +160,19 @@ impl Fetching {
         let mut cold_reservation = None;
         loop {
             let downloaded = state.catch_up.changed();
+            let mut has_quiet = false;
+            if let Some((watchlist, resolve)) = &mut watchlist {
+                watchlist.select_more(items, resolve);
+                has_quiet = watchlist.has_quiet_partitions();
+            }
             let mut lookup = self.directory.lookup(view);
             let mut sources = Vec::with_capacity(items.len());
-            for item in items {
+            for item in &*items {
                 sources.push(locate(&mut lookup, item).await);
             }
-            let is_due =
-                sources.is_empty() || sources.iter().any(Result::is_err) || Instant::now() >= deadline;
+            let is_due = (sources.is_empty() && !has_quiet)
+                || sources.iter().any(Result::is_err)
+                || Instant::now() >= deadline;
             let appended: u64 = sources.iter().flatten().map(|source| source.found.appended_bytes).sum();
             let mut awaits_archive = false;
             if is_due || appended >= enough {
@@ -168,7 +192,8 @@ impl Fetching {
             }
             tokio::select! {
                 biased;
-                () = any_change(&sources), if view.is_live() => {}
+                () = any_change(&sources), if view.is_live() && !sources.is_empty() => {}
+                Some(()) = OptionFuture::from(watchlist.as_mut().map(|(list, _)| list.changed())) => {}
                 reservation = self.reserve_ready(state), if awaits_archive => cold_reservation = reservation,
                 () = downloaded, if awaits_archive => {}
                 () = sleep_until(if awaits_archive { cold_deadline } else { deadline }) => {}

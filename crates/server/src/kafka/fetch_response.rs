@@ -13,13 +13,14 @@ pub(super) struct FetchEncoder {
 }
 
 impl FetchEncoder {
-    /// The session id is 0, which tells the client to keep sending full requests.
-    pub(super) fn new(version: i16, throttle_time_ms: i32, topics: usize) -> Self {
+    /// A session id of 0 tells the client to keep sending full requests.
+    pub(super) fn new(version: i16, throttle_time_ms: i32, session_id: i32, topics: usize) -> Self {
         let mut encoder = Self { version, parts: Vec::new(), fields: BytesMut::with_capacity(256) };
         encoder.fields.put_i32(throttle_time_ms);
         if version >= 7 {
-            // The error code and the session id.
-            encoder.fields.put_bytes(0, 6);
+            // No error.
+            encoder.fields.put_i16(0);
+            encoder.fields.put_i32(session_id);
         }
         encoder.length(topics, 4);
         encoder
@@ -107,7 +108,7 @@ mod tests {
             .with_partitions(partitions);
         let response = FetchResponse::default().with_throttle_time_ms(5).with_responses(vec![topic]);
         for version in 4..=12 {
-            let mut encoder = FetchEncoder::new(version, 5, 1);
+            let mut encoder = FetchEncoder::new(version, 5, 0, 1);
             let mut expected = Vec::new();
             encoder.topic("t", 2);
             encoder.partition(0, Ok(found.clone()));

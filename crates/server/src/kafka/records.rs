@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use duramen_node::kafka::{
-    Acks, Client, ErrorCode, FetchLimits, FetchPosition, KafkaError, OffsetQuery, TopicPartition,
+    Acks, Client, ErrorCode, FetchLimits, FetchPosition, FetchSession, KafkaError, OffsetQuery,
+    TopicPartition,
 };
 use duramen_types::Offset;
 use kafka_protocol::messages::list_offsets_response::{
@@ -93,17 +94,25 @@ pub(super) async fn produce(cx: Context, client: &Client<'_>, request: ProduceRe
     })
 }
 
-/// There are no fetch sessions.
+fn session_of(request: &FetchRequest) -> FetchSession<'_> {
+    match request.session_epoch {
+        0 => FetchSession::Begin,
+        epoch @ 1.. if request.session_id != 0 => {
+            let forgotten = request
+                .forgotten_topics_data
+                .iter()
+                .flat_map(|topic| topic.partitions.iter().map(|index| (topic.topic.as_str(), *index)));
+            FetchSession::Continue { id: request.session_id, epoch, forgotten: forgotten.collect() }
+        }
+        _ => FetchSession::None,
+    }
+}
+
 pub(super) async fn fetch(
     cx: &Context,
     client: &Client<'_>,
     request: FetchRequest,
 ) -> Result<Response, ProtocolError> {
-    if request.session_id != 0 && request.session_epoch > 0 {
-        return cx.respond(
-            &FetchResponse::default().with_error_code(cx.error(&ErrorCode::FetchSessionIdNotFound.into())),
-        );
-    }
     let mut positions = Vec::new();
     for topic in &request.topics {
         positions.extend(topic.partitions.iter().map(|wanted| {
@@ -119,26 +128,44 @@ pub(super) async fn fetch(
         }));
     }
     let max_wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or_default());
-    let mut fetched = client
-        .fetch_checked(
-            positions,
-            FetchLimits { max_wait, min_bytes: size(request.min_bytes), max_bytes: size(request.max_bytes) },
-        )
-        .await;
+    let limits =
+        FetchLimits { max_wait, min_bytes: size(request.min_bytes), max_bytes: size(request.max_bytes) };
+    let session = session_of(&request);
+    let mut fetched = client.fetch_in_session(&session, positions, limits).await;
+    if let (FetchSession::Continue { .. }, Err(error)) = (&session, &fetched) {
+        // The client then sends a full request, whose partitions get any other error.
+        let code = if error.code == ErrorCode::InvalidFetchSessionEpoch {
+            error.code
+        } else {
+            ErrorCode::FetchSessionIdNotFound
+        };
+        return cx.respond(&FetchResponse::default().with_error_code(cx.error(&code.into())));
+    }
     let reservations = (fetched.iter_mut())
         .flat_map(|fetched| [fetched.reservation.take(), fetched.cold_reservation.take()])
         .flatten()
         .filter(|reservation| reservation.num_permits() > 0)
         .collect();
+    let (session_id, changed) =
+        fetched.as_mut().map_or((0, None), |fetched| (fetched.session_id, fetched.changed.take()));
     let mut results = Results::new(fetched.map(|fetched| fetched.partitions));
-    let mut encoder = FetchEncoder::new(cx.version, throttle_time_ms(client), request.topics.len());
-    for topic in request.topics {
-        encoder.topic(&topic.topic, topic.partitions.len());
-        for wanted in topic.partitions {
-            encoder.partition(
-                wanted.partition,
-                results.take().map_err(|error| cx.error(&error.retried_as(ErrorCode::NotLeaderOrFollower))),
-            );
+    let topics: Vec<(&str, Vec<i32>)> = match &changed {
+        Some(changed) => (changed.chunk_by(|(topic, _), (next, _)| topic == next))
+            .map(|partitions| (&*partitions[0].0, partitions.iter().map(|(_, index)| *index).collect()))
+            .collect(),
+        None => (request.topics.iter())
+            .map(|topic| {
+                (topic.topic.as_str(), topic.partitions.iter().map(|wanted| wanted.partition).collect())
+            })
+            .collect(),
+    };
+    let mut encoder = FetchEncoder::new(cx.version, throttle_time_ms(client), session_id, topics.len());
+    for (topic, partitions) in topics {
+        encoder.topic(topic, partitions.len());
+        for index in partitions {
+            let result =
+                results.take().map_err(|error| cx.error(&error.retried_as(ErrorCode::NotLeaderOrFollower)));
+            encoder.partition(index, result);
         }
         encoder.end_structure();
     }

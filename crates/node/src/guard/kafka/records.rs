@@ -10,9 +10,10 @@ use super::{Admin, Append, Client, Read, TopicPartition, wait_for};
 use crate::guard::records::MIN_CHARGED_BYTES;
 use crate::kafka::restart_watch::Claim;
 use crate::kafka::{
-    Acks, ErrorCode, FetchLimits, FetchPosition, Fetched, FoundOffset, KafkaError, KafkaResult, OffsetQuery,
-    Produced, epoch_echo, list_offsets,
+    Acks, ErrorCode, FetchLimits, FetchPosition, FetchSession, Fetched, FoundOffset, Kafka, KafkaError,
+    KafkaResult, OffsetQuery, Produced, epoch_echo, list_offsets,
 };
+use crate::topics::lookup::Items;
 
 impl Client<'_> {
     /// Allocates the id of an idempotent producer, whose epoch is 0.
@@ -58,30 +59,66 @@ impl Client<'_> {
     pub async fn fetch_checked(
         &self,
         positions: Vec<(TopicPartition<'_>, (FetchPosition, i32))>,
+        limits: FetchLimits,
+    ) -> KafkaResult<Fetched> {
+        self.fetch_in_session(&FetchSession::None, positions, limits).await
+    }
+
+    /// Like [`Self::fetch_checked`]. The node may decline a new session. If a request that continues a session fails, the session has ended.
+    pub async fn fetch_in_session(
+        &self,
+        request: &FetchSession<'_>,
+        positions: Vec<(TopicPartition<'_>, (FetchPosition, i32))>,
         mut limits: FetchLimits,
     ) -> KafkaResult<Fetched> {
+        let Kafka { fetching, directory, .. } = self.kafka();
+        let state = &self.session.fetches;
+        let previous = state.session.lock().take();
         let view = self.view().await?;
-        let positions = self.led_items(&[Read], positions);
-        let watch = &self.kafka().restart_watch;
-        if view.is_live() && watch.is_active() {
-            let claims = Vec::from_iter(positions.iter().flatten().map(|(partition, (position, _))| Claim {
-                partition: &partition.stream,
-                offset: position.offset,
-                checks_epochs: self.checks_epochs(position.leader_epoch),
-            }));
-            let checked = Box::pin(watch.check_fetch(&self.sender(), &self.session.continued, &claims)).await;
-            checked.map_err(|error| error.recoded(ErrorCode::NotLeaderOrFollower))?;
+        let needs_epoch_echo = self.session.needs_epoch_echo.load(Ordering::Relaxed);
+        let named = positions.iter().map(|(named, position)| (named.topic, named.index, *position));
+        let mut session = match request {
+            _ if view.is_live() && !needs_epoch_echo => fetching.sessions.apply(previous, request, named)?,
+            FetchSession::Continue { .. } => return Err(ErrorCode::FetchSessionIdNotFound.into()),
+            FetchSession::None | FetchSession::Begin => None,
+        };
+        let resolve = |topic: &str, index| self.partition(&[Read], TopicPartition { topic, index });
+        let mut watchlist = session.as_mut().map(|session| &mut session.watchlist);
+        let mut items = match &mut watchlist {
+            Some(watchlist) => watchlist.select(directory, &resolve),
+            None => self.items(&[Read], positions),
+        };
+        // This node leads the quiet partitions.
+        let has_quiet = watchlist.as_ref().is_some_and(|watchlist| watchlist.has_quiet_partitions());
+        self.note_destination(!has_quiet && self.have_other_leaders(&items));
+        if view.is_live() && self.kafka().restart_watch.is_active() {
+            Box::pin(self.check_after_restart(&items)).await?;
         }
         wait_for(&self.session.reads).await;
         // A response that takes minutes to pay for would make the next request time out.
         let rate = self.session.reads.lock().rate().and_then(|rate| usize::try_from(rate).ok());
         limits.max_bytes = limits.max_bytes.min(rate.unwrap_or(usize::MAX));
-        let mut fetched = self.kafka().fetching.fetch(&self.session.fetches, &view, &positions, limits).await;
-        if self.session.needs_epoch_echo.load(Ordering::Relaxed) {
-            epoch_echo::add_empty_batches(&mut fetched, &positions);
+        let watchlist = watchlist.map(|watchlist| (watchlist, &resolve as _));
+        let mut fetched = fetching.fetch(state, &view, &mut items, watchlist, limits).await;
+        if let Some(mut session) = session {
+            session.finish(directory, &items, &mut fetched);
+            *state.session.lock() = Some(session);
+        } else if needs_epoch_echo {
+            epoch_echo::add_empty_batches(&mut fetched, &items);
         }
         self.charge(&self.session.reads, fetched.bytes as u64);
         Ok(fetched)
+    }
+
+    async fn check_after_restart(&self, positions: &Items<(FetchPosition, i32)>) -> KafkaResult<()> {
+        let claims = Vec::from_iter(positions.iter().flatten().map(|(partition, (position, _))| Claim {
+            partition: &partition.stream,
+            offset: position.offset,
+            checks_epochs: self.checks_epochs(position.leader_epoch),
+        }));
+        let checked =
+            self.kafka().restart_watch.check_fetch(&self.sender(), &self.session.continued, &claims).await;
+        checked.map_err(|error| error.recoded(ErrorCode::NotLeaderOrFollower))
     }
 
     /// Each query comes with the leader epoch that the client assumes, or -1.

@@ -57,7 +57,7 @@ impl<'a> Response<'a> {
     }
 
     pub(super) async fn fill(mut self) -> Fetched {
-        let FetchState { catch_up, turns } = self.state;
+        let FetchState { catch_up, turns, .. } = self.state;
         let behind: Vec<Behind<'a>> = (self.sources.iter().enumerate())
             .filter_map(|(position, source)| Some((position, source.as_ref().ok()?)))
             .filter(|(_, source)| source.from < source.found.tail)
