@@ -10,7 +10,6 @@ use anyhow::{Context, Result, ensure};
 use duramen_client::NewTopic;
 use duramen_types::batch::{BatchBuilder, Limits, Options};
 use duramen_types::{Clock as _, StreamName, SystemClock};
-use tokio::task::block_in_place;
 
 use super::archive::{node_on_branch, until_archived};
 use super::{Bench, Workload};
@@ -83,14 +82,12 @@ impl Broker {
             anyhow::Ok(records)
         };
         let running = Meter::begin(Some(&self.target));
-        let records = block_in_place(|| {
-            thread::scope(|scope| {
-                let readers = Vec::from_iter(groups.into_iter().map(|group| scope.spawn(|| read(group))));
-                readers
-                    .into_iter()
-                    .map(|reader| reader.join().expect("a consumer doesn't panic"))
-                    .sum::<Result<u64>>()
-            })
+        let records = thread::scope(|scope| {
+            let readers = Vec::from_iter(groups.into_iter().map(|group| scope.spawn(|| read(group))));
+            readers
+                .into_iter()
+                .map(|reader| reader.join().expect("a consumer doesn't panic"))
+                .sum::<Result<u64>>()
         })?;
         Ok(running.end(
             name,
@@ -116,9 +113,7 @@ impl History {
         let batches = (0..251).map(|_| encode(&mut contents, records)).collect::<Result<Vec<_>>>()?;
         let all = (0..rounds).flat_map(|_| 0..partitions).zip(batches.iter().map(|batch| &batch[..]).cycle());
         let mut producer = Connection::open(broker.address, TOPIC)?;
-        block_in_place(|| {
-            Vec::from_iter(all).chunks(BATCHES_PER_REQUEST).try_for_each(|batches| producer.produce(batches))
-        })?;
+        Vec::from_iter(all).chunks(BATCHES_PER_REQUEST).try_for_each(|batches| producer.produce(batches))?;
         drop(producer);
         until_archived(&broker.target).await?;
         broker.target.post("/admin/snapshot")?;
@@ -127,7 +122,7 @@ impl History {
         history.local_speed = broker
             .consume(bench, "", String::new(), vec![history.positions(0..partitions, 0.0)])?
             .mib_per_second;
-        block_in_place(|| broker.node.stop())?;
+        broker.node.kill()?;
         Ok(history)
     }
 
@@ -206,7 +201,7 @@ pub async fn crowd(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>
         }
         let idle = broker.target.memory().context("the node's memory is unknown")?.resident as f64 / MIB;
         let running = Meter::begin(Some(&broker.target));
-        let totals = block_in_place(|| beside_crowd(bench, &history, broker.address, consumers))?;
+        let totals = beside_crowd(bench, &history, broker.address, consumers)?;
         let store = if hangs { "a hanging" } else { "the" };
         let measured = running.end(
             &workload.name(),
