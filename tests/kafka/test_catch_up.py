@@ -3,6 +3,7 @@
 import base64
 import random
 import struct
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 
@@ -151,6 +152,31 @@ def test_connections_take_turns_with_little_memory(store, tmp_path, topic):
 
         with ThreadPoolExecutor(8) as pool:
             list(pool.map(read, range(8), timeout=DEADLINE_SECONDS))
+
+
+def test_consumer_samples_one_partition_after_another(store, tmp_path, topic):
+    """The partitions that it has left must make room at once."""
+    with node_on(store, tmp_path) as node, RawClient(node.kafka) as client:
+        write(node, node, {topic: (5, 30, 100_000)}, 1)
+        make_cold(node, store)
+        for index in range(5):
+            assert client.fetch(topic, 0, index, partition_max_bytes=1).records
+
+
+def test_long_poll_gives_up_its_turn_for_memory(store, tmp_path, topic):
+    with node_on(store, tmp_path, {"archive.read_ahead": "2MiB"}) as node, RawClient(node.kafka) as client:
+        write(node, node, {topic: (3, 30, 100_000), "live": (1, 1, 10)}, 1)
+        make_cold(node, store)
+        client.produce(topic, batch([value(2, 30, 10)]), 2)
+        with Connection(node.kafka) as poller:
+            with Connection(node.kafka) as holder:
+                assert holder.call(**fetch_request(topic, {0: 0}, partition_max_bytes=1)).responses[0].partitions[0].records
+                # These return the local record at once, and put the connection into the queue.
+                for _ in range(10):
+                    poller.call(**fetch_request(topic, {1: 0, 2: 30}))
+                    time.sleep(0.02)
+                poller.send(**fetch_request("live", {0: 1}), max_wait_ms=300_000, min_bytes=1)
+            wait_for("the archived records", lambda: client.fetch(topic, 0, 2).records)
 
 
 def test_consumer_seeks_and_pauses(store, tmp_path, topic):

@@ -130,6 +130,10 @@ impl Backlog {
         !self.held.is_empty()
     }
 
+    pub(super) fn holds_urgent_block(&self) -> bool {
+        self.held.iter().any(|(_, block)| block.part == Part::Urgent)
+    }
+
     /// Releases the blocks, and remembers where they are.
     pub(super) fn release(&mut self) {
         self.held.drain(..).rev().for_each(|(slice, _)| self.known.push_front(slice));

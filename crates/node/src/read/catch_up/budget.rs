@@ -95,6 +95,11 @@ impl Account {
         });
     }
 
+    /// Makes a waiting request plan again.
+    pub(super) fn notify(&self) {
+        self.changed.notify_waiters();
+    }
+
     /// Returns what is left of the last turn.
     pub(super) fn return_credit(&mut self) {
         self.credit = None;

@@ -50,9 +50,17 @@ impl Plan {
         });
     }
 
+    /// Frees what only omitted partitions use, even while a request is waiting.
     pub(super) fn release_omitted(&mut self) {
         let now = Instant::now();
-        self.backlogs.values_mut().filter(|backlog| !is_wanted(backlog, now)).for_each(Backlog::release);
+        let is_due = |backlog: &&mut Backlog| backlog.holds_blocks() && !is_wanted(backlog, now);
+        for backlog in self.backlogs.values_mut().filter(is_due) {
+            backlog.release();
+            self.window.account.notify();
+        }
+        if self.backlogs.values().all(|backlog| backlog.omitted_since.is_some()) {
+            self.window.account.skip_turn();
+        }
     }
 
     /// Fills the window, and starts the downloads and scans that this needs.
@@ -66,10 +74,24 @@ impl Plan {
         self.hold_in_order(now);
         // Omitted partitions may have filled the window.
         if !self.backlogs.values().any(|backlog| backlog.omitted_since.is_none() && backlog.holds_blocks()) {
+            self.clear_urgent_part();
             self.hold_starving(now, Duration::ZERO);
         }
         self.window.download(changed, &shared.decoders);
         self.start_scans(shared, changed);
+    }
+
+    /// Call it if only omitted partitions hold blocks.
+    fn clear_urgent_part(&mut self) {
+        if self
+            .backlogs
+            .values()
+            .any(|backlog| backlog.omitted_since.is_none() && backlog.next_to_hold().is_some())
+        {
+            for backlog in self.backlogs.values_mut().filter(|backlog| backlog.holds_urgent_block()) {
+                while backlog.release_last(&mut self.window) {}
+            }
+        }
     }
 
     fn shrink(&mut self) {

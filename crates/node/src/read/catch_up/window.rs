@@ -32,7 +32,7 @@ pub(super) enum Part {
 pub(super) struct HeldBlock {
     pub(super) download: Pending<Result<Arc<Block>>>,
     pub(super) bytes: usize,
-    part: Part,
+    pub(super) part: Part,
     _memory: OwnedSemaphorePermit,
 }
 
