@@ -15,7 +15,7 @@ from member import StaticMember
 from node import BINARIES, Node
 from processes import run, wait_for, wait_until_equal
 from python_client import PythonConsumer
-from raw import RawClient, produce_request
+from raw import LATEST, RawClient, produce_request
 
 
 @pytest.fixture
@@ -164,34 +164,56 @@ def test_member_with_100_partitions_notices_a_snapshot(topic, tmp_path, level):
             wait_until_equal(lambda: lacking("new", "newer"), [])
 
 
-@pytest.mark.parametrize("is_lost", [False, True], ids=["restart", "snapshot"])
-def test_member_without_epochs_is_dropped_only_after_a_loss(topic, group, tmp_path, is_lost):
-    with Node(tmp_path, {"archive.url": None}) as node, RawClient(node.kafka) as client, RawClient(node.kafka) as other:
-        client.create(topic)
-        client.produce(topic, batch(["kept"]))
-        # Both members have the same client id and host.
-        member, neighbour = StaticMember(client, group, topic), StaticMember(other, "neighbour", topic)
+@pytest.fixture
+def restarted(topic, tmp_path):
+    """Two members of different groups, with the same client id and host. The tail was 1 at the restart, and is now 3."""
+    with Node(tmp_path, {"archive.url": None}) as node, RawClient(node.kafka) as first, RawClient(node.kafka) as second:
+        first.create(topic)
+        first.produce(topic, batch(["kept"]))
+        members = StaticMember(first, "first", topic), StaticMember(second, "second", topic)
         node.kill()
         node.start()
-        client.produce(topic, batch(["new", "newer"]))
-        other.fetch(topic, 1)
-        # The neighbour's fetch doesn't explain this commit.
-        with rejected(codes.COORDINATOR_LOAD_IN_PROGRESS):
-            member.commit(2)
-        if is_lost:
-            client.fetch(topic, 2)
-            with rejected(codes.UNKNOWN_MEMBER_ID):
-                member.commit(2)
-            assert client.committed(group) == {}
-        else:
-            client.fetch(topic, 1)
-            client.fetch(topic, 3)
-            member.commit(3)
-            neighbour.commit(3)
-            client.disconnect()
-            client.fetch(topic, 3)
-            member.heartbeat()
-            neighbour.heartbeat()
+        first.produce(topic, batch(["new", "newer"]))
+        second.topics()
+        yield members
+
+
+@pytest.mark.parametrize("software", ["unknown", "librdkafka"])
+def test_member_that_fetches_beyond_the_restart_is_dropped(restarted, topic, software):
+    """After a seek, even a client that knows the leader's epoch has none for its position."""
+    member, neighbour = restarted
+    neighbour.client.fetch(topic, 1)
+    member.client.disconnect()
+    member.client.call("ApiVersions", 3, client_software_name=software, client_software_version="2.16")
+    member.client.fetch(topic, 2, epoch=member.client.epoch(topic))
+    with rejected(codes.UNKNOWN_MEMBER_ID):
+        member.commit(3)
+
+
+def test_member_that_commits_beyond_the_restart_is_dropped(restarted):
+    member, neighbour = restarted
+    with rejected(codes.UNKNOWN_MEMBER_ID):
+        member.commit(2)
+    assert member.client.committed("first") == {}
+    neighbour.heartbeat()
+
+
+@pytest.mark.parametrize("neighbour_is", ["running", "paused", "gone"])
+def test_ordinary_restart_drops_no_member(restarted, topic, neighbour_is):
+    member, neighbour = restarted
+    if neighbour_is == "running":
+        neighbour.client.fetch(topic, 1)
+    elif neighbour_is == "gone":
+        neighbour.leave()
+    for offset in 1, 3:
+        member.client.fetch(topic, offset)
+    with RawClient(member.client.addresses[0]) as newcomer:
+        newcomer.fetch(topic, newcomer.offset(topic, LATEST))
+    member.commit(3)
+    if neighbour_is != "paused":
+        member.client.disconnect()
+        member.client.fetch(topic, 2)
+    member.heartbeat()
 
 
 @pytest.mark.parametrize("method", ["salvage", "move", "snapshot"])
@@ -242,9 +264,11 @@ def test_java_member_follows_a_return_to_the_original_directory(topic, tmp_path)
 def test_restarts_of_a_single_node_do_not_disturb_consumers(node, client, topic, tmp_path):
     client.create(topic)
     values = []
+    # By default, Java forgets its metadata while no broker is reachable, and may then rebalance by itself.
+    member = {"group.id": "java", "heartbeat.interval.ms": 200, "metadata.recovery.strategy": "none"}
     with (
         GroupConsumer(node.kafka, "librdkafka", topic, {"enable.auto.commit": False}) as librdkafka,
-        JavaConsumer(tmp_path, node.kafka, topic, {"group.id": "java", "heartbeat.interval.ms": 200}) as java,
+        JavaConsumer(tmp_path, node.kafka, topic, member) as java,
         JavaConsumer(tmp_path, node.kafka, topic) as assigned,
         PythonConsumer(node.kafka, "python", topic, enable_auto_commit=False) as python,
     ):
@@ -304,7 +328,8 @@ def test_epoch_never_goes_backwards(node, client, topic, group):
         assert client.produce(topic, batch(["new"])) == tail
         epoch = client.epoch(topic)
         assert epoch > max(restarted, *epochs)
-        assert [found.leader_epoch for found in parse(client.fetch(topic, 0, epoch=epoch).records)] == [1] * tail + [epoch]
+        batches = [parse(client.fetch(topic, offset, epoch=epoch).records)[0] for offset in range(tail + 1)]
+        assert [found.leader_epoch for found in batches] == [1] * tail + [epoch]
         for old in epochs:
             # The restored log doesn't know at which offset a discarded epoch began.
             end = tail if old == 1 else 0

@@ -18,7 +18,7 @@ use crate::kafka::commit_epochs::CommitEpochs;
 use crate::kafka::fetch::FetchState;
 use crate::kafka::misdirection::Misdirection;
 use crate::kafka::position_reset::PositionReset;
-use crate::kafka::restart_watch::{Continued, Sender};
+use crate::kafka::restart_watch::{Checked, Sender};
 use crate::kafka::sequence_gate::SequenceGate;
 use crate::kafka::{ErrorCode, Kafka, KafkaError, KafkaResult, Listener};
 use crate::topics::lookup::{Items, OFFSETS_TOPIC, Partition};
@@ -48,7 +48,7 @@ pub struct Session {
     position_reset: Mutex<PositionReset>,
     needs_epoch_echo: AtomicBool,
     commit_epochs: Mutex<CommitEpochs>,
-    continued: Continued,
+    checked_after_restart: Checked,
     misdirection: Mutex<Misdirection>,
     /// An unusable time in the client id was logged already.
     has_warned: AtomicBool,
@@ -79,7 +79,7 @@ impl Guard {
             position_reset: Mutex::default(),
             needs_epoch_echo: AtomicBool::new(false),
             commit_epochs: Mutex::default(),
-            continued: Continued::default(),
+            checked_after_restart: Checked::default(),
             misdirection: Mutex::default(),
             has_warned: AtomicBool::new(false),
         })
@@ -151,11 +151,6 @@ impl Client<'_> {
     fn sender(&self) -> Sender {
         let host = format!("/{}", self.session.guard.0.caller.from.ip().to_canonical());
         Sender { client_id: format!("{:.250}", self.id), host }
-    }
-
-    /// Whether a position that comes with this leader epoch is one that the client checks after a restore.
-    fn checks_epochs(&self, leader_epoch: i32) -> bool {
-        leader_epoch >= 1 && *self.session.commit_epochs.lock() == CommitEpochs::Exact
     }
 
     async fn view(&self) -> KafkaResult<View> {

@@ -3,26 +3,22 @@
 //! A member that outlasts a restart continues at or before the tail that its partition had at the start. One that first appears beyond that
 //! tail has its position from a lost history, so its group must rejoin. This needs no leader epochs.
 //!
-//! A fetch names no member, so it is attributed by its client id and host. In doubt, a group rebalances once without need.
+//! A fetch names no member, so it is attributed by its client id and host. A needless rebalance can skip records too, so a partition is
+//! watched only until as many connections have continued validly as it had owners.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use duramen_api::StreamRef;
 use duramen_types::Offset;
 use duramen_types::kafka::GroupId;
 use parking_lot::Mutex;
-use tokio::time::Instant;
 
-use super::coordinator::{Coordinator, GroupKey};
-use super::{ErrorCode, KafkaResult};
+use super::KafkaResult;
+use super::coordinator::{Coordinator, GroupKey, OpenGroup};
 use crate::topics::consumers::assigned_partitions;
 use crate::topics::lookup::{Directory, Partition};
 use crate::topics::past::View;
-
-/// How long after the start a commit waits for the fetches that would explain it. Clients reconnect with a backoff of up to 10 seconds.
-const RECONNECT_TIME: Duration = Duration::from_secs(30);
 
 /// What a member and its fetches have in common.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,68 +27,42 @@ pub(crate) struct Sender {
     pub(crate) host: String,
 }
 
-/// A position in a fetch or a commit.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Claim<'a> {
-    pub(crate) partition: &'a StreamRef,
-    pub(crate) offset: i64,
-    /// The client checks its positions against leader epochs.
-    pub(crate) checks_epochs: bool,
-}
+/// A partition, and the offset in a fetch or a commit.
+pub(crate) type Claim<'a> = (&'a StreamRef, i64);
 
-/// The partitions in which one connection has continued at a valid position.
+/// The watched partitions in which one connection has fetched a valid position.
 #[derive(Debug, Default)]
-pub(crate) struct Continued(Mutex<BTreeSet<StreamRef>>);
+pub(crate) struct Checked(Mutex<BTreeSet<StreamRef>>);
 
+/// A group, and a member's id in it.
 type Member = (GroupId, String);
 
 /// The members with one [`Sender`] that owned a partition at the start.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 struct Owners {
-    tail: Offset,
-    /// Those that have not committed beyond the tail yet.
     members: Vec<Member>,
-    /// How many more connections must continue at a valid position before each member is accounted for.
-    missing: usize,
-}
-
-#[derive(Debug)]
-struct Watch {
-    started: Instant,
-    /// The restart has begun a leader epoch in every shard.
-    has_epochs: bool,
-    owners: BTreeMap<Sender, BTreeMap<StreamRef, Owners>>,
-}
-
-impl Watch {
-    fn is_plausible(has_epochs: bool, owners: &Owners, claim: Claim<'_>) -> bool {
-        (has_epochs && claim.checks_epochs) || claim.offset <= owners.tail.get().cast_signed()
-    }
-
-    fn remove_unwatched(&mut self) {
-        for partitions in self.owners.values_mut() {
-            partitions.retain(|_, owners| !owners.members.is_empty());
-        }
-        self.owners.retain(|_, partitions| !partitions.is_empty());
-    }
+    tail: Offset,
+    /// How many connections have continued at or before `tail`.
+    continued: usize,
+    /// The offset that ListOffsets has last returned to the sender. A new consumer may start there.
+    listed: Option<Offset>,
 }
 
 #[derive(Debug)]
 pub(crate) struct RestartWatch {
     coordinator: Arc<Coordinator>,
-    /// `None` unless this is a single node that has restarted.
-    watch: Mutex<Option<Watch>>,
+    watched: Mutex<BTreeMap<Sender, BTreeMap<StreamRef, Owners>>>,
 }
 
 impl RestartWatch {
     pub(super) fn new(coordinator: Arc<Coordinator>) -> Self {
-        Self { coordinator, watch: Mutex::default() }
+        Self { coordinator, watched: Mutex::default() }
     }
 
-    /// Notes the stored members and the tails of their partitions. Call it before the node serves clients.
-    pub(crate) fn begin(&self, directory: &Directory, has_epochs: bool) {
+    /// Notes the stored members and the tails of their partitions. Call it before a restarted single node serves clients.
+    pub(crate) fn begin(&self, directory: &Directory) {
         let lookup = directory.lookup(&View::Live);
-        let mut watch = Watch { started: Instant::now(), has_epochs, owners: BTreeMap::new() };
+        let mut watched = self.watched.lock();
         for shard in directory.local.shards.data_replicas() {
             let groups: Vec<_> = (shard.local_state().kafka().groups.iter())
                 .filter(|(_, group)| group.membership.protocol_type == "consumer")
@@ -100,94 +70,106 @@ impl RestartWatch {
                 .collect();
             for (group, members) in groups {
                 for (id, member) in members {
-                    let assigned = assigned_partitions(&member.assignment);
                     let sender = Sender { client_id: member.client_id, host: member.host };
-                    let partitions = watch.owners.entry(sender).or_default();
-                    for (name, index) in assigned {
-                        let topic = StreamRef { tenant: group.tenant.clone(), name };
-                        let partition = Partition::new(&topic, index);
-                        // The lost history may have created the partition.
+                    for (name, index) in assigned_partitions(&member.assignment) {
+                        let partition =
+                            Partition::new(&StreamRef { tenant: group.tenant.clone(), name }, index);
                         let tail = lookup.local(&partition).map_or(Offset::ZERO, |found| found.tail);
-                        let owners = partitions.entry(partition.stream).or_default();
+                        let owners =
+                            watched.entry(sender.clone()).or_default().entry(partition.stream).or_default();
                         owners.tail = tail;
                         owners.members.push((group.clone(), id.clone()));
-                        owners.missing += 1;
                     }
                 }
             }
         }
-        watch.remove_unwatched();
-        *self.watch.lock() = Some(watch);
     }
 
-    /// Whether any member is still watched.
+    /// Whether any partition is still watched.
     pub(crate) fn is_active(&self) -> bool {
-        self.watch.lock().as_ref().is_some_and(|watch| !watch.owners.is_empty())
+        !self.watched.lock().is_empty()
     }
 
-    /// Drops the members that may have sent a fetch with a position from a lost history.
+    pub(crate) fn note_listed(&self, sender: &Sender, partition: &StreamRef, offset: Offset) {
+        if let Some(owners) =
+            self.watched.lock().get_mut(sender).and_then(|partitions| partitions.get_mut(partition))
+        {
+            owners.listed = Some(offset);
+        }
+    }
+
+    /// Drops the groups whose members may have sent a fetch with a position from a lost history.
     pub(crate) async fn check_fetch(
         &self,
         sender: &Sender,
-        connection: &Continued,
+        connection: &Checked,
         claims: &[Claim<'_>],
     ) -> KafkaResult<()> {
-        let mut suspects = BTreeSet::new();
-        if let Some(Watch { has_epochs, owners, .. }) = self.watch.lock().as_mut()
-            && let Some(partitions) = owners.get_mut(sender)
-        {
-            let mut continued = connection.0.lock();
-            for claim in claims {
-                match partitions.get_mut(claim.partition) {
-                    None => {}
-                    Some(_) if continued.contains(claim.partition) => {}
-                    Some(owners) if Watch::is_plausible(*has_epochs, owners, *claim) => {
-                        continued.insert(claim.partition.clone());
-                        owners.missing = owners.missing.saturating_sub(1);
-                    }
-                    Some(owners) => suspects.extend(owners.members.iter().cloned()),
+        let mut suspicious = Vec::new();
+        let mut settled = Vec::new();
+        if let Some(partitions) = self.watched.lock().get_mut(sender) {
+            let mut checked = connection.0.lock();
+            for &(partition, offset) in claims {
+                let Some(owners) = partitions.get_mut(partition).filter(|_| !checked.contains(partition))
+                else {
+                    continue;
+                };
+                if owners.is_suspicious(offset) {
+                    suspicious.push(owners.clone());
+                    settled.push(partition);
+                    continue;
+                }
+                checked.insert(partition.clone());
+                owners.continued += usize::from(offset <= owners.tail.get().cast_signed());
+                settled.extend((owners.continued >= owners.members.len()).then_some(partition));
+            }
+        }
+        for owners in suspicious {
+            let mut remaining = Vec::new();
+            for member in &owners.members {
+                let is_member = self
+                    .open(member)
+                    .step(|group, _| group.membership().members.contains_key(&member.1))
+                    .await?;
+                remaining.extend(is_member.then_some(member));
+            }
+            if remaining.len() > owners.continued {
+                for member in remaining {
+                    self.drop_group_of(member).await?;
                 }
             }
         }
-        for member in suspects {
-            self.drop_group_of(&member).await?;
-        }
+        self.end(sender, &settled);
         Ok(())
     }
 
-    /// Delays or drops a member that commits a position which no fetch explains.
+    /// Drops the group of a member that commits a position in a partition from which its sender has fetched nothing.
     pub(crate) async fn check_commit(
         &self,
         sender: &Sender,
         member: Member,
         claims: &[Claim<'_>],
     ) -> KafkaResult<()> {
-        let mut is_explained = true;
-        if let Some(watch) = self.watch.lock().as_mut()
-            && let Some(partitions) = watch.owners.get_mut(sender)
-        {
-            for claim in claims {
-                let Some(owners) = partitions.get_mut(claim.partition) else { continue };
-                if claim.offset <= owners.tail.get().cast_signed() || !owners.members.contains(&member) {
-                    continue;
-                }
-                if owners.missing == 0 || Watch::is_plausible(watch.has_epochs, owners, *claim) {
-                    owners.members.retain(|other| *other != member);
-                } else {
-                    is_explained = false;
-                }
-            }
-            watch.remove_unwatched();
-            if !is_explained && watch.started.elapsed() < RECONNECT_TIME {
-                return Err(ErrorCode::CoordinatorLoadInProgress.into());
-            }
-        }
-        if is_explained { Ok(()) } else { self.drop_group_of(&member).await }
+        let is_suspicious = self.watched.lock().get(sender).is_some_and(|partitions| {
+            let mut owned =
+                claims.iter().filter_map(|(partition, offset)| Some((partitions.get(*partition)?, *offset)));
+            owned.any(|(owners, offset)| {
+                owners.continued == 0
+                    && owners.listed.is_none()
+                    && owners.is_suspicious(offset)
+                    && owners.members.contains(&member)
+            })
+        });
+        if is_suspicious { self.drop_group_of(&member).await } else { Ok(()) }
+    }
+
+    fn open(&self, (id, _): &Member) -> OpenGroup<'_> {
+        self.coordinator.open(GroupKey { id: id.clone(), as_of: None })
     }
 
     async fn drop_group_of(&self, member: &Member) -> KafkaResult<()> {
         let (id, name) = member;
-        let group = self.coordinator.open(GroupKey { id: id.clone(), as_of: None });
+        let group = self.open(member);
         let drop_members = group.step(|group, _| {
             if group.membership().members.contains_key(name) {
                 tracing::warn!(
@@ -198,12 +180,23 @@ impl RestartWatch {
                 group.drop_members();
             }
         });
-        drop_members.await?;
-        if let Some(watch) = self.watch.lock().as_mut() {
-            let all = watch.owners.values_mut().flat_map(BTreeMap::values_mut);
-            all.for_each(|owners| owners.members.retain(|other| other != member));
-            watch.remove_unwatched();
+        drop_members.await
+    }
+
+    fn end(&self, sender: &Sender, settled: &[&StreamRef]) {
+        let mut watched = self.watched.lock();
+        let Some(partitions) = watched.get_mut(sender) else { return };
+        settled.iter().for_each(|partition| drop(partitions.remove(*partition)));
+        if partitions.is_empty() {
+            watched.remove(sender);
         }
-        Ok(())
+    }
+}
+
+impl Owners {
+    fn is_suspicious(&self, offset: i64) -> bool {
+        u64::try_from(offset)
+            .map(Offset::new)
+            .is_ok_and(|offset| offset > self.tail && Some(offset) != self.listed)
     }
 }

@@ -32,11 +32,6 @@ pub(super) async fn retry_epoch(shard: Arc<Shard>, catalog: Arc<Catalog>) {
     }
 }
 
-/// Whether restarts begin an epoch in every shard.
-pub(super) fn has_epochs(local: &LocalNode) -> bool {
-    due_shards(local).count() == local.shards.data_replicas().len()
-}
-
 /// Whether the epoch would have to exceed the clock. A restore that follows at once could then begin the same one.
 pub(super) fn is_too_early(local: &LocalNode) -> bool {
     due_shards(local).any(|shard| shard.local_state().kafka().epochs.would_run_ahead(local.wall_time()))

@@ -147,8 +147,7 @@ pub(super) async fn activate(
     }
     if restarts_alone {
         let failed = restart::begin_epochs(local, catalog).await;
-        let has_epochs = failed.is_empty() && restart::has_epochs(local);
-        node.0.kafka.restart_watch.begin(&node.0.kafka.directory, has_epochs);
+        node.0.kafka.restart_watch.begin(&node.0.kafka.directory);
         for shard in failed {
             tasks.spawn_finite("leader epoch", restart::retry_epoch(shard, catalog.clone()));
         }

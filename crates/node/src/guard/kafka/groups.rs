@@ -8,7 +8,7 @@ use duramen_types::{CursorName, HybridTime, StreamName};
 use super::{Admin, Client, Entry, Read, Right, TopicPartition};
 use crate::kafka::coordinator::{GroupKey, OpenGroup};
 use crate::kafka::position_reset::{EMPTY_ASSIGNMENT, PositionReset};
-use crate::kafka::restart_watch::{Claim, Sender};
+use crate::kafka::restart_watch::Sender;
 use crate::kafka::{
     Assigned, Broker, ErrorCode, FetchedOffset, GroupState, GroupSummary, JoinOutcome, JoinRequest,
     KafkaError, KafkaResult, MemberRef, OffsetCommit, SyncRequest,
@@ -151,11 +151,9 @@ impl Client<'_> {
         let items = self.items(&[Read], offsets);
         let watch = &self.kafka().restart_watch;
         if view.is_live() && watch.is_active() {
-            let claims = Vec::from_iter(items.iter().flatten().map(|(partition, commit)| Claim {
-                partition: &partition.stream,
-                offset: commit.offset,
-                checks_epochs: self.checks_epochs(commit.leader_epoch),
-            }));
+            let claims = Vec::from_iter(
+                items.iter().flatten().map(|(partition, commit)| (&partition.stream, commit.offset)),
+            );
             let member = (group.key.id.clone(), member.id.to_owned());
             Box::pin(watch.check_commit(&self.sender(), member, &claims)).await?;
         }

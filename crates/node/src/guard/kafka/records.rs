@@ -3,12 +3,12 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use duramen_api::StreamRef;
 use duramen_types::ProducerId;
 use futures::future::BoxFuture;
 
 use super::{Admin, Append, Client, Read, TopicPartition, wait_for};
 use crate::guard::records::MIN_CHARGED_BYTES;
-use crate::kafka::restart_watch::Claim;
 use crate::kafka::{
     Acks, ErrorCode, FetchLimits, FetchPosition, FetchSession, Fetched, FoundOffset, Kafka, KafkaError,
     KafkaResult, OffsetQuery, Produced, epoch_echo, list_offsets,
@@ -111,13 +111,14 @@ impl Client<'_> {
     }
 
     async fn check_after_restart(&self, positions: &Items<(FetchPosition, i32)>) -> KafkaResult<()> {
-        let claims = Vec::from_iter(positions.iter().flatten().map(|(partition, (position, _))| Claim {
-            partition: &partition.stream,
-            offset: position.offset,
-            checks_epochs: self.checks_epochs(position.leader_epoch),
-        }));
-        let checked =
-            self.kafka().restart_watch.check_fetch(&self.sender(), &self.session.continued, &claims).await;
+        let claims = Vec::from_iter(
+            positions.iter().flatten().map(|(partition, (position, _))| (&partition.stream, position.offset)),
+        );
+        let checked = self
+            .kafka()
+            .restart_watch
+            .check_fetch(&self.sender(), &self.session.checked_after_restart, &claims)
+            .await;
         checked.map_err(|error| error.recoded(ErrorCode::NotLeaderOrFollower))
     }
 
@@ -137,6 +138,18 @@ impl Client<'_> {
             };
             searches.push(locate.await);
         }
-        Ok(list_offsets::find_all(self.session.guard.node().0.reads.clone(), searches).await)
+        let watch = &self.kafka().restart_watch;
+        let watched = |search: &KafkaResult<(StreamRef, _, _)>| match search {
+            Ok((_, _, OffsetQuery::EndOfEpoch(_))) | Err(_) => None,
+            Ok((name, ..)) => (view.is_live() && watch.is_active()).then(|| name.clone()),
+        };
+        let watched = Vec::from_iter(searches.iter().map(watched));
+        let results = list_offsets::find_all(self.session.guard.node().0.reads.clone(), searches).await;
+        for (name, result) in watched.iter().zip(&results) {
+            if let (Some(name), Ok(Some(found))) = (name, result) {
+                watch.note_listed(&self.sender(), name, found.offset);
+            }
+        }
+        Ok(results)
     }
 }
