@@ -13,7 +13,12 @@ DEADLINE_SECONDS = 60
 POLL_SECONDS = 0.05
 # The binaries would take the variables of the tests for misspelt settings.
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith("DURAMEN_")}
-ENVIRONMENT |= {"AWS_EC2_METADATA_DISABLED": "true", "AWS_REGION": "us-east-1", "AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "test"}
+ENVIRONMENT |= {
+    "AWS_EC2_METADATA_DISABLED": "true",
+    "AWS_REGION": "us-east-1",
+    "AWS_ACCESS_KEY_ID": "test",
+    "AWS_SECRET_ACCESS_KEY": "test",
+}
 
 
 class CommandError(Exception):
