@@ -98,12 +98,26 @@ async fn short_read_wastes_fewer_requests_than_it_uses() {
 #[tokio::test]
 async fn readers_share_the_read_ahead_budget() {
     let slow = SlowStream::new().await;
-    for blocks in [0, 1] {
+    for (blocks, peaks) in [(0, 3..=3), (1, 16..=19)] {
         let history = slow.history(blocks);
-        let replay = || history.state_at(&slow.rows, slow.rows.tip().end);
-        tokio::try_join!(replay(), replay(), replay()).unwrap();
-        assert_eq!(slow.take_traffic("segments").total_and_peak(), (3 * SEGMENTS, 3 + 16 * blocks));
+        // Each reader has its own segments, because readers of the same one share a request.
+        let read = async |first: u64| {
+            let mut entries = history.entries(&slow.rows, Index::new(first)..Index::new(first + 30));
+            while entries.next().await.unwrap().is_some() {}
+        };
+        tokio::join!(read(1), read(31), read(61));
+        let (total, peak) = slow.take_traffic("segments").total_and_peak();
+        assert!(total == SEGMENTS && peaks.contains(&peak), "{total} requests, {peak} at once");
     }
+}
+
+#[tokio::test]
+async fn readers_of_the_same_segments_share_their_requests() {
+    let slow = SlowStream::new().await;
+    let history = slow.history(0);
+    let replay = || history.state_at(&slow.rows, slow.rows.tip().end);
+    tokio::try_join!(replay(), replay(), replay()).unwrap();
+    assert_eq!(slow.take_traffic("segments").total_and_peak(), (SEGMENTS, 1));
 }
 
 #[tokio::test]
