@@ -124,6 +124,34 @@ impl GroupOffsets {
         Ok(self.write(&group.key.id.name, &writes).await)
     }
 
+    /// The group's offset in a partition according to this node's replica.
+    pub(super) fn committed(&self, id: &GroupId, found: &Located) -> Option<Offset> {
+        self.read_cursor(&View::Live, found, &id.name).map(|(committed, _)| committed.offset)
+    }
+
+    /// Commits the first offset that each partition had when it was found, unless the group has an offset there or the partition is gone.
+    pub(super) async fn commit_first_offsets(
+        &self,
+        group: &OpenGroup<'_>,
+        mut partitions: Vec<(Partition, Located)>,
+    ) -> KafkaResult<()> {
+        let _no_commits = group.slot.commits.write().await;
+        let id = &group.key.id;
+        partitions.retain(|(_, found)| {
+            found.id != StreamId::ZERO
+                && found.current_tail().is_some()
+                && self.committed(id, found).is_none()
+        });
+        let topics = partitions.iter().map(|(partition, _)| partition.topic.name.clone()).collect();
+        self.add_topics(group, topics).await?;
+        let write = |(partition, found): (Partition, Located)| {
+            let offset = Some(CommittedOffset { offset: found.first, metadata: String::new() });
+            Ok(Write { partition, found, offset })
+        };
+        let writes = Vec::from_iter(partitions.into_iter().map(write));
+        self.write(&id.name, &writes).await.into_iter().collect()
+    }
+
     async fn prepare(
         &self,
         view: &View,
@@ -368,7 +396,7 @@ impl GroupOffsets {
         let count = lookup.local_topic(&topic).ok()?.partitions;
         let lag = |index| {
             let found = lookup.local(&Partition::new(&topic, index)).ok()?;
-            Some(found.tail.since(self.read_cursor(&View::Live, &found, &id.name)?.0.offset.max(found.first)))
+            Some(found.tail.since(self.committed(id, &found)?.max(found.first)))
         };
         (0..count).filter_map(lag).reduce(u64::saturating_add)
     }

@@ -11,14 +11,11 @@ use std::sync::Arc;
 
 use duramen_api::StreamRef;
 use duramen_types::Offset;
-use duramen_types::kafka::GroupId;
 use parking_lot::Mutex;
 
 use super::KafkaResult;
-use super::coordinator::{Coordinator, GroupKey, OpenGroup};
-use crate::topics::consumers::assigned_partitions;
-use crate::topics::lookup::{Directory, Partition};
-use crate::topics::past::View;
+use super::restart_members::{Member, Ownership, RestartMembers};
+use crate::topics::lookup::Directory;
 
 /// What a member and its fetches have in common.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,9 +31,6 @@ pub(crate) type Claim<'a> = (&'a StreamRef, i64);
 #[derive(Debug, Default)]
 pub(crate) struct Checked(Mutex<BTreeSet<StreamRef>>);
 
-/// A group, and a member's id in it.
-type Member = (GroupId, String);
-
 /// The members with one [`Sender`] that owned a partition at the start.
 #[derive(Debug, Clone, Default)]
 struct Owners {
@@ -50,38 +44,22 @@ struct Owners {
 
 #[derive(Debug)]
 pub(crate) struct RestartWatch {
-    coordinator: Arc<Coordinator>,
+    members: Arc<RestartMembers>,
     watched: Mutex<BTreeMap<Sender, BTreeMap<StreamRef, Owners>>>,
 }
 
 impl RestartWatch {
-    pub(super) fn new(coordinator: Arc<Coordinator>) -> Self {
-        Self { coordinator, watched: Mutex::default() }
+    pub(super) fn new(members: Arc<RestartMembers>) -> Self {
+        Self { members, watched: Mutex::default() }
     }
 
     /// Notes the stored members and the tails of their partitions. Call it before a restarted single node serves clients.
     pub(crate) fn begin(&self, directory: &Directory) {
-        let lookup = directory.lookup(&View::Live);
         let mut watched = self.watched.lock();
-        for shard in directory.local.shards.data_replicas() {
-            let groups: Vec<_> = (shard.local_state().kafka().groups.iter())
-                .filter(|(_, group)| group.membership.protocol_type == "consumer")
-                .map(|(id, group)| (id.clone(), group.membership.members.clone()))
-                .collect();
-            for (group, members) in groups {
-                for (id, member) in members {
-                    let sender = Sender { client_id: member.client_id, host: member.host };
-                    for (name, index) in assigned_partitions(&member.assignment) {
-                        let partition =
-                            Partition::new(&StreamRef { tenant: group.tenant.clone(), name }, index);
-                        let tail = lookup.local(&partition).map_or(Offset::ZERO, |found| found.tail);
-                        let owners =
-                            watched.entry(sender.clone()).or_default().entry(partition.stream).or_default();
-                        owners.tail = tail;
-                        owners.members.push((group.clone(), id.clone()));
-                    }
-                }
-            }
+        for Ownership { member, sender, partition, tail } in self.members.begin(directory) {
+            let owners = watched.entry(sender).or_default().entry(partition).or_default();
+            owners.tail = tail;
+            owners.members.push(member);
         }
     }
 
@@ -127,11 +105,7 @@ impl RestartWatch {
         for owners in suspicious {
             let mut remaining = Vec::new();
             for member in &owners.members {
-                let is_member = self
-                    .open(member)
-                    .step(|group, _| group.membership().members.contains_key(&member.1))
-                    .await?;
-                remaining.extend(is_member.then_some(member));
+                remaining.extend(self.members.is_member(member).await?.then_some(member));
             }
             if remaining.len() > owners.continued {
                 for member in remaining {
@@ -163,24 +137,16 @@ impl RestartWatch {
         if is_suspicious { self.drop_group_of(&member).await } else { Ok(()) }
     }
 
-    fn open(&self, (id, _): &Member) -> OpenGroup<'_> {
-        self.coordinator.open(GroupKey { id: id.clone(), as_of: None })
-    }
-
     async fn drop_group_of(&self, member: &Member) -> KafkaResult<()> {
-        let (id, name) = member;
-        let group = self.open(member);
-        let drop_members = group.step(|group, _| {
-            if group.membership().members.contains_key(name) {
-                tracing::warn!(
-                    tenant = %id.tenant, group = id.name.as_str(),
-                    "a consumer appeared beyond the records that this node had at its start, so the group's members must rejoin. \
-                     If the disk was restored from a snapshot, the later records are lost"
-                );
-                group.drop_members();
-            }
-        });
-        drop_members.await
+        if self.members.drop_group_of(member).await? {
+            let (id, _) = member;
+            tracing::warn!(
+                tenant = %id.tenant, group = id.name.as_str(),
+                "a consumer appeared beyond the records that this node had at its start, so the group's members must rejoin. \
+                 If the disk was restored from a snapshot, the later records are lost"
+            );
+        }
+        Ok(())
     }
 
     fn end(&self, sender: &Sender, settled: &[&StreamRef]) {
