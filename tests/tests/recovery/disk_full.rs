@@ -136,10 +136,11 @@ async fn restart_on_a_full_disk_begins_its_epoch_once_there_is_space() -> Result
     node.shutdown(Duration::from_secs(20)).await?;
     drop(node);
 
-    // The preallocated file is enough to start, but is less than the part of this reserve that an epoch must leave.
+    // This space is enough to start, but is less than the part of the reserve that an epoch must leave. A preallocated file would be usable.
     let mut config = config();
     config.wal.reserve = ByteSize::mib(64);
-    disk.set_capacity(disk.used());
+    fill_up(&disk)?;
+    disk.set_capacity(disk.used() + (4 << 20));
     let node = start(&disk, &config).await?;
     ensure!(epoch(&node).await? == before, "the disk should have been too full for an epoch");
     disk.set_capacity(u64::MAX);
