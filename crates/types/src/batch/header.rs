@@ -81,7 +81,7 @@ impl Header {
             return Err(Error::NotNormalised { base_offset, leader_epoch });
         }
         if checksum == Checksum::Verify {
-            let computed = crc32c::crc32c(covered);
+            let computed = crc_fast::crc32_iscsi(covered);
             if computed != stored {
                 return Err(Error::Checksum { stored, computed });
             }
@@ -138,7 +138,7 @@ impl Header {
     pub(super) fn seal(&self, batch: &mut [u8]) {
         patch(batch, ATTRIBUTES, &self.attributes().to_be_bytes());
         patch(batch, MAX_TIMESTAMP, &self.max_timestamp.to_be_bytes());
-        let checksum = crc32c::crc32c(batch.get(ATTRIBUTES..).unwrap_or_default());
+        let checksum = crc_fast::crc32_iscsi(batch.get(ATTRIBUTES..).unwrap_or_default());
         patch(batch, CHECKSUM, &checksum.to_be_bytes());
     }
 
