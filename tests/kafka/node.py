@@ -100,6 +100,11 @@ class Node:
         series = re.findall(rf"^{name}(\{{.*\}})? (\S+)$", self.admin("/metrics"), re.MULTILINE)
         return [float(value) for found, value in series if all(f'{key}="{text}"' in found for key, text in labels.items())]
 
+    def bytes_read(self) -> int:
+        """The total of the process's reads from files, whether they were cached or not."""
+        assert self.process
+        return int(Path(f"/proc/{self.process.pid}/io").read_text().split()[1])
+
     def peak_memory(self) -> int:
         """The highest resident set size so far, in bytes."""
         assert self.process

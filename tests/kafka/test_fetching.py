@@ -1,6 +1,7 @@
 """The positions, size limits and sources of fetches."""
 
 import codes
+import pytest
 from batches import batch, numbered, parse
 from codes import rejected
 from librdkafka import GroupConsumer
@@ -61,6 +62,47 @@ def test_backlog_of_the_first_partitions_does_not_starve_the_last(client, topic)
         [response] = client.call(**fetch_request(topic, dict.fromkeys(range(12), 0))).responses
         served |= {partition.partition_index for partition in response.partitions if partition.records}
     assert served == set(range(12))
+    client.delete(topic)
+
+
+@pytest.mark.parametrize("partitions", [[50], range(100)], ids=["one", "all"])
+def test_local_reads_skip_the_batches_of_other_partitions(tmp_path, topic, partitions):
+    values = [f"{number:16000}" for number in range(8)]
+    with Node(tmp_path, {"archive.url": None, "cluster.shards": 1}) as node, RawClient(node.kafka) as client:
+        client.create(topic, 100)
+        for value in values:
+            client.call(**produce_request(topic, {index: batch([f"{index}{value}"]) for index in range(100)}))
+        # This empties the cache of the WAL.
+        node.kill()
+        node.start()
+        before = node.bytes_read()
+        received = {index: [] for index in partitions}
+        while offsets := {index: len(found) for index, found in received.items() if len(found) < len(values)}:
+            for partition in client.call(**fetch_request(topic, offsets, max_bytes=1 << 20)).responses[0].partitions:
+                received[partition.partition_index] += [record.value.decode() for found in parse(partition.records) for record in found]
+        assert received == {index: [f"{index}{value}" for value in values] for index in partitions}
+        assert node.bytes_read() - before < 4 * len(partitions) * len("".join(values))
+
+
+def test_prefetch_respects_seeks_trims_and_new_topics(client, topic):
+    def fill(name):
+        client.create(topic)
+        for number in range(6):
+            client.produce(topic, batch([f"{name} {number}".ljust(600_000)]))
+
+    def read(offset):
+        return [(record.offset, record.value.decode().strip()) for found in parse(client.fetch(topic, offset).records) for record in found]
+
+    fill("old")
+    for offset in 0, 1, 4, 0:
+        assert read(offset) == [(offset, f"old {offset}")]
+    client.trim(topic, 2)
+    with rejected(codes.OFFSET_OUT_OF_RANGE):
+        read(1)
+    assert read(2) == [(2, "old 2")]
+    client.delete(topic)
+    fill("new")
+    assert read(3) == [(3, "new 3")]
     client.delete(topic)
 
 

@@ -6,7 +6,9 @@ mod chunks;
 mod miss;
 mod open;
 mod permits;
+mod prefetch;
 mod source;
+mod wal_batches;
 
 use std::any::Any;
 use std::sync::Arc;
@@ -27,6 +29,7 @@ pub(crate) use as_of::PastStream;
 pub(crate) use catch_up::{CatchUp, CatchUps, ColdRequest, Room, StreamKey};
 pub(crate) use chunks::{Chunk, ChunkEnd, RawBatch};
 pub(crate) use open::Reads;
+pub(crate) use prefetch::{PrefetchClient, Prefetched, Prefetches};
 use source::BatchSource;
 
 /// What a read may see: the live stream, or the stream at a point in time.

@@ -18,8 +18,11 @@
 //! Integers are little-endian. The head is enough to replay the state and to extend the hash chain, so neither needs to decode a batch.
 //! Blank, membership and archived entries carry time 0 and inherit the previous entry's time.
 
+mod batch_locator;
+
 use bytes::Bytes;
 
+pub use self::batch_locator::BatchLocator;
 use crate::batch::Batch;
 use crate::{
     ControlOp, DecodeError, EntryId, FeatureLevel, FencingToken, Hash, HybridTime, Index, ManifestNumber,

@@ -24,7 +24,7 @@ pub mod kafka;
 pub use chain::{ChainValue, Hash, genesis, leaf};
 pub use choice::Choice;
 pub use codec::{Reader, Writer};
-pub use entry::{AppendItem, BatchHeader, Entry, EntryBody, EntryHead, Producer, RescueOrigin};
+pub use entry::{AppendItem, BatchHeader, BatchLocator, Entry, EntryBody, EntryHead, Producer, RescueOrigin};
 pub use error::DecodeError;
 pub use ids::{
     ArchiveId, ClusterId, EntryId, Index, ManifestNumber, NodeId, Offset, ProducerId, SegmentId, ShardId,

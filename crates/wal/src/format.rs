@@ -124,7 +124,7 @@ pub(crate) use footer::{
 pub(crate) use frame::{FrameHeader, body_crc};
 pub(crate) use header::SegmentHeader;
 pub use record::{MAX_PAYLOAD_BYTES, Record};
-pub(crate) use record::{RecordView, decode_record, encoded_len};
+pub(crate) use record::{RecordView, decode_record, encoded_len, starts_entry};
 
 #[cfg(test)]
 #[expect(clippy::indexing_slicing, clippy::arithmetic_side_effects, reason = "tests may fail by panicking")]

@@ -41,6 +41,7 @@ pub use error::Error;
 pub use format::{MAX_PAYLOAD_BYTES, Record};
 pub use inspect::{Damage, DamageKind, Report, SegmentReport, inspect, salvage};
 pub use options::{FrameObserver, FrameWritten, Fsync, Keep, WalOptions};
+pub use reader::StoredEntries;
 pub use recovery::{RecoveryReport, TailCut};
 pub use stats::Stats;
 pub use sync_mark::{SyncMarkPolicy, marked_frame};

@@ -1,5 +1,7 @@
 //! Reads entries from the cache if possible, and otherwise from segment files with checksum verification.
 
+mod stored_entries;
+
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -7,6 +9,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use duramen_types::{EntryId, Index, ShardId, Term};
 
+pub use self::stored_entries::StoredEntries;
 use crate::catalog::RecordLocation;
 use crate::disk::File;
 use crate::format::{MAX_RUN_ROWS, RecordView, Row, Run, decode_page, decode_record};
@@ -212,6 +215,21 @@ impl Shared {
         sequence: u64,
         request: &ReadRequest,
     ) -> Result<Vec<(EntryId, Bytes)>, Error> {
+        let stored = self.locate_entries(sequence, request)?;
+        stored.segment.read(&stored.rows, request)
+    }
+
+    /// See [`crate::Wal::stored_entries`].
+    pub(crate) fn stored_entries(&self, shard: ShardId, range: Range<Index>) -> Option<StoredEntries> {
+        let is_first = true;
+        match self.step(shard, range, 0, is_first).ok()? {
+            ReadStep::File { sequence, request } => self.locate_entries(sequence, &request).ok(),
+            ReadStep::Cached(_) | ReadStep::End => None,
+        }
+    }
+
+    /// Finds the first entry of the request, and the following ones in its row page.
+    fn locate_entries(&self, sequence: u64, request: &ReadRequest) -> Result<StoredEntries, Error> {
         let first = EntryId { index: request.range.start, term: request.term };
         let (pinned, rows) = {
             let state = self.state.lock();
@@ -237,20 +255,20 @@ impl Shared {
             };
             (pinned, rows)
         };
-        match rows {
-            Rows::Loaded(rows) if rows.is_empty() => Err(self.missing_entry(request.shard, first)),
-            Rows::Loaded(rows) => pinned.read(&rows, request),
+        let rows = match rows {
+            Rows::Loaded(rows) => rows,
             Rows::Page(run) => {
-                let page = self.page(&pinned, &run)?;
                 let skip = usize::try_from(request.range.start.since(run.first)).unwrap_or(usize::MAX);
                 let take =
                     usize::try_from(request.range.end.since(request.range.start)).unwrap_or(usize::MAX);
-                // An empty result would make the caller retry the same read forever.
-                let rows = page.get(skip..).filter(|rows| !rows.is_empty());
-                let rows = rows.ok_or_else(|| self.missing_entry(request.shard, first))?;
-                pinned.read(&rows[..rows.len().min(take)], request)
+                self.page(&pinned, &run)?.iter().skip(skip).take(take).copied().collect()
             }
+        };
+        // An empty result would make the caller retry the same read forever.
+        if rows.is_empty() {
+            return Err(self.missing_entry(request.shard, first));
         }
+        Ok(StoredEntries { segment: pinned, shard: request.shard, first, rows })
     }
 
     /// Reads one entry, in the log or displaced, from one segment.
@@ -316,13 +334,14 @@ impl PinnedSegment {
         }
         // The row page's checksum was valid, so this is the length of records that were really written, and it is bounded.
         let len = usize::try_from(end - start).unwrap_or(usize::MAX);
-        let file_len = self.file.len().map_err(|source| Error::io("get the size of", &self.path, source))?;
-        if end > file_len {
-            return Err(Error::corrupt(
-                &self.path,
-                start,
-                format!("the file ends at byte {file_len}, inside a record"),
-            ));
+        // A read beyond the end fails anyway, so the size is checked only to avoid a large allocation.
+        if end - start > MAX_READ_BYTES {
+            let file_len =
+                self.file.len().map_err(|source| Error::io("get the size of", &self.path, source))?;
+            if end > file_len {
+                let reason = format!("the file ends at byte {file_len}, inside a record");
+                return Err(Error::corrupt(&self.path, start, reason));
+            }
         }
         let bytes = Bytes::from(segment::read(&self.file, &self.path, len, start)?);
         let mut entries = Vec::with_capacity(count);

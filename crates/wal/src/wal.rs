@@ -410,6 +410,11 @@ impl Wal {
         self.shared.entries_in_memory(shard, range, max_bytes)
     }
 
+    /// The first entries of `range`, for reading parts of them. It is `None` if the first one is in memory or can't be found. It may block.
+    pub fn stored_entries(&self, shard: ShardId, range: Range<Index>) -> Option<crate::StoredEntries> {
+        self.shared.stored_entries(shard, range)
+    }
+
     /// The total payload size of the entries of `range` that are in the log, including entries that are not written yet.
     ///
     /// It is computed from the indexes. No entry is read, and at most two row pages per segment.

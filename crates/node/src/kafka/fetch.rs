@@ -21,7 +21,7 @@ pub use self::sessions::FetchSession;
 use self::sessions::{Session, Sessions};
 use self::watchlist::{Resolve, Watchlist};
 use super::{ErrorCode, KafkaResult};
-use crate::read::{CatchUp, CatchUps, Reads, StreamKey};
+use crate::read::{CatchUp, CatchUps, Chunk, PrefetchClient, Prefetches, Reads, StreamKey};
 use crate::topics::lookup::{Directory, Items, Located, Lookup, Partition};
 use crate::topics::past::View;
 
@@ -95,12 +95,30 @@ impl Source<'_> {
     fn key(&self) -> StreamKey {
         (self.found.shard.id, self.found.id)
     }
+
+    fn chunk(&self, from: Offset, deadline: Instant) -> Chunk<'_> {
+        Chunk {
+            name: &self.partition.stream,
+            key: self.key(),
+            offsets: from..self.found.tail,
+            max_bytes: self.max_bytes,
+            at_least_one: true,
+            deadline,
+        }
+    }
+
+    /// The expected size of the partition's records in a response that starts at `from`.
+    fn estimate(&self, from: Offset) -> usize {
+        let average = self.found.appended_bytes.div_ceil(self.found.tail.get());
+        average.saturating_mul(self.found.tail.since(from)).min(self.max_bytes as u64) as usize
+    }
 }
 
 /// What a connection remembers between its fetches.
 #[derive(Debug)]
 pub(crate) struct FetchState {
     catch_up: CatchUp,
+    prefetch: PrefetchClient,
     turns: Mutex<Turns>,
     /// A request takes it out, so a request that fails or is cancelled ends it.
     pub(crate) session: Mutex<Option<Session>>,
@@ -111,6 +129,7 @@ pub(crate) struct Fetching {
     directory: Arc<Directory>,
     reads: Arc<Reads>,
     pub(super) catch_ups: Arc<CatchUps>,
+    pub(super) prefetches: Prefetches,
     pub(crate) sessions: Sessions,
     budget: Arc<Semaphore>,
     cold_budget: Arc<Semaphore>,
@@ -121,6 +140,7 @@ impl Fetching {
         Self {
             directory,
             catch_ups: CatchUps::new(Arc::clone(&reads), read_ahead_bytes),
+            prefetches: Prefetches::new(Arc::clone(&reads)),
             reads,
             sessions: Sessions::default(),
             budget: Arc::new(Semaphore::new(SEND_BUDGET_BYTES)),
@@ -131,6 +151,7 @@ impl Fetching {
     pub(crate) fn connect(&self, tenant: TenantName) -> FetchState {
         FetchState {
             catch_up: self.catch_ups.connect(tenant),
+            prefetch: self.prefetches.connect(),
             turns: Mutex::default(),
             session: Mutex::default(),
         }

@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use duramen_api::{Result, StreamRef};
-use duramen_types::{Offset, StreamId};
+use duramen_types::Offset;
 use tokio::time::{Instant, timeout_at};
 
-use super::Reads;
 use super::miss::Miss;
+use super::{Prefetched, Reads, StreamKey};
 use crate::call::attended;
 
 /// A batch of this size need not be copied, unless its buffer is more than [`MAX_RETENTION_FACTOR`] times as large.
-const MIN_SHARED_BYTES: usize = 64 << 10;
+const MIN_SHARED_BYTES: usize = 4 << 10;
 const MAX_RETENTION_FACTOR: usize = 4;
 
 /// A normalised batch, as a slice of the buffer that it was read into.
@@ -37,7 +37,7 @@ impl RawBatch {
 #[derive(Debug)]
 pub(crate) struct Chunk<'a> {
     pub(crate) name: &'a StreamRef,
-    pub(crate) stream: StreamId,
+    pub(crate) key: StreamKey,
     pub(crate) offsets: Range<Offset>,
     pub(crate) max_bytes: usize,
     /// The first batch is returned even if it exceeds `max_bytes`.
@@ -58,23 +58,24 @@ impl Reads {
     pub(crate) async fn read_chunk(
         self: &Arc<Self>,
         chunk: Chunk<'_>,
+        prefetched: &mut Prefetched,
         mut sink: impl FnMut(RawBatch),
     ) -> Result<ChunkEnd> {
-        let Range { start, end } = chunk.offsets;
-        let mut source = self.range_source(chunk.name, chunk.stream, start..end).raw();
+        let end = chunk.offsets.end;
+        let mut source = prefetched.source(self, &chunk);
         source.use_permits();
-        source.set_limits(u64::MAX, chunk.max_bytes as u64);
         let begun = self.now();
         self.local.metrics.read_begun();
         while source.position() < end {
-            if source.has_served() && source.is_next_too_large() {
-                break;
-            }
-            let batch = match timeout_at(chunk.deadline, attended(source.fetch_if_local(end))).await {
-                Ok(Ok(Ok(batch))) => batch,
-                Ok(Ok(Err(miss))) if !source.has_served() => return Ok(ChunkEnd::Cold(miss)),
-                Ok(Err(error)) if !source.has_served() => return Err(error),
-                _ => break,
+            let batch = match source.fetch_in_memory(end) {
+                Some(batch) => batch,
+                None if source.has_served() && source.is_next_too_large() => break,
+                None => match timeout_at(chunk.deadline, attended(source.fetch_if_local(end))).await {
+                    Ok(Ok(Ok(batch))) => batch,
+                    Ok(Ok(Err(miss))) if !source.has_served() => return Ok(ChunkEnd::Cold(miss)),
+                    Ok(Err(error)) if !source.has_served() => return Err(error),
+                    _ => break,
+                },
             };
             if !source.has_served() {
                 source.record_latency(self.now().saturating_sub(begun));
@@ -83,7 +84,7 @@ impl Reads {
                 break;
             }
             source.advance(&batch);
-            sink(RawBatch::new(batch.batch, batch.base, source.entry_bytes().unwrap_or(usize::MAX)));
+            sink(RawBatch::new(batch.batch, batch.base, source.buffer_bytes().unwrap_or(usize::MAX)));
         }
         Ok(ChunkEnd::At(source.position()))
     }

@@ -9,18 +9,17 @@ use duramen_archive::Blocking;
 use duramen_replication::index::Row;
 use duramen_telemetry::ReadSource;
 use duramen_types::batch::Batch;
-use duramen_types::{Entry, HybridTime, Index, Offset};
+use duramen_types::{HybridTime, Index, Offset};
 use futures::future::BoxFuture;
 
 use super::miss::{Miss, missing_offset, not_indexed};
 use super::permits::ReadPermit;
+use super::wal_batches::{ReadError, WalBatch, WalRead};
 use super::{Extent, Reads};
 use crate::archiving::{ColdReader, ReadPurpose};
 use crate::call::{Call, attended};
 use crate::errors::corrupt;
 
-/// Bytes of entries fetched from the log at once by a sequential reader.
-const READ_AHEAD: u64 = 1 << 20;
 /// The bytes that a cold read serves before it offers its permit to other reads.
 const COLD_BYTES_PER_PERMIT: u64 = 16 << 20;
 
@@ -35,8 +34,8 @@ pub(super) struct BatchSource {
     served: bool,
     /// Rows from the hot index that are not served yet.
     rows: VecDeque<Row>,
-    /// Fetched entries that are not fully served yet, in order.
-    entries: VecDeque<(Index, Entry)>,
+    /// The batches of the first rows, as far as they are fetched.
+    batches: VecDeque<WalBatch>,
     last_entry: Option<Index>,
     cold: Option<ColdReader>,
     purpose: ReadPurpose,
@@ -58,7 +57,7 @@ impl BatchSource {
             bytes_left: u64::MAX,
             served: false,
             rows: VecDeque::new(),
-            entries: VecDeque::new(),
+            batches: VecDeque::new(),
             last_entry: None,
             cold: None,
             purpose: ReadPurpose::Ordinary,
@@ -121,9 +120,9 @@ impl BatchSource {
             .is_some_and(|(next, after)| after.before.saturating_sub(next.before) > self.bytes_left)
     }
 
-    /// The size of the WAL entry that holds the last fetched batch.
-    pub(super) fn entry_bytes(&self) -> Option<usize> {
-        self.entries.front().map(|(_, entry)| entry.payload().len())
+    /// The memory that the last fetched batch keeps allocated, if it is from the WAL.
+    pub(super) fn buffer_bytes(&self) -> Option<usize> {
+        self.batches.front().map(|found| found.buffer_bytes)
     }
 
     /// Moves the position past a fetched batch, and counts the batch as served.
@@ -147,7 +146,7 @@ impl BatchSource {
     pub(super) fn release(&mut self) {
         self.cold = None;
         self.permit = None;
-        self.entries.clear();
+        self.batches.clear();
     }
 
     /// Where the last fetched batch came from.
@@ -155,24 +154,12 @@ impl BatchSource {
         if self.cold.is_some() { ReadSource::Archive } else { ReadSource::Local }
     }
 
-    /// The next batch, if its entry is already fetched and it is within the read's limits.
+    /// The next batch, if it is already fetched and it is within the read's limits.
     pub(super) fn fetch_in_memory(&mut self, tail: Offset) -> Option<ReadBatch> {
         if self.cold.is_some() || self.records_left == 0 || self.next >= tail {
             return None;
         }
-        while self.rows.front().is_some_and(|row| row.end() <= self.next) {
-            self.rows.pop_front();
-        }
-        let row = self.rows.front().copied().filter(|row| row.base <= self.next)?;
-        while self.entries.front().is_some_and(|(index, _)| *index < row.index) {
-            self.entries.pop_front();
-        }
-        if self.entries.front().is_none_or(|(index, _)| *index != row.index) {
-            return None;
-        }
-        // An error here recurs in the next call, which reports it.
-        let batch = self.batch_of_fetched(row).ok()?;
-        let batch = self.serve(batch, row.base, row.records, row.time, tail);
+        let batch = self.next_fetched(tail)?;
         self.has_room_for(&batch).then_some(batch)
     }
 
@@ -246,7 +233,7 @@ impl BatchSource {
         drop(before);
         if !permit.is_granted() {
             self.cold = None;
-            self.entries.clear();
+            self.batches.clear();
             permit.granted().await;
         }
         self.permit = Some(permit);
@@ -272,9 +259,6 @@ impl BatchSource {
         &mut self,
         tail: Offset,
     ) -> Result<std::result::Result<ReadBatch, Miss>> {
-        while self.rows.front().is_some_and(|row| row.end() <= self.next) {
-            self.rows.pop_front();
-        }
         let corruption = match self.fetch_local(tail).await {
             Ok(Some(batch)) => return Ok(Ok(batch)),
             Ok(None) => None,
@@ -283,21 +267,51 @@ impl BatchSource {
         };
         // The hot index may still list purged entries, so discard its rows.
         self.rows.clear();
-        self.entries.clear();
+        self.batches.clear();
         corruption.iter().for_each(|corruption| self.reads.corruption.record(corruption));
         Ok(Err(Miss { extent: self.extent.clone(), corruption }))
     }
 
     /// The next batch from memory or the WAL, or `None` if neither has it.
     async fn fetch_local(&mut self, tail: Offset) -> Result<Option<ReadBatch>> {
-        if self.rows.front().is_none_or(|row| row.base > self.next) {
+        if let Some(batch) = self.next_fetched(tail) {
+            return Ok(Some(batch));
+        }
+        self.batches.clear();
+        if !self.is_located() {
             self.locate().await?;
         }
-        let Some(row) = self.rows.front().copied().filter(|row| row.base <= self.next) else {
-            return Ok(None);
-        };
-        let batch = self.read_batch(row).await?;
-        Ok(batch.map(|batch| self.serve(batch, row.base, row.records, row.time, tail)))
+        if self.is_located() {
+            self.acquire_permit(ReadSource::Local).await;
+            self.batches = self.read_wal(tail).await?;
+        }
+        Ok(self.next_fetched(tail))
+    }
+
+    /// Fetches the next local batches, and returns the size of their buffers. It blocks, and leaves any error for a later fetch to report.
+    pub(super) fn prefetch(&mut self, tail: Offset) -> usize {
+        let Extent { shard, stream, .. } = &self.extent;
+        if self.rows.is_empty() && shard.view.index.locate(*stream, self.next, None, &mut self.rows).is_err()
+        {
+            self.rows.clear();
+        }
+        if self.batches.is_empty() && self.is_located() {
+            self.batches = self.plan_read(tail).on_disk(&self.reads.local.wal).unwrap_or_default();
+        }
+        self.batches.iter().map(|found| found.buffer_bytes).sum()
+    }
+
+    fn is_located(&self) -> bool {
+        self.rows.front().is_some_and(|row| row.base <= self.next)
+    }
+
+    /// Discards what is before the position, and returns the batch at the position if it is fetched.
+    fn next_fetched(&mut self, tail: Offset) -> Option<ReadBatch> {
+        while self.rows.pop_front_if(|row| row.end() <= self.next).is_some() {}
+        while self.batches.pop_front_if(|found| found.row.end() <= self.next).is_some() {}
+        let WalBatch { row, batch, .. } = self.batches.front().filter(|found| found.row.base <= self.next)?;
+        self.last_entry = Some(row.index);
+        Some(self.serve(batch.clone(), row.base, row.records, row.time, tail))
     }
 
     fn fetch_cold(&mut self, tail: Offset) -> BoxFuture<'_, Result<ReadBatch>> {
@@ -362,73 +376,25 @@ impl BatchSource {
         }
     }
 
-    /// The row's batch from the WAL, or `None` if its entry was purged.
-    async fn read_batch(&mut self, row: Row) -> Result<Option<Batch>> {
-        while self.entries.front().is_some_and(|(index, _)| *index < row.index) {
-            self.entries.pop_front();
-        }
-        if self.entries.front().is_none_or(|(index, _)| *index != row.index) {
-            self.entries.clear();
-            self.acquire_permit(ReadSource::Local).await;
-            if !self.read_log(row.index).await? {
-                return Ok(None);
-            }
-        }
-        self.batch_of_fetched(row).map(Some)
+    fn plan_read(&self, tail: Offset) -> WalRead {
+        let end = tail.min(self.next.plus(self.records_left));
+        WalRead::new(self.extent.shard.id, self.extent.stream, &self.rows, end, self.bytes_left)
     }
 
-    /// The row's batch. Its entry must be the first of the fetched entries.
-    fn batch_of_fetched(&mut self, row: Row) -> Result<Batch> {
-        self.last_entry = Some(row.index);
-        let item = usize::try_from(row.item).unwrap_or(usize::MAX);
-        let found = self.entries.front().and_then(|(_, entry)| entry.batch(item));
-        let bytes = found.ok_or_else(|| {
-            let reason =
-                format!("entry {} has no batch {}, although the index refers to it", row.index, row.item);
-            corrupt(&self.extent.name, &reason)
-        })?;
-        Batch::from_trusted(bytes).map_err(|error| corrupt(&self.extent.name, &error))
-    }
-
-    /// Fetches the entry at `index`, and the consecutive entries after it that hold the stream's next rows. Returns false if they were
-    /// purged.
-    async fn read_log(&mut self, index: Index) -> Result<bool> {
-        let mut end = index.next();
-        let limit = self.rows.front().map_or(0, |row| row.before).saturating_add(self.bytes_left);
-        for (at, row) in self.rows.iter().enumerate() {
-            // A batch ends where the next one begins. One that exceeds the read's limit won't be served.
-            if self.rows.get(at + 1).is_some_and(|next| next.before > limit) {
-                break;
-            }
-            if row.index == end {
-                end = end.next();
-            } else if row.index > end {
-                break;
-            }
+    /// The batches of the first rows. The result is empty if their entries were purged.
+    async fn read_wal(&mut self, tail: Offset) -> Result<VecDeque<WalBatch>> {
+        let mut read = self.plan_read(tail);
+        if let Some(batches) = read.in_memory(&self.reads.local.wal) {
+            return Ok(batches);
         }
-        let wal = &self.reads.local.wal;
-        let shard = self.extent.shard.id;
-
-        let found = match wal.entries_in_memory(shard, index..end, READ_AHEAD) {
-            Ok(None) => {
-                let wal = wal.clone();
-                blocking(self.reads.local.blocking, move || wal.entries(shard, index..end, READ_AHEAD))
-                    .await?
+        let wal = self.reads.local.wal.clone();
+        match blocking(self.reads.local.blocking, move || read.on_disk(&wal)).await? {
+            Err(ReadError::Wal(duramen_wal::Error::Purged { .. })) => Ok(VecDeque::new()),
+            Err(ReadError::Wal(error)) => {
+                Err(corrupt(&self.extent.name, &self.reads.corruption.describe_read_error(&error)))
             }
-            Ok(Some(found)) => Ok(found),
-            Err(error) => Err(error),
-        };
-        let found = match found {
-            Err(duramen_wal::Error::Purged { .. }) => return Ok(false),
-            found => found.map_err(|error| {
-                corrupt(&self.extent.name, &self.reads.corruption.describe_read_error(&error))
-            })?,
-        };
-        for (id, payload) in found {
-            let entry = Entry::decode(payload).map_err(|error| corrupt(&self.extent.name, &error))?;
-            self.entries.push_back((id.index, entry));
+            found => found.map_err(|error| corrupt(&self.extent.name, &error)),
         }
-        Ok(true)
     }
 
     fn serve(&self, batch: Batch, base: Offset, records: u32, time: HybridTime, tail: Offset) -> ReadBatch {

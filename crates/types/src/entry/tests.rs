@@ -88,3 +88,22 @@ fn samples() -> Vec<Entry> {
     samples.extend(sample_ops().into_iter().map(|op| Entry::new(timed(EntryBody::Control(op)))));
     samples
 }
+
+#[test]
+fn locator_finds_each_batch_from_a_prefix() {
+    let fencing_token = Some(FencingToken::parse(&"t".repeat(64)).unwrap());
+    let longest = |bytes| BatchHeader { fencing_token: fencing_token.clone(), ..full_header(1, bytes) };
+    let batches = vec![longest(1), longest(2), header(1, 3)];
+    let origin = RescueOrigin { term: Term::new(1), index: Index::new(2) };
+    for body in [EntryBody::Append(batches.clone()), EntryBody::Rescue { origin, batches }] {
+        let entry = Entry::with_batches(timed(body), &["a", "bb", "ccc"].map(Bytes::from));
+        let payload = entry.payload();
+        for (item, (header, bytes)) in (0..).zip(entry.batches()) {
+            let prefix = payload.slice(..BatchLocator::prefix_bytes(item).min(payload.len()));
+            let mut locator = BatchLocator::new(&prefix).unwrap();
+            let (found, range) = locator.find(item).unwrap();
+            assert_eq!((&found, payload.slice(range)), (header, bytes));
+            assert!(locator.find(item).is_err() && locator.find(3).is_err());
+        }
+    }
+}

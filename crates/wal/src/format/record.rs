@@ -171,6 +171,17 @@ impl RecordView<'_> {
     }
 }
 
+/// Whether `bytes` start with the head of this entry's record. The checksum is not verified.
+pub(crate) fn starts_entry(bytes: &[u8], shard: ShardId, id: EntryId) -> bool {
+    let mut input = Reader::new(FORMAT_NAME, bytes);
+    let mut head = || {
+        // The length and the checksum.
+        input.take(8)?;
+        Ok::<_, DecodeError>((input.u16()?, input.u8()?, read_entry_id(&mut input)?))
+    };
+    head().is_ok_and(|found| found == (shard.get(), ENTRY, id))
+}
+
 /// Decodes the record at the start of `bytes`, and returns it with its encoded length.
 pub(crate) fn decode_record(bytes: &[u8]) -> Result<(RecordView<'_>, usize), DecodeError> {
     let mut input = Reader::new(FORMAT_NAME, bytes);

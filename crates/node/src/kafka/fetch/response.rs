@@ -10,7 +10,10 @@ use tokio::time::Instant;
 
 use super::{FetchState, Fetched, FetchedPartition, Fetching, MAX_RESPONSE_BYTES, READ_TIMEOUT, Source};
 use crate::kafka::KafkaResult;
-use crate::read::{Chunk, ChunkEnd, ColdRequest, RawBatch, Room, StreamKey};
+use crate::read::{Chunk, ChunkEnd, ColdRequest, Prefetched, RawBatch, Room, StreamKey};
+
+/// After a smaller response, the next one is read too quickly to gain from a prefetch.
+const MIN_PREFETCH_BYTES: usize = 256 << 10;
 
 /// What a connection's next response must serve first, so that nothing starves.
 #[derive(Debug, Default)]
@@ -105,27 +108,31 @@ impl<'a> Response<'a> {
         let deadline = Instant::now() + READ_TIMEOUT;
         let before = self.fetched.bytes;
         let mut cold = Vec::new();
-        let mut passed_over = None;
-        for (position, source) in local {
+        let mut prefetched = self.fetching.prefetches.take(self.state.prefetch, deadline).await;
+        // The partitions that still have local records, each with its next offset.
+        let mut unfinished = Vec::new();
+        let mut unread = &local[..];
+        while let [(position, source), rest @ ..] = unread {
             let room = self.room(limit);
-            let end = match self.read_partition(position, source, room, deadline).await {
-                Ok(Some(end)) => end,
-                Ok(None) => {
-                    cold.push((position, source));
-                    source.from
-                }
-                Err(error) => {
-                    self.fetched.partitions[position] = Err(error);
-                    continue;
-                }
-            };
-            self.fetched.has_more |= end < source.found.tail;
-            if end == source.from && room.bytes < source.max_bytes && limit < self.max_bytes {
-                passed_over = passed_over.or(Some(source.key()));
+            match self.read_partition(*position, source, room, deadline, &mut prefetched).await {
+                // The response is full. Trying each further partition would read a batch of it in vain.
+                Ok(Some(end)) if end == source.from && room.bytes < source.max_bytes => break,
+                Ok(Some(end)) => unfinished.extend((end < source.found.tail).then_some((*source, end))),
+                Ok(None) => cold.push((*position, *source)),
+                Err(error) => self.fetched.partitions[*position] = Err(error),
             }
+            unread = rest;
         }
-        self.state.turns.lock().passed_over = passed_over;
-        self.fetched.reservation = reservation.ok().map(|permit| shrunk(permit, self.fetched.bytes - before));
+        self.fetched.has_more |= !(unread.is_empty() && unfinished.is_empty() && cold.is_empty());
+        self.state.turns.lock().passed_over =
+            unread.first().map(|(_, source)| source.key()).filter(|_| limit < self.max_bytes);
+        let bytes = self.fetched.bytes - before;
+        self.fetched.reservation = reservation.ok().map(|permit| shrunk(permit, bytes));
+        if bytes >= MIN_PREFETCH_BYTES {
+            let next = unread.iter().map(|(_, source)| (*source, source.from)).chain(unfinished);
+            let chunks = chunks_within(next, limit, deadline);
+            self.fetching.prefetches.start(self.state.prefetch, prefetched, &chunks, limit);
+        }
         cold
     }
 
@@ -136,24 +143,16 @@ impl<'a> Response<'a> {
         source: &Source<'_>,
         room: Room,
         deadline: Instant,
+        prefetched: &mut Prefetched,
     ) -> KafkaResult<Option<Offset>> {
         let Source { found, from, .. } = source;
         let max_bytes = source.max_bytes.min(room.bytes);
         if max_bytes == 0 && !room.at_least_one {
             return Ok(Some(*from));
         }
-        let average = found.appended_bytes.div_ceil(found.tail.get());
-        let estimate = average.saturating_mul(found.tail.since(*from)).min(max_bytes as u64);
-        let mut records = Records::new(&found.epochs, estimate as usize);
-        let chunk = Chunk {
-            name: &source.partition.stream,
-            stream: found.id,
-            offsets: *from..found.tail,
-            max_bytes,
-            at_least_one: room.at_least_one,
-            deadline,
-        };
-        match self.fetching.reads.read_chunk(chunk, |batch| records.push(&batch)).await? {
+        let mut records = Records::new(&found.epochs, source.estimate(*from).min(max_bytes));
+        let chunk = Chunk { max_bytes, at_least_one: room.at_least_one, ..source.chunk(*from, deadline) };
+        match self.fetching.reads.read_chunk(chunk, prefetched, |batch| records.push(&batch)).await? {
             ChunkEnd::At(end) => {
                 self.add(position, records);
                 Ok(Some(end))
@@ -204,6 +203,20 @@ impl<'a> Response<'a> {
             self.fetched.bytes += partition.records.iter().map(Bytes::len).sum::<usize>();
         }
     }
+}
+
+/// The chunks that a response of `limit` bytes is expected to take from these partitions and offsets.
+fn chunks_within<'a>(
+    next: impl Iterator<Item = (&'a Source<'a>, Offset)>,
+    mut limit: usize,
+    deadline: Instant,
+) -> Vec<Chunk<'a>> {
+    let chunk = |(source, from): (&'a Source<'a>, Offset)| {
+        let has_room = limit > 0;
+        limit = limit.saturating_sub(source.estimate(from));
+        has_room.then(|| source.chunk(from, deadline))
+    };
+    next.map_while(chunk).collect()
 }
 
 /// Returns the part of a reservation that exceeds `bytes` to its budget.
