@@ -225,7 +225,31 @@ impl OpenGroup<'_> {
         &self,
         call: impl FnOnce(&mut Group<Waiter>, Duration) -> T,
     ) -> KafkaResult<T> {
-        let mut loaded = self.lock().await?;
+        self.step_locked(self.lock().await?, call).await
+    }
+
+    /// A loaded group needs no lease for this, so that idle groups let their shard stay quiet. A deposed coordinator stops within two leases
+    /// or a second, and the member's commits still need the lease.
+    pub(crate) async fn heartbeat(&self, member: MemberRef<'_>) -> KafkaResult<()> {
+        let loaded = match self.try_lock_without_lease() {
+            Some(loaded) => loaded,
+            None => self.lock().await?,
+        };
+        Ok(self.step_locked(loaded, |group, now| group.heartbeat(member, now)).await??)
+    }
+
+    /// `None` if the group is busy or not loaded, or if this node may have lost its shard.
+    fn try_lock_without_lease(&self) -> Option<MutexGuard<'_, Loaded>> {
+        let loaded = self.slot.loaded.try_lock().ok()?;
+        (loaded.term == Some(Term::new(self.shard.term())) && self.coordinator.directory.leads(self.shard))
+            .then_some(loaded)
+    }
+
+    async fn step_locked<T>(
+        &self,
+        mut loaded: MutexGuard<'_, Loaded>,
+        call: impl FnOnce(&mut Group<Waiter>, Duration) -> T,
+    ) -> KafkaResult<T> {
         let directory = &self.coordinator.directory;
         let GroupId { tenant, name } = &self.key.id;
         if let Some(topic) = loaded.subscriptions.take_replaced(directory) {
@@ -292,10 +316,7 @@ impl OpenGroup<'_> {
     async fn sweep(self) -> usize {
         let directory = &self.coordinator.directory;
         // Usually nothing has expired, and finding that out needs no lease.
-        if let Ok(mut loaded) = self.slot.loaded.try_lock()
-            && loaded.term == Some(Term::new(self.shard.term()))
-            && directory.leads(self.shard)
-        {
+        if let Some(mut loaded) = self.try_lock_without_lease() {
             loaded.group.expire(directory.local.uptime());
             if !loaded.group.has_output() {
                 return SLOT_BYTES + loaded.group.size();

@@ -135,7 +135,7 @@ impl Client<'_> {
 
     pub async fn heartbeat(&self, name: &str, member: MemberRef<'_>) -> KafkaResult<()> {
         let (_, group) = self.group_of_member(name, member.id).await?;
-        Ok(group.step(|group, now| group.heartbeat(member, now)).await??)
+        group.heartbeat(member).await
     }
 
     /// Removes members, each given by its id and its instance id.
