@@ -176,7 +176,7 @@ pub struct Peers {
     known: RwLock<BTreeMap<ReplicaId, Peer>>,
     /// When the node started, on the monotonic clock.
     started: Duration,
-    heartbeats: heartbeats::PendingHeartbeats,
+    heartbeats: heartbeats::Bundles,
     /// The message that says why this node is fenced.
     pub barred: OnceLock<String>,
     /// The cause of `barred`.
@@ -192,7 +192,7 @@ impl Peers {
             transport,
             clock,
             known: RwLock::default(),
-            heartbeats: heartbeats::PendingHeartbeats::default(),
+            heartbeats: heartbeats::Bundles::default(),
             barred: OnceLock::new(),
             fence: OnceLock::new(),
         }

@@ -81,6 +81,12 @@ use crate::time::HybridClock;
 /// The number of heartbeats per lease.
 pub const BEATS: u32 = 5;
 
+/// How long a leader waits for the response to a heartbeat. The Raft library allows no more, and slower responses would leave gaps in the
+/// lease anyway.
+pub fn heartbeat_timeout(lease: Duration) -> Duration {
+    lease * 12 / 25
+}
+
 /// The resources and settings that a node gives to each of its shards.
 #[derive(Debug, Clone)]
 pub struct ShardContext {
@@ -400,7 +406,8 @@ fn config(context: &ShardContext) -> io::Result<Config> {
     let lease = context.lease;
     Config {
         cluster_name: "duramen".to_owned(),
-        heartbeat_interval: millis(lease / BEATS),
+        // The library uses this value as a timeout, and doesn't time the heartbeats.
+        heartbeat_interval: millis(heartbeat_timeout(lease)),
         // See `send_heartbeats`.
         enable_heartbeat: context.peers.is_none(),
         election_timeout_min: millis(lease * 3 / 5),

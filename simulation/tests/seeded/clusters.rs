@@ -13,6 +13,7 @@ mod kafka;
 mod kafka_clients;
 mod local;
 mod operator;
+mod overload;
 mod quiet_shards;
 mod restores;
 mod stream_restores;
@@ -39,6 +40,7 @@ pub fn run() -> Result<()> {
         &stream_restores::ALL,
         &quiet_shards::ALL,
         &kafka::ALL,
+        &overload::ALL,
     ]
     .concat();
     if let Some(number) = support::setting::<usize>("DURAMEN_SIM_CLUSTER_CASE") {

@@ -16,6 +16,8 @@ use crate::local::LocalNode;
 
 /// A node with less uptime gets no shards from rebalancing, because it may be in a crash loop.
 const MIN_UPTIME: Duration = Duration::from_secs(3);
+/// The number of shards that rebalancing hands over at once. Each needs an election, and hundreds of those would time out.
+const MAX_MOVES: usize = 16;
 
 /// How many data shards each node leads.
 type Loads = BTreeMap<ReplicaId, usize>;
@@ -98,7 +100,7 @@ impl Leadership {
                 own = own.checked_sub(1).filter(|left| *left >= share)?;
                 Some((&**shard, take_one(&mut others, own)?))
             });
-        moves.collect()
+        moves.take(MAX_MOVES).collect()
     }
 
     pub(super) async fn rebalance(&self) {

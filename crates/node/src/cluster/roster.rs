@@ -198,13 +198,14 @@ impl Roster {
         let leader = shard.leader_id()?;
         // Among more than three voters, a follower may hear from a leader that has no majority. A leader that has just started has not
         // reached any peer yet.
-        let lacks_majority = self.peers.status_of(leader).is_some_and(|status| {
-            let voters = shard.replica_set().voters;
-            let reached = voters
-                .iter()
-                .filter(|voter| **voter == leader || status.reachable().any(|node| node == **voter));
-            status.uptime >= UNREACHABLE_AFTER && reached.count() <= voters.len() / 2 && voters.len() > 3
-        });
+        let lacks_majority = shard.voters() > 3
+            && self.peers.status_of(leader).is_some_and(|status| {
+                let voters = shard.replica_set().voters;
+                let reached = voters
+                    .iter()
+                    .filter(|voter| **voter == leader || status.reachable().any(|node| node == **voter));
+                status.uptime >= UNREACHABLE_AFTER && reached.count() <= voters.len() / 2
+            });
         let leads = shard.has_recent_contact() && !lacks_majority;
         leads.then_some(leader)
     }

@@ -7,7 +7,7 @@ use duramen_replication::peers::{
     Envelope, Hello, KnownPeer, Levels, Message, MessageKind, ReplicaId, RequestHandler, RequestKind,
     ShardMessage, ShardRpc, bundle, encode_number, encode_response,
 };
-use duramen_replication::shard::{BEATS, Job, StateLoader, Waiter, is_leadership_transfer};
+use duramen_replication::shard::{Job, StateLoader, Waiter, heartbeat_timeout, is_leadership_transfer};
 use duramen_types::FeatureLevel;
 use duramen_wal::Keep;
 use futures::future::{BoxFuture, join_all};
@@ -103,8 +103,8 @@ impl Handler {
             }
             _ if member.peers.status_of(from).is_none() => Err(Rejection::NoHandshake(from)),
             Message::Heartbeats(heartbeats) => {
-                // The leader waits until its next heartbeat. One busy shard must not cost the others their responses.
-                let limit = member.roster.lease / BEATS * 3 / 4;
+                // One busy shard must not cost the others their responses.
+                let limit = heartbeat_timeout(member.roster.lease) * 3 / 4;
                 let responses = heartbeats.into_iter().map(async |heartbeat| {
                     let response = tokio::time::timeout(limit, self.handle_for_shard(heartbeat)).await;
                     response.ok().and_then(Result::ok).unwrap_or_default()

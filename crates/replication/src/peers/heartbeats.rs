@@ -10,17 +10,24 @@ use bytes::Bytes;
 use duramen_types::{DecodeError, Reader, Writer};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::{Peers, ReplicaId, RequestKind, RpcError};
 
 /// How long the first heartbeat waits for those of the other shards, which the same timer triggers.
 const BUNDLING_DELAY: Duration = Duration::from_millis(1);
+/// A bundle waits this many times as long as its heartbeats, because a late response still shows that the peer is reachable.
+const LATE_RESPONSE_FACTOR: u32 = 8;
 
 type Heartbeat = (Bytes, oneshot::Sender<Bytes>);
 
-/// Heartbeats that wait to be sent, by recipient.
 #[derive(Debug, Default)]
-pub(super) struct PendingHeartbeats(Mutex<BTreeMap<ReplicaId, Vec<Heartbeat>>>);
+pub(super) struct Bundles {
+    /// Heartbeats that wait to be sent, by recipient.
+    pending: Mutex<BTreeMap<ReplicaId, Vec<Heartbeat>>>,
+    /// When each peer's last response arrived.
+    responded: Mutex<BTreeMap<ReplicaId, Instant>>,
+}
 
 impl Peers {
     /// Like [`Self::send_encoded`] with [`RequestKind::Append`], in one message with the heartbeats of other shards.
@@ -32,22 +39,28 @@ impl Peers {
     ) -> Result<Bytes, RpcError> {
         let (reply, response) = oneshot::channel();
         let begin = || {
-            tokio::spawn(Arc::clone(self).send_bundle(replica, limit));
+            tokio::spawn(Arc::clone(self).send_bundle(replica, limit * LATE_RESPONSE_FACTOR));
             Vec::new()
         };
-        self.heartbeats.0.lock().entry(replica).or_insert_with(begin).push((body, reply));
+        self.heartbeats.pending.lock().entry(replica).or_insert_with(begin).push((body, reply));
         let response = response.await.ok().filter(|response| !response.is_empty());
         response.ok_or_else(|| RpcError::Lost("no response to the heartbeat".to_owned()))
     }
 
+    /// When the peer last responded to heartbeats of any shard, even if that was too late for a lease.
+    pub(crate) fn last_heartbeat_response(&self, replica: ReplicaId) -> Option<Instant> {
+        self.heartbeats.responded.lock().get(&replica).copied()
+    }
+
     async fn send_bundle(self: Arc<Self>, replica: ReplicaId, limit: Duration) {
         tokio::time::sleep(BUNDLING_DELAY).await;
-        let gathered = self.heartbeats.0.lock().remove(&replica).unwrap_or_default();
+        let gathered = self.heartbeats.pending.lock().remove(&replica).unwrap_or_default();
         let (bodies, waiting): (Vec<_>, Vec<_>) = gathered.into_iter().unzip();
         let Ok(responses) = self.send_encoded(replica, RequestKind::Heartbeats, bundle(&bodies), limit).await
         else {
             return;
         };
+        self.heartbeats.responded.lock().insert(replica, Instant::now());
         for (reply, response) in waiting.into_iter().zip(unbundle(&responses).unwrap_or_default()) {
             // The shard may have stopped waiting.
             let _ = reply.send(response);

@@ -31,9 +31,10 @@ pub struct Contact {
     ticks: Option<bool>,
     /// When this replica last led with a lease.
     led: Option<Instant>,
-    /// This and the next field hold the state at the previous heartbeat.
+    /// This and the next two fields hold the state at the previous heartbeat.
     was_leader: bool,
     was_cut_off: bool,
+    missed_leader: bool,
     /// The end of the synced entries, and the number of heartbeats for which it hasn't advanced although entries were waiting.
     stuck: (Index, u32),
 }
@@ -51,8 +52,11 @@ impl Shard {
     pub(super) fn check_contact(&self) {
         let leads = self.is_leader();
         let mut contact = self.contact.lock();
+        // After a pause of this node, the leader's messages may be waiting, so one check alone starts no election.
+        let misses_leader = contact.heard.is_some_and(|heard| heard.elapsed() > self.lease);
+        let is_repeated = std::mem::replace(&mut contact.missed_leader, misses_leader) && misses_leader;
         let is_overdue = |silence| {
-            silence > self.lease
+            is_repeated
                 && contact.quiet_leader.is_none_or(|leader| silence > self.quiet_election_timeout(leader))
         };
         let ticks = !leads && contact.heard.is_none_or(|heard| is_overdue(heard.elapsed()));

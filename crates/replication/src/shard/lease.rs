@@ -108,7 +108,13 @@ impl LeaderLease {
                     .iter()
                     .all(|(node, at)| *at == Some(*last) && (*node == metrics.id || is_supported(*node)))
         });
+        let voters = || metrics.membership_config.voter_ids();
+        let is_reachable = |node: &u64| {
+            let response = peers.and_then(|peers| peers.last_heartbeat_response(ReplicaId::new(*node)));
+            *node == metrics.id || response.is_some_and(|at| at.elapsed() < self.duration)
+        };
         Some(Observation {
+            reaches_majority: voters().filter(is_reachable).count() > voters().count() / 2,
             term: metrics.current_term,
             replicated: replicated.as_ref().map(entry_id),
             all_respond: heard.iter().all(|(node, at)| {

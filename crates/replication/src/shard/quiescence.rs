@@ -23,6 +23,9 @@ const IDLE_LEASES: u32 = 4;
 /// A leader that has lost its majority alternates between silence and heartbeats for this many leases each. If only the responses were
 /// lost, its heartbeats would otherwise keep the followers from electing another leader.
 const PROBE_LEASES: u32 = 4;
+/// A leader whose majority responds too late for a lease keeps its heartbeats for this many leases. Elections would add to an overload, but
+/// the leader must give way eventually, because it may be the only slow node.
+const OVERLOAD_LEASES: u32 = 8;
 
 /// What a leader knows at one beat.
 #[derive(Debug, Clone, Copy)]
@@ -34,6 +37,8 @@ pub struct Observation {
     pub all_respond: bool,
     /// When a majority last acknowledged the leader.
     pub acknowledged: Option<Instant>,
+    /// Whether responses from a majority of the nodes have arrived within a lease, however long they took.
+    pub reaches_majority: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,6 +63,10 @@ struct State {
     /// The last entry of a quiet shard.
     quiet_at: Option<EntryId>,
     woken: Option<Instant>,
+    /// When the shard was last acknowledged, woken or elected.
+    contact: Instant,
+    /// The beats since then. They are counted instead of timed, so that a pause of this node doesn't look like a lost majority.
+    unacknowledged_beats: u32,
     /// For each follower, when the last `QuietShards` message that it confirmed was sent.
     confirmed: BTreeMap<ReplicaId, Instant>,
 }
@@ -83,7 +92,8 @@ impl Quiescence {
         let mut state = self.state.lock();
         let now = Instant::now();
         state.take_if(|state| leader.is_none_or(|leader| leader.term != state.term));
-        let Some(Observation { term, replicated, all_respond, acknowledged }) = leader else {
+        let Some(Observation { term, replicated, all_respond, acknowledged, reaches_majority }) = leader
+        else {
             return Beat::Silent;
         };
         let state = state.get_or_insert(State {
@@ -92,6 +102,8 @@ impl Quiescence {
             used: now,
             quiet_at: None,
             woken: None,
+            contact: now,
+            unacknowledged_beats: 0,
             confirmed: BTreeMap::new(),
         });
         if replicated.is_none() || state.quiet_at.is_some_and(|last| Some(last) != replicated) {
@@ -102,9 +114,15 @@ impl Quiescence {
         if let Some(last) = state.quiet_at {
             return Beat::Quiet(last);
         }
-        let lapsed = acknowledged.max(state.woken).unwrap_or(state.elected) + self.lease;
-        let phase = now.saturating_duration_since(lapsed).as_nanos() / (self.lease * PROBE_LEASES).as_nanos();
-        if now < lapsed || phase % 2 == 1 { Beat::Heartbeat } else { Beat::Silent }
+        let contact = acknowledged.max(state.woken).unwrap_or(state.elected);
+        let has_new_contact = std::mem::replace(&mut state.contact, contact) != contact;
+        let beats = if has_new_contact { 0 } else { state.unacknowledged_beats };
+        let is_overloaded =
+            beats == BEATS && reaches_majority && now < contact + self.lease * OVERLOAD_LEASES;
+        state.unacknowledged_beats = beats.wrapping_add(u32::from(!is_overloaded));
+        let is_probing =
+            beats.checked_sub(BEATS).is_none_or(|lapsed| lapsed / (BEATS * PROBE_LEASES) % 2 == 1);
+        if is_overloaded || is_probing { Beat::Heartbeat } else { Beat::Silent }
     }
 
     /// Makes the shard active for at least [`IDLE_LEASES`]. Returns whether it was quiet.

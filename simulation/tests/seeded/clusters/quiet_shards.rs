@@ -62,7 +62,7 @@ fn quiet_cluster() -> Result<Harness> {
     Ok(harness)
 }
 
-fn terms(cluster: &Cluster, at: usize) -> Vec<u64> {
+pub fn terms(cluster: &Cluster, at: usize) -> Vec<u64> {
     cluster.machines[at].look(Node::positions).iter().flatten().map(|position| position.term).collect()
 }
 

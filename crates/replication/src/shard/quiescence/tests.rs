@@ -7,7 +7,13 @@ const LEASE: Duration = Duration::from_secs(1);
 const LAST: EntryId = EntryId { index: Index::new(7), term: Term::new(2) };
 
 fn idle() -> Observation {
-    Observation { term: 2, replicated: Some(LAST), all_respond: true, acknowledged: Some(Instant::now()) }
+    Observation {
+        term: 2,
+        replicated: Some(LAST),
+        all_respond: true,
+        acknowledged: Some(Instant::now()),
+        reaches_majority: false,
+    }
 }
 
 /// A shard that has been quiet for long, and what its leader observes.
@@ -36,14 +42,33 @@ async fn any_change_of_the_log_wakes_the_shard() {
 async fn woken_leader_without_responses_alternates_with_silence() {
     let (quiescence, lapsed) = quiet().await;
     assert_eq!([quiescence.wake(), quiescence.wake()], [true, false]);
-    for (leases, expected) in
-        [(1, Beat::Heartbeat), (4, Beat::Silent), (4, Beat::Heartbeat), (4, Beat::Silent)]
-    {
-        for _ in 0..leases {
-            assert_eq!(quiescence.beat(Some(lapsed)), expected);
-            advance(LEASE).await;
+    let phases = [(1, Beat::Heartbeat), (4, Beat::Silent), (4, Beat::Heartbeat), (4, Beat::Silent)];
+    expect_phases(&quiescence, lapsed, &phases).await;
+}
+
+/// Each phase lasts a number of leases.
+async fn expect_phases(quiescence: &Quiescence, observed: Observation, phases: &[(u32, Beat)]) {
+    for &(leases, expected) in phases {
+        for _ in 0..leases * BEATS {
+            assert_eq!(quiescence.beat(Some(observed)), expected);
+            advance(LEASE / BEATS).await;
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn late_responses_postpone_the_silence_for_a_limited_time() {
+    let late = Observation { replicated: None, reaches_majority: true, ..idle() };
+    expect_phases(&Quiescence::new(LEASE), late, &[(8, Beat::Heartbeat), (4, Beat::Silent)]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn paused_leader_resumes_its_heartbeats() {
+    let quiescence = Quiescence::new(LEASE);
+    let busy = Observation { replicated: None, ..idle() };
+    quiescence.beat(Some(busy));
+    advance(2 * LEASE).await;
+    assert_eq!(quiescence.beat(Some(busy)), Beat::Heartbeat);
 }
 
 #[tokio::test(start_paused = true)]
