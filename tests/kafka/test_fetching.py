@@ -65,6 +65,18 @@ def test_backlog_of_the_first_partitions_does_not_starve_the_last(client, topic)
     client.delete(topic)
 
 
+def test_backlog_does_not_starve_an_oversized_batch(client, topic):
+    client.create(topic, 20)
+    for partition in range(20):
+        client.produce(topic, batch(["x" * (1_000_000 if partition == 3 else 880_000)]), partition)
+    served = set()
+    for _ in range(4):
+        [response] = client.call(**fetch_request(topic, dict.fromkeys(range(20), 0), partition_max_bytes=900_000)).responses
+        served |= {partition.partition_index for partition in response.partitions if partition.records}
+    assert served == set(range(20))
+    client.delete(topic)
+
+
 @pytest.mark.parametrize("partitions", [[50], range(100)], ids=["one", "all"])
 def test_local_reads_skip_the_batches_of_other_partitions(tmp_path, topic, partitions):
     values = [f"{number:16000}" for number in range(8)]

@@ -18,7 +18,7 @@ const MIN_PREFETCH_BYTES: usize = 256 << 10;
 /// What a connection's next response must serve first, so that nothing starves.
 #[derive(Debug, Default)]
 pub(super) struct Turns {
-    /// The first local partition that got nothing because of [`MAX_RESPONSE_BYTES`], which the client doesn't know about.
+    /// The first local partition that got nothing. The node sets the order, because the client doesn't know of [`MAX_RESPONSE_BYTES`].
     passed_over: Option<StreamKey>,
     /// It alternates while local and archived records compete, because only a response's first batch may be oversized.
     is_archive_first: bool,
@@ -111,12 +111,15 @@ impl<'a> Response<'a> {
         let mut prefetched = self.fetching.prefetches.take(self.state.prefetch, deadline).await;
         // The partitions that still have local records, each with its next offset.
         let mut unfinished = Vec::new();
+        let takes_turns = limit < self.max_bytes;
         let mut unread = &local[..];
         while let [(position, source), rest @ ..] = unread {
             let room = self.room(limit);
             match self.read_partition(*position, source, room, deadline, &mut prefetched).await {
-                // The response is full. Trying each further partition would read a batch of it in vain.
-                Ok(Some(end)) if end == source.from && room.bytes < source.max_bytes => break,
+                // If the response is full, each further partition would be read in vain. An oversized batch needs the next first turn.
+                Ok(Some(end)) if end == source.from && (room.bytes < source.max_bytes || takes_turns) => {
+                    break;
+                }
                 Ok(Some(end)) => unfinished.extend((end < source.found.tail).then_some((*source, end))),
                 Ok(None) => cold.push((*position, *source)),
                 Err(error) => self.fetched.partitions[*position] = Err(error),
@@ -125,7 +128,7 @@ impl<'a> Response<'a> {
         }
         self.fetched.has_more |= !(unread.is_empty() && unfinished.is_empty() && cold.is_empty());
         self.state.turns.lock().passed_over =
-            unread.first().map(|(_, source)| source.key()).filter(|_| limit < self.max_bytes);
+            unread.first().map(|(_, source)| source.key()).filter(|_| takes_turns);
         let bytes = self.fetched.bytes - before;
         self.fetched.reservation = reservation.ok().map(|permit| shrunk(permit, bytes));
         if bytes >= MIN_PREFETCH_BYTES {
