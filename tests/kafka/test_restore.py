@@ -3,7 +3,6 @@
 import json
 import shutil
 import time
-from contextlib import nullcontext
 
 import codes
 import pytest
@@ -16,7 +15,7 @@ from member import StaticMember
 from node import BINARIES, Node
 from processes import run, wait_for, wait_until_equal
 from python_client import PythonConsumer
-from raw import LATEST, RawClient, produce_request
+from raw import EARLIEST, LATEST, RawClient, produce_request
 
 
 @pytest.fixture
@@ -217,43 +216,30 @@ def test_ordinary_restart_drops_no_member(restarted, topic, neighbour_is):
     member.heartbeat()
 
 
-@pytest.mark.parametrize("request_name", ["heartbeat", "sync", "commit"])
-@pytest.mark.parametrize("hidden_by", ["another consumer", "a second restart"])
-def test_member_without_epoch_checks_rejoins_after_a_restart(node, client, topic, group, hidden_by, request_name):
-    """Its position may be from a history that a disk snapshot has lost, although no request shows that."""
+@pytest.mark.parametrize("hidden_by", ["a new consumer", "a second restart"])
+def test_late_member_is_dropped_and_resets_to_its_former_latest(node, client, topic, group, hidden_by):
     client.create(topic)
-    client.produce(topic, batch(["kept"]))
+    client.produce(topic, batch(["before the member"]))
     member = StaticMember(client, group, topic)
-    member.commit(1)
+    client.produce(topic, batch(["kept"]))
     node.kill()
     node.start()
     client.produce(topic, batch(["new", "newer"]))
-    if hidden_by == "another consumer":
+    if hidden_by == "a new consumer":
         with RawClient(node.kafka) as other:
-            other.fetch(topic, 0)
+            other.fetch(topic, other.offset(topic, EARLIEST))
     else:
         node.kill()
         node.start()
-    client.fetch(topic, 2)
+    client.fetch(topic, 3)
     with rejected(codes.UNKNOWN_MEMBER_ID):
-        member.commit(3) if request_name == "commit" else getattr(member, request_name)()
-    assert client.committed(group) == {0: (1, "")}
-    StaticMember(client, group, topic).commit(3)
-
-
-@pytest.mark.parametrize(("level", "version", "rejoins"), [(3, "2.0.2", True), (3, "2.16.0", False), (2, "2.16.0", True)])
-def test_group_rejoins_at_the_start_of_an_empty_partition(topic, group, tmp_path, level, version, rejoins):
-    """Without an offset, `auto.offset.reset=latest` would skip the new record."""
-    with Node(tmp_path, {"archive.url": None, "cluster.level": level}) as node, RawClient(node.kafka) as client:
-        client.create(topic)
-        member = StaticMember(client, group, topic)
-        node.kill()
-        node.start()
-        client.call("ApiVersions", 3, client_software_name="librdkafka", client_software_version=version)
-        client.produce(topic, batch(["new"]))
-        with rejected(codes.UNKNOWN_MEMBER_ID) if rejoins else nullcontext():
-            member.heartbeat()
-        assert client.committed(group) == ({0: (0, "")} if rejoins else {})
+        member.heartbeat()
+    assert client.offset(topic, LATEST) == 4
+    client.call("OffsetFetch", 7, group_id=group, topics=[{"name": topic, "partition_indexes": [0]}])
+    with RawClient(node.kafka, "other") as other:
+        assert other.offset(topic, LATEST) == 4
+    assert [client.offset(topic, LATEST), client.offset(topic, LATEST)] == [1, 4]
+    assert client.committed(group) == {}
 
 
 @pytest.mark.parametrize("method", ["salvage", "move", "snapshot"])

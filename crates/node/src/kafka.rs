@@ -7,7 +7,7 @@
 //! | `maintenance` | the periodic jobs |
 //! | `offsets` | committed offsets, which are cursors |
 //! | `coordinator`, `group` | group membership: its storage and timers, and its rules |
-//! | `subscriptions`, `position_reset`, `epoch_echo`, `commit_epochs`, `restart_members`, `restart_watch` | making consumers forget or check their positions after a restore |
+//! | `subscriptions`, `position_reset`, `epoch_echo`, `commit_epochs`, `restart_watch` | making consumers forget or check their positions after a restore |
 //! | `produce`, `sequence_gate`, `fetch`, `list_offsets`, `sizes` | records |
 //! | `metadata`, `misdirection` | brokers and leaders, and clients that confuse them |
 
@@ -23,7 +23,6 @@ pub(crate) mod misdirection;
 pub(crate) mod offsets;
 pub(crate) mod position_reset;
 pub(crate) mod produce;
-pub(crate) mod restart_members;
 pub(crate) mod restart_watch;
 pub(crate) mod sequence_gate;
 pub(crate) mod sizes;
@@ -62,8 +61,7 @@ pub(crate) struct Kafka {
     pub(crate) producing: produce::Producing,
     pub(crate) fetching: fetch::Fetching,
     pub(crate) coordinator: Arc<coordinator::Coordinator>,
-    pub(crate) offsets: Arc<offsets::GroupOffsets>,
-    pub(crate) restart_members: Arc<restart_members::RestartMembers>,
+    pub(crate) offsets: offsets::GroupOffsets,
     pub(crate) restart_watch: restart_watch::RestartWatch,
 }
 
@@ -76,10 +74,6 @@ impl Kafka {
     ) -> Self {
         let directory = topics.directory.clone();
         let coordinator = Arc::new(coordinator::Coordinator::new(directory.clone()));
-        let retention = config.kafka.offsets_retention;
-        let offsets = Arc::new(offsets::GroupOffsets::new(directory.clone(), coordinator.clone(), retention));
-        let restart_members =
-            Arc::new(restart_members::RestartMembers::new(coordinator.clone(), offsets.clone()));
         Self {
             past: PastViews::new(directory.local.clone(), reads.clone()),
             topics,
@@ -89,9 +83,12 @@ impl Kafka {
                 reads,
                 usize::try_from(config.archive.read_ahead.as_u64()).unwrap_or(usize::MAX),
             ),
-            offsets,
-            restart_watch: restart_watch::RestartWatch::new(restart_members.clone()),
-            restart_members,
+            offsets: offsets::GroupOffsets::new(
+                directory.clone(),
+                coordinator.clone(),
+                config.kafka.offsets_retention,
+            ),
+            restart_watch: restart_watch::RestartWatch::new(directory.local.clone(), coordinator.clone()),
             coordinator,
             directory,
         }

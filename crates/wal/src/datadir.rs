@@ -18,6 +18,7 @@
 //! access.json       a copy of the table of tokens and limits, and the changes that are not yet in the table
 //! single-node       a flag: the directory has served as a single node, and has no other voter yet
 //! last-start.json   the last start, and the evidence that the directory is not a copy
+//! restart-tails.json  the Kafka group members that have not returned since a restart
 //! rejoin.json       why a member's files are no longer usable, until they are moved to .lost/
 //! .lost/            the files of a corrupt member that has rejoined its cluster
 //! ```
@@ -69,6 +70,8 @@ pub const DRILL: &str = "drill";
 const ARCHIVED: &str = "archived.json";
 const SINGLE_NODE: &str = "single-node";
 const LAST_START: &str = "last-start.json";
+/// The name of the file in which a single node remembers the Kafka group members that have not returned since a restart.
+pub const RESTART_TAILS: &str = "restart-tails.json";
 const REJOIN: &str = "rejoin.json";
 /// The size limit for metadata files. No valid file comes close to it.
 const MAX_JSON_BYTES: u64 = 16 * 1024 * 1024;

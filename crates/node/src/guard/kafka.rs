@@ -18,7 +18,6 @@ use crate::kafka::commit_epochs::CommitEpochs;
 use crate::kafka::fetch::FetchState;
 use crate::kafka::misdirection::Misdirection;
 use crate::kafka::position_reset::PositionReset;
-use crate::kafka::restart_members::checks_epochs;
 use crate::kafka::restart_watch::{Checked, Sender};
 use crate::kafka::sequence_gate::SequenceGate;
 use crate::kafka::{ErrorCode, Kafka, KafkaError, KafkaResult, Listener};
@@ -48,7 +47,6 @@ pub struct Session {
     fetches: FetchState,
     position_reset: Mutex<PositionReset>,
     needs_epoch_echo: AtomicBool,
-    checks_epochs: AtomicBool,
     commit_epochs: Mutex<CommitEpochs>,
     checked_after_restart: Checked,
     misdirection: Mutex<Misdirection>,
@@ -80,7 +78,6 @@ impl Guard {
             gate: Default::default(),
             position_reset: Mutex::default(),
             needs_epoch_echo: AtomicBool::new(false),
-            checks_epochs: AtomicBool::new(false),
             commit_epochs: Mutex::default(),
             checked_after_restart: Checked::default(),
             misdirection: Mutex::default(),
@@ -90,9 +87,8 @@ impl Guard {
 }
 
 impl Session {
-    /// Records the name and version of the client library, from the connection's ApiVersions request.
-    pub fn set_software(&self, name: &str, version: &str) {
-        self.checks_epochs.store(checks_epochs(name, version), Ordering::Relaxed);
+    /// Records the name of the client library, from the connection's ApiVersions request.
+    pub fn set_software(&self, name: &str) {
         *self.commit_epochs.lock() = CommitEpochs::of_software(name);
         if name == "kafka-python" {
             *self.position_reset.lock() = PositionReset::NotDue;

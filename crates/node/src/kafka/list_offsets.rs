@@ -3,11 +3,14 @@
 use std::sync::Arc;
 
 use duramen_api::StreamRef;
-use duramen_types::Offset;
+use duramen_replication::index::{Kept, Limit};
+use duramen_types::{HybridTime, Offset};
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _, stream};
 
 use super::KafkaResult;
+use crate::errors::corrupt;
+use crate::local::LocalNode;
 use crate::read::Reads;
 use crate::topics::lookup::Located;
 
@@ -25,6 +28,8 @@ pub enum OffsetQuery {
     MaxTimestamp,
     /// The offset at which this leader epoch ends.
     EndOfEpoch(i32),
+    /// The tail at this log time, or the first readable offset if that is higher.
+    LatestAt(HybridTime),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,6 +68,10 @@ async fn find(
     let record = match query {
         OffsetQuery::Earliest => return Ok(Some(at(found.first, None))),
         OffsetQuery::Latest => return Ok(Some(at(found.tail, None))),
+        OffsetQuery::LatestAt(time) => {
+            let tail = tail_at(&reads.local, name, found, time).await?;
+            return Ok(Some(at(tail.clamp(found.first, found.tail), None)));
+        }
         OffsetQuery::EndOfEpoch(epoch) => {
             let (leader_epoch, offset) = found.restored_end_of_epoch(epoch);
             return Ok((epoch >= 0).then_some(FoundOffset { offset, timestamp: None, leader_epoch }));
@@ -73,6 +82,28 @@ async fn find(
         OffsetQuery::MaxTimestamp => max_timestamp(reads, name, found).await?,
     };
     Ok(record.map(|(offset, timestamp)| at(offset, Some(timestamp))))
+}
+
+/// The first offset that was appended after `time`. If that is unknown, the result is lower.
+async fn tail_at(
+    local: &LocalNode,
+    name: &StreamRef,
+    found: &Located,
+    time: HybridTime,
+) -> KafkaResult<Offset> {
+    let view = Arc::clone(&found.shard.view);
+    let id = found.id;
+    let kept = local.blocking.run(move || view.index.first_kept(id, Limit::Later(time))).await;
+    let indexed = match kept.map_err(|error| corrupt(name, &error))?.map_err(|error| corrupt(name, &error))? {
+        Kept::From(row) => return Ok(row.base),
+        Kept::Nothing { .. } => return Ok(found.tail),
+        Kept::NotCovered { first } => first.map_or(found.tail, |row| row.base),
+    };
+    let Some(archive) = local.archive.as_ref().filter(|_| indexed > found.first && !found.shard.has_gap())
+    else {
+        return Ok(found.first);
+    };
+    Ok(archive.cold.first_later(found.shard.id, id, found.first..indexed, time).await?.unwrap_or(indexed))
 }
 
 /// The indexes only find the first record at or after a time. So this starts with the last record, which usually has the highest timestamp,

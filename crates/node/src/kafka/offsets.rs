@@ -50,12 +50,17 @@ pub struct FetchedOffset {
     /// The leader epoch of the record before the position, if that is the current epoch. Some clients repeat it in all later commits,
     /// which would fail with an epoch that has ended.
     pub leader_epoch: Option<i32>,
+    pub(crate) is_trimmed: bool,
 }
 
 impl FetchedOffset {
     fn new(committed: CommittedOffset, found: &Located) -> Self {
         let epoch = committed.offset.previous().map(|last| found.epochs.at(last));
-        Self { committed, leader_epoch: epoch.filter(|epoch| *epoch == found.epochs.current()) }
+        Self {
+            is_trimmed: committed.offset < found.first,
+            committed,
+            leader_epoch: epoch.filter(|epoch| *epoch == found.epochs.current()),
+        }
     }
 }
 
@@ -122,34 +127,6 @@ impl GroupOffsets {
         )
         .await?;
         Ok(self.write(&group.key.id.name, &writes).await)
-    }
-
-    /// The group's offset in a partition according to this node's replica.
-    pub(super) fn committed(&self, id: &GroupId, found: &Located) -> Option<Offset> {
-        self.read_cursor(&View::Live, found, &id.name).map(|(committed, _)| committed.offset)
-    }
-
-    /// Commits the first offset that each partition had when it was found, unless the group has an offset there or the partition is gone.
-    pub(super) async fn commit_first_offsets(
-        &self,
-        group: &OpenGroup<'_>,
-        mut partitions: Vec<(Partition, Located)>,
-    ) -> KafkaResult<()> {
-        let _no_commits = group.slot.commits.write().await;
-        let id = &group.key.id;
-        partitions.retain(|(_, found)| {
-            found.id != StreamId::ZERO
-                && found.current_tail().is_some()
-                && self.committed(id, found).is_none()
-        });
-        let topics = partitions.iter().map(|(partition, _)| partition.topic.name.clone()).collect();
-        self.add_topics(group, topics).await?;
-        let write = |(partition, found): (Partition, Located)| {
-            let offset = Some(CommittedOffset { offset: found.first, metadata: String::new() });
-            Ok(Write { partition, found, offset })
-        };
-        let writes = Vec::from_iter(partitions.into_iter().map(write));
-        self.write(&id.name, &writes).await.into_iter().collect()
     }
 
     async fn prepare(
@@ -396,7 +373,7 @@ impl GroupOffsets {
         let count = lookup.local_topic(&topic).ok()?.partitions;
         let lag = |index| {
             let found = lookup.local(&Partition::new(&topic, index)).ok()?;
-            Some(found.tail.since(self.committed(id, &found)?.max(found.first)))
+            Some(found.tail.since(self.read_cursor(&View::Live, &found, &id.name)?.0.offset.max(found.first)))
         };
         (0..count).filter_map(lag).reduce(u64::saturating_add)
     }

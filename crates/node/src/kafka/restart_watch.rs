@@ -3,19 +3,28 @@
 //! A member that outlasts a restart continues at or before the tail that its partition had at the start. One that first appears beyond that
 //! tail has its position from a lost history, so its group must rejoin. This needs no leader epochs.
 //!
-//! A fetch names no member, so it is attributed by its client id and host. A needless rebalance can skip records too, so a partition is
+//! A fetch names no member, so it is attributed by its client id and host. A needless rebalance disturbs applications, so a partition is
 //! watched only until as many connections have continued validly as it had owners.
+
+mod resume_points;
+mod tails_file;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use duramen_api::StreamRef;
 use duramen_types::Offset;
+use duramen_types::kafka::{GroupId, GroupMember};
 use parking_lot::Mutex;
 
+use self::resume_points::ResumePoints;
+use self::tails_file::{Tails, TailsFile};
 use super::KafkaResult;
-use super::restart_members::{Member, Ownership, RestartMembers};
-use crate::topics::lookup::Directory;
+use super::coordinator::{Coordinator, GroupKey, OpenGroup};
+use crate::local::LocalNode;
+use crate::topics::consumers::assigned_partitions;
+use crate::topics::lookup::{Directory, Partition};
+use crate::topics::past::View;
 
 /// What a member and its fetches have in common.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,12 +33,21 @@ pub(crate) struct Sender {
     pub(crate) host: String,
 }
 
+impl Sender {
+    fn of(member: &GroupMember) -> Self {
+        Self { client_id: member.client_id.clone(), host: member.host.clone() }
+    }
+}
+
 /// A partition, and the offset in a fetch or a commit.
 pub(crate) type Claim<'a> = (&'a StreamRef, i64);
 
 /// The watched partitions in which one connection has fetched a valid position.
 #[derive(Debug, Default)]
 pub(crate) struct Checked(Mutex<BTreeSet<StreamRef>>);
+
+/// A group, and a member's id in it.
+type Member = (GroupId, String);
 
 /// The members with one [`Sender`] that owned a partition at the start.
 #[derive(Debug, Clone, Default)]
@@ -40,27 +58,78 @@ struct Owners {
     continued: usize,
     /// The offset that ListOffsets has last returned to the sender. A new consumer may start there.
     listed: Option<Offset>,
+    /// The sender has fetched from `listed`, so an owner may have moved there.
+    has_used_listed: bool,
 }
 
 #[derive(Debug)]
 pub(crate) struct RestartWatch {
-    members: Arc<RestartMembers>,
+    coordinator: Arc<Coordinator>,
     watched: Mutex<BTreeMap<Sender, BTreeMap<StreamRef, Owners>>>,
+    file: TailsFile,
+    pub(crate) resume_points: ResumePoints,
 }
 
 impl RestartWatch {
-    pub(super) fn new(members: Arc<RestartMembers>) -> Self {
-        Self { members, watched: Mutex::default() }
+    pub(super) fn new(local: Arc<LocalNode>, coordinator: Arc<Coordinator>) -> Self {
+        Self {
+            coordinator,
+            watched: Mutex::default(),
+            file: TailsFile::new(local),
+            resume_points: ResumePoints::default(),
+        }
     }
 
     /// Notes the stored members and the tails of their partitions. Call it before a restarted single node serves clients.
-    pub(crate) fn begin(&self, directory: &Directory) {
-        let mut watched = self.watched.lock();
-        for Ownership { member, sender, partition, tail } in self.members.begin(directory) {
-            let owners = watched.entry(sender).or_default().entry(partition).or_default();
-            owners.tail = tail;
-            owners.members.push(member);
+    pub(crate) async fn begin(&self, directory: &Directory) {
+        let earlier = self.file.load();
+        self.note_members(directory, &earlier);
+        if self.is_active() || !earlier.is_empty() {
+            self.file.save(|| self.tails_of_absent()).await;
         }
+    }
+
+    fn note_members(&self, directory: &Directory, earlier: &Tails) {
+        let lookup = directory.lookup(&View::Live);
+        let mut watched = self.watched.lock();
+        for shard in directory.local.shards.data_replicas() {
+            let groups: Vec<_> = (shard.local_state().kafka().groups.iter())
+                .filter(|(_, group)| group.membership.protocol_type == "consumer")
+                .map(|(id, group)| (id.clone(), group.membership.members.clone()))
+                .collect();
+            for (group, members) in groups {
+                for (id, member) in members {
+                    let sender = Sender::of(&member);
+                    for (name, index) in assigned_partitions(&member.assignment) {
+                        let partition =
+                            Partition::new(&StreamRef { tenant: group.tenant.clone(), name }, index);
+                        let tail = lookup.local(&partition).map_or(Offset::ZERO, |found| found.tail);
+                        let kept =
+                            earlier.get(&id).and_then(|tails| tails.get(partition.stream.name.as_str()));
+                        let tail = kept.map_or(tail, |kept| tail.min(Offset::new(*kept)));
+                        let owners =
+                            watched.entry(sender.clone()).or_default().entry(partition.stream).or_default();
+                        owners.tail = owners.tail.max(tail);
+                        owners.members.push((group.clone(), id.clone()));
+                    }
+                }
+            }
+        }
+    }
+
+    /// The watched partitions from which their owners' sender has fetched nothing.
+    fn tails_of_absent(&self) -> Tails {
+        let mut tails = Tails::new();
+        let watched = self.watched.lock();
+        for (partition, owners) in watched.values().flatten().filter(|(_, owners)| owners.are_absent()) {
+            for (_, member) in &owners.members {
+                tails
+                    .entry(member.clone())
+                    .or_default()
+                    .insert(partition.name.to_string(), owners.tail.get());
+            }
+        }
+        tails
     }
 
     /// Whether any partition is still watched.
@@ -85,6 +154,7 @@ impl RestartWatch {
     ) -> KafkaResult<()> {
         let mut suspicious = Vec::new();
         let mut settled = Vec::new();
+        let mut has_returned = false;
         if let Some(partitions) = self.watched.lock().get_mut(sender) {
             let mut checked = connection.0.lock();
             for &(partition, offset) in claims {
@@ -92,20 +162,30 @@ impl RestartWatch {
                 else {
                     continue;
                 };
+                has_returned |= owners.are_absent();
                 if owners.is_suspicious(offset) {
                     suspicious.push(owners.clone());
                     settled.push(partition);
                     continue;
                 }
                 checked.insert(partition.clone());
-                owners.continued += usize::from(offset <= owners.tail.get().cast_signed());
+                // A connection that starts at a listed offset is probably a new consumer, and must not hide an owner.
+                let is_listed = owners
+                    .listed
+                    .is_some_and(|listed| listed.get().cast_signed() == offset && listed != owners.tail);
+                owners.has_used_listed |= is_listed;
+                owners.continued += usize::from(!is_listed);
                 settled.extend((owners.continued >= owners.members.len()).then_some(partition));
             }
         }
         for owners in suspicious {
             let mut remaining = Vec::new();
             for member in &owners.members {
-                remaining.extend(self.members.is_member(member).await?.then_some(member));
+                let is_member = self
+                    .open(member)
+                    .step(|group, _| group.membership().members.contains_key(&member.1))
+                    .await?;
+                remaining.extend(is_member.then_some(member));
             }
             if remaining.len() > owners.continued {
                 for member in remaining {
@@ -114,6 +194,10 @@ impl RestartWatch {
             }
         }
         self.end(sender, &settled);
+        // This precedes the response, or the next start would take the member's progress for a lost history.
+        if has_returned {
+            self.file.save(|| self.tails_of_absent()).await;
+        }
         Ok(())
     }
 
@@ -137,16 +221,27 @@ impl RestartWatch {
         if is_suspicious { self.drop_group_of(&member).await } else { Ok(()) }
     }
 
+    fn open(&self, (id, _): &Member) -> OpenGroup<'_> {
+        self.coordinator.open(GroupKey { id: id.clone(), as_of: None })
+    }
+
     async fn drop_group_of(&self, member: &Member) -> KafkaResult<()> {
-        if self.members.drop_group_of(member).await? {
-            let (id, _) = member;
-            tracing::warn!(
-                tenant = %id.tenant, group = id.name.as_str(),
-                "a consumer appeared beyond the records that this node had at its start, so the group's members must rejoin. \
-                 If the disk was restored from a snapshot, the later records are lost"
-            );
-        }
-        Ok(())
+        let (id, name) = member;
+        let group = self.open(member);
+        let rebalanced = group.stored(&View::Live, |stored| stored.updated).unwrap_or_default();
+        let drop_members = group.step(|group, _| {
+            if group.membership().members.contains_key(name) {
+                tracing::warn!(
+                    tenant = %id.tenant, group = id.name.as_str(),
+                    "a consumer appeared beyond the records that this node had at its start, so the group's members must rejoin. \
+                     If the disk was restored from a snapshot, the later records are lost"
+                );
+                let senders = group.membership().members.values().map(Sender::of).collect();
+ self.resume_points.add(id.clone(), senders, rebalanced);
+                group.drop_members();
+            }
+        });
+        drop_members.await
     }
 
     fn end(&self, sender: &Sender, settled: &[&StreamRef]) {
@@ -160,6 +255,10 @@ impl RestartWatch {
 }
 
 impl Owners {
+    const fn are_absent(&self) -> bool {
+        self.continued == 0 && !self.has_used_listed
+    }
+
     fn is_suspicious(&self, offset: i64) -> bool {
         u64::try_from(offset)
             .map(Offset::new)

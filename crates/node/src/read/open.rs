@@ -23,7 +23,7 @@ use crate::local::LocalNode;
 /// Opens reads, and holds what their sessions share.
 #[derive(Debug)]
 pub(crate) struct Reads {
-    pub(super) local: Arc<LocalNode>,
+    pub(crate) local: Arc<LocalNode>,
     cluster: Arc<Cluster>,
     catalog: Arc<Catalog>,
     pub(super) corruption: Arc<Corruption>,

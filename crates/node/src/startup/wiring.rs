@@ -147,7 +147,7 @@ pub(super) async fn activate(
     }
     if restarts_alone {
         let failed = restart::begin_epochs(local, catalog).await;
-        node.0.kafka.restart_watch.begin(&node.0.kafka.directory);
+        node.0.kafka.restart_watch.begin(&node.0.kafka.directory).await;
         for shard in failed {
             tasks.spawn_finite("leader epoch", restart::retry_epoch(shard, catalog.clone()));
         }

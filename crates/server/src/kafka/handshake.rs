@@ -32,20 +32,11 @@ pub(crate) struct Handshake<'a> {
     sasl_version: Option<i16>,
     /// The name of the client library, if the client has sent it.
     software: String,
-    software_version: String,
 }
 
 impl<'a> Handshake<'a> {
     pub(crate) const fn new(edge: &'a Edge, client: SocketAddr, lacks_tls: bool, listener: Listener) -> Self {
-        Self {
-            edge,
-            client,
-            lacks_tls,
-            listener,
-            sasl_version: None,
-            software: String::new(),
-            software_version: String::new(),
-        }
+        Self { edge, client, lacks_tls, listener, sasl_version: None, software: String::new() }
     }
 
     /// After version 0 of SaslHandshake, the next frame holds the credentials without a request header.
@@ -78,7 +69,6 @@ impl<'a> Handshake<'a> {
             && let Ok(versions) = request.decode::<ApiVersionsRequest>()
         {
             self.software = format!("{:.100}", versions.client_software_name.as_str());
-            self.software_version = format!("{:.100}", versions.client_software_version.as_str());
         }
         match (request.api.key, self.sasl_version) {
             (ApiKey::SaslHandshake, None) => {
@@ -137,7 +127,7 @@ impl<'a> Handshake<'a> {
             )
         })?;
         let session = guard.kafka_session(tenant, self.listener.clone()).await?;
-        session.set_software(&self.software, &self.software_version);
+        session.set_software(&self.software);
         Ok(session)
     }
 }

@@ -5,11 +5,11 @@ use std::path::Path;
 
 use super::{
     ACCESS, ACTIVATED, ADMIN_TOKEN, ARCHIVE_KEY_ID, ARCHIVE_URL, ARCHIVED, LAST_START, LOCK, NODE, PEERS,
-    REJOIN, RESTORE, SINGLE_NODE,
+    REJOIN, RESTART_TAILS, RESTORE, SINGLE_NODE,
 };
 use crate::Disk;
 
-const FILES: [&str; 14] = [
+const FILES: [&str; 15] = [
     LOCK,
     NODE,
     RESTORE,
@@ -23,6 +23,7 @@ const FILES: [&str; 14] = [
     SINGLE_NODE,
     LAST_START,
     REJOIN,
+    RESTART_TAILS,
     "health.probe",
 ];
 pub(super) const FOLDERS: [&str; 5] = ["wal", "index", "checkpoint", "hydrated", "outline"];

@@ -1,7 +1,6 @@
 //! Consumer groups and their offsets. A token that is limited to some streams may use a group only if it covers all of the group's topics.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::Ordering;
 
 use duramen_types::kafka::{CommittedOffset, GroupId, Membership};
 use duramen_types::{CursorName, HybridTime, StreamName};
@@ -57,16 +56,6 @@ impl Client<'_> {
         self.open_group(rights, name, false).await
     }
 
-    /// Opens the group for a request with which a member keeps or commits its positions.
-    async fn group_of_member(&self, name: &str, member: &str) -> KafkaResult<(View, OpenGroup<'_>)> {
-        let (view, group) = self.group(&[Read], name).await?;
-        if view.is_live() {
-            let checks_epochs = self.session.checks_epochs.load(Ordering::Relaxed);
-            self.kafka().restart_members.check(&group.key.id, member, checks_epochs).await?;
-        }
-        Ok((view, group))
-    }
-
     async fn open_group(
         &self,
         rights: &[Right],
@@ -104,7 +93,7 @@ impl Client<'_> {
 
     /// Waits until the group's next generation begins. The member's client id and host are filled in.
     pub async fn join_group(&self, name: &str, mut request: JoinRequest) -> KafkaResult<JoinOutcome> {
-        let (_, group) = self.group_of_member(name, &request.member_id).await?;
+        let (_, group) = self.group(&[Read], name).await?;
         self.check_covers(&subscribed_topics(&request.protocol_type, [&request.member]))?;
         self.count_operation().await;
         Sender { client_id: request.member.client_id, host: request.member.host } = self.sender();
@@ -123,7 +112,7 @@ impl Client<'_> {
         member: MemberRef<'_>,
         request: SyncRequest,
     ) -> KafkaResult<Assigned> {
-        let (_, group) = self.group_of_member(name, member.id).await?;
+        let (_, group) = self.group(&[Read], name).await?;
         let mut assigned = self.observe(group.sync(member, request).await)?;
         if assigned.protocol_type == "consumer" && *self.session.position_reset.lock() == PositionReset::Due {
             group.step(|group, now| group.leave(member.id, member.instance, now)).await??;
@@ -134,8 +123,7 @@ impl Client<'_> {
     }
 
     pub async fn heartbeat(&self, name: &str, member: MemberRef<'_>) -> KafkaResult<()> {
-        let (_, group) = self.group_of_member(name, member.id).await?;
-        group.heartbeat(member).await
+        self.group(&[Read], name).await?.1.heartbeat(member).await
     }
 
     /// Removes members, each given by its id and its instance id.
@@ -159,7 +147,7 @@ impl Client<'_> {
         offsets: Vec<(TopicPartition<'_>, OffsetCommit)>,
     ) -> KafkaResult<Vec<KafkaResult<()>>> {
         self.count_operation().await;
-        let (view, group) = self.group_of_member(name, member.id).await?;
+        let (view, group) = self.group(&[Read], name).await?;
         let items = self.items(&[Read], offsets);
         let watch = &self.kafka().restart_watch;
         if view.is_live() && watch.is_active() {
@@ -201,7 +189,11 @@ impl Client<'_> {
             let result = self.partition(&[Read, Admin], *named).map(|partition| allowed.push(partition));
             offsets.entry(named.topic.to_owned()).or_default().insert(named.index, result.map(|()| None));
         }
+        let mut unusable = BTreeSet::from_iter(allowed.iter().map(|partition| partition.stream.clone()));
         for (partition, offset) in self.kafka().offsets.fetch(&view, &group, wanted.map(|_| allowed)).await? {
+            if !offset.is_trimmed {
+                unusable.remove(&partition.stream);
+            }
             if self.session.guard.may_list(&self.session.tenant, &partition.topic.name) {
                 offsets
                     .entry(partition.topic.name.into())
@@ -209,6 +201,8 @@ impl Client<'_> {
                     .insert(partition.index.cast_signed(), Ok(Some(offset)));
             }
         }
+        let resume_points = &self.kafka().restart_watch.resume_points;
+        resume_points.expect_resets(&group.key.id, &self.sender(), unusable.into_iter());
         Ok(offsets)
     }
 

@@ -3,7 +3,6 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use duramen_api::StreamRef;
 use duramen_types::ProducerId;
 use futures::future::BoxFuture;
 
@@ -129,7 +128,7 @@ impl Client<'_> {
     ) -> KafkaResult<Vec<KafkaResult<Option<FoundOffset>>>> {
         let view = self.view().await?;
         let mut lookup = self.kafka().directory.lookup(&view);
-        let mut searches = Vec::new();
+        let mut searches = Vec::<KafkaResult<_>>::new();
         for item in self.led_items(&[Read, Admin], queries) {
             let locate = async {
                 let (partition, (epoch, query)) = item?;
@@ -138,16 +137,30 @@ impl Client<'_> {
             };
             searches.push(locate.await);
         }
-        let watch = &self.kafka().restart_watch;
-        let watched = |search: &KafkaResult<(StreamRef, _, _)>| match search {
-            Ok((_, _, OffsetQuery::EndOfEpoch(_))) | Err(_) => None,
-            Ok((name, ..)) => (view.is_live() && watch.is_active()).then(|| name.clone()),
-        };
-        let watched = Vec::from_iter(searches.iter().map(watched));
+        let restart_watch = &self.kafka().restart_watch;
+        let resume_points = &restart_watch.resume_points;
+        let sender = self.sender();
+        let mut requested = Vec::new();
+        for search in &mut searches {
+            requested.push(search.as_mut().ok().filter(|_| view.is_live()).map(|(name, _, query)| {
+                let key = (sender.clone(), name.clone());
+                let original = *query;
+                if original == OffsetQuery::Latest
+                    && let Some(time) = resume_points.time_of(&key)
+                {
+                    *query = OffsetQuery::LatestAt(time);
+                }
+                (key, original)
+            }));
+        }
         let results = list_offsets::find_all(self.session.guard.node().0.reads.clone(), searches).await;
-        for (name, result) in watched.iter().zip(&results) {
-            if let (Some(name), Ok(Some(found))) = (name, result) {
-                watch.note_listed(&self.sender(), name, found.offset);
+        for (request, result) in requested.iter().zip(&results) {
+            let (Some((key, query)), Ok(Some(found))) = (request, result) else { continue };
+            if matches!(query, OffsetQuery::Earliest | OffsetQuery::Latest) {
+                resume_points.note_reset(key);
+            }
+            if !matches!(query, OffsetQuery::EndOfEpoch(_)) {
+                restart_watch.note_listed(&sender, &key.1, found.offset);
             }
         }
         Ok(results)
