@@ -43,13 +43,22 @@ class Processes(ExitStack):
         super().__init__()
         self.directory = Path(self.enter_context(tempfile.TemporaryDirectory()))
         self.log = self.enter_context((self.directory / "log").open("a"))
+        self.started: dict[int, tuple[subprocess.Popen[str], list[str]]] = {}
 
     def start(self, command: list[str], is_interactive: bool = False) -> "subprocess.Popen[str]":
         output = subprocess.PIPE if is_interactive else self.log.fileno()
         process = subprocess.Popen(command, cwd=self.directory, stdin=subprocess.PIPE, stdout=output, stderr=self.log, text=True)
         self.callback(process.wait)
         self.callback(process.kill)
+        self.started[process.pid] = process, command
         return process
+
+    def kill(self, pid: int) -> list[str]:
+        """Returns the command that starts the process again."""
+        process, command = self.started.pop(pid)
+        process.kill()
+        process.wait()
+        return command
 
     def failure(self, what: str) -> SystemExit:
         return SystemExit(f"{what}\n{(self.directory / 'log').read_text()[-3000:]}")
@@ -167,6 +176,14 @@ def peak_memory(pid: int) -> float:
     return int(Path(f"/proc/{pid}/status").read_text().split("VmHWM:")[1].split()[0]) / 1024
 
 
+def install_kafka() -> None:
+    if not JARS.exists():
+        subprocess.run(
+            ["mvn", "-q", "-f", str(HERE / "kafka/pom.xml"), "dependency:copy-dependencies", f"-DoutputDirectory={JARS}.part"], check=True
+        )
+        Path(f"{JARS}.part").rename(JARS)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, epilog="Example: bench/beside/kafka_protocol.py target/release --nodes 3")
     parser.add_argument("binaries", type=Path, help="directory that contains duramen")
@@ -176,11 +193,7 @@ def main() -> None:
     parser.add_argument("--records", type=int, default=400_000, help="size of the largest workload")
     parser.add_argument("--archive", action="store_true", help="let Duramen archive to a directory on the same disk")
     options = parser.parse_args()
-    if not JARS.exists():
-        subprocess.run(
-            ["mvn", "-q", "-f", str(HERE / "kafka/pom.xml"), "dependency:copy-dependencies", f"-DoutputDirectory={JARS}.part"], check=True
-        )
-        Path(f"{JARS}.part").rename(JARS)
+    install_kafka()
     results: defaultdict[str, defaultdict[str, list[float]]] = defaultdict(lambda: defaultdict(list))
     with Processes() as processes:
         duramen = start_duramen(processes, options.binaries.resolve() / "duramen", options.nodes, options.archive)

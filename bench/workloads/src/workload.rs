@@ -12,6 +12,7 @@ mod resources;
 mod secure;
 mod soak;
 mod table;
+mod topic_recovery;
 
 use std::time::Duration;
 
@@ -78,6 +79,8 @@ pub enum Workload {
     KafkaCatchUp,
     /// A live Kafka consumer's latency beside 200 that read the archive, also with a hanging store, and the memory with 1,000 of them
     KafkaCrowd,
+    /// Export, drill, rebuild, table build and undelete of such a topic, with 1 and 96 partitions; needs the other binaries beside this one
+    TopicRecovery,
     /// Undelete of a stream of --archive-bytes (at most 2 GiB) that is only in the archive, compared with a cold read of it
     Undelete,
     /// Time to branch an archive of --archive-bytes and start a node on the branch, three times
@@ -145,7 +148,13 @@ pub fn named(names: &[String]) -> Result<Vec<Workload>> {
         let all = Workload::value_variants().iter().copied();
         return Ok(all
             .filter(|workload| {
-                !matches!(workload, Workload::RollingUpgrade | Workload::Table | Workload::TableRandom)
+                !matches!(
+                    workload,
+                    Workload::RollingUpgrade
+                        | Workload::Table
+                        | Workload::TableRandom
+                        | Workload::TopicRecovery
+                )
             })
             .collect());
     }
@@ -215,6 +224,7 @@ impl Workload {
                 | Self::Cold
                 | Self::KafkaCatchUp
                 | Self::KafkaCrowd
+                | Self::TopicRecovery
                 | Self::Undelete
                 | Self::Branch
                 | Self::Hydrate
@@ -257,6 +267,7 @@ impl Workload {
             Self::Cold => archive::cold(bench, self).await,
             Self::KafkaCatchUp => kafka::catch_up(bench, self).await,
             Self::KafkaCrowd => kafka::crowd(bench, self).await,
+            Self::TopicRecovery => topic_recovery::run(bench, self).await,
             Self::Undelete => archive::undelete(bench, self).await,
             Self::Branch => archive::branch(bench, self).await,
             Self::Hydrate => archive::hydrate(bench, self).await,

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use duramen_client::NewTopic;
-use duramen_types::batch::{BatchBuilder, Limits, Options};
+use duramen_types::batch::{BatchBuilder, Limits, Options, Record};
 use duramen_types::{Clock as _, StreamName, SystemClock};
 
 use super::archive::{node_on_branch, until_archived};
@@ -25,28 +25,28 @@ use crate::restore;
 
 const MIB: f64 = 1_048_576.0;
 const DEFAULT_LATENCY: Duration = Duration::from_millis(25);
-const TOPIC: &str = "history";
+pub(super) const TOPIC: &str = "history";
 const LIVE_TOPIC: &str = "live";
 /// Kafka's default batch size.
 const BATCH_BYTES: usize = 16 << 10;
 const BATCHES_PER_REQUEST: usize = 256;
 /// The partition count of the workloads that don't vary it.
-const PARTITIONS: i32 = 96;
+pub(super) const PARTITIONS: i32 = 96;
 const LIVE_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A topic in an archive.
-struct History {
-    archive: Archive,
+pub(super) struct History {
+    pub(super) archive: Archive,
     partitions: i32,
-    records_per_partition: i64,
+    pub(super) records_per_partition: i64,
     /// The speed of a consumer before the records were only in the archive, in MiB/s.
     local_speed: f64,
 }
 
 /// A node with a Kafka port.
-struct Broker {
+pub(super) struct Broker {
     node: ManagedNode,
-    target: Target,
+    pub(super) target: Target,
     address: SocketAddr,
 }
 
@@ -98,7 +98,7 @@ impl Broker {
 }
 
 impl History {
-    async fn write(bench: &Bench, partitions: i32) -> Result<Self> {
+    pub(super) async fn write(bench: &Bench, partitions: i32) -> Result<Self> {
         let bytes = bench.archive_bytes.min(1 << 30);
         bench.factory.ensure_free_space(2 * bytes)?;
         let archive = Archive::new(Some(bench.store_latency.unwrap_or(DEFAULT_LATENCY)))?;
@@ -127,14 +127,14 @@ impl History {
     }
 
     /// Starts a node on a new branch, which has no local records.
-    fn restore(&self, bench: &Bench, branch: &str) -> Result<Broker> {
+    pub(super) fn restore(&self, bench: &Bench, branch: &str) -> Result<Broker> {
         restore::branch(&self.archive, branch)?;
         let broker = Broker::start(node_on_branch(bench, &self.archive, branch)?)?;
         self.relay().take_received();
         Ok(broker)
     }
 
-    fn relay(&self) -> &Relays {
+    pub(super) fn relay(&self) -> &Relays {
         self.archive.relay.as_ref().expect("the archive was created with a latency")
     }
 
@@ -172,7 +172,10 @@ impl History {
 
 fn encode(contents: &mut Records, records: usize) -> Result<bytes::Bytes> {
     let mut builder = BatchBuilder::new(Limits::default());
-    (0..records).try_for_each(|_| builder.push_record(contents.next()))?;
+    for number in 0..records {
+        // A table needs keys.
+        builder.push_record(&Record { key: Some(number.to_string().into()), ..contents.next().clone() })?;
+    }
     Ok(builder.finish(Options::default())?.into_bytes())
 }
 

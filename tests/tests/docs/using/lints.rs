@@ -33,7 +33,12 @@ fn python_scripts_pass_ruff_and_mypy() -> Result<()> {
             .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
             .arg("-m")
             .args(arguments.split(' '))
-            .args(["bench/beside/kafka_protocol.py", "bench/encryption.py", "tests/format/decrypt.py"]))?;
+            .args([
+                "bench/beside/kafka_protocol.py",
+                "bench/beside/kafka_scale.py",
+                "bench/encryption.py",
+                "tests/format/decrypt.py",
+            ]))?;
     }
     Ok(())
 }
