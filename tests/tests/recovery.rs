@@ -8,6 +8,7 @@ mod lost_files;
 mod node_crash;
 mod point_in_time;
 mod producer_ids;
+mod recreated_topic;
 mod repair;
 mod salvage;
 mod skipped_records;

@@ -11,7 +11,7 @@ use uuid::Uuid;
 
 use super::lookup::{Directory, Lookup, Partition};
 use super::past::View;
-use super::reconciler::reconcile;
+use super::reconciler::{finish_deletion, reconcile};
 use super::settings::{REPLICATION_FACTOR, RETENTION_BYTES, is_size_limit_a_minimum};
 use super::{ErrorCode, KafkaResult, Setting, SettingChange, settings};
 use crate::access_control::Access;
@@ -106,6 +106,9 @@ impl Topics {
         if self.directory.local.shards.query(name, LiveId).is_some() {
             return Err(ErrorCode::TopicAlreadyExists.with(format!("topic {name} already exists")));
         }
+        if partitions > 1 && !new.dry_run {
+            finish_deletion(&self.directory, name).await?;
+        }
         let _reservation = self.access.quotas.reserve_streams(&name.tenant, partitions).await?;
         let mut info = self.info(Uuid::nil(), &topic, &config);
         if !new.dry_run {
@@ -168,6 +171,9 @@ impl Topics {
         }
         if change.dry_run || (topic == current && config == expected) {
             return Ok(false);
+        }
+        if topic.partitions > current.partitions {
+            finish_deletion(&self.directory, name).await?;
         }
         settings::warn_of_ignored(name, &current.settings, &topic.settings);
         let op = KafkaOp::ConfigureTopic { stream, version, config, expected, topic };
