@@ -201,13 +201,33 @@ pub fn await_restore(site: &mut Site, target: &StreamRef) -> Result<StreamRestor
         let target = target.clone();
         async move {
             let status = node.stream_restore(&target, None).await?;
-            ensure!(status.state == RestoreState::Finished, "{status:?}");
+            let needs_partitioner =
+                status.error.as_ref().is_some_and(|error| error.contains("--partitioner"));
+            ensure!(status.state == RestoreState::Finished || needs_partitioner, "{status:?}");
             Ok(status)
         }
     })?;
+    if status.state != RestoreState::Finished {
+        return repeat_with_partitioner(site, status.id);
+    }
     site.log("  the restore has finished");
     announce_partitions(site)?;
     Ok(status)
+}
+
+/// Follows the advice of an undelete that has found keyed records only after its plan.
+fn repeat_with_partitioner(site: &mut Site, stalled: Option<StreamId>) -> Result<StreamRestore> {
+    site.retry("cancelling the restore", |node| async move {
+        let topic = stream_ref(TOPIC);
+        if node.stream_restore(&topic, stalled).await?.state != RestoreState::Cancelled {
+            node.cancel_stream_restore(&topic, stalled).await?;
+        }
+        Ok(())
+    })?;
+    let mut request = request(RestoreMode::Undelete, None);
+    request.keep_new = true;
+    request.partitioner = Some(Partitioner::Librdkafka);
+    restore(site, request)
 }
 
 async fn last_restore(node: Node, target: StreamRef) -> Result<Option<StreamId>> {

@@ -24,6 +24,9 @@ use super::producer::{Producer, Protocol};
 pub const NODES: usize = 3;
 /// The limit for anything that the operator waits for.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
+/// After that limit, a request gets this much more time without new faults. Each stall can block a connection for four seconds, so a run
+/// of them can prevent any progress.
+const CALM_PERIOD: Duration = Duration::from_secs(15);
 /// The cluster tolerates clocks that differ by this much.
 const MAX_SKEW_MICROS: i64 = 200_000;
 const MILLIS_PER_STALL: u32 = 500;
@@ -38,6 +41,7 @@ pub struct Site {
     pub pace: Pace,
     pub has_skew: bool,
     has_power_cuts: bool,
+    calm_until: Duration,
     member: Option<Shared<Member>>,
     /// The machine that has lost its power, and when it starts again.
     outage: Option<(usize, Duration)>,
@@ -70,6 +74,7 @@ impl Site {
             cluster,
             shards,
             has_skew,
+            calm_until: Duration::ZERO,
             has_power_cuts: random.random_ratio(1, 3),
             random,
             ledger: Arc::default(),
@@ -135,7 +140,7 @@ impl Site {
         if let Some((at, _)) = self.outage.take_if(|(_, end)| *end <= self.cluster.now()) {
             self.cluster.start(at);
         }
-        if self.pace != Pace::CatchUp {
+        if self.pace != Pace::CatchUp && self.cluster.now() >= self.calm_until {
             self.inject_faults();
         }
         self.turn_without_faults()
@@ -226,6 +231,10 @@ impl Site {
             });
             match response.with_context(|| what.to_owned())? {
                 Err(_) if self.cluster.now() < deadline => self.work(20..80)?,
+                Err(_) if self.cluster.now() < deadline + CALM_PERIOD => {
+                    self.calm_until = deadline + CALM_PERIOD;
+                    self.work(20..80)?;
+                }
                 result => return result.with_context(|| format!("{what} keeps failing")),
             }
         }
