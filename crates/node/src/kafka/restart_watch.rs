@@ -237,7 +237,7 @@ impl RestartWatch {
                      If the disk was restored from a snapshot, the later records are lost"
                 );
                 let senders = group.membership().members.values().map(Sender::of).collect();
- self.resume_points.add(id.clone(), senders, rebalanced);
+                self.resume_points.add(id.clone(), senders, rebalanced);
                 group.drop_members();
             }
         });
