@@ -242,6 +242,24 @@ def test_late_member_is_dropped_and_resets_to_its_former_latest(node, client, to
     assert client.committed(group) == {}
 
 
+@pytest.mark.parametrize("restarts", [0, 1])
+def test_member_of_a_moved_node_resets_to_its_former_latest(node, client, topic, group, tmp_path, restarts):
+    client.create(topic)
+    client.produce(topic, batch(["before the member"]))
+    member = StaticMember(client, group, topic)
+    node.kill()
+    start_on(node, shutil.copytree(node.data, tmp_path / "copy"))
+    client.produce(topic, batch(["new", "newer"]))
+    with rejected(codes.UNKNOWN_MEMBER_ID):
+        member.heartbeat()
+    for _ in range(restarts):
+        node.kill()
+        node.start()
+    client.topics()
+    client.call("OffsetFetch", 7, group_id=group, topics=[{"name": topic, "partition_indexes": [0]}])
+    assert [client.offset(topic, LATEST), client.offset(topic, LATEST)] == [1, 3]
+
+
 @pytest.mark.parametrize("method", ["salvage", "move", "snapshot"])
 def test_consumers_notice_the_restore_of_a_copied_directory(topic, tmp_path, method):
     with Node(tmp_path, {"archive.url": None}) as node, RawClient(node.kafka) as client:

@@ -56,7 +56,7 @@ async fn sample(kafka: &Kafka) {
     let local = &kafka.directory.local;
     loop {
         kafka.past.sweep();
-        kafka.restart_watch.resume_points.sweep();
+        kafka.restart_watch.sweep().await;
         kafka.fetching.prefetches.sweep();
         let mut samples = Vec::new();
         for group in kafka.coordinator.list(&View::Live, None) {

@@ -16,9 +16,10 @@ use duramen_api::StreamRef;
 use duramen_types::Offset;
 use duramen_types::kafka::{GroupId, GroupMember};
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 
 use self::resume_points::ResumePoints;
-use self::tails_file::{Tails, TailsFile};
+use self::tails_file::{Content, Tails, TailsFile};
 use super::KafkaResult;
 use super::coordinator::{Coordinator, GroupKey, OpenGroup};
 use crate::local::LocalNode;
@@ -27,7 +28,7 @@ use crate::topics::lookup::{Directory, Partition};
 use crate::topics::past::View;
 
 /// What a member and its fetches have in common.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Sender {
     pub(crate) client_id: String,
     pub(crate) host: String,
@@ -80,13 +81,31 @@ impl RestartWatch {
         }
     }
 
-    /// Notes the stored members and the tails of their partitions. Call it before a restarted single node serves clients.
+    /// Notes the stored members and the tails of their partitions. Call it before a single node serves clients.
     pub(crate) async fn begin(&self, directory: &Directory) {
         let earlier = self.file.load();
-        self.note_members(directory, &earlier);
-        if self.is_active() || !earlier.is_empty() {
-            self.file.save(|| self.tails_of_absent()).await;
+        let had_content = !earlier.is_empty();
+        self.resume_points.load(earlier.dropped);
+        self.note_members(directory, &earlier.tails);
+        if had_content || !self.content().is_empty() {
+            self.save().await;
         }
+    }
+
+    /// Forgets the dropped groups that have returned.
+    pub(super) async fn sweep(&self) {
+        let exists = |id: &GroupId| self.coordinator.shard(id).local_state().kafka().groups.get(id).is_some();
+        if self.resume_points.sweep(exists) {
+            self.save().await;
+        }
+    }
+
+    fn content(&self) -> Content {
+        Content { tails: self.tails_of_absent(), dropped: self.resume_points.stored() }
+    }
+
+    async fn save(&self) {
+        self.file.save(|| self.content()).await;
     }
 
     fn note_members(&self, directory: &Directory, earlier: &Tails) {
@@ -95,9 +114,15 @@ impl RestartWatch {
         for shard in directory.local.shards.data_replicas() {
             let groups: Vec<_> = (shard.local_state().kafka().groups.iter())
                 .filter(|(_, group)| group.membership.protocol_type == "consumer")
-                .map(|(id, group)| (id.clone(), group.membership.members.clone()))
+                .map(|(id, group)| (id.clone(), group.membership.members.clone(), group.updated))
                 .collect();
-            for (group, members) in groups {
+            // A restored or copied shard drops its members as soon as it is used.
+            let is_restored = shard.view.pending_epoch().is_some();
+            for (group, members, rebalanced) in groups {
+                if is_restored {
+                    self.resume_points.add(group, members.values().map(Sender::of).collect(), rebalanced);
+                    continue;
+                }
                 for (id, member) in members {
                     let sender = Sender::of(&member);
                     for (name, index) in assigned_partitions(&member.assignment) {
@@ -196,7 +221,7 @@ impl RestartWatch {
         self.end(sender, &settled);
         // This precedes the response, or the next start would take the member's progress for a lost history.
         if has_returned {
-            self.file.save(|| self.tails_of_absent()).await;
+            self.save().await;
         }
         Ok(())
     }
@@ -241,7 +266,9 @@ impl RestartWatch {
                 group.drop_members();
             }
         });
-        drop_members.await
+        let dropped = drop_members.await;
+        self.save().await;
+        dropped
     }
 
     fn end(&self, sender: &Sender, settled: &[&StreamRef]) {

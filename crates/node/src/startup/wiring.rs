@@ -145,10 +145,11 @@ pub(super) async fn activate(
             return Err(StartError::Other(reason));
         }
     }
-    if restarts_alone {
-        let failed = restart::begin_epochs(local, catalog).await;
+    if !is_member {
         node.0.kafka.restart_watch.begin(&node.0.kafka.directory).await;
-        for shard in failed {
+    }
+    if restarts_alone {
+        for shard in restart::begin_epochs(local, catalog).await {
             tasks.spawn_finite("leader epoch", restart::retry_epoch(shard, catalog.clone()));
         }
     }

@@ -1,4 +1,4 @@
-//! Keeps `auto.offset.reset=latest` from skipping records when the node has made a group rejoin after a restart (ADR 37).
+//! Keeps `auto.offset.reset=latest` from skipping records when a single node makes a group rejoin after its start (ADR 37).
 //!
 //! A member that finds no usable committed offset asks for the partition's earliest or latest offset. That one request gets the offset that
 //! was the latest when the group last rebalanced. A committed offset could not do this, because the node doesn't know the member's setting.
@@ -7,9 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use duramen_api::StreamRef;
-use duramen_types::HybridTime;
 use duramen_types::kafka::GroupId;
+use duramen_types::{CursorName, HybridTime, TenantName};
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::Sender;
@@ -25,6 +26,15 @@ struct DroppedGroup {
     rebalanced: HybridTime,
     /// When a member first fetched its offsets again.
     returned: Option<Instant>,
+}
+
+/// A dropped group, as it outlasts a restart.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct StoredPoint {
+    tenant: TenantName,
+    group: CursorName,
+    senders: BTreeSet<Sender>,
+    rebalanced: HybridTime,
 }
 
 /// The resets that one sender is about to make in one partition.
@@ -44,7 +54,29 @@ pub(crate) struct ResumePoints {
 
 impl ResumePoints {
     pub(super) fn add(&self, id: GroupId, senders: BTreeSet<Sender>, rebalanced: HybridTime) {
-        self.dropped.lock().insert(id, DroppedGroup { senders, rebalanced, returned: None });
+        if senders.is_empty() {
+            return;
+        }
+        let mut dropped = self.dropped.lock();
+        // A group that is dropped again while it rejoins may not have read anything yet.
+        let rebalanced = dropped.get(&id).map_or(rebalanced, |earlier| earlier.rebalanced.min(rebalanced));
+        dropped.insert(id, DroppedGroup { senders, rebalanced, returned: None });
+    }
+
+    pub(super) fn load(&self, points: Vec<StoredPoint>) {
+        for StoredPoint { tenant, group, senders, rebalanced } in points {
+            self.add(GroupId { tenant, name: group }, senders, rebalanced);
+        }
+    }
+
+    pub(super) fn stored(&self) -> Vec<StoredPoint> {
+        let store = |(id, group): (&GroupId, &DroppedGroup)| StoredPoint {
+            tenant: id.tenant.clone(),
+            group: id.name.clone(),
+            senders: group.senders.clone(),
+            rebalanced: group.rebalanced,
+        };
+        self.dropped.lock().iter().map(store).collect()
     }
 
     /// Call it when a sender has fetched a group's offsets, with the partitions in which it has found no readable one.
@@ -57,9 +89,7 @@ impl ResumePoints {
         let mut dropped = self.dropped.lock();
         let Some(group) = dropped.get_mut(id).filter(|group| group.senders.contains(sender)) else { return };
         let fetched = Instant::now();
-        if group.returned.get_or_insert(fetched).elapsed() > REJOIN_PERIOD {
-            return;
-        }
+        group.returned.get_or_insert(fetched);
         let rebalanced = group.rebalanced;
         let mut expected = self.expected.lock();
         for partition in partitions {
@@ -86,8 +116,15 @@ impl ResumePoints {
         }
     }
 
-    /// Forgets the resets that have not happened.
-    pub(crate) fn sweep(&self) {
+    /// Forgets the resets that have not happened, and the groups that have rejoined or no longer exist.
+    /// Returns whether it has forgotten a group.
+    pub(super) fn sweep(&self, exists: impl Fn(&GroupId) -> bool) -> bool {
         self.expected.lock().retain(|_, resets| resets.fetched.elapsed() < RESET_PERIOD);
+        let mut dropped = self.dropped.lock();
+        let before = dropped.len();
+        dropped.retain(|id, group| {
+            exists(id) && group.returned.is_none_or(|time| time.elapsed() < REJOIN_PERIOD)
+        });
+        dropped.len() < before
     }
 }
