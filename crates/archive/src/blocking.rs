@@ -43,7 +43,7 @@ impl Blocking {
         self.start(work).finished().await
     }
 
-    /// Like [`Blocking::run`], but at a low CPU priority. Use it for long computations that no request waits for.
+    /// Like [`Blocking::run`], but at a low CPU priority. Use it for long computations that must not delay live traffic.
     pub async fn run_in_background<T: Send + 'static>(
         self,
         work: impl FnOnce() -> T + Send + 'static,

@@ -122,8 +122,8 @@ impl History {
         Ok(blocks)
     }
 
-    /// Returns a future for each of the blocks `numbers`, which must be ascending. A request starts when one of its futures is polled, and
-    /// needs a permit of `decoders` to decode its blocks.
+    /// Returns a future for each of the blocks `numbers`, which must be ascending. A request starts when one of its futures is polled.
+    /// With `decoders`, decoding its blocks needs one of their permits, and has a low CPU priority.
     pub(super) fn request_blocks(
         &self,
         segment: SegmentId,
@@ -160,6 +160,7 @@ impl History {
         decoders: Option<Arc<Semaphore>>,
     ) -> Vec<BlockResult> {
         let count = run.len();
+        let is_read_ahead = decoders.is_some();
         let read = async {
             let permit = self.inner.requests.permits.acquire().await;
             let stored = reader.read_blocks(run.clone()).await?;
@@ -181,7 +182,13 @@ impl History {
                 };
                 Ok::<Vec<BlockResult>, HistoryError>(run.clone().map(decode_one).collect())
             };
-            flatten(self.inner.options.blocking.run(decode).await)
+            let blocking = self.inner.options.blocking;
+            let decoded = if is_read_ahead {
+                blocking.run_in_background(decode).await
+            } else {
+                blocking.run(decode).await
+            };
+            flatten(decoded)
                 .map_err(|_| SegmentError::Interrupted { object: reader.index().name().to_owned() })
         };
         read.await.unwrap_or_else(|error| vec![Err(error); count])
