@@ -134,6 +134,23 @@ def test_coordinator_moves_without_a_rebalance(cluster, client, topic, group):
         assert member.sync() == member.assignment != b""
 
 
+def test_coordinator_without_a_majority_rejects_heartbeats(cluster, client, topic, group):
+    """Heartbeats need no lease, but must not keep a member with a node that the others may have replaced."""
+    member = StaticMember(client, group, topic)
+    others = [node for node in cluster.nodes if node.kafka != client.addresses[0]]
+    heartbeat = {"member_id": member.id, "generation_id": member.generation, **member.instance}
+    for node in others:
+        node.kill()
+    try:
+        with rejected(codes.NOT_COORDINATOR):
+            wait_for("a rejection", lambda: client.connection.call("Heartbeat", 4, **heartbeat).error_code)
+    finally:
+        for node in others:
+            node.spawn()
+        wait_for("the killed nodes to return", cluster.is_complete)
+    member.heartbeat()
+
+
 def test_replaced_static_member_survives_a_coordinator_move(cluster, client, topic, group):
     """Source: apache/kafka #9270."""
     old = StaticMember(client, group, topic)
