@@ -246,6 +246,9 @@ def test_late_member_is_dropped_and_resets_to_its_former_latest(node, client, to
 def test_member_of_a_moved_node_resets_to_its_former_latest(node, client, topic, group, tmp_path, restarts):
     client.create(topic)
     client.produce(topic, batch(["before the member"]))
+    StaticMember(client, group, topic)
+    client.produce(topic, batch(["unread"]))
+    # This stores the group again.
     member = StaticMember(client, group, topic)
     node.kill()
     start_on(node, shutil.copytree(node.data, tmp_path / "copy"))
@@ -257,7 +260,48 @@ def test_member_of_a_moved_node_resets_to_its_former_latest(node, client, topic,
         node.start()
     client.topics()
     client.call("OffsetFetch", 7, group_id=group, topics=[{"name": topic, "partition_indexes": [0]}])
-    assert [client.offset(topic, LATEST), client.offset(topic, LATEST)] == [1, 3]
+    assert [client.offset(topic, LATEST), client.offset(topic, LATEST)] == [1, 4]
+
+
+def test_position_in_an_idle_partition_survives_two_moves(node, client, topic, tmp_path):
+    client.create(topic)
+    client.produce(topic, batch(["old"]))
+    for _ in range(2):
+        epoch = client.epoch(topic)
+        node.kill()
+        start_on(node, shutil.copytree(node.data, tmp_path / "copy"))
+        assert client.end_of_epoch(topic, epoch) == 1
+
+
+def test_tails_from_before_a_run_of_an_older_release_are_ignored(node, client, topic, group):
+    client.create(topic)
+    member = StaticMember(client, group, topic)
+    node.kill()
+    node.start()
+    node.kill()
+    # Release 0.3.0 leaves the file as it is.
+    tails = (node.data / "restart-tails.json").read_bytes()
+    node.start()
+    client.produce(topic, batch(["read"]))
+    client.fetch(topic, 0)
+    node.kill()
+    (node.data / "restart-tails.json").write_bytes(tails)
+    node.start()
+    client.fetch(topic, 1)
+    member.heartbeat()
+
+
+def test_member_may_continue_at_a_commit_from_after_the_restart(node, client, topic, group):
+    client.create(topic)
+    member = StaticMember(client, group, topic)
+    node.kill()
+    node.start()
+    client.produce(topic, batch(["read by another member"]))
+    with RawClient(node.kafka, "other") as member.client:
+        member.heartbeat()
+        member.commit(1)
+        client.fetch(topic, 1)
+        member.heartbeat()
 
 
 @pytest.mark.parametrize("method", ["salvage", "move", "snapshot"])

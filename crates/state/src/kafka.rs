@@ -139,7 +139,7 @@ pub(crate) fn apply(
             let mut topics =
                 state.kafka.groups.get(group).map(|stored| stored.topics.clone()).unwrap_or_default();
             if topics.insert(topic.clone()) {
-                state.kafka.groups.change(group, &GroupChange::SetTopics(topics), time)?;
+                state.kafka.groups.change(group, &GroupChange::SetTopics(topics), state.level, time)?;
             }
         }
         KafkaOp::RemoveTombstone { tenant, name, version } => {
@@ -155,7 +155,9 @@ pub(crate) fn apply(
             return Ok(ControlResult::Each(results.collect()));
         }
         KafkaOp::ChangeGroup { term, .. } if *term != entry.term => return Err(Rejection::StaleCoordinator),
-        KafkaOp::ChangeGroup { group, change, .. } => state.kafka.groups.change(group, change, time)?,
+        KafkaOp::ChangeGroup { group, change, .. } => {
+            state.kafka.groups.change(group, change, state.level, time)?
+        }
     }
     Ok(ControlResult::Done)
 }
@@ -169,7 +171,7 @@ pub(crate) fn begin_epoch(state: &mut ShardState, history: HistoryId, time: Hybr
             let was_at_level_1 = state.journal.opened > Some(history.start);
             state.downtime.is_incomplete |= was_at_level_1 && state.downtime.end().is_some();
         }
-        state.kafka.epochs.begin(history, time, visible_tails(&state.streams));
+        state.kafka.epochs.begin(history, state.level, time, visible_tails(&state.streams));
         state.kafka.groups.drop_members(time);
     }
 }

@@ -105,6 +105,7 @@ impl ShardState {
         if version > VERSION_WITHOUT_DOWNTIME {
             self.downtime.encode(&mut out);
             self.kafka.epochs.encode_restarts(&mut out);
+            self.kafka.groups.encode_activations(&mut out);
         }
         let mut bytes = out.into_bytes();
         let crc = crc32fast::hash(&bytes);
@@ -191,8 +192,9 @@ fn decode_body(reader: &mut Reader<'_>, version: u32) -> Result<ShardState, Deco
     if version > VERSION_WITHOUT_DOWNTIME {
         state.downtime = Downtime::decode(reader)?;
         state.kafka.epochs.decode_restarts(reader)?;
+        state.kafka.groups.decode_activations(reader)?;
         if !needs_version_6(&state) {
-            return reader.invalid("version 6 requires downtime or restarts");
+            return reader.invalid("version 6 requires downtime, restarts or activations");
         }
     }
     if version > VERSION_WITHOUT_KAFKA && state.kafka.is_empty() {
@@ -202,7 +204,9 @@ fn decode_body(reader: &mut Reader<'_>, version: u32) -> Result<ShardState, Deco
 }
 
 fn needs_version_6(state: &ShardState) -> bool {
-    state.downtime.end().is_some() || state.kafka.epochs.last_restart().is_some()
+    state.downtime.end().is_some()
+        || state.kafka.epochs.last_restart().is_some()
+        || state.kafka.groups.has_activations()
 }
 
 /// Decodes a list whose keys are strictly ascending. Each item takes at least `min_item_len` bytes.

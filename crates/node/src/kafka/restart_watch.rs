@@ -13,16 +13,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use duramen_api::StreamRef;
+use duramen_state::StoredGroup;
 use duramen_types::Offset;
 use duramen_types::kafka::{GroupId, GroupMember};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use self::resume_points::ResumePoints;
+use self::resume_points::{ResumePoints, resume_time};
 use self::tails_file::{Content, Tails, TailsFile};
 use super::KafkaResult;
 use super::coordinator::{Coordinator, GroupKey, OpenGroup};
 use crate::local::LocalNode;
+use crate::query::stream::CursorOffsets;
 use crate::topics::consumers::assigned_partitions;
 use crate::topics::lookup::{Directory, Partition};
 use crate::topics::past::View;
@@ -65,6 +67,7 @@ struct Owners {
 
 #[derive(Debug)]
 pub(crate) struct RestartWatch {
+    local: Arc<LocalNode>,
     coordinator: Arc<Coordinator>,
     watched: Mutex<BTreeMap<Sender, BTreeMap<StreamRef, Owners>>>,
     file: TailsFile,
@@ -76,15 +79,20 @@ impl RestartWatch {
         Self {
             coordinator,
             watched: Mutex::default(),
-            file: TailsFile::new(local),
+            file: TailsFile::new(Arc::clone(&local)),
+            local,
             resume_points: ResumePoints::default(),
         }
     }
 
     /// Notes the stored members and the tails of their partitions. Call it before a single node serves clients.
     pub(crate) async fn begin(&self, directory: &Directory) {
-        let earlier = self.file.load();
+        let mut earlier = self.file.load();
         let had_content = !earlier.is_empty();
+        // Release 0.3.0 has run since, and may have served the members.
+        if earlier.term.saturating_add(1) < self.local.shards.meta().term() {
+            earlier.tails.clear();
+        }
         self.resume_points.load(earlier.dropped);
         self.note_members(directory, &earlier.tails);
         if had_content || !self.content().is_empty() {
@@ -101,7 +109,11 @@ impl RestartWatch {
     }
 
     fn content(&self) -> Content {
-        Content { tails: self.tails_of_absent(), dropped: self.resume_points.stored() }
+        Content {
+            term: self.local.shards.meta().term(),
+            tails: self.tails_of_absent(),
+            dropped: self.resume_points.stored(),
+        }
     }
 
     async fn save(&self) {
@@ -114,16 +126,18 @@ impl RestartWatch {
         for shard in directory.local.shards.data_replicas() {
             let groups: Vec<_> = (shard.local_state().kafka().groups.iter())
                 .filter(|(_, group)| group.membership.protocol_type == "consumer")
-                .map(|(id, group)| (id.clone(), group.membership.members.clone(), group.updated))
+                .map(|(id, group)| (id.clone(), group.clone()))
                 .collect();
             // A restored or copied shard drops its members as soon as it is used.
             let is_restored = shard.view.pending_epoch().is_some();
-            for (group, members, rebalanced) in groups {
+            for (group, stored) in groups {
                 if is_restored {
-                    self.resume_points.add(group, members.values().map(Sender::of).collect(), rebalanced);
+                    let senders = stored.membership.members.values().map(Sender::of).collect();
+                    let since = resume_time(&self.local.shards, &group, &stored);
+                    self.resume_points.add(group, senders, since);
                     continue;
                 }
-                for (id, member) in members {
+                for (id, member) in stored.membership.members {
                     let sender = Sender::of(&member);
                     for (name, index) in assigned_partitions(&member.assignment) {
                         let partition =
@@ -189,7 +203,7 @@ impl RestartWatch {
                 };
                 has_returned |= owners.are_absent();
                 if owners.is_suspicious(offset) {
-                    suspicious.push(owners.clone());
+                    suspicious.push((partition, offset, owners.clone()));
                     settled.push(partition);
                     continue;
                 }
@@ -203,7 +217,12 @@ impl RestartWatch {
                 settled.extend((owners.continued >= owners.members.len()).then_some(partition));
             }
         }
-        for owners in suspicious {
+        for (partition, offset, owners) in suspicious {
+            // A member that gets its partition back from another one continues at that member's commit.
+            let commits = self.local.shards.query(partition, CursorOffsets);
+            let may_skip = |(group, _): &&Member| {
+                commits.get(&group.name).is_none_or(|commit| commit.get().cast_signed() < offset)
+            };
             let mut remaining = Vec::new();
             for member in &owners.members {
                 let is_member = self
@@ -213,7 +232,7 @@ impl RestartWatch {
                 remaining.extend(is_member.then_some(member));
             }
             if remaining.len() > owners.continued {
-                for member in remaining {
+                for member in remaining.into_iter().filter(may_skip) {
                     self.drop_group_of(member).await?;
                 }
             }
@@ -253,7 +272,7 @@ impl RestartWatch {
     async fn drop_group_of(&self, member: &Member) -> KafkaResult<()> {
         let (id, name) = member;
         let group = self.open(member);
-        let rebalanced = group.stored(&View::Live, |stored| stored.updated).unwrap_or_default();
+        let since = group.stored(&View::Live, StoredGroup::active_since).unwrap_or_default();
         let drop_members = group.step(|group, _| {
             if group.membership().members.contains_key(name) {
                 tracing::warn!(
@@ -262,7 +281,7 @@ impl RestartWatch {
                      If the disk was restored from a snapshot, the later records are lost"
                 );
                 let senders = group.membership().members.values().map(Sender::of).collect();
-                self.resume_points.add(id.clone(), senders, rebalanced);
+                self.resume_points.add(id.clone(), senders, since);
                 group.drop_members();
             }
         });

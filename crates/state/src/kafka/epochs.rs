@@ -55,6 +55,13 @@ impl EpochHistory {
         self.0.insert(epoch, start);
     }
 
+    /// Like [`Self::begin`], but keeps the epochs without records, which consumers of an idle stream hold. The shard vouches for `restarts`.
+    fn begin_at_tail(&mut self, lowest: i32, tail: Offset, restarts: &BTreeSet<i32>) {
+        let epoch = lowest.max(self.current().saturating_add(1));
+        self.0.retain(|earlier, start| *start < tail || !restarts.contains(earlier));
+        self.0.insert(epoch, tail);
+    }
+
     /// Forgets an epoch if there are too many: the shortest one of `restarts`, or else the oldest one.
     fn limit(&mut self, restarts: &BTreeSet<i32>) {
         if self.0.len() <= MAX_EPOCHS_PER_STREAM {
@@ -128,13 +135,18 @@ impl Epochs {
     pub(super) fn begin(
         &mut self,
         history: HistoryId,
+        level: FeatureLevel,
         time: HybridTime,
         tails: impl Iterator<Item = (StreamId, Offset)>,
     ) {
         let epoch = self.next(time);
         for (stream, tail) in tails {
             let mut epochs = self.of(stream);
-            epochs.begin(epoch, tail);
+            if level >= FeatureLevel::TOPIC_RECOVERY {
+                epochs.begin_at_tail(epoch, tail, &self.restarts);
+            } else {
+                epochs.begin(epoch, tail);
+            }
             self.store(stream, epochs);
         }
         self.latest = Some((history, epoch));
@@ -149,8 +161,7 @@ impl Epochs {
             .map(|(.., epochs)| epochs.current().saturating_add(1))
             .fold(self.next(time), i32::max);
         for (stream, tail, mut epochs) in histories {
-            epochs.0.retain(|earlier, start| *start < tail || !self.is_restart(*earlier));
-            epochs.0.insert(epoch, tail);
+            epochs.begin_at_tail(epoch, tail, &self.restarts);
             self.store(stream, epochs);
         }
         self.restarts.insert(epoch);

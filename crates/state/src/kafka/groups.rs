@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use duramen_types::kafka::{GroupChange, GroupId, Membership};
-use duramen_types::{DecodeError, HybridTime, Reader, StreamName, Writer};
+use duramen_types::{DecodeError, FeatureLevel, HybridTime, Reader, StreamName, Writer};
 
 use crate::catalog::check_limit;
 use crate::{MAX_GROUP_BYTES_PER_SHARD, MAX_GROUPS_PER_SHARD, Rejection};
@@ -17,9 +17,20 @@ pub struct StoredGroup {
     pub topics: BTreeSet<StreamName>,
     /// The time of the last change. The offsets of an empty group are retained from this time on.
     pub updated: HybridTime,
+    /// When the group last got members after having none, if it has changed since and still has members. It needs feature level 3.
+    activated: Option<HybridTime>,
 }
 
 impl StoredGroup {
+    /// The time since which the group has had members without a break. Below feature level 3, it is that of the last change.
+    pub fn active_since(&self) -> HybridTime {
+        self.activated.unwrap_or(self.updated)
+    }
+
+    fn has_members(&self) -> bool {
+        !self.membership.members.is_empty()
+    }
+
     fn size(&self) -> usize {
         self.membership.size() + self.topics.iter().map(|topic| topic.as_str().len()).sum::<usize>()
     }
@@ -49,6 +60,7 @@ impl Groups {
         &mut self,
         id: &GroupId,
         change: &GroupChange,
+        level: FeatureLevel,
         time: HybridTime,
     ) -> Result<(), Rejection> {
         let mut group = StoredGroup { updated: time, ..self.get(id).cloned().unwrap_or_default() };
@@ -62,6 +74,9 @@ impl Groups {
                 return Ok(());
             }
         }
+        let is_tracked = level >= FeatureLevel::TOPIC_RECOVERY && group.has_members();
+        group.activated =
+            self.get(id).filter(|old| is_tracked && old.has_members()).map(StoredGroup::active_since);
         if !self.groups.contains_key(id) {
             check_limit(self.groups.len(), "consumer groups in the shard", MAX_GROUPS_PER_SHARD)?;
         }
@@ -80,6 +95,7 @@ impl Groups {
         for group in self.groups.values_mut() {
             group.membership.clear();
             group.updated = time;
+            group.activated = None;
         }
         *self = Self::new(std::mem::take(&mut self.groups));
     }
@@ -94,11 +110,30 @@ impl Groups {
         });
     }
 
+    pub(crate) fn has_activations(&self) -> bool {
+        self.groups.values().any(|group| group.activated.is_some())
+    }
+
+    /// The part that only version 6 of the shard state has.
+    pub(crate) fn encode_activations(&self, out: &mut Writer) {
+        for group in self.groups.values() {
+            out.option(group.activated.as_ref(), |out, time| _ = out.time(*time));
+        }
+    }
+
+    pub(crate) fn decode_activations(&mut self, reader: &mut Reader<'_>) -> Result<(), DecodeError> {
+        for group in self.groups.values_mut() {
+            group.activated = reader.option(Reader::time)?;
+        }
+        Ok(())
+    }
+
     pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let groups = reader.sorted(|reader| {
             let id = GroupId::decode(reader)?;
             let membership = Membership::decode(reader)?;
-            Ok((id, StoredGroup { membership, topics: reader.set(Reader::parsed)?, updated: reader.time()? }))
+            let topics = reader.set(Reader::parsed)?;
+            Ok((id, StoredGroup { membership, topics, updated: reader.time()?, activated: None }))
         });
         groups.map(Self::new)
     }

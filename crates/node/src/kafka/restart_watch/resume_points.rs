@@ -1,12 +1,13 @@
 //! Keeps `auto.offset.reset=latest` from skipping records when a single node makes a group rejoin after its start (ADR 37).
 //!
 //! A member that finds no usable committed offset asks for the partition's earliest or latest offset. That one request gets the offset that
-//! was the latest when the group last rebalanced. A committed offset could not do this, because the node doesn't know the member's setting.
+//! was the latest when the group became active. A committed offset could not do this, because the node doesn't know the member's setting.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use duramen_api::StreamRef;
+use duramen_state::{ShardState, StoredGroup};
 use duramen_types::kafka::GroupId;
 use duramen_types::{CursorName, HybridTime, TenantName};
 use parking_lot::Mutex;
@@ -14,16 +15,45 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::Sender;
+use crate::query::StreamQuery;
+use crate::shard_map::ShardMap;
+use crate::topics::consumers::assigned_partitions;
+use crate::topics::lookup::Partition;
 
 /// How long a group may keep rebalancing after its first member has returned.
 const REJOIN_PERIOD: Duration = Duration::from_secs(60);
 /// How long a member may take from fetching its offsets to resetting its position.
 const RESET_PERIOD: Duration = Duration::from_secs(30);
+/// How much a group that has never committed reads again. It may have been active for months.
+const MAX_UNCOMMITTED_REPLAY: Duration = Duration::from_secs(300);
+
+/// The time from which a group in a restored or copied directory may have unread records, in the partitions without a commit.
+pub(super) fn resume_time(shards: &ShardMap, id: &GroupId, group: &StoredGroup) -> HybridTime {
+    if !group.topics.is_empty() {
+        return group.active_since();
+    }
+    let assigned =
+        group.membership.members.values().flat_map(|member| assigned_partitions(&member.assignment));
+    let partitions =
+        assigned.map(|(name, index)| Partition::new(&StreamRef { tenant: id.tenant.clone(), name }, index));
+    let last_appends = partitions.filter_map(|partition| shards.query(&partition.stream, LastAppend));
+    last_appends.map(|time| time.before(MAX_UNCOMMITTED_REPLAY)).fold(group.active_since(), HybridTime::max)
+}
+
+struct LastAppend;
+
+impl StreamQuery for LastAppend {
+    type Response = Option<HybridTime>;
+
+    fn evaluate(&self, state: &ShardState, stream: &StreamRef) -> Self::Response {
+        state.find(&stream.tenant, &stream.name).map(|(_, found)| found.last_append)
+    }
+}
 
 #[derive(Debug)]
 struct DroppedGroup {
     senders: BTreeSet<Sender>,
-    rebalanced: HybridTime,
+    since: HybridTime,
     /// When a member first fetched its offsets again.
     returned: Option<Instant>,
 }
@@ -34,15 +64,15 @@ pub(super) struct StoredPoint {
     tenant: TenantName,
     group: CursorName,
     senders: BTreeSet<Sender>,
-    rebalanced: HybridTime,
+    since: HybridTime,
 }
 
 /// The resets that one sender is about to make in one partition.
 #[derive(Debug)]
 struct ExpectedResets {
     groups: BTreeSet<GroupId>,
-    /// The earliest rebalance of these groups, because a request doesn't name its group.
-    rebalanced: HybridTime,
+    /// The earliest time of these groups, because a request doesn't name its group.
+    since: HybridTime,
     fetched: Instant,
 }
 
@@ -53,19 +83,19 @@ pub(crate) struct ResumePoints {
 }
 
 impl ResumePoints {
-    pub(super) fn add(&self, id: GroupId, senders: BTreeSet<Sender>, rebalanced: HybridTime) {
+    pub(super) fn add(&self, id: GroupId, senders: BTreeSet<Sender>, since: HybridTime) {
         if senders.is_empty() {
             return;
         }
         let mut dropped = self.dropped.lock();
         // A group that is dropped again while it rejoins may not have read anything yet.
-        let rebalanced = dropped.get(&id).map_or(rebalanced, |earlier| earlier.rebalanced.min(rebalanced));
-        dropped.insert(id, DroppedGroup { senders, rebalanced, returned: None });
+        let since = dropped.get(&id).map_or(since, |earlier| earlier.since.min(since));
+        dropped.insert(id, DroppedGroup { senders, since, returned: None });
     }
 
     pub(super) fn load(&self, points: Vec<StoredPoint>) {
-        for StoredPoint { tenant, group, senders, rebalanced } in points {
-            self.add(GroupId { tenant, name: group }, senders, rebalanced);
+        for StoredPoint { tenant, group, senders, since } in points {
+            self.add(GroupId { tenant, name: group }, senders, since);
         }
     }
 
@@ -74,7 +104,7 @@ impl ResumePoints {
             tenant: id.tenant.clone(),
             group: id.name.clone(),
             senders: group.senders.clone(),
-            rebalanced: group.rebalanced,
+            since: group.since,
         };
         self.dropped.lock().iter().map(store).collect()
     }
@@ -90,20 +120,20 @@ impl ResumePoints {
         let Some(group) = dropped.get_mut(id).filter(|group| group.senders.contains(sender)) else { return };
         let fetched = Instant::now();
         group.returned.get_or_insert(fetched);
-        let rebalanced = group.rebalanced;
+        let since = group.since;
         let mut expected = self.expected.lock();
         for partition in partitions {
-            let new = ExpectedResets { groups: BTreeSet::new(), rebalanced, fetched };
+            let new = ExpectedResets { groups: BTreeSet::new(), since, fetched };
             let resets = expected.entry((sender.clone(), partition)).or_insert(new);
             resets.groups.insert(id.clone());
-            resets.rebalanced = resets.rebalanced.min(rebalanced);
+            resets.since = resets.since.min(since);
             resets.fetched = fetched;
         }
     }
 
     /// The time whose tail is the latest offset for this sender, if a reset is expected.
     pub(crate) fn time_of(&self, key: &(Sender, StreamRef)) -> Option<HybridTime> {
-        self.expected.lock().get(key).map(|resets| resets.rebalanced)
+        self.expected.lock().get(key).map(|resets| resets.since)
     }
 
     /// Call it when the sender has got the earliest or the latest offset.

@@ -19,6 +19,8 @@ pub(super) type Tails = BTreeMap<String, BTreeMap<String, u64>>;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Content {
+    /// The Raft term of shard 0, which each start of a single node raises by one.
+    pub(super) term: u64,
     pub(super) tails: Tails,
     pub(super) dropped: Vec<StoredPoint>,
 }
