@@ -154,6 +154,38 @@ def test_connections_take_turns_with_little_memory(store, tmp_path, topic):
             list(pool.map(read, range(8), timeout=DEADLINE_SECONDS))
 
 
+def test_slow_consumer_gets_archived_records_beside_local_ones(store, tmp_path, topic):
+    with node_on(store, tmp_path) as node:
+        write(node, node, {topic: (2, 20, 10_000)}, 1)
+        make_cold(node, store)
+        node.append(f"{topic}~1", [value(1, 20, 10)])
+
+        def fetch_after_a_pause():
+            # A new connection has no blocks, like one that has lost them in its pause.
+            with RawClient(node.kafka) as client:
+                client.topics()
+                time.sleep(1.5)
+                return advance({0: 0, 1: 20}, client.call(**fetch_request(topic, {0: 0, 1: 20})))
+
+        wait_until_equal(fetch_after_a_pause, [0, 1])
+
+
+def test_slow_reader_gives_up_its_turn_for_memory(store, tmp_path, topic):
+    with node_on(store, tmp_path, {"archive.read_ahead": "2MiB"}) as node, RawClient(node.kafka) as slow, RawClient(node.kafka) as other:
+        write(node, node, {topic: (2, 200, 9000)}, 1)
+        make_cold(node, store)
+        other.produce(topic, batch([value(0, 200, 10)]))
+        offsets = {0: 0}
+
+        def is_served():
+            time.sleep(0.5)
+            advance(offsets, slow.call(**fetch_request(topic, offsets, max_bytes=1)))
+            return 1 in advance({0: 200, 1: 0}, other.call(**fetch_request(topic, {0: 200, 1: 0})))
+
+        wait_for("the other client's turn", is_served)
+        assert offsets[0] < 100, "the slow client should not have finished its first block"
+
+
 def test_consumer_samples_one_partition_after_another(store, tmp_path, topic):
     """The partitions that it has left must make room at once."""
     with node_on(store, tmp_path) as node, RawClient(node.kafka) as client:
@@ -209,6 +241,7 @@ def test_corrupt_block_fails_only_its_partition_when_it_is_reached(store, tmp_pa
                 failed |= {found.partition_index for found in response.responses[0].partitions if found.error_code}
             advance(offsets, response)
         assert sorted(offsets.values()) == [30, 60, 60]
+        wait_for("the log to name the object", lambda: key.rsplit("/", 1)[-1] in node.log.read_text())
         store.objects[key] = intact
         read_all(client, topic, offsets, 60)
 

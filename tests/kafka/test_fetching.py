@@ -1,5 +1,8 @@
 """The positions, size limits and sources of fetches."""
 
+import socket
+from contextlib import ExitStack
+
 import codes
 import pytest
 from batches import batch, numbered, parse
@@ -8,6 +11,7 @@ from librdkafka import GroupConsumer
 from node import Node
 from processes import wait_until_equal
 from raw import RawClient, fetch_request, produce_request
+from wire import Connection
 
 MAX_RESPONSE_BYTES = 8 << 20
 
@@ -62,6 +66,21 @@ def test_backlog_of_the_first_partitions_does_not_starve_the_last(client, topic)
         [response] = client.call(**fetch_request(topic, dict.fromkeys(range(12), 0))).responses
         served |= {partition.partition_index for partition in response.partitions if partition.records}
     assert served == set(range(12))
+    client.delete(topic)
+
+
+def test_unread_responses_neither_delay_nor_disconnect_anybody(node, client, topic):
+    """A Java consumer sends its next fetch before it processes its records."""
+    client.create(topic, 100)
+    client.call(**produce_request(topic, dict.fromkeys(range(100), batch(["x" * 90_000]))))
+    with ExitStack() as stack:
+        busy = [stack.enter_context(Connection(node.kafka)) for _ in range(40)]
+        for connection in busy:
+            connection.send(**fetch_request(topic, dict.fromkeys(range(100), 0)))
+            assert connection.socket.recv(1, socket.MSG_PEEK)
+        assert client.fetch(topic, 0).records
+        for connection in busy:
+            assert connection.receive().responses[0].partitions[0].records
     client.delete(topic)
 
 

@@ -31,6 +31,20 @@ def test_rate_throttles_without_an_error(tenant, kind):
     assert client.retries == retries
 
 
+def test_partitions_take_turns_under_a_read_rate(tenant):
+    client = tenant.owner
+    client.create("orders", 2)
+    client.call(**produce_request("orders", {0: LARGE, 1: LARGE}))
+    tenant.limit("--read-rate", "150KiB")
+
+    def served():
+        [response] = client.call(**fetch_request("orders", {0: 0, 1: 0})).responses
+        return [partition.partition_index for partition in response.partitions if partition.records]
+
+    wait_for("the limit", lambda: served() == [0])
+    assert served() == [1]
+
+
 def test_each_partition_counts_as_a_stream(tenant):
     client = tenant.owner
     tenant.limit("--streams", "4")

@@ -1,6 +1,7 @@
 //! Fetch requests: waiting for records in many partitions, and reading them within the request's limits.
 
 mod response;
+mod send_budget;
 mod sessions;
 mod watchlist;
 
@@ -12,11 +13,12 @@ use bytes::Bytes;
 use duramen_types::{Offset, TenantName};
 use futures::future::{OptionFuture, pending, select_all};
 use parking_lot::Mutex;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::sync::futures::OwnedNotified;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until};
 
 use self::response::{Response, Turns};
+use self::send_budget::SendBudget;
 pub use self::sessions::FetchSession;
 use self::sessions::{Session, Sessions};
 use self::watchlist::{Resolve, Watchlist};
@@ -25,11 +27,6 @@ use crate::read::{CatchUp, CatchUps, Chunk, PrefetchClient, Prefetches, Reads, S
 use crate::topics::lookup::{Directory, Items, Located, Lookup, Partition};
 use crate::topics::past::View;
 
-/// The most bytes of records in a response, unless its first batch is larger.
-const MAX_RESPONSE_BYTES: usize = 8 << 20;
-/// The total size of the local records, and of the archived records, in the responses that are being read or sent.
-const SEND_BUDGET_BYTES: usize = 128 << 20;
-const COLD_SEND_BUDGET_BYTES: usize = 64 << 20;
 const MAX_WAIT: Duration = Duration::from_secs(300);
 /// How long a request waits for records that exist, even if that exceeds its `max_wait`.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
@@ -75,12 +72,16 @@ pub struct Fetched {
     pub bytes: usize,
     /// The records' share of the send budget. Keep it until they are sent.
     pub reservation: Option<OwnedSemaphorePermit>,
+    /// The same for their share of the memory for large responses.
+    pub bulk_reservation: Option<OwnedSemaphorePermit>,
     /// The same for the records from the archive.
     pub cold_reservation: Option<OwnedSemaphorePermit>,
     /// A partition has records that are not in this response.
     has_more: bool,
     /// The next records of a partition are only in the archive.
     is_cold: bool,
+    /// The part of `bytes` that is from the archive.
+    cold_bytes: usize,
 }
 
 /// A partition with a valid position.
@@ -131,8 +132,7 @@ pub(crate) struct Fetching {
     pub(super) catch_ups: Arc<CatchUps>,
     pub(super) prefetches: Prefetches,
     pub(crate) sessions: Sessions,
-    budget: Arc<Semaphore>,
-    cold_budget: Arc<Semaphore>,
+    budget: SendBudget,
 }
 
 impl Fetching {
@@ -143,8 +143,7 @@ impl Fetching {
             prefetches: Prefetches::new(Arc::clone(&reads)),
             reads,
             sessions: Sessions::default(),
-            budget: Arc::new(Semaphore::new(SEND_BUDGET_BYTES)),
-            cold_budget: Arc::new(Semaphore::new(COLD_SEND_BUDGET_BYTES)),
+            budget: SendBudget::new(),
         }
     }
 
@@ -159,11 +158,11 @@ impl Fetching {
 
     /// Whether unsent responses may be delaying other fetches.
     pub(crate) fn is_short_of_memory(&self) -> bool {
-        self.budget.available_permits().min(self.cold_budget.available_permits()) < MAX_RESPONSE_BYTES
+        self.budget.is_short()
     }
 
     /// Responds when there are `min_bytes` of records, when a partition has an error, or after `max_wait`. It holds nothing of the send
-    /// budgets meanwhile. The partitions of the `watchlist` that become active are added to `items`.
+    /// budgets meanwhile. The partitions of the `watchlist` that become active are added to `items`. `quota_bytes` limits the response too.
     pub(crate) async fn fetch(
         &self,
         state: &FetchState,
@@ -171,11 +170,14 @@ impl Fetching {
         items: &mut Items<(FetchPosition, i32)>,
         mut watchlist: Option<(&mut Watchlist, &Resolve<'_>)>,
         limits: FetchLimits,
+        quota_bytes: usize,
     ) -> Fetched {
         let _request = state.catch_up.begin_request();
         let started = Instant::now();
         let deadline = started + limits.max_wait.min(MAX_WAIT);
         let cold_deadline = deadline.max(started + READ_TIMEOUT);
+        // A slow client would never get archived records if it lost their blocks in every pause, and local ones ended every request.
+        let patient_until = started + state.catch_up.long_pause().unwrap_or_default().min(READ_TIMEOUT);
         // The total of the partitions' appended bytes at which the response has `min_bytes`.
         let mut enough = 0;
         let mut cold_reservation = None;
@@ -195,15 +197,16 @@ impl Fetching {
                 || sources.iter().any(Result::is_err)
                 || Instant::now() >= deadline;
             let appended: u64 = sources.iter().flatten().map(|source| source.found.appended_bytes).sum();
+            let is_patient = Instant::now() < patient_until && sources.iter().all(Result::is_ok);
             let mut awaits_archive = false;
             if is_due || appended >= enough {
                 let response =
                     Response::new(self, state, &sources, limits.max_bytes, cold_reservation.take());
-                let fetched = response.fill().await;
+                let fetched = response.fill(quota_bytes, is_patient).await;
                 awaits_archive = fetched.is_cold
-                    && fetched.bytes == 0
+                    && (fetched.bytes == 0 || (is_patient && fetched.cold_bytes == 0))
                     && fetched.partitions.iter().all(Result::is_ok)
-                    && Instant::now() < cold_deadline;
+                    && (is_patient || Instant::now() < cold_deadline);
                 if !awaits_archive {
                     if is_due || fetched.has_more || fetched.bytes >= limits.min_bytes {
                         return fetched;
@@ -215,19 +218,21 @@ impl Fetching {
                 biased;
                 () = any_change(&sources), if view.is_live() && !sources.is_empty() => {}
                 Some(()) = OptionFuture::from(watchlist.as_mut().map(|(list, _)| list.changed())) => {}
-                reservation = self.reserve_ready(state), if awaits_archive => cold_reservation = reservation,
+                reservation = self.reserve_ready(state, is_patient), if awaits_archive => cold_reservation = reservation,
                 () = downloaded, if awaits_archive => {}
+                () = sleep_until(patient_until), if awaits_archive && is_patient => {}
                 () = sleep_until(if awaits_archive { cold_deadline } else { deadline }) => {}
             }
         }
     }
 
     /// Waits for a share of the send budget if archived records are ready, and otherwise forever.
-    async fn reserve_ready(&self, state: &FetchState) -> Option<OwnedSemaphorePermit> {
-        match state.catch_up.ready_bytes().min(MAX_RESPONSE_BYTES) {
-            0 => pending().await,
-            bytes => Arc::clone(&self.cold_budget).acquire_many_owned(bytes as u32).await.ok(),
+    async fn reserve_ready(&self, state: &FetchState, is_patient: bool) -> Option<OwnedSemaphorePermit> {
+        let ready = state.catch_up.ready_bytes();
+        if ready == 0 || (is_patient && state.catch_up.is_loading()) {
+            return pending().await;
         }
+        self.budget.reserve_cold(ready).await
     }
 }
 

@@ -23,7 +23,7 @@ use std::ops::Range;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use duramen_api::Result;
+use duramen_api::{Error, Result};
 use duramen_types::{Offset, ShardId, StreamId, TenantName};
 use parking_lot::Mutex;
 use tokio::sync::futures::Notified;
@@ -44,6 +44,8 @@ const CONTENDED_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often that is checked, while a connection is catching up and while none is.
 const ACTIVE_SWEEP_INTERVAL: Duration = Duration::from_millis(250);
 const IDLE_SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// The minimum time between two log lines about failed reads, which clients retry at once.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A restore gives a partition a new stream id, so its old position lapses.
 pub(crate) type StreamKey = (ShardId, StreamId);
@@ -73,13 +75,20 @@ pub(crate) struct CatchUps {
     decoders: Arc<Semaphore>,
     /// The connections that have, or recently had, a plan.
     swept: Mutex<Vec<Weak<Mutex<State>>>>,
+    warned: Mutex<Option<Instant>>,
 }
 
 impl CatchUps {
     pub(crate) fn new(reads: Arc<Reads>, budget_bytes: usize) -> Arc<Self> {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let decoders = Arc::new(Semaphore::new((cores / 2).max(1)));
-        Arc::new(Self { reads, budget: Budget::new(budget_bytes), decoders, swept: Mutex::default() })
+        Arc::new(Self {
+            reads,
+            budget: Budget::new(budget_bytes),
+            decoders,
+            swept: Mutex::default(),
+            warned: Mutex::default(),
+        })
     }
 
     pub(crate) fn connect(self: &Arc<Self>, tenant: TenantName) -> CatchUp {
@@ -89,6 +98,15 @@ impl CatchUps {
             tenant,
             changed: Arc::default(),
             state: Arc::new(Mutex::new(state)),
+        }
+    }
+
+    /// A fetch response has only an error code, so the server log must name the cause.
+    fn warn(&self, error: &Error) {
+        let mut warned = self.warned.lock();
+        if warned.is_none_or(|time| time.elapsed() >= WARNING_INTERVAL) {
+            *warned = Some(Instant::now());
+            tracing::warn!(%error, "a Kafka consumer failed to read from the archive");
         }
     }
 
@@ -126,6 +144,7 @@ impl State {
             Some(plan) => plan.release_omitted(),
             None => {}
         }
+        self.plan.iter_mut().filter(|_| is_contended).for_each(Plan::end_long_turn);
         self.is_swept = self.plan.is_some();
         self.is_swept
     }
@@ -141,6 +160,11 @@ pub(crate) struct CatchUp {
 }
 
 impl CatchUp {
+    /// The time since the last request, if the connection may have lost its blocks meanwhile.
+    pub(crate) fn long_pause(&self) -> Option<Duration> {
+        Some(self.state.lock().idle_since.elapsed()).filter(|pause| *pause >= CONTENDED_IDLE_TIMEOUT)
+    }
+
     /// The connection is not idle while the result exists.
     pub(crate) fn begin_request(&self) -> OpenRequest<'_> {
         self.state.lock().requests += 1;
@@ -183,9 +207,12 @@ impl CatchUp {
 
     /// An upper bound for the bytes that [`Self::take`] could return for the last request.
     pub(crate) fn ready_bytes(&self) -> usize {
-        let state = self.state.lock();
-        let backlogs = state.plan.iter().flat_map(|plan| plan.backlogs.values());
-        backlogs.filter(|backlog| backlog.omitted_since.is_none()).map(Backlog::ready_bytes).sum()
+        self.state.lock().plan.as_ref().map_or(0, Plan::ready_bytes)
+    }
+
+    /// Whether waiting would give the last request more records.
+    pub(crate) fn is_loading(&self) -> bool {
+        self.state.lock().plan.as_ref().is_some_and(Plan::is_loading)
     }
 
     /// Returns the batches that are ready for each request.
@@ -193,6 +220,9 @@ impl CatchUp {
         let mut state = self.state.lock();
         let Some(plan) = &mut state.plan else { return requests.iter().map(|_| Ok(Vec::new())).collect() };
         let taken = plan.serve(&self.shared.reads, requests, &mut room);
+        if let Some(error) = taken.iter().find_map(|result| result.as_ref().err()) {
+            self.shared.warn(error);
+        }
         let count = plan.backlogs.len();
         plan.backlogs.retain(|_, backlog| !matches!(backlog.outcome(), Some(Ok(()))));
         if plan.backlogs.len() < count {

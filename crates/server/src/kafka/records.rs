@@ -142,7 +142,9 @@ pub(super) async fn fetch(
         return cx.respond(&FetchResponse::default().with_error_code(cx.error(&code.into())));
     }
     let reservations = (fetched.iter_mut())
-        .flat_map(|fetched| [fetched.reservation.take(), fetched.cold_reservation.take()])
+        .flat_map(|fetched| {
+            [fetched.reservation.take(), fetched.bulk_reservation.take(), fetched.cold_reservation.take()]
+        })
         .flatten()
         .filter(|reservation| reservation.num_permits() > 0)
         .collect();

@@ -26,6 +26,10 @@ pub(crate) enum ProtocolError {
         "the client stalled in the middle of a frame, or did not authenticate in time (listen.header_timeout)"
     )]
     TooSlow,
+    #[error(
+        "the client has left a response unread for too long; lower its fetch.max.bytes, or poll more often"
+    )]
+    UnreadResponse,
     #[error("other requests have used up the memory for large requests")]
     OverBudget,
     #[error("the client was not admitted: {0}")]

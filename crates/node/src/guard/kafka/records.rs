@@ -68,7 +68,7 @@ impl Client<'_> {
         &self,
         request: &FetchSession<'_>,
         positions: Vec<(TopicPartition<'_>, (FetchPosition, i32))>,
-        mut limits: FetchLimits,
+        limits: FetchLimits,
     ) -> KafkaResult<Fetched> {
         let Kafka { fetching, directory, .. } = self.kafka();
         let state = &self.session.fetches;
@@ -96,9 +96,9 @@ impl Client<'_> {
         wait_for(&self.session.reads).await;
         // A response that takes minutes to pay for would make the next request time out.
         let rate = self.session.reads.lock().rate().and_then(|rate| usize::try_from(rate).ok());
-        limits.max_bytes = limits.max_bytes.min(rate.unwrap_or(usize::MAX));
+        let quota_bytes = rate.unwrap_or(usize::MAX);
         let watchlist = watchlist.map(|watchlist| (watchlist, &resolve as _));
-        let mut fetched = fetching.fetch(state, &view, &mut items, watchlist, limits).await;
+        let mut fetched = fetching.fetch(state, &view, &mut items, watchlist, limits, quota_bytes).await;
         if let Some(mut session) = session {
             session.finish(directory, &items, &mut fetched);
             *state.session.lock() = Some(session);

@@ -1,14 +1,13 @@
 //! Fills one fetch response with local records, and with the archived records that are ready.
 
-use std::sync::Arc;
-
 use bytes::{Bytes, BytesMut};
 use duramen_state::EpochHistory;
 use duramen_types::{Offset, batch};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
-use super::{FetchState, Fetched, FetchedPartition, Fetching, MAX_RESPONSE_BYTES, READ_TIMEOUT, Source};
+use super::send_budget::MAX_RESPONSE_BYTES;
+use super::{FetchState, Fetched, FetchedPartition, Fetching, READ_TIMEOUT, Source};
 use crate::kafka::KafkaResult;
 use crate::read::{Chunk, ChunkEnd, ColdRequest, Prefetched, RawBatch, Room, StreamKey};
 
@@ -59,7 +58,8 @@ impl<'a> Response<'a> {
         Self { fetching, state, sources, max_bytes, fetched }
     }
 
-    pub(super) async fn fill(mut self) -> Fetched {
+    /// If the request `is_patient`, the response stays empty while archived records are loading.
+    pub(super) async fn fill(mut self, quota_bytes: usize, is_patient: bool) -> Fetched {
         let FetchState { catch_up, turns, .. } = self.state;
         let behind: Vec<Behind<'a>> = (self.sources.iter().enumerate())
             .filter_map(|(position, source)| Some((position, source.as_ref().ok()?)))
@@ -68,7 +68,11 @@ impl<'a> Response<'a> {
         let cold_keys = catch_up.follow(behind.iter().map(|(_, source)| (source.key(), source.from)));
         let (mut cold, local): (Vec<_>, Vec<_>) =
             behind.into_iter().partition(|(_, source)| cold_keys.contains(&source.key()));
-        let whole = self.max_bytes.min(MAX_RESPONSE_BYTES);
+        if is_patient && catch_up.is_loading() {
+            catch_up.read_ahead();
+            return Fetched { is_cold: true, ..self.fetched };
+        }
+        let whole = self.max_bytes.min(quota_bytes).min(MAX_RESPONSE_BYTES);
         let is_shared = !local.is_empty() && !cold.is_empty() && catch_up.ready_bytes() > 0;
         let is_archive_first = is_shared && {
             let mut turns = turns.lock();
@@ -102,11 +106,11 @@ impl<'a> Response<'a> {
         let passed_over = self.state.turns.lock().passed_over.take();
         let first = local.iter().position(|(_, source)| Some(source.key()) == passed_over);
         local.rotate_left(first.unwrap_or_default());
-        // The client's limits don't bound the first batch, so the reservation can't depend on them.
-        let reservation =
-            Arc::clone(&self.fetching.budget).acquire_many_owned(MAX_RESPONSE_BYTES as u32).await;
+        let reservation = self.fetching.budget.reserve_local().await;
+        let (share, bulk_reservation) = self.fetching.budget.local_share(self.room(limit).bytes);
         let deadline = Instant::now() + READ_TIMEOUT;
         let before = self.fetched.bytes;
+        let limit = limit.min(before + share);
         let mut cold = Vec::new();
         let mut prefetched = self.fetching.prefetches.take(self.state.prefetch, deadline).await;
         // The partitions that still have local records, each with its next offset.
@@ -130,7 +134,8 @@ impl<'a> Response<'a> {
         self.state.turns.lock().passed_over =
             unread.first().map(|(_, source)| source.key()).filter(|_| takes_turns);
         let bytes = self.fetched.bytes - before;
-        self.fetched.reservation = reservation.ok().map(|permit| shrunk(permit, bytes));
+        self.fetched.reservation = reservation.map(|permit| shrunk(permit, bytes));
+        self.fetched.bulk_reservation = bulk_reservation.map(|permit| shrunk(permit, bytes));
         if bytes >= MIN_PREFETCH_BYTES {
             let next = unread.iter().map(|(_, source)| (*source, source.from)).chain(unfinished);
             let chunks = chunks_within(next, limit, deadline);
@@ -172,11 +177,10 @@ impl<'a> Response<'a> {
         }
         let catch_up = &self.state.catch_up;
         let room = self.room(limit);
-        let reservation = reserved.or_else(|| {
-            let bytes = catch_up.ready_bytes().min(MAX_RESPONSE_BYTES);
-            Arc::clone(&self.fetching.cold_budget).try_acquire_many_owned(bytes as u32).ok()
-        });
-        let bytes = reservation.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
+        let budget = &self.fetching.budget;
+        let reservation = reserved.or_else(|| budget.try_reserve_cold(catch_up.ready_bytes()));
+        let bytes =
+            reservation.as_ref().map_or(0, OwnedSemaphorePermit::num_permits).min(budget.cold_share());
         let room = Room { bytes: room.bytes.min(bytes), at_least_one: room.at_least_one && bytes > 0 };
         let request = |(_, source): &Behind<'_>| ColdRequest {
             key: source.key(),
@@ -197,7 +201,8 @@ impl<'a> Response<'a> {
                 Err(error) => self.fetched.partitions[position] = Err(error.into()),
             }
         }
-        self.fetched.cold_reservation = reservation.map(|permit| shrunk(permit, self.fetched.bytes - before));
+        self.fetched.cold_bytes = self.fetched.bytes - before;
+        self.fetched.cold_reservation = reservation.map(|permit| shrunk(permit, self.fetched.cold_bytes));
     }
 
     fn add(&mut self, position: usize, records: Records<'_>) {

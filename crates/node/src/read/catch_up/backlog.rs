@@ -152,6 +152,11 @@ impl Backlog {
         self.held.front().filter(|(_, block)| block.download.is_done()).map(|(slice, _)| slice.order())
     }
 
+    /// When the next slice's block was added to the window, if its download has ended.
+    pub(super) fn ready_block_since(&self) -> Option<Instant> {
+        self.held.front().filter(|(_, block)| block.download.is_done()).map(|(_, block)| block.since)
+    }
+
     /// An upper bound for the bytes that can be served now.
     pub(super) fn ready_bytes(&self) -> usize {
         let blocks = self.held.iter().map(|(_, block)| block);

@@ -12,6 +12,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::backlog::{Backlog, Served};
+use super::budget::MIN_SHARE_BYTES;
 use super::pending::Pending;
 use super::window::{Part, Window};
 use super::{CatchUps, ColdRequest, IDLE_TIMEOUT, Room, StreamKey, scans};
@@ -21,6 +22,8 @@ use crate::read::{RawBatch, Reads};
 const STARVATION_TIME: Duration = Duration::from_secs(1);
 /// How long a partition keeps its blocks while requests omit it. Clients omit those whose records they are still processing.
 const OMISSION_TIME: Duration = Duration::from_secs(2);
+/// How long a connection may keep a downloaded block while others wait for memory.
+const MAX_TURN_TIME: Duration = Duration::from_secs(5);
 /// How many segments the scans of one connection open at once, if its partitions share them.
 const MAX_SCANNED_SEGMENTS: usize = 64;
 /// For each of these in the window's limit, one slice is located ahead. That keeps the slices small beside the blocks.
@@ -63,6 +66,32 @@ impl Plan {
         }
     }
 
+    /// Frees the memory of a client that keeps asking, but reads slowly. Call it while other connections queue.
+    pub(super) fn end_long_turn(&mut self) {
+        let oldest = self.backlogs.values().filter_map(Backlog::ready_block_since).min();
+        if oldest.is_some_and(|since| since.elapsed() > MAX_TURN_TIME) {
+            self.release();
+            self.window.slow_down();
+            self.window.account.notify();
+        }
+    }
+
+    fn requested(&self) -> impl Iterator<Item = &Backlog> {
+        self.backlogs.values().filter(|backlog| backlog.omitted_since.is_none())
+    }
+
+    pub(super) fn ready_bytes(&self) -> usize {
+        self.requested().map(Backlog::ready_bytes).sum()
+    }
+
+    /// Whether little is ready, and a requested partition still waits for its next block.
+    pub(super) fn is_loading(&self) -> bool {
+        self.ready_bytes() < self.window.limit().min(MIN_SHARE_BYTES) / 2
+            && self
+                .requested()
+                .any(|backlog| backlog.next_to_serve().is_none() && backlog.outcome().is_none())
+    }
+
     /// Fills the window, and starts the downloads and scans that this needs.
     pub(super) fn advance(&mut self, shared: &CatchUps, changed: &Arc<Notify>) {
         let now = Instant::now();
@@ -73,7 +102,7 @@ impl Plan {
         self.hold_starving(now, STARVATION_TIME);
         self.hold_in_order(now);
         // Omitted partitions may have filled the window.
-        if !self.backlogs.values().any(|backlog| backlog.omitted_since.is_none() && backlog.holds_blocks()) {
+        if !self.requested().any(Backlog::holds_blocks) {
             self.clear_urgent_part();
             self.hold_starving(now, Duration::ZERO);
         }
@@ -83,11 +112,7 @@ impl Plan {
 
     /// Call it if only omitted partitions hold blocks.
     fn clear_urgent_part(&mut self) {
-        if self
-            .backlogs
-            .values()
-            .any(|backlog| backlog.omitted_since.is_none() && backlog.next_to_hold().is_some())
-        {
+        if self.requested().any(|backlog| backlog.next_to_hold().is_some()) {
             for backlog in self.backlogs.values_mut().filter(|backlog| backlog.holds_urgent_block()) {
                 while backlog.release_last(&mut self.window) {}
             }

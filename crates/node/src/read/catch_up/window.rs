@@ -6,12 +6,15 @@ use std::sync::{Arc, Weak};
 use duramen_api::Result;
 use duramen_archive::{Block, BlockKey, BlockSlice};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
 
 use super::budget::{Account, MIN_SHARE_BYTES};
 use super::pending::Pending;
 use crate::archiving::ColdShard;
 
 const MAX_WINDOW_BYTES: usize = 32 << 20;
+/// The window of a client that was too slow to use its blocks.
+const SLOW_WINDOW_BYTES: usize = 128 << 10;
 const MAX_REQUESTS: usize = 64;
 /// The size up to which adjacent blocks are downloaded in one request.
 const MAX_REQUEST_BYTES: usize = 4 << 20;
@@ -33,6 +36,7 @@ pub(super) struct HeldBlock {
     pub(super) download: Pending<Result<Arc<Block>>>,
     pub(super) bytes: usize,
     pub(super) part: Part,
+    pub(super) since: Instant,
     _memory: OwnedSemaphorePermit,
 }
 
@@ -77,6 +81,11 @@ impl Window {
 
     pub(super) const fn limit(&self) -> usize {
         self.limit
+    }
+
+    pub(super) const fn slow_down(&mut self) {
+        self.size = SLOW_WINDOW_BYTES;
+        self.served = 0;
     }
 
     /// Returns the bytes that this has freed.
@@ -130,7 +139,8 @@ impl Window {
         }
         let bytes = slice.block_weight() + BLOCK_OVERHEAD_BYTES;
         let _memory = self.account.take(bytes)?;
-        let block = Arc::new(HeldBlock { download: Pending::new(), bytes, part, _memory });
+        let block =
+            Arc::new(HeldBlock { download: Pending::new(), bytes, part, since: Instant::now(), _memory });
         self.held[part as usize] += bytes;
         self.blocks.insert(slice.block(), Arc::downgrade(&block));
         self.missing.push(Missing {

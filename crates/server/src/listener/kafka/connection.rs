@@ -199,7 +199,7 @@ async fn send_responses(
                     request.call.record_progress();
                 }
                 Err(_) if delays_others() || progress.elapsed() > MAX_WRITE_STALL => {
-                    return Err(ProtocolError::TooSlow);
+                    return Err(ProtocolError::UnreadResponse);
                 }
                 Err(_) => {}
             }
