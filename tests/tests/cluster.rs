@@ -321,6 +321,9 @@ fn run_guide_section(setup: &[Block], section: &str, block_count: usize) -> Resu
 /// The two examples share a test, because they would pick the same ports if they ran in parallel.
 #[test]
 fn commands_in_cluster_guide_work() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     if !duramen_tests::has_tools(&["openssl"]) {
         return Ok(());
     }

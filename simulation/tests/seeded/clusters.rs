@@ -49,7 +49,7 @@ pub fn run() -> Result<()> {
         return Ok(());
     }
     if support::setting::<u64>("DURAMEN_SIM_FIRST").is_none() {
-        let step = duramen_testing::sample(8, 1);
+        let step = duramen_testing::sample(24, 1);
         runner::for_each(0..(cases.len() as u64).div_ceil(step), |number| {
             println!("{}", runner::run_child("DURAMEN_SIM_CLUSTER_CASE", number * step)?);
             Ok(())

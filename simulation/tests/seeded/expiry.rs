@@ -22,7 +22,7 @@ pub fn run() -> Result<()> {
         let first: u64 = support::setting("DURAMEN_SIM_FIRST").unwrap_or(0);
         // Regression seed: segments that a branch kept from expiring become eligible a second time.
         runner::run_child(SEED_VARIABLE, 632)?;
-        let count: u64 = support::sample("DURAMEN_EXPIRY_SEEDS", 2, 16);
+        let count: u64 = support::sample("DURAMEN_EXPIRY_SEEDS", 1, 16);
         return runner::for_each(first..first + count, |seed| {
             runner::run_child(SEED_VARIABLE, seed).map(|output| println!("{output}"))
         });

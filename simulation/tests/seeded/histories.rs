@@ -27,5 +27,5 @@ fn one(seed: u64) -> Result<()> {
 }
 
 fn many() -> Result<()> {
-    seeds::play("DURAMEN_SIM_SEED", support::sample("DURAMEN_SIM_COUNT", 2, 12))
+    seeds::play("DURAMEN_SIM_SEED", support::sample("DURAMEN_SIM_COUNT", 1, 12))
 }

@@ -108,6 +108,9 @@ fn runs_without_panic(target: Target, input: &[u8]) -> bool {
 
 #[test]
 fn targets_survive_seed_corpus_and_mutations() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     if !duramen_tests::has_tools(&["perl"]) {
         return Ok(());
     }

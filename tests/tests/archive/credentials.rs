@@ -318,6 +318,9 @@ async fn valid_credentials_are_kept_when_a_refresh_fails() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_starts_without_credentials_and_archives_later() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let bucket = Bucket::create()?;
     let directory = tempfile::tempdir()?;
     let answer = json(&bucket.session()?, HOUR)?;

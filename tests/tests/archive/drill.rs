@@ -173,6 +173,9 @@ fn full_disk_fails_the_drill() -> Result<()> {
 
 #[test]
 fn node_that_differs_from_the_archive_fails_the_drill() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let archive = Fixture::after(&["stream create orders"])?;
     for (name, change, difference) in [
         ("cursor", "cursor commit orders billing 0", "cursors of default/orders"),
@@ -207,6 +210,9 @@ fn clean_drill_keeps_the_findings_of_a_full_verification() -> Result<()> {
 /// `DURAMEN_TEST_DRILLS=52` runs a year's drills.
 #[test]
 fn drills_alternate_and_do_not_hold_up_expiry() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let archive = Fixture::after(&TRIMMED)?;
     let undrilled = Fixture::new()?;
     duramen_tests::run(Command::new("cp").arg("-r").arg(archive.path("archive")).arg(undrilled.path("")))?;
@@ -410,6 +416,9 @@ fn later_drill_names_the_failed_time_that_it_has_not_tested() -> Result<()> {
 
 #[test]
 fn drill_of_an_earlier_time_keeps_the_failure() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let archive = Fixture::after(&[
         "restore-point create empty",
         "stream create other",
@@ -432,6 +441,9 @@ fn drill_of_an_earlier_time_keeps_the_failure() -> Result<()> {
 
 #[test]
 fn failure_without_a_target_outlasts_a_drill_of_an_earlier_time() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let archive =
         Fixture::after(&["restore-point create empty", "archive flush", "append orders", "archive flush"])?;
     let segment = archive.path("archive").join(early_segment(&archive)?);
@@ -486,6 +498,9 @@ fn copy_takes_along_only_reports_of_failures() -> Result<()> {
 
 #[test]
 fn copy_takes_along_a_failure_that_precedes_the_failure_of_an_earlier_time() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let archive = Fixture::after(&[
         "restore-point create empty",
         "stream create other",

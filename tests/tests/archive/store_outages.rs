@@ -99,6 +99,9 @@ fn idle_node_reports_store_outage_and_recovery() -> Result<()> {
 /// Simulates an unmounted archive disk, which leaves either no directory or an empty mount point.
 #[test]
 fn missing_archive_stops_archived_acks_and_local_purges() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     for mount_point in [false, true] {
         let directory = tempfile::tempdir()?;
         let archive = directory.path().join("archive");

@@ -131,6 +131,9 @@ fn rescued_stream_imports_only_with_rename_rescued() -> Result<()> {
 
 #[test]
 fn ambiguous_restore_asks_for_a_branch_and_changes_nothing() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let directory = tempfile::tempdir()?;
     let archive = directory.path().join("archive");
     let url = format!("file://{}", archive.display());

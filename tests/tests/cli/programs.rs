@@ -105,6 +105,9 @@ fn first_line_only(command: &mut Command) -> Result<(Option<i32>, String)> {
 
 #[test]
 fn closed_output_pipe_is_not_a_failure() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let directory = tempfile::tempdir()?;
     let archive = directory.path().join("archive");
     let node =

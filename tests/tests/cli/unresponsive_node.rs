@@ -71,6 +71,9 @@ fn json_mode_and_short_waits_print_no_waiting_notice() -> Result<()> {
 
 #[test]
 fn following_an_idle_stream_does_not_time_out() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let directory = tempfile::tempdir()?;
     let node = NodeSettings::in_directory(&directory.path().join("data")).start()?;
     Tool::ctl(&node)?.line("append orders").input("earlier\n").succeed()?;

@@ -95,6 +95,9 @@ fn shards_led(node: &NodeProcess) -> usize {
 /// `DURAMEN_TEST_KILLS=60 DURAMEN_TEST_LEASE=250ms` runs this for two minutes, and needs an otherwise idle machine.
 #[test]
 fn repeated_leader_kills_keep_each_record_exactly_once() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let bucket = Bucket::create()?;
     let lease: String =
         setting("DURAMEN_TEST_LEASE")?.unwrap_or_else(|| duramen_tests::FAILOVER_LEASE.to_owned());

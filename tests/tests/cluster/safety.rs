@@ -182,6 +182,9 @@ fn accept_tail_loss_resumes_and_is_audited() -> Result<()> {
 
 #[test]
 fn accepted_tail_loss_invalidates_only_the_lost_positions() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let mut cluster = running_on_two(FeatureLevel::NEWEST)?;
     let urls = [0, 2]
         .map(|at| format!("{}/v1/tenants/default/streams/orders/records", cluster.nodes[at].client_url()));

@@ -7,6 +7,9 @@ use super::*;
 
 #[test]
 fn wrong_or_missing_key_stops_archiving_but_not_appends() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let site = Site::new()?;
     archive_one(site.node("data", &site.url("archive", &site.generate("right")?)), "first")?;
     for (key, reason) in [
@@ -128,6 +131,9 @@ fn request_for_encryption_never_leaves_a_plain_archive() -> Result<()> {
 
 #[test]
 fn node_rejects_another_archive_key_unless_it_is_named() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let site = Site::new()?;
     let key = site.generate("key")?;
     let [first, second, plain] = [site.url("first", &key), site.url("second", &key), site.url("plain", "")];

@@ -215,6 +215,9 @@ fn deleted_streams_are_recovered_by_an_export() -> Result<()> {
 
 #[test]
 fn hydrate_recovers_from_repeated_disk_loss() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let hydrate =
         find_command(DISASTER_RECOVERY, "Rebuild a node after disk loss", "duramen-restore hydrate ")?;
     let serve = find_command(DISASTER_RECOVERY, "Rebuild a node after disk loss", "duramen serve ")?;

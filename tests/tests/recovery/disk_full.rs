@@ -273,6 +273,9 @@ async fn full_disk_purges_archived_segments_despite_local_retention() -> Result<
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cursor_commits_leave_reserve_for_trims_and_deletes() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let disk = SimDisk::new(5);
     let node = start(&disk, &config()).await?;
     append(&node, 0).await?;

@@ -139,6 +139,9 @@ fn missing_newest_segment_is_reported_and_repaired() -> Result<()> {
 
 #[test]
 fn missing_wal_is_reported_and_requires_hydrate() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     for (archived, killed) in [(false, false), (true, false), (false, true)] {
         let (directory, settings, _) = stopped_node(Setup { archived, killed })?;
         std::fs::remove_dir_all(directory.path().join("data/wal"))?;

@@ -235,6 +235,9 @@ fn tokens_survive(has_archive: bool) -> Result<()> {
 
 #[test]
 fn accept_restored_keeps_unarchived_tokens_and_revocations() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     tokens_survive(true)
 }
 

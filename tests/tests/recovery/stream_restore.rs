@@ -243,6 +243,9 @@ fn tenant_restore_undeletes_only_missing_streams() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_continue_through_an_untrim_whose_leader_is_killed() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let mut cluster = Cluster::of_three()?;
     let leader = cluster.leader()?;
     cluster.nodes.swap(0, leader);

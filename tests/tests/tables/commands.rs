@@ -53,6 +53,9 @@ fn as_of_builds_the_past_of_a_deleted_topic_once() -> Result<()> {
 
 #[test]
 fn follower_picks_up_new_partitions_and_idle_trims() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let table = Fixture::new()?;
     table.append("users", "a=1 b=2")?;
     let _follower = table.follow()?;

@@ -105,6 +105,9 @@ fn reports_missing_index(result: &Result<u64, Error>) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unindexed_unarchived_records_are_not_trimmed_or_skipped() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let (node, _) = node_with_missing_index().await?;
     let result = count_by_time(&node).await;
     ensure!(reports_missing_index(&result), "{result:?}");

@@ -18,6 +18,9 @@ fn cluster_of_0_2_0_opens_intact_at_new_addresses() -> Result<()> {
 
 #[test]
 fn cluster_of_0_3_0_opens_intact_at_new_addresses() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     check_opens_intact("1bfa5b5", 2)
 }
 

@@ -57,6 +57,9 @@ impl Files {
 
 #[test]
 fn usual_certificate_and_key_files_work() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     if !duramen_tests::has_tools(&["openssl"]) {
         return Ok(());
     }

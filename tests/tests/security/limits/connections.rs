@@ -200,6 +200,9 @@ fn stalled_readers_do_not_block_active_readers() -> Result<()> {
 /// The client's flow-control window admits the start of a read, and almost nothing after that.
 #[test]
 fn reader_permits_bound_the_memory_of_flow_blocked_reads() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     let mut target = Target::start(|settings| settings.set("listen.readers", "3"))?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let mut batch = BatchBuilder::new(Limits::default());
