@@ -325,7 +325,6 @@ fn start(loaded: Loaded, reread: &dyn Fn() -> Result<Loaded, Problems>) -> anyho
         telemetry::start(&loaded.config).context("telemetry")?
     };
     server::raise_limit();
-    crate::allocator::keep_large_buffers();
     let ended = runtime.block_on(run_node(loaded, started.level, reread));
     if let Some(traces) = started.traces {
         traces.finish();

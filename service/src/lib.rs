@@ -1,6 +1,5 @@
 //! The `duramen` binary as a library: its command line and demo, and what a program needs to embed a node.
 
-mod allocator;
 pub mod cli;
 mod cloudwatch;
 mod demo;
