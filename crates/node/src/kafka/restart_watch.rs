@@ -89,7 +89,7 @@ impl RestartWatch {
     pub(crate) async fn begin(&self, directory: &Directory) {
         let mut earlier = self.file.load();
         let had_content = !earlier.is_empty();
-        // Release 0.3.0 has run since, and may have served the members.
+        // A start in between has not updated the file. If that was release 0.3.0, it may have served the members.
         if earlier.term.saturating_add(1) < self.local.shards.meta().term() {
             earlier.tails.clear();
         }
