@@ -13,7 +13,7 @@ from java_clients import JavaConsumer
 from librdkafka import GroupConsumer
 from member import StaticMember
 from node import BINARIES, Node
-from processes import run, wait_for, wait_until_equal
+from processes import DEADLINE_SECONDS, run, wait_for, wait_until_equal
 from python_client import PythonConsumer
 from raw import EARLIEST, LATEST, RawClient, produce_request
 
@@ -216,7 +216,18 @@ def test_ordinary_restart_drops_no_member(restarted, topic, neighbour_is):
     member.heartbeat()
 
 
-@pytest.mark.parametrize("hidden_by", ["a new consumer", "a second restart"])
+def fail_to_start(node):
+    """The node finds that an archive is ahead of it only after its shards have begun a new term."""
+    ahead = {"archive.url": shutil.copytree(node.archive, node.directory / "ahead")}
+    node.start(ahead | {"node.data": shutil.copytree(node.data, node.directory / "copy")})
+    node.append("other", ["ahead"])
+    node.ctl("archive", "flush")
+    node.kill()
+    node.spawn(ahead)
+    assert node.process.wait(DEADLINE_SECONDS) != 0
+
+
+@pytest.mark.parametrize("hidden_by", ["a new consumer", "a second restart", "a failed start"])
 def test_late_member_is_dropped_and_resets_to_its_former_latest(node, client, topic, group, hidden_by):
     client.create(topic)
     client.produce(topic, batch(["before the member"]))
@@ -230,6 +241,8 @@ def test_late_member_is_dropped_and_resets_to_its_former_latest(node, client, to
             other.fetch(topic, other.offset(topic, EARLIEST))
     else:
         node.kill()
+        if hidden_by == "a failed start":
+            fail_to_start(node)
         node.start()
     client.fetch(topic, 3)
     with rejected(codes.UNKNOWN_MEMBER_ID):

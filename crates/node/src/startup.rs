@@ -40,6 +40,7 @@ use crate::archiving::{self, ArchiveTask};
 use crate::environment::Environment;
 use crate::errors::is_full;
 use crate::history::CurrentHistory;
+use crate::kafka::restart_watch;
 use crate::local::{LocalNode, Settings};
 use crate::node::Node;
 use crate::pin::LevelPin;
@@ -209,6 +210,9 @@ fn start<'a>(
             }
             _ => None,
         };
+        if !is_member {
+            restart_watch::count_start(&*disk, directory.root());
+        }
         let shards =
             unless_full(&wal, start_shards(&context, description.shards, is_member, archived_entries))
                 .await

@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use self::resume_points::{ResumePoints, resume_time};
+pub(crate) use self::tails_file::count_start;
 use self::tails_file::{Content, Tails, TailsFile};
 use super::KafkaResult;
 use super::coordinator::{Coordinator, GroupKey, OpenGroup};
@@ -87,10 +88,10 @@ impl RestartWatch {
 
     /// Notes the stored members and the tails of their partitions. Call it before a single node serves clients.
     pub(crate) async fn begin(&self, directory: &Directory) {
-        let mut earlier = self.file.load();
+        let mut earlier = Content::load(&*self.local.disk, &self.local.root);
         let had_content = !earlier.is_empty();
-        // A start in between has not updated the file. If that was release 0.3.0, it may have served the members.
-        if earlier.term.saturating_add(1) < self.local.shards.meta().term() {
+        // Release 0.3.0 has run in between, and may have served the members.
+        if earlier.term.saturating_add(earlier.starts.max(1)) < self.local.shards.meta().term() {
             earlier.tails.clear();
         }
         self.resume_points.load(earlier.dropped);
@@ -111,6 +112,7 @@ impl RestartWatch {
     fn content(&self) -> Content {
         Content {
             term: self.local.shards.meta().term(),
+            starts: 0,
             tails: self.tails_of_absent(),
             dropped: self.resume_points.stored(),
         }
