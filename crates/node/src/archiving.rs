@@ -16,6 +16,7 @@ mod log_throttle;
 mod moved;
 mod open;
 mod probe;
+mod read_damage;
 mod recovery_file;
 mod reports;
 mod restored;
@@ -215,6 +216,7 @@ impl ArchiveTask {
             metrics,
             stopping: CancellationToken::new(),
             opening: open::Opening::new(),
+            read_damage: read_damage::ReadDamage::default(),
         });
         if let Some(why) = &context.settings.away {
             context.errors.set(errors::Activity::Opening, why.clone());
@@ -279,6 +281,7 @@ impl ArchiveTask {
             tasks.spawn(watermarks.run(context.clone()));
             tasks.spawn(purging.clone().free_space_on_demand(opened.clone()));
             tasks.spawn(closing.run(purging, opened.clone()));
+            tasks.spawn(read_damage::clear_resolved(context.clone(), opened.clone()));
             tasks.spawn(schedule.run(opened));
             context.stopping.run_until_cancelled(propagate_panic(&mut tasks)).await;
             tasks.shutdown().await;

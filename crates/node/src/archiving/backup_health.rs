@@ -74,10 +74,14 @@ impl ArchiveTask {
     /// The names and results of the checks on reports. This sends no request.
     pub(crate) fn report_conditions(&self) -> [(&'static str, (Condition, String)); 2] {
         let reports = self.reports.outcome();
-        [
-            ("verification", verification(reports.findings, reports.verified)),
-            ("drill", drill(reports.drills.last.as_ref())),
-        ]
+        let verification = match self.context.read_damage.first() {
+            Some(error) => (
+                Condition::Degraded,
+                format!("a read has found damage (see \"Verification failed\" in the runbook): {error}"),
+            ),
+            None => verification(reports.findings, reports.verified),
+        };
+        [("verification", verification), ("drill", drill(reports.drills.last.as_ref()))]
     }
 }
 

@@ -15,7 +15,7 @@ use futures::future::BoxFuture;
 use tokio::sync::OnceCell;
 
 use super::ColdShard;
-use super::context::{Context, STORE_TIMEOUT, archive_error, store_timeout};
+use super::context::{Context, STORE_TIMEOUT};
 use super::restored::{Readable, open_restored};
 use super::retention_horizon::Horizon;
 
@@ -85,7 +85,7 @@ impl ColdReads {
     /// The shard's state before the entry at `end`, which is archived.
     pub(crate) async fn state_before(&self, shard: ShardId, end: Index) -> Result<ShardState> {
         let opened = self.context.opened().await?;
-        let view = opened.view.log(shard).await.map_err(|error| archive_error(&error.into()))?;
+        let view = opened.view.log(shard).await.map_err(|error| self.context.read_error(&error.into()))?;
         if view.tip().end < end {
             self.context.bounded(async { Ok(view.refresh().await?) }).await?;
         }
@@ -96,7 +96,7 @@ impl ColdReads {
                 Code::NotCovered,
                 format!("the node was down for longer than the archive's retention window. {REPLACE_ADVICE}"),
             )),
-            state => state.map_err(|error| archive_error(&error)),
+            state => state.map_err(|error| self.context.read_error(&error)),
         }
     }
 
@@ -167,7 +167,7 @@ impl ColdReads {
             reader,
             name: name.clone(),
             position,
-            url: self.context.store.url().to_string(),
+            context: Arc::clone(&self.context),
             rest: readable.rest,
         })
     }
@@ -226,7 +226,7 @@ impl ColdReads {
         };
         // The first search can be long and runs in the background, so only its individual requests have timeouts.
         tokio::select! {
-            found = find => found.map_err(|error| archive_error(&error)),
+            found = find => found.map_err(|error| self.context.read_error(&error)),
             () = self.context.stopping.cancelled() => Err(self.context.store_timeout()),
         }
     }
@@ -306,7 +306,7 @@ impl ColdReads {
     ) -> Result<T> {
         let done =
             tokio::time::timeout(STORE_TIMEOUT, work).await.map_err(|_| self.context.store_timeout())?;
-        done.map_err(|error| readable.error(&error))
+        done.map_err(|error| self.context.partial_read_error(&error, readable.rest.as_ref()))
     }
 }
 
@@ -316,7 +316,7 @@ pub struct ColdReader {
     reader: StreamReader,
     name: StreamRef,
     position: Offset,
-    url: String,
+    context: Arc<Context>,
     rest: Option<Error>,
 }
 
@@ -334,11 +334,11 @@ impl ColdReader {
     /// The next batch with its base offset and the hybrid time of its append; `None` at the end.
     pub async fn next(&mut self) -> Result<Option<(Offset, Batch, HybridTime)>> {
         let next = tokio::time::timeout(STORE_TIMEOUT, self.reader.next()).await;
-        let found = next.map_err(|_| store_timeout(&self.url))?.map_err(|error| {
+        let found = next.map_err(|_| self.context.store_timeout())?.map_err(|error| {
             if let Some(rest) = self.rest.as_ref().filter(|_| error.missing().is_some()) {
                 return rest.clone();
             }
-            let mut error = archive_error(&error);
+            let mut error = self.context.read_error(&error);
             error.message = format!("stream {}, offset {}: {}", self.name, self.position, error.message);
             error
         })?;

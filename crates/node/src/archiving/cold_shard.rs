@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use duramen_api::{Error, Result};
-use duramen_archive::{Block, BlockSlice, Scan, ShardView};
+use duramen_archive::{Block, BlockSlice, HistoryError, Scan, ShardView};
 use duramen_types::{Index, Offset, StreamId};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -25,6 +25,11 @@ impl ColdShard {
         self.readable.rest.as_ref()
     }
 
+    /// Converts the error of a read, and records any damage that it shows.
+    pub(crate) fn error(&self, error: &HistoryError) -> Error {
+        self.context.partial_read_error(error, self.rest())
+    }
+
     /// Whether the WAL has all entries from `index` on.
     pub(crate) fn is_local_from(&self, index: Index) -> bool {
         self.context.continues(self.view.shard(), index)
@@ -42,7 +47,7 @@ impl ColdShard {
         let Ok(Scan { slices, next }) = timeout(STORE_TIMEOUT, scan).await else {
             return (Vec::new(), Err(self.context.store_timeout()));
         };
-        (slices, next.map_err(|error| self.readable.error(&error)))
+        (slices, next.map_err(|error| self.error(&error)))
     }
 
     /// Returns a result for each of `count` adjacent blocks, starting with that of `first`.
@@ -54,9 +59,9 @@ impl ColdShard {
     ) -> Vec<Result<Arc<Block>>> {
         match timeout(STORE_TIMEOUT, self.readable.history.download(first, count, decoders)).await {
             Ok(Ok(blocks)) => {
-                blocks.into_iter().map(|block| block.map_err(|error| self.readable.error(&error))).collect()
+                blocks.into_iter().map(|block| block.map_err(|error| self.error(&error))).collect()
             }
-            Ok(Err(error)) => vec![Err(self.readable.error(&error)); count],
+            Ok(Err(error)) => vec![Err(self.error(&error)); count],
             Err(_) => vec![Err(self.context.store_timeout()); count],
         }
     }

@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::errors::{Activity, Errors};
 use super::open::Opening;
+use super::read_damage::ReadDamage;
 use super::{OpenArchive, Settings};
 use crate::shard_map::ShardMap;
 
@@ -34,6 +35,7 @@ pub(super) struct Context {
     pub(super) stopping: CancellationToken,
     pub(super) opening: Opening,
     pub(super) errors: Errors,
+    pub(super) read_damage: ReadDamage,
 }
 
 impl Context {
@@ -70,19 +72,30 @@ impl Context {
         work: impl Future<Output = std::result::Result<T, HistoryError>>,
     ) -> Result<T> {
         match tokio::time::timeout(STORE_TIMEOUT, work).await {
-            Ok(done) => done.map_err(|error| archive_error(&error)),
+            Ok(done) => done.map_err(|error| self.read_error(&error)),
             Err(_) => Err(self.store_timeout()),
         }
     }
 
-    pub(super) fn store_timeout(&self) -> Error {
-        store_timeout(self.store.url())
+    /// Converts the error of a read, and records any damage that it shows.
+    pub(super) fn read_error(&self, error: &HistoryError) -> Error {
+        // Until the archive is open, reads see only what a restore has downloaded.
+        if self.opening.opened().is_some() || error.missing().is_none() {
+            self.read_damage.record(error);
+        }
+        archive_error(error)
     }
-}
 
-pub(super) fn store_timeout(url: &str) -> Error {
-    let message = format!("no response from the archive at {url} within {STORE_TIMEOUT:?}; try again");
-    Error::new(Code::Unavailable, message)
+    /// The same for a history that may be partial. An object that a restore didn't download gives the error `rest`.
+    pub(super) fn partial_read_error(&self, error: &HistoryError, rest: Option<&Error>) -> Error {
+        rest.filter(|_| error.missing().is_some()).cloned().unwrap_or_else(|| self.read_error(error))
+    }
+
+    pub(super) fn store_timeout(&self) -> Error {
+        let url = self.store.url();
+        let message = format!("no response from the archive at {url} within {STORE_TIMEOUT:?}; try again");
+        Error::new(Code::Unavailable, message)
+    }
 }
 
 pub(crate) fn archive_error(error: &HistoryError) -> Error {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_archive::{DrillReport, DrillStatus, Verdict};
+use duramen_archive::{DrillReport, DrillStatus, Standing, Verdict};
 use duramen_types::HybridTime;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -18,7 +18,8 @@ use super::retention_horizon::Horizon;
 pub(super) struct Reports {
     context: Arc<Context>,
     horizon: Arc<Horizon>,
-    outcome: Mutex<Outcome>,
+    standing: Mutex<Standing>,
+    drills: Mutex<DrillStatus>,
     /// The verification reports that were read, by id.
     verdicts: tokio::sync::Mutex<BTreeMap<uuid::Uuid, Verdict>>,
     /// See [`DrillStatus::read_cached`].
@@ -26,11 +27,11 @@ pub(super) struct Reports {
 }
 
 /// The results of the verifications and drills, as they were last read.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug)]
 pub(super) struct Outcome {
     /// When the branch was last verified in full, by any process.
     pub(super) verified: Option<HybridTime>,
-    /// The number of objects that were found altered or missing, and that no equally deep verification has cleared since.
+    /// The number of objects that verifications or this node's reads have found altered or missing, and that are not cleared yet.
     pub(super) findings: u64,
     pub(super) drills: DrillStatus,
 }
@@ -40,14 +41,21 @@ impl Reports {
         Self {
             context,
             horizon,
-            outcome: Mutex::default(),
+            standing: Mutex::default(),
+            drills: Mutex::default(),
             verdicts: tokio::sync::Mutex::default(),
             passed_drills: tokio::sync::Mutex::default(),
         }
     }
 
     pub(super) fn outcome(&self) -> Outcome {
-        self.outcome.lock().clone()
+        let standing = self.standing.lock();
+        let unreported = self.context.read_damage.count(|key| standing.findings.contains(key));
+        Outcome {
+            verified: standing.full,
+            findings: (standing.findings.len() + unreported) as u64,
+            drills: self.drills.lock().clone(),
+        }
     }
 
     /// Reads the retention horizon, the markers of a deletion or a move, and the reports that other binaries write.
@@ -74,7 +82,7 @@ impl Reports {
                 .await
         };
         match read.await {
-            Ok(drills) => self.outcome.lock().drills = drills,
+            Ok(drills) => *self.drills.lock() = drills,
             Err(error) => tracing::warn!(%error, "failed to read the last drill report"),
         }
     }
@@ -86,9 +94,11 @@ impl Reports {
             .await
         {
             Ok(standing) => {
-                let mut outcome = self.outcome.lock();
-                outcome.verified = standing.full;
-                outcome.findings = u64::try_from(standing.findings.len()).unwrap_or(u64::MAX);
+                let mut last = self.standing.lock();
+                if last.full != standing.full {
+                    self.context.read_damage.note_verification();
+                }
+                *last = standing;
             }
             Err(error) => tracing::warn!(%error, "failed to read the last verification report"),
         }

@@ -4,12 +4,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use duramen_api::Error;
-use duramen_archive::{Blocking, BranchView, History, HistoryError, Store};
+use duramen_archive::{Blocking, BranchView, History, Store};
 use duramen_config as config;
 use duramen_types::{ArchiveId, BranchName, Clock};
 use duramen_wal::datadir::DataDir;
 
-use super::{OpenArchive, archive_error, open_history};
+use super::{OpenArchive, open_history};
 
 /// The directories that a restore has filled.
 #[derive(Debug, Clone)]
@@ -36,11 +36,6 @@ pub struct Readable {
 }
 
 impl Readable {
-    /// Converts the error of a read. An object that a restore didn't download is not reported as corruption.
-    pub(super) fn error(&self, error: &HistoryError) -> Error {
-        self.rest.clone().filter(|_| error.missing().is_some()).unwrap_or_else(|| archive_error(error))
-    }
-
     /// The whole archived history.
     pub(super) fn of(opened: &OpenArchive) -> Self {
         Self { view: opened.view.clone(), history: opened.history.clone(), rest: None }

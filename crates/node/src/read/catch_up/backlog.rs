@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::pending::Pending;
 use super::scans::{ScanRequest, Scanned};
 use super::window::{HeldBlock, Part, Window};
-use crate::archiving::{ColdShard, archive_error};
+use crate::archiving::ColdShard;
 use crate::read::RawBatch;
 use crate::read::miss::{Miss, missing_offset};
 
@@ -188,14 +188,15 @@ impl Backlog {
     fn offer_batches(&mut self, mut accept: impl FnMut(RawBatch) -> bool) -> Result<Served> {
         let (slice, held) = self.held.front().expect("the caller has checked the next slice");
         let block = held.download.get().expect("the caller has checked the next slice")?;
-        let batches = slice.batches(&block).map_err(|error| archive_error(&error))?;
+        let shard = self.shard.as_ref().expect("a held block is from an opened shard");
+        let batches = slice.batches(&block).map_err(|error| shard.error(&error))?;
         for found in &batches[batches.partition_point(|found| found.end() <= self.offsets.start)..] {
             let expected = self.offsets.start;
             if self.offsets.is_empty() {
                 break;
             }
             if found.base > expected {
-                return Err(archive_error(&HistoryError::Gap {
+                return Err(shard.error(&HistoryError::Gap {
                     stream: found.stream,
                     expected,
                     found: found.base,
