@@ -1,6 +1,7 @@
 """Fetches of records that are only in the archive, as after a restore. The store has 25 ms of latency."""
 
 import base64
+import json
 import random
 import struct
 import time
@@ -13,8 +14,8 @@ from batches import batch, parse
 from cluster import Cluster
 from java_clients import JavaConsumer
 from librdkafka import GroupConsumer, new_producer
-from node import Node
-from processes import DEADLINE_SECONDS, wait_for, wait_until_equal
+from node import BINARIES, Node
+from processes import DEADLINE_SECONDS, CommandError, run, wait_for, wait_until_equal
 from raw import RawClient, fetch_request, produce_request
 from store import Store
 from wire import Connection
@@ -244,6 +245,67 @@ def test_corrupt_block_fails_only_its_partition_when_it_is_reached(store, tmp_pa
         wait_for("the log to name the object", lambda: key.rsplit("/", 1)[-1] in node.log.read_text())
         store.objects[key] = intact
         read_all(client, topic, offsets, 60)
+
+
+@pytest.mark.parametrize(("damage", "reader"), [("missing", "kafka"), ("corrupt", "kafka"), ("missing", "native"), ("corrupt", "native")])
+def test_damage_that_a_read_finds_shows_until_it_is_repaired(store, tmp_path, topic, damage, reader):
+    with node_on(store, tmp_path, {"cluster.shards": 1}) as node, RawClient(node.kafka) as client:
+
+        def verify(*options):
+            run(tmp_path, BINARIES / "duramen-restore", "verify", "--archive", store.url, "--branch", "from-all", "--full", *options)
+
+        def health():
+            return node.admin("/health")
+
+        write(node, node, {topic: (1, 90, 10_000)}, 2)
+        make_cold(node, store)
+        node.append("other", ["claims the branch"])
+        node.ctl("archive", "flush")
+        verify()
+        key, intact = next(item for item in store.segments().items() if len(item[1]) > 500_000)
+        if damage == "missing":
+            del store.objects[key]
+        else:
+            store.objects[key] = intact[:1000] + bytes(100) + intact[1100:]
+        client.topics()
+        with pytest.raises((codes.Rejected, CommandError)):
+            client.connection.call(**fetch_request(topic, {0: 0})) if reader == "kafka" else node.ctl("read", topic)
+        name = key.rsplit("/", 1)[-1]
+        assert name in health()
+        assert json.loads(health())["condition"] == "degraded"
+        wait_until_equal(lambda: node.metric("duramen_archive_verification_findings"), [1])
+        if damage == "corrupt":
+            # An incremental verification passes, because it doesn't read the object again.
+            verify("--since")
+            wait_for("the node to check the object", lambda: health() and "still damaged" in node.log.read_text())
+            assert name in health()
+        store.objects[key] = intact
+        verify()
+        wait_until_equal(lambda: json.loads(health())["condition"], "ok")
+
+
+def test_adjacent_blocks_share_a_request_although_fetches_take_one_each(store, tmp_path, topic):
+    with node_on(store, tmp_path) as node, RawClient(node.kafka) as client:
+        write(node, node, {topic: (1, 300, 100_000)}, 4)
+        make_cold(node, store)
+        read_all(client, topic, {0: 0}, 1200)
+        assert len(store.reads) < 70, "there are about 120 blocks"
+
+
+def test_local_records_that_a_waiting_fetch_discards_keep_their_turn(store, tmp_path, topic):
+    with node_on(store, tmp_path) as node, RawClient(node.kafka) as client:
+        write(node, node, {topic: (13, 1, 1000)}, 1)
+        make_cold(node, store)
+        for index in range(1, 13):
+            client.call(**produce_request(topic, {index: batch([value(index, 1, 900_000)])}))
+        client.call(**fetch_request(topic, {1: 2}))
+        # After a pause, a fetch waits for archived records.
+        time.sleep(2)
+        [before] = node.metric("duramen_read_records_total", source="local")
+        offsets = {0: 0} | dict.fromkeys(range(1, 13), 1)
+        served = advance(offsets, client.call(**fetch_request(topic, offsets, max_bytes=50 * MIB)))
+        assert served == list(range(len(served))) and 1 < len(served) < 13
+        assert node.metric("duramen_read_records_total", source="local") == [before + len(served) - 1]
 
 
 def test_real_consumers_catch_up_on_three_nodes_during_a_failover(store, tmp_path, topic, group):

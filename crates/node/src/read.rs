@@ -256,7 +256,7 @@ impl ReadSession {
     }
 
     fn pass(&mut self, batch: &ReadBatch) {
-        self.source.advance(batch);
+        self.source.deliver(batch);
         self.throttle.iter_mut().for_each(|throttle| throttle.charge(batch.batch.len() as u64));
     }
 }

@@ -116,6 +116,11 @@ impl Session {
         self.guard.node().0.kafka.fetching.is_short_of_memory()
     }
 
+    /// Runs a write of archived records so that it doesn't delay live requests.
+    pub async fn at_low_priority<T>(&self, write: impl Future<Output = T>) -> T {
+        self.guard.node().0.kafka.fetching.catch_ups.throttle.run(write).await
+    }
+
     /// Whether the connection must be closed because the client takes this node for another broker.
     pub fn is_misdirected(&self) -> bool {
         self.misdirection.lock().is_persistent()

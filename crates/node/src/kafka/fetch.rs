@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use duramen_telemetry::ReadSource;
 use duramen_types::{Offset, TenantName};
 use futures::future::{OptionFuture, pending, select_all};
 use parking_lot::Mutex;
@@ -81,7 +82,10 @@ pub struct Fetched {
     /// The next records of a partition are only in the archive.
     is_cold: bool,
     /// The part of `bytes` that is from the archive.
-    cold_bytes: usize,
+    pub cold_bytes: usize,
+    local_records: u64,
+    /// The first local partition that got nothing, if the node's own limit was the cause.
+    passed_over: Option<StreamKey>,
 }
 
 /// A partition with a valid position.
@@ -129,7 +133,7 @@ pub(crate) struct FetchState {
 pub(crate) struct Fetching {
     directory: Arc<Directory>,
     reads: Arc<Reads>,
-    pub(super) catch_ups: Arc<CatchUps>,
+    pub(crate) catch_ups: Arc<CatchUps>,
     pub(super) prefetches: Prefetches,
     pub(crate) sessions: Sessions,
     budget: SendBudget,
@@ -209,6 +213,7 @@ impl Fetching {
                     && (is_patient || Instant::now() < cold_deadline);
                 if !awaits_archive {
                     if is_due || fetched.has_more || fetched.bytes >= limits.min_bytes {
+                        self.note_served(state, &fetched);
                         return fetched;
                     }
                     enough = appended + (limits.min_bytes - fetched.bytes) as u64;
@@ -223,6 +228,15 @@ impl Fetching {
                 () = sleep_until(patient_until), if awaits_archive && is_patient => {}
                 () = sleep_until(if awaits_archive { cold_deadline } else { deadline }) => {}
             }
+        }
+    }
+
+    /// A request may discard several attempts, which must not count.
+    fn note_served(&self, state: &FetchState, fetched: &Fetched) {
+        if fetched.local_records > 0 {
+            state.turns.lock().passed_over = fetched.passed_over;
+            let bytes = (fetched.bytes - fetched.cold_bytes) as u64;
+            self.directory.local.metrics.read_served(ReadSource::Local, fetched.local_records, bytes);
         }
     }
 

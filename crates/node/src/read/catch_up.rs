@@ -9,6 +9,7 @@
 //! | `backlog` | the position of one partition |
 //! | `scans`, `window` | locating records, and downloading their blocks |
 //! | `budget` | sharing the memory between connections |
+//! | `throttle` | letting live requests run first |
 //! | `pending` | the results of background tasks |
 
 mod backlog;
@@ -16,6 +17,7 @@ mod budget;
 mod pending;
 mod plan;
 mod scans;
+mod throttle;
 mod window;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,6 +35,7 @@ use tokio::time::{Instant, sleep};
 use self::backlog::Backlog;
 use self::budget::{Account, Budget};
 use self::plan::Plan;
+use self::throttle::PollThrottle;
 use self::window::Window;
 use super::miss::Miss;
 use super::{RawBatch, Reads};
@@ -73,6 +76,8 @@ pub(crate) struct CatchUps {
     budget: Arc<Budget>,
     /// Decoding takes at most half of the cores, so that it doesn't delay live traffic.
     decoders: Arc<Semaphore>,
+    /// The same for downloads, and for assembling and sending responses.
+    pub(crate) throttle: Arc<PollThrottle>,
     /// The connections that have, or recently had, a plan.
     swept: Mutex<Vec<Weak<Mutex<State>>>>,
     warned: Mutex<Option<Instant>>,
@@ -81,11 +86,12 @@ pub(crate) struct CatchUps {
 impl CatchUps {
     pub(crate) fn new(reads: Arc<Reads>, budget_bytes: usize) -> Arc<Self> {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let decoders = Arc::new(Semaphore::new((cores / 2).max(1)));
+        let threads = (cores / 2).max(1);
         Arc::new(Self {
             reads,
             budget: Budget::new(budget_bytes),
-            decoders,
+            decoders: Arc::new(Semaphore::new(threads)),
+            throttle: Arc::new(PollThrottle::new(threads)),
             swept: Mutex::default(),
             warned: Mutex::default(),
         })

@@ -55,6 +55,7 @@ pub(crate) enum ChunkEnd {
 
 impl Reads {
     /// Passes each batch to `sink`, and never waits for the archive. An error is returned only if it comes before the first batch.
+    /// The caller counts the records that it serves.
     pub(crate) async fn read_chunk(
         self: &Arc<Self>,
         chunk: Chunk<'_>,

@@ -126,10 +126,19 @@ impl BatchSource {
     }
 
     /// Moves the position past a fetched batch, and counts the batch as served.
+    pub(super) fn deliver(&mut self, batch: &ReadBatch) {
+        self.reads.local.metrics.read_served(
+            self.tier(),
+            batch.end.since(batch.from),
+            batch.batch.len() as u64,
+        );
+        self.advance(batch);
+    }
+
+    /// Moves the position past a fetched batch, which the caller may still discard.
     pub(super) fn advance(&mut self, batch: &ReadBatch) {
         debug_assert_eq!(batch.from, self.next, "a read of {} skips or repeats records", self.extent.name);
         let bytes = batch.batch.len() as u64;
-        self.reads.local.metrics.read_served(self.tier(), batch.end.since(batch.from), bytes);
         self.records_left = self.records_left.saturating_sub(batch.end.since(batch.from));
         self.bytes_left = self.bytes_left.saturating_sub(bytes);
         self.bytes_since_permit = self.bytes_since_permit.saturating_add(bytes);

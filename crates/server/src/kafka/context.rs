@@ -22,6 +22,8 @@ pub(crate) struct Response {
     pub(crate) parts: Vec<Bytes>,
     /// The frame's shares of the node's send budgets.
     pub(crate) reservations: Vec<OwnedSemaphorePermit>,
+    /// It has records from the archive.
+    pub(crate) is_cold: bool,
 }
 
 pub(super) struct Context {
@@ -109,7 +111,7 @@ impl Context {
             self.size,
             parts.iter().map(Bytes::len).sum(),
         );
-        Response { parts, reservations: Vec::new() }
+        Response { parts, ..Response::default() }
     }
 
     fn failed(&self, reason: &dyn ToString) -> ProtocolError {

@@ -60,7 +60,7 @@ impl<'a> Handshake<'a> {
 
     pub(crate) async fn handle(&mut self, frame: &Bytes) -> Result<Step, ProtocolError> {
         if self.expects_bare_credentials() {
-            let success = Response { parts: vec![Bytes::from_static(&[0; 4])], reservations: Vec::new() };
+            let success = Response { parts: vec![Bytes::from_static(&[0; 4])], ..Response::default() };
             return Ok((success, Some(Ok(self.authenticate(frame).await?))));
         }
         let request = Request::parse(frame)?;

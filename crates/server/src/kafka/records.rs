@@ -148,6 +148,7 @@ pub(super) async fn fetch(
         .flatten()
         .filter(|reservation| reservation.num_permits() > 0)
         .collect();
+    let is_cold = fetched.as_ref().is_ok_and(|fetched| fetched.cold_bytes > 0);
     let (session_id, changed) =
         fetched.as_mut().map_or((0, None), |fetched| (fetched.session_id, fetched.changed.take()));
     let mut results = Results::new(fetched.map(|fetched| fetched.partitions));
@@ -171,7 +172,7 @@ pub(super) async fn fetch(
         }
         encoder.end_structure();
     }
-    Ok(Response { reservations, ..cx.frame(encoder.finish())? })
+    Ok(Response { reservations, is_cold, ..cx.frame(encoder.finish())? })
 }
 
 /// The other negative timestamps are queries of later protocol versions.

@@ -18,7 +18,7 @@ const MIN_PREFETCH_BYTES: usize = 256 << 10;
 #[derive(Debug, Default)]
 pub(super) struct Turns {
     /// The first local partition that got nothing. The node sets the order, because the client doesn't know of [`MAX_RESPONSE_BYTES`].
-    passed_over: Option<StreamKey>,
+    pub(super) passed_over: Option<StreamKey>,
     /// It alternates while local and archived records compete, because only a response's first batch may be oversized.
     is_archive_first: bool,
 }
@@ -80,7 +80,7 @@ impl<'a> Response<'a> {
             turns.is_archive_first
         };
         if is_archive_first {
-            self.take_cold(&cold, whole / 2);
+            self.take_cold(&cold, whole / 2).await;
             Box::pin(self.read_local(local, whole)).await;
         } else {
             if !local.is_empty() {
@@ -88,7 +88,7 @@ impl<'a> Response<'a> {
                     Box::pin(self.read_local(local, if is_shared { whole / 2 } else { whole })).await,
                 );
             }
-            self.take_cold(&cold, whole);
+            self.take_cold(&cold, whole).await;
         }
         catch_up.read_ahead();
         self.fetched.is_cold = !cold.is_empty();
@@ -103,7 +103,7 @@ impl<'a> Response<'a> {
 
     /// Returns the partitions that have turned out to be cold.
     async fn read_local(&mut self, mut local: Vec<Behind<'a>>, limit: usize) -> Vec<Behind<'a>> {
-        let passed_over = self.state.turns.lock().passed_over.take();
+        let passed_over = self.state.turns.lock().passed_over;
         let first = local.iter().position(|(_, source)| Some(source.key()) == passed_over);
         local.rotate_left(first.unwrap_or_default());
         let reservation = self.fetching.budget.reserve_local().await;
@@ -131,8 +131,7 @@ impl<'a> Response<'a> {
             unread = rest;
         }
         self.fetched.has_more |= !(unread.is_empty() && unfinished.is_empty() && cold.is_empty());
-        self.state.turns.lock().passed_over =
-            unread.first().map(|(_, source)| source.key()).filter(|_| takes_turns);
+        self.fetched.passed_over = unread.first().map(|(_, source)| source.key()).filter(|_| takes_turns);
         let bytes = self.fetched.bytes - before;
         self.fetched.reservation = reservation.map(|permit| shrunk(permit, bytes));
         self.fetched.bulk_reservation = bulk_reservation.map(|permit| shrunk(permit, bytes));
@@ -163,14 +162,22 @@ impl<'a> Response<'a> {
         match self.fetching.reads.read_chunk(chunk, prefetched, |batch| records.push(&batch)).await? {
             ChunkEnd::At(end) => {
                 self.add(position, records);
+                self.fetched.local_records += end.since(*from);
                 Ok(Some(end))
             }
             ChunkEnd::Cold(miss) => Ok(self.state.catch_up.add(miss, *from..found.tail).map(|()| None)?),
         }
     }
 
+    async fn take_cold(&mut self, cold: &[Behind<'_>], limit: usize) {
+        if cold.is_empty() || self.state.catch_up.ready_bytes() == 0 {
+            return self.add_cold(cold, limit);
+        }
+        self.fetching.catch_ups.throttle.run(async { self.add_cold(cold, limit) }).await;
+    }
+
     /// Adds the archived records that are ready, as far as the send budget has room now.
-    fn take_cold(&mut self, cold: &[Behind<'_>], limit: usize) {
+    fn add_cold(&mut self, cold: &[Behind<'_>], limit: usize) {
         let reserved = self.fetched.cold_reservation.take();
         if cold.is_empty() {
             return;

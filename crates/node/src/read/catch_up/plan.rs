@@ -106,7 +106,7 @@ impl Plan {
             self.clear_urgent_part();
             self.hold_starving(now, Duration::ZERO);
         }
-        self.window.download(changed, &shared.decoders);
+        self.window.download(changed, shared);
         self.start_scans(shared, changed);
     }
 

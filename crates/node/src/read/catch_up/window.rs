@@ -8,6 +8,7 @@ use duramen_archive::{Block, BlockKey, BlockSlice};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
+use super::CatchUps;
 use super::budget::{Account, MIN_SHARE_BYTES};
 use super::pending::Pending;
 use crate::archiving::ColdShard;
@@ -60,6 +61,8 @@ pub(super) struct Window {
     limit: usize,
     /// The bytes in each [`Part`].
     held: [usize; 2],
+    /// [`Part::InOrder`] has room for an eighth of the window. Replacing each block as it is served would take a request for each.
+    is_refilling: bool,
     largest_block: usize,
     requests: Arc<Semaphore>,
 }
@@ -74,6 +77,7 @@ impl Window {
             served: 0,
             limit: MIN_SHARE_BYTES,
             held: [0; 2],
+            is_refilling: true,
             largest_block: 0,
             requests: Arc::new(Semaphore::new(MAX_REQUESTS)),
         }
@@ -116,6 +120,7 @@ impl Window {
             self.largest_block = self.largest_block.max(block.bytes);
             true
         });
+        self.is_refilling = self.held[Part::InOrder as usize] <= self.limit / 8 * 6;
     }
 
     /// Whether it holds more than [`Self::hold`] allows, because its share has shrunk.
@@ -134,7 +139,9 @@ impl Window {
             return Some(block);
         }
         let eighths = if part == Part::Urgent { 1 } else { 7 };
-        if self.held[part as usize] >= self.limit / 8 * eighths {
+        if self.held[part as usize] >= self.limit / 8 * eighths
+            || (part == Part::InOrder && !self.is_refilling)
+        {
             return None;
         }
         let bytes = slice.block_weight() + BLOCK_OVERHEAD_BYTES;
@@ -152,7 +159,7 @@ impl Window {
     }
 
     /// Starts to download the blocks that [`Self::hold`] has added.
-    pub(super) fn download(&mut self, changed: &Arc<Notify>, decoders: &Arc<Semaphore>) {
+    pub(super) fn download(&mut self, changed: &Arc<Notify>, shared: &CatchUps) {
         self.account.return_credit();
         let mut missing = std::mem::take(&mut self.missing);
         missing.sort_by_key(|missing| missing.slice.block());
@@ -170,11 +177,12 @@ impl Window {
             let first = run[0].slice.clone();
             let shard = Arc::clone(&run[0].shard);
             let requests = Arc::clone(&self.requests);
-            let decoders = Arc::clone(decoders);
+            let decoders = Arc::clone(&shared.decoders);
+            let throttle = Arc::clone(&shared.throttle);
             let downloads = Vec::from_iter(run.iter().map(|missing| &missing.block.download));
             Pending::start(&downloads, changed, |promises| async move {
                 let _request = requests.acquire().await;
-                let blocks = Box::pin(shard.download(&first, promises.len(), &decoders)).await;
+                let blocks = throttle.run(Box::pin(shard.download(&first, promises.len(), &decoders))).await;
                 promises.into_iter().zip(blocks).for_each(|(promise, block)| promise.fulfil(block));
             });
         }

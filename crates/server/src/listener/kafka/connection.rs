@@ -191,7 +191,8 @@ async fn send_responses(
             request.memory.is_some() || (!response.reservations.is_empty() && session.is_short_of_memory())
         };
         while !rest.is_empty() {
-            match timeout(grace, writer.write_vectored(rest)).await {
+            let write = timeout(grace, writer.write_vectored(rest));
+            match if response.is_cold { session.at_low_priority(write).await } else { write.await } {
                 Ok(Ok(0)) => return Err(io::Error::from(io::ErrorKind::WriteZero).into()),
                 Ok(written) => {
                     IoSlice::advance_slices(&mut rest, written?);
