@@ -152,7 +152,7 @@ pub(super) const ALL: &[(&str, &str, &[Field])] = &[
         ("earliest", "integer or null", "The start of the history or the retention horizon, whichever is later. It is `null` until something is archived."),
         ("latest", "integer or null", "The closed timestamp, which is the end of the restorable range."),
         ("verified", "integer or null", "The time of the last full verification."),
-        ("findings", "integer", "The number of objects that verifications found altered or missing."),
+        ("findings", "integer", "The number of objects that verifications or reads found altered or missing."),
         ("drilled", "integer or null", "The time of the last restore drill."),
         ("drill_failure", "string or null", "Why the last drill failed, if it did."),
         ("drill_records", "integer or null", "The number of records that the last drill compared."),

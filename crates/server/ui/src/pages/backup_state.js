@@ -158,7 +158,7 @@ function encryption({ encrypted, key_id, key_error, key_retired, has_spare }) {
 /** @param {Recovery} recovery */
 function verification({ verified, findings }) {
   const run = ["Run ", h("code", {}, "duramen-restore verify --full"), "."];
-  if (findings) return [badge("danger", "Failed"), `It found ${counted(findings, "altered or missing object")}. `, run];
+  if (findings) return [badge("danger", "Failed"), `The archive has ${counted(findings, "altered or missing object")}. `, run];
   return verified ? [passed(verified), `It found no corruption ${ago(verified)}.`] : [badge("warning", "Never"), run];
 }
 
