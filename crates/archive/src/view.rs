@@ -125,6 +125,9 @@ impl BranchView {
     /// Returns the branch's own manifest log for `shard`, to which its owner commits. Fails if that log cannot be read to its end.
     pub async fn log(&self, shard: ShardId) -> Result<&ManifestLog> {
         let log = self.member_log(self.inner.line.len().saturating_sub(1), shard).await?;
+        if log.check_whole().is_err() {
+            log.reopen().await;
+        }
         log.check_whole()?;
         Ok(log)
     }
@@ -132,6 +135,14 @@ impl BranchView {
     /// Returns an immutable view of a shard's whole history as currently known, opening manifest logs as needed. Fails if the history
     /// cannot be read to its end.
     pub async fn shard(&self, shard: ShardId) -> Result<ShardView> {
+        for (logs, end) in self.inner.logs.iter().zip(self.ends(shard)) {
+            let ends_early = |log: &&ManifestLog| {
+                end.map_or_else(|| log.check_whole().is_err(), |end| log.tip().end < end)
+            };
+            if let Some(log) = logs.get(usize::from(shard.get())).and_then(OnceCell::get).filter(ends_early) {
+                log.reopen().await;
+            }
+        }
         let view = self.readable(shard).await?;
         view.obstacle().cloned().map_or(Ok(view), Err)
     }

@@ -53,6 +53,19 @@ impl ManifestLog {
         Ok(log)
     }
 
+    /// Reads a manifest log that has ended early again, because an operator may have put an object back. Nothing changes unless that gets
+    /// further.
+    pub(crate) async fn reopen(&self) {
+        let _advancing = self.shared.advancing.lock().await;
+        let open =
+            Self::open_readable(self.store(), self.branch(), self.shard(), self.start(), self.shared.options);
+        if let Ok(log) = Box::pin(open).await
+            && log.next_number() > self.next_number()
+        {
+            self.publish((*log.state()).clone());
+        }
+    }
+
     /// Fails with the cause if any committed manifest could not be read.
     pub fn check_whole(&self) -> Result<()> {
         self.state().check_whole()

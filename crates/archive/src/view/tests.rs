@@ -135,6 +135,27 @@ async fn truncated_ancestor_is_a_gap() {
 }
 
 #[tokio::test]
+async fn open_view_recovers_when_a_manifest_is_put_back() {
+    for (branch, number) in [("main", 1), ("child", 1), ("child", 2)] {
+        let (store, main) = archive().await;
+        for _ in 0..3 {
+            extend(main.log(ONE).await.unwrap()).await.unwrap();
+        }
+        let end = main.end(ONE).await.unwrap();
+        branch_off(&main, "child", end).await;
+        let number = duramen_types::ManifestNumber::new(number);
+        let key = ObjectKey::Manifest { branch: name("main"), shard: ONE, number };
+        let manifest = store.get(&key, 1 << 20).await.unwrap();
+        store.delete(&key).await.unwrap();
+        let view = BranchView::open(&store, &name(branch)).await.unwrap();
+        assert!(view.shard(ONE).await.unwrap_err().is_damage());
+        store.create(&key, manifest).await.unwrap();
+        assert_eq!(view.end(ONE).await.unwrap(), end);
+        assert_eq!(view.shard(ONE).await.unwrap().tip(), end);
+    }
+}
+
+#[tokio::test]
 async fn branch_name_owner_and_identity_are_write_once() {
     let (store, main) = archive().await;
     let taken = Branch::root(&store, name("main"), "another").create(&store).await.unwrap_err();
