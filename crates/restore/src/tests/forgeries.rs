@@ -99,6 +99,18 @@ async fn verify_reports_identity_with_wrong_shard_count() {
 }
 
 #[tokio::test]
+async fn closed_timestamp_without_the_last_shard_is_no_finding() {
+    let (mut world, _) = World::filled().await;
+    world.push(1, duramen_types::EntryBody::Tick, &[]);
+    world.archive(1, false).await;
+    let state = &world.states[1];
+    let led = vec![ClosedShard { shard: state.shard(), end: state.end(), closed: state.time() }];
+    let previous = Closed::last_of(&world.view, NodeId::new(1)).await.unwrap();
+    Closed::new(NodeId::new(1), led, previous).write(&world.store, &name("main")).await.unwrap();
+    assert_clean(&world).await;
+}
+
+#[tokio::test]
 async fn verify_reports_only_identity_if_archive_id_is_wrong() {
     let (world, _) = World::filled().await;
     let good = world.read(&ObjectKey::Archive).await;

@@ -122,7 +122,12 @@ impl World {
         self.clock.0.fetch_add(micros, Ordering::Relaxed);
     }
 
-    fn push(&mut self, shard: usize, body: EntryBody, batches: &[Bytes]) -> (EntryId, Vec<BatchOutcome>) {
+    pub(super) fn push(
+        &mut self,
+        shard: usize,
+        body: EntryBody,
+        batches: &[Bytes],
+    ) -> (EntryId, Vec<BatchOutcome>) {
         self.advance(10);
         let time = if body.is_timed() { self.now() } else { HybridTime::ZERO };
         let entry = Entry::with_batches(EntryHead { time, body }, batches);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use duramen_archive::{BranchView, Closed, ClosedShard, ObjectKey, SegmentError, ShardView, ViewRow};
 use duramen_text::when;
-use duramen_types::{EntryId, HybridTime, NodeId, ShardId};
+use duramen_types::{EntryId, HybridTime, Index, NodeId, ShardId};
 
 use super::VerifyContext;
 use crate::Result;
@@ -116,13 +116,15 @@ impl ClosedClaims {
         Ok(None)
     }
 
-    /// Checks the shard count, which works because a node lists every shard in each of its closed-timestamp objects.
+    /// Checks the shard count. The nodes together list every shard in their newest objects, unless the archiving of one is stalled.
     fn count_shards(&self, context: &VerifyContext) {
         let shards = context.identity.shards;
         let Some((key, highest)) = self.last_by_node.values().max_by_key(|(_, highest)| *highest) else {
             return;
         };
-        if highest.get() != shards {
+        let has_last_shard =
+            self.shards.get(&ShardId::new(shards)).is_some_and(|rows| rows.tip().end > Index::ZERO);
+        if highest.get() > shards || (highest.get() < shards && !has_last_shard) {
             let problem = format!(
                 "specifies shards 0 to {shards}, but {key} has shards 0 to {highest}; put the file back from a copy of the archive"
             );
