@@ -3,9 +3,9 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use duramen_api::{Error, Result};
+use duramen_api::{Code, Error, Result};
 use duramen_archive::{Block, BlockSlice, HistoryError, Scan, ShardView};
-use duramen_types::{Index, Offset, StreamId};
+use duramen_types::{HybridTime, Index, Offset, StreamId};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
@@ -48,6 +48,26 @@ impl ColdShard {
             return (Vec::new(), Err(self.context.store_timeout()));
         };
         (slices, next.map_err(|error| self.error(&error)))
+    }
+
+    /// The base of the stream's first batch in `offsets` that was appended after `time`. Those offsets precede the entry at `end`.
+    pub(crate) async fn first_later(
+        &self,
+        stream: StreamId,
+        offsets: Range<Offset>,
+        time: HybridTime,
+        end: Index,
+    ) -> Result<Option<Offset>> {
+        let found = self.readable.history.first_later(&self.view, stream, offsets, time).await;
+        match found.map_err(|error| self.error(&error))? {
+            None if self.view.tip().end < end => Err(self.rest().cloned().unwrap_or_else(|| {
+                Error::new(
+                    Code::Unavailable,
+                    "an index file is missing, and its records are not archived yet",
+                )
+            })),
+            found => Ok(found),
+        }
     }
 
     /// Returns a result for each of `count` adjacent blocks, starting with that of `first`.

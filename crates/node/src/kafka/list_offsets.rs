@@ -1,12 +1,14 @@
 //! Finds an offset by its position or by a timestamp.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use duramen_api::StreamRef;
+use duramen_api::{Code, Error, StreamRef};
 use duramen_replication::index::{Kept, Limit};
 use duramen_types::{HybridTime, Offset};
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _, stream};
+use tokio::time::{Instant, timeout_at};
 
 use super::KafkaResult;
 use crate::errors::corrupt;
@@ -16,6 +18,8 @@ use crate::topics::lookup::Located;
 
 /// A search in the archive takes several round trips, so those of one request overlap.
 const MAX_CONCURRENT_SEARCHES: usize = 16;
+/// A client gets a former tail only once, so the response must arrive before the client gives up.
+const FORMER_TAIL_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
@@ -48,11 +52,12 @@ pub(crate) fn find_all(
     reads: Arc<Reads>,
     searches: Vec<Search>,
 ) -> BoxFuture<'static, Vec<KafkaResult<Option<FoundOffset>>>> {
+    let started = Instant::now();
     let start = move |search: Search| {
         let reads = Arc::clone(&reads);
         async move {
             let (name, found, query) = search?;
-            find(&reads, &name, &found, query).await
+            find(&reads, &name, &found, query, started).await
         }
     };
     stream::iter(searches).map(start).buffered(MAX_CONCURRENT_SEARCHES).collect().boxed()
@@ -63,13 +68,14 @@ async fn find(
     name: &StreamRef,
     found: &Located,
     query: OffsetQuery,
+    started: Instant,
 ) -> KafkaResult<Option<FoundOffset>> {
     let at = |offset, timestamp| FoundOffset { offset, timestamp, leader_epoch: found.epochs.at(offset) };
     let record = match query {
         OffsetQuery::Earliest => return Ok(Some(at(found.first, None))),
         OffsetQuery::Latest => return Ok(Some(at(found.tail, None))),
         OffsetQuery::LatestAt(time) => {
-            let tail = tail_at(&reads.local, name, found, time).await?;
+            let tail = tail_at(&reads.local, name, found, time, started + FORMER_TAIL_TIMEOUT).await?;
             return Ok(Some(at(tail.clamp(found.first, found.tail), None)));
         }
         OffsetQuery::EndOfEpoch(epoch) => {
@@ -84,12 +90,13 @@ async fn find(
     Ok(record.map(|(offset, timestamp)| at(offset, Some(timestamp))))
 }
 
-/// The first offset that was appended after `time`. If that is unknown, the result is lower.
+/// The first offset that was appended after `time`. Without an index or an archive, the result is lower.
 async fn tail_at(
     local: &LocalNode,
     name: &StreamRef,
     found: &Located,
     time: HybridTime,
+    deadline: Instant,
 ) -> KafkaResult<Offset> {
     let view = Arc::clone(&found.shard.view);
     let id = found.id;
@@ -99,11 +106,15 @@ async fn tail_at(
         Kept::Nothing { .. } => return Ok(found.tail),
         Kept::NotCovered { first } => first.map_or(found.tail, |row| row.base),
     };
-    let Some(archive) = local.archive.as_ref().filter(|_| indexed > found.first && !found.shard.has_gap())
-    else {
+    let Some(archive) = local.archive.as_ref().filter(|_| indexed > found.first) else {
         return Ok(found.first);
     };
-    Ok(archive.cold.first_later(found.shard.id, id, found.first..indexed, time).await?.unwrap_or(indexed))
+    let search = async {
+        let shard = archive.cold.open_shard(found.shard.id).await?;
+        shard.first_later(id, found.first..indexed, time, found.shard.view.index.first()).await
+    };
+    let too_slow = |_| Error::new(Code::Unavailable, "the archive is too slow to find the offset; try again");
+    Ok(timeout_at(deadline, Box::pin(search)).await.map_err(too_slow)??.unwrap_or(indexed))
 }
 
 /// The indexes only find the first record at or after a time. So this starts with the last record, which usually has the highest timestamp,

@@ -154,6 +154,12 @@ impl Client<'_> {
             }));
         }
         let results = list_offsets::find_all(self.session.guard.node().0.reads.clone(), searches).await;
+        let has_failed = |(request, result): (&Option<_>, &KafkaResult<_>)| {
+            matches!((request, result), (Some((_, OffsetQuery::Latest)), Err(_)))
+        };
+        if requested.iter().zip(&results).any(has_failed) {
+            resume_points.note_failure(&sender);
+        }
         for (request, result) in requested.iter().zip(&results) {
             let (Some((key, query)), Ok(Some(found))) = (request, result) else { continue };
             if matches!(query, OffsetQuery::Earliest | OffsetQuery::Latest) {

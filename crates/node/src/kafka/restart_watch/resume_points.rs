@@ -73,13 +73,22 @@ struct ExpectedResets {
     groups: BTreeSet<GroupId>,
     /// The earliest time of these groups, because a request doesn't name its group.
     since: HybridTime,
-    fetched: Instant,
+}
+
+/// The resets that one sender is about to make.
+#[derive(Debug)]
+struct Resetting {
+    partitions: BTreeMap<StreamRef, ExpectedResets>,
+    /// When it last fetched its offsets, or tried an expected reset.
+    active: Instant,
+    /// A request has failed, so the client may have given up on later ones too, and may repeat a reset.
+    has_failed: bool,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct ResumePoints {
     dropped: Mutex<BTreeMap<GroupId, DroppedGroup>>,
-    expected: Mutex<BTreeMap<(Sender, StreamRef), ExpectedResets>>,
+    expected: Mutex<BTreeMap<Sender, Resetting>>,
 }
 
 impl ResumePoints {
@@ -122,34 +131,52 @@ impl ResumePoints {
         group.returned.get_or_insert(fetched);
         let since = group.since;
         let mut expected = self.expected.lock();
+        let new = Resetting { partitions: BTreeMap::new(), active: fetched, has_failed: false };
+        let resetting = expected.entry(sender.clone()).or_insert(new);
+        resetting.active = fetched;
         for partition in partitions {
-            let new = ExpectedResets { groups: BTreeSet::new(), since, fetched };
-            let resets = expected.entry((sender.clone(), partition)).or_insert(new);
+            let resets = resetting
+                .partitions
+                .entry(partition)
+                .or_insert(ExpectedResets { groups: BTreeSet::new(), since });
             resets.groups.insert(id.clone());
             resets.since = resets.since.min(since);
-            resets.fetched = fetched;
         }
     }
 
     /// The time whose tail is the latest offset for this sender, if a reset is expected.
-    pub(crate) fn time_of(&self, key: &(Sender, StreamRef)) -> Option<HybridTime> {
-        self.expected.lock().get(key).map(|resets| resets.since)
+    pub(crate) fn time_of(&self, (sender, partition): &(Sender, StreamRef)) -> Option<HybridTime> {
+        let expected = self.expected.lock();
+        let resetting = expected.get(sender)?;
+        let resets = resetting.partitions.get(partition)?;
+        (resetting.has_failed || !resets.groups.is_empty()).then_some(resets.since)
     }
 
     /// Call it when the sender has got the earliest or the latest offset.
-    pub(crate) fn note_reset(&self, key: &(Sender, StreamRef)) {
-        let mut expected = self.expected.lock();
-        let Some(resets) = expected.get_mut(key) else { return };
-        resets.groups.pop_first();
-        if resets.groups.is_empty() {
-            expected.remove(key);
+    pub(crate) fn note_reset(&self, (sender, partition): &(Sender, StreamRef)) {
+        if let Some(resetting) = self.expected.lock().get_mut(sender)
+            && resetting.partitions.get_mut(partition).and_then(|resets| resets.groups.pop_first()).is_some()
+        {
+            resetting.active = Instant::now();
+        }
+    }
+
+    /// Call it when the search for a former tail has failed. The periods of the sender and its groups begin again.
+    pub(crate) fn note_failure(&self, sender: &Sender) {
+        let now = Instant::now();
+        for group in self.dropped.lock().values_mut().filter(|group| group.senders.contains(sender)) {
+            group.returned = group.returned.map(|_| now);
+        }
+        if let Some(resetting) = self.expected.lock().get_mut(sender) {
+            resetting.active = now;
+            resetting.has_failed = true;
         }
     }
 
     /// Forgets the resets that have not happened, and the groups that have rejoined or no longer exist.
     /// Returns whether it has forgotten a group.
     pub(super) fn sweep(&self, exists: impl Fn(&GroupId) -> bool) -> bool {
-        self.expected.lock().retain(|_, resets| resets.fetched.elapsed() < RESET_PERIOD);
+        self.expected.lock().retain(|_, resetting| resetting.active.elapsed() < RESET_PERIOD);
         let mut dropped = self.dropped.lock();
         let before = dropped.len();
         dropped.retain(|id, group| {
