@@ -24,6 +24,8 @@ class Store(ThreadingHTTPServer):
         self.objects: dict[str, bytes] = {}
         # The size of each response with a part of a segment.
         self.reads: list[int] = []
+        # Every read fails.
+        self.is_down = False
         self.running = threading.Event()
         self.running.set()
 
@@ -78,7 +80,9 @@ class Handler(BaseHTTPRequestHandler):
         self.do_GET()
 
     def do_GET(self) -> None:
-        if not self.key:
+        if self.server.is_down:
+            self.reply(503)
+        elif not self.key:
             self.reply(200, self.listing(dict(parse_qsl(urlsplit(self.path).query))))
         elif (body := self.server.objects.get(self.key)) is None:
             self.reply(404)

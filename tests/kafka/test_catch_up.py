@@ -3,6 +3,7 @@
 import base64
 import json
 import random
+import shutil
 import struct
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -14,9 +15,10 @@ from batches import batch, parse
 from cluster import Cluster
 from java_clients import JavaConsumer
 from librdkafka import GroupConsumer, new_producer
+from member import StaticMember
 from node import BINARIES, Node
 from processes import DEADLINE_SECONDS, CommandError, run, wait_for, wait_until_equal
-from raw import RawClient, fetch_request, produce_request
+from raw import LATEST, RawClient, fetch_request, produce_request
 from store import Store
 from wire import Connection
 
@@ -155,7 +157,8 @@ def test_connections_take_turns_with_little_memory(store, tmp_path, topic):
             list(pool.map(read, range(8), timeout=DEADLINE_SECONDS))
 
 
-def test_slow_consumer_gets_archived_records_beside_local_ones(store, tmp_path, topic):
+@pytest.mark.parametrize("reconnects", [False, True])
+def test_slow_consumer_gets_archived_records_beside_local_ones(store, tmp_path, topic, reconnects):
     with node_on(store, tmp_path) as node:
         write(node, node, {topic: (2, 20, 10_000)}, 1)
         make_cold(node, store)
@@ -165,7 +168,9 @@ def test_slow_consumer_gets_archived_records_beside_local_ones(store, tmp_path, 
             # A new connection has no blocks, like one that has lost them in its pause.
             with RawClient(node.kafka) as client:
                 client.topics()
-                time.sleep(1.5)
+                if not reconnects:
+                    client.fetch(topic, 20)
+                    time.sleep(1.5)
                 return advance({0: 0, 1: 20}, client.call(**fetch_request(topic, {0: 0, 1: 20})))
 
         wait_until_equal(fetch_after_a_pause, [0, 1])
@@ -282,6 +287,75 @@ def test_damage_that_a_read_finds_shows_until_it_is_repaired(store, tmp_path, to
         store.objects[key] = intact
         verify()
         wait_until_equal(lambda: json.loads(health())["condition"], "ok")
+
+
+@pytest.mark.parametrize("reader", ["kafka", "native"])
+def test_read_from_the_archive_continues_locally_past_a_lost_segment(store, tmp_path, topic, reader):
+    with node_on(store, tmp_path, {"cluster.shards": 1}) as node, RawClient(node.kafka) as client:
+        write(node, node, {topic: (1, 2, 10)}, 1)
+        make_cold(node, store)
+        for offset in 2, 3:
+            client.produce(topic, batch([value(0, offset, 10)]))
+            node.ctl("archive", "flush")
+        del store.objects[max(key for key in store.segments() if "from-all/shard-0001" in key)]
+        offsets = {0: len(node.ctl_json("read", topic)) if reader == "native" else 0}
+        while reader == "kafka" and offsets[0] < 4:
+            assert advance(offsets, client.connection.call(**fetch_request(topic, offsets)))
+        assert offsets == {0: 4}
+
+
+def test_truncated_copy_of_a_segment_degrades_the_node(store, tmp_path, topic):
+    with node_on(store, tmp_path) as node:
+        write(node, node, {topic: (1, 30, 10_000)}, 2)
+        node.ctl("archive", "snapshot")
+        node.ctl("restore-point", "create", "all")
+        node.restore("all")
+        node.start()
+        copy = min(path for path in node.data.glob("hydrated/**/segments/*") if path.stat().st_size > 100_000)
+        copy.write_bytes(copy.read_bytes()[:5000])
+        with pytest.raises(CommandError):
+            node.ctl("read", topic)
+        assert copy.name in node.admin("/health")
+
+
+def fetch_offsets_again(client, group, topic):
+    client.topics()
+    client.call("OffsetFetch", 7, group_id=group, topics=[{"name": topic, "partition_indexes": [0]}])
+
+
+def test_reset_to_the_former_latest_outlasts_a_hanging_store(store, tmp_path, topic, group):
+    with node_on(store, tmp_path) as node, RawClient(node.kafka) as client:
+        write(node, node, {topic: (1, 1, 10)}, 1)
+        StaticMember(client, group, topic)
+        for _ in range(3):
+            client.produce(topic, batch(["unread"]))
+            node.ctl("archive", "flush")
+        make_cold(node, store)
+        fetch_offsets_again(client, group, topic)
+        with ThreadPoolExecutor() as pool, store.paused():
+            offset = pool.submit(client.offset, topic, LATEST)
+            # A node expects a reset for 30 s.
+            time.sleep(36)
+        # A client may have given up on the request that succeeds.
+        assert [offset.result(), client.offset(topic, LATEST)] == [1, 1]
+
+
+def test_reset_to_the_former_latest_waits_for_the_archive_to_open(store, tmp_path, topic, group):
+    with node_on(store, tmp_path) as node, RawClient(node.kafka) as client:
+        write(node, node, {topic: (1, 1, 10)}, 1)
+        make_cold(node, store)
+        StaticMember(client, group, topic)
+        client.produce(topic, batch(["unread"]))
+        node.kill()
+        store.is_down = True
+        node.start({"node.data": shutil.copytree(node.data, tmp_path / "copy")})
+        fetch_offsets_again(client, group, topic)
+        with ThreadPoolExecutor() as pool:
+            retries = client.retries
+            offset = pool.submit(client.offset, topic, LATEST)
+            wait_for("a response", lambda: offset.done() or client.retries > retries)
+            store.is_down = False
+        assert offset.result() == 1
 
 
 def test_adjacent_blocks_share_a_request_although_fetches_take_one_each(store, tmp_path, topic):

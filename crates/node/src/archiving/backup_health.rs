@@ -65,6 +65,7 @@ impl ArchiveTask {
                     self.key.refresh()
                 );
             }
+            self.context.read_damage.rechecked().await;
         };
         Box::pin(async move {
             let _ = timeout(LOOKUP_TIMEOUT, lookup).await;
@@ -88,7 +89,9 @@ impl ArchiveTask {
 fn verification(findings: u64, verified: Option<HybridTime>) -> (Condition, String) {
     match (findings, verified) {
         (0, None) => (Condition::Ok, "no full verification is known".to_owned()),
-        (0, Some(time)) => (Condition::Ok, format!("a full verification passed at {}", rfc3339(time))),
+        (0, Some(time)) => {
+            (Condition::Ok, format!("a full or incremental verification passed at {}", rfc3339(time)))
+        }
         _ => {
             let found = counted(findings, "altered or missing object");
             (

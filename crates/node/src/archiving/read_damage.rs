@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use duramen_archive::{Expired, HistoryError, ObjectKey, SegmentError};
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use super::OpenArchive;
 use super::context::Context;
@@ -22,6 +22,7 @@ pub(super) struct ReadDamage {
     findings: Mutex<BTreeMap<Subject, String>>,
     found: Notify,
     verified: Notify,
+    is_rechecking: watch::Sender<bool>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,7 +56,8 @@ impl Subject {
                 | SegmentError::Swapped { object, .. },
             )
             | HistoryError::Snapshot { object, .. } => object,
-            // Expired batches and a lack of file descriptors are no damage.
+            HistoryError::Segment(SegmentError::Local { object, range, .. }) if !range.is_empty() => object,
+            // Expired batches are no damage, and opening a file also fails for lack of descriptors.
             HistoryError::Segment(_) => return None,
             _ => return Some(Self::History),
         };
@@ -85,7 +87,15 @@ impl ReadDamage {
 
     /// Call it when there is a new report of a full verification.
     pub(super) fn note_verification(&self) {
-        self.verified.notify_one();
+        if self.findings.lock().keys().any(|subject| matches!(subject, Subject::Segment(_))) {
+            self.is_rechecking.send_replace(true);
+            self.verified.notify_one();
+        }
+    }
+
+    /// Waits for the checks that the last report has caused.
+    pub(super) async fn rechecked(&self) {
+        let _ = self.is_rechecking.subscribe().wait_for(|is_rechecking| !is_rechecking).await;
     }
 
     pub(super) fn first(&self) -> Option<String> {
@@ -126,6 +136,9 @@ pub(super) async fn clear_resolved(context: Arc<Context>, opened: Arc<OpenArchiv
                     }
                 }
             }
+        }
+        if is_verified {
+            damage.is_rechecking.send_replace(false);
         }
     }
 }

@@ -98,7 +98,7 @@ impl CatchUps {
     }
 
     pub(crate) fn connect(self: &Arc<Self>, tenant: TenantName) -> CatchUp {
-        let state = State { plan: None, requests: 0, idle_since: Instant::now(), is_swept: false };
+        let state = State { plan: None, requests: 0, idle_since: None, is_swept: false };
         CatchUp {
             shared: Arc::clone(self),
             tenant,
@@ -135,7 +135,8 @@ struct State {
     plan: Option<Plan>,
     /// The number of open requests.
     requests: usize,
-    idle_since: Instant,
+    /// The end of the last request, if there was one.
+    idle_since: Option<Instant>,
     /// It is listed in [`CatchUps::swept`].
     is_swept: bool,
 }
@@ -143,7 +144,8 @@ struct State {
 impl State {
     /// Returns whether it must be swept again.
     fn sweep(&mut self, is_contended: bool) -> bool {
-        let idle = if self.requests == 0 { self.idle_since.elapsed() } else { Duration::ZERO };
+        let idle =
+            self.idle_since.filter(|_| self.requests == 0).map_or(Duration::ZERO, |since| since.elapsed());
         self.plan.take_if(|_| idle >= IDLE_TIMEOUT);
         match &mut self.plan {
             Some(plan) if is_contended && idle >= CONTENDED_IDLE_TIMEOUT => plan.release(),
@@ -166,9 +168,10 @@ pub(crate) struct CatchUp {
 }
 
 impl CatchUp {
-    /// The time since the last request, if the connection may have lost its blocks meanwhile.
+    /// The time since the last request, if the connection may have lost its blocks meanwhile. A new one may replace such a connection.
     pub(crate) fn long_pause(&self) -> Option<Duration> {
-        Some(self.state.lock().idle_since.elapsed()).filter(|pause| *pause >= CONTENDED_IDLE_TIMEOUT)
+        let pause = self.state.lock().idle_since.map_or(CONTENDED_IDLE_TIMEOUT, |since| since.elapsed());
+        (pause >= CONTENDED_IDLE_TIMEOUT).then_some(pause)
     }
 
     /// The connection is not idle while the result exists.
@@ -253,6 +256,6 @@ impl Drop for OpenRequest<'_> {
     fn drop(&mut self) {
         let mut state = self.0.state.lock();
         state.requests -= 1;
-        state.idle_since = Instant::now();
+        state.idle_since = Some(Instant::now());
     }
 }

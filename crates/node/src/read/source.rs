@@ -254,12 +254,19 @@ impl BatchSource {
         if self.cold.is_some() && self.bytes_since_permit >= COLD_BYTES_PER_PERMIT {
             self.acquire_permit(ReadSource::Archive).await;
         }
-        if let Some(batch) = self.continue_cold(tail).await? {
-            return Ok(batch);
-        }
-        match self.fetch_if_local(tail).await? {
-            Ok(batch) => Ok(batch),
-            Err(miss) => self.fetch_cold(tail).await.map_err(|error| miss.error(&self.reads, error)),
+        let failure = match self.continue_cold(tail).await {
+            Ok(Some(batch)) => return Ok(batch),
+            Ok(None) => None,
+            // The read may have reached records that are still local.
+            Err(error) => {
+                self.cold = None;
+                Some(error)
+            }
+        };
+        match (self.fetch_if_local(tail).await?, failure) {
+            (Ok(batch), _) => Ok(batch),
+            (Err(miss), Some(error)) => Err(miss.error(&self.reads, error)),
+            (Err(miss), None) => self.fetch_cold(tail).await.map_err(|error| miss.error(&self.reads, error)),
         }
     }
 

@@ -225,12 +225,13 @@ impl Backlog {
         }
         let extent = &self.miss.extent;
         Some(match error {
+            // If the next records are not local, a new backlog reports the error.
+            _ if self.has_served => Ok(()),
             Some(error) => {
                 let message =
                     format!("stream {}, offset {}: {}", extent.name, self.position(), error.message);
                 Err(Error::new(error.code, message))
             }
-            None if self.has_served => Ok(()),
             None => {
                 let rest = self.shard.as_ref().and_then(|shard| shard.rest().cloned());
                 Err(rest.unwrap_or_else(|| missing_offset(extent, self.position())))
