@@ -74,17 +74,23 @@ def main() -> None:
     install_kafka()
     binary = options.binaries.resolve() / "duramen"
     columns: list[str] = []
-    rows: dict[str, list[str]] = {}
+    failures: list[str] = []
+    rows: dict[str, dict[str, str]] = {}
     for topics in options.topics:
         for name in options.systems:
             columns.append(f"{name}, {10 * topics:,} partitions")
             with Processes() as processes:
                 system = start_kafka(processes, 3)[-1] if name == "Kafka" else start_duramen(processes, binary, 3, has_archive=False)
-                for row, value in measure(processes, system, topics):
-                    print(f"{columns[-1]}: {row} {value:.1f}", file=sys.stderr)
-                    rows.setdefault(row, []).append(f"{value:.1f}")
-    for row, cells in [("Measurement", columns), ("---", ["---"] * len(columns)), *rows.items()]:
+                try:
+                    for row, value in measure(processes, system, topics):
+                        print(f"{columns[-1]}: {row} {value:.1f}", file=sys.stderr)
+                        rows.setdefault(row, {})[columns[-1]] = f"{value:.1f}"
+                except SystemExit as failure:
+                    failures.append(f"{columns[-1]}: {failure}")
+    results = [(row, [cells.get(column, "failed") for column in columns]) for row, cells in rows.items()]
+    for row, cells in [("Measurement", columns), ("---", ["---"] * len(columns)), *results]:
         print(f"| {row} | {' | '.join(cells)} |")
+    sys.exit("\n".join(failures) or None)
 
 
 if __name__ == "__main__":
