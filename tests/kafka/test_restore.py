@@ -3,6 +3,7 @@
 import json
 import shutil
 import time
+from contextlib import ExitStack
 
 import codes
 import pytest
@@ -16,6 +17,7 @@ from node import BINARIES, Node
 from processes import DEADLINE_SECONDS, run, wait_for, wait_until_equal
 from python_client import PythonConsumer
 from raw import EARLIEST, LATEST, RawClient, produce_request
+from wire import Connection
 
 
 @pytest.fixture
@@ -105,20 +107,20 @@ def test_java_consumer_follows_a_broker_id_to_another_address(topic, tmp_path):
 
 def test_member_that_insists_on_the_wrong_coordinator_is_disconnected(group, tmp_path):
     """After a restore has moved the coordinator's id to another address, kafka-python keeps using its connection to the old one."""
-    with Cluster(tmp_path, {"cluster.lease": "1s"}) as cluster, RawClient(cluster.kafka) as client:
-        coordinator = client.coordinator(group)
-        with RawClient(next(node.kafka for node in cluster.nodes if node.kafka != coordinator)) as member:
-            member.topics()
+    with Cluster(tmp_path, {"cluster.lease": "1s"}) as cluster, ExitStack() as stack:
+        # The coordinator may move while a new cluster balances its leaders, but one of two nodes is always wrong.
+        connections = [stack.enter_context(Connection(node.kafka)) for node in cluster.nodes[:2]]
 
-            def is_disconnected():
-                try:
-                    member.connection.call("Heartbeat", 4, group_id=group, generation_id=1, member_id="member")
-                except codes.Rejected:
-                    return False
-                except ConnectionError:
-                    return True
+        def is_disconnected(connection):
+            try:
+                connection.call("Heartbeat", 4, group_id=group, generation_id=1, member_id="member")
+            except codes.Rejected:
+                return False
+            except ConnectionError:
+                return True
 
-            wait_for("the node to close the connection", is_disconnected)
+        assert not any(map(is_disconnected, connections))
+        wait_for("a node to close the connection", lambda: any(map(is_disconnected, connections)))
 
 
 def take_snapshot(data, copy):
