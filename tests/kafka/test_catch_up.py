@@ -252,21 +252,31 @@ def test_corrupt_block_fails_only_its_partition_when_it_is_reached(store, tmp_pa
         read_all(client, topic, offsets, 60)
 
 
+def verify(store, tmp_path, *options):
+    run(tmp_path, BINARIES / "duramen-restore", "verify", "--archive", store.url, "--branch", "from-all", "--full", *options)
+
+
+def health(node):
+    """Calls within 200 ms would share one lookup of the reports."""
+    time.sleep(0.25)
+    return node.admin("/health")
+
+
+def assert_reported_across_a_restart(node, name):
+    assert name in health(node)
+    node.kill()
+    node.start()
+    assert name in health(node)
+
+
 @pytest.mark.parametrize(("damage", "reader"), [("missing", "kafka"), ("corrupt", "kafka"), ("missing", "native"), ("corrupt", "native")])
 def test_damage_that_a_read_finds_shows_until_it_is_repaired(store, tmp_path, topic, damage, reader):
     with node_on(store, tmp_path, {"cluster.shards": 1}) as node, RawClient(node.kafka) as client:
-
-        def verify(*options):
-            run(tmp_path, BINARIES / "duramen-restore", "verify", "--archive", store.url, "--branch", "from-all", "--full", *options)
-
-        def health():
-            return node.admin("/health")
-
         write(node, node, {topic: (1, 90, 10_000)}, 2)
         make_cold(node, store)
         node.append("other", ["claims the branch"])
         node.ctl("archive", "flush")
-        verify()
+        verify(store, tmp_path)
         key, intact = next(item for item in store.segments().items() if len(item[1]) > 500_000)
         if damage == "missing":
             del store.objects[key]
@@ -276,17 +286,35 @@ def test_damage_that_a_read_finds_shows_until_it_is_repaired(store, tmp_path, to
         with pytest.raises((codes.Rejected, CommandError)):
             client.connection.call(**fetch_request(topic, {0: 0})) if reader == "kafka" else node.ctl("read", topic)
         name = key.rsplit("/", 1)[-1]
-        assert name in health()
-        assert json.loads(health())["condition"] == "degraded"
+        assert_reported_across_a_restart(node, name)
+        assert json.loads(health(node))["condition"] == "degraded"
         wait_until_equal(lambda: node.metric("duramen_archive_verification_findings"), [1])
         if damage == "corrupt":
             # An incremental verification passes, because it doesn't read the object again.
-            verify("--since")
-            wait_for("the node to check the object", lambda: health() and "still damaged" in node.log.read_text())
-            assert name in health()
+            wait_for("the check at the start", lambda: "still damaged" in node.log.read_text())
+            verify(store, tmp_path, "--since")
+            wait_for("the node to check the object", lambda: health(node) and node.log.read_text().count("still damaged") > 1)
+            assert name in health(node)
         store.objects[key] = intact
-        verify()
-        wait_until_equal(lambda: json.loads(health())["condition"], "ok")
+        verify(store, tmp_path)
+        wait_until_equal(lambda: json.loads(health(node))["condition"], "ok")
+        wait_for("the file's removal", lambda: not (node.data / "read-damage.json").exists())
+
+
+def test_damage_of_unknown_extent_shows_until_everything_is_verified(store, tmp_path, topic):
+    with node_on(store, tmp_path, {"cluster.shards": 1}) as node:
+        write(node, node, {topic: (1, 2, 10)}, 1)
+        make_cold(node, store)
+        node.append(topic, ["claims the branch"])
+        node.ctl("archive", "flush")
+        verify(store, tmp_path)
+        node.kill()
+        (node.data / "read-damage.json").write_text("unreadable")
+        node.start()
+        verify(store, tmp_path, "--since")
+        assert_reported_across_a_restart(node, "read-damage.json")
+        verify(store, tmp_path)
+        wait_until_equal(lambda: json.loads(health(node))["condition"], "ok")
 
 
 @pytest.mark.parametrize("reader", ["kafka", "native"])
@@ -315,7 +343,11 @@ def test_truncated_copy_of_a_segment_degrades_the_node(store, tmp_path, topic):
         copy.write_bytes(copy.read_bytes()[:5000])
         with pytest.raises(CommandError):
             node.ctl("read", topic)
-        assert copy.name in node.admin("/health")
+        assert_reported_across_a_restart(node, copy.name)
+        node.kill()
+        copy.unlink()
+        node.start()
+        assert copy.name not in health(node)
 
 
 def fetch_offsets_again(client, group, topic):

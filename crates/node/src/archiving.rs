@@ -207,6 +207,7 @@ impl ArchiveTask {
             settings.branch.clone(),
         ));
         let context = Arc::new(Context {
+            read_damage: read_damage::ReadDamage::load(&settings, clock.wall().now()),
             store,
             settings,
             wal,
@@ -216,7 +217,6 @@ impl ArchiveTask {
             metrics,
             stopping: CancellationToken::new(),
             opening: open::Opening::new(),
-            read_damage: read_damage::ReadDamage::default(),
         });
         if let Some(why) = &context.settings.away {
             context.errors.set(errors::Activity::Opening, why.clone());
@@ -266,6 +266,7 @@ impl ArchiveTask {
             for shard in context.shards.replicas() {
                 tasks.spawn(lag.clone().watch(shard.clone()));
             }
+            tasks.spawn(read_damage::save_changes(context.clone()));
             let monitor = key.clone();
             tasks.spawn(async move { monitor.run().await });
             let opener = open::Opener { context: &context, key: &key, closing: &closing, reports: &reports };
@@ -359,6 +360,7 @@ impl ArchiveTask {
         let _ = tokio::time::timeout(timeout, self.closing.run_final_cycle(timeout)).await;
         self.lag.log_unarchived();
         self.watermarks.save(&self.context).await;
+        self.context.read_damage.save().await;
         self.context.stopping.cancel();
         let task = self.task.lock().take();
         if let Some(task) = task {

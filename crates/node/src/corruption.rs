@@ -91,7 +91,10 @@ impl Corruption {
     pub(crate) fn condition(&self) -> (Condition, String) {
         match self.describe() {
             Some(what) => (Condition::Degraded, what),
-            None => (Condition::Ok, "no read has found corruption in local files".to_owned()),
+            None => (
+                Condition::Ok,
+                "no read has found corruption in local files since the node started".to_owned(),
+            ),
         }
     }
 

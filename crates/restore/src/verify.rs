@@ -389,6 +389,15 @@ fn verdict_claims(verdicts: &[Verdict]) -> BTreeMap<ShardId, (Index, String)> {
     claims
 }
 
+/// The printed report covers its `base` too. The stored one leaves that part out, so that a node can tell what was really read.
+fn stored_report(verdict: &Verdict, base: Option<&Verdict>) -> Verdict {
+    let mut stored = verdict.clone();
+    for (shard, skipped) in stored.shards.iter_mut().zip(base.iter().flat_map(|base| &base.shards)) {
+        shard.first = skipped.end.min(shard.end);
+    }
+    stored
+}
+
 async fn report(
     context: &VerifyContext,
     shards: Vec<VerifiedShard>,
@@ -413,7 +422,7 @@ async fn report(
     let mut recorded = None;
     if context.options.record {
         duramen_failpoint::reached(Point::VerifyDue);
-        verdict.write(store).await?;
+        stored_report(&verdict, context.base.as_ref()).write(store).await?;
         duramen_failpoint::reached(Point::VerifyCreated);
         recorded = Some(verdict.key().to_string());
     }

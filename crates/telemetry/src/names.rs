@@ -251,7 +251,7 @@ metrics! {
     ARCHIVE_FINDINGS = "duramen_archive_verification_findings", MetricType::Gauge, "", [],
         "Archive objects that a verification of the branch found altered or missing. They count until an \
          equally thorough verification finds them intact, so a quick verification doesn't clear the \
-         findings of `verify --full`. It includes what this node's reads have found since it started.";
+         findings of `verify --full`. It includes what this node's reads have found, also before a restart.";
     ARCHIVE_DRILL = "duramen_archive_drill_timestamp_seconds", MetricType::Gauge, "seconds", [],
         "Time of the branch's last restore drill that passed, as a Unix timestamp. It is 0 if there was \
          none, and is refreshed on `archive.snapshot_schedule`.";

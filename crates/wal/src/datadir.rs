@@ -13,6 +13,7 @@
 //! archive.url       the archive's last known URL, for messages
 //! archive.key-id    the key id of an encrypted archive; the node rejects an archive with another one
 //! archived.json     cached archive watermarks, used only for display
+//! read-damage.json  the damage that reads have found in the archive
 //! peers.json        a cluster member's record of its peers
 //! admin.token       the bootstrap token; only the node's user can read it
 //! access.json       a copy of the table of tokens and limits, and the changes that are not yet in the table
@@ -68,6 +69,8 @@ pub const ACCESS: &str = "access.json";
 /// An empty file in the directory of a restore drill. A node on that directory runs no background job that changes streams.
 pub const DRILL: &str = "drill";
 const ARCHIVED: &str = "archived.json";
+/// The name of the file with the damage that reads have found in the archive.
+pub const READ_DAMAGE: &str = "read-damage.json";
 const SINGLE_NODE: &str = "single-node";
 const LAST_START: &str = "last-start.json";
 /// The name of the file in which a single node remembers the Kafka group members that have not returned since a restart.

@@ -66,6 +66,7 @@ impl ArchiveTask {
                 );
             }
             self.context.read_damage.rechecked().await;
+            self.context.read_damage.save().await;
         };
         Box::pin(async move {
             let _ = timeout(LOOKUP_TIMEOUT, lookup).await;

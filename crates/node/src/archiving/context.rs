@@ -81,7 +81,7 @@ impl Context {
     pub(super) fn read_error(&self, error: &HistoryError) -> Error {
         // Until the archive is open, reads see only what a restore has downloaded.
         if self.opening.opened().is_some() || error.missing().is_none() {
-            self.read_damage.record(error);
+            self.read_damage.record(error, self.clock.wall().now());
         }
         archive_error(error)
     }

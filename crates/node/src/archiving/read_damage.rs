@@ -1,38 +1,54 @@
-//! The damage that this node's reads have found in the archive since it started. It counts like the findings of a verification.
+//! The damage that this node's reads have found in the archive. It counts like the findings of a verification, and outlasts restarts.
 //!
-//! An incremental verification passes without reading old segments, so a report alone clears nothing. It makes the node read each damaged
+//! An incremental verification passes without reading old objects, so its report clears nothing. It makes the node read each damaged
 //! segment again.
 
-use std::collections::BTreeMap;
-use std::path::Path;
-use std::sync::Arc;
+mod file;
 
-use duramen_archive::{Expired, HistoryError, ObjectKey, SegmentError};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use duramen_archive::{Expired, HistoryError, ObjectKey, SegmentError, Verdict};
+use duramen_types::{HybridTime, Index};
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 
-use super::OpenArchive;
+use self::file::DamageFile;
 use super::context::Context;
+use super::{OpenArchive, Settings};
 
 const MAX_FINDINGS: usize = 1024;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct ReadDamage {
-    /// The first error for each subject.
-    findings: Mutex<BTreeMap<Subject, String>>,
+    findings: Mutex<Findings>,
+    file: DamageFile,
     found: Notify,
     verified: Notify,
     is_rechecking: watch::Sender<bool>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+type Findings = BTreeMap<Subject, Finding>;
+
+/// The first failure of a subject.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+struct Finding {
+    error: String,
+    time: HybridTime,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 enum Subject {
     /// The key of a segment in the store.
     Segment(String),
-    /// Anything that can't be checked alone, such as a history that contradicts itself. It stays until the node restarts.
+    /// Anything that can't be checked alone, such as a history that contradicts itself. It stays until everything is verified again.
     History,
-    /// A file that `hydrate` has downloaded. Its repair needs a restart too.
-    LocalCopy,
+    /// A file that `hydrate` has downloaded. It stays until a start finds the file deleted or changed.
+    LocalCopy { path: PathBuf, modified: Option<SystemTime> },
 }
 
 impl Subject {
@@ -62,11 +78,21 @@ impl Subject {
             _ => return Some(Self::History),
         };
         Some(match object {
-            _ if Path::new(object).is_absolute() => Self::LocalCopy,
+            _ if Path::new(object).is_absolute() => {
+                Self::LocalCopy { path: object.into(), modified: modification_time(Path::new(object)) }
+            }
             _ if is_segment(object) => Self::Segment(object.to_owned()),
             _ => Self::History,
         })
     }
+
+    fn is_replaced_copy(&self) -> bool {
+        matches!(self, Self::LocalCopy { path, modified } if modified.is_none() || modification_time(path) != *modified)
+    }
+}
+
+fn modification_time(path: &Path) -> Option<SystemTime> {
+    path.metadata().ok()?.modified().ok()
 }
 
 fn is_segment(key: &str) -> bool {
@@ -74,19 +100,52 @@ fn is_segment(key: &str) -> bool {
 }
 
 impl ReadDamage {
+    pub(super) fn load(settings: &Settings, now: HybridTime) -> Self {
+        let file = DamageFile::new(settings);
+        let findings = file.load(now);
+        let damage = Self {
+            findings: Mutex::new(findings.clone()),
+            file,
+            found: Notify::new(),
+            verified: Notify::new(),
+            is_rechecking: watch::Sender::default(),
+        };
+        for subject in findings.keys() {
+            if subject.is_replaced_copy() { damage.clear(subject) } else { damage.found.notify_one() }
+        }
+        damage
+    }
+
     /// Keeps the error if it shows damage.
-    pub(super) fn record(&self, error: &HistoryError) {
+    pub(super) fn record(&self, error: &HistoryError, time: HybridTime) {
         let Some(subject) = Subject::of(error) else { return };
         let mut findings = self.findings.lock();
         if findings.len() < MAX_FINDINGS && !findings.contains_key(&subject) {
             tracing::error!(%error, "a read has found damage in the archived history");
-            findings.insert(subject, error.to_string());
+            findings.insert(subject, Finding { error: error.to_string(), time });
+            self.file.outdate();
             self.found.notify_one();
         }
     }
 
-    /// Call it when there is a new report of a full verification.
-    pub(super) fn note_verification(&self) {
+    fn clear(&self, subject: &Subject) {
+        self.findings.lock().remove(subject);
+        self.file.outdate();
+    }
+
+    /// Stores the findings if they have changed.
+    pub(super) async fn save(&self) {
+        self.file.save(&self.findings).await;
+    }
+
+    /// Call it with each new report of a full verification.
+    pub(super) fn note_verification(&self, report: &Verdict) {
+        let began = report.time.before(Duration::from_millis(report.took_ms));
+        let is_later = self.findings.lock().get(&Subject::History).is_some_and(|found| found.time < began);
+        // If the damage remains, the report has its own findings.
+        if is_later && report.shards.iter().all(|shard| shard.first == Index::ZERO) {
+            self.clear(&Subject::History);
+        }
         if self.findings.lock().keys().any(|subject| matches!(subject, Subject::Segment(_))) {
             self.is_rechecking.send_replace(true);
             self.verified.notify_one();
@@ -99,7 +158,7 @@ impl ReadDamage {
     }
 
     pub(super) fn first(&self) -> Option<String> {
-        self.findings.lock().values().next().cloned()
+        self.findings.lock().values().next().map(|found| found.error.clone())
     }
 
     /// The number of damaged objects in the store, without those that a verification has reported.
@@ -107,9 +166,17 @@ impl ReadDamage {
         let counts = |subject: &&Subject| match subject {
             Subject::Segment(key) => !is_reported(key),
             Subject::History => true,
-            Subject::LocalCopy => false,
+            Subject::LocalCopy { .. } => false,
         };
         self.findings.lock().keys().filter(counts).count()
+    }
+}
+
+/// Stores each change of the findings. It never returns.
+pub(super) async fn save_changes(context: Arc<Context>) {
+    loop {
+        context.read_damage.file.outdated().await;
+        context.read_damage.save().await;
     }
 }
 
@@ -125,12 +192,12 @@ pub(super) async fn clear_resolved(context: Arc<Context>, opened: Arc<OpenArchiv
         let subjects = Vec::from_iter(damage.findings.lock().keys().cloned());
         for subject in subjects {
             let Subject::Segment(key) = &subject else { continue };
-            let key = ObjectKey::parse(key).expect("it was parsed when it was recorded");
+            let Some(key) = ObjectKey::parse(key) else { continue };
             if Expired::has(&context.store, &key).await.unwrap_or(false) {
-                damage.findings.lock().remove(&subject);
+                damage.clear(&subject);
             } else if is_verified {
                 match Box::pin(verify_segment(&opened, &key)).await {
-                    Ok(()) => drop(damage.findings.lock().remove(&subject)),
+                    Ok(()) => damage.clear(&subject),
                     Err(error) => {
                         tracing::warn!(%error, "an archived segment is still damaged or unreadable")
                     }

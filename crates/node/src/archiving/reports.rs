@@ -95,8 +95,10 @@ impl Reports {
         {
             Ok(standing) => {
                 let mut last = self.standing.lock();
-                if last.full != standing.full {
-                    self.context.read_damage.note_verification();
+                if last.full != standing.full
+                    && let Some(report) = known.values().find(|report| Some(report.time) == standing.full)
+                {
+                    self.context.read_damage.note_verification(report);
                 }
                 *last = standing;
             }

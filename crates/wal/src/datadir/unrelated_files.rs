@@ -5,11 +5,11 @@ use std::path::Path;
 
 use super::{
     ACCESS, ACTIVATED, ADMIN_TOKEN, ARCHIVE_KEY_ID, ARCHIVE_URL, ARCHIVED, LAST_START, LOCK, NODE, PEERS,
-    REJOIN, RESTART_TAILS, RESTORE, SINGLE_NODE,
+    READ_DAMAGE, REJOIN, RESTART_TAILS, RESTORE, SINGLE_NODE,
 };
 use crate::Disk;
 
-const FILES: [&str; 15] = [
+const FILES: [&str; 16] = [
     LOCK,
     NODE,
     RESTORE,
@@ -17,6 +17,7 @@ const FILES: [&str; 15] = [
     ARCHIVE_URL,
     ARCHIVE_KEY_ID,
     ARCHIVED,
+    READ_DAMAGE,
     PEERS,
     ACCESS,
     ADMIN_TOKEN,
