@@ -38,7 +38,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
-use duramen_types::{ArchiveId, Clock};
+use duramen_types::{ArchiveId, Clock, READ_BUFFERS};
 use futures::stream::BoxStream;
 use futures::{Stream, TryStreamExt as _};
 use object_store::path::Path;
@@ -338,7 +338,7 @@ impl Store {
     /// Reads exactly the bytes in `range`. Fails with [`Error::WrongSize`] if the object is too short.
     pub async fn get_range(&self, key: &ObjectKey, range: Range<u64>) -> Result<Bytes> {
         let mut pieces = self.get_pieces(key, range).await?;
-        Ok(if pieces.len() == 1 { pieces.swap_remove(0) } else { pieces.concat().into() })
+        Ok(if pieces.len() == 1 { pieces.swap_remove(0) } else { READ_BUFFERS.concat(&pieces) })
     }
 
     /// Like [`Store::get_range`], but returns the chunks as they arrived. This saves a copy for callers that only forward the bytes.

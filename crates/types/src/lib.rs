@@ -4,6 +4,7 @@
 //! value or an error. It never panics and never sizes an allocation by unchecked input.
 
 mod auto_traits;
+mod buffer_pool;
 mod chain;
 mod choice;
 mod codec;
@@ -21,6 +22,7 @@ pub mod access;
 pub mod batch;
 pub mod kafka;
 
+pub use buffer_pool::{BufferPool, READ_BUFFERS};
 pub use chain::{ChainValue, Hash, genesis, leaf};
 pub use choice::Choice;
 pub use codec::{Reader, Writer};

@@ -75,9 +75,15 @@ pub trait DiskFile: Debug + Send + Sync {
 
     /// Reads `length` bytes at `offset`. Fails with [`io::ErrorKind::UnexpectedEof`] if the file is too short.
     fn read(&self, length: usize, offset: u64) -> io::Result<Vec<u8>> {
-        let mut bytes = vec![0; length];
-        self.read_exact_at(&mut bytes, offset)?;
+        let mut bytes = Vec::with_capacity(length);
+        self.read_into(&mut bytes, length, offset)?;
         Ok(bytes)
+    }
+
+    /// Like [`DiskFile::read`], but replaces the content of `bytes`.
+    fn read_into(&self, bytes: &mut Vec<u8>, length: usize, offset: u64) -> io::Result<()> {
+        bytes.resize(length, 0);
+        self.read_exact_at(bytes, offset)
     }
 
     /// Writes all of `bytes` at `offset`, extending the file if necessary. After an error, any part of them may have been written.

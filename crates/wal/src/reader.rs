@@ -343,7 +343,7 @@ impl PinnedSegment {
                 return Err(Error::corrupt(&self.path, start, reason));
             }
         }
-        let bytes = Bytes::from(segment::read(&self.file, &self.path, len, start)?);
+        let bytes = segment::read_pooled(&self.file, &self.path, len, start)?;
         let mut entries = Vec::with_capacity(count);
         for (row, n) in rows.iter().take(count).zip(0_u64..) {
             let at = usize::try_from(row.position - start).unwrap_or(usize::MAX);

@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use duramen_types::DecodeError;
+use duramen_types::{DecodeError, READ_BUFFERS};
 
 use crate::Error;
 use crate::disk::File;
@@ -357,6 +357,12 @@ pub(crate) fn fold(frame: &Frame, path: &Path, table: &mut SegmentTable) -> Resu
 /// Reads `length` bytes at `offset`. A file that is too short is reported as corrupt.
 pub(crate) fn read(file: &File, path: &Path, length: usize, offset: u64) -> Result<Vec<u8>, Error> {
     file.read(length, offset).map_err(|source| read_error(path, length, offset, source))
+}
+
+/// Like [`read`], but reuses a buffer.
+pub(crate) fn read_pooled(file: &File, path: &Path, length: usize, offset: u64) -> Result<Bytes, Error> {
+    let read = READ_BUFFERS.fill(length, |buffer| file.read_into(buffer, length, offset));
+    read.map_err(|source| read_error(path, length, offset, source))
 }
 
 /// Like [`read`], but fills `buffer`.

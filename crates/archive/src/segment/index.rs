@@ -5,7 +5,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use duramen_types::{DecodeError, HybridTime, Index, Offset, StreamId};
+use duramen_types::{DecodeError, HybridTime, Index, Offset, READ_BUFFERS, StreamId};
 
 use super::block::{Block, BlockBatch};
 use super::directory::{
@@ -198,9 +198,14 @@ impl SegmentIndex {
         let is_raw =
             self.blocks.get(length(number)).is_some_and(|block| block.part.codec == PartCodec::Stored);
         if is_raw && bytes.len() < stored.len() {
-            bytes = Bytes::copy_from_slice(&bytes);
+            bytes = READ_BUFFERS.concat(&[bytes]);
         }
         self.decode_block(number, bytes)
+    }
+
+    /// The size of a block in the object.
+    pub(crate) fn stored_bytes(&self, number: u32) -> usize {
+        self.blocks.get(length(number)).map_or(0, |block| length(block.part.stored))
     }
 
     /// Groups the entry pages `numbers` into runs. A run of several pages has at most `limit` stored bytes.

@@ -6,7 +6,7 @@ use std::io;
 use std::ops::Range;
 
 use bytes::Bytes;
-use duramen_types::{DecodeError, Reader, Writer};
+use duramen_types::{DecodeError, READ_BUFFERS, Reader, Writer};
 
 use super::format::MAX_PART_BYTES;
 
@@ -96,9 +96,11 @@ impl Part {
         }
         let raw = match self.codec {
             PartCodec::Stored => stored,
-            PartCodec::Zstd => zstd::bulk::decompress(&stored, length(self.raw))
-                .map_err(|error| DecodeError::invalid(what, format!("decompression failed: {error}")))?
-                .into(),
+            PartCodec::Zstd => READ_BUFFERS
+                .fill(length(self.raw), |raw| {
+                    zstd::bulk::Decompressor::new()?.decompress_to_buffer(&stored, raw).map(drop)
+                })
+                .map_err(|error| DecodeError::invalid(what, format!("decompression failed: {error}")))?,
         };
         if raw.len() != length(self.raw) {
             let reason = format!("it decompresses to {} bytes instead of {}", raw.len(), self.raw);

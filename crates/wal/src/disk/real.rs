@@ -148,17 +148,18 @@ impl DiskFile for RealFile {
     }
 
     /// Reads into uninitialised memory, to avoid zeroing the buffer first.
-    fn read(&self, length: usize, offset: u64) -> io::Result<Vec<u8>> {
-        let mut bytes = Vec::with_capacity(length);
+    fn read_into(&self, bytes: &mut Vec<u8>, length: usize, offset: u64) -> io::Result<()> {
+        bytes.clear();
+        bytes.reserve_exact(length);
         while bytes.len() < length {
             let at = offset.saturating_add(u64::try_from(bytes.len()).unwrap_or(u64::MAX));
-            if retry_on_intr(|| pread(&self.0, spare_capacity(&mut bytes), at))? == 0 {
+            if retry_on_intr(|| pread(&self.0, spare_capacity(bytes), at))? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
         }
         // The vector's capacity may exceed `length`, so the read may have returned more bytes than requested.
         bytes.truncate(length);
-        Ok(bytes)
+        Ok(())
     }
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {

@@ -7,6 +7,7 @@ use duramen_types::{EntryId, Index, ShardId};
 
 use super::PinnedSegment;
 use crate::format::{RECORD_HEAD_BYTES, Row, starts_entry};
+use crate::segment::read_pooled;
 
 /// Consecutive entries in one segment file, which is not recycled while this exists.
 ///
@@ -40,7 +41,7 @@ impl StoredEntries {
             return None;
         }
         let position = self.row(index)?.position + (RECORD_HEAD_BYTES + range.start) as u64;
-        self.segment.file.read(range.len(), position).ok().map(Bytes::from)
+        read_pooled(&self.segment.file, &self.segment.path, range.len(), position).ok()
     }
 
     fn row(&self, index: Index) -> Option<&Row> {
