@@ -22,7 +22,7 @@ import org.apache.kafka.common.serialization.ByteArraySerializer;
 public final class Scale {
     private static final int PARTITIONS_PER_TOPIC = 10;
     private static final int TOPICS_PER_REQUEST = 50;
-    private static final int TIMEOUT_MS = 300_000;
+    private static final int TIMEOUT_MS = 900_000;
     /** The default of fetch.max.wait.ms, so that an idle member fetches as often as one that polls all the time. */
     private static final long POLL_INTERVAL_MS = 500;
 

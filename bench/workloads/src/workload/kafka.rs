@@ -191,26 +191,42 @@ pub async fn catch_up(bench: &Bench, workload: Workload) -> Result<Vec<Measureme
     Ok(all)
 }
 
+/// What the cold consumers do.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Crowd {
+    Reading,
+    Hanging,
+    /// They read from an unrelated node, which shows how much of the delay comes from sharing the machine.
+    Elsewhere,
+}
+
 pub async fn crowd(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> {
     let history = History::write(bench, PARTITIONS).await?;
     let mut all: Vec<Measurement> = Vec::new();
-    for (number, (consumers, hangs)) in
-        [(0, false), (200, false), (1000, false), (200, true)].into_iter().enumerate()
-    {
+    let cases = [
+        (0, Crowd::Reading),
+        (200, Crowd::Elsewhere),
+        (200, Crowd::Reading),
+        (1000, Crowd::Reading),
+        (200, Crowd::Hanging),
+    ];
+    for (number, (consumers, crowd)) in cases.into_iter().enumerate() {
         let broker = history.restore(bench, &format!("crowd-{number}"))?;
+        let other = (crowd == Crowd::Elsewhere).then(|| history.restore(bench, "other")).transpose()?;
         broker.create(LIVE_TOPIC, 1).await?;
-        if hangs {
+        if crowd == Crowd::Hanging {
             history.relay().set_round_trip(Duration::from_secs(3600));
         }
         let idle = broker.target.memory().context("the node's memory is unknown")?.resident as f64 / MIB;
         let running = Meter::begin(Some(&broker.target));
-        let totals = beside_crowd(bench, &history, broker.address, consumers)?;
-        let store = if hangs { "a hanging" } else { "the" };
-        let measured = running.end(
-            &workload.name(),
-            format!("a live consumer beside {consumers} of {store} store"),
-            totals,
-        );
+        let totals = beside_crowd(bench, &history, &broker, other.as_ref().unwrap_or(&broker), consumers)?;
+        let source = match crowd {
+            Crowd::Reading => "the store",
+            Crowd::Hanging => "a hanging store",
+            Crowd::Elsewhere => "another node",
+        };
+        let measured =
+            running.end(&workload.name(), format!("a live consumer beside {consumers} of {source}"), totals);
         let extra = measured.server.map_or(0.0, |server| server.peak_mib - idle);
         let p99 = |measured: &Measurement| measured.latency.map(|latency| latency.p99);
         let own = p99(&measured).unwrap_or_default();
@@ -225,7 +241,13 @@ pub async fn crowd(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>
 
 /// The latency is that of a live consumer, and the records are those of the cold ones. Each of them reads four partitions from its own
 /// position, over and over.
-fn beside_crowd(bench: &Bench, history: &History, address: SocketAddr, consumers: i32) -> Result<Totals> {
+fn beside_crowd(
+    bench: &Bench,
+    history: &History,
+    live: &Broker,
+    cold: &Broker,
+    consumers: i32,
+) -> Result<Totals> {
     let records = AtomicU64::new(0);
     let has_ended = AtomicBool::new(false);
     let read = |number: i32, mut connection: Connection| {
@@ -242,14 +264,15 @@ fn beside_crowd(bench: &Bench, history: &History, address: SocketAddr, consumers
             }
         }
     };
-    let connections = (0..consumers).map(|_| Connection::open(address, TOPIC)).collect::<Result<Vec<_>>>()?;
+    let connections =
+        (0..consumers).map(|_| Connection::open(cold.address, TOPIC)).collect::<Result<Vec<_>>>()?;
     let sockets = connections.iter().map(Connection::socket).collect::<Result<Vec<_>, _>>()?;
     let latencies = thread::scope(|scope| {
         let read = &read;
         let readers = Vec::from_iter(
             (0..).zip(connections).map(|(number, own)| scope.spawn(move || read(number, own))),
         );
-        let latencies = live_latencies(bench, address);
+        let latencies = live_latencies(bench, live.address);
         has_ended.store(true, Ordering::Relaxed);
         // The node may have closed a connection already, which its consumer reports.
         sockets.iter().for_each(|socket| drop(socket.shutdown(Shutdown::Both)));
