@@ -96,6 +96,20 @@ def test_many_partitions_download_each_block_about_once(store, tmp_path, topic, 
         assert sum(store.reads) < 1.3 * sum(map(len, store.segments().values()))
 
 
+def test_compressed_blocks_share_requests(store, tmp_path, topic):
+    partitions, blocks = 8, 7
+    with node_on(store, tmp_path, {"cluster.shards": 1}) as node:
+        with RawClient(node.kafka) as client:
+            client.create(topic, partitions)
+            for offset in range(blocks):
+                for index in range(partitions):
+                    client.produce(topic, batch([value(index, offset, 100_000).ljust(1_000_000)]), index)
+        make_cold(node, store)
+        with RawClient(node.kafka) as client:
+            read_all(client, topic, dict.fromkeys(range(partitions), 0), blocks)
+        assert len(store.reads) < 0.6 * partitions * blocks
+
+
 def test_one_small_fetch_downloads_little(store, tmp_path, topic):
     with node_on(store, tmp_path) as node:
         write(node, node, {topic: (100, 4, 100_000)}, 1)

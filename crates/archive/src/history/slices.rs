@@ -35,6 +35,7 @@ pub struct BlockSlice {
     segment: Arc<ViewRow>,
     row: StreamRow,
     block_weight: usize,
+    stored_bytes: usize,
     time: HybridTime,
 }
 
@@ -46,6 +47,11 @@ impl BlockSlice {
     /// The memory that the whole block takes once it is decoded.
     pub const fn block_weight(&self) -> usize {
         self.block_weight
+    }
+
+    /// The size of the whole block in the store.
+    pub const fn stored_bytes(&self) -> usize {
+        self.stored_bytes
     }
 
     /// Sorts the slices of many streams so that those of one block are adjacent, and so that busy streams take turns.
@@ -118,6 +124,7 @@ impl History {
                 segment: Arc::clone(&segment),
                 row: *row,
                 block_weight: reader.index().block_weight(row.block),
+                stored_bytes: reader.index().stored_bytes(row.block),
                 time: if is_interleaved { row.first_time } else { segment.row.first_time },
             }
         };

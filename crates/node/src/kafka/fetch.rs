@@ -12,11 +12,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use duramen_telemetry::ReadSource;
 use duramen_types::{Offset, TenantName};
+use futures::FutureExt as _;
 use futures::future::{OptionFuture, pending, select_all};
 use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::sync::futures::OwnedNotified;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use self::response::{Response, Turns};
 use self::send_budget::SendBudget;
@@ -31,6 +32,8 @@ use crate::topics::past::View;
 const MAX_WAIT: Duration = Duration::from_secs(300);
 /// How long a request waits for records that exist, even if that exceeds its `max_wait`.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// After a download has ended, a request waits this long for more, because each response costs time for all of its partitions.
+const DOWNLOAD_LINGER: Duration = Duration::from_millis(5);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FetchPosition {
@@ -224,7 +227,7 @@ impl Fetching {
                 () = any_change(&sources), if view.is_live() && !sources.is_empty() => {}
                 Some(()) = OptionFuture::from(watchlist.as_mut().map(|(list, _)| list.changed())) => {}
                 reservation = self.reserve_ready(state, is_patient), if awaits_archive => cold_reservation = reservation,
-                () = downloaded, if awaits_archive => {}
+                () = downloaded.then(|()| sleep(DOWNLOAD_LINGER)), if awaits_archive => {}
                 () = sleep_until(patient_until), if awaits_archive && is_patient => {}
                 () = sleep_until(if awaits_archive { cold_deadline } else { deadline }) => {}
             }

@@ -31,6 +31,13 @@ impl RawBatch {
             bytes.len() >= MIN_SHARED_BYTES && buffer_bytes <= MAX_RETENTION_FACTOR * bytes.len();
         Self { bytes, base, may_be_kept }
     }
+
+    /// Lets batches of one buffer be kept if they fill at least half of it together.
+    pub(super) fn keep_together(batches: &mut [Self], buffer_bytes: usize) {
+        if batches.iter().map(|batch| batch.bytes.len()).sum::<usize>() >= buffer_bytes / 2 {
+            batches.iter_mut().for_each(|batch| batch.may_be_kept = batch.bytes.len() >= MIN_SHARED_BYTES);
+        }
+    }
 }
 
 /// The request for one chunk.

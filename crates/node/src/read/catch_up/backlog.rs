@@ -19,6 +19,8 @@ use crate::read::miss::{Miss, missing_offset};
 
 /// A scan covers twice as many segments as the previous one, unless that has found this many bytes of blocks.
 const AMPLE_SCAN_BYTES: usize = 8 << 20;
+/// A smaller request costs more for its overhead than for its bytes.
+const EFFICIENT_REQUEST_BYTES: usize = 1000 << 10;
 
 /// The search for the slices after the known ones.
 #[derive(Debug)]
@@ -126,6 +128,19 @@ impl Backlog {
         true
     }
 
+    /// Adds the blocks that directly follow the last held one, as far as they are needed for an efficient request.
+    pub(super) fn hold_adjacent(&mut self, window: &mut Window) {
+        let mut stored_bytes = 0;
+        while let Some(((last, _), next)) = self.held.back().zip(self.known.front()) {
+            stored_bytes += last.stored_bytes();
+            let is_needed =
+                stored_bytes < EFFICIENT_REQUEST_BYTES && last.block().is_followed_by(next.block());
+            if !(is_needed && self.hold_next(window, Part::InOrder)) {
+                return;
+            }
+        }
+    }
+
     pub(super) fn holds_blocks(&self) -> bool {
         !self.held.is_empty()
     }
@@ -150,6 +165,11 @@ impl Backlog {
     /// The order of the next slice, if its download has ended.
     pub(super) fn next_to_serve(&self) -> Option<(HybridTime, BlockKey)> {
         self.held.front().filter(|(_, block)| block.download.is_done()).map(|(slice, _)| slice.order())
+    }
+
+    /// The size of the next slice's block, if the window holds it.
+    pub(super) fn next_block_bytes(&self) -> usize {
+        self.held.front().map_or(0, |(slice, _)| slice.block_weight())
     }
 
     /// When the next slice's block was added to the window, if its download has ended.

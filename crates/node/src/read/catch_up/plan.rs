@@ -149,6 +149,7 @@ impl Plan {
         // Once the window is full, the other partitions can still refer to the blocks that it has.
         while let Some(Reverse((_, number))) = queue.pop() {
             if wanted[number].hold_next(&mut self.window, Part::InOrder) {
+                wanted[number].hold_adjacent(&mut self.window);
                 queue.extend(entry(number, wanted[number]));
             }
         }
@@ -195,7 +196,10 @@ impl Plan {
                 continue;
             }
             let is_first = !backlog.has_served;
+            let block_bytes = backlog.next_block_bytes();
+            let earlier = response.batches.len();
             let served = backlog.serve_slice(&mut self.window, |batch| response.accept(batch, room));
+            RawBatch::keep_together(&mut response.batches[earlier..], block_bytes);
             if backlog.position() > response.next {
                 if is_first {
                     let latency = now - backlog.waiting_since;

@@ -14,6 +14,8 @@ use super::pending::Pending;
 use crate::archiving::ColdShard;
 
 const MAX_WINDOW_BYTES: usize = 32 << 20;
+/// For compressed blocks, a window and its requests are up to this many times as large, so that enough stored bytes are in flight.
+const MAX_EXPANSION: usize = 3;
 /// The window of a client that was too slow to use its blocks.
 const SLOW_WINDOW_BYTES: usize = 128 << 10;
 const MAX_REQUESTS: usize = 64;
@@ -57,7 +59,10 @@ pub(super) struct Window {
     /// It doubles whenever this much has been served, so that a client that stops early wastes little.
     size: usize,
     served: usize,
-    /// The size, or the account's share if that is lower.
+    /// The totals of all blocks that were held, in memory and in the store.
+    decoded_bytes: usize,
+    stored_bytes: usize,
+    /// The expanded size, or the account's share if that is lower.
     limit: usize,
     /// The bytes in each [`Part`].
     held: [usize; 2],
@@ -75,6 +80,8 @@ impl Window {
             missing: Vec::new(),
             size: MIN_SHARE_BYTES,
             served: 0,
+            decoded_bytes: 0,
+            stored_bytes: 0,
             limit: MIN_SHARE_BYTES,
             held: [0; 2],
             is_refilling: true,
@@ -108,9 +115,15 @@ impl Window {
         }
     }
 
+    /// The blocks' compression ratio. It is 1 for a slow client, whose window should stay small.
+    fn expansion(&self) -> usize {
+        let most = if self.size < MIN_SHARE_BYTES { 1 } else { MAX_EXPANSION };
+        (self.decoded_bytes / self.stored_bytes.max(1)).clamp(1, most)
+    }
+
     /// Finds out how much room there is. Call it before [`Self::hold`].
     pub(super) fn measure(&mut self) {
-        self.limit = self.size.min(self.account.share());
+        self.limit = (self.size * self.expansion()).min(self.account.share());
         self.account.collect_credit();
         self.held = [0; 2];
         self.largest_block = 0;
@@ -149,6 +162,8 @@ impl Window {
         let block =
             Arc::new(HeldBlock { download: Pending::new(), bytes, part, since: Instant::now(), _memory });
         self.held[part as usize] += bytes;
+        self.decoded_bytes += slice.block_weight();
+        self.stored_bytes += slice.stored_bytes();
         self.blocks.insert(slice.block(), Arc::downgrade(&block));
         self.missing.push(Missing {
             slice: slice.clone(),
@@ -163,10 +178,11 @@ impl Window {
         self.account.return_credit();
         let mut missing = std::mem::take(&mut self.missing);
         missing.sort_by_key(|missing| missing.slice.block());
+        let max_bytes = MAX_REQUEST_BYTES * self.expansion();
         let mut bytes = 0;
         let continues = |previous: &Missing, next: &Missing| {
             bytes += previous.block.bytes;
-            let fits = bytes + next.block.bytes <= MAX_REQUEST_BYTES;
+            let fits = bytes + next.block.bytes <= max_bytes;
             let continues = fits && previous.slice.block().is_followed_by(next.slice.block());
             bytes = if continues { bytes } else { 0 };
             continues
