@@ -45,6 +45,7 @@ settings need a restart.
 | `--join` | `cluster.join` |
 | `--listen` | `listen.clients` |
 | `--admin-listen` | `listen.admin` |
+| `--kafka-listen` | `listen.kafka` |
 | `--peer-listen` | `listen.peers` |
 | `--allow-insecure-listen` | `listen.allow_insecure` |
 | `--accept-restored` | `access.accept_restored` |
