@@ -27,6 +27,11 @@ def expected_rows(case):
     """Yields every column except `time`, which JSON lines lack."""
     for line in Path(case["lines"]).read_bytes().splitlines():
         row = {"tenant": "default", "stream": case["stream"], **json.loads(line)}
+        if "topic" in row:
+            continue
+        row["topic"] = row["stream"]
+        if row.setdefault("partition", 0):
+            row["stream"] += f"~{row['partition']}"
         if not case["text"]:
             row["key"], row["value"] = binary(row["key"]), binary(row["value"])
         row["headers"] = [{"name": name, "value": binary(value)} for name, value in row["headers"]]
@@ -60,6 +65,7 @@ def check(archive, case):
     assert exported == case["report"]["time"], (exported, case)
     expected = list(expected_rows(case))
     assert int(metadata.pop("duramen.null_timestamps", 0)) == sum(row["timestamp"] is None for row in expected)
+    assert bool(metadata.pop("duramen.topics", None)) == any(row["partition"] for row in expected)
     assert metadata == {"duramen.archive": archive["archive"], "duramen.branch": case["report"]["branch"]}, metadata
     for read in (read_with_pyarrow, read_with_duckdb):
         for found, wanted in zip(read(case), expected, strict=True):

@@ -7,6 +7,7 @@ mod topics;
 use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::ops::Range;
+use std::time::Duration;
 
 use duramen_archive::{BlockBatch, BranchView, History, ShardView, Store};
 use duramen_state::{ShardState, Stream};
@@ -61,6 +62,8 @@ pub struct ParquetOptions {
     /// Whether keys and values are strings instead of binary. Invalid UTF-8 then fails the export with [`Error::Output`], of the kind
     /// [`io::ErrorKind::InvalidData`].
     pub text: bool,
+    /// The earliest log time to export.
+    pub since: Option<HybridTime>,
     /// The maximum number of records to write.
     pub limit: Option<u64>,
     pub observer: Observer,
@@ -105,6 +108,7 @@ pub async fn export_with(
 ) -> Result<ExportReport> {
     let settings = Settings {
         encoding: Encoding::JsonLines(options.format),
+        since: None,
         limit: options.limit,
         observer: &options.observer,
     };
@@ -125,6 +129,7 @@ pub async fn export_parquet(
 ) -> Result<ExportReport> {
     let settings = Settings {
         encoding: Encoding::Parquet { text: options.text },
+        since: options.since,
         limit: options.limit,
         observer: &options.observer,
     };
@@ -135,6 +140,7 @@ pub async fn export_parquet(
 /// The options of an export in any format.
 struct Settings<'a> {
     encoding: Encoding,
+    since: Option<HybridTime>,
     limit: Option<u64>,
     observer: &'a Observer,
 }
@@ -160,6 +166,7 @@ async fn write(
         plan: &plan,
         topics: Topics::default(),
         observer: settings.observer,
+        since: settings.since,
         remaining: settings.limit.unwrap_or(u64::MAX),
         report: ExportReport { branch: branch.clone(), time: plan.time, streams: 0, records: 0 },
     };
@@ -235,6 +242,7 @@ struct Export<'a> {
     plan: &'a Plan,
     topics: Topics,
     history: History,
+    since: Option<HybridTime>,
     observer: &'a Observer,
     /// How many records may still be written.
     remaining: u64,
@@ -374,7 +382,12 @@ impl Export<'_> {
         stream: &Stream,
         out: &mut Output<'_>,
     ) -> Result<()> {
-        let range = stream.trimmed..stream.next;
+        let mut range = stream.trimmed..stream.next;
+        if let Some(since) = self.since {
+            let earlier = since.before(Duration::from_micros(1));
+            range.start =
+                self.history.first_later(rows, id, range.clone(), earlier).await?.unwrap_or(range.end);
+        }
         let mut reader = self.history.stream(rows, id, range.clone());
         while self.remaining > 0
             && let Some(found) = reader.next().await?

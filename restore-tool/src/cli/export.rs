@@ -49,6 +49,9 @@ pub(crate) struct ExportArgs {
     /// Write Parquet keys and values as strings instead of binary, and fail on invalid UTF-8
     #[arg(long)]
     text: bool,
+    /// Earliest log time in a Parquet export: RFC 3339, or a relative time such as -1d
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    since: Option<String>,
     /// Output file, which must not exist yet [default: standard output]
     #[arg(long, short, value_name = "FILE")]
     output: Option<PathBuf>,
@@ -80,12 +83,17 @@ pub(super) async fn run(
     now: HybridTime,
     as_json: bool,
 ) -> Result<CommandOutcome, CommandError> {
-    let ExportArgs { on, stream, all: _, tenant, limit, format, text, output, target } = args;
+    let ExportArgs { on, stream, all: _, tenant, limit, format, text, since, output, target } = args;
     let output = output.as_deref();
     let format = format.unwrap_or_else(|| FormatArg::of_file(output));
     if text && format != FormatArg::Parquet {
         return Err(CommandError::usage("--text applies only to Parquet; add --format parquet"));
     }
+    if since.is_some() && format != FormatArg::Parquet {
+        return Err(CommandError::usage("--since applies only to Parquet; add --format parquet"));
+    }
+    let since = since.map(|text| when::parse(&text, now)).transpose();
+    let since = since.map_err(|error| CommandError::usage(format!("--since: {error}")))?;
     if format == FormatArg::Parquet && output.is_none() && std::io::stdout().is_terminal() {
         return Err(CommandError::usage("cannot write Parquet to a terminal; add --output FILE"));
     }
@@ -108,6 +116,7 @@ pub(super) async fn run(
     let done = if format == FormatArg::Parquet {
         let mut options = ParquetOptions::default();
         options.text = text;
+        options.since = since;
         options.limit = limit;
         options.observer = observer;
         duramen_restore::export_parquet(store, &branch, &target, &streams, &options, &mut *out).await

@@ -114,6 +114,27 @@ async fn parquet_export_closes_row_groups_at_64_mib() {
 }
 
 #[tokio::test]
+async fn parquet_export_starts_at_a_log_time() {
+    let mut world = World::new().await;
+    let (shard, _) = world.create("a");
+    for value in ["first", "second", "third"] {
+        world.append("a", &[value]);
+        world.archive(shard.get(), false).await;
+    }
+    let time = world.records[1].time;
+    for (since, expected) in [(time, vec![1, 2]), (time.next(), vec![2]), (HybridTime::MAX, vec![])] {
+        let options = ParquetOptions { since: Some(since), ..ParquetOptions::default() };
+        let mut out = Vec::new();
+        export_parquet(&world.store, &name("main"), &Target::LatestPerShard, &one("a"), &options, &mut out)
+            .await
+            .unwrap();
+        let file = SerializedFileReader::new(bytes::Bytes::from(out)).unwrap();
+        let offsets = file.get_row_iter(None).unwrap().map(|row| row.unwrap().get_long(2).unwrap());
+        assert_eq!(Vec::from_iter(offsets), expected);
+    }
+}
+
+#[tokio::test]
 async fn parquet_export_reports_the_error_of_its_output() {
     let (world, _) = World::filled().await;
     let options = ParquetOptions::default();

@@ -23,6 +23,8 @@ fn duckdb_and_pyarrow_read_the_rows_of_the_json_export() -> Result<()> {
     ];
     let extreme = timestamps.map(|time| format!(r#"{{"timestamp":{time},"value":"x"}}"#)).join("\n");
     Tool::ctl(&node)?.line("append extreme --import").input(extreme).succeed()?;
+    Tool::ctl(&node)?.line("topic create wide --partitions 3").succeed()?;
+    Tool::ctl(&node)?.line("append wide~2").input("x").succeed()?;
     fill(&node)?;
     node.terminate()?;
     let archive = directory.path().join("old-archive");
@@ -32,7 +34,7 @@ fn duckdb_and_pyarrow_read_the_rows_of_the_json_export() -> Result<()> {
     ensure!(warned.code == 0 && warned.stderr.contains("default/extreme"), "{warned:?}");
     let mut cases = Vec::new();
     for (name, selection, options, records) in [
-        ("all.parquet", "--all", "", 21_135),
+        ("all.parquet", "--all", "", 21_136),
         ("text.parquet", "text --limit 7", "--text", 7),
         ("empty", "nothing", "--format parquet", 0),
     ] {

@@ -6,7 +6,7 @@ use duramen_state::Stream;
 use duramen_types::HybridTime;
 use duramen_types::batch::RecordRef;
 use parquet::column::writer::ColumnWriterImpl;
-use parquet::data_type::{ByteArray, ByteArrayType, Int64Type};
+use parquet::data_type::{ByteArray, ByteArrayType, Int32Type, Int64Type};
 use parquet::errors::Result;
 use parquet::file::writer::{SerializedColumnWriter, SerializedRowGroupWriter};
 use parquet::schema::parser::parse_message_type;
@@ -31,6 +31,8 @@ pub(super) struct RowGroup {
     times: Vec<i64>,
     /// `key`, `value`, and the names and values of `headers`.
     contents: [BinaryColumn; 4],
+    topics: BinaryColumn,
+    partitions: Vec<i32>,
 }
 
 impl RowGroup {
@@ -54,6 +56,8 @@ impl RowGroup {
                         }}
                     }}
                 }}
+                required binary topic (STRING);
+                required int32 partition;
             }}"
         );
         parse_message_type(&schema).expect("both variants of the schema are valid")
@@ -63,6 +67,10 @@ impl RowGroup {
         for (column, name) in self.names.iter_mut().zip([stream.tenant.as_str(), stream.name.as_str()]) {
             column.push(Some(name.as_bytes()), 0, 0);
         }
+        let partition = stream.name.as_partition();
+        let (topic, index) = partition.as_ref().map_or((&stream.name, 0), |(topic, index)| (topic, *index));
+        self.topics.push(Some(topic.as_str().as_bytes()), 0, 0);
+        self.partitions.push(index.cast_signed());
         let timestamp = readable_timestamp(record);
         self.offsets.push(record.offset.get().cast_signed());
         self.timestamps.extend(timestamp);
@@ -84,8 +92,9 @@ impl RowGroup {
 
     /// The size of the buffered data. Nulls count too, so that this bounds the memory for any records.
     pub(super) fn bytes(&self) -> usize {
-        let binary = self.names.iter().chain(&self.contents).map(BinaryColumn::bytes);
-        binary.sum::<usize>() + self.offsets.len() * (3 * size_of::<i64>() + size_of::<i16>())
+        let binary = self.names.iter().chain(&self.contents).chain([&self.topics]).map(BinaryColumn::bytes);
+        binary.sum::<usize>()
+            + self.offsets.len() * (3 * size_of::<i64>() + size_of::<i32>() + size_of::<i16>())
     }
 
     pub(super) fn write(self, mut writer: SerializedRowGroupWriter<'_, impl Write + Send>) -> Result<()> {
@@ -101,9 +110,10 @@ impl RowGroup {
         for (column, levels) in [(self.offsets, None), (self.timestamps, levels), (self.times, None)] {
             write_column(&|out| out.typed::<Int64Type>().write_batch(&column, levels, None).map(drop))?;
         }
-        for column in self.contents {
+        for column in self.contents.into_iter().chain([self.topics]) {
             write_column(&|out| column.write(out.typed()))?;
         }
+        write_column(&|out| out.typed::<Int32Type>().write_batch(&self.partitions, None, None).map(drop))?;
         writer.close().map(drop)
     }
 }
