@@ -9,6 +9,7 @@ mod local;
 mod noisy;
 mod replication;
 mod resources;
+mod search;
 mod secure;
 mod soak;
 mod table;
@@ -81,6 +82,8 @@ pub enum Workload {
     KafkaCrowd,
     /// Export, drill, rebuild, table build and undelete of such a topic, with 1 and 96 partitions; needs the other binaries beside this one
     TopicRecovery,
+    /// Searches of such a topic, locally and in the archive, as a share of a Kafka consumer's speed
+    Search,
     /// Undelete of a stream of --archive-bytes (at most 2 GiB) that is only in the archive, compared with a cold read of it
     Undelete,
     /// Time to branch an archive of --archive-bytes and start a node on the branch, three times
@@ -224,6 +227,7 @@ impl Workload {
                 | Self::Cold
                 | Self::KafkaCatchUp
                 | Self::KafkaCrowd
+                | Self::Search
                 | Self::TopicRecovery
                 | Self::Undelete
                 | Self::Branch
@@ -266,6 +270,7 @@ impl Workload {
             Self::SteadyArchive => archive::steady(bench, self).await,
             Self::Cold => archive::cold(bench, self).await,
             Self::KafkaCatchUp => kafka::catch_up(bench, self).await,
+            Self::Search => search::run(bench, self).await,
             Self::KafkaCrowd => kafka::crowd(bench, self).await,
             Self::TopicRecovery => topic_recovery::run(bench, self).await,
             Self::Undelete => archive::undelete(bench, self).await,

@@ -5,6 +5,7 @@ mod encoder;
 mod error;
 mod requests;
 mod restores;
+mod search;
 pub mod status;
 mod topics;
 
@@ -19,4 +20,5 @@ pub use restores::{
     CursorChange, RestorePlan, RestoreRequest, StreamEvent, StreamEvents, StreamRestore, TenantRestorePage,
     TenantRestoreRequest, Timeline, TopicRestorePlan,
 };
+pub use search::{FoundRecord, NewestRecords, SearchPage, SearchQuery, SearchRequest, TopicPosition};
 pub use topics::TopicDescription;

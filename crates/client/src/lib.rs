@@ -67,6 +67,7 @@ mod proxy;
 mod reader;
 mod restores;
 mod retry;
+mod search;
 mod stream_ids;
 mod streams;
 mod tenants;
@@ -92,6 +93,7 @@ pub use restores::{
     CursorChange, RestoreOptions, RestorePlan, SkippedStream, StreamRestore, TenantRestore,
     TenantRestoreOptions,
 };
+pub use search::{FoundRecord, SearchOptions, SearchPage};
 pub use topics::{NewTopic, TopicChange, TopicInfo};
 
 // The check of the released API names this crate as an external crate would.

@@ -6,6 +6,7 @@ pub(crate) mod kafka;
 mod records;
 mod recovery_file;
 mod restores;
+mod search;
 mod topics;
 
 use std::sync::Arc;

@@ -9,7 +9,7 @@
 //! | `stream_restore`, `stream_history` | restores of single streams, and the events that show which time to restore |
 //! | `health` | the health checks and the status page |
 //! | `kafka` | consumer groups, and the other semantics of the Kafka protocol |
-//! | `finalize`, `gauges`, `retention`, `cursors`, `reserved_streams`, `certificates` | jobs on top of the data path |
+//! | `finalize`, `gauges`, `retention`, `search`, `cursors`, `reserved_streams`, `certificates` | jobs on top of the data path |
 //! | `topics` | streams with several partitions |
 //! | `append`, `read` | the data path |
 //! | `access_control` | authentication, quotas and the audit trail |
@@ -47,6 +47,7 @@ mod query;
 mod read;
 mod reserved_streams;
 mod retention;
+mod search;
 mod shard_map;
 pub mod shell;
 mod shutdown;

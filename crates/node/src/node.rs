@@ -28,6 +28,7 @@ use crate::health::Monitor;
 use crate::kafka::Kafka;
 use crate::local::LocalNode;
 use crate::read::{ReadSession, Reads};
+use crate::search::Searches;
 use crate::stream_restore::StreamRestores;
 use crate::tasks::Tasks;
 use crate::topics::Topics;
@@ -49,6 +50,7 @@ pub(crate) struct Components {
     pub(crate) restores: Arc<StreamRestores>,
     pub(crate) topics: Arc<Topics>,
     pub(crate) kafka: Arc<Kafka>,
+    pub(crate) searches: Arc<Searches>,
     pub(crate) monitor: Monitor,
     pub(crate) finalizer: Finalizer,
     pub(crate) tasks: Tasks,
@@ -69,6 +71,7 @@ duramen_types::impl_send_and_sync!(Components {
     restores,
     topics,
     kafka,
+    searches,
     monitor,
     finalizer,
     tasks,

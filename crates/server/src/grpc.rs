@@ -6,6 +6,7 @@ mod framing;
 mod page;
 mod read;
 mod restores;
+mod search;
 mod service;
 mod session;
 mod topics;
@@ -39,7 +40,7 @@ const THROTTLE_NOTICE_INTERVAL: Duration = Duration::from_secs(1);
 const WHOLE_SERVER: &str = "";
 
 /// Every method that a client can call, sorted. These are the values of the endpoint label in metrics.
-const CALLS: [&str; 35] = [
+const CALLS: [&str; 36] = [
     "duramen.v1.Log/AllocateProducer",
     "duramen.v1.Log/Append",
     "duramen.v1.Log/AppendSession",
@@ -69,6 +70,7 @@ const CALLS: [&str; 35] = [
     "duramen.v1.Log/RestoreStream",
     "duramen.v1.Log/RestoreTenant",
     "duramen.v1.Log/RestoreTopic",
+    "duramen.v1.Log/Search",
     "duramen.v1.Log/SetFencingToken",
     "duramen.v1.Log/TrimStream",
     "grpc.health.v1.Health/Check",

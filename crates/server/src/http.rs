@@ -16,6 +16,7 @@ mod read;
 mod request_body;
 mod restore_points;
 mod restores;
+mod search;
 mod streams;
 mod tenants;
 mod text;
@@ -92,6 +93,8 @@ fn parts() -> (Router<Arc<Edge>>, utoipa::openapi::OpenApi) {
         .routes(routes!(streams::trim_stream))
         .routes(routes!(streams::set_fencing_token))
         .routes(routes!(topics::create_topic, topics::describe_topic, topics::configure_topic))
+        .routes(routes!(search::search))
+        .routes(routes!(search::read_newest))
         .routes(routes!(cursors::list_cursors))
         .routes(routes!(cursors::get_cursor, cursors::commit_cursor, cursors::delete_cursor))
         .routes(routes!(tenants::create_tenant, tenants::list_tenants))

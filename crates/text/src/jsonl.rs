@@ -27,7 +27,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use duramen_types::batch::{Record, RecordRef};
-use duramen_types::{Offset, StreamName, TenantName};
+use duramen_types::{HybridTime, Offset, StreamName, TenantName};
 use serde::{Deserialize, Serialize};
 
 pub use self::fields::{Field, Fields};
@@ -61,18 +61,28 @@ pub struct Line {
 
 /// Writes a record as one line, including the line feed.
 pub fn write(out: &mut impl io::Write, offset: Offset, record: &Record) -> io::Result<()> {
-    let line = OutputLine {
-        offset: offset.get(),
-        timestamp: record.timestamp,
-        key: record.key.as_deref().map(Value::of),
-        value: record.value.as_deref().map(Value::of),
-        headers: record
-            .headers
-            .iter()
-            .map(|(name, value)| (name.as_str(), value.as_deref().map(Value::of)))
-            .collect(),
-    };
-    line.write(out)
+    OutputLine::of(offset, record).write(out)
+}
+
+/// Like [`write()`], for a record among those of other partitions.
+pub fn write_placed(
+    out: &mut impl io::Write,
+    time: HybridTime,
+    partition: u32,
+    offset: Offset,
+    record: &Record,
+) -> io::Result<()> {
+    #[derive(Serialize)]
+    struct PlacedLine<'a> {
+        log_time: String,
+        partition: u32,
+        #[serde(flatten)]
+        line: OutputLine<'a>,
+    }
+    let line =
+        PlacedLine { log_time: crate::when::format(time), partition, line: OutputLine::of(offset, record) };
+    serde_json::to_writer(&mut *out, &line)?;
+    out.write_all(b"\n")
 }
 
 /// Writes a record that is borrowed from a batch. Unlike [`write()`], this avoids a copy.
@@ -191,7 +201,21 @@ struct OutputLine<'a> {
     headers: Vec<(&'a str, Option<Value<'a>>)>,
 }
 
-impl OutputLine<'_> {
+impl<'a> OutputLine<'a> {
+    fn of(offset: Offset, record: &'a Record) -> Self {
+        Self {
+            offset: offset.get(),
+            timestamp: record.timestamp,
+            key: record.key.as_deref().map(Value::of),
+            value: record.value.as_deref().map(Value::of),
+            headers: record
+                .headers
+                .iter()
+                .map(|(name, value)| (name.as_str(), value.as_deref().map(Value::of)))
+                .collect(),
+        }
+    }
+
     fn write(&self, out: &mut impl io::Write) -> io::Result<()> {
         serde_json::to_writer(&mut *out, self)?;
         out.write_all(b"\n")
@@ -205,6 +229,9 @@ struct Read<'a> {
     stream: Option<String>,
     topic: Option<serde::de::IgnoredAny>,
     partition: Option<u32>,
+    /// An imported record gets a new log time.
+    #[serde(rename = "log_time")]
+    _log_time: Option<serde::de::IgnoredAny>,
     offset: Option<u64>,
     #[serde(borrow, default)]
     timestamp: Option<Time<'a>>,

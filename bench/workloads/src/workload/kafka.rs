@@ -99,6 +99,15 @@ impl Broker {
 
 impl History {
     pub(super) async fn write(bench: &Bench, partitions: i32) -> Result<Self> {
+        Self::write_and_inspect(bench, partitions, async |_, _| Ok(())).await
+    }
+
+    /// Runs `inspect` while the records are still local.
+    pub(super) async fn write_and_inspect(
+        bench: &Bench,
+        partitions: i32,
+        inspect: impl AsyncFnOnce(&Self, &Broker) -> Result<()>,
+    ) -> Result<Self> {
         let bytes = bench.archive_bytes.min(1 << 30);
         bench.factory.ensure_free_space(2 * bytes)?;
         let archive = Archive::new(Some(bench.store_latency.unwrap_or(DEFAULT_LATENCY)))?;
@@ -119,11 +128,16 @@ impl History {
         broker.target.post("/admin/snapshot")?;
         let mut history =
             Self { archive, partitions, records_per_partition: (rounds * records) as i64, local_speed: 0.0 };
-        history.local_speed = broker
-            .consume(bench, "", String::new(), vec![history.positions(0..partitions, 0.0)])?
-            .mib_per_second;
+        history.local_speed = history.read_speed(bench, &broker)?;
+        inspect(&history, &broker).await?;
         broker.node.kill()?;
         Ok(history)
+    }
+
+    /// The speed of one consumer of the whole topic, in MiB/s.
+    pub(super) fn read_speed(&self, bench: &Bench, broker: &Broker) -> Result<f64> {
+        let positions = self.positions(0..self.partitions, 0.0);
+        Ok(broker.consume(bench, "", String::new(), vec![positions])?.mib_per_second)
     }
 
     /// Starts a node on a new branch, which has no local records.

@@ -58,7 +58,8 @@ impl ColdShard {
         time: HybridTime,
         end: Index,
     ) -> Result<Option<Offset>> {
-        let found = self.readable.history.first_later(&self.view, stream, offsets, time).await;
+        let found = self.readable.history.first_later(&self.view, stream, offsets, time);
+        let found = timeout(STORE_TIMEOUT, found).await.map_err(|_| self.context.store_timeout())?;
         match found.map_err(|error| self.error(&error))? {
             None if self.view.tip().end < end => Err(self.rest().cloned().unwrap_or_else(|| {
                 Error::new(

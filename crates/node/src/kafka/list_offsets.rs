@@ -4,15 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_api::{Code, Error, StreamRef};
-use duramen_replication::index::{Kept, Limit};
 use duramen_types::{HybridTime, Offset};
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _, stream};
 use tokio::time::{Instant, timeout_at};
 
 use super::KafkaResult;
-use crate::errors::corrupt;
-use crate::local::LocalNode;
 use crate::read::Reads;
 use crate::topics::lookup::Located;
 
@@ -75,8 +72,11 @@ async fn find(
         OffsetQuery::Earliest => return Ok(Some(at(found.first, None))),
         OffsetQuery::Latest => return Ok(Some(at(found.tail, None))),
         OffsetQuery::LatestAt(time) => {
-            let tail = tail_at(&reads.local, name, found, time, started + FORMER_TAIL_TIMEOUT).await?;
-            return Ok(Some(at(tail.clamp(found.first, found.tail), None)));
+            let tail = reads.first_after(name, found.id, found.first..found.tail, time);
+            let too_slow =
+                |_| Error::new(Code::Unavailable, "the archive is too slow to find the offset; try again");
+            let tail = timeout_at(started + FORMER_TAIL_TIMEOUT, tail).await.map_err(too_slow)??;
+            return Ok(Some(at(tail, None)));
         }
         OffsetQuery::EndOfEpoch(epoch) => {
             let (leader_epoch, offset) = found.restored_end_of_epoch(epoch);
@@ -88,33 +88,6 @@ async fn find(
         OffsetQuery::MaxTimestamp => max_timestamp(reads, name, found).await?,
     };
     Ok(record.map(|(offset, timestamp)| at(offset, Some(timestamp))))
-}
-
-/// The first offset that was appended after `time`. Without an index or an archive, the result is lower.
-async fn tail_at(
-    local: &LocalNode,
-    name: &StreamRef,
-    found: &Located,
-    time: HybridTime,
-    deadline: Instant,
-) -> KafkaResult<Offset> {
-    let view = Arc::clone(&found.shard.view);
-    let id = found.id;
-    let kept = local.blocking.run(move || view.index.first_kept(id, Limit::Later(time))).await;
-    let indexed = match kept.map_err(|error| corrupt(name, &error))?.map_err(|error| corrupt(name, &error))? {
-        Kept::From(row) => return Ok(row.base),
-        Kept::Nothing { .. } => return Ok(found.tail),
-        Kept::NotCovered { first } => first.map_or(found.tail, |row| row.base),
-    };
-    let Some(archive) = local.archive.as_ref().filter(|_| indexed > found.first) else {
-        return Ok(found.first);
-    };
-    let search = async {
-        let shard = archive.cold.open_shard(found.shard.id).await?;
-        shard.first_later(id, found.first..indexed, time, found.shard.view.index.first()).await
-    };
-    let too_slow = |_| Error::new(Code::Unavailable, "the archive is too slow to find the offset; try again");
-    Ok(timeout_at(deadline, Box::pin(search)).await.map_err(too_slow)??.unwrap_or(indexed))
 }
 
 /// The indexes only find the first record at or after a time. So this starts with the last record, which usually has the highest timestamp,

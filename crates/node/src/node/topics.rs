@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use duramen_api::{Code, Error, Result, StreamRef, TopicDescription};
+use duramen_api::{Code, Error, Result, StreamInfo, StreamRef, TopicDescription};
 use duramen_types::HybridTime;
 use futures::future::{BoxFuture, try_join_all};
 
@@ -91,6 +91,21 @@ impl Node {
             let explicit = settings.into_iter().filter(|setting| !setting.is_default);
             let settings = explicit.map(|setting| (setting.name.to_owned(), setting.value)).collect();
             Ok(TopicDescription { partitions, settings, streams })
+        })
+    }
+
+    /// The partitions of a topic. A system stream, such as a single partition, stands for itself.
+    pub(crate) fn partitions<'a>(
+        &'a self,
+        name: &'a StreamRef,
+        as_of: Option<HybridTime>,
+    ) -> BoxFuture<'a, Result<Vec<StreamInfo>>> {
+        Box::pin(async move {
+            Ok(match as_of {
+                _ if !name.name.is_system() => self.describe_topic(name, as_of).await?.streams,
+                Some(time) => vec![self.0.reads.as_of.describe_stream_as_of(name, time).await?],
+                None => vec![self.0.catalog.describe_stream(name).await?],
+            })
         })
     }
 

@@ -112,7 +112,7 @@ impl CatchUps {
         let mut warned = self.warned.lock();
         if warned.is_none_or(|time| time.elapsed() >= WARNING_INTERVAL) {
             *warned = Some(Instant::now());
-            tracing::warn!(%error, "a Kafka consumer failed to read from the archive");
+            tracing::warn!(%error, "a Kafka consumer or a search failed to read from the archive");
         }
     }
 

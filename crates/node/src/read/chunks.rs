@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use duramen_api::{Result, StreamRef};
-use duramen_types::Offset;
+use duramen_types::{HybridTime, Offset};
 use tokio::time::{Instant, timeout_at};
 
 use super::miss::Miss;
@@ -21,15 +21,16 @@ const MAX_RETENTION_FACTOR: usize = 4;
 pub(crate) struct RawBatch {
     pub(crate) bytes: Bytes,
     pub(crate) base: Offset,
+    pub(crate) time: HybridTime,
     /// Keeping the slice is cheaper than copying it, and retains little other memory.
     pub(crate) may_be_kept: bool,
 }
 
 impl RawBatch {
-    pub(super) const fn new(bytes: Bytes, base: Offset, buffer_bytes: usize) -> Self {
+    pub(super) const fn new(bytes: Bytes, base: Offset, time: HybridTime, buffer_bytes: usize) -> Self {
         let may_be_kept =
             bytes.len() >= MIN_SHARED_BYTES && buffer_bytes <= MAX_RETENTION_FACTOR * bytes.len();
-        Self { bytes, base, may_be_kept }
+        Self { bytes, base, time, may_be_kept }
     }
 
     /// Lets batches of one buffer be kept if they fill at least half of it together.
@@ -92,7 +93,12 @@ impl Reads {
                 break;
             }
             source.advance(&batch);
-            sink(RawBatch::new(batch.batch, batch.base, source.buffer_bytes().unwrap_or(usize::MAX)));
+            sink(RawBatch::new(
+                batch.batch,
+                batch.base,
+                batch.time,
+                source.buffer_bytes().unwrap_or(usize::MAX),
+            ));
         }
         Ok(ChunkEnd::At(source.position()))
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use duramen_api::{Code, Error, ReadFrom, ReadRequest, Result, StreamRef};
 use duramen_config::Listen;
+use duramen_replication::index::{Kept, Limit};
 use duramen_replication::shard::Shard;
 use duramen_telemetry::ReadSource;
 use duramen_types::{HybridTime, Offset, StreamId};
@@ -18,6 +19,7 @@ use crate::archiving::{ArchiveTask, ColdReader, ReadPurpose};
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
 use crate::corruption::Corruption;
+use crate::errors::corrupt;
 use crate::local::LocalNode;
 
 /// Opens reads, and holds what their sessions share.
@@ -124,6 +126,44 @@ impl Reads {
         offsets: Range<Offset>,
     ) -> ReadSession {
         self.session(self.range_source(name, stream, offsets).for_bulk_copy())
+    }
+
+    /// Like [`Self::range`], but it fills the cache, and returns the batches as they are stored.
+    pub(crate) fn raw_range(
+        self: &Arc<Self>,
+        name: &StreamRef,
+        stream: StreamId,
+        offsets: Range<Offset>,
+    ) -> ReadSession {
+        self.session(self.range_source(name, stream, offsets).raw())
+    }
+
+    /// The first of `offsets` that was appended after `time`, or else their end.
+    pub(crate) async fn first_after(
+        &self,
+        name: &StreamRef,
+        stream: StreamId,
+        offsets: Range<Offset>,
+        time: HybridTime,
+    ) -> Result<Offset> {
+        let shard = self.local.shards.of_stream(name);
+        let view = Arc::clone(&shard.view);
+        let within = |offset: Offset| offset.clamp(offsets.start, offsets.end);
+        let kept = self.local.blocking.run(move || view.index.first_kept(stream, Limit::Later(time))).await;
+        let indexed =
+            match kept.map_err(|error| corrupt(name, &error))?.map_err(|error| corrupt(name, &error))? {
+                Kept::From(row) => return Ok(within(row.base)),
+                Kept::Nothing { .. } => return Ok(offsets.end),
+                Kept::NotCovered { first } => first.map_or(offsets.end, |row| within(row.base)),
+            };
+        if indexed == offsets.start {
+            return Ok(indexed);
+        }
+        let search = async {
+            let cold = self.archive_with(name, offsets.start)?.cold.open_shard(shard.id).await?;
+            cold.first_later(stream, offsets.start..indexed, time, shard.view.index.first()).await
+        };
+        Ok(Box::pin(search).await?.unwrap_or(indexed))
     }
 
     pub(super) fn range_source(

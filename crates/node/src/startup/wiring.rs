@@ -32,6 +32,7 @@ use crate::query::meta::HasTenant;
 use crate::read::Reads;
 use crate::reserved_streams::ReservedStreams;
 use crate::retention::Retention;
+use crate::search::Searches;
 use crate::stream_restore::{Scheduler, StreamRestores};
 use crate::tasks::Tasks;
 use crate::topics::lookup::Directory;
@@ -73,11 +74,13 @@ pub(super) fn assemble(
         Arc::new(Directory { local: local.clone(), cluster: cluster.clone(), catalog: catalog.clone() });
     let topics =
         Arc::new(Topics::new(directory.clone(), access.clone(), config.kafka.default_partitions.into()));
+    let kafka = Arc::new(Kafka::new(topics.clone(), appends.clone(), reads.clone(), config));
     Node(Arc::new(Components {
         cursors: Cursors::new(local.clone(), cluster.clone(), catalog.clone(), reads.clone()),
         monitor: Monitor::new(local.clone(), cluster.clone(), corruption, access.clone(), directory.clone()),
         restores: Arc::new(StreamRestores::new(directory.clone(), reads.clone(), access.clone())),
-        kafka: Arc::new(Kafka::new(topics.clone(), appends.clone(), reads.clone(), config)),
+        searches: Arc::new(Searches::new(reads.clone(), kafka.fetching.catch_ups.clone())),
+        kafka,
         topics,
         finalizer: Finalizer::new(local.clone(), pin, cluster.clone(), catalog.clone()),
         local,
@@ -158,6 +161,7 @@ pub(super) async fn activate(
             "the data directory belongs to a restore drill, so stream retention and stream restores are off"
         );
     } else {
+        tasks.spawn("search expiry", node.0.searches.clone().sweep());
         tasks.spawn("topic maintenance", topics::maintenance::run(node.0.topics.directory.clone()));
         tasks.spawn("Kafka maintenance", maintenance::run(node.0.kafka.clone(), age.clone()));
         tasks.spawn(

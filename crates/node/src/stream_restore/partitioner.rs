@@ -1,4 +1,4 @@
-//! The partitioners of Kafka clients, and which of them a topic's producers have used.
+//! Finds out which partitioner a topic's producers have used.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -26,16 +26,6 @@ const MIN_ODDS: u64 = 200;
 
 /// Keys, each with a partition in which it was found.
 type Sample = BTreeMap<Vec<u8>, u32>;
-
-/// The partition of a key, or `None` if the partitioner doesn't hash it.
-pub(super) fn partition_of(partitioner: Partitioner, key: &[u8], partitions: u32) -> Option<u32> {
-    let hash = match partitioner {
-        Partitioner::Java => murmur2::murmur2(key, murmur2::KAFKA_SEED) & 0x7fff_ffff,
-        Partitioner::Librdkafka if !key.is_empty() => crc32fast::hash(key),
-        _ => return None,
-    };
-    Some(hash % partitions)
-}
 
 pub(super) fn unknown(topic: &StreamRef) -> Error {
     let message = format!(
@@ -123,7 +113,7 @@ fn infer(sample: &Sample, partitions: u32) -> Option<Partitioner> {
     let mut fitting = [Partitioner::Java, Partitioner::Librdkafka].into_iter().filter(|partitioner| {
         let matches = sample
             .iter()
-            .filter(|(key, index)| partition_of(*partitioner, key, partitions) == Some(**index))
+            .filter(|(key, index)| partitioner.partition_of(key, partitions) == Some(**index))
             .count();
         let odds = u64::from(partitions).saturating_pow(u32::try_from(matches).unwrap_or(u32::MAX));
         matches * 100 >= sample.len() * MIN_MATCHES_PERCENT && odds >= MIN_ODDS
@@ -137,7 +127,7 @@ mod tests {
 
     fn keys(numbers: Range<u32>, partitioner: Partitioner) -> Sample {
         let placed = |key: Vec<u8>| {
-            let index = partition_of(partitioner, &key, 6).unwrap_or(0);
+            let index = partitioner.partition_of(&key, 6).unwrap_or(0);
             (key, index)
         };
         numbers.map(|number| placed(format!("key-{number}").into_bytes())).collect()

@@ -7,8 +7,6 @@ use duramen_types::batch::{
 };
 use duramen_types::{Offset, Partitioner};
 
-use super::partitioner::partition_of;
-
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RouteError {
     #[error("a record has a key, and the partitioner is unknown")]
@@ -98,7 +96,7 @@ impl Router {
             let record = record?;
             let hashed = match (record.key, self.partitioner) {
                 _ if record.offset.get() < trimmed => continue,
-                (Some(key), Some(partitioner)) => partition_of(partitioner, key, partitions),
+                (Some(key), Some(partitioner)) => partitioner.partition_of(key, partitions),
                 (Some([_, ..]), None) => return Err(RouteError::UnknownPartitioner),
                 _ => None,
             };

@@ -1309,6 +1309,90 @@ pub struct TopicInfo {
     #[prost(message, repeated, tag = "3")]
     pub streams: ::prost::alloc::vec::Vec<StreamInfo>,
 }
+/// A request for one page of a search. A record matches if it meets all conditions that are set.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SearchRequest {
+    /// The tenant's name. Empty means `default`.
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    /// The name of the topic or stream.
+    #[prost(string, tag = "2")]
+    pub stream: ::prost::alloc::string::String,
+    /// The exact key.
+    #[prost(bytes = "bytes", optional, tag = "3")]
+    pub key: ::core::option::Option<::prost::bytes::Bytes>,
+    /// A header that the record must have. Without a value, any value matches.
+    #[prost(message, optional, tag = "4")]
+    pub header: ::core::option::Option<Header>,
+    /// A substring of the value.
+    #[prost(bytes = "bytes", optional, tag = "5")]
+    pub contains: ::core::option::Option<::prost::bytes::Bytes>,
+    /// A regular expression that must match somewhere in the value. It can't have backreferences or look-around.
+    #[prost(string, optional, tag = "6")]
+    pub regex: ::core::option::Option<::prost::alloc::string::String>,
+    /// The earliest log time, in microseconds since 1970.
+    #[prost(uint64, optional, tag = "7")]
+    pub since: ::core::option::Option<u64>,
+    /// The log time at which the search ends. Records of that time are excluded.
+    #[prost(uint64, optional, tag = "8")]
+    pub before: ::core::option::Option<u64>,
+    /// The first offsets, by partition. Each must be readable. Further partitions start at their first records.
+    #[prost(uint64, repeated, tag = "9")]
+    pub from_offsets: ::prost::alloc::vec::Vec<u64>,
+    /// Searches the topic as it was at this hybrid time.
+    #[prost(uint64, optional, tag = "10")]
+    pub as_of: ::core::option::Option<u64>,
+    /// The maximum number of records. With 0, the page only describes the search. A page also ends at about 3 MiB.
+    #[prost(uint32, optional, tag = "11")]
+    pub limit: ::core::option::Option<u32>,
+    /// The `next_page_token` of the previous response. Repeat the conditions with it.
+    #[prost(string, optional, tag = "12")]
+    pub page_token: ::core::option::Option<::prost::alloc::string::String>,
+}
+/// A record that a search has found.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FoundRecord {
+    /// The log time of its append, in microseconds since 1970.
+    #[prost(uint64, tag = "1")]
+    pub time: u64,
+    /// The record's partition.
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    /// The record's offset.
+    #[prost(uint64, tag = "3")]
+    pub offset: u64,
+    /// The record's content.
+    #[prost(message, optional, tag = "4")]
+    pub record: ::core::option::Option<Record>,
+    /// Whether a restore is known to have copied the record. Its time is then that of the restore.
+    #[prost(bool, tag = "5")]
+    pub restored: bool,
+}
+/// A page of a search.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SearchResponse {
+    /// The matches, ordered by time, partition and offset. There may be none although more pages follow.
+    #[prost(message, repeated, tag = "1")]
+    pub records: ::prost::alloc::vec::Vec<FoundRecord>,
+    /// Continues the search on any node. It is absent once everything was searched.
+    #[prost(string, optional, tag = "2")]
+    pub next_page_token: ::core::option::Option<::prost::alloc::string::String>,
+    /// The progress, out of `total_records`.
+    #[prost(uint64, tag = "3")]
+    pub searched_records: u64,
+    /// The number of records in the searched range.
+    #[prost(uint64, tag = "4")]
+    pub total_records: u64,
+    /// On the first page: the first offset of the range, by partition.
+    #[prost(uint64, repeated, tag = "5")]
+    pub start_offsets: ::prost::alloc::vec::Vec<u64>,
+    /// On the first page: the offset after the range, by partition.
+    #[prost(uint64, repeated, tag = "6")]
+    pub end_offsets: ::prost::alloc::vec::Vec<u64>,
+    /// On the first page: a number that changes whenever the topic's offsets may have been reused.
+    #[prost(uint64, tag = "7")]
+    pub topic_version: u64,
+}
 /// The format in which a read returns records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -2377,6 +2461,26 @@ pub mod log_client {
                 .insert(GrpcMethod::new("duramen.v1.Log", "ConfigureTopic"));
             self.inner.unary(req, path, codec).await
         }
+        /// Searches all partitions of a topic for about a second, and returns the earliest matches first. Call it again until there is no
+        /// next page. All pages see the topic as the first one did.
+        pub async fn search(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SearchRequest>,
+        ) -> std::result::Result<tonic::Response<super::SearchResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/duramen.v1.Log/Search");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("duramen.v1.Log", "Search"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -2690,6 +2794,14 @@ pub mod log_server {
             &self,
             request: tonic::Request<super::ConfigureTopicRequest>,
         ) -> std::result::Result<tonic::Response<super::TopicInfo>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Searches all partitions of a topic for about a second, and returns the earliest matches first. Call it again until there is no
+        /// next page. All pages see the topic as the first one did.
+        async fn search(
+            &self,
+            request: tonic::Request<super::SearchRequest>,
+        ) -> std::result::Result<tonic::Response<super::SearchResponse>, tonic::Status> {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
     }
@@ -4137,6 +4249,49 @@ pub mod log_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ConfigureTopicSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/duramen.v1.Log/Search" => {
+                    #[allow(non_camel_case_types)]
+                    struct SearchSvc<T: Log>(pub Arc<T>);
+                    impl<T: Log> tonic::server::UnaryService<super::SearchRequest>
+                    for SearchSvc<T> {
+                        type Response = super::SearchResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SearchRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Log>::search(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SearchSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

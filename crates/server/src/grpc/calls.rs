@@ -11,6 +11,7 @@ pub(super) use super::restores::{
     cancel_stream_restore, get_stream_history, get_stream_restore, list_deleted_streams,
     list_stream_restores, restore_stream, restore_tenant, restore_topic,
 };
+pub(super) use super::search::search;
 pub(super) use super::topics::{configure_topic, create_topic, describe_topic};
 use super::{convert, page};
 

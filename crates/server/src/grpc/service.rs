@@ -230,6 +230,7 @@ calls! {
     ListStreamRestores: list_stream_restores(v1::ListStreamRestoresRequest) -> v1::ListStreamRestoresResponse, ReadOnly;
     GetStreamHistory: get_stream_history(v1::GetStreamHistoryRequest) -> v1::StreamEvents, ReadOnly;
     ListDeletedStreams: list_deleted_streams(v1::ListDeletedStreamsRequest) -> v1::StreamEvents, ReadOnly;
+    Search: search(v1::SearchRequest) -> v1::SearchResponse, ReadOnly;
     CreateTopic: create_topic(v1::CreateTopicRequest) -> v1::TopicInfo, Mutation;
     DescribeTopic: describe_topic(v1::DescribeStreamRequest) -> v1::TopicInfo, ReadOnly;
     ConfigureTopic: configure_topic(v1::ConfigureTopicRequest) -> v1::TopicInfo, Mutation;

@@ -308,6 +308,19 @@ pub(crate) struct RecordOut {
 }
 
 impl RecordOut {
+    pub(super) fn of_found(found: duramen_api::FoundRecord, encoding: Encoding) -> Self {
+        let blob = |bytes: Option<bytes::Bytes>| bytes.map(|bytes| Blob::of(&bytes, encoding));
+        let header = |(name, value)| HeaderJson { name, value: blob(value) };
+        Self {
+            offset: found.position.offset.get(),
+            timestamp: found.record.timestamp,
+            time: found.position.time.as_micros(),
+            key: blob(found.record.key),
+            value: blob(found.record.value),
+            headers: found.record.headers.into_iter().map(header).collect(),
+        }
+    }
+
     pub(super) fn of(record: &RecordRef<'_>, time: HybridTime, encoding: Encoding) -> Self {
         let blob = |bytes: Option<&[u8]>| bytes.map(|bytes| Blob::of(bytes, encoding));
         Self {

@@ -30,9 +30,9 @@ use crate::edge::{Edge, RecordChunks};
 use crate::request::{open_read, read_headers, read_origin};
 
 /// The number of records in a page if the request doesn't set a limit.
-const DEFAULT_PAGE_RECORDS: u64 = 100;
+pub(super) const DEFAULT_PAGE_RECORDS: u64 = 100;
 /// The maximum number of records in a page.
-const MAX_PAGE_RECORDS: u64 = 10_000;
+pub(super) const MAX_PAGE_RECORDS: u64 = 10_000;
 /// The size of a page's records if the request doesn't set a limit.
 const DEFAULT_PAGE_BYTES: u64 = 1 << 20;
 /// The maximum size of a page's records.

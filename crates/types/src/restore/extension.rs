@@ -16,6 +16,18 @@ choice! {
     }
 }
 
+impl Partitioner {
+    /// The partition of a key, or `None` if this partitioner doesn't hash it.
+    pub fn partition_of(self, key: &[u8], partitions: u32) -> Option<u32> {
+        let hash = match self {
+            Self::Java => murmur2::murmur2(key, murmur2::KAFKA_SEED) & 0x7fff_ffff,
+            Self::Librdkafka if !key.is_empty() => crc32fast::hash(key),
+            Self::Librdkafka | Self::Unchanged => return None,
+        };
+        hash.checked_rem(partitions)
+    }
+}
+
 /// An undelete that appends the records of the live topic to the restored ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KeepNew {

@@ -10,7 +10,7 @@ fn allowed(call: &str) -> Result<&'static str> {
     Ok(match call.to_lowercase().replace('_', "").as_str() {
         "append" | "appendrecords" | "appendsession" | "setfencingtoken" => "append",
         "allocateproducer" => "append stranger",
-        "read" | "readrecords" | "commitcursor" => "read",
+        "read" | "readrecords" | "readnewest" | "search" | "commitcursor" => "read",
         "describestream" | "describetopic" => "read append admin",
         "gettimeline" | "liststreams" | "getcursor" | "listcursors" => "read admin",
         "listtenants" => "read admin stranger",

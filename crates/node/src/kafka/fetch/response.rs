@@ -254,7 +254,7 @@ impl<'a> Records<'a> {
         Self { epochs, parts: Vec::new(), copied: BytesMut::new(), estimate }
     }
 
-    fn push(&mut self, RawBatch { bytes, base, may_be_kept }: &RawBatch) {
+    fn push(&mut self, RawBatch { bytes, base, may_be_kept, .. }: &RawBatch) {
         let epoch = self.epochs.at(*base);
         if *may_be_kept {
             batch::put_served(&mut self.copied, &bytes[..batch::SERVED_PREFIX_BYTES], *base, epoch);

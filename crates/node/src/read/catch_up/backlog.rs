@@ -225,7 +225,7 @@ impl Backlog {
             let batch = Batch::from_trusted(found.batch.clone()).map_err(|error| {
                 Error::new(Code::Corruption, format!("{error}; run `duramen-restore verify`"))
             })?;
-            if !accept(RawBatch::new(batch.into_bytes(), found.base, block.weight())) {
+            if !accept(RawBatch::new(batch.into_bytes(), found.base, found.time, block.weight())) {
                 return Ok(Served::Stopped);
             }
             self.offsets.start = found.end();

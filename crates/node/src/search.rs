@@ -1,0 +1,210 @@
+//! Searches all partitions of a topic in log-time order, one page at a time (ADR 42).
+//!
+//! | Module | Job |
+//! | --- | --- |
+//! | `scan` | reading the partitions, locally and from the archive |
+//! | `newest` | the last records before a position |
+//! | `merge` | ordering the matches within bounded memory |
+//! | `filter` | finding the matches in batches |
+//! | `span` | the offsets that times and positions select |
+//! | `token` | what any node needs to continue a search |
+
+mod filter;
+mod merge;
+mod newest;
+mod scan;
+mod span;
+mod token;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use duramen_api::{NewestRecords, Result, SearchPage, SearchRequest, StreamInfo, StreamRef, TopicPosition};
+use duramen_types::HybridTime;
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep};
+
+use self::filter::Filter;
+use self::scan::Scan;
+use self::span::{Bounds, start_of};
+use self::token::{PageToken, fingerprint};
+use crate::access_control::Throttle;
+use crate::read::{CatchUps, Reads};
+
+/// How many pages a node works on at once, and how many scans it keeps for their next page.
+const MAX_RUNNING: usize = 4;
+const MAX_PAUSED: usize = 4;
+const MAX_PAUSE: Duration = Duration::from_secs(10);
+/// A page takes no further record once it has this size.
+const PAGE_BYTES: usize = 3 << 20;
+
+/// Returns the partitions that the topic has now, or had at a time.
+pub(crate) type Describe<'a> =
+    dyn Fn(Option<HybridTime>) -> BoxFuture<'a, Result<Vec<StreamInfo>>> + Send + Sync + 'a;
+
+#[derive(Debug)]
+pub(crate) struct Searches {
+    reads: Arc<Reads>,
+    catch_ups: Arc<CatchUps>,
+    running: Semaphore,
+    /// The oldest one is first. They only save work, because a token is enough to continue.
+    paused: Mutex<VecDeque<Paused>>,
+}
+
+#[derive(Debug)]
+struct Paused {
+    topic: StreamRef,
+    /// The encoded token, which also identifies the conditions.
+    token: String,
+    scan: Scan,
+    since: Instant,
+}
+
+impl Searches {
+    pub(crate) fn new(reads: Arc<Reads>, catch_ups: Arc<CatchUps>) -> Self {
+        Self { reads, catch_ups, running: Semaphore::new(MAX_RUNNING), paused: Mutex::default() }
+    }
+
+    /// `throttle` is charged for everything that is searched.
+    pub(crate) async fn page(
+        &self,
+        request: &SearchRequest,
+        describe: &Describe<'_>,
+        mut throttle: Throttle,
+    ) -> Result<SearchPage> {
+        let mut page = SearchPage::default();
+        let (token, scan) =
+            match request.page.as_deref().map(|text| PageToken::parse(text, request)).transpose()? {
+                None => {
+                    self.begin(request, describe, &mut page).await.map(|(token, scan)| (token, Some(scan)))?
+                }
+                Some(token) if self.is_paused(request) => (token, None),
+                Some(token) => (token, Some(self.reopen(request, describe, &token).await?)),
+            };
+        // A waiting request holds no records, so a paused scan is taken only now.
+        let _permit = self.admit(&mut throttle).await;
+        let mut scan = match scan.or_else(|| self.take_paused(request)) {
+            Some(scan) => scan,
+            None => self.reopen(request, describe, &token).await?,
+        };
+        let result = scan.fill(&mut page.records, request.limit, &mut throttle).await;
+        let next = scan.merge.frontier().map(|position| PageToken { position, ..token });
+        page.total_records = token.total_records;
+        page.searched_records = token.total_records.saturating_sub(scan.merge.remaining_records());
+        page.next_page = next.map(|next| next.encode(request));
+        match (result, next) {
+            (Err(error), _) if page.records.is_empty() => return Err(error),
+            (Ok(()), Some(next)) if request.limit > 0 => self.pause(request, next, scan),
+            // After an error, the next page reports it.
+            _ => {}
+        }
+        Ok(page)
+    }
+
+    pub(crate) async fn newest(
+        &self,
+        partitions: Vec<StreamInfo>,
+        before: Option<TopicPosition>,
+        limit: usize,
+        mut throttle: Throttle,
+    ) -> Result<NewestRecords> {
+        let spans = Bounds { end: before, ..Bounds::default() }.select(&self.reads, partitions).await?;
+        let _permit = self.admit(&mut throttle).await;
+        newest::read(&self.reads, spans, limit, &mut throttle).await
+    }
+
+    /// Waits until the tenant's earlier reads are paid for, and then for a turn.
+    async fn admit(&self, throttle: &mut Throttle) -> impl Send + use<'_> {
+        throttle.charge(1);
+        throttle.wait().await;
+        self.running.acquire().await
+    }
+
+    async fn begin(
+        &self,
+        request: &SearchRequest,
+        describe: &Describe<'_>,
+        page: &mut SearchPage,
+    ) -> Result<(PageToken, Scan)> {
+        let filter = Filter::new(&request.query)?;
+        let bounds = Bounds::of(&request.query)?;
+        let partitions = describe(request.query.as_of).await?;
+        let local = &self.reads.local;
+        let last_appends = partitions.iter().map(|partition| partition.last_append);
+        let now = last_appends.fold(local.clock.cluster_time(), HybridTime::max);
+        let as_of = request.query.as_of.unwrap_or(now);
+        let before = request.query.before.unwrap_or(HybridTime::MAX).min(as_of.next());
+        let fingerprint = fingerprint(&partitions);
+        page.topic_version = token::topic_version(local, &partitions[0]);
+        let spans = bounds.select(&self.reads, partitions).await?;
+        for span in &spans {
+            // A partition that is still being created is empty.
+            page.offsets.resize(span.partition as usize, Default::default());
+            page.offsets.push(span.offsets.clone());
+        }
+        let scan = Scan::new(self, &request.topic, spans, bounds.start, filter);
+        let total_records = scan.merge.remaining_records();
+        Ok((PageToken { position: bounds.start, before, as_of, fingerprint, total_records }, scan))
+    }
+
+    /// Opens the topic as the first page saw it. That needs a replay only if the topic was trimmed, replaced or deleted since.
+    async fn reopen(
+        &self,
+        request: &SearchRequest,
+        describe: &Describe<'_>,
+        token: &PageToken,
+    ) -> Result<Scan> {
+        let query = &request.query;
+        let partitions = match describe(None).await {
+            Ok(partitions) if fingerprint(&partitions) == token.fingerprint => partitions,
+            _ => describe(Some(token.as_of)).await?,
+        };
+        let bounds = Bounds {
+            start: token.position,
+            end: Some(start_of(token.before)),
+            from_offsets: &query.from_offsets,
+        };
+        let spans = bounds.select(&self.reads, partitions).await?;
+        Ok(Scan::new(self, &request.topic, spans, bounds.start, Filter::new(query)?))
+    }
+
+    fn pause(&self, request: &SearchRequest, token: PageToken, scan: Scan) {
+        let mut paused = self.paused.lock();
+        if paused.len() == MAX_PAUSED {
+            paused.pop_front();
+        }
+        paused.push_back(Paused {
+            topic: request.topic.clone(),
+            token: token.encode(request),
+            scan,
+            since: Instant::now(),
+        });
+    }
+
+    fn is_paused(&self, request: &SearchRequest) -> bool {
+        self.paused.lock().iter().any(|paused| paused.is_for(request))
+    }
+
+    fn take_paused(&self, request: &SearchRequest) -> Option<Scan> {
+        let mut paused = self.paused.lock();
+        let position = paused.iter().position(|paused| paused.is_for(request))?;
+        paused.remove(position).map(|paused| paused.scan)
+    }
+
+    /// Frees the scans whose clients have stopped asking. It never returns.
+    pub(crate) async fn sweep(self: Arc<Self>) {
+        loop {
+            sleep(MAX_PAUSE).await;
+            self.paused.lock().retain(|paused| paused.since.elapsed() < MAX_PAUSE);
+        }
+    }
+}
+
+impl Paused {
+    fn is_for(&self, request: &SearchRequest) -> bool {
+        self.topic == request.topic && Some(&self.token) == request.page.as_ref()
+    }
+}

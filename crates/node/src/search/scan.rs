@@ -1,0 +1,213 @@
+//! Reads the partitions of one search in rounds. Archived records come through the read-ahead of Kafka consumers.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use duramen_api::{Code, Error, FoundRecord, Result, StreamRef, TopicPosition};
+use tokio::time::{Instant, timeout, timeout_at};
+use tokio_util::sync::CancellationToken;
+
+use super::filter::{Filter, Matches, weight};
+use super::merge::Merge;
+use super::span::Span;
+use super::{PAGE_BYTES, Searches};
+use crate::access_control::Throttle;
+use crate::errors::corrupt;
+use crate::read::{CatchUp, Chunk, ChunkEnd, ColdRequest, Prefetched, RawBatch, Reads, Room, StreamKey};
+
+/// A page ends after the first time if the search has advanced, and after the second in any case.
+const PAGE_TIME: Duration = Duration::from_secs(1);
+const MAX_PAGE_TIME: Duration = Duration::from_secs(10);
+/// The memory for matches that wait for other partitions.
+const MERGE_BYTES: usize = 32 << 20;
+/// What a round reads from each tier, and how much it may find.
+const ROUND_BYTES: usize = 4 << 20;
+const ROUND_MATCH_BYTES: usize = 8 << 20;
+/// What a round reads of one partition. It starts small, because the first page may be all that the client wants.
+const MIN_CHUNK_BYTES: usize = 32 << 10;
+const MAX_CHUNK_BYTES: usize = 1 << 20;
+
+#[derive(Debug)]
+pub(super) struct Scan {
+    reads: Arc<Reads>,
+    catch_up: CatchUp,
+    filter: Arc<Filter>,
+    sources: BTreeMap<u32, Source>,
+    pub(super) merge: Merge,
+}
+
+#[derive(Debug)]
+struct Source {
+    span: Arc<Span>,
+    chunk_bytes: usize,
+}
+
+/// The batches of a round, by the positions from which they are searched.
+type Round = BTreeMap<TopicPosition, (Arc<Span>, Vec<RawBatch>)>;
+
+impl Scan {
+    /// No record in the spans may be before `start`.
+    pub(super) fn new(
+        shared: &Searches,
+        topic: &StreamRef,
+        spans: Vec<Arc<Span>>,
+        start: TopicPosition,
+        filter: Filter,
+    ) -> Self {
+        let bounds = |span: &Arc<Span>| {
+            let next =
+                TopicPosition { time: start.time, partition: span.partition, offset: span.offsets.start };
+            let time = if next < start { start.time.next() } else { start.time };
+            (TopicPosition { time, ..next }, span.offsets.end)
+        };
+        let source = |span: Arc<Span>| (span.partition, Source { span, chunk_bytes: MIN_CHUNK_BYTES });
+        Self {
+            reads: Arc::clone(&shared.reads),
+            catch_up: shared.catch_ups.connect(topic.tenant.clone()),
+            filter: Arc::new(filter),
+            merge: Merge::new(spans.iter().map(bounds), MERGE_BYTES),
+            sources: spans.into_iter().map(source).collect(),
+        }
+    }
+
+    /// Adds the next matches to a page. After an error, they and the frontier are still right.
+    pub(super) async fn fill(
+        &mut self,
+        page: &mut Vec<FoundRecord>,
+        limit: usize,
+        throttle: &mut Throttle,
+    ) -> Result<()> {
+        let began = Instant::now();
+        let start = self.merge.frontier();
+        let mut bytes = 0;
+        while page.len() < limit && bytes < PAGE_BYTES && self.merge.frontier().is_some() {
+            if let Some(found) = self.merge.pop() {
+                bytes += weight(&found);
+                page.push(found);
+                continue;
+            }
+            let has_advanced = self.merge.frontier() != start;
+            let deadline = began + if has_advanced { PAGE_TIME } else { MAX_PAGE_TIME };
+            if Instant::now() >= deadline || (has_advanced && throttle.is_due()) {
+                break;
+            }
+            // A client must not wait for longer than about a second of its tenant's rate.
+            let max_bytes = throttle.rate().map_or(ROUND_BYTES, |rate| rate.min(ROUND_BYTES as u64) as usize);
+            let round = self.read(max_bytes, deadline).await?;
+            throttle.charge(round.values().map(|(_, batches)| size_of_all(batches) as u64).sum());
+            for (start, found) in self.search(round).await? {
+                let source =
+                    self.sources.get_mut(&start.partition).expect("the round was read from the sources");
+                source.adapt(found.bytes, self.merge.share());
+                self.merge.add(start, found);
+            }
+        }
+        Ok(())
+    }
+
+    /// The result is empty if it had to wait for the archive.
+    async fn read(&self, max_bytes: usize, deadline: Instant) -> Result<Round> {
+        let _request = self.catch_up.begin_request();
+        let downloaded = self.catch_up.changed();
+        let wanted = Vec::from_iter(
+            self.merge.wanted().into_iter().map(|start| (start, &self.sources[&start.partition])),
+        );
+        let cold_keys =
+            self.catch_up.follow(wanted.iter().map(|(start, source)| (source.key(), start.offset)));
+        let (cold, local): (Vec<_>, Vec<_>) =
+            wanted.into_iter().partition(|(_, source)| cold_keys.contains(&source.key()));
+        let mut round = Round::new();
+        let mut bytes = 0;
+        for (start, source) in local {
+            let batches = self.read_local(source, source.request(start, max_bytes), deadline).await?;
+            bytes += size_of_all(&batches);
+            round.insert(start, (Arc::clone(&source.span), batches));
+            if bytes >= max_bytes || Instant::now() >= deadline {
+                break;
+            }
+        }
+        let requests = Vec::from_iter(cold.iter().map(|(start, source)| source.request(*start, max_bytes)));
+        let taken = self.catch_up.take(&requests, Room { bytes: max_bytes, at_least_one: true });
+        for ((start, source), batches) in cold.into_iter().zip(taken) {
+            round.insert(start, (Arc::clone(&source.span), batches?));
+        }
+        self.catch_up.read_ahead();
+        round.retain(|_, (_, batches)| !batches.is_empty());
+        if round.is_empty() {
+            let _ = timeout_at(deadline, downloaded).await;
+        }
+        Ok(round)
+    }
+
+    /// If the records are not local, it starts to read them from the archive, and returns none.
+    async fn read_local(
+        &self,
+        source: &Source,
+        request: ColdRequest,
+        deadline: Instant,
+    ) -> Result<Vec<RawBatch>> {
+        let ColdRequest { key, offsets, max_bytes } = request;
+        let name = &source.span.stream.stream;
+        let chunk = Chunk { name, key, offsets: offsets.clone(), max_bytes, at_least_one: true, deadline };
+        let mut batches = Vec::new();
+        let end =
+            self.reads.read_chunk(chunk, &mut Prefetched::default(), |batch| batches.push(batch)).await?;
+        if let ChunkEnd::Cold(miss) = end {
+            self.catch_up.add(miss, offsets)?;
+        }
+        Ok(batches)
+    }
+
+    /// Runs the filter at a low CPU priority. It stops early if it takes long, or if the request is cancelled.
+    async fn search(&self, round: Round) -> Result<Vec<(TopicPosition, Matches)>> {
+        if round.is_empty() {
+            return Ok(Vec::new());
+        }
+        let filter = Arc::clone(&self.filter);
+        let share = self.merge.share().min(ROUND_MATCH_BYTES);
+        let stop = CancellationToken::new();
+        let running = stop.clone().drop_guard();
+        let search = move || {
+            let mut results = Vec::new();
+            let mut bytes = 0;
+            for (start, (span, batches)) in round {
+                let found = filter.search(&span, start, batches, share, &stop);
+                let found = found.map_err(|error| corrupt(&span.stream.stream, &error))?;
+                bytes += found.bytes;
+                results.push((start, found));
+                if bytes >= ROUND_MATCH_BYTES || stop.is_cancelled() {
+                    break;
+                }
+            }
+            Ok(results)
+        };
+        let mut work = pin!(self.reads.local.blocking.run_in_background(search));
+        let in_time = timeout(PAGE_TIME, &mut work).await;
+        drop(running);
+        let done = if let Ok(done) = in_time { done } else { work.await };
+        done.map_err(|error| Error::new(Code::Unavailable, format!("the search was interrupted: {error}")))?
+    }
+}
+
+impl Source {
+    fn key(&self) -> StreamKey {
+        (self.span.stream.shard, self.span.stream.id)
+    }
+
+    fn request(&self, start: TopicPosition, max_bytes: usize) -> ColdRequest {
+        let offsets = start.offset..self.span.offsets.end;
+        ColdRequest { key: self.key(), offsets, max_bytes: self.chunk_bytes.min(max_bytes) }
+    }
+
+    /// Keeps a chunk's matches below the partition's `share`, because the rest of a chunk that exceeds it must be read again.
+    fn adapt(&mut self, match_bytes: usize, share: usize) {
+        let fitting = self.chunk_bytes * (share / 2) / match_bytes.max(1);
+        self.chunk_bytes = fitting.min(4 * self.chunk_bytes).clamp(MIN_CHUNK_BYTES / 2, MAX_CHUNK_BYTES);
+    }
+}
+
+fn size_of_all(batches: &[RawBatch]) -> usize {
+    batches.iter().map(|batch| batch.bytes.len()).sum()
+}

@@ -1,0 +1,103 @@
+//! Turns the bounds of a search into the offsets of each partition.
+
+use std::cmp::Ordering;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use duramen_api::{Code, Error, Result, SearchQuery, StreamInfo, TopicPosition};
+use duramen_types::{HybridTime, Offset};
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
+
+use crate::read::Reads;
+
+/// A lookup in the archive takes several round trips, so those of one request overlap.
+pub(super) const CONCURRENT_PARTITIONS: usize = 16;
+
+/// The part of one partition that a search covers.
+#[derive(Debug)]
+pub(super) struct Span {
+    pub(super) stream: StreamInfo,
+    pub(super) partition: u32,
+    pub(super) offsets: Range<Offset>,
+    /// When the restore that has made the stream ended, or zero if none is known.
+    pub(super) restored: HybridTime,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Bounds<'a> {
+    pub(super) start: TopicPosition,
+    pub(super) end: Option<TopicPosition>,
+    pub(super) from_offsets: &'a [Offset],
+}
+
+impl<'a> Bounds<'a> {
+    pub(super) fn of(query: &'a SearchQuery) -> Result<Self> {
+        if query.before.is_some() && query.before < query.since {
+            return Err(Error::new(
+                Code::InvalidArgument,
+                "the time `since` is later than `before`; swap them",
+            ));
+        }
+        let start = query.since.map(start_of).max(query.from).unwrap_or_default();
+        Ok(Self { start, end: query.before.map(start_of), from_offsets: &query.from_offsets })
+    }
+
+    pub(super) async fn select(self, reads: &Reads, partitions: Vec<StreamInfo>) -> Result<Vec<Arc<Span>>> {
+        let spans = Vec::from_iter(partitions.into_iter().map(|stream| self.span(reads, stream).boxed()));
+        stream::iter(spans).buffered(CONCURRENT_PARTITIONS).try_collect().await
+    }
+
+    async fn span(self, reads: &Reads, stream: StreamInfo) -> Result<Arc<Span>> {
+        let partition = stream.stream.name.as_partition().map_or(0, |(_, index)| index);
+        let from = self.from_offsets.get(partition as usize).copied().unwrap_or(stream.first);
+        if !(stream.first..=stream.next).contains(&from) {
+            let StreamInfo { stream, first, next, .. } = stream;
+            let message = format!(
+                "stream {stream}: offset {from} is not between its first readable offset {first} and its tail {next}"
+            );
+            return Err(Error::new(Code::OutOfRange, message).with_first_readable(first).with_tail(next));
+        }
+        let start = offset_at(reads, &stream, partition, self.start).await?.max(from);
+        let end = match self.end {
+            Some(end) => offset_at(reads, &stream, partition, end).await?,
+            None => stream.next,
+        };
+        let state = reads.local.shards.of_stream(&stream.stream).local_state();
+        let restore =
+            state.journal().events().find(|event| event.stream == stream.id && event.restored().is_some());
+        let restored = restore.map_or(HybridTime::ZERO, |event| event.time);
+        Ok(Arc::new(Span { stream, partition, offsets: start..end.max(start), restored }))
+    }
+}
+
+/// The position before all records of a time.
+pub(super) fn start_of(time: HybridTime) -> TopicPosition {
+    TopicPosition { time, ..TopicPosition::default() }
+}
+
+/// The offset of the partition's first record at or after `position`.
+async fn offset_at(
+    reads: &Reads,
+    stream: &StreamInfo,
+    partition: u32,
+    position: TopicPosition,
+) -> Result<Offset> {
+    let offsets = stream.first..stream.next;
+    let after = |time| {
+        let offsets = offsets.clone();
+        async move {
+            match time {
+                HybridTime::ZERO => Ok(offsets.start),
+                _ if time >= stream.last_append || offsets.is_empty() => Ok(offsets.end),
+                _ => reads.first_after(&stream.stream, stream.id, offsets, time).await,
+            }
+        }
+    };
+    let earlier = position.time.before(Duration::from_micros(1));
+    match partition.cmp(&position.partition) {
+        Ordering::Less => after(position.time).await,
+        Ordering::Greater => after(earlier).await,
+        Ordering::Equal => Ok(position.offset.min(after(position.time).await?).max(after(earlier).await?)),
+    }
+}

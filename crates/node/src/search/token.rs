@@ -1,0 +1,60 @@
+//! The token that continues a search, on any node.
+
+use duramen_api::{Code, Error, Result, SearchQuery, SearchRequest, StreamInfo, TopicPosition};
+use duramen_types::HybridTime;
+
+use crate::local::LocalNode;
+use crate::positions::stream_epoch;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct PageToken {
+    /// All matches before it were returned.
+    pub(super) position: TopicPosition,
+    /// The end of the search, and the point in time whose topic it sees. The first page fixes them, because they may be relative to now.
+    pub(super) before: HybridTime,
+    pub(super) as_of: HybridTime,
+    pub(super) fingerprint: u32,
+    pub(super) total_records: u64,
+}
+
+impl PageToken {
+    /// The checksum covers the conditions, because another search would miss its matches before the position.
+    pub(super) fn encode(&self, request: &SearchRequest) -> String {
+        let Self { position, before, as_of, fingerprint, total_records } = self;
+        let fields =
+            format!("{position}.{}.{}.{fingerprint}.{total_records}", before.as_micros(), as_of.as_micros());
+        let SearchQuery { key, header, contains, regex, .. } = &request.query;
+        let checked = format!("{fields} {} {key:?} {header:?} {contains:?} {regex:?}", request.topic);
+        format!("{fields}.{}", crc32fast::hash(checked.as_bytes()))
+    }
+
+    pub(super) fn parse(text: &str, request: &SearchRequest) -> Result<Self> {
+        let parse = || {
+            let mut fields = text.split('.');
+            Some(Self {
+                position: fields.next()?.parse().ok()?,
+                before: HybridTime::from_micros(fields.next()?.parse().ok()?),
+                as_of: HybridTime::from_micros(fields.next()?.parse().ok()?),
+                fingerprint: fields.next()?.parse().ok()?,
+                total_records: fields.next()?.parse().ok()?,
+            })
+        };
+        parse().filter(|token| token.encode(request) == text).ok_or_else(|| {
+            let message =
+                "the token doesn't belong to this search; repeat its topic and conditions, or start again";
+            Error::new(Code::InvalidArgument, message)
+        })
+    }
+}
+
+/// It changes when a partition is trimmed or replaced.
+pub(super) fn fingerprint(partitions: &[StreamInfo]) -> u32 {
+    let numbers = partitions.iter().flat_map(|partition| [partition.id.get(), partition.first.get()]);
+    crc32fast::hash(&Vec::from_iter(numbers.flat_map(u64::to_le_bytes)))
+}
+
+/// Every restore of a topic replaces its `first` partition.
+pub(super) fn topic_version(local: &LocalNode, first: &StreamInfo) -> u64 {
+    let state = local.shards.of_stream(&first.stream).local_state();
+    stream_epoch(&state, local.history.id(), first.id) ^ first.id.get().rotate_left(32)
+}
