@@ -1,5 +1,6 @@
 //! The `append` command, which appends each input line as a record and reports progress.
 
+mod key_router;
 mod outcomes;
 mod partition_notes;
 mod plan;
@@ -19,6 +20,7 @@ use futures::{FutureExt as _, StreamExt as _};
 use serde_json::{Value, json};
 use tokio::sync::mpsc::{self, error::TryRecvError};
 
+use self::key_router::KeyRouter;
 use self::outcomes::{LineOutcome, LineOutcomes};
 use self::partition_notes::PartitionNotes;
 pub use self::plan::Plan;
@@ -71,6 +73,7 @@ struct AppendRun<'a> {
     /// The stream that was named on the command line, until a line without a partition goes to it.
     unchecked_stream: Option<QualifiedStream>,
     notes: PartitionNotes,
+    router: Option<KeyRouter>,
     in_flight: VecDeque<InFlightRecord>,
     /// The total input size of the records in `in_flight`, in bytes.
     in_flight_bytes: u64,
@@ -109,6 +112,7 @@ pub async fn run(
         targets: Targets::default(),
         unchecked_stream: plan.stream.clone().map(|stream| (client.tenant().clone(), stream)),
         notes: PartitionNotes::default(),
+        router: plan.partitioner.map(KeyRouter::new),
         in_flight: VecDeque::new(),
         in_flight_bytes: 0,
         waiter: waiter.allowing_throttling(client),
@@ -233,7 +237,7 @@ impl AppendRun<'_> {
         let now = i64::try_from(self.clock.now().as_micros() / 1000).unwrap_or(i64::MAX);
         let record = self.plan.line_format.parse(text, now);
         let record = record.map_err(|reason| CommandError::failed("input", reason, "correct the line"))?;
-        let (named, record) = match record {
+        let (mut named, record) = match record {
             None => return Ok(None),
             Some((named, LineContent::Record(record))) => (named, record),
             Some((named, LineContent::Topic(definition))) => {
@@ -241,11 +245,16 @@ impl AppendRun<'_> {
                 return Box::pin(self.create_topic(topic, definition)).await.map(|()| None);
             }
         };
+        if let (Some(router), Some(key)) = (&mut self.router, &record.key) {
+            let topic = self.plan.topic(named.clone(), self.client.tenant())?;
+            named.partition = router.partition_of(self.client, topic, key).await?.or(named.partition);
+        }
         let has_partition = named.partition.is_some();
         let to = self.plan.destination(named, self.client.tenant())?;
         let is_skipped = to.as_ref().is_some_and(|(tenant, stream)| is_reserved(tenant, stream));
         self.reserved += u64::from(is_skipped);
         match &to {
+            _ if self.router.is_some() => {}
             None => self.unchecked_stream.take().iter().for_each(|stream| self.notes.add(stream)),
             // An input may name very many streams, and a record without a key is right in any partition.
             Some(stream) if record.key.is_some() && !has_partition && !is_skipped => self.notes.add(stream),

@@ -6,14 +6,14 @@ use bytesize::ByteSize;
 use duramen_client::{
     Client, CursorInfo, Error, ErrorCode, Page, RestorePoint, StreamInfo, TenantInfo, TopicInfo, when,
 };
-use duramen_types::{HybridTime, Offset, StreamConfig, StreamName, counted};
+use duramen_types::{HybridTime, StreamConfig, StreamName, counted};
 use serde_json::{Value, json};
 
 use crate::cli::{AsOfArg, CursorCommand, RestorePointCommand, StreamCommand};
 use crate::connection::Connection;
 use crate::error::CommandError;
 use crate::topic::{self, Totals};
-use crate::{history, output, read, restore};
+use crate::{history, output, read, restore, trim};
 
 pub const PAGE_SIZE: u32 = 1000;
 /// The timeout of a description that only improves a command's message, and so must not delay the command.
@@ -63,72 +63,11 @@ pub async fn stream(client: &Client, command: &StreamCommand, to: &Connection) -
             }
             topic::print_list(streams)
         }
-        StreamCommand::Trim { stream, to: offset } => trim(client, stream, *offset, to).await,
+        StreamCommand::Trim(args) => trim::run(client, args, to).await,
         StreamCommand::Delete { stream } => delete(client, stream, to).await,
         StreamCommand::History { stream } => history::show(client, stream, to).await,
         StreamCommand::Restore(args) => restore::stream(client, args, to).await,
     }
-}
-
-async fn trim(
-    client: &Client,
-    stream: &StreamName,
-    offset: Offset,
-    to: &Connection,
-) -> Result<(), CommandError> {
-    let before = try_describe(client, stream, to).await;
-    let (first, time) = client.trim_stream(stream, offset).await?;
-    if let Some(note) = before.as_ref().and_then(|before| topic::only_first_partition(stream, before)) {
-        eprintln!("{note}");
-    }
-    let passed = passed_cursors(client, stream, first, to).await;
-    if to.as_json {
-        let mut trimmed = json!({ "stream": stream.as_str(), "first_readable": first.get() });
-        if !passed.is_empty() {
-            trimmed["passed_cursors"] = passed.iter().map(|cursor| cursor.name.as_str()).collect();
-        }
-        return output::json(&with_time(trimmed, time));
-    }
-    let count = before.map(|before| first.since(before.streams[0].first_readable));
-    if count == Some(0) {
-        return output::line(&format!(
-            "nothing to trim: the first readable offset of {stream} is already {first}"
-        ));
-    }
-    for cursor in &passed {
-        let name = output::visible(&cursor.name);
-        let missed = counted(first.since(cursor.offset), "record");
-        eprintln!(
-            "warning: cursor {name} is at offset {}, so its consumer will miss {missed}",
-            cursor.offset
-        );
-    }
-    let records = count.map_or_else(|| "the records".to_owned(), |count| counted(count, "record"));
-    let restored = stream.as_partition().map_or_else(|| stream.clone(), |(topic, _)| topic);
-    let limit = count.map(|count| format!(" --limit {count}")).unwrap_or_default();
-    output::line(&format!(
-        "trimmed stream {stream}: deleted {records} before offset {first}\n\
-         Within the recovery window, you can still read the deleted records:\n  {}\n\
-         To bring them back:\n  {}",
-        suggested("read", stream, &format!("{}{limit}", as_of_just_before(time)), to),
-        suggested("stream restore", &restored, &format!("{} --untrim", as_of_just_before(time)), to),
-    ))
-}
-
-/// The cursors before the offset `first`. The trim has happened, so a failure is only a warning.
-async fn passed_cursors(
-    client: &Client,
-    stream: &StreamName,
-    first: Offset,
-    to: &Connection,
-) -> Vec<CursorInfo> {
-    let list =
-        all_pages(async |page: Option<String>| client.list_cursors(stream, PAGE_SIZE, page.as_deref()).await);
-    let Ok(Ok(cursors)) = tokio::time::timeout(describe_timeout(to), list).await else {
-        eprintln!("warning: failed to check whether the trim has passed a cursor");
-        return Vec::new();
-    };
-    cursors.into_iter().filter(|cursor| cursor.offset < first).collect()
 }
 
 async fn delete(client: &Client, stream: &StreamName, to: &Connection) -> Result<(), CommandError> {
@@ -168,7 +107,7 @@ pub async fn try_describe(client: &Client, stream: &StreamName, to: &Connection)
 }
 
 /// Leaves most of a short `--timeout` to the command itself.
-fn describe_timeout(to: &Connection) -> Duration {
+pub fn describe_timeout(to: &Connection) -> Duration {
     to.timeout.map_or(DESCRIBE_TIMEOUT, |timeout| DESCRIBE_TIMEOUT.min(timeout / 4))
 }
 
@@ -489,7 +428,7 @@ fn since(time: HybridTime) -> String {
     if time == HybridTime::ZERO { "always".to_owned() } else { when::format(time) }
 }
 
-fn with_time(mut value: Value, time: HybridTime) -> Value {
+pub fn with_time(mut value: Value, time: HybridTime) -> Value {
     value["time"] = time_json(time);
     value
 }

@@ -6,6 +6,7 @@ mod config;
 mod context;
 mod records;
 mod restore;
+mod search;
 #[cfg(feature = "table")]
 mod table;
 
@@ -13,12 +14,16 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Parser, Subcommand};
+use duramen_types::{Clock as _, HybridTime, SystemClock};
 
 pub use self::admin::{ArchiveCommand, ClusterCommand, NodeCommand, RescuedArgs};
-pub use self::catalog::{AsOfArg, CursorCommand, RestorePointCommand, StreamCommand, TenantCommand};
+pub use self::catalog::{
+    AsOfArg, CursorCommand, RestorePointCommand, StreamCommand, TenantCommand, TrimArgs,
+};
 pub use self::context::{AddContextArgs, ContextCommand};
 pub use self::records::{AppendArgs, ReadArgs, ReadFormat};
 pub use self::restore::{RestoreArgs, StreamRestoreArgs, TenantRestoreArgs};
+pub use self::search::SearchArgs;
 #[cfg(feature = "table")]
 pub use self::table::{CheckArgs, FollowArgs, QueryArgs, TableCommand};
 use crate::access::{AuditArgs, TokenCommand};
@@ -74,6 +79,10 @@ pub struct Cli {
     pub command: Command,
 }
 
+fn point_in_time(text: &str) -> Result<HybridTime, String> {
+    duramen_client::when::parse(text, SystemClock::new().now()).map_err(|error| error.to_string())
+}
+
 impl Cli {
     /// Whether the output and the errors are JSON. `read --format json` is the same as `--json`.
     pub const fn as_json(&self) -> bool {
@@ -81,6 +90,7 @@ impl Cli {
             || matches!(
                 self.command,
                 Command::Read { args: ReadArgs { format: Some(ReadFormat::Json), .. }, .. }
+                    | Command::Search { args: SearchArgs { format: Some(ReadFormat::Json), .. }, .. }
             )
     }
 }
@@ -112,6 +122,8 @@ pub enum Command {
         "duramenctl append orders orders.txt --ack archived",
         "# Route JSON lines by one field, and take their keys from another",
         "duramenctl append --stream-field region --key-field id events.jsonl",
+        "# Send each record to the partition that a Java producer would choose",
+        "duramenctl append orders orders.jsonl --key-field id --partitioner java",
         "# Copy a stream with its keys, headers and timestamps",
         "duramenctl read orders --json | duramenctl append orders-copy --import",
     ])]
@@ -133,6 +145,8 @@ pub enum Command {
         "duramenctl read orders --from -15m --format value",
         "# Read the stream as it was an hour ago, even if it is deleted now",
         "duramenctl read orders --as-of -1h",
+        "# Print the records of all partitions in the order of their appends",
+        "duramenctl read orders --all-partitions",
     ])]
     Read {
         #[command(flatten)]
@@ -141,6 +155,25 @@ pub enum Command {
         tenant: TenantArg,
         #[command(flatten)]
         args: ReadArgs,
+    },
+    /// Find records in all partitions of a topic, with the earliest match first.
+    ///
+    /// A record must meet all conditions. The search runs on the node. Ctrl-C stops it, and prints a token for --continue.
+    #[command(after_help = examples![
+        "# List every record of one key",
+        "duramenctl search orders --key order-42",
+        "# Find the first bad record of the last two hours",
+        "duramenctl search orders --contains NaN --since -2h -n 1",
+        "# Search the topic as it was yesterday",
+        "duramenctl search orders --header version=7 --as-of -1d",
+    ])]
+    Search {
+        #[command(flatten)]
+        endpoint: EndpointArg,
+        #[command(flatten)]
+        tenant: TenantArg,
+        #[command(flatten)]
+        args: SearchArgs,
     },
     /// Manage cursors, the committed offsets of consumers.
     #[command(after_help = examples![

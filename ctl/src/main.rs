@@ -23,10 +23,12 @@ mod read;
 mod released_client_api;
 mod rescued;
 mod restore;
+mod search;
 mod status;
 #[cfg(feature = "table")]
 mod table;
 mod topic;
+mod trim;
 mod wait;
 
 use std::process::ExitCode;
@@ -106,6 +108,7 @@ async fn run(cli: &Cli, to: &Connection) -> Result<(), CommandError> {
             let request = read::Request::new(args, json)?;
             read::run(&connect(to).await?, &request, waiter).await
         }
+        Command::Search { args, .. } => search::run(&connect(to).await?, args, to, waiter).await,
         Command::Stream { command, .. } => {
             let client = connect(to).await?;
             let is_change = command.is_change();

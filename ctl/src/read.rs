@@ -1,9 +1,10 @@
 //! The `read` command, which prints records as lines.
 
+mod all_partitions;
+
 use std::io::{self, IsTerminal as _, Write as _};
 
-use duramen_client::{Client, Error, ErrorCode, ReadFrom, ReadOptions, Reader, jsonl, when};
-use duramen_types::batch::RecordRef;
+use duramen_client::{Client, Error, ErrorCode, FoundRecord, ReadFrom, ReadOptions, Reader, jsonl, when};
 use duramen_types::{Clock as _, CursorName, HybridTime, Offset, StreamName, SystemClock, counted};
 
 use crate::catalog::DESCRIBE_TIMEOUT;
@@ -13,7 +14,7 @@ use crate::wait::{AwaitedResponse, ResponseWaiter};
 use crate::{output, topic};
 
 /// The possible reasons for a slow read, as shown to the user.
-const SLOW_READ_REASONS: &str = "the node may be busy, fetching old records from the archive, rate-limiting the tenant, \
+pub const SLOW_READ_REASONS: &str = "the node may be busy, fetching old records from the archive, rate-limiting the tenant, \
                                  or without a leader for the shard";
 
 const FROM_ADVICE: &str = "use an offset, earliest, latest (or tail), -10 for the last 10 records, cursor:NAME, or a time such as -15m";
@@ -66,6 +67,7 @@ pub struct Request {
     stream: StreamName,
     /// Whether `--partition` has selected the stream.
     has_partition: bool,
+    all_partitions: bool,
     start: Start,
     /// The other options. Their `from` is unused.
     options: ReadOptions,
@@ -74,26 +76,37 @@ pub struct Request {
 
 impl Request {
     pub fn new(args: &ReadArgs, as_json: bool) -> Result<Self, CommandError> {
-        let format = match args.format {
-            None | Some(ReadFormat::Json) if as_json => ReadFormat::Json,
-            Some(_) if as_json => {
-                return Err(CommandError::usage(
-                    "--json conflicts with this --format",
-                    "use only one of them",
-                ));
-            }
-            format => format.unwrap_or(ReadFormat::Table),
-        };
+        let format = choose_format(args.format, as_json)?;
         let start = Start::parse(&args.from, SystemClock::new().now())?;
         let as_of = args.as_of.as_deref().map(parse_as_of).transpose()?;
         let options =
             ReadOptions { limit_records: args.limit, follow: args.follow, as_of, ..ReadOptions::default() };
-        if args.partition.is_some() && args.stream.is_system() {
-            let what = format!("--partition needs a topic, and {} is not one", args.stream);
-            return Err(CommandError::usage(what, "use the name before the '~', or remove --partition"));
+        if args.partition.is_some() || args.all_partitions {
+            topic::require_topic(
+                if args.all_partitions { "--all-partitions" } else { "--partition" },
+                &args.stream,
+            )?;
         }
         let stream = args.stream.partition(args.partition.unwrap_or(0));
-        Ok(Self { stream, has_partition: args.partition.is_some(), start, options, format })
+        Ok(Self {
+            stream,
+            has_partition: args.partition.is_some(),
+            all_partitions: args.all_partitions,
+            start,
+            options,
+            format,
+        })
+    }
+}
+
+/// Combines `--format` and `--json`.
+pub fn choose_format(format: Option<ReadFormat>, as_json: bool) -> Result<ReadFormat, CommandError> {
+    match format {
+        None | Some(ReadFormat::Json) if as_json => Ok(ReadFormat::Json),
+        Some(_) if as_json => {
+            Err(CommandError::usage("--json conflicts with this --format", "use only one of them"))
+        }
+        format => Ok(format.unwrap_or(ReadFormat::Table)),
     }
 }
 
@@ -149,7 +162,10 @@ pub async fn run(client: &Client, request: &Request, waiter: ResponseWaiter) -> 
         }
         Some(_) => "check the name and the time with `duramenctl stream list --as-of TIME`",
     };
-    let printed = print(client, request, waiter.allowing_throttling(client)).await;
+    let printed = match request.all_partitions {
+        true => all_partitions::print(client, request, &waiter).await,
+        false => print(client, request, waiter.allowing_throttling(client)).await,
+    };
     printed.map_err(|error| error.with_advice_for(ErrorCode::UnknownStream, advice))
 }
 
@@ -169,15 +185,9 @@ async fn print(client: &Client, request: &Request, waiter: ResponseWaiter) -> Re
     let mut reader =
         waiter.wait(AwaitedResponse { what: &what, why: &why, is_change: false }, opened).await??;
     if let Some(note) = note {
-        eprintln!("{note}. Select a partition with --partition N");
+        eprintln!("{note}. Select a partition with --partition N, or add --all-partitions");
     }
-    if reader.skipped_records() > 0 {
-        eprintln!(
-            "warning: skipped {} that a trim or the retention has deleted after the cursor; to bring trimmed \
-             records back, use `duramenctl stream restore --untrim`",
-            counted(reader.skipped_records(), "record")
-        );
-    }
+    warn_of_skipped(reader.skipped_records());
     let is_terminal = io::stdout().is_terminal();
     let mut out = io::BufWriter::with_capacity(64 << 10, io::stdout());
     loop {
@@ -198,7 +208,13 @@ async fn print(client: &Client, request: &Request, waiter: ResponseWaiter) -> Re
                 continue;
             }
             let written = match request.format {
-                ReadFormat::Table => write_line(&mut out, &record, is_terminal),
+                ReadFormat::Table => write_line(
+                    &mut out,
+                    (record.offset, record.timestamp),
+                    [record.key, record.value],
+                    record.headers(),
+                    is_terminal,
+                ),
                 ReadFormat::Value => write_value(&mut out, record.value, is_terminal),
                 ReadFormat::Json => jsonl::write_ref(&mut out, &record),
             };
@@ -207,6 +223,42 @@ async fn print(client: &Client, request: &Request, waiter: ResponseWaiter) -> Re
         out.flush().map_err(|error| CommandError::output(&error))?;
     }
     Ok(())
+}
+
+fn warn_of_skipped(records: u64) {
+    if records > 0 {
+        eprintln!(
+            "warning: skipped {} that a trim or the retention has deleted after the cursor; to bring trimmed \
+             records back, use `duramenctl stream restore --untrim`",
+            counted(records, "record")
+        );
+    }
+}
+
+/// Prints records of any partitions, each with its log time and its partition.
+pub fn print_found(records: &[FoundRecord], format: ReadFormat) -> Result<(), CommandError> {
+    let is_terminal = io::stdout().is_terminal();
+    let mut out = io::BufWriter::with_capacity(64 << 10, io::stdout());
+    let write = |FoundRecord { time, partition, offset, record, .. }: &FoundRecord| match format {
+        ReadFormat::Table => {
+            write!(out, "{}\t{partition}\t", when::format(*time))?;
+            let headers = record.headers.iter().map(|(name, value)| (name.as_str(), value.as_deref()));
+            write_line(
+                &mut out,
+                (*offset, record.timestamp),
+                [record.key.as_deref(), record.value.as_deref()],
+                headers,
+                is_terminal,
+            )
+        }
+        ReadFormat::Value => write_value(&mut out, record.value.as_deref(), is_terminal),
+        ReadFormat::Json => jsonl::write_placed(&mut out, *time, *partition, *offset, record),
+    };
+    records
+        .iter()
+        .try_for_each(write)
+        .and_then(|()| out.flush())
+        .map_err(|error| CommandError::output(&error))
 }
 
 /// Writes a value and a newline. A null value is an empty line. The bytes are unchanged, unless they could control a terminal.
@@ -221,13 +273,18 @@ pub fn write_value(out: &mut impl io::Write, value: Option<&[u8]>, is_terminal: 
 }
 
 /// Writes the offset, timestamp, key, value and headers, separated by tabs.
-fn write_line(out: &mut impl io::Write, record: &RecordRef<'_>, is_terminal: bool) -> io::Result<()> {
-    let timestamp = when::format_millis(record.timestamp);
-    write!(out, "{}\t{timestamp}\t", record.offset)?;
-    write_field(out, record.key, is_terminal)?;
+fn write_line<'a>(
+    out: &mut impl io::Write,
+    (offset, timestamp): (Offset, i64),
+    [key, value]: [Option<&[u8]>; 2],
+    headers: impl Iterator<Item = (&'a str, Option<&'a [u8]>)>,
+    is_terminal: bool,
+) -> io::Result<()> {
+    write!(out, "{offset}\t{}\t", when::format_millis(timestamp))?;
+    write_field(out, key, is_terminal)?;
     out.write_all(b"\t")?;
-    write_field(out, record.value, is_terminal)?;
-    for (name, value) in record.headers() {
+    write_field(out, value, is_terminal)?;
+    for (name, value) in headers {
         out.write_all(b"\t")?;
         if is_terminal {
             out.write_all(output::escaped(&name.replace('\\', r"\\")).replace('=', r"\=").as_bytes())?;

@@ -34,6 +34,15 @@ pub async fn describe(
     }))
 }
 
+/// Rejects a single partition or another system stream.
+pub fn require_topic(option: &str, name: &StreamName) -> Result<(), CommandError> {
+    if name.is_system() {
+        let what = format!("{option} needs a topic, and {name} is not one");
+        return Err(CommandError::usage(what, format!("use the name before the '~', or remove {option}")));
+    }
+    Ok(())
+}
+
 /// The note for a command that covers only partition 0 of `name`, unless `name` is known to have no other partition.
 pub async fn partition_note(
     client: &Client,

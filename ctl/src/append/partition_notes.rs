@@ -41,7 +41,9 @@ impl PartitionNotes {
             && let Some(result) = results.next().await
         {
             match result {
-                Ok(Ok(Some(note))) => eprintln!("{note}. A record's key does not select its partition"),
+                Ok(Ok(Some(note))) => {
+                    eprintln!("{note}. A record's key selects its partition only with --partitioner")
+                }
                 Ok(Ok(None)) => {}
                 Ok(Err(error))
                     if matches!(error.code(), ErrorCode::UnknownStream | ErrorCode::UnknownTenant) => {}

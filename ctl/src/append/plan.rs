@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use duramen_client::AppenderOptions;
 use duramen_types::batch::{Limits, MAX_BATCH_BYTES};
-use duramen_types::{StreamName, TenantName};
+use duramen_types::{Partitioner, StreamName, TenantName};
 
 use super::targets::QualifiedStream;
 use crate::cli::AppendArgs;
@@ -27,6 +27,7 @@ pub struct Plan {
     pub all: bool,
     /// Whether the records of `~rescued` system streams are imported into ordinary streams.
     rename_rescued: bool,
+    pub partitioner: Option<Partitioner>,
     pub options: AppenderOptions,
 }
 
@@ -71,6 +72,15 @@ impl Plan {
             }
             (Some(stream), args.second.clone())
         };
+        if args.partitioner.is_some() {
+            stream.iter().try_for_each(|stream| crate::topic::require_topic("--partitioner", stream))?;
+            if args.key_field.is_none() && !args.import {
+                return Err(CommandError::usage(
+                    "--partitioner needs records with keys",
+                    "add --key-field NAME or --import",
+                ));
+            }
+        }
         let line_format = LineFormat {
             stream_field: args.stream_field.clone(),
             key_field: args.key_field.clone(),
@@ -91,7 +101,15 @@ impl Plan {
             },
             ..AppenderOptions::default()
         };
-        Ok(Self { stream, file, line_format, all: args.all, rename_rescued: args.rename_rescued, options })
+        Ok(Self {
+            stream,
+            file,
+            line_format,
+            all: args.all,
+            rename_rescued: args.rename_rescued,
+            partitioner: args.partitioner,
+            options,
+        })
     }
 
     /// Returns the destination of a record, given the tenant and stream that its line names. `own` is the client's tenant. `None` means the

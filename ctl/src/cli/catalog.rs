@@ -1,12 +1,31 @@
 //! The subcommands for streams, cursors, tenants and restore points.
 
 use clap::{Args, Subcommand};
-use duramen_types::{CursorName, Offset, RestorePointName, StreamName, TenantName};
+use duramen_types::{CursorName, HybridTime, Offset, RestorePointName, StreamName, TenantName};
 
 use super::config::{ChangeArgs, ConfigArgs};
-use super::{StreamRestoreArgs, TenantRestoreArgs, examples};
+use super::{StreamRestoreArgs, TenantRestoreArgs, examples, point_in_time};
 use crate::access::LimitArgs;
 use crate::connection::AdminArg;
+
+#[derive(Debug, Args)]
+pub struct TrimArgs {
+    /// Name of the stream.
+    #[arg(value_parser = StreamName::parse)]
+    pub stream: StreamName,
+    /// First offset to keep.
+    #[arg(required_unless_present = "before", conflicts_with = "before")]
+    pub to: Option<Offset>,
+    /// All partitions of the topic. This also needs the permission `read`. If it fails halfway, run it again.
+    #[arg(long)]
+    pub all_partitions: bool,
+    /// Log time of the first records to keep: RFC 3339, a relative time such as -7d, or `now`.
+    #[arg(long, value_name = "TIME", value_parser = point_in_time, allow_hyphen_values = true, requires = "all_partitions")]
+    pub before: Option<HybridTime>,
+    /// Show what would be deleted, and change nothing.
+    #[arg(long, requires = "all_partitions")]
+    pub dry_run: bool,
+}
 
 #[derive(Debug, Subcommand)]
 pub enum StreamCommand {
@@ -76,18 +95,17 @@ pub enum StreamCommand {
         #[command(flatten)]
         change: ChangeArgs,
     },
-    /// Delete the records before an offset.
+    /// Delete the records before an offset or a time.
     ///
     /// There is no confirmation prompt. Within the recovery window, `duramenctl stream restore --untrim` brings the records back.
-    /// In a topic, this trims one partition: NAME is partition 0, and NAME~N is partition N.
-    #[command(after_help = examples!["# Delete offsets 0 to 999", "duramenctl stream trim orders 1000"])]
-    Trim {
-        /// Name of the stream.
-        #[arg(value_parser = StreamName::parse)]
-        stream: StreamName,
-        /// First offset to keep.
-        to: Offset,
-    },
+    /// Without --all-partitions, this trims one partition: NAME is partition 0, and NAME~N is partition N.
+    #[command(after_help = examples![
+        "# Delete offsets 0 to 999",
+        "duramenctl stream trim orders 1000",
+        "# Delete all records of a topic that are older than a week",
+        "duramenctl stream trim orders --all-partitions --before -7d",
+    ])]
+    Trim(TrimArgs),
     /// Delete a stream with its partitions, records and cursors.
     ///
     /// There is no confirmation prompt. Within the recovery window, `duramenctl stream restore` brings the stream back.

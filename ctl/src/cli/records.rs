@@ -2,9 +2,10 @@
 
 use std::path::PathBuf;
 
+use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use clap::{Args, ValueEnum};
 use duramen_client::when::Unit;
-use duramen_types::{Acknowledgement, StreamName};
+use duramen_types::{Acknowledgement, Partitioner, StreamName};
 
 use super::config::one_of;
 
@@ -22,6 +23,9 @@ pub struct AppendArgs {
     /// JSON field that holds each record's key.
     #[arg(long, value_name = "NAME", conflicts_with = "import")]
     pub key_field: Option<String>,
+    /// Kafka client whose rule assigns keyed records to the partitions of a topic [default: all records go to partition 0].
+    #[arg(long, value_name = "NAME", value_parser = PossibleValuesParser::new(["java", "librdkafka"]).map(partitioner))]
+    pub partitioner: Option<Partitioner>,
     /// JSON field that holds each record's timestamp, as RFC 3339 or milliseconds since 1970.
     #[arg(long, value_name = "NAME", conflicts_with = "import")]
     pub timestamp_field: Option<String>,
@@ -52,6 +56,10 @@ pub struct AppendArgs {
     /// Maximum number of records in a batch.
     #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub batch_records: u32,
+}
+
+fn partitioner(name: String) -> Partitioner {
+    if name == "java" { Partitioner::Java } else { Partitioner::Librdkafka }
 }
 
 /// A unit of time.
@@ -86,6 +94,9 @@ pub struct ReadArgs {
     /// Partition of a topic to read [default: 0].
     #[arg(short, long, value_name = "N")]
     pub partition: Option<u32>,
+    /// All partitions, merged in log-time order. Each line starts with the log time and the partition, and --from applies to each partition.
+    #[arg(long, conflicts_with = "partition")]
+    pub all_partitions: bool,
     /// Start position: an offset, `earliest`, `latest` (or `tail`) for new records only, -N for the last N records, `cursor:NAME`, or a
     /// record timestamp (RFC 3339, or a relative time such as -15m).
     #[arg(

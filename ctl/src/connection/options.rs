@@ -170,6 +170,7 @@ impl Command {
             Self::Stream { endpoint, tenant, .. }
             | Self::Append { endpoint, tenant, .. }
             | Self::Audit { endpoint, tenant, .. }
+            | Self::Search { endpoint, tenant, .. }
             | Self::Read { endpoint, tenant, .. }
             | Self::Cursor { endpoint, tenant, .. } => (Some(endpoint), Some(tenant), None),
             #[cfg(feature = "table")]

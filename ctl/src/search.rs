@@ -1,0 +1,150 @@
+//! The `search` command. The matches go to standard output, and the progress and summary to standard error.
+
+use std::time::Duration;
+
+use duramen_client::{Client, ErrorCode, FoundRecord, SearchOptions, SearchPage, when};
+use duramen_types::{StreamName, counted};
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use serde_json::json;
+
+use crate::catalog::{as_of_just_before, suggested};
+use crate::cli::{ReadFormat, SearchArgs};
+use crate::connection::Connection;
+use crate::error::CommandError;
+use crate::read::{SLOW_READ_REASONS, choose_format, print_found};
+use crate::wait::{AwaitedResponse, ResponseWaiter};
+
+/// How often the progress is printed if standard error is not a terminal.
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Requests one page.
+pub async fn page(
+    client: &Client,
+    topic: &StreamName,
+    options: &SearchOptions,
+    waiter: &ResponseWaiter,
+) -> Result<SearchPage, CommandError> {
+    let what = || format!("records of {topic}");
+    let awaited = AwaitedResponse { what: &what, why: &|| SLOW_READ_REASONS.to_owned(), is_change: false };
+    let page = waiter.wait(awaited, client.search(topic, options)).await?;
+    page.map_err(|error| {
+        CommandError::from(error)
+            .with_advice_for(ErrorCode::Unimplemented, "upgrade the nodes to release 0.4.0")
+    })
+}
+
+struct Search<'a> {
+    args: &'a SearchArgs,
+    to: &'a Connection,
+    /// Its `page` continues after the printed records.
+    options: SearchOptions,
+    first: Option<FoundRecord>,
+    matches: u64,
+    searched: u64,
+    total: u64,
+}
+
+pub async fn run(
+    client: &Client,
+    args: &SearchArgs,
+    to: &Connection,
+    waiter: ResponseWaiter,
+) -> Result<(), CommandError> {
+    let format = choose_format(args.format, to.as_json)?;
+    let mut search =
+        Search { args, to, options: options(args), first: None, matches: 0, searched: 0, total: 0 };
+    let result = tokio::select! {
+        result = search.print_matches(client, format, &waiter) => result,
+        Ok(()) = tokio::signal::ctrl_c() => Err(CommandError::failed("interrupted", "stopped searching", "the results are incomplete")),
+    };
+    if result.is_ok() || search.total > 0 {
+        search.summarise();
+    }
+    let advice = "check the name with `duramenctl stream list`; to search a deleted topic, add --as-of TIME";
+    result.map_err(|error| error.with_advice_for(ErrorCode::UnknownStream, advice))
+}
+
+fn options(args: &SearchArgs) -> SearchOptions {
+    let mut options = SearchOptions::default();
+    options.key = args.key.clone().map(Into::into).or_else(|| args.key_hex.clone());
+    options.header = args.header.as_deref().map(|header| match header.split_once('=') {
+        Some((name, value)) => (name.to_owned(), Some(value.to_owned().into())),
+        None => (header.to_owned(), None),
+    });
+    options.contains = args.contains.clone().map(Into::into);
+    options.regex.clone_from(&args.regex);
+    options.since = args.since;
+    options.before = args.before;
+    options.as_of = args.as_of;
+    options.page.clone_from(&args.token);
+    options
+}
+
+impl Search<'_> {
+    async fn print_matches(
+        &mut self,
+        client: &Client,
+        format: ReadFormat,
+        waiter: &ResponseWaiter,
+    ) -> Result<(), CommandError> {
+        let style = ProgressStyle::with_template("{wide_bar} {human_pos}/{human_len} records, ETA {eta}");
+        let bar = ProgressBar::new(0)
+            .with_style(style.expect("the template is valid"))
+            .with_finish(ProgressFinish::AndClear);
+        let mut next_line = REPORT_INTERVAL;
+        loop {
+            self.options.limit = self.args.limit.and_then(|limit| u32::try_from(limit - self.matches).ok());
+            let page = page(client, &self.args.topic, &self.options, waiter).await?;
+            bar.suspend(|| print_found(&page.records, format))?;
+            self.matches += page.records.len() as u64;
+            self.first = self.first.take().or(page.records.into_iter().next());
+            self.searched = page.searched_records;
+            self.total = page.total_records;
+            self.options.page = page.next;
+            if self.options.page.is_none() || Some(self.matches) == self.args.limit {
+                return Ok(());
+            }
+            bar.set_length(self.total);
+            bar.set_position(self.searched);
+            if bar.is_hidden() && !self.to.as_json && bar.elapsed() >= next_line {
+                next_line = bar.elapsed() + REPORT_INTERVAL;
+                eprintln!("searched {} of {} records", self.searched, self.total);
+            }
+        }
+    }
+
+    fn summarise(&self) {
+        let Self { matches, searched, total, .. } = *self;
+        let token = &self.options.page;
+        // A continued search may have had earlier matches.
+        let first = self.first.as_ref().filter(|_| self.args.token.is_none());
+        if self.to.as_json {
+            let original = first.filter(|first| !first.is_restored);
+            let just_before = original.map(|first| when::format(first.time.before(Duration::from_micros(1))));
+            let summary = json!({
+                "matches": matches,
+                "searched_records": searched,
+                "total_records": total,
+                "just_before": just_before,
+                "continue": token,
+            });
+            return eprintln!("{summary}");
+        }
+        eprintln!("found {} after searching {searched} of {total}", counted(matches, "record"));
+        token.iter().for_each(|token| eprintln!("To search the rest, add: --continue {token}"));
+        match first {
+            Some(first) if first.is_restored => eprintln!(
+                "note: a restore has copied the first match, so the times and the order are those of the copy. For the original \
+                 ones, add --as-of with a time before that restore"
+            ),
+            // Other partitions may have earlier matches.
+            Some(_) if self.args.topic.is_system() => {}
+            Some(first) => {
+                let options = format!("{} --replace --dry-run", as_of_just_before(first.time));
+                let command = suggested("stream restore", &self.args.topic, &options, self.to);
+                eprintln!("To plan a rollback to just before the first of them:\n  {command}");
+            }
+            None => {}
+        }
+    }
+}

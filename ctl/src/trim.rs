@@ -1,0 +1,170 @@
+//! The `stream trim` command, for one partition or for all.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use duramen_client::{Client, CursorInfo, SearchOptions};
+use duramen_types::{HybridTime, Offset, StreamName, counted};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use serde_json::json;
+
+use crate::catalog::{
+    PAGE_SIZE, all_pages, as_of_just_before, describe_timeout, suggested, try_describe, with_time,
+};
+use crate::cli::TrimArgs;
+use crate::connection::Connection;
+use crate::error::CommandError;
+use crate::{output, topic};
+
+const CONCURRENT_PARTITIONS: usize = 16;
+
+pub async fn run(client: &Client, args: &TrimArgs, to: &Connection) -> Result<(), CommandError> {
+    match args.to {
+        Some(offset) if !args.all_partitions => trim(client, &args.stream, offset, to).await,
+        _ => trim_topic(client, args, to).await,
+    }
+}
+
+/// The offsets to delete in each partition that has any.
+async fn plan(client: &Client, args: &TrimArgs) -> Result<Vec<(u32, Range<Offset>)>, CommandError> {
+    topic::require_topic("--all-partitions", &args.stream)?;
+    let mut options = SearchOptions::default();
+    options.before = args.before;
+    options.limit = Some(0);
+    let mut plan = Vec::from_iter((0..).zip(client.search(&args.stream, &options).await?.offsets));
+    for (index, offsets) in &mut plan {
+        if args.to > Some(offsets.end) {
+            let what = format!("partition {index} ends at offset {}, so nothing was trimmed", offsets.end);
+            return Err(CommandError::failed(
+                "out_of_range",
+                what,
+                "give a lower offset, or use --before TIME",
+            ));
+        }
+        offsets.end = args.to.unwrap_or(offsets.end);
+    }
+    plan.retain(|(_, offsets)| !offsets.is_empty());
+    Ok(plan)
+}
+
+async fn trim_topic(client: &Client, args: &TrimArgs, to: &Connection) -> Result<(), CommandError> {
+    let topic = &args.stream;
+    let plan = plan(client, args).await?;
+    let trim = async |(index, offsets): &(u32, Range<Offset>)| {
+        let stream = topic.partition(*index);
+        let time = if args.dry_run { None } else { Some(client.trim_stream(&stream, offsets.end).await?.1) };
+        Ok::<_, CommandError>((time, passed_cursors(client, &stream, offsets.end, to).await))
+    };
+    let results = stream::iter(&plan).map(trim).buffered(CONCURRENT_PARTITIONS).try_collect::<Vec<_>>().await;
+    let results = results
+        .map_err(|error| if error.is_access_denied() { error } else { error.with_unknown_outcome() })?;
+    let mut missed = BTreeMap::<&str, u64>::new();
+    for ((_, offsets), (_, cursors)) in plan.iter().zip(&results) {
+        cursors
+            .iter()
+            .for_each(|cursor| *missed.entry(&cursor.name).or_default() += offsets.end.since(cursor.offset));
+    }
+    report(args, &plan, results.iter().filter_map(|(time, _)| *time).min(), &missed, to)
+}
+
+/// `time` is that of the first trim, and `missed` has the number of unread records for each cursor.
+fn report(
+    args: &TrimArgs,
+    plan: &[(u32, Range<Offset>)],
+    time: Option<HybridTime>,
+    missed: &BTreeMap<&str, u64>,
+    to: &Connection,
+) -> Result<(), CommandError> {
+    let topic = &args.stream;
+    let records: u64 = plan.iter().map(|(_, offsets)| offsets.end.since(offsets.start)).sum();
+    if to.as_json {
+        let partitions = plan
+            .iter()
+            .map(|(index, offsets)| json!({ "partition": index, "first_readable": offsets.end.get() }));
+        return output::json(&json!({
+            "stream": topic.as_str(),
+            "dry_run": args.dry_run,
+            "records": records,
+            "partitions": Vec::from_iter(partitions),
+            "passed_cursors": Vec::from_iter(missed.keys()),
+            "time": time.map(duramen_client::when::format),
+        }));
+    }
+    for (name, count) in missed {
+        eprintln!(
+            "warning: the trim makes the consumer of cursor {} miss {}",
+            output::visible(name),
+            counted(*count, "record")
+        );
+    }
+    let what = format!("{} in {}", counted(records, "record"), counted(plan.len(), "partition"));
+    output::line(&match time {
+        Some(time) => format!(
+            "trimmed topic {topic}: deleted {what}\nWithin the recovery window, you can bring them back:\n  {}",
+            suggested("stream restore", topic, &format!("{} --untrim", as_of_just_before(time)), to)
+        ),
+        None if plan.is_empty() => format!("nothing to trim in {topic}"),
+        None => format!("dry run: the trim would delete {what}"),
+    })
+}
+
+async fn trim(
+    client: &Client,
+    stream: &StreamName,
+    offset: Offset,
+    to: &Connection,
+) -> Result<(), CommandError> {
+    let before = try_describe(client, stream, to).await;
+    let (first, time) = client.trim_stream(stream, offset).await?;
+    if let Some(note) = before.as_ref().and_then(|before| topic::only_first_partition(stream, before)) {
+        eprintln!("{note}. To trim all of them, add --all-partitions");
+    }
+    let passed = passed_cursors(client, stream, first, to).await;
+    if to.as_json {
+        let mut trimmed = json!({ "stream": stream.as_str(), "first_readable": first.get() });
+        if !passed.is_empty() {
+            trimmed["passed_cursors"] = passed.iter().map(|cursor| cursor.name.as_str()).collect();
+        }
+        return output::json(&with_time(trimmed, time));
+    }
+    let count = before.map(|before| first.since(before.streams[0].first_readable));
+    if count == Some(0) {
+        return output::line(&format!(
+            "nothing to trim: the first readable offset of {stream} is already {first}"
+        ));
+    }
+    for cursor in &passed {
+        let name = output::visible(&cursor.name);
+        let missed = counted(first.since(cursor.offset), "record");
+        eprintln!(
+            "warning: cursor {name} is at offset {}, so its consumer will miss {missed}",
+            cursor.offset
+        );
+    }
+    let records = count.map_or_else(|| "the records".to_owned(), |count| counted(count, "record"));
+    let restored = stream.as_partition().map_or_else(|| stream.clone(), |(topic, _)| topic);
+    let limit = count.map(|count| format!(" --limit {count}")).unwrap_or_default();
+    output::line(&format!(
+        "trimmed stream {stream}: deleted {records} before offset {first}\n\
+         Within the recovery window, you can still read the deleted records:\n  {}\n\
+         To bring them back:\n  {}",
+        suggested("read", stream, &format!("{}{limit}", as_of_just_before(time)), to),
+        suggested("stream restore", &restored, &format!("{} --untrim", as_of_just_before(time)), to),
+    ))
+}
+
+/// The cursors before the offset `first`. The trim has happened, so a failure is only a warning.
+async fn passed_cursors(
+    client: &Client,
+    stream: &StreamName,
+    first: Offset,
+    to: &Connection,
+) -> Vec<CursorInfo> {
+    let list =
+        all_pages(async |page: Option<String>| client.list_cursors(stream, PAGE_SIZE, page.as_deref()).await);
+    let Ok(Ok(cursors)) = tokio::time::timeout(describe_timeout(to), list).await else {
+        eprintln!("warning: failed to check whether the trim has passed a cursor");
+        return Vec::new();
+    };
+    cursors.into_iter().filter(|cursor| cursor.offset < first).collect()
+}
