@@ -7,7 +7,7 @@ from pathlib import Path
 from node import ADMIN_PORT
 from playwright.sync_api import expect
 
-DESKTOP, PHONE = {"width": 1280, "height": 800}, {"width": 375, "height": 800}
+DESKTOP, PHONE = {"width": 1366, "height": 650}, {"width": 375, "height": 800}
 TIMEOUT_MS = 60_000
 
 

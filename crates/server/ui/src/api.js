@@ -57,6 +57,10 @@ export class Api {
     this.#token = secret;
   }
 
+  get isCancelled() {
+    return this.#signal.aborted;
+  }
+
   /**
    * @template T
    * @param {string} path

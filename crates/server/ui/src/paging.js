@@ -7,7 +7,7 @@ import { tenantPath } from "./api.js";
 import { linkButton } from "./components.js";
 import { h } from "./dom.js";
 
-const PAGE_RECORDS = 50;
+export const PAGE_RECORDS = 50;
 const PAGE_BYTES = 4 << 20;
 
 /**

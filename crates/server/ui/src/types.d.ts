@@ -38,6 +38,16 @@ export interface LogRecord {
   value: Bytes;
   headers: { name: string; value: Bytes }[];
 }
+export interface FoundRecord extends LogRecord {
+  partition: number;
+  restored: boolean;
+}
+export interface SearchPage {
+  records: FoundRecord[];
+  next_page: string | null;
+  searched_records: number;
+  total_records: number;
+}
 export interface RecordPage {
   records: LogRecord[];
   next_offset: number;

@@ -27,6 +27,11 @@ import { describeBoth, differences, partitionOf, runningRestore, setting, totals
 import { consumers } from "./consumers.js";
 import { records } from "./records.js";
 import { obviousMode } from "./restore.js";
+import { isSearching, search } from "./search.js";
+import { topicRecords } from "./topic_records.js";
+
+/** The pause between two pages of a search. */
+const SEARCH_PAUSE_MS = 20;
 
 /** @type {Page} */
 export async function stream(api, route) {
@@ -44,9 +49,13 @@ export async function stream(api, route) {
     };
   }
   const partition = shown.streams.find((stream) => partitionOf(stream.name)[1] === route.number("partition")) ?? shown.streams[0];
-  const canCombine = route.query.tab === "consumers";
+  const canCombine = route.query.tab !== "history";
+  // A link from release 0.3.0 has an offset of partition 0 in place of a position.
+  const hasOffset = [route.query.from, route.query.before].some((text) => text && !/^\d+-\d+-\d+$/.test(text));
+  const isWhole = shown.streams.length > 1 && !route.query.partition && !hasOffset;
   const contents = new Map([
-    ["records", () => records(api, route, partition)],
+    ["records", () => (isWhole ? topicRecords(api, route, shown) : records(api, route, partition))],
+    ["search", () => search(api, route, shown)],
     ["consumers", () => consumers(api, route, shown, route.query.partition ? [partition] : shown.streams, current)],
     ["partitions", async () => [partitions(route, shown, current)]],
     ["settings", async () => [settings(route, shown, current)]],
@@ -72,13 +81,20 @@ export async function stream(api, route) {
       ],
     ),
     running,
-    summary(shown),
+    tab !== "search" && summary(shown),
     card(
       "",
-      h("div.tab-bar", {}, sections, !["settings", "partitions"].includes(tab) && partitionSelect(route, shown, partition, canCombine)),
+      h(
+        "div.tab-bar",
+        {},
+        sections,
+        !["search", "settings", "partitions"].includes(tab) &&
+          partitionSelect(route, shown, isWhole && canCombine ? null : partition, canCombine),
+      ),
       content instanceof ApiError ? failure(content) : content,
     ),
   ];
+  if (tab === "search" && isSearching(route)) return { body, refreshMs: SEARCH_PAUSE_MS };
   // These would have to be read from the archive again.
   const isSteady = (tab === "history" || (tab === "consumers" && at !== null)) && !running && !(content instanceof ApiError);
   return { body, refreshMs: route.query.live && at === null ? 1000 : isSteady ? undefined : 5000 };
@@ -116,7 +132,7 @@ function summary({ streams }) {
 /**
  * @param {Route} route
  * @param {Topic} topic
- * @param {Stream} selected
+ * @param {Stream | null} selected `null` stands for all partitions.
  * @param {boolean} canCombine
  */
 function partitionSelect(route, { streams }, selected, canCombine) {
@@ -125,7 +141,7 @@ function partitionSelect(route, { streams }, selected, canCombine) {
   /** @type {[string, string][]} */
   const options = streams.map((stream) => [index(stream), `Partition ${index(stream)}`]);
   if (canCombine) options.unshift(["", "All partitions"]);
-  return streams.length > 1 && select("Partition", options, canCombine && !route.query.partition ? "" : index(selected), choose);
+  return streams.length > 1 && select("Partition", options, selected ? index(selected) : "", choose);
 }
 
 /**

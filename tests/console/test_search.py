@@ -1,0 +1,81 @@
+"""The records of all partitions, and the search for the first bad one."""
+
+from playwright.sync_api import expect
+
+from console import append, orders
+
+
+def fill(node, topic, count):
+    node.ctl("topic", "create", topic, "--partitions", "100")
+    append(node, topic, [order | {"partition": number * 37 % 100} for number, order in enumerate(orders(count))])
+    return keys(node, topic)
+
+
+def keys(node, topic):
+    return [record["key"] for record in node.ctl_json("read", topic, "--all-partitions")]
+
+
+def assert_keys(console, expected):
+    expect(console.rows.locator("td.key")).to_have_text(expected)
+
+
+def test_first_bad_record_is_found_and_rolled_back(console, secure_cluster):
+    node = secure_cluster.nodes[1]
+    good = fill(node, "orders", 300)
+    for partition in 93, 0, 41:
+        append(node, "orders", [{"partition": partition, "key": f"bad-{partition}", "value": "<img src=x onerror=alert(1)> garbage"}])
+    console.open(node, "stream?name=orders")
+    console.review("topic-records")
+    console.follow("Search")
+    console.review("search-empty")
+    console.enter("Search for", "garbage")
+    assert_keys(console, ["bad-93", "bad-0", "bad-41"])
+    console.shows("after searching all 303", "<img src=x")
+    console.rows.first.get_by_role("link").click()
+    console.shows("Appended")
+    console.review("search-results")
+    console.follow("View just before this append", "Restore to this time…")
+    console.enter("To confirm", "orders")
+    console.shows("The restore has finished")
+    assert sorted(keys(node, "orders")) == sorted(good)
+
+
+def test_pages_cover_all_partitions_in_both_directions(console, node):
+    expected = fill(node, "wide", 120)
+    console.open(node, "stream?name=wide")
+    assert_keys(console, expected[70:][::-1])
+    for link, shown in (
+        ("Older", expected[20:70][::-1]),
+        ("Older", expected[19::-1]),
+        ("Oldest", expected[:50]),
+        ("Newer", expected[50:100]),
+    ):
+        console.follow(link)
+        assert_keys(console, shown)
+    console.follow("Tail live")
+    node.append("wide~77", ["fresh"])
+    console.shows("fresh")
+
+    console.follow("Search")
+    console.page.get_by_label("Condition").select_option("regex")
+    console.enter("Search for", "(")
+    console.shows("unclosed group")
+    console.review("search-invalid")
+    console.enter("Search for", "^lamp")
+    console.shows("No record matches")
+    console.enter("Search for", "l.mp")
+    assert_keys(console, expected[:50])
+    console.follow("Later matches")
+    assert_keys(console, expected[50:100])
+
+
+def test_slow_search_is_stopped_and_continued(console, node):
+    node.ctl("append", "slow", "--batch-records=1", stdin=f"{'x' * 10_000}\n" * 500 + "needle\n")
+    node.ctl("tenant", "limit", "default", "--read-rate=50KiB")
+    console.open(node, "stream?name=slow&tab=search&text=needle")
+    console.shows("of 501")
+    console.follow("Stop")
+    console.review("search-stopped")
+    node.ctl("tenant", "limit", "default", "--read-rate=1GiB")
+    console.follow("Continue")
+    console.shows("Found 1 record after searching all 501")
