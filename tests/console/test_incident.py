@@ -58,7 +58,7 @@ def test_deleted_stream_is_found_with_the_slider_and_restored(console, node):
     console.review("restore-finished")
     assert node.ctl_json("read", "orders") == original
     assert node.ctl_json("cursor", "get", "orders", "billing")[0]["offset"] == 70
-    console.follow("Backups", "Audit log")
+    console.follow("Audit log")
     expect(console.rows.filter(has_text="restore_stream").filter(has_text="default/orders")).to_contain_text("operator")
     console.review("audit")
 

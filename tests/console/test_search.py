@@ -1,5 +1,7 @@
 """The records of all partitions, and the search for the first bad one."""
 
+import re
+
 from playwright.sync_api import expect
 
 from console import append, orders
@@ -26,6 +28,8 @@ def test_first_bad_record_is_found_and_rolled_back(console, secure_cluster):
         append(node, "orders", [{"partition": partition, "key": f"bad-{partition}", "value": "<img src=x onerror=alert(1)> garbage"}])
     console.open(node, "stream?name=orders")
     console.review("topic-records")
+    expect(console.rows.nth(7)).to_be_in_viewport(ratio=0.9)
+    expect(console.page.locator(".ticks span").first).to_have_text(re.compile(r"^\d\d(:\d0|-\d\d)$"))
     console.follow("Search")
     console.review("search-empty")
     console.enter("Search for", "garbage")
@@ -79,3 +83,9 @@ def test_slow_search_is_stopped_and_continued(console, node):
     node.ctl("tenant", "limit", "default", "--read-rate=1GiB")
     console.follow("Continue")
     console.shows("Found 1 record after searching all 501")
+
+
+def test_integer_keys_are_shown_as_numbers(console, node):
+    append(node, "numbers", [{"key": key} for key in ["text", "\0\0\0*", {"base64": "//////////4="}]])
+    console.open(node, "stream?name=numbers")
+    assert_keys(console, ["int64 -2", "int32 42", "text"])

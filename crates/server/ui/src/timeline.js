@@ -202,8 +202,6 @@ export class TimeSlider {
         style: `left: ${this.#fraction(time) * 100}%`,
       });
     });
-    const tick = (/** @type {number} */ time) =>
-      end - start >= 86_400 * SECOND ? dateTime(time).slice(5, 16) : dateTime(time).slice(11, 19);
     return h(
       "div.track",
       {},
@@ -223,7 +221,8 @@ export class TimeSlider {
       h(
         "div.ticks",
         {},
-        [0, 1, 2, 3, 4].map((quarter) => h("span", {}, quarter === 4 && endsNow ? "Now" : tick(start + ((end - start) * quarter) / 4))),
+        roundTimes(start, end).map(([time, label]) => h("span", { style: `left: ${this.#fraction(time) * 100}%` }, label)),
+        endsNow && "Now",
       ),
     );
   }
@@ -262,4 +261,22 @@ async function loadMarkers(api, route) {
     ...(points?.restore_points ?? []).map(({ name, time }) => ({ kind: "point", time, label: `Restore point ${name}` })),
   ];
   return [timeline, markers.filter(({ time }) => time > timeline.earliest).sort((one, other) => one.time - other.time)];
+}
+
+/**
+ * Up to five round times with their labels. They keep clear of the ends, where a label has no room.
+ * @param {number} start
+ * @param {number} end
+ */
+function roundTimes(start, end) {
+  const span = end - start;
+  const day = 86_400 * SECOND;
+  const steps = [1, 5, 10, 30, 60, 300, 600, 1800, 3600, 10_800, 21_600, 43_200].map((seconds) => seconds * SECOND);
+  const step = steps.find((length) => span <= 6 * length) ?? Math.ceil(span / 6 / day) * day;
+  /** @type {[number, string][]} */
+  const ticks = [];
+  for (let time = Math.ceil((start + span / 20) / step) * step; time < end - span / 8; time += step) {
+    ticks.push([time, time % day ? dateTime(time).slice(11, step < 60 * SECOND ? 19 : 16) : dateTime(time).slice(5, 10)]);
+  }
+  return ticks;
 }

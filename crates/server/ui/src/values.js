@@ -37,6 +37,18 @@ export function preview(value) {
 }
 
 /**
+ * Like {@link preview}, but shows the number in a key from Kafka's serialisers for integers. Text doesn't start with 0x00 or 0xff.
+ * @param {Bytes} key
+ */
+export function keyPreview(key) {
+  const bytes = bytesOf(key);
+  if (![4, 8].includes(bytes.length) || (bytes[0] !== 0 && bytes[0] !== 0xff)) return preview(key);
+  const view = new DataView(bytes.buffer);
+  const value = bytes.length === 4 ? view.getInt32(0) : view.getBigInt64(0);
+  return h("span", { title: hex(bytes) }, h("em.muted", {}, `int${8 * bytes.length} `), String(value));
+}
+
+/**
  * The formats in which a value can be shown, with the most useful one first.
  * @param {Bytes} value
  */

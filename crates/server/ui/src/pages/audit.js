@@ -2,12 +2,11 @@
 
 /** @import { Page } from "../route.js" */
 import { ApiError, orError, parseJson, unless } from "../api.js";
-import { badge, card, failure, link, muted, state, table, toolbar } from "../components.js";
+import { badge, card, failure, heading, link, muted, state, table, toolbar } from "../components.js";
 import { h } from "../dom.js";
 import { timestamp, visible } from "../format.js";
 import { ordered, pageButtons, readPage } from "../paging.js";
 import { describe } from "../topics.js";
-import { backupsHeading } from "./backups.js";
 
 const TENANT = "duramen";
 const STREAM = "audit~0";
@@ -22,7 +21,7 @@ export async function audit(api, route) {
       "There is no audit log yet",
       "It starts with the first action after access.tokens is set to accept or require. Until then, actions are in the server log.",
     );
-    return { body: [backupsHeading(route), card("", log ? failure(log) : none)] };
+    return { body: [heading("Audit log"), card("", log ? failure(log) : none)] };
   }
   const slice = await readPage(api, route.with({ at: null }), TENANT, log.streams[0]);
   /** @type {Partial<Record<string, string>>[]} */
@@ -46,5 +45,5 @@ export async function audit(api, route) {
     ],
   ]);
   const note = muted("Administrative actions in all tenants. Reads and appends are not audited.");
-  return { body: [backupsHeading(route), card("", toolbar(note, pageButtons(route, log.streams[0], slice)), list)], refreshMs: 5000 };
+  return { body: [heading("Audit log"), card("", toolbar(note, pageButtons(route, log.streams[0], slice)), list)], refreshMs: 5000 };
 }

@@ -1,7 +1,7 @@
 /** @import { Page, Route } from "../route.js" */
 /** @import { Branch, RestorePoint } from "../types.js" */
 import { ApiError, orError } from "../api.js";
-import { age, badge, card, command, failure, heading, link, muted, pager, state, table, tabs } from "../components.js";
+import { age, badge, card, command, failure, heading, link, muted, pager, state, table } from "../components.js";
 import { h } from "../dom.js";
 import { dateTime, sentence, visible } from "../format.js";
 import { SlowRequest, backupState } from "./backup_state.js";
@@ -11,21 +11,6 @@ const PAGE_SIZE = 50;
 /** @type {SlowRequest<Branch[]>} */
 const branchRequest = new SlowRequest("admin/archive/branches");
 
-/** @param {Route} route */
-export function backupsHeading(route) {
-  return heading(
-    "Backups",
-    tabs(
-      "Backups",
-      [
-        ["Archive", route.to("backups"), route.page === "backups"],
-        ["Audit log", route.to("audit"), route.page === "audit"],
-      ],
-      "segments",
-    ),
-  );
-}
-
 /** @type {Page} */
 export async function backups(api, route) {
   const pointRequest = /** @type {Promise<{ restore_points: RestorePoint[] }>} */ (api.get("v1/restore-points"));
@@ -33,7 +18,7 @@ export async function backups(api, route) {
   if (points instanceof ApiError && points.code === "unauthenticated") throw points;
   const hasArchive = !(branches instanceof ApiError && branches.code === "invalid_argument");
   const body = [
-    backupsHeading(route),
+    heading("Backups"),
     backup.card,
     hasArchive &&
       card("Branches", branches instanceof ApiError ? failure(branches) : branches ? tree(branches) : state("Waiting for the archive…")),

@@ -8,7 +8,7 @@
 import { link, linkButton, muted, state, table, textForm, toolbar } from "../components.js";
 import { exactTime, number, parseTime, size, timestamp } from "../format.js";
 import { ordered, pageButtons, readPage } from "../paging.js";
-import { bytesOf, preview } from "../values.js";
+import { bytesOf, keyPreview, preview } from "../values.js";
 import { details, originOf } from "./record_details.js";
 
 /**
@@ -52,7 +52,7 @@ export async function records(api, route, stream) {
           }),
       ],
       ["Timestamp (UTC)", (record) => timestamp(record.timestamp), "optional"],
-      ["Key", ({ key }) => preview(key), "mono.key"],
+      ["Key", ({ key }) => keyPreview(key), "mono.key"],
       ["Value", ({ value }) => preview(value), "mono.value"],
       ["Size", ({ value }) => size(bytesOf(value).length), "number.optional"],
     ],

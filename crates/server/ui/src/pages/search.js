@@ -120,7 +120,7 @@ function form(route) {
       oninput: (event) => control(event).setCustomValidity(""),
     });
   return h(
-    "form.toolbar.search",
+    "form.toolbar",
     { onsubmit, autocomplete: "off", spellcheck: "false" },
     h(
       "select",

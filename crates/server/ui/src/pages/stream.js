@@ -4,23 +4,7 @@
 /** @import { Page, Route } from "../route.js" */
 /** @import { EventList, Stream, StreamEvent, Topic } from "../types.js" */
 import { ApiError, orError, tenantPath, unless } from "../api.js";
-import {
-  age,
-  badge,
-  card,
-  failure,
-  heading,
-  link,
-  linkButton,
-  muted,
-  notice,
-  pager,
-  select,
-  stat,
-  state,
-  table,
-  tabs,
-} from "../components.js";
+import { age, badge, card, failure, heading, link, linkButton, muted, notice, pager, select, state, table, tabs } from "../components.js";
 import { h } from "../dom.js";
 import { counted, dateTime, number, size } from "../format.js";
 import { describeBoth, differences, partitionOf, runningRestore, setting, totals } from "../topics.js";
@@ -75,13 +59,13 @@ export async function stream(api, route) {
   const body = [
     heading(
       title,
+      summary(shown),
       at !== null && [
         h("span", {}, muted("Since then: "), differences(shown.streams, current?.streams ?? [])),
         linkButton(route.to("restore", { name, mode: obviousMode(shown, current) }), "Restore to this time…", "primary"),
       ],
     ),
     running,
-    tab !== "search" && summary(shown),
     card(
       "",
       h(
@@ -119,14 +103,8 @@ async function restoreNotice(api, route) {
 /** @param {Topic} topic */
 function summary({ streams }) {
   const sums = totals(streams);
-  return h(
-    "div.stats.compact",
-    { "data-key": "summary" },
-    stat("Records", number(sums.records)),
-    stat("Bytes appended", size(sums.bytes)),
-    stat("Created", age(streams[0].created)),
-    stat("Last append", sums.tail ? age(sums.lastAppend) : "never"),
-  );
+  const activity = sums.tail ? ["last append ", age(sums.lastAppend)] : ["created ", age(streams[0].created)];
+  return muted([`${counted(sums.records, "record")} · ${size(sums.bytes)} appended · `, activity]);
 }
 
 /**

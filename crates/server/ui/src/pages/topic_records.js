@@ -10,7 +10,7 @@ import { h } from "../dom.js";
 import { number, parseTime, size, timestamp } from "../format.js";
 import { PAGE_RECORDS } from "../paging.js";
 import { partitionOf, totals } from "../topics.js";
-import { bytesOf, preview } from "../values.js";
+import { bytesOf, keyPreview, preview } from "../values.js";
 import { details, originOf } from "./record_details.js";
 
 const FIRST_POSITION = "0-0-0";
@@ -118,7 +118,7 @@ export async function recordTable(api, route, { streams }, records, isAscending)
       [`Log time (UTC) ${isAscending ? "↑" : "↓"}`, expander],
       streams.length > 1 && ["Partition", ({ partition }) => String(partition), "number"],
       ["Offset", ({ offset }) => number(offset), "number"],
-      ["Key", ({ key }) => preview(key), "mono.key"],
+      ["Key", ({ key }) => keyPreview(key), "mono.key"],
       ["Value", ({ value }) => preview(value), "mono.value"],
       ["Size", ({ value }) => size(bytesOf(value).length), "number.optional"],
     ],
