@@ -28,6 +28,8 @@ pub(super) struct Filter {
 pub(super) struct Matches {
     pub(super) records: Vec<FoundRecord>,
     pub(super) bytes: usize,
+    /// The number of records that were searched.
+    pub(super) searched: u64,
     /// The next offset to search, with a lower bound for its time.
     pub(super) next: TopicPosition,
 }
@@ -40,6 +42,10 @@ impl Filter {
             contains: query.contains.as_ref().map(|bytes| Finder::new(bytes).into_owned()),
             regex: query.regex.as_deref().map(compile).transpose()?,
         })
+    }
+
+    pub(super) const fn has_conditions(&self) -> bool {
+        self.key.is_some() || self.header.is_some() || self.contains.is_some() || self.regex.is_some()
     }
 
     fn matches(&self, record: &RecordRef<'_>) -> bool {
@@ -64,7 +70,7 @@ impl Filter {
         max_bytes: usize,
         stop: &CancellationToken,
     ) -> std::result::Result<Matches, batch::Error> {
-        let mut found = Matches { records: Vec::new(), bytes: 0, next: start };
+        let mut found = Matches { records: Vec::new(), bytes: 0, searched: 0, next: start };
         for RawBatch { bytes, base, time, .. } in batches {
             for record in &Batch::from_trusted(bytes)?.records(base)? {
                 let record = record?;
@@ -73,6 +79,7 @@ impl Filter {
                 }
                 debug_assert_eq!(record.offset, found.next.offset, "a search skips or repeats records");
                 found.next = TopicPosition { time, offset: record.offset.next(), ..start };
+                found.searched += 1;
                 if self.matches(&record) {
                     let record = copy(span, time, &record);
                     found.bytes += weight(&record);

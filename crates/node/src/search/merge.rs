@@ -2,7 +2,7 @@
 //!
 //! A partition's *frontier* is a lower bound for its matches that were not returned yet. A match is returned when it is the lowest frontier.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use duramen_api::{FoundRecord, TopicPosition};
 use duramen_types::Offset;
@@ -11,81 +11,114 @@ use super::filter::{Matches, weight};
 
 #[derive(Debug)]
 pub(super) struct Merge {
-    /// The unfinished partitions, by frontier.
-    partitions: BTreeMap<TopicPosition, Partition>,
+    /// The unfinished partitions, and their frontiers.
+    partitions: BTreeMap<u32, Partition>,
+    frontiers: BTreeSet<TopicPosition>,
     /// The weight of all waiting matches. It is at most `1.5 * max_bytes`, unless only the first partition has any.
     bytes: usize,
     max_bytes: usize,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Partition {
     matches: VecDeque<FoundRecord>,
+    bytes: usize,
     /// The next offset to search, with a lower bound for its time.
     next: TopicPosition,
     end: Offset,
 }
 
+impl Partition {
+    fn frontier(&self) -> TopicPosition {
+        self.matches.front().map_or(self.next, |first| first.position)
+    }
+}
+
 impl Merge {
     /// Takes the start and the end of each partition.
-    pub(super) fn new(partitions: impl Iterator<Item = (TopicPosition, Offset)>, max_bytes: usize) -> Self {
-        let mut merge = Self { partitions: BTreeMap::new(), bytes: 0, max_bytes };
-        partitions.for_each(|(next, end)| merge.insert(Partition { matches: VecDeque::new(), next, end }));
-        merge
+    pub(super) fn new(bounds: impl Iterator<Item = (TopicPosition, Offset)>, max_bytes: usize) -> Self {
+        let partitions: BTreeMap<_, _> = bounds
+            .filter(|(next, end)| next.offset < *end)
+            .map(|(next, end)| (next.partition, Partition { next, end, ..Partition::default() }))
+            .collect();
+        Self {
+            frontiers: partitions.values().map(Partition::frontier).collect(),
+            partitions,
+            bytes: 0,
+            max_bytes,
+        }
     }
 
-    fn insert(&mut self, partition: Partition) {
-        let frontier = partition.matches.front().map_or(partition.next, |first| first.position);
-        if frontier.offset < partition.end {
-            self.partitions.insert(frontier, partition);
+    /// Changes a partition, and updates what depends on it.
+    fn update<T>(&mut self, index: u32, change: impl FnOnce(&mut Partition) -> T) -> T {
+        let partition = self.partitions.get_mut(&index).expect("only unfinished partitions change");
+        self.frontiers.remove(&partition.frontier());
+        self.bytes -= partition.bytes;
+        let result = change(partition);
+        self.bytes += partition.bytes;
+        if partition.frontier().offset < partition.end {
+            self.frontiers.insert(partition.frontier());
+        } else {
+            self.partitions.remove(&index);
         }
+        result
     }
 
     /// All matches before this position were returned. It is `None` at the end.
     pub(super) fn frontier(&self) -> Option<TopicPosition> {
-        self.partitions.keys().next().copied()
+        self.frontiers.first().copied()
     }
 
     pub(super) fn remaining_records(&self) -> u64 {
-        self.partitions.iter().map(|(frontier, partition)| partition.end.since(frontier.offset)).sum()
+        self.partitions.values().map(|partition| partition.end.since(partition.frontier().offset)).sum()
     }
 
-    /// How many bytes of matches one partition should have.
+    /// How many bytes of matches one partition may get at once.
     pub(super) fn share(&self) -> usize {
         self.max_bytes / self.partitions.len().max(1)
     }
 
-    /// Where to search next, with the most urgent position first.
+    /// Where to search next, with the most urgent position first. Partitions are refilled before they are empty, so that their downloads
+    /// overlap.
     pub(super) fn wanted(&self) -> Vec<TopicPosition> {
-        let count = if self.bytes < self.max_bytes { usize::MAX } else { 1 };
-        let empty = self.partitions.values().filter(|partition| partition.matches.is_empty());
-        empty.map(|partition| partition.next).take(count).collect()
+        let is_low = |partition: &&Partition| {
+            partition.bytes <= self.share() / 2 && partition.next.offset < partition.end
+        };
+        let mut wanted =
+            Vec::from_iter(self.partitions.values().filter(is_low).map(|partition| partition.next));
+        wanted.sort_unstable();
+        if self.bytes >= self.max_bytes / 4 * 5 {
+            wanted.truncate(1);
+        }
+        wanted
     }
 
-    /// Takes the result of a search from a wanted position.
-    pub(super) fn add(&mut self, start: TopicPosition, found: Matches) {
-        debug_assert!(found.next >= start, "a partition's log times never decrease");
-        let Partition { end, .. } = self.partitions.remove(&start).expect("the position was wanted");
-        self.bytes += found.bytes;
-        self.insert(Partition { matches: found.records.into(), next: found.next, end });
+    /// Takes the results of searches from wanted positions.
+    pub(super) fn add(&mut self, results: Vec<Matches>) {
+        for found in results {
+            self.update(found.next.partition, |partition| {
+                debug_assert!(found.next >= partition.next, "a partition's log times never decrease");
+                partition.matches.extend(found.records);
+                partition.bytes += found.bytes;
+                partition.next = found.next;
+            });
+        }
         // Large records can exceed every share. The latest ones are found again when it is their turn.
-        for (frontier, partition) in self.partitions.iter_mut().skip(1).rev() {
+        for &next in self.frontiers.iter().skip(1).rev() {
             if self.bytes <= self.max_bytes / 2 * 3 {
                 break;
             }
-            self.bytes -= std::mem::take(&mut partition.matches).iter().map(weight).sum::<usize>();
-            partition.next = *frontier;
+            let partition = self.partitions.get_mut(&next.partition).expect("it has a frontier");
+            self.bytes -= partition.bytes;
+            *partition = Partition { next, end: partition.end, ..Partition::default() };
         }
     }
 
     /// The next match, unless an earlier one may still be found.
     pub(super) fn pop(&mut self) -> Option<FoundRecord> {
-        let mut first = self.partitions.first_entry()?;
-        let found = first.get_mut().matches.pop_front()?;
-        let partition = first.remove();
-        self.insert(partition);
-        self.bytes -= weight(&found);
-        Some(found)
+        self.update(self.frontier()?.partition, |partition| {
+            partition.matches.pop_front().inspect(|found| partition.bytes -= weight(found))
+        })
     }
 }
 
@@ -114,7 +147,7 @@ mod tests {
             is_restored: false,
         };
         let records = Vec::from_iter(offsets.filter(|offset| offset % 11 < 3).map(found));
-        Matches { bytes: records.iter().map(weight).sum(), records, next }
+        Matches { bytes: records.iter().map(weight).sum(), records, next, searched: count }
     }
 
     #[test]
@@ -126,10 +159,9 @@ mod tests {
             let mut merge = Merge::new(starts.clone().map(|start| (start, Offset::new(END))), max_bytes);
             let mut found = Vec::new();
             while merge.frontier().is_some() {
-                for start in merge.wanted().into_iter().rev() {
-                    merge.add(start, search(start, 1 + u64::from(start.partition % 7)));
-                    assert!(merge.bytes <= max_bytes / 2 * 3);
-                }
+                let wanted = merge.wanted().into_iter();
+                merge.add(wanted.map(|start| search(start, 1 + u64::from(start.partition % 7))).collect());
+                assert!(merge.bytes <= max_bytes / 2 * 3);
                 found.extend(std::iter::from_fn(|| merge.pop()));
             }
             assert!(found == expected, "with {max_bytes} bytes");

@@ -25,9 +25,10 @@ const MERGE_BYTES: usize = 32 << 20;
 /// What a round reads from each tier, and how much it may find.
 const ROUND_BYTES: usize = 4 << 20;
 const ROUND_MATCH_BYTES: usize = 8 << 20;
-/// What a round reads of one partition. It starts small, because the first page may be all that the client wants.
-const MIN_CHUNK_BYTES: usize = 32 << 10;
-const MAX_CHUNK_BYTES: usize = 1 << 20;
+/// What a round reads of one partition. It is the size of a block in the archive.
+const CHUNK_BYTES: usize = 1 << 20;
+/// Without conditions, the first chunks have only this many records, because one page may be all that the client wants.
+const FIRST_CHUNK_RECORDS: u64 = 16;
 
 #[derive(Debug)]
 pub(super) struct Scan {
@@ -41,7 +42,8 @@ pub(super) struct Scan {
 #[derive(Debug)]
 struct Source {
     span: Arc<Span>,
-    chunk_bytes: usize,
+    /// The limit of a chunk and of its read-ahead, if the matches of a full chunk would exceed the partition's share.
+    max_records: Option<u64>,
 }
 
 /// The batches of a round, by the positions from which they are searched.
@@ -62,7 +64,8 @@ impl Scan {
             let time = if next < start { start.time.next() } else { start.time };
             (TopicPosition { time, ..next }, span.offsets.end)
         };
-        let source = |span: Arc<Span>| (span.partition, Source { span, chunk_bytes: MIN_CHUNK_BYTES });
+        let max_records = (!filter.has_conditions()).then_some(FIRST_CHUNK_RECORDS);
+        let source = |span: Arc<Span>| (span.partition, Source { span, max_records });
         Self {
             reads: Arc::clone(&shared.reads),
             catch_up: shared.catch_ups.connect(topic.tenant.clone()),
@@ -93,22 +96,22 @@ impl Scan {
             if Instant::now() >= deadline || (has_advanced && throttle.is_due()) {
                 break;
             }
-            // A client must not wait for longer than about a second of its tenant's rate.
-            let max_bytes = throttle.rate().map_or(ROUND_BYTES, |rate| rate.min(ROUND_BYTES as u64) as usize);
-            let round = self.read(max_bytes, deadline).await?;
+            // Reading each partition once should take at most a second of the tenant's rate.
+            let affordable = throttle.rate().unwrap_or(u64::MAX) / self.sources.len() as u64;
+            let round = self.read(affordable.min(CHUNK_BYTES as u64) as usize, deadline).await?;
             throttle.charge(round.values().map(|(_, batches)| size_of_all(batches) as u64).sum());
-            for (start, found) in self.search(round).await? {
-                let source =
-                    self.sources.get_mut(&start.partition).expect("the round was read from the sources");
-                source.adapt(found.bytes, self.merge.share());
-                self.merge.add(start, found);
+            let results = self.search(round).await?;
+            for found in &results {
+                let source = self.sources.get_mut(&found.next.partition).expect("it was just read");
+                source.adapt(found, self.merge.share().min(ROUND_MATCH_BYTES));
             }
+            self.merge.add(results);
         }
         Ok(())
     }
 
     /// The result is empty if it had to wait for the archive.
-    async fn read(&self, max_bytes: usize, deadline: Instant) -> Result<Round> {
+    async fn read(&self, chunk_bytes: usize, deadline: Instant) -> Result<Round> {
         let _request = self.catch_up.begin_request();
         let downloaded = self.catch_up.changed();
         let wanted = Vec::from_iter(
@@ -121,15 +124,15 @@ impl Scan {
         let mut round = Round::new();
         let mut bytes = 0;
         for (start, source) in local {
-            let batches = self.read_local(source, source.request(start, max_bytes), deadline).await?;
+            let batches = self.read_local(source, source.request(start, chunk_bytes), deadline).await?;
             bytes += size_of_all(&batches);
             round.insert(start, (Arc::clone(&source.span), batches));
-            if bytes >= max_bytes || Instant::now() >= deadline {
+            if bytes >= ROUND_BYTES || Instant::now() >= deadline {
                 break;
             }
         }
-        let requests = Vec::from_iter(cold.iter().map(|(start, source)| source.request(*start, max_bytes)));
-        let taken = self.catch_up.take(&requests, Room { bytes: max_bytes, at_least_one: true });
+        let requests = Vec::from_iter(cold.iter().map(|(start, source)| source.request(*start, chunk_bytes)));
+        let taken = self.catch_up.take(&requests, Room { bytes: ROUND_BYTES, at_least_one: true });
         for ((start, source), batches) in cold.into_iter().zip(taken) {
             round.insert(start, (Arc::clone(&source.span), batches?));
         }
@@ -161,7 +164,7 @@ impl Scan {
     }
 
     /// Runs the filter at a low CPU priority. It stops early if it takes long, or if the request is cancelled.
-    async fn search(&self, round: Round) -> Result<Vec<(TopicPosition, Matches)>> {
+    async fn search(&self, round: Round) -> Result<Vec<Matches>> {
         if round.is_empty() {
             return Ok(Vec::new());
         }
@@ -176,7 +179,7 @@ impl Scan {
                 let found = filter.search(&span, start, batches, share, &stop);
                 let found = found.map_err(|error| corrupt(&span.stream.stream, &error))?;
                 bytes += found.bytes;
-                results.push((start, found));
+                results.push(found);
                 if bytes >= ROUND_MATCH_BYTES || stop.is_cancelled() {
                     break;
                 }
@@ -197,14 +200,18 @@ impl Source {
     }
 
     fn request(&self, start: TopicPosition, max_bytes: usize) -> ColdRequest {
-        let offsets = start.offset..self.span.offsets.end;
-        ColdRequest { key: self.key(), offsets, max_bytes: self.chunk_bytes.min(max_bytes) }
+        let records = self.span.offsets.end.since(start.offset).min(self.max_records.unwrap_or(u64::MAX));
+        ColdRequest { key: self.key(), offsets: start.offset..start.offset.plus(records), max_bytes }
     }
 
     /// Keeps a chunk's matches below the partition's `share`, because the rest of a chunk that exceeds it must be read again.
-    fn adapt(&mut self, match_bytes: usize, share: usize) {
-        let fitting = self.chunk_bytes * (share / 2) / match_bytes.max(1);
-        self.chunk_bytes = fitting.min(4 * self.chunk_bytes).clamp(MIN_CHUNK_BYTES / 2, MAX_CHUNK_BYTES);
+    fn adapt(&mut self, found: &Matches, share: usize) {
+        let stream = &self.span.stream;
+        let record_bytes = stream.appended_bytes.div_ceil(stream.next.get());
+        let fitting = (found.searched * share as u64).checked_div(found.bytes as u64);
+        let is_too_few =
+            |records: &u64| found.bytes >= share || records.saturating_mul(record_bytes) < CHUNK_BYTES as u64;
+        self.max_records = fitting.filter(is_too_few).map(|records| records / 8 * 7 + 1);
     }
 }
 
