@@ -110,6 +110,18 @@ def test_compressed_blocks_share_requests(store, tmp_path, topic):
         assert len(store.reads) < 0.6 * partitions * blocks
 
 
+def test_small_fetches_reach_every_partition_before_one_ends(store, tmp_path, topic):
+    with node_on(store, tmp_path) as node:
+        write(node, node, {topic: (20, 90, 10_000)}, 1)
+        make_cold(node, store)
+        offsets = dict.fromkeys(range(20), 0)
+        with RawClient(node.kafka) as client:
+            while not all(offsets.values()):
+                advance(offsets, client.call(**fetch_request(topic, offsets, partition_max_bytes=15_000)))
+                assert max(offsets.values()) < 90
+                time.sleep(0.2)
+
+
 def test_one_small_fetch_downloads_little(store, tmp_path, topic):
     with node_on(store, tmp_path) as node:
         write(node, node, {topic: (100, 4, 100_000)}, 1)

@@ -51,6 +51,12 @@ impl Plan {
             }
             now - *backlog.omitted_since.get_or_insert(now) < IDLE_TIMEOUT
         });
+        // A client that takes little of each partition would need minutes to grow the window by finishing blocks.
+        if self.requested().any(|backlog| backlog.has_served)
+            && self.requested().any(|backlog| is_starving(backlog, now, STARVATION_TIME))
+        {
+            self.window.widen();
+        }
     }
 
     /// Frees what only omitted partitions use, even while a request is waiting.
@@ -128,12 +134,8 @@ impl Plan {
     }
 
     fn hold_starving(&mut self, now: Instant, patience: Duration) {
-        let is_starving = |backlog: &&mut Backlog| {
-            backlog.omitted_since.is_none()
-                && !backlog.holds_blocks()
-                && now - backlog.waiting_since >= patience
-        };
-        let mut starving: Vec<_> = self.backlogs.values_mut().filter(is_starving).collect();
+        let mut starving: Vec<_> =
+            self.backlogs.values_mut().filter(|backlog| is_starving(backlog, now, patience)).collect();
         starving.sort_by_key(|backlog| (backlog.waiting_since, backlog.next_to_hold()));
         for backlog in starving {
             backlog.hold_next(&mut self.window, Part::Urgent);
@@ -239,6 +241,10 @@ impl Plan {
         self.backlogs.values_mut().for_each(Backlog::release);
         self.window.account.skip_turn();
     }
+}
+
+fn is_starving(backlog: &Backlog, now: Instant, patience: Duration) -> bool {
+    backlog.omitted_since.is_none() && !backlog.holds_blocks() && now - backlog.waiting_since >= patience
 }
 
 fn is_wanted(backlog: &Backlog, now: Instant) -> bool {

@@ -99,6 +99,13 @@ impl Window {
         self.served = 0;
     }
 
+    /// Makes room for more partitions, unless the client has proved too slow.
+    pub(super) fn widen(&mut self) {
+        if self.size >= MIN_SHARE_BYTES {
+            self.size = MAX_WINDOW_BYTES.min(2 * self.size);
+        }
+    }
+
     /// Returns the bytes that this has freed.
     pub(super) fn release(&mut self, block: Arc<HeldBlock>) -> usize {
         let Some(block) = Arc::into_inner(block) else { return 0 };
