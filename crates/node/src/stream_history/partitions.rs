@@ -43,28 +43,60 @@ fn find_operations(events: &[StreamEvent]) -> Vec<usize> {
             }
         }
     }
-    // The latest deletion and the latest run of trims, each with the partitions that it has reached.
-    let mut deletion = None;
-    let mut trims = None;
+    // The latest deletion, with the partitions that it has reached.
+    let mut deletion = None::<(usize, BTreeSet<_>)>;
     for (position, event) in events.iter().enumerate() {
-        let continues_trims =
-            position.checked_sub(1).map(|previous| &events[previous]).is_some_and(|previous| {
-                previous.kind == Trimmed && event.time.since(previous.time) <= MAX_TRIM_GAP
-            });
-        let (operation, may_join) = match event.kind {
-            Deleted if operations[position] == position => (&mut deletion, is_partition(event)),
-            Trimmed => (&mut trims, continues_trims),
-            _ => continue,
-        };
-        let joined = operation.as_mut().filter(|_| may_join).and_then(
-            |(first, reached): &mut (usize, BTreeSet<_>)| reached.insert(&event.stream).then_some(*first),
-        );
-        match joined {
+        if event.kind != Deleted || operations[position] != position {
+            continue;
+        }
+        let latest = deletion.as_mut().filter(|_| is_partition(event));
+        match latest.and_then(|(first, reached)| reached.insert(&event.stream).then_some(*first)) {
             Some(first) => operations[position] = first,
-            None => *operation = Some((position, BTreeSet::from([&event.stream]))),
+            None => deletion = Some((position, BTreeSet::from([&event.stream]))),
         }
     }
+    let continues = |one: &StreamEvent, next: &StreamEvent| {
+        one.kind == Trimmed && next.kind == Trimmed && next.time.since(one.time) <= MAX_TRIM_GAP
+    };
+    let mut start = 0;
+    for run in events.chunk_by(continues) {
+        if run[0].kind == Trimmed {
+            for bounds in split_trims(run).windows(2) {
+                operations[start + bounds[0]..start + bounds[1]].fill(start + bounds[0]);
+            }
+        }
+        start += run.len();
+    }
     operations
+}
+
+/// Divides trims into the fewest operations in which no partition repeats, and returns their bounds. Where that leaves a choice, an
+/// operation ends at the longest pause.
+fn split_trims(trims: &[StreamEvent]) -> Vec<usize> {
+    // The earliest start of each operation, from the last one to the first.
+    let mut earliest = Vec::new();
+    let mut end = trims.len();
+    while end > 0 {
+        end -= count_distinct(trims[..end].iter().rev());
+        earliest.push(end);
+    }
+    let mut bounds = vec![0];
+    let mut start = 0;
+    for earliest in earliest.into_iter().rev().skip(1) {
+        let latest = start + count_distinct(trims[start..].iter());
+        let pause = |position: &usize| trims[*position].time.since(trims[position - 1].time);
+        start =
+            (earliest..=latest).max_by_key(pause).expect("no partition repeats before the earliest start");
+        bounds.push(start);
+    }
+    bounds.push(trims.len());
+    bounds
+}
+
+/// The number of events before a partition repeats.
+fn count_distinct<'a>(events: impl Iterator<Item = &'a StreamEvent>) -> usize {
+    let mut reached = BTreeSet::new();
+    events.take_while(|event| reached.insert(&event.stream)).count()
 }
 
 /// Leaves one event for each deletion or restore of a topic, with the totals of its partitions, and returns all events newest first.
@@ -131,11 +163,17 @@ mod tests {
 
     #[test]
     fn trims_share_a_time_until_a_partition_repeats_or_they_pause() {
-        let trims = [("t~2", 1), ("u", 2), ("t", 3), ("t~2", 4), ("t~1", 5), ("t", 20)];
+        let trims = [("t~2", 1), ("u", 2), ("t", 3), ("t~2", 6), ("t~1", 7), ("t", 20)];
         assert_eq!(
             merged(Trimmed, &trims),
-            ["t~2 1 10", "u 2 10", "t 1 10", "t~2 4 10", "t~1 4 10", "t 20 10"]
+            ["t~2 1 10", "u 2 10", "t 1 10", "t~2 6 10", "t~1 6 10", "t 20 10"]
         );
+    }
+
+    #[test]
+    fn trim_of_all_partitions_stays_whole_after_a_trim_of_one() {
+        let trims = [("t~1", 1), ("t", 4), ("t~1", 5), ("t~2", 6)];
+        assert_eq!(merged(Trimmed, &trims), ["t~1 1 10", "t 4 10", "t~1 4 10", "t~2 4 10"]);
     }
 
     #[test]
