@@ -245,16 +245,16 @@ impl AppendRun<'_> {
                 return Box::pin(self.create_topic(topic, definition)).await.map(|()| None);
             }
         };
-        if let (Some(router), Some(key)) = (&mut self.router, &record.key) {
+        if let Some(router) = &mut self.router {
             let topic = self.plan.topic(named.clone(), self.client.tenant())?;
-            named.partition = router.partition_of(self.client, topic, key).await?.or(named.partition);
+            named.partition =
+                Some(router.partition_of(self.client, topic, record.key.as_deref(), named.partition).await?);
         }
         let has_partition = named.partition.is_some();
         let to = self.plan.destination(named, self.client.tenant())?;
         let is_skipped = to.as_ref().is_some_and(|(tenant, stream)| is_reserved(tenant, stream));
         self.reserved += u64::from(is_skipped);
         match &to {
-            _ if self.router.is_some() => {}
             None => self.unchecked_stream.take().iter().for_each(|stream| self.notes.add(stream)),
             // An input may name very many streams, and a record without a key is right in any partition.
             Some(stream) if record.key.is_some() && !has_partition && !is_skipped => self.notes.add(stream),

@@ -39,6 +39,7 @@ struct Search<'a> {
     /// Its `page` continues after the printed records.
     options: SearchOptions,
     first: Option<FoundRecord>,
+    is_trimmed: bool,
     matches: u64,
     searched: u64,
     total: u64,
@@ -51,8 +52,16 @@ pub async fn run(
     waiter: ResponseWaiter,
 ) -> Result<(), CommandError> {
     let format = choose_format(args.format, to.as_json)?;
-    let mut search =
-        Search { args, to, options: options(args), first: None, matches: 0, searched: 0, total: 0 };
+    let mut search = Search {
+        args,
+        to,
+        options: options(args),
+        first: None,
+        is_trimmed: false,
+        matches: 0,
+        searched: 0,
+        total: 0,
+    };
     let result = tokio::select! {
         result = search.print_matches(client, format, &waiter) => result,
         Ok(()) = tokio::signal::ctrl_c() => Err(CommandError::failed("interrupted", "stopped searching", "the results are incomplete")),
@@ -98,6 +107,7 @@ impl Search<'_> {
             bar.suspend(|| print_found(&page.records, format))?;
             self.matches += page.records.len() as u64;
             self.first = self.first.take().or(page.records.into_iter().next());
+            self.is_trimmed |= page.is_trimmed;
             self.searched = page.searched_records;
             self.total = page.total_records;
             self.options.page = page.next;
@@ -126,6 +136,8 @@ impl Search<'_> {
                 "searched_records": searched,
                 "total_records": total,
                 "just_before": just_before,
+                "restored": first.is_some_and(|first| first.is_restored),
+                "trimmed": self.is_trimmed,
                 "continue": token,
             });
             return eprintln!("{summary}");
@@ -143,6 +155,13 @@ impl Search<'_> {
                 let options = format!("{} --replace --dry-run", as_of_just_before(first.time));
                 let command = suggested("stream restore", &self.args.topic, &options, self.to);
                 eprintln!("To plan a rollback to just before the first of them:\n  {command}");
+                if self.is_trimmed {
+                    eprintln!(
+                        "warning: that rollback also undoes later trims, whose records were not searched. First check that this \
+                         search finds nothing with {}",
+                        as_of_just_before(first.time)
+                    );
+                }
             }
             None => {}
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use duramen_client::{Client, CursorInfo, SearchOptions};
-use duramen_types::{HybridTime, Offset, StreamName, counted};
+use duramen_types::{Clock as _, HybridTime, Offset, StreamName, SystemClock, counted};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::json;
 
@@ -28,6 +28,12 @@ pub async fn run(client: &Client, args: &TrimArgs, to: &Connection) -> Result<()
 /// The offsets to delete in each partition that has any.
 async fn plan(client: &Client, args: &TrimArgs) -> Result<Vec<(u32, Range<Offset>)>, CommandError> {
     topic::require_topic("--all-partitions", &args.stream)?;
+    if args.before > Some(SystemClock::new().now()) {
+        return Err(CommandError::usage(
+            "--before is in the future",
+            "to delete all records, use --before now",
+        ));
+    }
     let mut options = SearchOptions::default();
     options.before = args.before;
     options.limit = Some(0);

@@ -4,13 +4,14 @@ import json
 import re
 import signal
 import subprocess
+from time import sleep
 from urllib.error import HTTPError
 from urllib.parse import urlencode
 
 import pytest
 from cluster import Cluster
 from librdkafka import new_producer
-from node import BINARIES, CLIENT_PORT
+from node import BINARIES, CLIENT_PORT, Node
 from processes import DEADLINE_SECONDS, CommandError, start, wait_for
 from store import Store
 
@@ -164,6 +165,44 @@ def test_suggested_rollback_removes_every_bad_record(node, topic, tmp_path):
     kept = search([node], topic)
     assert sorted(places(kept)) == sorted(places(good))
     assert all(record["restored"] for record in kept)
+    with pytest.raises(CommandError, match="new log times"):
+        node.ctl("search", topic, "--before", time)
+
+
+def test_search_warns_that_a_rollback_undoes_trims(node, topic, tmp_path):
+    node.append(topic, ["bad", "bad"])
+    node.ctl("stream", "trim", topic, "1")
+    spawn_ctl(node, tmp_path / "log", "search", topic, "--contains", "bad").communicate()
+    assert "warning" in (tmp_path / "log").read_text()
+
+
+def test_token_advances_under_a_quota_and_ends_with_the_history(tmp_path, topic):
+    with Node(tmp_path) as node:
+        node.ctl("topic", "create", topic, "--partitions", "100")
+        node.ctl("append", topic, "--import", stdin="".join(f'{{"partition":{index},"value":"{"x" * 90_000}"}}\n' for index in range(100)))
+        node.ctl("tenant", "limit", "default", "--read-rate=1MiB")
+        page = get(node, f"topics/{topic}/search", contains="x", limit=1)
+        assert page["records"], "another node would have to start again"
+        node.ctl("restore-point", "create", "all")
+        node.restore("all")
+        node.start()
+        with pytest.raises(HTTPError, match="400"):
+            search([node], topic, page["next_page"], contains="x")
+
+
+def test_untrim_undoes_all_of_a_trim_that_follows_another(node, topic):
+    records = create(node, topic, 100, 10)
+    node.ctl("stream", "trim", f"{topic}~5", "1")
+    sleep(2)
+    node.ctl("stream", "trim", topic, "--all-partitions", "--before", "now")
+    node.ctl("stream", "restore", topic, "--untrim", "--yes")
+    assert len(search([node], topic)) == len(records) - 1
+
+
+def test_import_with_a_partitioner_fits_fewer_partitions(node, topic):
+    node.ctl("topic", "create", topic, "--partitions", "7")
+    node.ctl("append", topic, "--import", "--partitioner=java", stdin='{"partition":9,"value":"no key"}')
+    assert places(search([node], topic)) == [(2, 0, "no key")]
 
 
 def test_interrupted_search_prints_a_token(node, topic, tmp_path):

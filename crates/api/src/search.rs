@@ -93,6 +93,8 @@ pub struct SearchPage {
     pub offsets: Vec<Range<Offset>>,
     /// On the first page: a number that changes whenever the topic's offsets may have been reused.
     pub topic_version: u64,
+    /// On the first page: whether the topic has trimmed records. They are not searched, but a rollback may bring them back.
+    pub is_trimmed: bool,
 }
 
 /// The last records before a position.

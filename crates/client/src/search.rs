@@ -61,6 +61,8 @@ pub struct SearchPage {
     pub offsets: Vec<Range<Offset>>,
     /// On the first page: a number that changes whenever the topic's offsets may have been reused.
     pub topic_version: u64,
+    /// On the first page: whether the topic has trimmed records. They are not searched, but a rollback may bring them back.
+    pub is_trimmed: bool,
 }
 
 impl Client {
@@ -93,6 +95,7 @@ impl Client {
             total_records: page.total_records,
             offsets: offsets.map(|(start, end)| Offset::new(start)..Offset::new(end)).collect(),
             topic_version: page.topic_version,
+            is_trimmed: page.trimmed,
         })
     }
 }

@@ -20,8 +20,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_api::{NewestRecords, Result, SearchPage, SearchRequest, StreamInfo, StreamRef, TopicPosition};
-use duramen_types::HybridTime;
+use duramen_api::{
+    Code, Error, NewestRecords, Result, SearchPage, SearchRequest, StreamInfo, StreamRef, TopicPosition,
+};
+use duramen_types::{HybridTime, Offset};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -37,7 +39,7 @@ use crate::read::{CatchUps, Reads};
 /// How many pages a node works on at once, and how many scans it keeps for their next page.
 const MAX_RUNNING: usize = 4;
 const MAX_PAUSED: usize = 4;
-const MAX_PAUSE: Duration = Duration::from_secs(10);
+const MAX_PAUSE: Duration = Duration::from_secs(30);
 /// A page takes no further record once it has this size.
 const PAGE_BYTES: usize = 3 << 20;
 
@@ -84,14 +86,20 @@ impl Searches {
                 Some(token) if self.is_paused(request) => (token, None),
                 Some(token) => (token, Some(self.reopen(request, describe, &token).await?)),
             };
+        wait_for_quota(&mut throttle).await;
         // A waiting request holds no records, so a paused scan is taken only now.
-        let _permit = self.admit(&mut throttle).await;
+        let _permit = self.running.acquire().await;
         let mut scan = match scan.or_else(|| self.take_paused(request)) {
             Some(scan) => scan,
             None => self.reopen(request, describe, &token).await?,
         };
         let result = scan.fill(&mut page.records, request.limit, &mut throttle).await;
-        let next = scan.merge.frontier().map(|position| PageToken { position, ..token });
+        // An unchanged token still finds this scan after a load balancer has tried the other nodes.
+        let has_moved = scan.is_under_way() || !page.records.is_empty();
+        let next = scan
+            .merge
+            .frontier()
+            .map(|position| if has_moved { PageToken { position, ..token } } else { token });
         page.total_records = token.total_records;
         page.searched_records = token.total_records.saturating_sub(scan.merge.remaining_records());
         page.next_page = next.map(|next| next.encode(request));
@@ -112,15 +120,8 @@ impl Searches {
         mut throttle: Throttle,
     ) -> Result<NewestRecords> {
         let spans = Bounds { end: before, ..Bounds::default() }.select(&self.reads, partitions).await?;
-        let _permit = self.admit(&mut throttle).await;
+        wait_for_quota(&mut throttle).await;
         newest::read(&self.reads, spans, limit, &mut throttle).await
-    }
-
-    /// Waits until the tenant's earlier reads are paid for, and then for a turn.
-    async fn admit(&self, throttle: &mut Throttle) -> impl Send + use<'_> {
-        throttle.charge(1);
-        throttle.wait().await;
-        self.running.acquire().await
     }
 
     async fn begin(
@@ -141,13 +142,25 @@ impl Searches {
         page.topic_version = token::topic_version(local, &partitions[0]);
         let spans = bounds.select(&self.reads, partitions).await?;
         for span in &spans {
+            request.query.before.iter().try_for_each(|before| span.check_has_times(*before))?;
+            page.is_trimmed |= span.stream.first > Offset::ZERO;
             // A partition that is still being created is empty.
             page.offsets.resize(span.partition as usize, Default::default());
             page.offsets.push(span.offsets.clone());
         }
         let scan = Scan::new(self, &request.topic, spans, bounds.start, filter);
         let total_records = scan.merge.remaining_records();
-        Ok((PageToken { position: bounds.start, before, as_of, fingerprint, total_records }, scan))
+        Ok((
+            PageToken {
+                position: bounds.start,
+                before,
+                as_of,
+                history: local.history.id().start,
+                fingerprint,
+                total_records,
+            },
+            scan,
+        ))
     }
 
     /// Opens the topic as the first page saw it. That needs a replay only if the topic was trimmed, replaced or deleted since.
@@ -157,6 +170,10 @@ impl Searches {
         describe: &Describe<'_>,
         token: &PageToken,
     ) -> Result<Scan> {
+        if token.history != self.reads.local.history.id().start {
+            let message = "the cluster was restored since this search began; start it again";
+            return Err(Error::new(Code::InvalidArgument, message));
+        }
         let query = &request.query;
         let partitions = match describe(None).await {
             Ok(partitions) if fingerprint(&partitions) == token.fingerprint => partitions,
@@ -207,4 +224,10 @@ impl Paused {
     fn is_for(&self, request: &SearchRequest) -> bool {
         self.topic == request.topic && Some(&self.token) == request.page.as_ref()
     }
+}
+
+/// Waits until the tenant's earlier reads are paid for.
+async fn wait_for_quota(throttle: &mut Throttle) {
+    throttle.charge(1);
+    throttle.wait().await;
 }

@@ -12,7 +12,7 @@ use crate::topic;
 #[derive(Debug)]
 pub struct KeyRouter {
     partitioner: Partitioner,
-    /// The partition count that each topic had at its first keyed record.
+    /// The partition count that each topic had at its first record.
     counts: HashMap<QualifiedStream, u32>,
 }
 
@@ -21,13 +21,14 @@ impl KeyRouter {
         Self { partitioner, counts: HashMap::new() }
     }
 
-    /// `None` if the partitioner doesn't hash this key.
+    /// A record without a hashed key keeps its `original` partition, modulo the partition count.
     pub async fn partition_of(
         &mut self,
         client: &Client,
         topic: QualifiedStream,
-        key: &[u8],
-    ) -> Result<Option<u32>, CommandError> {
+        key: Option<&[u8]>,
+        original: Option<u32>,
+    ) -> Result<u32, CommandError> {
         if !self.counts.contains_key(&topic) {
             let count = match Box::pin(topic::describe(&client.with_tenant(topic.0.clone()), &topic.1, None))
                 .await
@@ -40,6 +41,8 @@ impl KeyRouter {
             };
             self.counts.insert(topic.clone(), count);
         }
-        Ok(self.partitioner.partition_of(key, self.counts[&topic]))
+        let count = self.counts[&topic];
+        let hashed = key.and_then(|key| self.partitioner.partition_of(key, count));
+        Ok(hashed.unwrap_or(original.unwrap_or(0) % count))
     }
 }

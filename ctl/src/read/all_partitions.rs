@@ -41,7 +41,7 @@ pub(super) async fn print(
             if page.topic_version != described.topic_version {
                 let what = format!("topic {topic} was restored or recreated, or its only node has restarted");
                 return Err(CommandError::failed(
-                    "unknown_stream",
+                    "topic_changed",
                     what,
                     "read it again, because offsets may have been reused",
                 ));

@@ -133,6 +133,12 @@ pub(super) async fn run(
         }
         done => done?,
     };
+    if since > Some(report.time) {
+        let at = when::format(report.time);
+        return Err(CommandError::usage(format!(
+            "--since is later than the exported time, {at}; choose an earlier one"
+        )));
+    }
     file.map(OutputFile::publish).transpose()?;
     drop(progress);
     let records = report.records;

@@ -61,6 +61,9 @@ impl History {
                 if stream_row.first >= range.end {
                     return Ok(None);
                 }
+                if stream_row.first_time > time && !row.is_clipped() {
+                    return Ok(Some(stream_row.first.max(range.start)));
+                }
                 for block in &self.blocks(&row, &reader, [stream_row.block]).await? {
                     let batches = batches_of(&row, stream_row, block)?.iter();
                     let mut later = batches.filter(|batch| {

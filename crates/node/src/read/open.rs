@@ -128,14 +128,16 @@ impl Reads {
         self.session(self.range_source(name, stream, offsets).for_bulk_copy())
     }
 
-    /// Like [`Self::range`], but it fills the cache, and returns the batches as they are stored.
+    /// Like [`Self::range`], but for a client: it needs permits, fills the cache, and returns the batches as they are stored.
     pub(crate) fn raw_range(
         self: &Arc<Self>,
         name: &StreamRef,
         stream: StreamId,
         offsets: Range<Offset>,
     ) -> ReadSession {
-        self.session(self.range_source(name, stream, offsets).raw())
+        let mut source = self.range_source(name, stream, offsets).raw();
+        source.use_permits();
+        self.session(source)
     }
 
     /// The first of `offsets` that was appended after `time`, or else their end.

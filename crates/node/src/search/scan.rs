@@ -44,6 +44,7 @@ struct Source {
     span: Arc<Span>,
     /// The limit of a chunk and of its read-ahead, if the matches of a full chunk would exceed the partition's share.
     max_records: Option<u64>,
+    is_searched: bool,
 }
 
 /// The batches of a round, by the positions from which they are searched.
@@ -65,7 +66,7 @@ impl Scan {
             (TopicPosition { time, ..next }, span.offsets.end)
         };
         let max_records = (!filter.has_conditions()).then_some(FIRST_CHUNK_RECORDS);
-        let source = |span: Arc<Span>| (span.partition, Source { span, max_records });
+        let source = |span: Arc<Span>| (span.partition, Source { span, max_records, is_searched: false });
         Self {
             reads: Arc::clone(&shared.reads),
             catch_up: shared.catch_ups.connect(topic.tenant.clone()),
@@ -73,6 +74,12 @@ impl Scan {
             merge: Merge::new(spans.iter().map(bounds), MERGE_BYTES),
             sources: spans.into_iter().map(source).collect(),
         }
+    }
+
+    /// Whether the frontier has passed a record. Until then it only moves from one unread partition to the next, and a new scan from there
+    /// would have to read all of them again.
+    pub(super) fn is_under_way(&self) -> bool {
+        self.merge.frontier().is_none_or(|frontier| self.sources[&frontier.partition].is_searched)
     }
 
     /// Adds the next matches to a page. After an error, they and the frontier are still right.
@@ -91,7 +98,7 @@ impl Scan {
                 page.push(found);
                 continue;
             }
-            let has_advanced = self.merge.frontier() != start;
+            let has_advanced = !page.is_empty() || (self.is_under_way() && self.merge.frontier() != start);
             let deadline = began + if has_advanced { PAGE_TIME } else { MAX_PAGE_TIME };
             if Instant::now() >= deadline || (has_advanced && throttle.is_due()) {
                 break;
@@ -138,7 +145,7 @@ impl Scan {
         }
         self.catch_up.read_ahead();
         round.retain(|_, (_, batches)| !batches.is_empty());
-        if round.is_empty() {
+        if round.is_empty() && self.catch_up.ready_bytes() == 0 {
             let _ = timeout_at(deadline, downloaded).await;
         }
         Ok(round)
@@ -206,6 +213,7 @@ impl Source {
 
     /// Keeps a chunk's matches below the partition's `share`, because the rest of a chunk that exceeds it must be read again.
     fn adapt(&mut self, found: &Matches, share: usize) {
+        self.is_searched = true;
         let stream = &self.span.stream;
         let record_bytes = stream.appended_bytes.div_ceil(stream.next.get());
         let fitting = (found.searched * share as u64).checked_div(found.bytes as u64);

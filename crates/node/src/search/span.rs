@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_api::{Code, Error, Result, SearchQuery, StreamInfo, TopicPosition};
+use duramen_replication::time::rfc3339;
 use duramen_types::{HybridTime, Offset};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 
@@ -22,6 +23,21 @@ pub(super) struct Span {
     pub(super) offsets: Range<Offset>,
     /// When the restore that has made the stream ended, or zero if none is known.
     pub(super) restored: HybridTime,
+}
+
+impl Span {
+    /// Rejects an end that would leave out records only because a restore has given them later times.
+    pub(super) fn check_has_times(&self, before: HybridTime) -> Result<()> {
+        if before > self.restored {
+            return Ok(());
+        }
+        let message = format!(
+            "a restore gave the records of {} new log times, up to {}; choose a later `before`, or search with `as_of` before that restore",
+            self.stream.stream,
+            rfc3339(self.restored)
+        );
+        Err(Error::new(Code::InvalidArgument, message))
+    }
 }
 
 #[derive(Debug, Clone, Copy, Default)]

@@ -13,6 +13,8 @@ pub(super) struct PageToken {
     /// The end of the search, and the point in time whose topic it sees. The first page fixes them, because they may be relative to now.
     pub(super) before: HybridTime,
     pub(super) as_of: HybridTime,
+    /// The start of the cluster's history, which each restore of the cluster changes.
+    pub(super) history: HybridTime,
     pub(super) fingerprint: u32,
     pub(super) total_records: u64,
 }
@@ -20,9 +22,9 @@ pub(super) struct PageToken {
 impl PageToken {
     /// The checksum covers the conditions, because another search would miss its matches before the position.
     pub(super) fn encode(&self, request: &SearchRequest) -> String {
-        let Self { position, before, as_of, fingerprint, total_records } = self;
-        let fields =
-            format!("{position}.{}.{}.{fingerprint}.{total_records}", before.as_micros(), as_of.as_micros());
+        let Self { position, before, as_of, history, fingerprint, total_records } = self;
+        let times = [before, as_of, history].map(|time| time.as_micros().to_string()).join(".");
+        let fields = format!("{position}.{times}.{fingerprint}.{total_records}");
         let SearchQuery { key, header, contains, regex, .. } = &request.query;
         let checked = format!("{fields} {} {key:?} {header:?} {contains:?} {regex:?}", request.topic);
         format!("{fields}.{}", crc32fast::hash(checked.as_bytes()))
@@ -35,6 +37,7 @@ impl PageToken {
                 position: fields.next()?.parse().ok()?,
                 before: HybridTime::from_micros(fields.next()?.parse().ok()?),
                 as_of: HybridTime::from_micros(fields.next()?.parse().ok()?),
+                history: HybridTime::from_micros(fields.next()?.parse().ok()?),
                 fingerprint: fields.next()?.parse().ok()?,
                 total_records: fields.next()?.parse().ok()?,
             })

@@ -1392,6 +1392,9 @@ pub struct SearchResponse {
     /// On the first page: a number that changes whenever the topic's offsets may have been reused.
     #[prost(uint64, tag = "7")]
     pub topic_version: u64,
+    /// On the first page: whether the topic has trimmed records. They are not searched, but a rollback may bring them back.
+    #[prost(bool, tag = "8")]
+    pub trimmed: bool,
 }
 /// The format in which a read returns records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

@@ -28,6 +28,7 @@ pub(super) async fn search(guard: Guard, message: v1::SearchRequest) -> Result<v
         start_offsets: page.offsets.iter().map(|offsets| offsets.start.get()).collect(),
         end_offsets: page.offsets.iter().map(|offsets| offsets.end.get()).collect(),
         topic_version: page.topic_version,
+        trimmed: page.is_trimmed,
     })
 }
 

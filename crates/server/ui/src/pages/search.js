@@ -9,8 +9,11 @@ import { failure, linkButton, muted, state, toolbar } from "../components.js";
 import { control, h } from "../dom.js";
 import { counted, exactTime, number, parseTime } from "../format.js";
 import { PAGE_RECORDS } from "../paging.js";
+import { totals } from "../topics.js";
 import { recordTable } from "./topic_records.js";
 
+const TRIMMED_NOTE =
+  "Trimmed records were not searched, but a rollback undoes later trims. Search again at the time that you want to restore.";
 const CONDITIONS = new Map([
   ["contains", "Value contains"],
   ["regex", "Value matches regex"],
@@ -68,6 +71,7 @@ export async function search(api, route, topic) {
     form(route),
     (found || !error) && progress(route, found),
     error && failure(error),
+    Boolean(found?.records.length) && totals(topic.streams).first > 0 && h("div.footnote", {}, TRIMMED_NOTE),
     found?.records.length
       ? await recordTable(api, route, topic, found.records, true)
       : found?.next_page === null && state(from ? "No later record matches" : "No record matches"),
