@@ -65,7 +65,9 @@ impl ArchiveTask {
                     self.key.refresh()
                 );
             }
-            self.context.read_damage.rechecked().await;
+            if self.context.opening.opened().is_some() {
+                self.context.read_damage.rechecked().await;
+            }
             self.context.read_damage.save().await;
         };
         Box::pin(async move {

@@ -1,7 +1,7 @@
 //! The damage that this node's reads have found in the archive. It counts like the findings of a verification, and outlasts restarts.
 //!
 //! An incremental verification passes without reading old objects, so its report clears nothing. It makes the node read each damaged
-//! segment again.
+//! segment again, as a start does.
 
 mod file;
 
@@ -110,9 +110,11 @@ impl ReadDamage {
             verified: Notify::new(),
             is_rechecking: watch::Sender::default(),
         };
-        for subject in findings.keys() {
-            if subject.is_replaced_copy() { damage.clear(subject) } else { damage.found.notify_one() }
-        }
+        findings
+            .keys()
+            .filter(|subject| subject.is_replaced_copy())
+            .for_each(|subject| damage.clear(subject));
+        damage.recheck_segments();
         damage
     }
 
@@ -146,13 +148,17 @@ impl ReadDamage {
         if is_later && report.shards.iter().all(|shard| shard.first == Index::ZERO) {
             self.clear(&Subject::History);
         }
+        self.recheck_segments();
+    }
+
+    fn recheck_segments(&self) {
         if self.findings.lock().keys().any(|subject| matches!(subject, Subject::Segment(_))) {
             self.is_rechecking.send_replace(true);
             self.verified.notify_one();
         }
     }
 
-    /// Waits for the checks that the last report has caused.
+    /// Waits for the checks that the start or the last report has caused.
     pub(super) async fn rechecked(&self) {
         let _ = self.is_rechecking.subscribe().wait_for(|is_rechecking| !is_rechecking).await;
     }
