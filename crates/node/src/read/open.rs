@@ -128,7 +128,8 @@ impl Reads {
         self.session(self.range_source(name, stream, offsets).for_bulk_copy())
     }
 
-    /// Like [`Self::range`], but for a client: it needs permits, fills the cache, and returns the batches as they are stored.
+    /// Opens a client's read of these offsets. Unlike [`Self::range`], it waits for read permits, caches archived blocks, and returns
+    /// batches in their stored form.
     pub(crate) fn raw_range(
         self: &Arc<Self>,
         name: &StreamRef,
