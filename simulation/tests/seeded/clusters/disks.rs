@@ -162,7 +162,15 @@ fn corrupt_tail(machine: &mut Machine, mark: SyncMarkState, random: &mut StdRng)
         (SyncMarkState::Current, 1) => frame.start..frame.body.end,
         _ => frame.body.clone(),
     };
-    inflict(machine, &file, draw(bytes, end, random))
+    let mut corruption = draw(bytes, end, random);
+    if let (SyncMarkState::MayBeStale, Corruption::Zero(zeros)) = (mark, &mut corruption) {
+        // A record may end in zeros. Starting among them would leave this frame valid, and erase the later ones without a trace.
+        let content = machine.disk.content(&file)?;
+        let through_body = &content[..usize::try_from(frame.body.end)?];
+        let last_nonzero = through_body.iter().rposition(|byte| *byte != 0).unwrap_or_default();
+        zeros.start = zeros.start.min(last_nonzero as u64);
+    }
+    inflict(machine, &file, corruption)
 }
 
 /// Corruption that starts within `bytes`. Zeros reach to `end`.
