@@ -1,0 +1,119 @@
+//! Protobuf. A body starts with the indexes that select its message type in the schema's file.
+
+use std::collections::BTreeMap;
+
+use prost_reflect::{DynamicMessage, FileDescriptor, MessageDescriptor, SerializeOptions};
+use protox::Compiler;
+use protox::file::{File, FileResolver, GoogleFileResolver};
+
+use crate::schema::Source;
+use crate::{Error, Text, json};
+
+const ROOT_FILE: &str = "registered schema";
+/// Fields with default values are written too, so that a search finds them.
+const JSON_OPTIONS: SerializeOptions = SerializeOptions::new()
+    .use_proto_field_name(true)
+    .skip_default_fields(false)
+    .stringify_64_bit_integers(false);
+
+/// The file, name and fields of common types that a schema may import without a reference. The fields are numbered from 1.
+const IMPLICIT_TYPES: [(&str, &str, &[&str]); 6] = [
+    (
+        "confluent/type/decimal.proto",
+        "confluent.type.Decimal",
+        &["bytes value", "uint32 precision", "int32 scale"],
+    ),
+    ("google/type/date.proto", "google.type.Date", &["int32 year", "int32 month", "int32 day"]),
+    ("google/type/decimal.proto", "google.type.Decimal", &["string value"]),
+    ("google/type/latlng.proto", "google.type.LatLng", &["double latitude", "double longitude"]),
+    ("google/type/money.proto", "google.type.Money", &["string currency_code", "int64 units", "int32 nanos"]),
+    (
+        "google/type/timeofday.proto",
+        "google.type.TimeOfDay",
+        &["int32 hours", "int32 minutes", "int32 seconds", "int32 nanos"],
+    ),
+];
+
+#[derive(Debug)]
+pub(crate) struct ProtobufSchema {
+    file: FileDescriptor,
+    /// The library writes maps in a random order, but a search must find the same text every time.
+    has_maps: bool,
+}
+
+impl ProtobufSchema {
+    pub(crate) fn parse(source: Source) -> Result<Self, Error> {
+        let mut files = BTreeMap::from_iter(source.references);
+        files.insert(ROOT_FILE.to_owned(), source.text);
+        let mut compiler = Compiler::with_file_resolver(Files(files));
+        let pool = compiler.open_file(ROOT_FILE).map_err(Error::schema)?.descriptor_pool();
+        let has_maps = pool.all_messages().any(|message| message.is_map_entry());
+        Ok(Self { file: pool.get_file_by_name(ROOT_FILE).expect("it was just compiled"), has_maps })
+    }
+
+    pub(crate) fn decode(&self, mut body: &[u8]) -> Result<Text, Error> {
+        let descriptor =
+            self.message_type(&mut body).ok_or_else(|| Error::data("they name no message type of it"))?;
+        let message = DynamicMessage::decode(descriptor, body).map_err(Error::data)?;
+        let text = json::write("protobuf", |out| message.serialize_with_options(out, &JSON_OPTIONS))?;
+        if self.has_maps { json::sorted(&text) } else { Ok(text) }
+    }
+
+    /// Reads a count and that many indexes, all as zigzag varints. The count 0 selects the first message.
+    fn message_type(&self, body: &mut &[u8]) -> Option<MessageDescriptor> {
+        let mut next = || {
+            prost::decode_length_delimiter(&mut *body)
+                .ok()
+                .filter(|number| number % 2 == 0)
+                .map(|number| number / 2)
+        };
+        let count = next()?;
+        let outermost = self.file.messages().nth(if count == 0 { 0 } else { next()? })?;
+        (1..count).try_fold(outermost, |parent, _| parent.child_messages().nth(next()?))
+    }
+}
+
+/// The texts of a schema's files. An import never reads the disk.
+struct Files(BTreeMap<String, String>);
+
+impl FileResolver for Files {
+    fn open_file(&self, name: &str) -> Result<File, protox::Error> {
+        if let Ok(standard) = GoogleFileResolver::new().open_file(name) {
+            return Ok(standard);
+        }
+        // A missing file may have declared only options. Otherwise the error names the missing type.
+        let text = self.0.get(name).cloned().or_else(|| implicit_file(name)).unwrap_or_default();
+        let mut file = File::from_source(name, &text)?.file_descriptor_proto().clone();
+        // Custom options don't affect decoding, and registries accept some that are not declared.
+        file.options = None;
+        file.service.clear();
+        file.extension.iter_mut().for_each(|field| field.options = None);
+        let mut enums = Vec::from_iter(&mut file.enum_type);
+        let mut messages = Vec::from_iter(&mut file.message_type);
+        while let Some(message) = messages.pop() {
+            message.options.iter_mut().for_each(|options| options.uninterpreted_option.retain(is_standard));
+            message.field.iter_mut().chain(&mut message.extension).for_each(|field| field.options = None);
+            message.extension_range.iter_mut().for_each(|range| range.options = None);
+            message.oneof_decl.iter_mut().for_each(|oneof| oneof.options = None);
+            enums.extend(&mut message.enum_type);
+            messages.extend(&mut message.nested_type);
+        }
+        for declared in enums {
+            declared.options.iter_mut().for_each(|options| options.uninterpreted_option.retain(is_standard));
+            declared.value.iter_mut().for_each(|value| value.options = None);
+        }
+        Ok(File::from_file_descriptor_proto(file))
+    }
+}
+
+fn is_standard(option: &prost_reflect::prost_types::UninterpretedOption) -> bool {
+    option.aggregate_value.is_none() && option.name.iter().all(|part| !part.is_extension)
+}
+
+fn implicit_file(name: &str) -> Option<String> {
+    let (_, full_name, fields) = IMPLICIT_TYPES.iter().find(|(file, ..)| *file == name)?;
+    let (package, message) = full_name.rsplit_once('.')?;
+    let fields =
+        Vec::from_iter(fields.iter().zip(1..).map(|(field, number)| format!("{field} = {number};"))).concat();
+    Some(format!("syntax = 'proto3'; package {package}; message {message} {{ {fields} }}"))
+}

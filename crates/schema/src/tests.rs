@@ -1,0 +1,107 @@
+use crate::schema::{Schema, Source};
+use crate::{Decoder, Error, split_prefix};
+
+fn decode(kind: &str, text: &str, body: &[u8]) -> Result<String, Error> {
+    let source = Source { kind: kind.to_owned(), text: text.to_owned(), references: Vec::new() };
+    Ok(Schema::parse(source)?.decode(body)?.json)
+}
+
+#[test]
+fn only_a_positive_id_is_a_prefix() {
+    assert_eq!(split_prefix(b"\0\0\0\x01\x02x"), Some((258, &b"x"[..])));
+    for bytes in [&b"\0\0\0\x01"[..], b"\x01\0\0\0\x01", &42_u64.to_be_bytes(), b"\0\xff\0\0\0"] {
+        assert_eq!(split_prefix(bytes), None);
+    }
+}
+
+#[test]
+fn json_object_needs_no_registry() {
+    assert_eq!(Decoder::new(None).decode(1, br#"{"a": 1}"#).unwrap().json, r#"{"a": 1}"#);
+    assert_eq!(Decoder::new(None).decode(1, b"2"), Err(Error::NoRegistry));
+}
+
+#[test]
+fn avro_values_become_plain_json() {
+    for (schema, body, json) in [
+        (r#"["null","long"]"#, &b"\x02\x03"[..], "-2"),
+        (
+            r#"{"type":"bytes","logicalType":"decimal","precision":9,"scale":2}"#,
+            b"\x04\xfb\x2e",
+            r#""-12.34""#,
+        ),
+        (r#"{"type":"map","values":"int"}"#, b"\x06\x02c\x02\x02a\x04\x02b\x06\0", r#"{"a":2,"b":3,"c":1}"#),
+        (r#""float""#, &0.1_f32.to_le_bytes(), "0.1"),
+        (r#""double""#, &f64::NAN.to_le_bytes(), r#""NaN""#),
+        (r#""bytes""#, b"\xff", r#""/w==""#),
+    ] {
+        assert_eq!(decode("AVRO", schema, body).as_deref(), Ok(json));
+    }
+}
+
+#[test]
+fn avro_accepts_what_java_writers_register() {
+    let schema = r#"{"type":"record","name":"Value","namespace":"db-1.public.orders","fields":[
+        {"name":"größe","type":"int","default":null},
+        {"name":"state","type":{"type":"enum","name":"State","symbols":["in-stock"]}}]}"#;
+    assert_eq!(decode("AVRO", schema, b"\x02\0").as_deref(), Ok(r#"{"größe":1,"state":"in-stock"}"#));
+}
+
+#[test]
+fn avro_garbage_is_rejected_within_limits() {
+    for body in [&b"\x04a"[..], b"\x02ab", b"\xfe\xff\xff\xff\x0f", b""] {
+        assert!(matches!(decode("AVRO", r#""string""#, body), Err(Error::InvalidData(_))), "{body:?}");
+    }
+    let list =
+        r#"{"type":"record","name":"L","namespace":"n","fields":[{"name":"next","type":["null","L"]}]}"#;
+    assert_eq!(decode("AVRO", list, b"\x02\0").as_deref(), Ok(r#"{"next":{"next":null}}"#));
+    assert_eq!(decode("AVRO", list, &[2; 100_000]), Err(Error::TooLarge));
+    let symbols = format!(
+        r#"{{"type":"array","items":{{"type":"enum","name":"E","symbols":["{}"]}}}}"#,
+        "a".repeat(1000)
+    );
+    assert_eq!(decode("AVRO", &symbols, &[&b"\x80\x80\x01"[..], &[0; 8193]].concat()), Err(Error::TooLarge));
+}
+
+#[test]
+fn protobuf_indexes_select_the_message() {
+    let schema =
+        "syntax = 'proto3'; message A { int64 order_id = 1; } message B { message C { string c = 1; } }";
+    assert_eq!(decode("PROTOBUF", schema, b"\0").as_deref(), Ok(r#"{"order_id":0}"#));
+    assert_eq!(decode("PROTOBUF", schema, b"\x04\x02\0\x0a\x01x").as_deref(), Ok(r#"{"c":"x"}"#));
+    for body in [&b""[..], b"\x02\x04", b"\x01", b"\0\x08", b"\xfe\xff\xff\xff\x0f\0"] {
+        assert!(matches!(decode("PROTOBUF", schema, body), Err(Error::InvalidData(_))), "{body:?}");
+    }
+}
+
+#[test]
+fn protobuf_accepts_what_registries_return() {
+    let schema = "syntax = 'proto3'; import 'confluent/meta.proto'; import 'google/type/date.proto';
+        message A {
+            google.type.Date day = 1 [(confluent.field_meta) = { doc: 'x' }];
+            repeated TagsEntry tags = 2;
+            message TagsEntry { option map_entry = true; string key = 1; int32 value = 2; }
+        }";
+    let entries = b"edcba".map(|key| [0x12, 3, 0x0a, 1, key]).concat();
+    let json = r#"{"day":{"day":0,"month":5,"year":0},"tags":{"a":0,"b":0,"c":0,"d":0,"e":0}}"#;
+    assert_eq!(
+        decode("PROTOBUF", schema, &[b"\0\x0a\x02\x10\x05", &entries[..]].concat()).as_deref(),
+        Ok(json)
+    );
+}
+
+#[test]
+fn protobuf_nesting_cannot_overflow_the_stack() {
+    let schema = "syntax = 'proto3'; import 'google/protobuf/any.proto'; message A { google.protobuf.Any any = 1; A a = 2; }";
+    let field = |number, content: Vec<u8>| {
+        let mut out = Vec::new();
+        prost::encoding::bytes::encode(number, &content, &mut out);
+        out
+    };
+    let plain = |levels| (0..levels).fold(Vec::new(), |inner, _| field(2, inner));
+    let in_any = |inner, _| field(1, [field(1, b"type.googleapis.com/A".to_vec()), field(2, inner)].concat());
+    let nested = |body: Vec<u8>| decode("PROTOBUF", schema, &[vec![0], body].concat());
+    assert_eq!(nested((0..5000).fold(Vec::new(), in_any)), Err(Error::TooLarge));
+    assert!(nested((0..62).fold(plain(5000), in_any)).is_err());
+    let option = format!("option (a) = {}{};", "{a:".repeat(100_000), "}".repeat(100_000));
+    assert!(decode("PROTOBUF", &option, b"\0").is_err());
+}
