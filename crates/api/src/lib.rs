@@ -1,5 +1,6 @@
 //! A node's requests, responses and errors. gRPC, HTTP, the admin port and applications that embed a node all use these types.
 
+mod activity;
 mod backups;
 mod encoder;
 mod error;
@@ -9,6 +10,7 @@ mod search;
 pub mod status;
 mod topics;
 
+pub use activity::Activity;
 pub use backups::{ArchiveBranch, Encryption, Recovery};
 pub use encoder::{Encoder, NO_TIMESTAMP};
 pub use error::{Code, Error, More, Result, invalid_batch};
@@ -20,5 +22,7 @@ pub use restores::{
     CursorChange, RestorePlan, RestoreRequest, StreamEvent, StreamEvents, StreamRestore, TenantRestorePage,
     TenantRestoreRequest, Timeline, TopicRestorePlan,
 };
-pub use search::{FoundRecord, NewestRecords, SearchPage, SearchQuery, SearchRequest, TopicPosition};
+pub use search::{
+    Decoded, DecodedRecord, FoundRecord, NewestRecords, SearchPage, SearchQuery, SearchRequest, TopicPosition,
+};
 pub use topics::TopicDescription;

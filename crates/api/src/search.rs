@@ -5,6 +5,8 @@ use std::ops::Range;
 use bytes::Bytes;
 use duramen_types::batch::Record;
 use duramen_types::{HybridTime, Offset};
+use serde::Serialize;
+use utoipa::ToSchema;
 
 use crate::{Code, Error, StreamRef};
 
@@ -59,6 +61,12 @@ pub struct SearchQuery {
     /// The first offsets, by partition. Each must be readable. Further partitions start at their first records.
     pub from_offsets: Vec<Offset>,
     pub as_of: Option<HybridTime>,
+    /// The only partition to search.
+    pub partition: Option<u32>,
+    /// Whether keys and values are decoded, both for the conditions and in the results.
+    pub decode: bool,
+    /// Selects the values that lack the Schema Registry prefix, name an unknown schema, or don't match theirs. It implies `decode`.
+    pub undecodable: bool,
 }
 
 /// The request for one page of a search.
@@ -78,6 +86,27 @@ pub struct FoundRecord {
     pub record: Record,
     /// A restore has copied the record, so its log time is that of the restore.
     pub is_restored: bool,
+    pub decoded: DecodedRecord,
+}
+
+/// The readable form of a key or value, or the reason why it has none.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct Decoded {
+    /// `avro`, `protobuf`, `json`, `int32` or `int64`.
+    pub format: Option<&'static str>,
+    pub schema_id: Option<u32>,
+    /// The content as JSON text. It is null if there is an `error`.
+    pub json: Option<String>,
+    pub error: Option<String>,
+}
+
+/// A part is `None` unless it has the Schema Registry prefix, or is an integer key.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DecodedRecord {
+    pub key: Option<Box<Decoded>>,
+    pub value: Option<Box<Decoded>>,
 }
 
 /// The matches from about a second of searching, of which there may be none.
@@ -95,6 +124,8 @@ pub struct SearchPage {
     pub topic_version: u64,
     /// On the first page: whether the topic has trimmed records. They are not searched, but a rollback may bring them back.
     pub is_trimmed: bool,
+    /// Why this page or an earlier one may lack matches: records could not be decoded.
+    pub incomplete: Option<String>,
 }
 
 /// The last records before a position.

@@ -57,6 +57,7 @@ mod connections;
 mod credentials;
 mod cursors;
 mod error;
+mod groups;
 mod history;
 mod leaders;
 mod model;
@@ -85,6 +86,10 @@ pub use duramen_text::{encoding as text, jsonl, when};
 /// The types in this crate's signatures, such as names, offsets, records and times.
 pub use duramen_types as types;
 pub use error::{Error, NodeError};
+pub use groups::{
+    GroupDescription, GroupFilter, GroupInfo, GroupReset, MemberInfo, OffsetChange, PartitionOffset,
+    ResetOptions, ResetTarget,
+};
 pub use history::{StreamEvent, StreamEvents};
 pub use model::{ConfigChange, CursorInfo, Page, RestorePoint, StreamInfo, TenantInfo};
 pub use past::Past;
@@ -93,7 +98,7 @@ pub use restores::{
     CursorChange, RestoreOptions, RestorePlan, SkippedStream, StreamRestore, TenantRestore,
     TenantRestoreOptions,
 };
-pub use search::{FoundRecord, SearchOptions, SearchPage};
+pub use search::{Decoded, FoundRecord, SearchOptions, SearchPage};
 pub use topics::{NewTopic, TopicChange, TopicInfo};
 
 // The check of the released API names this crate as an external crate would.

@@ -28,6 +28,12 @@ pub struct SearchOptions {
     /// The first offsets, by partition. Each must be readable. Further partitions start at their first records.
     pub from_offsets: Vec<Offset>,
     pub as_of: Option<HybridTime>,
+    /// The only partition to search.
+    pub partition: Option<u32>,
+    /// Whether keys and values are decoded, both for the conditions and in the results.
+    pub decode: bool,
+    /// Selects the values that lack the Schema Registry prefix, name an unknown schema, or don't match theirs. It implies `decode`.
+    pub undecodable: bool,
     /// The maximum number of records in the page. With 0, the page only describes the search.
     pub limit: Option<u32>,
     /// The `next` of the previous page.
@@ -45,6 +51,20 @@ pub struct FoundRecord {
     pub record: Record,
     /// A restore is known to have copied the record, so `time` is that of the restore.
     pub is_restored: bool,
+    /// With `decode`: the key, if it is an integer or has the Schema Registry prefix.
+    pub decoded_key: Option<Decoded>,
+    /// With `decode`: the value, if it has that prefix.
+    pub decoded_value: Option<Decoded>,
+}
+
+/// The readable form of a key or value.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Decoded {
+    /// `None` for an integer.
+    pub schema_id: Option<u32>,
+    /// The content as JSON text, or the node's explanation for people.
+    pub json: Result<String, String>,
 }
 
 /// The matches from about a second of searching. There may be none although more pages follow.
@@ -63,6 +83,8 @@ pub struct SearchPage {
     pub topic_version: u64,
     /// On the first page: whether the topic has trimmed records. They are not searched, but a rollback may bring them back.
     pub is_trimmed: bool,
+    /// Why this page or an earlier one may lack matches: records could not be decoded.
+    pub incomplete: Option<String>,
 }
 
 impl Client {
@@ -82,6 +104,9 @@ impl Client {
             as_of: options.as_of.map(HybridTime::as_micros),
             limit: options.limit,
             page_token: options.page,
+            partition: options.partition,
+            decode: options.decode,
+            undecodable: options.undecodable,
         };
         let page = self.call("searching a topic", Effect::None, request, |mut log, request| async move {
             log.search(request).await
@@ -96,6 +121,7 @@ impl Client {
             offsets: offsets.map(|(start, end)| Offset::new(start)..Offset::new(end)).collect(),
             topic_version: page.topic_version,
             is_trimmed: page.trimmed,
+            incomplete: page.incomplete,
         })
     }
 }
@@ -109,5 +135,11 @@ fn found_record(found: v1::FoundRecord) -> FoundRecord {
         offset: Offset::new(found.offset),
         record: Record { key, value, headers, timestamp: timestamp.unwrap_or_default() },
         is_restored: found.restored,
+        decoded_key: found.decoded_key.map(decoded),
+        decoded_value: found.decoded_value.map(decoded),
     }
+}
+
+fn decoded(part: v1::Decoded) -> Decoded {
+    Decoded { schema_id: part.schema_id, json: part.json.ok_or(part.error.unwrap_or_default()) }
 }

@@ -32,7 +32,7 @@ pub use patterns::Patterns;
 pub use reference::reference;
 pub use sections::{
     Access, Archive, CloudWatch, Cluster, DEFAULT_SHARDS, Kafka, Limits, Listen, LocalRetention, Log, Node,
-    Peers, Shutdown, Telemetry, Wal,
+    Peers, SchemaRegistry, Shutdown, Telemetry, Wal,
 };
 pub use value::{Fsync, LogFormat, Tokens};
 pub use variables::Unread;
@@ -71,6 +71,7 @@ config! {
     wal: Wal,
     log: Log,
     kafka: Kafka,
+    schema_registry: SchemaRegistry,
     archive: Archive,
     local_retention: LocalRetention,
     telemetry: Telemetry,

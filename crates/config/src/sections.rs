@@ -102,8 +102,9 @@ section! {
         /// Whether the node may listen on a non-loopback address without TLS or without requiring tokens. Use it only on a trusted network,
         /// or behind a proxy that terminates TLS.
         allow_insecure: bool = false;
-        /// Whether the admin port serves the [web console](../operations/console.md), including the routes that read records and restore
-        /// streams. If unset, those routes are served only if tokens are required or the admin port listens on loopback.
+        /// Whether the admin port serves the [web console](../operations/console.md), including the routes that read records, restore
+        /// streams, and reset or delete consumer groups. If unset, those routes are served only if tokens are required or the admin port
+        /// listens on loopback.
         console: Option<bool> = None;
         /// Comma-separated host names under which browsers may use the node over plain HTTP, in addition to IP addresses and `localhost`.
         /// Other names are [open to DNS rebinding](../../SECURITY.md#requests-from-browsers).
@@ -250,6 +251,22 @@ section! {
         default_partitions: u16 = 1, in 1 => duramen_types::kafka::MAX_PARTITIONS as u16;
         /// How long a consumer group and its offsets are kept while the group has no members and commits nothing.
         offsets_retention: Duration = 7 * DAY, in 60 * SECOND => 36_500 * DAY;
+    }
+}
+
+section! {
+    /// The registry through which the node [decodes records](../operations/search.md#decode-avro-protobuf-and-json) for the console,
+    /// `read` and `search`. Nothing else depends on it.
+    SchemaRegistry ["schema_registry"] {
+        /// The URL of a registry that has Confluent's API, such as `https://registry.example.com:8081`.
+        url: Option<String> = None;
+        /// A file that contains `USER:PASSWORD` for basic authentication. It is read for each request.
+        credentials_file: Option<PathBuf> = None;
+        /// A PEM file with the certificates to trust for the registry. If unset, the system's certificates are trusted.
+        ca: Option<PathBuf> = None;
+        /// The tenants that use the registry, separated by commas, or `*` for all. Anyone who can append and read in one of them can
+        /// learn the field names of any schema.
+        tenants: String = "default".to_owned();
     }
 }
 

@@ -28,6 +28,7 @@ pub(super) fn validate(config: &mut Config) -> Vec<(&'static str, String)> {
     browser_hosts(config, &mut found);
     access(config, &mut found);
     collector(config, &mut found);
+    schema_registry(config, &mut found);
     sizes(config, &mut found);
     archive(config, &mut found);
     super::archive_key::validate(config, &mut found);
@@ -91,6 +92,31 @@ fn collector(config: &Config, found: &mut Vec<(&'static str, String)>) {
         // The endpoint may contain a vendor's API key, so the message doesn't quote it.
         let message = "must be a collector URL such as \"http://127.0.0.1:4317\" (https is not supported)";
         found.push(("telemetry.otlp_endpoint", message.to_owned()));
+    }
+}
+
+fn schema_registry(config: &Config, found: &mut Vec<(&'static str, String)>) {
+    let registry = &config.schema_registry;
+    let is_http =
+        |url: &Url| matches!(url.scheme(), "http" | "https") && has_valid_host(url) && url.query().is_none();
+    // The messages don't quote the URL, because it may contain a password.
+    let problem = match registry.url.as_deref() {
+        Some(url) if url.contains('@') => {
+            Some("must not contain credentials; use schema_registry.credentials_file")
+        }
+        Some(url) if url.contains(',') || !Url::parse(url).as_ref().is_ok_and(is_http) => {
+            Some("must be one URL such as \"https://registry.example.com:8081\"")
+        }
+        None if *registry != crate::SchemaRegistry::default() => {
+            Some("is required by the section's other settings")
+        }
+        _ => None,
+    };
+    found.extend(problem.map(|message| ("schema_registry.url", message.to_owned())));
+    for tenant in registry.tenants.split(',').map(str::trim).filter(|tenant| *tenant != "*") {
+        if let Err(error) = duramen_types::TenantName::parse(tenant) {
+            found.push(("schema_registry.tenants", error.to_string()));
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod admin;
 mod catalog;
+mod groups;
 pub(crate) mod kafka;
 mod records;
 mod recovery_file;

@@ -5,6 +5,7 @@
 //! | Module | Job |
 //! | --- | --- |
 //! | `maintenance` | the periodic jobs |
+//! | `group_admin` | listing, resetting and deleting groups through the native interfaces |
 //! | `offsets` | committed offsets, which are cursors |
 //! | `coordinator`, `group` | group membership: its storage and timers, and its rules |
 //! | `subscriptions`, `position_reset`, `epoch_echo`, `commit_epochs`, `restart_watch` | making consumers forget or check their positions after a restore |
@@ -16,6 +17,7 @@ pub(crate) mod coordinator;
 pub(crate) mod epoch_echo;
 pub(crate) mod fetch;
 pub(crate) mod group;
+mod group_admin;
 pub(crate) mod list_offsets;
 pub(crate) mod maintenance;
 pub(crate) mod metadata;
@@ -35,6 +37,10 @@ use duramen_config::Config;
 pub use self::coordinator::GroupSummary;
 pub use self::fetch::{FetchLimits, FetchPosition, FetchSession, Fetched, FetchedPartition};
 pub use self::group::{Assigned, GroupState, JoinOutcome, JoinRequest, Joined, MemberRef, SyncRequest};
+pub use self::group_admin::{
+    GroupDescription, GroupInfo, GroupList, GroupQuery, GroupReset, MemberInfo, OffsetChange,
+    PartitionOffset, ResetRequest, ResetTarget,
+};
 pub use self::list_offsets::{FoundOffset, OffsetQuery};
 pub use self::metadata::{Broker, ClusterMetadata, Listener, PartitionMetadata, TopicMetadata};
 pub use self::offsets::{FetchedOffset, OffsetCommit};
@@ -56,12 +62,13 @@ use crate::topics::past::PastViews;
 #[derive(Debug)]
 pub(crate) struct Kafka {
     pub(crate) directory: Arc<Directory>,
-    pub(crate) past: PastViews,
+    pub(crate) past: Arc<PastViews>,
     pub(crate) topics: Arc<Topics>,
     pub(crate) producing: produce::Producing,
     pub(crate) fetching: fetch::Fetching,
     pub(crate) coordinator: Arc<coordinator::Coordinator>,
-    pub(crate) offsets: offsets::GroupOffsets,
+    pub(crate) offsets: Arc<offsets::GroupOffsets>,
+    pub(crate) admin: group_admin::GroupAdmin,
     pub(crate) restart_watch: restart_watch::RestartWatch,
 }
 
@@ -74,8 +81,25 @@ impl Kafka {
     ) -> Self {
         let directory = topics.directory.clone();
         let coordinator = Arc::new(coordinator::Coordinator::new(directory.clone()));
+        let past = Arc::new(PastViews::new(directory.local.clone(), reads.clone()));
+        let offsets = Arc::new(offsets::GroupOffsets::new(
+            directory.clone(),
+            coordinator.clone(),
+            config.kafka.offsets_retention,
+        ));
+        let coordinators = Arc::new(group_admin::Coordinators {
+            directory: directory.clone(),
+            coordinator: coordinator.clone(),
+            offsets: offsets.clone(),
+        });
         Self {
-            past: PastViews::new(directory.local.clone(), reads.clone()),
+            admin: group_admin::GroupAdmin {
+                directory: directory.clone(),
+                reads: reads.clone(),
+                past: past.clone(),
+                coordinators,
+            },
+            past,
             topics,
             producing: produce::Producing::new(directory.clone(), appends),
             fetching: fetch::Fetching::new(
@@ -83,11 +107,7 @@ impl Kafka {
                 reads,
                 usize::try_from(config.archive.read_ahead.as_u64()).unwrap_or(usize::MAX),
             ),
-            offsets: offsets::GroupOffsets::new(
-                directory.clone(),
-                coordinator.clone(),
-                config.kafka.offsets_retention,
-            ),
+            offsets,
             restart_watch: restart_watch::RestartWatch::new(directory.local.clone(), coordinator.clone()),
             coordinator,
             directory,

@@ -9,7 +9,8 @@
 //! | `stream_restore`, `stream_history` | restores of single streams, and the events that show which time to restore |
 //! | `health` | the health checks and the status page |
 //! | `kafka` | consumer groups, and the other semantics of the Kafka protocol |
-//! | `finalize`, `gauges`, `retention`, `search`, `cursors`, `reserved_streams`, `certificates` | jobs on top of the data path |
+//! | `finalize`, `gauges`, `retention`, `cursors`, `reserved_streams`, `certificates` | jobs on top of the data path |
+//! | `search`, `decoding`, `activity` | finding records during an incident |
 //! | `topics` | streams with several partitions |
 //! | `append`, `read` | the data path |
 //! | `access_control` | authentication, quotas and the audit trail |
@@ -19,6 +20,7 @@
 
 pub mod access;
 mod access_control;
+mod activity;
 mod append;
 pub mod archiving;
 pub mod call;
@@ -28,6 +30,7 @@ mod cluster;
 mod compat;
 mod corruption;
 mod cursors;
+mod decoding;
 mod environment;
 mod errors;
 mod failure;

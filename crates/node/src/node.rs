@@ -18,11 +18,13 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::access_control::Access;
+use crate::activity::ActivityCounter;
 use crate::append::{Appends, PendingAppend};
 use crate::catalog::Catalog;
 use crate::certificates;
 use crate::cluster::Cluster;
 use crate::cursors::Cursors;
+use crate::decoding::Decoding;
 use crate::finalize::Finalizer;
 use crate::health::Monitor;
 use crate::kafka::Kafka;
@@ -51,6 +53,8 @@ pub(crate) struct Components {
     pub(crate) topics: Arc<Topics>,
     pub(crate) kafka: Arc<Kafka>,
     pub(crate) searches: Arc<Searches>,
+    pub(crate) decoding: Arc<Decoding>,
+    pub(crate) activity: ActivityCounter,
     pub(crate) monitor: Monitor,
     pub(crate) finalizer: Finalizer,
     pub(crate) tasks: Tasks,
@@ -72,6 +76,8 @@ duramen_types::impl_send_and_sync!(Components {
     topics,
     kafka,
     searches,
+    decoding,
+    activity,
     monitor,
     finalizer,
     tasks,

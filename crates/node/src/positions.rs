@@ -3,7 +3,7 @@
 use duramen_api::{Code, Error, Result, StreamRef};
 use duramen_state::{Change, ShardState};
 use duramen_types::kafka::HistoryId;
-use duramen_types::{FeatureLevel, Offset, StreamId};
+use duramen_types::{FeatureLevel, Offset, RestoreSpec, StreamId};
 
 /// What a read has told a consumer about the stream that its position refers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -109,22 +109,37 @@ fn reused(name: &StreamRef, cause: &str) -> Error {
     Error::new(Code::UnknownStream, message)
 }
 
-/// Follows the restores that led to `current` backwards. Each of them must have kept the records before `position`, and the cursors.
+/// Each restore since `previous` must have kept the records before `position`, and the cursors.
 fn is_valid(state: &ShardState, previous: StreamId, current: StreamId, position: Offset) -> bool {
+    let keeps = |spec: &&RestoreSpec| position <= spec.end && !spec.extension.restores_cursors;
+    restores_between(state, previous, current).is_some_and(|restores| restores.iter().all(keeps))
+}
+
+/// The offset up to which both streams have the same records, or `None` if they are not known to be related.
+pub(crate) fn shared_end(state: &ShardState, previous: StreamId, current: StreamId) -> Option<Offset> {
+    if previous == current {
+        return Some(Offset::MAX);
+    }
+    restores_between(state, previous, current)?.iter().map(|spec| spec.end).min()
+}
+
+/// Follows the restores that led to `current` backwards.
+fn restores_between(state: &ShardState, previous: StreamId, current: StreamId) -> Option<Vec<&RestoreSpec>> {
+    let mut restores = Vec::new();
     let mut ancestor = current;
     for event in state.journal().events() {
         let spec = match &event.change {
-            Change::Restored(job) if event.stream == ancestor => &job.spec,
+            Change::Restored(job) if event.stream == ancestor && job.spec.source_name == job.spec.name => {
+                &job.spec
+            }
             _ => continue,
         };
-        if position > spec.end || spec.source_name != spec.name || spec.extension.restores_cursors {
-            return false;
-        }
+        restores.push(spec);
         ancestor = spec.live.filter(|_| spec.continues_live).unwrap_or(spec.source);
         if previous == ancestor || previous == spec.source {
-            return true;
+            return Some(restores);
         }
     }
-    // The stream was created again, or the journal has evicted the restore.
-    false
+    // The stream was created again or copied, or the journal has evicted the restore.
+    None
 }

@@ -7,6 +7,7 @@ mod miss;
 mod open;
 mod permits;
 mod prefetch;
+mod restore_times;
 mod source;
 mod wal_batches;
 
@@ -30,6 +31,7 @@ pub(crate) use catch_up::{CatchUp, CatchUps, ColdRequest, Room, StreamKey};
 pub(crate) use chunks::{Chunk, ChunkEnd, RawBatch};
 pub(crate) use open::Reads;
 pub(crate) use prefetch::{PrefetchClient, Prefetched, Prefetches};
+pub(crate) use restore_times::RestoreTime;
 use source::BatchSource;
 
 /// What a read may see: the live stream, or the stream at a point in time.

@@ -5,10 +5,11 @@
 //! | `scan` | reading the partitions, locally and from the archive |
 //! | `newest` | the last records before a position |
 //! | `merge` | ordering the matches within bounded memory |
-//! | `filter` | finding the matches in batches |
+//! | `filter`, `conditions` | finding the matches in batches |
 //! | `span` | the offsets that times and positions select |
 //! | `token` | what any node needs to continue a search |
 
+mod conditions;
 mod filter;
 mod merge;
 mod newest;
@@ -34,6 +35,7 @@ use self::scan::Scan;
 use self::span::{Bounds, start_of};
 use self::token::{PageToken, fingerprint};
 use crate::access_control::Throttle;
+use crate::decoding::Decoding;
 use crate::read::{CatchUps, Reads};
 
 /// How many pages a node works on at once, and how many scans it keeps for their next page.
@@ -51,6 +53,7 @@ pub(crate) type Describe<'a> =
 pub(crate) struct Searches {
     reads: Arc<Reads>,
     catch_ups: Arc<CatchUps>,
+    decoding: Arc<Decoding>,
     running: Semaphore,
     /// The oldest one is first. They only save work, because a token is enough to continue.
     paused: Mutex<VecDeque<Paused>>,
@@ -66,8 +69,8 @@ struct Paused {
 }
 
 impl Searches {
-    pub(crate) fn new(reads: Arc<Reads>, catch_ups: Arc<CatchUps>) -> Self {
-        Self { reads, catch_ups, running: Semaphore::new(MAX_RUNNING), paused: Mutex::default() }
+    pub(crate) fn new(reads: Arc<Reads>, catch_ups: Arc<CatchUps>, decoding: Arc<Decoding>) -> Self {
+        Self { reads, catch_ups, decoding, running: Semaphore::new(MAX_RUNNING), paused: Mutex::default() }
     }
 
     /// `throttle` is charged for everything that is searched.
@@ -100,6 +103,7 @@ impl Searches {
             .merge
             .frontier()
             .map(|position| if has_moved { PageToken { position, ..token } } else { token });
+        page.incomplete = scan.incompleteness();
         page.total_records = token.total_records;
         page.searched_records = token.total_records.saturating_sub(scan.merge.remaining_records());
         page.next_page = next.map(|next| next.encode(request));
@@ -130,7 +134,7 @@ impl Searches {
         describe: &Describe<'_>,
         page: &mut SearchPage,
     ) -> Result<(PageToken, Scan)> {
-        let filter = Filter::new(&request.query)?;
+        let filter = self.filter(request)?;
         let bounds = Bounds::of(&request.query)?;
         let partitions = describe(request.query.as_of).await?;
         let local = &self.reads.local;
@@ -183,9 +187,14 @@ impl Searches {
             start: token.position,
             end: Some(start_of(token.before)),
             from_offsets: &query.from_offsets,
+            partition: query.partition,
         };
         let spans = bounds.select(&self.reads, partitions).await?;
-        Ok(Scan::new(self, &request.topic, spans, bounds.start, Filter::new(query)?))
+        Ok(Scan::new(self, &request.topic, spans, bounds.start, self.filter(request)?))
+    }
+
+    fn filter(&self, request: &SearchRequest) -> Result<Filter> {
+        Filter::new(&request.query, self.decoding.registry_of(&request.topic.tenant))
     }
 
     fn pause(&self, request: &SearchRequest, token: PageToken, scan: Scan) {

@@ -16,8 +16,12 @@ pub(crate) use self::assets::router as assets;
 use crate::edge::Edge;
 use crate::http::HttpError;
 
-/// The only route through which the console changes anything.
-const RESTORE_ROUTE: &str = "/v1/tenants/{tenant}/streams/{stream}/restore";
+/// The only routes through which the console changes anything.
+const CHANGE_ROUTES: [&str; 3] = [
+    "/v1/tenants/{tenant}/streams/{stream}/restore",
+    "/v1/tenants/{tenant}/group",
+    "/v1/tenants/{tenant}/group/reset",
+];
 /// A request with `as_of` may replay every shard, so further ones wait, however many consoles are open.
 const CONCURRENT_PAST_READS: usize = 2;
 
@@ -30,7 +34,7 @@ struct Admission {
     past_reads: Semaphore,
 }
 
-/// The client API's routes for reads and stream restores. They must be authenticated as on the client port, so that quotas apply.
+/// The client API's routes for reads, restores and groups. They must be authenticated as on the client port, so that quotas apply.
 pub(crate) fn api(edge: &Arc<Edge>) -> Router {
     if edge.config.listen.console == Some(false) {
         return Router::new();
@@ -56,7 +60,7 @@ async fn admit(
     request: Request,
     next: Next,
 ) -> Result<Response, HttpError> {
-    if !request.method().is_safe() && route.as_str() != RESTORE_ROUTE {
+    if !request.method().is_safe() && !CHANGE_ROUTES.contains(&route.as_str()) {
         return Err(crate::admin::unknown_path(request.uri().clone()).await);
     }
     if !admission.is_enabled {

@@ -3,6 +3,7 @@
 mod calls;
 mod convert;
 mod framing;
+mod groups;
 mod page;
 mod read;
 mod restores;
@@ -40,7 +41,7 @@ const THROTTLE_NOTICE_INTERVAL: Duration = Duration::from_secs(1);
 const WHOLE_SERVER: &str = "";
 
 /// Every method that a client can call, sorted. These are the values of the endpoint label in metrics.
-const CALLS: [&str; 36] = [
+const CALLS: [&str; 40] = [
     "duramen.v1.Log/AllocateProducer",
     "duramen.v1.Log/Append",
     "duramen.v1.Log/AppendSession",
@@ -53,8 +54,10 @@ const CALLS: [&str; 36] = [
     "duramen.v1.Log/CreateTenant",
     "duramen.v1.Log/CreateTopic",
     "duramen.v1.Log/DeleteCursor",
+    "duramen.v1.Log/DeleteGroup",
     "duramen.v1.Log/DeleteRestorePoint",
     "duramen.v1.Log/DeleteStream",
+    "duramen.v1.Log/DescribeGroup",
     "duramen.v1.Log/DescribeStream",
     "duramen.v1.Log/DescribeTopic",
     "duramen.v1.Log/GetCursor",
@@ -62,11 +65,13 @@ const CALLS: [&str; 36] = [
     "duramen.v1.Log/GetStreamRestore",
     "duramen.v1.Log/ListCursors",
     "duramen.v1.Log/ListDeletedStreams",
+    "duramen.v1.Log/ListGroups",
     "duramen.v1.Log/ListRestorePoints",
     "duramen.v1.Log/ListStreamRestores",
     "duramen.v1.Log/ListStreams",
     "duramen.v1.Log/ListTenants",
     "duramen.v1.Log/Read",
+    "duramen.v1.Log/ResetGroup",
     "duramen.v1.Log/RestoreStream",
     "duramen.v1.Log/RestoreTenant",
     "duramen.v1.Log/RestoreTopic",

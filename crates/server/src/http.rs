@@ -1,11 +1,13 @@
 //! HTTP/JSON for clients: `/v1/…`, on the same port as gRPC. The contract is the OpenAPI document.
 
+mod activity;
 mod append;
 mod body;
 mod coding;
 mod cursors;
 mod enum_schemas;
 mod error;
+mod groups;
 mod history;
 mod json;
 mod json_errors;
@@ -69,6 +71,7 @@ pub(crate) use validation::{RouteParameters, validate_request};
         (name = "streams", description = "Named, totally ordered sequences of records"),
         (name = "topics", description = "Streams with partitions and Kafka settings"),
         (name = "cursors", description = "Committed consumer offsets"),
+        (name = "groups", description = "Kafka consumer groups"),
         (name = "tenants", description = "Namespaces for streams"),
         (name = "producers", description = "Idempotent producers"),
         (name = "restores", description = "Undo a deletion, a trim or bad appends in the running cluster"),
@@ -110,6 +113,10 @@ fn parts() -> (Router<Arc<Edge>>, utoipa::openapi::OpenApi) {
         .routes(routes!(history::get_stream_history))
         .routes(routes!(history::list_deleted_streams))
         .routes(routes!(history::get_timeline))
+        .routes(routes!(activity::get_activity))
+        .routes(routes!(groups::list_groups))
+        .routes(routes!(groups::describe_group, groups::delete_group))
+        .routes(routes!(groups::reset_group))
         .split_for_parts()
 }
 

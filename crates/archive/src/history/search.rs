@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use duramen_types::batch::Batch;
-use duramen_types::{Index, Offset, SegmentId, StreamId};
+use duramen_types::{HybridTime, Index, Offset, SegmentId, StreamId};
 use parking_lot::Mutex;
 
 use super::stream::{batches_of, creation_index};
@@ -112,6 +112,27 @@ impl History {
                     return Ok(Some((row, None)));
                 }
                 first => return Ok(Some((row, first?))),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Estimates the stream's first offset that was appended after `time`. It reads no block, but assumes a steady rate within each.
+    pub async fn estimate_first_later(
+        &self,
+        view: &ShardView,
+        stream: StreamId,
+        time: HybridTime,
+    ) -> Result<Option<Offset>> {
+        let Some(first) = view.first_after(time).await? else { return Ok(None) };
+        let mut cursor = view.cursor(first.visible.start.max(creation_index(stream)), Some(stream));
+        while let Some(row) = cursor.next().await? {
+            let rows = self.stream_rows(&row, &self.open(&row).await?, stream, Offset::ZERO).await?;
+            if let Some(later) = rows.iter().find(|row| row.last_time > time) {
+                let passed =
+                    u128::from(later.end.since(later.first)) * time.since(later.first_time).as_micros();
+                let records = passed.div_ceil(later.last_time.since(later.first_time).as_micros().max(1));
+                return Ok(Some(later.first.plus(records as u64)));
             }
         }
         Ok(None)

@@ -59,7 +59,36 @@ impl ColdShard {
         end: Index,
     ) -> Result<Option<Offset>> {
         let found = self.readable.history.first_later(&self.view, stream, offsets, time);
-        let found = timeout(STORE_TIMEOUT, found).await.map_err(|_| self.context.store_timeout())?;
+        self.complete(timeout(STORE_TIMEOUT, found).await.map_err(|_| self.context.store_timeout())?, end)
+    }
+
+    /// Like [`Self::first_later`], but it reads no records, and so has to interpolate. Without a later batch, it is the end of `offsets`.
+    pub(crate) async fn estimate_tail(
+        &self,
+        stream: StreamId,
+        offsets: Range<Offset>,
+        time: HybridTime,
+        end: Index,
+    ) -> Result<Offset> {
+        let history = &self.readable.history;
+        let estimate = async {
+            match history.estimate_first_later(&self.view, stream, time).await {
+                Err(error) if matches!(history.has_expired(&error).await, Ok(true)) => {
+                    Err(Error::new(Code::NotCovered, "the archive has expired this period"))
+                }
+                found => self.complete(found, end),
+            }
+        };
+        let found = timeout(STORE_TIMEOUT, estimate).await.map_err(|_| self.context.store_timeout())??;
+        Ok(found.map_or(offsets.end, |tail| tail.clamp(offsets.start, offsets.end)))
+    }
+
+    /// Finding nothing is an error unless the history reaches the entry at `end`.
+    fn complete(
+        &self,
+        found: std::result::Result<Option<Offset>, HistoryError>,
+        end: Index,
+    ) -> Result<Option<Offset>> {
         match found.map_err(|error| self.error(&error))? {
             None if self.view.tip().end < end => Err(self.rest().cloned().unwrap_or_else(|| {
                 Error::new(

@@ -19,8 +19,8 @@ use crate::local::LocalNode;
 
 type Response = Result<Bytes, Rejection>;
 
-/// Applies the token revocations and limits in a `Restrict` request, and returns the response.
-type RestrictHandler = Box<dyn Fn(Bytes) -> BoxFuture<'static, serde_json::Result<Bytes>> + Send + Sync>;
+/// Serves a request whose JSON a higher component encodes.
+type JsonHandler = Box<dyn Fn(Bytes) -> BoxFuture<'static, serde_json::Result<Bytes>> + Send + Sync>;
 
 /// What the peer port serves.
 pub(crate) struct RpcHandler(Arc<Handler>);
@@ -28,12 +28,13 @@ pub(crate) struct RpcHandler(Arc<Handler>);
 struct Handler {
     local: Arc<LocalNode>,
     cluster: Arc<Cluster>,
-    restrict: RestrictHandler,
+    restrict: JsonHandler,
+    groups: JsonHandler,
 }
 
 impl RpcHandler {
-    pub(crate) fn new(cluster: Arc<Cluster>, restrict: RestrictHandler) -> Self {
-        Self(Arc::new(Handler { local: Arc::clone(&cluster.local), cluster, restrict }))
+    pub(crate) fn new(cluster: Arc<Cluster>, restrict: JsonHandler, groups: JsonHandler) -> Self {
+        Self(Arc::new(Handler { local: Arc::clone(&cluster.local), cluster, restrict, groups }))
     }
 }
 
@@ -102,6 +103,7 @@ impl Handler {
                 Err(Rejection::JustStarted)
             }
             _ if member.peers.status_of(from).is_none() => Err(Rejection::NoHandshake(from)),
+            Message::Groups(json) => Ok((self.groups)(json).await?),
             Message::Heartbeats(heartbeats) => {
                 // One busy shard must not cost the others their responses.
                 let limit = heartbeat_timeout(member.roster.lease) * 3 / 4;

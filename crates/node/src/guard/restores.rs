@@ -171,11 +171,7 @@ impl Guard {
         Box::pin(async move {
             self.check_tenant(&[Read, Admin], tenant)?;
             self.count_call(tenant)?;
-            let names = |name: &StreamName| {
-                stream.is_none_or(|stream| {
-                    name == stream || name.as_partition().is_some_and(|(topic, _)| topic == *stream)
-                }) && self.may_list(tenant, name)
-            };
+            let names = |name: &_| self.is_on_timeline(tenant, stream, name);
             let mut timeline = self.node().0.restores.history.timeline(tenant, &names, limit).await?;
             timeline
                 .events
@@ -189,6 +185,18 @@ impl Guard {
     pub(super) fn may_list(&self, tenant: &TenantName, name: &StreamName) -> bool {
         !is_reserved(tenant, name)
             && self.is(|token| token.streams.as_ref().is_none_or(|streams| streams.contains(name)))
+    }
+
+    pub(super) fn is_on_timeline(
+        &self,
+        tenant: &TenantName,
+        stream: Option<&StreamName>,
+        name: &StreamName,
+    ) -> bool {
+        let belongs_to = |stream: &StreamName| {
+            name == stream || name.as_partition().is_some_and(|(topic, _)| topic == *stream)
+        };
+        stream.is_none_or(belongs_to) && self.may_list(tenant, name)
     }
 
     /// Hides an error's paths and URLs like [`Guard::disclose`], and hides the fencing token from readers.

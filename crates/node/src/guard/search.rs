@@ -1,7 +1,13 @@
-//! Searches. They need the same permission as reads, and count against the same quotas.
+//! Searches, decoding and append activity. Searches need the same permission as reads, and count against the same quotas.
 
-use duramen_api::{NewestRecords, Result, SearchPage, SearchRequest, StreamRef, TopicPosition};
-use duramen_types::HybridTime;
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use duramen_api::{
+    Activity, DecodedRecord, NewestRecords, Result, SearchPage, SearchRequest, StreamRef, TopicPosition,
+};
+use duramen_types::{HybridTime, StreamName, TenantName};
 use futures::future::BoxFuture;
 
 use super::{Guard, Limit, Right};
@@ -35,6 +41,37 @@ impl Guard {
             let throttle = self.admit_search(&topic, as_of)?;
             let partitions = self.node().partitions(&topic, as_of).await?;
             attended(self.node().0.searches.newest(partitions, before, limit, throttle)).await
+        })
+    }
+
+    /// Decodes pairs of a key and a value that were read from the stream. It returns fewer results if their text is large.
+    pub async fn decode(
+        &self,
+        stream: &StreamRef,
+        records: Vec<[Option<Bytes>; 2]>,
+    ) -> Result<Vec<DecodedRecord>> {
+        self.check_read(&[Right::Read], stream, None::<HybridTime>)?;
+        attended(self.node().0.decoding.page(&stream.tenant, records)).await
+    }
+
+    /// Counts the appends to all streams that the token covers, or to one stream and its partitions.
+    pub fn activity(
+        &self,
+        tenant: TenantName,
+        stream: Option<StreamName>,
+        range: Range<HybridTime>,
+        step: Duration,
+    ) -> BoxFuture<'_, Result<Activity>> {
+        Box::pin(async move {
+            let rights = [Right::Read, Right::Admin];
+            self.check_tenant(&rights, &tenant)?;
+            stream.iter().try_for_each(|name| {
+                self.check_stream(&rights, &StreamRef { tenant: tenant.clone(), name: name.clone() })
+            })?;
+            self.count_call(&tenant)?;
+            self.node().catalog().check_tenant(&tenant).await?;
+            let selection = |name: &_| self.is_on_timeline(&tenant, stream.as_ref(), name);
+            attended(self.node().0.activity.count(&tenant, &selection, range, step)).await
         })
     }
 

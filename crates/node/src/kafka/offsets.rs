@@ -6,20 +6,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_api::StreamRef;
+use duramen_api::{Code, Error, StreamRef};
 use duramen_replication::shard::Shard;
 use duramen_state::{ControlResult, Cursor, ShardState};
 use duramen_types::kafka::{CommittedOffset, GroupChange, GroupId, KafkaOp};
 use duramen_types::{CursorName, HybridTime, Offset, ShardId, StreamId, StreamName};
 use futures::future::join_all;
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 
 use self::past::PastOffsets;
 use super::commit_epochs::CommitEpochs;
 use super::coordinator::{Coordinator, GroupKey, OpenGroup};
 use super::subscriptions::{overlooks, was_added_under};
 use super::{ErrorCode, GroupState, KafkaError, KafkaResult, MemberRef};
-use crate::errors::rejected;
+use crate::errors::{rejected, restoring};
 use crate::query::ShardQuery;
 use crate::topics::lookup::{Directory, Items, Located, Lookup, Partition};
 use crate::topics::past::View;
@@ -64,6 +65,16 @@ impl FetchedOffset {
     }
 }
 
+/// An offset that an operator sets. It is valid only in the stream that it was planned for.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct ResetOffset {
+    pub(super) topic: StreamName,
+    pub(super) partition: u32,
+    pub(super) stream: StreamId,
+    pub(super) offset: Offset,
+    pub(super) metadata: String,
+}
+
 /// A change to one cursor.
 struct Write {
     partition: Partition,
@@ -82,6 +93,15 @@ pub(crate) struct GroupOffsets {
 /// The code for which all clients retry a request about offsets without looking for another coordinator.
 fn retried(error: KafkaError) -> KafkaError {
     error.retried_as(ErrorCode::CoordinatorLoadInProgress)
+}
+
+/// The error of a change that spans shards, of which some may have committed their part.
+fn incomplete(error: KafkaError) -> KafkaError {
+    let message = format!(
+        "the change was interrupted ({}), and may have reached only some offsets; run it again",
+        error.cause.code
+    );
+    KafkaError { cause: Error::new(Code::UnknownOutcome, message), ..error }
 }
 
 impl GroupOffsets {
@@ -308,6 +328,34 @@ impl GroupOffsets {
         Ok(self.write(&group.key.id.name, &writes).await)
     }
 
+    /// Sets the offsets of an empty group. A member that joins meanwhile waits for them.
+    pub(super) async fn reset(&self, group: &OpenGroup<'_>, offsets: Vec<ResetOffset>) -> KafkaResult<()> {
+        let _no_commits = group.slot.commits.write().await;
+        let id = &group.key.id;
+        let term = self.coordinator.shard(id).term();
+        if group.step(|group, _| group.state()).await? != GroupState::Empty {
+            return Err(ErrorCode::NonEmptyGroup.into());
+        }
+        let topics = offsets.iter().map(|reset| reset.topic.clone()).collect();
+        let mut lookup = self.directory.lookup(&View::Live);
+        let mut writes = Vec::new();
+        for ResetOffset { topic, partition, stream, offset, metadata } in offsets {
+            let partition = Partition::new(&topic_of(id, &topic), partition);
+            let found = lookup.latest(&partition).await?;
+            if found.id != stream || lookup.running_restore(&partition.topic).is_some() {
+                return Err(restoring(&partition.topic).into());
+            }
+            writes.push(Ok(Write { partition, found, offset: Some(CommittedOffset { offset, metadata }) }));
+        }
+        self.add_topics(group, topics).await?;
+        self.write(&id.name, &writes).await.into_iter().collect::<KafkaResult<()>>().map_err(incomplete)?;
+        // Another coordinator may have given the old offsets to a new member.
+        match group.step(|_, _| self.coordinator.shard(id).term() == term).await {
+            Ok(true) => Ok(()),
+            _ => Err(incomplete(ErrorCode::NotCoordinator.into())),
+        }
+    }
+
     /// Deletes an empty group with its offsets, unless it was used after `cutoff`. Returns whether it did.
     pub(crate) async fn delete_group(&self, group: &OpenGroup<'_>, cutoff: HybridTime) -> KafkaResult<bool> {
         let _no_commits = group.slot.commits.write().await;
@@ -328,9 +376,12 @@ impl GroupOffsets {
             .into_iter()
             .map(|(partition, found)| Ok(Write { partition, found, offset: None }))
             .collect();
-        self.write(&id.name, &writes).await.into_iter().collect::<KafkaResult<()>>()?;
+        self.write(&id.name, &writes).await.into_iter().collect::<KafkaResult<()>>().map_err(incomplete)?;
         // A member that has joined meanwhile waits for its offsets, and finds a group without any.
-        group.change_stored(|state| Ok((state == GroupState::Empty).then_some(GroupChange::Delete))).await?;
+        group
+            .change_stored(|state| Ok((state == GroupState::Empty).then_some(GroupChange::Delete)))
+            .await
+            .map_err(incomplete)?;
         Ok(true)
     }
 
@@ -401,7 +452,7 @@ async fn prepare_write(
 }
 
 /// The position of a stream's cursor, and the time of its commit.
-struct CommitOf<'a>(StreamId, &'a CursorName);
+pub(super) struct CommitOf<'a>(pub(super) StreamId, pub(super) &'a CursorName);
 
 impl ShardQuery for CommitOf<'_> {
     type Response = Option<(CommittedOffset, HybridTime)>;
@@ -413,11 +464,11 @@ impl ShardQuery for CommitOf<'_> {
     }
 }
 
-fn stored_topics(view: &View, group: &OpenGroup<'_>) -> BTreeSet<StreamName> {
+pub(super) fn stored_topics(view: &View, group: &OpenGroup<'_>) -> BTreeSet<StreamName> {
     group.stored(view, |stored| stored.topics.clone()).unwrap_or_default()
 }
 
-fn topic_of(group: &GroupId, name: &StreamName) -> StreamRef {
+pub(super) fn topic_of(group: &GroupId, name: &StreamName) -> StreamRef {
     StreamRef { tenant: group.tenant.clone(), name: name.clone() }
 }
 

@@ -13,6 +13,7 @@ use duramen_types::{HybridTime, Offset, StreamId};
 
 use super::as_of::{AsOf, PastStream};
 use super::permits::ReadPermits;
+use super::restore_times::RestoreTimes;
 use super::source::BatchSource;
 use super::{Extent, ReadSession, Scope, below_trim};
 use crate::archiving::{ArchiveTask, ColdReader, ReadPurpose};
@@ -30,6 +31,7 @@ pub(crate) struct Reads {
     catalog: Arc<Catalog>,
     pub(super) corruption: Arc<Corruption>,
     pub(crate) as_of: AsOf,
+    pub(crate) restore_times: RestoreTimes,
     /// The permits for reads of the WAL, and for reads of the archive.
     permits: [Arc<ReadPermits>; 2],
 }
@@ -44,7 +46,7 @@ impl Reads {
     ) -> Self {
         let as_of = AsOf::new(Arc::clone(&local), Arc::clone(&catalog), Arc::clone(&corruption));
         let permits = [(); 2].map(|()| ReadPermits::new(listen.readers, listen.header_timeout));
-        Self { local, cluster, catalog, corruption, as_of, permits }
+        Self { local, cluster, catalog, corruption, as_of, restore_times: RestoreTimes::default(), permits }
     }
 
     pub(crate) async fn read(self: &Arc<Self>, request: ReadRequest) -> Result<ReadSession> {

@@ -145,9 +145,16 @@ mod tests {
             position: position(start.partition, offset),
             record: Record::default(),
             is_restored: false,
+            decoded: Default::default(),
         };
         let records = Vec::from_iter(offsets.filter(|offset| offset % 11 < 3).map(found));
-        Matches { bytes: records.iter().map(weight).sum(), records, next, searched: count }
+        Matches {
+            bytes: records.iter().map(weight).sum(),
+            records,
+            next,
+            searched: count,
+            first_unchecked: None,
+        }
     }
 
     #[test]

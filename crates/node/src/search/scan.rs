@@ -9,7 +9,7 @@ use duramen_api::{Code, Error, FoundRecord, Result, StreamRef, TopicPosition};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use super::filter::{Filter, Matches, weight};
+use super::filter::{Filter, Matches, Unchecked, weight};
 use super::merge::Merge;
 use super::span::Span;
 use super::{PAGE_BYTES, Searches};
@@ -37,6 +37,7 @@ pub(super) struct Scan {
     filter: Arc<Filter>,
     sources: BTreeMap<u32, Source>,
     pub(super) merge: Merge,
+    first_unchecked: Option<Unchecked>,
 }
 
 #[derive(Debug)]
@@ -65,13 +66,14 @@ impl Scan {
             let time = if next < start { start.time.next() } else { start.time };
             (TopicPosition { time, ..next }, span.offsets.end)
         };
-        let max_records = (!filter.has_conditions()).then_some(FIRST_CHUNK_RECORDS);
+        let max_records = filter.conditions.is_empty().then_some(FIRST_CHUNK_RECORDS);
         let source = |span: Arc<Span>| (span.partition, Source { span, max_records, is_searched: false });
         Self {
             reads: Arc::clone(&shared.reads),
             catch_up: shared.catch_ups.connect(topic.tenant.clone()),
             filter: Arc::new(filter),
             merge: Merge::new(spans.iter().map(bounds), MERGE_BYTES),
+            first_unchecked: None,
             sources: spans.into_iter().map(source).collect(),
         }
     }
@@ -80,6 +82,18 @@ impl Scan {
     /// would have to read all of them again.
     pub(super) fn is_under_way(&self) -> bool {
         self.merge.frontier().is_none_or(|frontier| self.sources[&frontier.partition].is_searched)
+    }
+
+    /// Why a match before the frontier may be missing.
+    pub(super) fn incompleteness(&self) -> Option<String> {
+        let (position, error) = self.first_unchecked.as_ref()?;
+        let TopicPosition { partition, offset, .. } = position;
+        let is_passed = self.merge.frontier().is_none_or(|frontier| *position < frontier);
+        is_passed.then(|| {
+            format!(
+                "records could not be decoded, starting at offset {offset} of partition {partition}: {error}"
+            )
+        })
     }
 
     /// Adds the next matches to a page. After an error, they and the frontier are still right.
@@ -112,6 +126,9 @@ impl Scan {
                 let source = self.sources.get_mut(&found.next.partition).expect("it was just read");
                 source.adapt(found, self.merge.share().min(ROUND_MATCH_BYTES));
             }
+            let unchecked = results.iter().filter_map(|found| found.first_unchecked.clone());
+            self.first_unchecked =
+                unchecked.chain(self.first_unchecked.take()).min_by_key(|(position, _)| *position);
             self.merge.add(results);
         }
         Ok(())

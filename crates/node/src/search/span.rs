@@ -10,7 +10,7 @@ use duramen_replication::time::rfc3339;
 use duramen_types::{HybridTime, Offset};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 
-use crate::read::Reads;
+use crate::read::{Reads, RestoreTime};
 
 /// A lookup in the archive takes several round trips, so those of one request overlap.
 pub(super) const CONCURRENT_PARTITIONS: usize = 16;
@@ -45,6 +45,7 @@ pub(super) struct Bounds<'a> {
     pub(super) start: TopicPosition,
     pub(super) end: Option<TopicPosition>,
     pub(super) from_offsets: &'a [Offset],
+    pub(super) partition: Option<u32>,
 }
 
 impl<'a> Bounds<'a> {
@@ -56,16 +57,39 @@ impl<'a> Bounds<'a> {
             ));
         }
         let start = query.since.map(start_of).max(query.from).unwrap_or_default();
-        Ok(Self { start, end: query.before.map(start_of), from_offsets: &query.from_offsets })
+        Ok(Self {
+            start,
+            end: query.before.map(start_of),
+            from_offsets: &query.from_offsets,
+            partition: query.partition,
+        })
     }
 
-    pub(super) async fn select(self, reads: &Reads, partitions: Vec<StreamInfo>) -> Result<Vec<Arc<Span>>> {
-        let spans = Vec::from_iter(partitions.into_iter().map(|stream| self.span(reads, stream).boxed()));
+    pub(super) async fn select(
+        self,
+        reads: &Reads,
+        mut partitions: Vec<StreamInfo>,
+    ) -> Result<Vec<Arc<Span>>> {
+        let StreamInfo { stream: topic, id, created, .. } = partitions[0].clone();
+        let restored =
+            reads.restore_times.get(&reads.as_of, reads.local.shards.of_stream(&topic), id, created).await;
+        if let Some(index) = self.partition {
+            partitions.retain(|stream| index_of(stream) == index);
+            if partitions.is_empty() {
+                return Err(Error::new(
+                    Code::UnknownStream,
+                    format!("topic {topic} has no partition {index}"),
+                ));
+            }
+        }
+        let spans =
+            Vec::from_iter(partitions.into_iter().map(|stream| self.span(reads, stream, restored).boxed()));
         stream::iter(spans).buffered(CONCURRENT_PARTITIONS).try_collect().await
     }
 
-    async fn span(self, reads: &Reads, stream: StreamInfo) -> Result<Arc<Span>> {
-        let partition = stream.stream.name.as_partition().map_or(0, |(_, index)| index);
+    /// `topic_restored` is the time of partition 0, which a restore swaps in last.
+    async fn span(self, reads: &Reads, stream: StreamInfo, topic_restored: HybridTime) -> Result<Arc<Span>> {
+        let partition = index_of(&stream);
         let from = self.from_offsets.get(partition as usize).copied().unwrap_or(stream.first);
         if !(stream.first..=stream.next).contains(&from) {
             let StreamInfo { stream, first, next, .. } = stream;
@@ -80,11 +104,16 @@ impl<'a> Bounds<'a> {
             None => stream.next,
         };
         let state = reads.local.shards.of_stream(&stream.stream).local_state();
-        let restore =
-            state.journal().events().find(|event| event.stream == stream.id && event.restored().is_some());
-        let restored = restore.map_or(HybridTime::ZERO, |event| event.time);
+        let restored = match RestoreTime::of(&state, stream.id, stream.created) {
+            RestoreTime::Known(time) => time,
+            RestoreTime::AtMost(bound) => bound.min(topic_restored),
+        };
         Ok(Arc::new(Span { stream, partition, offsets: start..end.max(start), restored }))
     }
+}
+
+fn index_of(stream: &StreamInfo) -> u32 {
+    stream.stream.name.as_partition().map_or(0, |(_, index)| index)
 }
 
 /// The position before all records of a time.

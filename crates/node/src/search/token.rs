@@ -25,8 +25,9 @@ impl PageToken {
         let Self { position, before, as_of, history, fingerprint, total_records } = self;
         let times = [before, as_of, history].map(|time| time.as_micros().to_string()).join(".");
         let fields = format!("{position}.{times}.{fingerprint}.{total_records}");
-        let SearchQuery { key, header, contains, regex, .. } = &request.query;
-        let checked = format!("{fields} {} {key:?} {header:?} {contains:?} {regex:?}", request.topic);
+        let SearchQuery { key, header, contains, regex, partition, decode, undecodable, .. } = &request.query;
+        let conditions = (key, header, contains, regex, partition, decode, undecodable);
+        let checked = format!("{fields} {} {conditions:?}", request.topic);
         format!("{fields}.{}", crc32fast::hash(checked.as_bytes()))
     }
 

@@ -16,11 +16,13 @@ use tokio_util::sync::CancellationToken;
 use super::rejection::Rejection;
 use super::{StartError, restart};
 use crate::access_control::{Access, TokenStore};
+use crate::activity::ActivityCounter;
 use crate::append::Appends;
 use crate::catalog::Catalog;
 use crate::cluster::{Cluster, RpcHandler, STATUS_OVERDUE_AFTER, StoredRoster, VoterTarget};
 use crate::corruption::Corruption;
 use crate::cursors::Cursors;
+use crate::decoding::Decoding;
 use crate::finalize::Finalizer;
 use crate::gauges::Gauges;
 use crate::health::Monitor;
@@ -75,11 +77,14 @@ pub(super) fn assemble(
     let topics =
         Arc::new(Topics::new(directory.clone(), access.clone(), config.kafka.default_partitions.into()));
     let kafka = Arc::new(Kafka::new(topics.clone(), appends.clone(), reads.clone(), config));
+    let decoding = Arc::new(Decoding::new(&config.schema_registry, local.blocking));
     Node(Arc::new(Components {
         cursors: Cursors::new(local.clone(), cluster.clone(), catalog.clone(), reads.clone()),
         monitor: Monitor::new(local.clone(), cluster.clone(), corruption, access.clone(), directory.clone()),
         restores: Arc::new(StreamRestores::new(directory.clone(), reads.clone(), access.clone())),
-        searches: Arc::new(Searches::new(reads.clone(), kafka.fetching.catch_ups.clone())),
+        searches: Arc::new(Searches::new(reads.clone(), kafka.fetching.catch_ups.clone(), decoding.clone())),
+        decoding,
+        activity: ActivityCounter::new(local.clone(), cluster.clone()),
         kafka,
         topics,
         finalizer: Finalizer::new(local.clone(), pin, cluster.clone(), catalog.clone()),
@@ -121,9 +126,11 @@ pub(super) async fn activate(
     }
     if let Some((port, closed)) = port.zip(peer_port_closed.clone()) {
         let access = access.clone();
+        let coordinators = node.0.kafka.admin.coordinators.clone();
         let handler = RpcHandler::new(
             cluster.clone(),
             Box::new(move |body| Box::pin(access.clone().receive_restrictions(body))),
+            Box::new(move |body| Box::pin(coordinators.clone().receive(body))),
         );
         let serving = port.serve(Arc::new(handler), local.closing.clone());
         tasks.spawn("peer port", async move {

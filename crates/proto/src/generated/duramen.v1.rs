@@ -1348,6 +1348,15 @@ pub struct SearchRequest {
     /// The `next_page_token` of the previous response. Repeat the conditions with it.
     #[prost(string, optional, tag = "12")]
     pub page_token: ::core::option::Option<::prost::alloc::string::String>,
+    /// The only partition to search.
+    #[prost(uint32, optional, tag = "13")]
+    pub partition: ::core::option::Option<u32>,
+    /// Decodes keys and values, both for the conditions and in the results.
+    #[prost(bool, tag = "14")]
+    pub decode: bool,
+    /// Selects the values that lack the Schema Registry prefix, name an unknown schema, or don't match theirs. It implies `decode`.
+    #[prost(bool, tag = "15")]
+    pub undecodable: bool,
 }
 /// A record that a search has found.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1367,6 +1376,28 @@ pub struct FoundRecord {
     /// Whether a restore is known to have copied the record. Its time is then that of the restore.
     #[prost(bool, tag = "5")]
     pub restored: bool,
+    /// With `decode`: the key, if it is an integer or has the Schema Registry prefix.
+    #[prost(message, optional, tag = "6")]
+    pub decoded_key: ::core::option::Option<Decoded>,
+    /// With `decode`: the value, if it has that prefix.
+    #[prost(message, optional, tag = "7")]
+    pub decoded_value: ::core::option::Option<Decoded>,
+}
+/// The readable form of a key or value, or the reason why it has none.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Decoded {
+    /// `avro`, `protobuf`, `json`, `int32` or `int64`.
+    #[prost(string, optional, tag = "1")]
+    pub format: ::core::option::Option<::prost::alloc::string::String>,
+    /// The id in the prefix.
+    #[prost(uint32, optional, tag = "2")]
+    pub schema_id: ::core::option::Option<u32>,
+    /// The content as JSON text.
+    #[prost(string, optional, tag = "3")]
+    pub json: ::core::option::Option<::prost::alloc::string::String>,
+    /// Why there is no `json`.
+    #[prost(string, optional, tag = "4")]
+    pub error: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// A page of a search.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1395,6 +1426,241 @@ pub struct SearchResponse {
     /// On the first page: whether the topic has trimmed records. They are not searched, but a rollback may bring them back.
     #[prost(bool, tag = "8")]
     pub trimmed: bool,
+    /// Why this page or an earlier one may lack matches: records could not be decoded.
+    #[prost(string, optional, tag = "9")]
+    pub incomplete: ::core::option::Option<::prost::alloc::string::String>,
+}
+/// A request for a page of Kafka consumer groups.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListGroupsRequest {
+    /// The tenant's name. Empty means `default`.
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    /// Selects the groups of this topic, and counts only its records.
+    #[prost(string, optional, tag = "2")]
+    pub topic: ::core::option::Option<::prost::alloc::string::String>,
+    /// With `topic`: the log time from which `consumed_records` counts, in microseconds since 1970.
+    #[prost(uint64, optional, tag = "3")]
+    pub since: ::core::option::Option<u64>,
+    /// The maximum number of groups. 0 means 100, and the maximum is 1,000.
+    #[prost(uint32, tag = "4")]
+    pub page_size: u32,
+    /// The `next_page_token` of the previous response.
+    #[prost(string, tag = "5")]
+    pub page_token: ::prost::alloc::string::String,
+}
+/// A page of groups.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListGroupsResponse {
+    /// The groups, sorted by name.
+    #[prost(message, repeated, tag = "1")]
+    pub groups: ::prost::alloc::vec::Vec<GroupInfo>,
+    /// The token of the next page. It is empty after the last one.
+    #[prost(string, tag = "2")]
+    pub next_page_token: ::prost::alloc::string::String,
+}
+/// A Kafka consumer group.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GroupInfo {
+    /// The group's id.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// `Empty`, `PreparingRebalance`, `CompletingRebalance` or `Stable`.
+    #[prost(string, tag = "2")]
+    pub state: ::prost::alloc::string::String,
+    /// For example `consumer` or `connect`. It is empty if the group has never had members.
+    #[prost(string, tag = "3")]
+    pub protocol_type: ::prost::alloc::string::String,
+    /// The number of members.
+    #[prost(uint64, tag = "4")]
+    pub member_count: u64,
+    /// The topics that the group subscribes to, or has committed offsets in.
+    #[prost(string, repeated, tag = "5")]
+    pub topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The readable records after the committed offsets. It is absent if the group has no offset.
+    #[prost(uint64, optional, tag = "6")]
+    pub lag_records: ::core::option::Option<u64>,
+    /// The partitions that have records but no offset. Their lag is unknown.
+    #[prost(uint64, tag = "7")]
+    pub uncommitted_partitions: u64,
+    /// The records after the committed offsets that were trimmed, so that the group will miss them.
+    #[prost(uint64, tag = "8")]
+    pub trimmed_records: u64,
+    /// With `since`: how many of the records from that time on precede the committed offsets.
+    #[prost(uint64, optional, tag = "9")]
+    pub consumed_records: ::core::option::Option<u64>,
+}
+/// A request that names a group.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GroupRequest {
+    /// The tenant's name. Empty means `default`.
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    /// The group's id.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+}
+/// A group with its members and offsets.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GroupDescription {
+    /// The group's state and totals.
+    #[prost(message, optional, tag = "1")]
+    pub group: ::core::option::Option<GroupInfo>,
+    /// The members' assignment strategy, such as `range`.
+    #[prost(string, tag = "2")]
+    pub assignor: ::prost::alloc::string::String,
+    /// The members, sorted by id.
+    #[prost(message, repeated, tag = "3")]
+    pub members: ::prost::alloc::vec::Vec<MemberInfo>,
+    /// All partitions of the group's topics.
+    #[prost(message, repeated, tag = "4")]
+    pub partitions: ::prost::alloc::vec::Vec<PartitionOffset>,
+}
+/// A member of a group.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct MemberInfo {
+    /// The id that the coordinator has assigned.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// The `group.instance.id` of a static member.
+    #[prost(string, optional, tag = "2")]
+    pub instance_id: ::core::option::Option<::prost::alloc::string::String>,
+    /// The member's `client.id`.
+    #[prost(string, tag = "3")]
+    pub client_id: ::prost::alloc::string::String,
+    /// The address from which it has connected.
+    #[prost(string, tag = "4")]
+    pub host: ::prost::alloc::string::String,
+    /// Its partitions.
+    #[prost(message, repeated, tag = "5")]
+    pub assignment: ::prost::alloc::vec::Vec<TopicAssignment>,
+}
+/// A member's partitions in one topic.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TopicAssignment {
+    /// The topic's name.
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    /// The partition numbers, in order.
+    #[prost(uint32, repeated, tag = "2")]
+    pub partitions: ::prost::alloc::vec::Vec<u32>,
+}
+/// A group's position in one partition.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PartitionOffset {
+    /// The topic's name.
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    /// The partition's number.
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    /// The committed offset, which is that of the next record to read.
+    #[prost(uint64, optional, tag = "3")]
+    pub offset: ::core::option::Option<u64>,
+    /// The time of that commit, in microseconds since 1970.
+    #[prost(uint64, optional, tag = "4")]
+    pub committed: ::core::option::Option<u64>,
+    /// The partition's first readable offset.
+    #[prost(uint64, tag = "5")]
+    pub first_readable: u64,
+    /// The offset that the partition's next record will get.
+    #[prost(uint64, tag = "6")]
+    pub tail: u64,
+    /// The readable records after the committed offset.
+    #[prost(uint64, optional, tag = "7")]
+    pub lag_records: ::core::option::Option<u64>,
+    /// The id of the member that has the partition.
+    #[prost(string, optional, tag = "8")]
+    pub member: ::core::option::Option<::prost::alloc::string::String>,
+}
+/// A request to move a group's offsets. Times are in microseconds since 1970.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ResetGroupRequest {
+    /// The tenant's name. Empty means `default`.
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    /// The group's id.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// The topics to reset. The default is all topics in which the group has offsets.
+    #[prost(string, repeated, tag = "8")]
+    pub topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The partitions to reset, if there is only one topic. The default is all.
+    #[prost(uint32, repeated, tag = "9")]
+    pub partitions: ::prost::alloc::vec::Vec<u32>,
+    /// Only returns the plan.
+    #[prost(bool, tag = "10")]
+    pub dry_run: bool,
+    /// The new position. It is required.
+    #[prost(oneof = "reset_group_request::To", tags = "3, 4, 5, 6, 7")]
+    pub to: ::core::option::Option<reset_group_request::To>,
+}
+/// Nested message and enum types in `ResetGroupRequest`.
+pub mod reset_group_request {
+    /// The new position. It is required.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum To {
+        /// The first readable record. It must be true.
+        #[prost(bool, tag = "3")]
+        Start(bool),
+        /// The tail. It must be true.
+        #[prost(bool, tag = "4")]
+        End(bool),
+        /// The first record with this log time or a later one.
+        #[prost(uint64, tag = "5")]
+        Time(u64),
+        /// The first record with this timestamp or a later one.
+        #[prost(uint64, tag = "6")]
+        Timestamp(u64),
+        /// The offsets that the group had at this time.
+        #[prost(uint64, tag = "7")]
+        AsOf(u64),
+    }
+}
+/// The plan or the result of a reset.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GroupReset {
+    /// All partitions that it covers.
+    #[prost(message, repeated, tag = "1")]
+    pub partitions: ::prost::alloc::vec::Vec<OffsetChange>,
+    /// The records that the group will read again.
+    #[prost(uint64, tag = "2")]
+    pub replayed_records: u64,
+    /// The records that the group will skip. A partition without an offset counts from its start.
+    #[prost(uint64, tag = "3")]
+    pub skipped_records: u64,
+    /// In a dry run: the members that must stop before the reset.
+    #[prost(uint64, tag = "4")]
+    pub member_count: u64,
+    /// Effects that the operator may not expect.
+    #[prost(string, repeated, tag = "5")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// A reset `as_of` this time undoes this one. It is absent in a dry run.
+    #[prost(uint64, optional, tag = "6")]
+    pub undo_as_of: ::core::option::Option<u64>,
+}
+/// The effect of a reset on one partition.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OffsetChange {
+    /// The topic's name.
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    /// The partition's number.
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    /// The offset before the reset, if there is one.
+    #[prost(uint64, optional, tag = "3")]
+    pub before: ::core::option::Option<u64>,
+    /// The offset after the reset.
+    #[prost(uint64, tag = "4")]
+    pub after: u64,
+}
+/// The result of deleting a group.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteGroupResponse {
+    /// A reset `as_of` this time brings the group's offsets back.
+    #[prost(uint64, tag = "1")]
+    pub undo_as_of: u64,
 }
 /// The format in which a read returns records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -2484,6 +2750,101 @@ pub mod log_client {
             req.extensions_mut().insert(GrpcMethod::new("duramen.v1.Log", "Search"));
             self.inner.unary(req, path, codec).await
         }
+        /// Lists the Kafka consumer groups whose topics the token covers.
+        pub async fn list_groups(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListGroupsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListGroupsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.Log/ListGroups",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("duramen.v1.Log", "ListGroups"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns a group's members and offsets, or fails with `unknown_cursor`.
+        pub async fn describe_group(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GroupRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GroupDescription>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.Log/DescribeGroup",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.Log", "DescribeGroup"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Moves the offsets of a group that has no members. After `unknown_outcome`, only some may have moved, so call it again.
+        pub async fn reset_group(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ResetGroupRequest>,
+        ) -> std::result::Result<tonic::Response<super::GroupReset>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.Log/ResetGroup",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("duramen.v1.Log", "ResetGroup"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Deletes a group that has no members, and its offsets.
+        pub async fn delete_group(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GroupRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteGroupResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.Log/DeleteGroup",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.Log", "DeleteGroup"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -2805,6 +3166,43 @@ pub mod log_server {
             &self,
             request: tonic::Request<super::SearchRequest>,
         ) -> std::result::Result<tonic::Response<super::SearchResponse>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Lists the Kafka consumer groups whose topics the token covers.
+        async fn list_groups(
+            &self,
+            request: tonic::Request<super::ListGroupsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListGroupsResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Returns a group's members and offsets, or fails with `unknown_cursor`.
+        async fn describe_group(
+            &self,
+            request: tonic::Request<super::GroupRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GroupDescription>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Moves the offsets of a group that has no members. After `unknown_outcome`, only some may have moved, so call it again.
+        async fn reset_group(
+            &self,
+            request: tonic::Request<super::ResetGroupRequest>,
+        ) -> std::result::Result<tonic::Response<super::GroupReset>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Deletes a group that has no members, and its offsets.
+        async fn delete_group(
+            &self,
+            request: tonic::Request<super::GroupRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteGroupResponse>,
+            tonic::Status,
+        > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
     }
@@ -4295,6 +4693,178 @@ pub mod log_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SearchSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/duramen.v1.Log/ListGroups" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListGroupsSvc<T: Log>(pub Arc<T>);
+                    impl<T: Log> tonic::server::UnaryService<super::ListGroupsRequest>
+                    for ListGroupsSvc<T> {
+                        type Response = super::ListGroupsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListGroupsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Log>::list_groups(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListGroupsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/duramen.v1.Log/DescribeGroup" => {
+                    #[allow(non_camel_case_types)]
+                    struct DescribeGroupSvc<T: Log>(pub Arc<T>);
+                    impl<T: Log> tonic::server::UnaryService<super::GroupRequest>
+                    for DescribeGroupSvc<T> {
+                        type Response = super::GroupDescription;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GroupRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Log>::describe_group(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DescribeGroupSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/duramen.v1.Log/ResetGroup" => {
+                    #[allow(non_camel_case_types)]
+                    struct ResetGroupSvc<T: Log>(pub Arc<T>);
+                    impl<T: Log> tonic::server::UnaryService<super::ResetGroupRequest>
+                    for ResetGroupSvc<T> {
+                        type Response = super::GroupReset;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ResetGroupRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Log>::reset_group(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ResetGroupSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/duramen.v1.Log/DeleteGroup" => {
+                    #[allow(non_camel_case_types)]
+                    struct DeleteGroupSvc<T: Log>(pub Arc<T>);
+                    impl<T: Log> tonic::server::UnaryService<super::GroupRequest>
+                    for DeleteGroupSvc<T> {
+                        type Response = super::DeleteGroupResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GroupRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Log>::delete_group(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DeleteGroupSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

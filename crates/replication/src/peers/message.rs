@@ -35,6 +35,8 @@ pub enum Message {
     /// The quiet shards that the sender leads. The response has one byte for each, which is 1 if the receiver's replica agrees.
     QuietShards(Vec<QuietShard>),
     Shard(ShardMessage),
+    /// An operator's request about consumer groups, in JSON. So is the response.
+    Groups(Bytes),
 }
 
 /// A leader's claim that its shard ends with a committed entry of its own term, which every replica has applied.
@@ -143,6 +145,7 @@ impl Message {
                 return (MessageKind::Pin, Bytes::copy_from_slice(&level.get().to_le_bytes()));
             }
             Self::QuietShards(shards) => return (MessageKind::QuietShards, QuietShard::encode_all(shards)),
+            Self::Groups(json) => return (MessageKind::Groups, json.clone()),
             Self::Status(status) => (RequestKind::Greet, status.encode()),
             Self::Enrol => (RequestKind::Enrol, PeerStatus::default().encode()),
             Self::FlushLedShards => (RequestKind::Flush, Bytes::new()),
@@ -166,6 +169,7 @@ impl Message {
             MessageKind::Base(kind) => Self::decode_base(kind, body),
             MessageKind::Hello => Ok(Self::Hello(Box::new(Hello::decode(&body)?))),
             MessageKind::QuietShards => QuietShard::decode_all(&body).map(Self::QuietShards),
+            MessageKind::Groups => Ok(Self::Groups(body)),
             MessageKind::Pin => {
                 let mut reader = Reader::new("pin request", &body);
                 let level = FeatureLevel::new(reader.u16()?);

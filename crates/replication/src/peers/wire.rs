@@ -28,6 +28,8 @@ pub enum MessageKind {
     Pin,
     /// Stands in for the heartbeats of quiet shards. It is sent only to nodes whose `Hello` announces the capability.
     QuietShards,
+    /// An operator's request to the coordinator of consumer groups. It is sent only to nodes whose `Hello` supports feature level 3.
+    Groups,
 }
 
 impl From<RequestKind> for MessageKind {
@@ -44,11 +46,17 @@ impl MessageKind {
             Self::Hello => 14,
             Self::Pin => 15,
             Self::QuietShards => 16,
+            Self::Groups => 17,
         }
     }
 
     fn all() -> impl Iterator<Item = Self> {
-        RequestKind::ALL.into_iter().map(Self::Base).chain([Self::Hello, Self::Pin, Self::QuietShards])
+        RequestKind::ALL.into_iter().map(Self::Base).chain([
+            Self::Hello,
+            Self::Pin,
+            Self::QuietShards,
+            Self::Groups,
+        ])
     }
 
     /// Whether it is a status exchange in either encoding.

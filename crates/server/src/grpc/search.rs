@@ -1,6 +1,6 @@
 //! The gRPC method `Search`.
 
-use duramen_api::{FoundRecord, Result, SearchQuery, SearchRequest};
+use duramen_api::{Decoded, FoundRecord, Result, SearchQuery, SearchRequest};
 use duramen_node::access::Guard;
 use duramen_proto::v1;
 use duramen_types::{HybridTime, Offset};
@@ -18,6 +18,9 @@ pub(super) async fn search(guard: Guard, message: v1::SearchRequest) -> Result<v
     query.before = message.before.map(HybridTime::from_micros);
     query.as_of = message.as_of.map(HybridTime::from_micros);
     query.from_offsets = message.from_offsets.into_iter().map(Offset::new).collect();
+    query.partition = message.partition;
+    query.decode = message.decode;
+    query.undecodable = message.undecodable;
     let limit = message.limit.map_or(usize::MAX, |limit| limit as usize);
     let page = guard.search(SearchRequest { topic, query, limit, page: message.page_token }).await?;
     Ok(v1::SearchResponse {
@@ -29,10 +32,11 @@ pub(super) async fn search(guard: Guard, message: v1::SearchRequest) -> Result<v
         end_offsets: page.offsets.iter().map(|offsets| offsets.end.get()).collect(),
         topic_version: page.topic_version,
         trimmed: page.is_trimmed,
+        incomplete: page.incomplete,
     })
 }
 
-fn found_record(FoundRecord { position, record, is_restored }: FoundRecord) -> v1::FoundRecord {
+fn found_record(FoundRecord { position, record, is_restored, decoded }: FoundRecord) -> v1::FoundRecord {
     let headers = record.headers.into_iter().map(|(name, value)| v1::Header { name, value }).collect();
     v1::FoundRecord {
         time: position.time.as_micros(),
@@ -45,5 +49,11 @@ fn found_record(FoundRecord { position, record, is_restored }: FoundRecord) -> v
             timestamp: Some(record.timestamp),
         }),
         restored: is_restored,
+        decoded_key: decoded.key.map(|key| decoded_part(*key)),
+        decoded_value: decoded.value.map(|value| decoded_part(*value)),
     }
+}
+
+fn decoded_part(Decoded { format, schema_id, json, error, .. }: Decoded) -> v1::Decoded {
+    v1::Decoded { format: format.map(str::to_owned), schema_id, json, error }
 }

@@ -231,6 +231,10 @@ calls! {
     GetStreamHistory: get_stream_history(v1::GetStreamHistoryRequest) -> v1::StreamEvents, ReadOnly;
     ListDeletedStreams: list_deleted_streams(v1::ListDeletedStreamsRequest) -> v1::StreamEvents, ReadOnly;
     Search: search(v1::SearchRequest) -> v1::SearchResponse, ReadOnly;
+    ListGroups: list_groups(v1::ListGroupsRequest) -> v1::ListGroupsResponse, ReadOnly;
+    DescribeGroup: describe_group(v1::GroupRequest) -> v1::GroupDescription, ReadOnly;
+    ResetGroup: reset_group(v1::ResetGroupRequest) -> v1::GroupReset, Mutation;
+    DeleteGroup: delete_group(v1::GroupRequest) -> v1::DeleteGroupResponse, Mutation;
     CreateTopic: create_topic(v1::CreateTopicRequest) -> v1::TopicInfo, Mutation;
     DescribeTopic: describe_topic(v1::DescribeStreamRequest) -> v1::TopicInfo, ReadOnly;
     ConfigureTopic: configure_topic(v1::ConfigureTopicRequest) -> v1::TopicInfo, Mutation;

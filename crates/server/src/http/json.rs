@@ -6,7 +6,7 @@ use std::fmt;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use duramen_api::NO_TIMESTAMP;
+use duramen_api::{Decoded, DecodedRecord, NO_TIMESTAMP};
 use duramen_text::when;
 use duramen_types::HybridTime;
 use duramen_types::batch::{Record, RecordRef};
@@ -305,9 +305,23 @@ pub(crate) struct RecordOut {
     key: Option<Blob>,
     value: Option<Blob>,
     headers: Vec<HeaderJson>,
+    /// With `decode`: the key, if it is an integer or has the Schema Registry prefix.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    decoded_key: Option<Box<Decoded>>,
+    /// With `decode`: the value, if it has that prefix.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    decoded_value: Option<Box<Decoded>>,
 }
 
 impl RecordOut {
+    pub(super) fn key_and_value(&self) -> [Option<Bytes>; 2] {
+        [&self.key, &self.value].map(|blob| blob.clone()?.into_bytes().ok())
+    }
+
+    pub(super) fn with_decoded(self, decoded: DecodedRecord) -> Self {
+        Self { decoded_key: decoded.key, decoded_value: decoded.value, ..self }
+    }
+
     pub(super) fn of_found(found: duramen_api::FoundRecord, encoding: Encoding) -> Self {
         let blob = |bytes: Option<bytes::Bytes>| bytes.map(|bytes| Blob::of(&bytes, encoding));
         let header = |(name, value)| HeaderJson { name, value: blob(value) };
@@ -318,6 +332,8 @@ impl RecordOut {
             key: blob(found.record.key),
             value: blob(found.record.value),
             headers: found.record.headers.into_iter().map(header).collect(),
+            decoded_key: found.decoded.key,
+            decoded_value: found.decoded.value,
         }
     }
 
@@ -327,6 +343,8 @@ impl RecordOut {
             offset: record.offset.get(),
             timestamp: record.timestamp,
             time: time.as_micros(),
+            decoded_key: None,
+            decoded_value: None,
             key: blob(record.key),
             value: blob(record.value),
             headers: record

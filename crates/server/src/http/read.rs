@@ -67,6 +67,9 @@ pub(super) struct ReadQuery {
     /// node sends a comment after 10 s without an event, and closes the response when it shuts down. The `Accept` header is ignored.
     #[serde(default)]
     follow: bool,
+    /// Adds `decoded_key` and `decoded_value` to the records. Can't be combined with `follow`.
+    #[serde(default)]
+    decode: bool,
 }
 
 /// A page of records.
@@ -134,6 +137,9 @@ pub(super) async fn read_records(
     if query.follow && query.as_of.is_some() {
         return Err(HttpError::invalid("follow can't be combined with as_of"));
     }
+    if query.follow && query.decode {
+        return Err(HttpError::invalid("follow can't be combined with decode"));
+    }
     let last_event = headers.get("last-event-id").filter(|_| query.follow);
     let from = match last_event {
         Some(id) => ReadFrom::Offset(parse_last_event(id.as_bytes())?),
@@ -153,6 +159,7 @@ pub(super) async fn read_records(
         // The middleware has already merged the client's hybrid time.
         seen: HybridTime::ZERO,
     };
+    let decoding = query.decode.then(|| (guard.clone(), request.stream.clone()));
     let from = request.from.clone();
     let session = open_read(&guard, request, read_origin(&headers)?).await;
     let session = session.map_err(|error| add_timestamp_hint(&from, error))?;
@@ -164,7 +171,7 @@ pub(super) async fn read_records(
         return Ok((headers, [("x-accel-buffering", "no")], events).into_response());
     }
     let bytes = query.max_bytes.unwrap_or(DEFAULT_PAGE_BYTES).min(MAX_PAGE_BYTES);
-    Ok((headers, page::respond(edge, session, query.encoding, bytes).await?).into_response())
+    Ok((headers, page::respond(edge, session, query.encoding, decoding, bytes).await?).into_response())
 }
 
 fn skipped_records(session: &ReadSession) -> Option<u64> {

@@ -25,12 +25,12 @@ use crate::edge::Edge;
 /// A point in time: microseconds since 1970 (like the times in responses), RFC 3339, or a relative time such as `-15m`.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(untagged, expecting = "expected a time as a string, or as microseconds since 1970")]
-enum PointInTimeJson {
+pub(super) enum PointInTimeJson {
     Micros(u64),
     Text(String),
 }
 
-fn parse_time(
+pub(super) fn parse_time(
     edge: &Edge,
     field: &str,
     time: Option<PointInTimeJson>,

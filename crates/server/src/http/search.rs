@@ -42,6 +42,14 @@ pub(super) struct SearchParameters {
     from: Option<String>,
     /// Searches the topic as it was at this point in time.
     as_of: Option<String>,
+    /// The only partition to search.
+    partition: Option<u32>,
+    /// Decodes keys and values, both for the conditions and in the results.
+    #[serde(default)]
+    decode: bool,
+    /// Selects the values that lack the Schema Registry prefix, name an unknown schema, or don't match theirs. It implies `decode`.
+    #[serde(default)]
+    undecodable: bool,
     /// The maximum number of records in the page. The default is 100 and the maximum is 10,000.
     limit: Option<u64>,
     /// The `next_page` of the previous response. Repeat the conditions with it.
@@ -78,6 +86,9 @@ impl SearchParameters {
         query.before = time("before", &self.before)?;
         query.as_of = time("as_of", &self.as_of)?;
         query.from = self.from.as_deref().map(str::parse).transpose()?;
+        query.partition = self.partition;
+        query.decode = self.decode;
+        query.undecodable = self.undecodable;
         Ok(query)
     }
 }
@@ -90,6 +101,9 @@ pub(super) struct NewestParameters {
     before: Option<String>,
     /// Reads the topic as it was at this point in time.
     as_of: Option<String>,
+    /// Adds `decoded_key` and `decoded_value` to the records.
+    #[serde(default)]
+    decode: bool,
     /// The maximum number of records. The default is 100 and the maximum is 10,000.
     limit: Option<u64>,
     /// The encoding of keys, values and header values.
@@ -119,6 +133,8 @@ pub(crate) struct SearchPageJson {
     searched_records: u64,
     /// The number of records in the searched range.
     total_records: u64,
+    /// Why this page or an earlier one may lack matches: records could not be decoded.
+    incomplete: Option<String>,
 }
 
 /// A topic's newest records.
@@ -159,6 +175,7 @@ pub(super) async fn search(
         next_page: page.next_page,
         searched_records: page.searched_records,
         total_records: page.total_records,
+        incomplete: page.incomplete,
     }))
 }
 
@@ -182,7 +199,20 @@ pub(super) async fn read_newest(
     let topic = stream_ref(&tenant, &stream)?;
     let as_of = parse_as_of(&edge, parameters.as_of.as_deref())?;
     let before = parameters.before.as_deref().map(str::parse).transpose()?;
-    let newest = guard.newest_records(topic, as_of, before, page_size(parameters.limit)?).await?;
+    let mut newest = guard.newest_records(topic.clone(), as_of, before, page_size(parameters.limit)?).await?;
+    if parameters.decode {
+        let parts = newest
+            .records
+            .iter()
+            .rev()
+            .map(|found| [found.record.key.clone(), found.record.value.clone()])
+            .collect();
+        let decoded = guard.decode(&topic, parts).await?;
+        let left_out = newest.records.len() - decoded.len();
+        newest.records.drain(..left_out);
+        newest.has_older |= left_out > 0;
+        newest.records.iter_mut().rev().zip(decoded).for_each(|(found, decoded)| found.decoded = decoded);
+    }
     Ok(Json(NewestRecordsJson {
         records: encode(newest.records, parameters.encoding),
         has_older: newest.has_older,

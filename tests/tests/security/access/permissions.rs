@@ -22,7 +22,8 @@ fn allowed(call: &str) -> Result<&'static str> {
         "createrestorepoint" | "listrestorepoints" | "deleterestorepoint" => "",
         // These need both `read` and `admin`.
         "restorestream" | "restoretenant" | "restoretopic" => "",
-        "cancelstreamrestore" => "admin",
+        "getactivity" | "listgroups" | "describegroup" => "read admin",
+        "cancelstreamrestore" | "resetgroup" | "deletegroup" => "admin",
         "getstreamrestore" | "liststreamrestores" | "getstreamhistory" | "listdeletedstreams" => "read admin",
         _ => anyhow::bail!("{call} is new: give it a right in the guard, and name that here"),
     })
@@ -51,6 +52,10 @@ fn message(file: &prost_types::FileDescriptorProto, name: &str) -> Vec<u8> {
             "tenant" | "stream" | "cursor" | "name" => b"acme".to_vec(),
             "patch" | "encoded_batch" => Vec::new(),
             "append" | "restore" => message(file, field.type_name()),
+            "start" if name.ends_with("ResetGroupRequest") => {
+                prost::encoding::bool::encode(field.number().unsigned_abs(), &true, &mut bytes);
+                continue;
+            }
             _ => continue,
         };
         prost::encoding::bytes::encode(field.number().unsigned_abs(), &value, &mut bytes);
@@ -145,14 +150,16 @@ fn every_http_route_requires_its_permission() -> Result<()> {
             let name = operation["operationId"].as_str().context("it has a name")?;
             let body = match name {
                 "trim_stream" => r#"{"to":0}"#,
+                "reset_group" => r#"{"to":"end"}"#,
                 "commit_cursor" => r#"{"offset":0}"#,
                 "create_tenant" | "create_restore_point" => r#"{"name":"acme"}"#,
                 "append_records" | "allocate_producer" => "",
                 _ => "{}",
             };
+            let path = &if name.ends_with("_group") { format!("{path}?name=acme") } else { path.clone() };
             walk(method, node.client_url() + path, body, allowed(name)?)?;
             // The admin port serves only what the web console needs.
-            if method == "get" || path.ends_with("/restore") {
+            if method == "get" || path.ends_with("/restore") || name.ends_with("_group") {
                 walk(method, node.admin_url() + path, body, allowed(name)?)?;
             } else {
                 let url = node.admin_url() + &path.replace(['{', '}'], "");

@@ -43,13 +43,7 @@ impl Client<'_> {
     }
 
     fn check_covers(&self, topics: &BTreeSet<StreamName>) -> KafkaResult<()> {
-        match topics.iter().all(|topic| self.session.guard.may_list(&self.session.tenant, topic)) {
-            true => Ok(()),
-            false => {
-                Err(ErrorCode::GroupAuthorizationFailed
-                    .with("the token doesn't cover all of the group's topics"))
-            }
-        }
+        self.session.guard.check_group_topics(&self.session.tenant, topics).map_err(of_group)
     }
 
     async fn group(&self, rights: &[Right], name: &str) -> KafkaResult<(View, OpenGroup<'_>)> {

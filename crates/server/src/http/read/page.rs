@@ -7,8 +7,9 @@ use async_stream::stream;
 use axum::body::{Body, Bytes};
 use axum::http::header;
 use axum::response::{IntoResponse as _, Response};
-use duramen_api::Result;
+use duramen_api::{Result, StreamRef};
 use duramen_node::ReadSession;
+use duramen_node::access::Guard;
 use duramen_types::batch::RecordRef;
 use duramen_types::{HybridTime, Offset};
 
@@ -24,10 +25,12 @@ pub(super) async fn respond(
     edge: Arc<Edge>,
     session: ReadSession,
     encoding: Encoding,
+    decoding: Option<(Guard, StreamRef)>,
     bytes: u64,
 ) -> Result<Response> {
     let bounds = session.extent().bounds()?;
-    let mut page = Page { edge, session, encoding, bounds, bytes_left: Some(bytes), next: None, batch: None };
+    let mut page =
+        Page { edge, session, encoding, decoding, bounds, bytes_left: Some(bytes), next: None, batch: None };
     let mut records = page.next().await?;
     let body = stream! {
         let (mut text, _) = page.frame();
@@ -54,6 +57,7 @@ struct Page {
     edge: Arc<Edge>,
     session: ReadSession,
     encoding: Encoding,
+    decoding: Option<(Guard, StreamRef)>,
     /// The stream's last known first readable offset and tail.
     bounds: (Offset, Offset),
     /// `None` once the page is full.
@@ -67,6 +71,19 @@ struct Page {
 impl Page {
     /// Returns the next chunk of records, which is empty at the end of the page.
     async fn next(&mut self) -> Result<Vec<RecordOut>> {
+        let Some((guard, stream)) = self.decoding.take() else { return self.read().await };
+        // A decoded page is one chunk, so that it waits for the registry only once.
+        let mut records = self.read().await?;
+        while let Some(more) = self.read().await.ok().filter(|more| !more.is_empty()) {
+            records.extend(more);
+        }
+        let decoded = guard.decode(&stream, records.iter().map(RecordOut::key_and_value).collect()).await?;
+        self.bytes_left = None;
+        self.next = records.get(decoded.len()).map(|left_out| left_out.offset).or(self.next);
+        Ok(records.into_iter().zip(decoded).map(|(record, decoded)| record.with_decoded(decoded)).collect())
+    }
+
+    async fn read(&mut self) -> Result<Vec<RecordOut>> {
         while self.bytes_left.is_some() {
             if let Some((time, chunks)) = &mut self.batch {
                 let time = *time;

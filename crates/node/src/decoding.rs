@@ -1,0 +1,127 @@
+//! Makes keys and values readable: those with the prefix of a Schema Registry, and integer keys.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use duramen_api::{Code, Decoded, DecodedRecord, Error, Result};
+use duramen_archive::Blocking;
+use duramen_config::SchemaRegistry;
+use duramen_schema::{Decoder, Registry, RegistryOptions, Text, split_prefix};
+use duramen_types::TenantName;
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
+
+/// How many pages of records a node decodes at once, apart from searches, and the size of text at which a page ends.
+const MAX_RUNNING: usize = 4;
+const PAGE_BYTES: usize = 3 << 20;
+
+#[derive(Debug)]
+pub(crate) struct Decoding {
+    registry: Option<Arc<Registry>>,
+    tenants: Vec<String>,
+    blocking: Blocking,
+    running: Arc<Semaphore>,
+}
+
+impl Decoding {
+    pub(crate) fn new(config: &SchemaRegistry, blocking: Blocking) -> Self {
+        let registry = config.url.clone().map(|url| {
+            let mut options = RegistryOptions::default();
+            options.url = url;
+            options.credentials_file.clone_from(&config.credentials_file);
+            options.ca.clone_from(&config.ca);
+            Arc::new(Registry::new(options, Handle::current()))
+        });
+        let tenants = config.tenants.split(',').map(|name| name.trim().to_owned()).collect();
+        Self { registry, tenants, blocking, running: Arc::new(Semaphore::new(MAX_RUNNING)) }
+    }
+
+    pub(crate) fn registry_of(&self, tenant: &TenantName) -> Option<Arc<Registry>> {
+        self.registry
+            .clone()
+            .filter(|_| self.tenants.iter().any(|name| name == "*" || name == tenant.as_str()))
+    }
+
+    /// Decodes pairs of a key and a value. It returns fewer results if their text is large, but at least one.
+    pub(crate) async fn page(
+        &self,
+        tenant: &TenantName,
+        records: Vec<[Option<Bytes>; 2]>,
+    ) -> Result<Vec<DecodedRecord>> {
+        let mut decoder = Decoder::new(self.registry_of(tenant));
+        let permit = Arc::clone(&self.running).acquire_owned().await;
+        let stop = CancellationToken::new();
+        let _waiting = stop.clone().drop_guard();
+        let decode = move || {
+            let _permit = permit;
+            let mut page = Vec::new();
+            let mut bytes = 0;
+            for [key, value] in records {
+                let decoded = decode_record(&mut decoder, key.as_deref(), value.as_deref());
+                bytes += weight(&decoded);
+                page.push(decoded);
+                if bytes >= PAGE_BYTES || stop.is_cancelled() {
+                    break;
+                }
+            }
+            page
+        };
+        let page = self.blocking.run_in_background(decode).await;
+        page.map_err(|error| Error::new(Code::Unavailable, format!("decoding was interrupted: {error}")))
+    }
+}
+
+/// It blocks.
+pub(crate) fn decode_record(
+    decoder: &mut Decoder,
+    key: Option<&[u8]>,
+    value: Option<&[u8]>,
+) -> DecodedRecord {
+    let mut decode = |bytes| {
+        let (id, body) = split_prefix(bytes)?;
+        let mut decoded = Box::<Decoded>::default();
+        decoded.schema_id = Some(id);
+        match decoder.decode(id, body) {
+            Ok(Text { format, json, .. }) => {
+                decoded.format = Some(format);
+                decoded.json = Some(json);
+            }
+            Err(error) => decoded.error = Some(error.to_string()),
+        }
+        Some(decoded)
+    };
+    let mut record = DecodedRecord::default();
+    record.key = key.and_then(&mut decode);
+    record.value = value.and_then(&mut decode);
+    // Most 64-bit integers look as if they had the prefix.
+    if record.key.as_ref().is_none_or(|key| key.json.is_none())
+        && let Some((format, number)) = key.and_then(integer)
+    {
+        let key = record.key.insert(Box::default());
+        key.format = Some(format);
+        key.json = Some(number.to_string());
+    }
+    record
+}
+
+/// The format and number of a key from Kafka's serialisers for integers, unless the key is printable text.
+fn integer(key: &[u8]) -> Option<(&'static str, i64)> {
+    let is_text =
+        str::from_utf8(key).is_ok_and(|text| !text.contains(|c: char| c.is_control() && !c.is_whitespace()));
+    Some((if key.len() == 4 { "int32" } else { "int64" }, big_endian(key).filter(|_| !is_text)?))
+}
+
+/// The signed number in four or eight bytes.
+pub(crate) fn big_endian(bytes: &[u8]) -> Option<i64> {
+    let short = bytes.try_into().map(i32::from_be_bytes).map(i64::from);
+    short.or_else(|_| bytes.try_into().map(i64::from_be_bytes)).ok()
+}
+
+/// The memory that a record's text takes.
+pub(crate) fn weight(record: &DecodedRecord) -> usize {
+    let parts = record.key.iter().chain(&record.value);
+    parts
+        .map(|part| size_of::<Decoded>() + part.json.as_ref().or(part.error.as_ref()).map_or(0, String::len))
+        .sum()
+}

@@ -1,0 +1,82 @@
+//! Reads a group's offsets in all partitions of its topics, without read barriers.
+
+use std::collections::BTreeSet;
+
+use duramen_api::{Code, Error, Result, StreamRef};
+use duramen_types::kafka::{CommittedOffset, GroupId};
+use duramen_types::{HybridTime, Offset, StreamName};
+
+use crate::kafka::offsets::{CommitOf, topic_of};
+use crate::topics::lookup::{Directory, Located, Lookup, Partition};
+use crate::topics::past::View;
+
+#[derive(Debug)]
+pub(super) struct Position {
+    pub(super) partition: Partition,
+    pub(super) found: Located,
+    pub(super) commit: Option<(CommittedOffset, HybridTime)>,
+}
+
+impl Position {
+    pub(super) fn offset(&self) -> Option<Offset> {
+        self.commit.as_ref().map(|(commit, _)| commit.offset)
+    }
+
+    /// When the partition's stream was created, or its restore began.
+    pub(super) fn created(&self, view: &View) -> Option<HybridTime> {
+        view.read_replica(&self.found.shard, |state| Some(state.stream(self.found.id)?.created))
+    }
+
+    pub(super) fn lag(&self) -> Option<u64> {
+        Some(self.found.tail.since(self.offset()?.max(self.found.first)))
+    }
+}
+
+pub(super) struct Positions<'a>(Lookup<'a>);
+
+impl<'a> Positions<'a> {
+    pub(super) const fn new(directory: &'a Directory, view: &'a View) -> Self {
+        Self(directory.lookup(view))
+    }
+
+    pub(super) fn require_topic(&self, topic: &StreamRef) -> Result<()> {
+        if topic.name.is_system() {
+            return Err(Error::new(
+                Code::InvalidArgument,
+                format!("stream {topic} is not a topic; use the name before the '~'"),
+            ));
+        }
+        Ok(self.0.local_topic(topic).map(drop)?)
+    }
+
+    /// The partitions in order, without commits. A topic that doesn't exist has none.
+    pub(super) fn partitions(&self, topic: &StreamRef) -> Result<Vec<Position>> {
+        let count = self.0.local_topic(topic).map_or(0, |topic| topic.partitions);
+        let find = |partition| Ok(Position { found: self.0.local(&partition)?, partition, commit: None });
+        (0..count).map(|index| find(Partition::new(topic, index))).collect()
+    }
+
+    pub(super) fn of_group(&self, id: &GroupId, topics: &BTreeSet<StreamName>) -> Result<Vec<Position>> {
+        let mut positions = Vec::new();
+        for name in topics {
+            positions.extend(self.partitions(&topic_of(id, name))?);
+        }
+        for Position { found, commit, .. } in &mut positions {
+            *commit = self.0.view.query_shard(
+                &self.0.directory.local.shards,
+                found.shard.id,
+                CommitOf(found.id, &id.name),
+            );
+        }
+        Ok(positions)
+    }
+
+    /// The topics in which the group has ever committed an offset.
+    pub(super) fn topics_of(&self, id: &GroupId) -> BTreeSet<StreamName> {
+        let shard = self.0.directory.local.shards.of_group(id);
+        self.0
+            .view
+            .read_replica(shard, |state| state.kafka().groups.get(id).map(|group| group.topics.clone()))
+            .unwrap_or_default()
+    }
+}

@@ -1,0 +1,94 @@
+//! Finds out when a restore made a stream. The records that it copied have log times up to then, instead of their own.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use duramen_api::{Code, Result};
+use duramen_replication::shard::Shard;
+use duramen_state::{Change, ShardState};
+use duramen_types::{HybridTime, ShardId, StreamId};
+use parking_lot::Mutex;
+use tokio::time::timeout;
+
+use super::as_of::AsOf;
+
+const MAX_CACHED: usize = 10_000;
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The results that needed a replay.
+#[derive(Debug, Default)]
+pub(crate) struct RestoreTimes(Mutex<BTreeMap<(ShardId, StreamId), HybridTime>>);
+
+/// What one state says about the end of a stream's restore.
+pub(crate) enum RestoreTime {
+    /// It is zero if no restore has made the stream.
+    Known(HybridTime),
+    /// The journal has evicted the events up to this time.
+    AtMost(HybridTime),
+}
+
+impl RestoreTime {
+    pub(crate) fn of(state: &ShardState, stream: StreamId, created: HybridTime) -> Self {
+        for event in state.journal().events().filter(|event| event.stream == stream) {
+            match event.change {
+                Change::Restored(_) => return Self::Known(event.time),
+                Change::Created(_) => return Self::Known(HybridTime::ZERO),
+                _ => {}
+            }
+        }
+        // A restored stream always has a topic, which keeps the creation time of the original.
+        let is_original = state.stream(stream).is_some()
+            && state.kafka().topics.get(stream).is_none_or(|topic| topic.id.0 == created);
+        let evicted = state.journal().evicted().filter(|evicted| *evicted >= created && !is_original);
+        evicted.map_or(Self::Known(HybridTime::ZERO), Self::AtMost)
+    }
+}
+
+impl RestoreTimes {
+    /// Returns zero if no restore has made the stream, and an upper bound while the archive can't be read.
+    pub(crate) async fn get(
+        &self,
+        as_of: &AsOf,
+        shard: &Arc<Shard>,
+        stream: StreamId,
+        created: HybridTime,
+    ) -> HybridTime {
+        let bound = match RestoreTime::of(&shard.local_state(), stream, created) {
+            RestoreTime::Known(time) => return time,
+            RestoreTime::AtMost(bound) => bound,
+        };
+        if let Some(time) = self.0.lock().get(&(shard.id, stream)) {
+            return *time;
+        }
+        let Ok(Ok(time)) = timeout(REPLAY_TIMEOUT, replay(as_of, shard, stream, created, bound)).await else {
+            return bound;
+        };
+        let mut cache = self.0.lock();
+        if cache.len() == MAX_CACHED {
+            cache.pop_first();
+        }
+        cache.insert((shard.id, stream), time);
+        time
+    }
+}
+
+async fn replay(
+    as_of: &AsOf,
+    shard: &Arc<Shard>,
+    stream: StreamId,
+    created: HybridTime,
+    mut bound: HybridTime,
+) -> Result<HybridTime> {
+    loop {
+        let state = match as_of.state_at_log_time(shard, bound).await {
+            // Only the start of such an old restore is still known.
+            Err(error) if error.code == Code::NotCovered => return Ok(created),
+            state => state?,
+        };
+        match RestoreTime::of(&state, stream, created) {
+            RestoreTime::AtMost(earlier) if earlier < bound => bound = earlier,
+            RestoreTime::Known(time) | RestoreTime::AtMost(time) => return Ok(time),
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! Decides whether one record matches.
+
+use bytes::Bytes;
+use duramen_api::{Code, Error, Result, SearchQuery};
+use duramen_schema::Error::{InvalidData, NoRegistry, UnknownSchema};
+use duramen_schema::{Decoder, split_prefix};
+use duramen_types::batch::RecordRef;
+use memchr::memmem::Finder;
+use regex::bytes::{Regex, RegexBuilder};
+
+use crate::decoding::big_endian;
+
+/// Matching takes at most the compiled pattern's size times the value's, so these limits bound the time for each byte.
+const MAX_PATTERN_BYTES: usize = 1024;
+const MAX_COMPILED_BYTES: usize = 64 << 10;
+
+/// It is an error if the record's text could have matched, but is not available.
+type IsMatch = std::result::Result<bool, duramen_schema::Error>;
+
+#[derive(Debug)]
+pub(super) struct Conditions {
+    key: Option<Bytes>,
+    /// The key as a number, if it is one.
+    integer_key: Option<i64>,
+    header: Option<(String, Option<Bytes>)>,
+    contains: Option<Finder<'static>>,
+    regex: Option<Regex>,
+    undecodable: bool,
+}
+
+impl Conditions {
+    pub(super) fn new(query: &SearchQuery) -> Result<Self> {
+        Ok(Self {
+            key: query.key.clone(),
+            integer_key: query.key.as_ref().and_then(|key| str::from_utf8(key).ok()?.parse().ok()),
+            header: query.header.clone(),
+            contains: query.contains.as_ref().map(|bytes| Finder::new(bytes).into_owned()),
+            regex: query.regex.as_deref().map(compile).transpose()?,
+            undecodable: query.undecodable,
+        })
+    }
+
+    pub(super) const fn is_empty(&self) -> bool {
+        self.key.is_none() && self.header.is_none() && !self.concern_value()
+    }
+
+    const fn concern_value(&self) -> bool {
+        self.contains.is_some() || self.regex.is_some() || self.undecodable
+    }
+
+    pub(super) fn match_bytes(&self, record: &RecordRef<'_>) -> bool {
+        self.key.as_deref().is_none_or(|key| record.key == Some(key))
+            && self.match_header(record)
+            && record.value.map_or(!self.concern_value(), |value| self.match_text(value))
+    }
+
+    pub(super) fn match_decoded(&self, record: &RecordRef<'_>, decoder: &mut Decoder) -> IsMatch {
+        if !self.match_header(record) {
+            return Ok(false);
+        }
+        let key = self.match_key(record.key, decoder);
+        Ok(key != Ok(false) && self.match_value(record.value, decoder)? && key?)
+    }
+
+    fn match_header(&self, record: &RecordRef<'_>) -> bool {
+        let Some((name, value)) = &self.header else { return true };
+        record.headers().any(|found| found.0 == name && (value.is_none() || found.1 == value.as_deref()))
+    }
+
+    fn match_text(&self, text: &[u8]) -> bool {
+        self.contains.as_ref().is_none_or(|finder| finder.find(text).is_some())
+            && self.regex.as_ref().is_none_or(|regex| regex.is_match(text))
+    }
+
+    fn match_key(&self, key: Option<&[u8]>, decoder: &mut Decoder) -> IsMatch {
+        let Some((wanted, key)) = self.key.as_deref().zip(key) else { return Ok(self.key.is_none()) };
+        let number = big_endian(key);
+        if key == wanted || (number.is_some() && number == self.integer_key) {
+            return Ok(true);
+        }
+        let is_wanted = |text: &String| text.as_bytes() == wanted;
+        match split_prefix(key).map(|(id, body)| decoder.decode(id, body)) {
+            Some(Ok(text)) => {
+                Ok(is_wanted(&text.json) || serde_json::from_str(&text.json).as_ref().is_ok_and(is_wanted))
+            }
+            None | Some(Err(InvalidData(_))) => Ok(false),
+            Some(Err(NoRegistry | UnknownSchema)) if number.is_some() => Ok(false),
+            Some(Err(error)) => Err(error),
+        }
+    }
+
+    fn match_value(&self, value: Option<&[u8]>, decoder: &mut Decoder) -> IsMatch {
+        let Some(value) = value.filter(|_| self.concern_value()) else { return Ok(!self.concern_value()) };
+        match split_prefix(value).map(|(id, body)| decoder.decode(id, body)) {
+            Some(Ok(text)) => Ok(!self.undecodable && self.match_text(text.json.as_bytes())),
+            None | Some(Err(InvalidData(_))) => Ok(self.match_text(value)),
+            Some(Err(UnknownSchema)) if self.undecodable => Ok(self.match_text(value)),
+            Some(Err(_)) if !self.undecodable && self.match_text(value) => Ok(true),
+            Some(Err(error)) => Err(error),
+        }
+    }
+}
+
+fn compile(pattern: &str) -> Result<Regex> {
+    let invalid =
+        |reason: String| Error::new(Code::InvalidArgument, format!("invalid regular expression: {reason}"));
+    if pattern.len() > MAX_PATTERN_BYTES {
+        return Err(invalid(format!("it has more than {MAX_PATTERN_BYTES} bytes")));
+    }
+    let build =
+        |is_unicode| RegexBuilder::new(pattern).unicode(is_unicode).size_limit(MAX_COMPILED_BYTES).build();
+    // Values need not be text, and Unicode's classes are large. But `(?i)é` must match `É`.
+    build(!pattern.is_ascii()).map_err(|error| match error {
+        regex::Error::CompiledTooBig(_) => {
+            invalid("it is too complex; use smaller repetition counts or classes".to_owned())
+        }
+        // The earlier lines repeat the pattern.
+        error => invalid(
+            error.to_string().lines().last().unwrap_or_default().trim_start_matches("error: ").to_owned(),
+        ),
+    })
+}
