@@ -4,6 +4,7 @@ mod admin;
 mod catalog;
 mod config;
 mod context;
+mod group;
 mod records;
 mod restore;
 mod search;
@@ -21,6 +22,7 @@ pub use self::catalog::{
     AsOfArg, CursorCommand, RestorePointCommand, StreamCommand, TenantCommand, TrimArgs,
 };
 pub use self::context::{AddContextArgs, ContextCommand};
+pub use self::group::{GroupCommand, ResetArgs};
 pub use self::records::{AppendArgs, ReadArgs, ReadFormat};
 pub use self::restore::{RestoreArgs, StreamRestoreArgs, TenantRestoreArgs};
 pub use self::search::SearchArgs;
@@ -164,6 +166,8 @@ pub enum Command {
         "duramenctl search orders --key order-42",
         "# Find the first bad record of the last two hours",
         "duramenctl search orders --contains NaN --since -2h -n 1",
+        "# Find the first value that a Schema Registry deserialiser would reject",
+        "duramenctl search orders --undecodable -n 1",
         "# Search the topic as it was yesterday",
         "duramenctl search orders --header version=7 --as-of -1d",
     ])]
@@ -174,6 +178,19 @@ pub enum Command {
         tenant: TenantArg,
         #[command(flatten)]
         args: SearchArgs,
+    },
+    /// List, describe, reset and delete Kafka consumer groups.
+    #[command(after_help = examples![
+        "duramenctl group list",
+        "duramenctl group reset billing --as-of -1h --dry-run",
+    ])]
+    Group {
+        #[command(flatten)]
+        endpoint: EndpointArg,
+        #[command(flatten)]
+        tenant: TenantArg,
+        #[command(subcommand)]
+        command: GroupCommand,
     },
     /// Manage cursors, the committed offsets of consumers.
     #[command(after_help = examples![

@@ -8,11 +8,13 @@ mod catalog;
 mod catch_up;
 mod cli;
 mod cluster;
+mod confirm;
 mod connection;
 mod context;
 mod diagnostics;
 mod error;
 mod finalize;
+mod group;
 mod health;
 mod history;
 mod input;
@@ -125,6 +127,7 @@ async fn run(cli: &Cli, to: &Connection) -> Result<(), CommandError> {
             let is_change = command.is_change();
             wait_for_response(waiter, is_change, catalog::cursor(&client, command, to)).await
         }
+        Command::Group { command, .. } => group::run(&connect(to).await?, command, to).await,
         Command::Tenant { command, .. } => {
             let new = match command {
                 TenantCommand::Create { name } => Some(name),
@@ -199,6 +202,15 @@ async fn wait_for_response<T>(
     let what = || "the node's response".to_owned();
     let why = || why.to_owned();
     waiter.wait(AwaitedResponse { what: &what, why: &why, is_change }, command).await?
+}
+
+/// Waits for one request of a command that has no overall timeout.
+async fn request<T>(
+    to: &Connection,
+    is_change: bool,
+    call: impl Future<Output = Result<T, duramen_client::Error>>,
+) -> Result<T, CommandError> {
+    wait_for_response(to.waiter(CLIENT_TIMEOUT), is_change, async { Ok(call.await?) }).await
 }
 
 async fn connect(to: &Connection) -> Result<Client, CommandError> {

@@ -1,12 +1,14 @@
 //! The `read` command, which prints records as lines.
 
-mod all_partitions;
+mod by_search;
+mod found;
 
 use std::io::{self, IsTerminal as _, Write as _};
 
-use duramen_client::{Client, Error, ErrorCode, FoundRecord, ReadFrom, ReadOptions, Reader, jsonl, when};
+use duramen_client::{Client, Error, ErrorCode, ReadFrom, ReadOptions, Reader, jsonl, when};
 use duramen_types::{Clock as _, CursorName, HybridTime, Offset, StreamName, SystemClock, counted};
 
+pub use self::found::print_found;
 use crate::catalog::DESCRIBE_TIMEOUT;
 use crate::cli::{ReadArgs, ReadFormat};
 use crate::error::CommandError;
@@ -68,6 +70,7 @@ pub struct Request {
     /// Whether `--partition` has selected the stream.
     has_partition: bool,
     all_partitions: bool,
+    decode: bool,
     start: Start,
     /// The other options. Their `from` is unused.
     options: ReadOptions,
@@ -92,6 +95,7 @@ impl Request {
             stream,
             has_partition: args.partition.is_some(),
             all_partitions: args.all_partitions,
+            decode: args.decode,
             start,
             options,
             format,
@@ -162,30 +166,35 @@ pub async fn run(client: &Client, request: &Request, waiter: ResponseWaiter) -> 
         }
         Some(_) => "check the name and the time with `duramenctl stream list --as-of TIME`",
     };
-    let printed = match request.all_partitions {
-        true => all_partitions::print(client, request, &waiter).await,
+    let printed = match request.all_partitions || request.decode {
+        true => by_search::print(client, request, &waiter).await,
         false => print(client, request, waiter.allowing_throttling(client)).await,
     };
     printed.map_err(|error| error.with_advice_for(ErrorCode::UnknownStream, advice))
 }
 
-async fn print(client: &Client, request: &Request, waiter: ResponseWaiter) -> Result<(), CommandError> {
-    let stream = &request.stream;
+/// The note for a read that covers only the first of many partitions.
+async fn partition_note(client: &Client, request: &Request, waiter: &ResponseWaiter) -> Option<String> {
+    if request.has_partition || request.all_partitions {
+        return None;
+    }
     let as_of = request.options.as_of;
     // Describing the past can take as long as opening a read of it.
     let timeout = if as_of.is_some() { waiter.timeout / 4 } else { DESCRIBE_TIMEOUT.min(waiter.timeout / 4) };
-    let note = if request.has_partition {
-        None
-    } else {
-        topic::partition_note(client, stream, as_of, timeout).await
-    };
+    let note = topic::partition_note(client, &request.stream, as_of, timeout).await?;
+    Some(format!("{note}. Select a partition with --partition N, or add --all-partitions"))
+}
+
+async fn print(client: &Client, request: &Request, waiter: ResponseWaiter) -> Result<(), CommandError> {
+    let stream = &request.stream;
+    let note = partition_note(client, request, &waiter).await;
     let why = || SLOW_READ_REASONS.to_owned();
     let what = || format!("records of {stream}");
     let opened = open(client, stream, &request.start, &request.options);
     let mut reader =
         waiter.wait(AwaitedResponse { what: &what, why: &why, is_change: false }, opened).await??;
     if let Some(note) = note {
-        eprintln!("{note}. Select a partition with --partition N, or add --all-partitions");
+        eprintln!("{note}");
     }
     warn_of_skipped(reader.skipped_records());
     let is_terminal = io::stdout().is_terminal();
@@ -233,32 +242,6 @@ fn warn_of_skipped(records: u64) {
             counted(records, "record")
         );
     }
-}
-
-/// Prints records of any partitions, each with its log time and its partition.
-pub fn print_found(records: &[FoundRecord], format: ReadFormat) -> Result<(), CommandError> {
-    let is_terminal = io::stdout().is_terminal();
-    let mut out = io::BufWriter::with_capacity(64 << 10, io::stdout());
-    let write = |FoundRecord { time, partition, offset, record, .. }: &FoundRecord| match format {
-        ReadFormat::Table => {
-            write!(out, "{}\t{partition}\t", when::format(*time))?;
-            let headers = record.headers.iter().map(|(name, value)| (name.as_str(), value.as_deref()));
-            write_line(
-                &mut out,
-                (*offset, record.timestamp),
-                [record.key.as_deref(), record.value.as_deref()],
-                headers,
-                is_terminal,
-            )
-        }
-        ReadFormat::Value => write_value(&mut out, record.value.as_deref(), is_terminal),
-        ReadFormat::Json => jsonl::write_placed(&mut out, *time, *partition, *offset, record),
-    };
-    records
-        .iter()
-        .try_for_each(write)
-        .and_then(|()| out.flush())
-        .map_err(|error| CommandError::output(&error))
 }
 
 /// Writes a value and a newline. A null value is an empty line. The bytes are unchanged, unless they could control a terminal.

@@ -3,10 +3,8 @@
 mod print;
 mod progress;
 
-use std::io::IsTerminal as _;
-
 use duramen_client::{
-    Client, Error, ErrorCode, RestoreOptions, StreamRestore, TenantRestore, TenantRestoreOptions, when,
+    Client, ErrorCode, RestoreOptions, StreamRestore, TenantRestore, TenantRestoreOptions, when,
 };
 use duramen_types::{HybridTime, RestoreMode, RestoreState, StreamName, counted};
 
@@ -14,9 +12,10 @@ pub use self::print::{records, records_of, restore_json, settings};
 use self::progress::Progress;
 use crate::catalog::{PAGE_SIZE, all_pages, suggested};
 use crate::cli::{RestoreArgs, StreamRestoreArgs, TenantRestoreArgs};
+use crate::confirm::confirm;
 use crate::connection::Connection;
 use crate::error::CommandError;
-use crate::{CLIENT_TIMEOUT, output, read, wait_for_response};
+use crate::{output, read, request};
 
 type Result<T = ()> = std::result::Result<T, CommandError>;
 
@@ -63,16 +62,22 @@ async fn start(client: &Client, stream: &StreamName, args: &StreamRestoreArgs, t
     }
     if !args.common.dry_run {
         if plan.restore.state == RestoreState::Planned {
-            confirm(&format!(
-                "Roll stream {stream} back and discard {}?",
-                records_of(&plan.restore, &plan.restore.discarded)
-            ))?;
+            confirm(
+                "restore",
+                &format!(
+                    "Roll stream {stream} back and discard {}?",
+                    records_of(&plan.restore, &plan.restore.discarded)
+                ),
+            )?;
             let discarded = send(&options).await?.restore.discarded;
             if discarded != plan.restore.discarded {
-                confirm(&format!(
-                    "The stream has changed meanwhile. Discard {}, and any further ones?",
-                    records_of(&plan.restore, &discarded)
-                ))?;
+                confirm(
+                    "restore",
+                    &format!(
+                        "The stream has changed meanwhile. Discard {}, and any further ones?",
+                        records_of(&plan.restore, &discarded)
+                    ),
+                )?;
             }
             options.dry_run = false;
             plan = send(&options).await?;
@@ -125,7 +130,7 @@ pub async fn tenant(client: &Client, args: &TenantRestoreArgs, to: &Connection) 
             if !to.as_json {
                 print::tenant(&all, false)?;
             }
-            confirm(&format!("Undelete {}?", counted(all.restores.len() as u64, "stream")))?;
+            confirm("restore", &format!("Undelete {}?", counted(all.restores.len() as u64, "stream")))?;
             options.dry_run = false;
             all = restore_all_pages(client, &options, to).await?;
         }
@@ -178,14 +183,6 @@ async fn restore_all_pages(
     }
 }
 
-async fn request<T>(
-    to: &Connection,
-    is_change: bool,
-    call: impl Future<Output = std::result::Result<T, Error>>,
-) -> Result<T> {
-    wait_for_response(to.waiter(CLIENT_TIMEOUT), is_change, async { Ok(call.await?) }).await
-}
-
 async fn target_time(client: &Client, args: &RestoreArgs, to: &Connection) -> Result<Option<HybridTime>> {
     let Some(name) = &args.restore_point else {
         return args.as_of.as_deref().map(read::parse_as_of).transpose();
@@ -198,25 +195,6 @@ async fn target_time(client: &Client, args: &RestoreArgs, to: &Connection) -> Re
             ErrorCode::UnknownRestorePoint.as_str(),
             format!("restore point {name} does not exist"),
             "check the name with `duramenctl restore-point list`",
-        )),
-    }
-}
-
-fn confirm(question: &str) -> Result {
-    if !std::io::stdin().is_terminal() {
-        return Err(CommandError::usage(
-            "this restore needs confirmation, but standard input is not a terminal",
-            "check the plan, and add --yes",
-        ));
-    }
-    eprint!("{question} [y/N] ");
-    let mut response = String::new();
-    match std::io::stdin().read_line(&mut response) {
-        Ok(_) if matches!(response.trim().to_lowercase().as_str(), "y" | "yes") => Ok(()),
-        _ => Err(CommandError::failed(
-            "not_confirmed",
-            "the restore was not confirmed; nothing was changed",
-            "type y to confirm, or add --yes",
         )),
     }
 }

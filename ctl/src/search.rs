@@ -40,6 +40,8 @@ struct Search<'a> {
     options: SearchOptions,
     first: Option<FoundRecord>,
     is_trimmed: bool,
+    /// Why matches may be missing.
+    incomplete: Option<String>,
     matches: u64,
     searched: u64,
     total: u64,
@@ -58,6 +60,7 @@ pub async fn run(
         options: options(args),
         first: None,
         is_trimmed: false,
+        incomplete: None,
         matches: 0,
         searched: 0,
         total: 0,
@@ -70,7 +73,15 @@ pub async fn run(
         search.summarise();
     }
     let advice = "check the name with `duramenctl stream list`; to search a deleted topic, add --as-of TIME";
-    result.map_err(|error| error.with_advice_for(ErrorCode::UnknownStream, advice))
+    result.map_err(|error| error.with_advice_for(ErrorCode::UnknownStream, advice))?;
+    search.incomplete.map_or(Ok(()), |reason| {
+        let what = format!("matches may be missing, because {}", crate::output::visible(&reason));
+        Err(CommandError::failed(
+            "not_decoded",
+            what,
+            "fix that and search again, or search the bytes without --decode",
+        ))
+    })
 }
 
 fn options(args: &SearchArgs) -> SearchOptions {
@@ -82,6 +93,8 @@ fn options(args: &SearchArgs) -> SearchOptions {
     });
     options.contains = args.contains.clone().map(Into::into);
     options.regex.clone_from(&args.regex);
+    options.decode = args.decode;
+    options.undecodable = args.undecodable;
     options.since = args.since;
     options.before = args.before;
     options.as_of = args.as_of;
@@ -104,10 +117,11 @@ impl Search<'_> {
         loop {
             self.options.limit = self.args.limit.and_then(|limit| u32::try_from(limit - self.matches).ok());
             let page = page(client, &self.args.topic, &self.options, waiter).await?;
-            bar.suspend(|| print_found(&page.records, format))?;
+            bar.suspend(|| print_found(&page.records, format, true))?;
             self.matches += page.records.len() as u64;
             self.first = self.first.take().or(page.records.into_iter().next());
             self.is_trimmed |= page.is_trimmed;
+            self.incomplete = self.incomplete.take().or(page.incomplete);
             self.searched = page.searched_records;
             self.total = page.total_records;
             self.options.page = page.next;
@@ -126,8 +140,8 @@ impl Search<'_> {
     fn summarise(&self) {
         let Self { matches, searched, total, .. } = *self;
         let token = &self.options.page;
-        // A continued search may have had earlier matches.
-        let first = self.first.as_ref().filter(|_| self.args.token.is_none());
+        // A continued or incomplete search may have had earlier matches.
+        let first = self.first.as_ref().filter(|_| self.args.token.is_none() && self.incomplete.is_none());
         if self.to.as_json {
             let original = first.filter(|first| !first.is_restored);
             let just_before = original.map(|first| when::format(first.time.before(Duration::from_micros(1))));
@@ -155,6 +169,11 @@ impl Search<'_> {
                 let options = format!("{} --replace --dry-run", as_of_just_before(first.time));
                 let command = suggested("stream restore", &self.args.topic, &options, self.to);
                 eprintln!("To plan a rollback to just before the first of them:\n  {command}");
+                let since = format!("--topic={} --since {}", self.args.topic, when::format(first.time));
+                eprintln!(
+                    "To see who has consumed records from then on:\n  duramenctl group list {since}{}",
+                    self.to.repeated_flags
+                );
                 if self.is_trimmed {
                     eprintln!(
                         "warning: that rollback also undoes later trims, whose records were not searched. First check that this \

@@ -117,6 +117,9 @@ pub struct ReadArgs {
     /// Point in time at which to read the stream: RFC 3339, a relative time such as -15m, or microseconds since 1970.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     pub as_of: Option<String>,
+    /// Decode integer keys, and Avro, Protobuf and JSON with the Schema Registry prefix. The node needs schema_registry.url.
+    #[arg(long)]
+    pub decode: bool,
     /// Output format [default: table].
     #[arg(long, value_enum)]
     pub format: Option<ReadFormat>,

@@ -26,6 +26,12 @@ pub struct SearchArgs {
     /// Regular expression that must match somewhere in the value. Start it with (?i) to ignore case.
     #[arg(long, value_name = "PATTERN", allow_hyphen_values = true)]
     pub regex: Option<String>,
+    /// Decode integer keys, and Avro, Protobuf and JSON with the Schema Registry prefix. The conditions then apply to the decoded text.
+    #[arg(long)]
+    pub decode: bool,
+    /// Find values that lack the Schema Registry prefix, name an unknown schema, or can't be decoded with theirs. It implies --decode.
+    #[arg(long)]
+    pub undecodable: bool,
     /// Earliest log time: RFC 3339, a relative time such as -15m, or microseconds since 1970.
     #[arg(long, value_name = "TIME", value_parser = point_in_time, allow_hyphen_values = true)]
     pub since: Option<HybridTime>,

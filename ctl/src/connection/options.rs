@@ -57,7 +57,7 @@ pub struct BeforeArgs {
     /// URL of a node's admin port, for commands such as status, cluster and token [env: DURAMEN_ADMIN] [default: http://127.0.0.1:7702].
     #[arg(long, help_heading = COMMON_OPTIONS_HEADING, value_name = "URL")]
     admin: Option<String>,
-    /// Tenant that owns the streams, for stream, append, read, cursor and table [default: default].
+    /// Tenant that owns the streams, for stream, append, read, search, group, cursor and table [default: default].
     #[arg(short, long, help_heading = COMMON_OPTIONS_HEADING, value_name = "NAME", value_parser = TenantName::parse)]
     tenant: Option<TenantName>,
     /// Maximum time to wait for a response [default: depends on the command].
@@ -170,6 +170,7 @@ impl Command {
             Self::Stream { endpoint, tenant, .. }
             | Self::Append { endpoint, tenant, .. }
             | Self::Audit { endpoint, tenant, .. }
+            | Self::Group { endpoint, tenant, .. }
             | Self::Search { endpoint, tenant, .. }
             | Self::Read { endpoint, tenant, .. }
             | Self::Cursor { endpoint, tenant, .. } => (Some(endpoint), Some(tenant), None),

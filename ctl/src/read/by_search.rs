@@ -1,4 +1,5 @@
-//! `read --all-partitions`, which is a search without conditions. With `--follow`, each further search starts where the last one ended.
+//! `read --all-partitions` and `read --decode`, which are searches without conditions. With `--follow`, each further search starts where
+//! the last one ended.
 
 use std::time::Duration;
 
@@ -6,7 +7,7 @@ use duramen_client::{Client, ReadFrom, ReadOptions, SearchOptions};
 use duramen_types::Offset;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
-use super::{Request, SLOW_READ_REASONS, Start, open, print_found, warn_of_skipped};
+use super::{Request, SLOW_READ_REASONS, Start, open, partition_note, print_found, warn_of_skipped};
 use crate::error::CommandError;
 use crate::search;
 use crate::wait::{AwaitedResponse, ResponseWaiter};
@@ -23,14 +24,23 @@ pub(super) async fn print(
     let mut options = SearchOptions::default();
     options.as_of = request.options.as_of;
     options.limit = Some(0);
+    options.decode = request.decode;
+    options.partition = (!request.all_partitions).then(|| topic.as_partition().map_or(0, |(_, index)| index));
     let described = search::page(client, topic, &options, waiter).await?;
+    if let Some(note) = partition_note(client, request, waiter).await {
+        eprintln!("{note}");
+    }
     options.from_offsets = match &request.start {
         Start::At(ReadFrom::Earliest) => Vec::new(),
         Start::At(ReadFrom::Tail) => described.offsets.iter().map(|offsets| offsets.end).collect(),
         Start::Last(count) => (described.offsets.iter())
             .map(|offsets| Offset::new(offsets.end.get().saturating_sub(*count)).max(offsets.start))
             .collect(),
-        Start::At(_) => start_offsets(client, request, described.offsets.len(), waiter).await?,
+        Start::At(_) if request.all_partitions => {
+            start_offsets(client, request, described.offsets.len(), waiter).await?
+        }
+        // The node ignores the offsets of the other partitions.
+        Start::At(_) => start_offsets(client, request, 1, waiter).await?.repeat(described.offsets.len()),
     };
     let mut left = request.options.limit_records.unwrap_or(u64::MAX);
     let mut ends = Vec::new();
@@ -51,7 +61,7 @@ pub(super) async fn print(
         // Another node may add some of the records that were appended during the first page.
         page.records
             .retain(|found| ends.get(found.partition as usize).is_some_and(|end| found.offset < *end));
-        print_found(&page.records, request.format)?;
+        print_found(&page.records, request.format, request.all_partitions)?;
         left -= page.records.len() as u64;
         options.page = page.next;
         if options.page.is_none() {
