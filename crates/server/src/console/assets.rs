@@ -20,6 +20,7 @@ macro_rules! files {
 }
 
 const FILES: &[(&str, &str)] = files![
+    "activity.js",
     "api.js",
     "components.css",
     "components.js",
@@ -34,6 +35,9 @@ const FILES: &[(&str, &str)] = files![
     "pages/backup_state.js",
     "pages/backups.js",
     "pages/consumers.js",
+    "pages/group.js",
+    "pages/group_reset.js",
+    "pages/groups.js",
     "pages/overview.js",
     "pages/record_details.js",
     "pages/records.js",

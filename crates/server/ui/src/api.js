@@ -69,7 +69,8 @@ export class Api {
    */
   async get(path, query = {}) {
     const url = urlOf(path, query);
-    if (denials.has(path)) throw denials.get(path);
+    const resource = resourceOf(path, query);
+    if (denials.has(resource)) throw denials.get(resource);
     const cached = pastResponses.get(url);
     if (cached && cached.expires > Date.now()) return /** @type {T} */ (cached.response);
     const response = await this.send("GET", path, query);
@@ -114,7 +115,7 @@ export class Api {
     if (parsed && (response.ok || parsed.condition)) return parsed;
     if (!parsed?.error?.code) throw new ApiError("unreachable", `A proxy responded with the HTTP status ${response.status}.`, isChange);
     const error = new ApiError(parsed.error.code, parsed.error.message, parsed.error.may_have_had_effect);
-    if (error.code === "permission_denied" && !isChange) denials.set(path, error);
+    if (error.code === "permission_denied" && !isChange) denials.set(resourceOf(path, query), error);
     throw error;
   }
 }
@@ -146,6 +147,15 @@ export function encodeQuery(query) {
  */
 function urlOf(path, query) {
   return new URL(path + encodeQuery(query), BASE).href;
+}
+
+/**
+ * The part of a request that decides whether a token allows it.
+ * @param {string} path
+ * @param {Query} query
+ */
+function resourceOf(path, { name, stream, topic }) {
+  return urlOf(path, { name, stream, topic });
 }
 
 /**

@@ -112,3 +112,8 @@ export function visible(text) {
 export function sentence(text) {
   return text.replace(/^[a-z](?=[a-z]* )/, (letter) => letter.toUpperCase()) + (text.endsWith(".") ? "" : ".");
 }
+
+/** @param {string[]} words */
+export function shellWords(words) {
+  return words.map((word) => (/^[\w.:=-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`)).join(" ");
+}

@@ -4,8 +4,12 @@
 import { Api, ApiError } from "./api.js";
 import { card, failure, heading, linkButton, state } from "./components.js";
 import { byId, h, render } from "./dom.js";
+import { visible } from "./format.js";
 import { audit } from "./pages/audit.js";
 import { backups } from "./pages/backups.js";
+import { group } from "./pages/group.js";
+import { groupReset } from "./pages/group_reset.js";
+import { groups } from "./pages/groups.js";
 import { overview } from "./pages/overview.js";
 import { restore } from "./pages/restore.js";
 import { restoreProgress } from "./pages/restore_progress.js";
@@ -30,6 +34,9 @@ const PAGES = new Map([
   ["stream", ["Stream", stream]],
   ["restore", ["Restore", restore]],
   ["progress", ["Restore", restoreProgress]],
+  ["groups", ["Consumer groups", groups]],
+  ["group", ["Group", group]],
+  ["reset", ["Reset", groupReset]],
   ["backups", ["Backups", backups]],
   ["audit", ["Audit log", audit]],
   ["sign-in", ["Sign in", async () => signIn(null)]],
@@ -46,7 +53,7 @@ const loader = new Scheduler(load);
 
 /** @param {Route} of */
 function title(of) {
-  return `${PAGES.get(of.page)?.[0] ?? "Not found"} ${of.name}`.trim();
+  return `${PAGES.get(of.page)?.[0] ?? "Not found"} ${visible(of.name)}`.trim();
 }
 
 /**
@@ -74,12 +81,12 @@ function enter(next, isNewPage = next.page !== route.page || next.name !== route
 }
 
 /**
- * Content of another time than the slider's, or the plan of another restore, is dimmed and can't be used to start a restore.
+ * Content of another time than the slider's, or an outdated plan, is dimmed and can't be used to start a restore or a reset.
  * @param {boolean} isLoading
  */
 function markOutdated(isLoading) {
   content.ariaBusy = String(isLoading);
-  content.inert = shown.at !== route.at || (route.page === "restore" && shown !== route);
+  content.inert = shown.at !== route.at || (["restore", "reset"].includes(route.page) && shown !== route);
 }
 
 /** @param {AbortSignal} signal */

@@ -32,6 +32,7 @@ export async function readPage(api, route, tenant, stream) {
       limit,
       max_bytes: PAGE_BYTES,
       as_of: route.at,
+      decode: "true",
     });
     return { records: page.records, start: page.next_offset - page.records.length, end: page.next_offset };
   };

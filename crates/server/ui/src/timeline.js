@@ -1,6 +1,7 @@
 // The time slider, and the banner that marks a view of the past.
 
 /** @import { RestorePoint, Timeline } from "./types.js" */
+import { ActivityChart } from "./activity.js";
 import { Api, ApiError, orError, tenantPath, unless } from "./api.js";
 import { link, linkButton, muted, select, textForm } from "./components.js";
 import { byId, control, h, render } from "./dom.js";
@@ -42,6 +43,7 @@ export class TimeSlider {
   #chosenSpan = null;
   #range = { start: 0, end: 0, endsNow: true };
   #usesPointer = false;
+  #activity = new ActivityChart(() => this.#draw());
   #loader = new Scheduler((signal) => this.#load(signal));
 
   /** @param {Route} route */
@@ -124,6 +126,7 @@ export class TimeSlider {
     const isShown = PAGES.includes(page) && !isDenied;
     // The scale must not move under the user's pointer, so it stays fixed while it contains the selected time.
     if (at === null || at < this.#range.start || at > this.#range.end) this.#fit();
+    if (!isShown) this.#activity.stop();
     document.body.classList.toggle("in-past", isShown && at !== null);
     render(byId("past"), isShown && this.#banner());
     render(
@@ -205,7 +208,7 @@ export class TimeSlider {
     return h(
       "div.track",
       {},
-      h("div.markers", {}, markers),
+      h("div.markers", {}, this.#timeline && this.#activity.bars(this.#route, this.#range), markers),
       h("input", {
         type: "range",
         min: 0,
@@ -232,12 +235,13 @@ export class TimeSlider {
     let note = "Times are in UTC.";
     if (timeline instanceof ApiError) note = "The events can't be loaded.";
     else if (timeline?.complete_since && timeline.complete_since > this.#range.start) {
-      note = `Events before ${dateTime(timeline.complete_since)} may be missing. See a stream's history.`;
+      note = `Events and appends before ${dateTime(timeline.complete_since)} may be missing. See a stream's history.`;
     }
     return h(
       "div.legend",
       {},
       [...KINDS].map(([kind, name]) => h("span", {}, h(`i.symbol.${kind}`), name)),
+      h("span", {}, h("i.symbol.appends"), this.#activity.legend()),
       muted(note),
     );
   }

@@ -29,6 +29,52 @@ export interface Cursor {
   lag_seconds: number;
 }
 
+export interface Group {
+  name: string;
+  state: string;
+  protocol_type: string;
+  member_count: number;
+  topics: string[];
+  lag_records: number | null;
+  uncommitted_partitions: number;
+  trimmed_records: number;
+  consumed_records: number | null;
+}
+export interface GroupList {
+  groups: Group[];
+  next_page: string | null;
+}
+export interface GroupMember {
+  id: string;
+  instance_id: string | null;
+  client_id: string;
+  host: string;
+  assignment: Record<string, number[]>;
+}
+export interface PartitionOffset {
+  topic: string;
+  partition: number;
+  offset: number | null;
+  committed: number | null;
+  tail: number;
+  lag_records: number | null;
+  member: string | null;
+}
+export interface GroupDescription {
+  group: Group;
+  assignor: string;
+  members: GroupMember[];
+  partitions: PartitionOffset[];
+}
+export interface GroupReset {
+  partitions: { topic: string; partition: number; before: number | null; after: number }[];
+  replayed_records: number;
+  skipped_records: number;
+  member_count: number;
+  warnings: string[];
+  undo_as_of: number | null;
+}
+
 export type Bytes = string | { base64: string } | null;
 export interface LogRecord {
   offset: number;
@@ -37,6 +83,14 @@ export interface LogRecord {
   key: Bytes;
   value: Bytes;
   headers: { name: string; value: Bytes }[];
+  decoded_key?: Decoded;
+  decoded_value?: Decoded;
+}
+export interface Decoded {
+  format: string | null;
+  schema_id: number | null;
+  json: string | null;
+  error: string | null;
 }
 export interface FoundRecord extends LogRecord {
   partition: number;
@@ -47,6 +101,7 @@ export interface SearchPage {
   next_page: string | null;
   searched_records: number;
   total_records: number;
+  incomplete: string | null;
 }
 export interface RecordPage {
   records: LogRecord[];
@@ -74,6 +129,11 @@ export interface Timeline {
   now: number;
   events: StreamEvent[];
   complete_since: number | null;
+}
+export interface Activity {
+  since: number;
+  records: number[];
+  estimated: boolean;
 }
 export interface RestorePoint {
   name: string;

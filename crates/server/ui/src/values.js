@@ -1,8 +1,8 @@
 // Shows keys, values and headers as JSON, text or hex.
 
-/** @import { Bytes } from "./types.js" */
+/** @import { Bytes, Decoded } from "./types.js" */
 import { parseJson } from "./api.js";
-import { muted } from "./components.js";
+import { badge, muted } from "./components.js";
 import { h } from "./dom.js";
 import { size, visible } from "./format.js";
 
@@ -37,15 +37,14 @@ export function preview(value) {
 }
 
 /**
- * Like {@link preview}, but shows the number in a key from Kafka's serialisers for integers. Text doesn't start with 0x00 or 0xff.
- * @param {Bytes} key
+ * Like {@link preview}, but shows the decoded text if there is one.
+ * @param {Bytes} value
+ * @param {Decoded | undefined} decoded
  */
-export function keyPreview(key) {
-  const bytes = bytesOf(key);
-  if (![4, 8].includes(bytes.length) || (bytes[0] !== 0 && bytes[0] !== 0xff)) return preview(key);
-  const view = new DataView(bytes.buffer);
-  const value = bytes.length === 4 ? view.getInt32(0) : view.getBigInt64(0);
-  return h("span", { title: hex(bytes) }, h("em.muted", {}, `int${8 * bytes.length} `), String(value));
+export function readablePreview(value, decoded) {
+  if (!decoded) return preview(value);
+  if (decoded.json === null) return h("span", { title: visible(decoded.error ?? "") }, badge("warning", "Not decoded"), preview(value));
+  return h("span", {}, h("em.muted", {}, `${decoded.format} `), preview(decoded.json));
 }
 
 /**

@@ -85,7 +85,12 @@ export async function consumers(api, route, topic, partitions, topicNow) {
     ],
     { key: ({ name, partition }) => `${partition} ${name}` },
   );
-  return [page, pager(route, rows.length > start + PAGE_SIZE ? start + PAGE_SIZE : null)];
+  const groupList = link(route.to("groups", { topic: partitionOf(route.name)[0], at: null }), "the topic's consumer groups");
+  return [
+    h("div.footnote", {}, "For members, total lag and resets, see ", groupList, "."),
+    page,
+    pager(route, rows.length > start + PAGE_SIZE ? start + PAGE_SIZE : null),
+  ];
 }
 
 /**

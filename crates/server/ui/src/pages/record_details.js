@@ -2,11 +2,11 @@
 
 /** @import { Api } from "../api.js" */
 /** @import { Route } from "../route.js" */
-/** @import { EventList, LogRecord, Stream } from "../types.js" */
+/** @import { Decoded, EventList, LogRecord, Stream } from "../types.js" */
 import { ApiError, orError, tenantPath, unless } from "../api.js";
-import { facts, linkButton, muted, tabs } from "../components.js";
+import { facts, linkButton, muted, notice, tabs } from "../components.js";
 import { h } from "../dom.js";
-import { exactTime, number, timestamp } from "../format.js";
+import { exactTime, number, sentence, timestamp, visible } from "../format.js";
 import { describe, partitionOf } from "../topics.js";
 import { download, formatsOf, formatted, preview } from "../values.js";
 
@@ -24,8 +24,8 @@ let known = null;
  * @param {LogRecord} record
  * @param {Route | null} origin
  */
-export function details(route, stream, { offset, time, timestamp: produced, key, value, headers }, origin) {
-  const formats = formatsOf(value);
+export function details(route, stream, { offset, time, timestamp: produced, key, value, headers, decoded_key, decoded_value }, origin) {
+  const formats = decoded_value ? [...(decoded_value.json ? ["Decoded"] : []), "Hex", "Text"] : formatsOf(value);
   const format = formats.find((name) => name.toLowerCase() === route.query.format) ?? formats[0];
   const headerLines = headers
     .slice(0, SHOWN_HEADERS)
@@ -44,11 +44,22 @@ export function details(route, stream, { offset, time, timestamp: produced, key,
       value !== null && h("button", { onclick: () => download(value, `${stream.name}-${offset}.bin`) }, "Download"),
       origin
         ? linkButton(origin, "View the original record", "end")
-        : linkButton(route.to("stream", { name: route.name, at: time - 1 }), "View just before this append", "end"),
+        : [
+            linkButton(route.to("groups", { topic: partitionOf(route.name)[0], since: time, at: null }), "Who has consumed it?", "end"),
+            linkButton(route.to("stream", { name: route.name, at: time - 1 }), "View just before this append"),
+          ],
     ),
-    formatted(value, format),
+    decoded_value?.error && notice("warning", "The value was not decoded.", visible(sentence(decoded_value.error))),
+    format === "Decoded" ? formatted(decoded_value?.json ?? null, "JSON") : formatted(value, format),
     facts([
-      ["Key", formatted(key, format === "Hex" || typeof key !== "string" ? "Hex" : "Text")],
+      ["Value schema", schemaOf(decoded_value)],
+      ["Key schema", decoded_key?.error ? `${schemaOf(decoded_key)}, not decoded: ${visible(decoded_key.error)}` : schemaOf(decoded_key)],
+      [
+        "Key",
+        decoded_key?.json && format !== "Hex"
+          ? formatted(decoded_key.json, "JSON")
+          : formatted(key, format === "Hex" || typeof key !== "string" ? "Hex" : "Text"),
+      ],
       [origin ? "Restored" : "Appended", exactTime(time)],
       ["Timestamp", timestamp(produced)],
       [
@@ -57,6 +68,11 @@ export function details(route, stream, { offset, time, timestamp: produced, key,
       ],
     ]),
   );
+}
+
+/** @param {Decoded | undefined} decoded */
+function schemaOf(decoded) {
+  return decoded?.schema_id ? `${decoded.schema_id}${decoded.format ? ` (${decoded.format})` : ""}` : null;
 }
 
 /**

@@ -8,7 +8,7 @@
 import { link, linkButton, muted, state, table, textForm, toolbar } from "../components.js";
 import { exactTime, number, parseTime, size, timestamp } from "../format.js";
 import { ordered, pageButtons, readPage } from "../paging.js";
-import { bytesOf, keyPreview, preview } from "../values.js";
+import { bytesOf, readablePreview } from "../values.js";
 import { details, originOf } from "./record_details.js";
 
 /**
@@ -52,8 +52,8 @@ export async function records(api, route, stream) {
           }),
       ],
       ["Timestamp (UTC)", (record) => timestamp(record.timestamp), "optional"],
-      ["Key", ({ key }) => keyPreview(key), "mono.key"],
-      ["Value", ({ value }) => preview(value), "mono.value"],
+      ["Key", ({ key, decoded_key }) => readablePreview(key, decoded_key), "mono.key"],
+      ["Value", ({ value, decoded_value }) => readablePreview(value, decoded_value), "mono.value"],
       ["Size", ({ value }) => size(bytesOf(value).length), "number.optional"],
     ],
     { key: ({ offset }) => offset, details: (record) => isOpen(record) && details(route, stream, record, origin) },

@@ -4,7 +4,7 @@
 import { Api, ApiError, orError, tenantPath } from "../api.js";
 import { card, command, facts, heading, linkButton, notice, toolbar } from "../components.js";
 import { h } from "../dom.js";
-import { counted, dateTime, exactTime, number, sentence } from "../format.js";
+import { counted, dateTime, exactTime, number, sentence, shellWords } from "../format.js";
 
 /** @type {Record<Restore["state"], [Tone, string, string]>} */
 const STATES = {
@@ -46,6 +46,13 @@ export async function restoreProgress(api, route) {
         isActive
           ? h("button", { onclick: cancel }, "Cancel the restore")
           : linkButton(route.to("stream", { name: route.name, at: null }), "Open the stream", "primary"),
+        restore.state === "finished" &&
+          restore.mode !== "copy" &&
+          !route.name.includes("~") &&
+          linkButton(
+            route.to("groups", { topic: route.name, since: restore.mode === "replace" ? restore.as_of + 1 : null, at: null }),
+            "Show its groups",
+          ),
       ),
     ),
     equivalentCommand(route.tenant, restore, {
@@ -71,6 +78,5 @@ export function equivalentCommand(tenant, { mode, as_of, source, stream }, chose
   if (chosen.partitioner) options.push(...option("--partitioner", chosen.partitioner));
   if (chosen.restore_cursors) options.push("--restore-cursors");
   const words = source.startsWith("-") ? [...options, "--", source] : [source, ...options];
-  const quoted = words.map((word) => (/^[\w.:=-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`));
-  return card("Equivalent command", command(`duramenctl stream restore ${quoted.join(" ")}`));
+  return card("Equivalent command", command(`duramenctl stream restore ${shellWords(words)}`));
 }

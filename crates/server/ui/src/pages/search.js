@@ -5,9 +5,9 @@
 /** @import { Route } from "../route.js" */
 /** @import { SearchPage, Topic } from "../types.js" */
 import { ApiError, orError, tenantPath } from "../api.js";
-import { failure, linkButton, muted, state, toolbar } from "../components.js";
+import { failure, linkButton, muted, notice, state, toolbar } from "../components.js";
 import { control, h } from "../dom.js";
-import { counted, exactTime, number, parseTime } from "../format.js";
+import { counted, exactTime, number, parseTime, sentence, visible } from "../format.js";
 import { PAGE_RECORDS } from "../paging.js";
 import { totals } from "../topics.js";
 import { recordTable } from "./topic_records.js";
@@ -19,6 +19,7 @@ const CONDITIONS = new Map([
   ["regex", "Value matches regex"],
   ["key", "Key is"],
   ["header", "Has header (name=value)"],
+  ["undecodable", "Value fails its schema"],
 ]);
 
 /**
@@ -50,7 +51,7 @@ export async function search(api, route, topic) {
     return [form(route), state("Find the first bad record", "The search covers every partition, and lists the earliest match first.")];
   const condition = CONDITIONS.has(by) ? by : "contains";
   const path = tenantPath(route.tenant, "topics", route.name, "search");
-  const query = { [condition]: text, since, before: until, from, as_of: route.at };
+  const query = { [condition]: text, since, before: until, from, as_of: route.at, decode: "true" };
   const id = JSON.stringify([path, query, topic.streams[0].id]);
   if (current?.id !== id) {
     current = { id, found: null, error: null };
@@ -62,7 +63,8 @@ export async function search(api, route, topic) {
     const earlier = results.found?.records ?? [];
     /** @type {SearchPage | ApiError} */
     const page = await orError(api.send("GET", path, { ...query, limit: PAGE_RECORDS - earlier.length, page: results.found?.next_page }));
-    if (!(page instanceof ApiError)) results.found = { ...page, records: [...earlier, ...page.records] };
+    if (!(page instanceof ApiError))
+      results.found = { ...page, incomplete: results.found?.incomplete ?? page.incomplete, records: [...earlier, ...page.records] };
     else if (api.isCancelled) throw page;
     else results.error = page;
   }
@@ -71,10 +73,15 @@ export async function search(api, route, topic) {
     form(route),
     (found || !error) && progress(route, found),
     error && failure(error),
+    found?.incomplete && notice("warning", "Matches may be missing.", visible(sentence(found.incomplete))),
     Boolean(found?.records.length) && totals(topic.streams).first > 0 && h("div.footnote", {}, TRIMMED_NOTE),
     found?.records.length
       ? await recordTable(api, route, topic, found.records, true)
-      : found?.next_page === null && state(from ? "No later record matches" : "No record matches"),
+      : found?.next_page === null &&
+        state(
+          found.incomplete ? "No readable record matches" : from ? "No later record matches" : "No record matches",
+          text.includes('": ') && "An opened record is shown with added spaces. Search for its text in the list.",
+        ),
   ];
 }
 
@@ -114,7 +121,11 @@ function form(route) {
     });
     if (!control(event).reportValidity()) return;
     current = null;
-    route.to("stream", { name: route.name, tab: "search", by: chosen, text: text?.value, since, until }).go();
+    route.to("stream", { name: route.name, tab: "search", by: chosen, text: text?.disabled ? "true" : text?.value, since, until }).go();
+  };
+  const onchange = (/** @type {Event} */ event) => {
+    chosen = control(event).value;
+    control(event).nextElementSibling?.toggleAttribute("disabled", chosen === "undecodable");
   };
   const time = (/** @type {string} */ label, /** @type {number | null} */ value) =>
     h("input", {
@@ -128,10 +139,16 @@ function form(route) {
     { onsubmit, autocomplete: "off", spellcheck: "false" },
     h(
       "select",
-      { "aria-label": "Condition", onchange: (event) => (chosen = control(event).value) },
+      { "aria-label": "Condition", onchange },
       [...CONDITIONS].map(([value, label]) => h("option", { value, selected: value === chosen }, label)),
     ),
-    h("input", { "aria-label": "Search for", placeholder: "Search for", required: true, value: route.query.text ?? "" }),
+    h("input", {
+      "aria-label": "Search for",
+      placeholder: "Search for",
+      required: true,
+      disabled: chosen === "undecodable",
+      value: route.query.by === "undecodable" ? "" : (route.query.text ?? ""),
+    }),
     time("Since", route.number("since")),
     time("Before", route.number("until")),
     h("button.primary", {}, "Search"),

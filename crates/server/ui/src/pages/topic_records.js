@@ -5,12 +5,12 @@
 /** @import { Route } from "../route.js" */
 /** @import { FoundRecord, SearchPage, Topic } from "../types.js" */
 import { tenantPath } from "../api.js";
-import { link, linkButton, state, table, textForm, toolbar } from "../components.js";
+import { link, linkButton, muted, state, table, textForm, toolbar } from "../components.js";
 import { h } from "../dom.js";
 import { number, parseTime, size, timestamp } from "../format.js";
 import { PAGE_RECORDS } from "../paging.js";
 import { partitionOf, totals } from "../topics.js";
-import { bytesOf, keyPreview, preview } from "../values.js";
+import { bytesOf, readablePreview } from "../values.js";
 import { details, originOf } from "./record_details.js";
 
 const FIRST_POSITION = "0-0-0";
@@ -48,15 +48,15 @@ export async function topicRecords(api, route, topic) {
   const pinned = route.with({ live: null, before: route.query.from ? null : end });
   const seek = (/** @type {string} */ text) => {
     const time = parseTime(text);
-    return time ? base.with({ from: `${time}-0-0`, order: "oldest" }).go() : "Enter a time such as -15m or 2026-11-21 14:29:59.";
+    return time ? base.with({ from: `${time}-0-0`, order: null }).go() : "Enter a time such as -15m or 2026-11-21 14:29:59.";
   };
   const buttons = h(
     "div.joined.end",
     {},
-    linkButton(base.with({ from: FIRST_POSITION, order: "oldest" }), "Oldest"),
+    linkButton(base.with({ from: FIRST_POSITION, order: null }), "Oldest"),
     linkButton(hasOlder && base.with({ before: start }), "Older"),
     linkButton((hasNewer || (last !== undefined && last.time < sums.lastAppend)) && base.with({ from: end }), "Newer"),
-    linkButton(base.with({ order: null }), "Newest"),
+    linkButton(base.with({ order: "newest" }), "Newest"),
   );
   const absence = sums.records
     ? "There are no records at this position"
@@ -66,11 +66,13 @@ export async function topicRecords(api, route, topic) {
   return [
     toolbar(
       textForm({ "aria-label": "Log time", placeholder: "Log time, such as -15m" }, "Seek", seek),
-      route.at === null && (isLive ? linkButton(pinned, "Pause", "live") : linkButton(base.with({ order: null, live: 1 }), "Tail live")),
+      route.at === null &&
+        (isLive ? linkButton(pinned, "Pause", "live") : linkButton(base.with({ order: "newest", live: 1 }), "Tail live")),
+      hasOlder && first && muted("There are older records than these."),
       buttons,
     ),
     first
-      ? await recordTable(api, pinned, topic, records, route.query.order === "oldest")
+      ? await recordTable(api, pinned, topic, records, route.query.order !== "newest")
       : state(absence, isLive && "Waiting for new records…"),
   ];
 }
@@ -84,12 +86,12 @@ async function readSlice(api, { tenant, name, at, query: { from, before } }) {
   const path = tenantPath(tenant, "topics", name);
   if (!from) {
     /** @type {{ records: FoundRecord[], has_older: boolean }} */
-    const newest = await api.get(`${path}/newest`, { before, as_of: at, limit: PAGE_RECORDS });
+    const newest = await api.get(`${path}/newest`, { before, as_of: at, decode: "true", limit: PAGE_RECORDS });
     return { records: newest.records, hasOlder: newest.has_older, hasNewer: Boolean(before) };
   }
   for (let page = null; ;) {
     /** @type {SearchPage} */
-    const found = await api.send("GET", `${path}/search`, { from, as_of: at, limit: PAGE_RECORDS, page });
+    const found = await api.send("GET", `${path}/search`, { from, as_of: at, decode: "true", limit: PAGE_RECORDS, page });
     page = found.next_page;
     if (found.records.length || !page) return { records: found.records, hasOlder: from !== FIRST_POSITION, hasNewer: page !== null };
   }
@@ -118,8 +120,8 @@ export async function recordTable(api, route, { streams }, records, isAscending)
       [`Log time (UTC) ${isAscending ? "↑" : "↓"}`, expander],
       streams.length > 1 && ["Partition", ({ partition }) => String(partition), "number"],
       ["Offset", ({ offset }) => number(offset), "number"],
-      ["Key", ({ key }) => keyPreview(key), "mono.key"],
-      ["Value", ({ value }) => preview(value), "mono.value"],
+      ["Key", ({ key, decoded_key }) => readablePreview(key, decoded_key), "mono.key"],
+      ["Value", ({ value, decoded_value }) => readablePreview(value, decoded_value), "mono.value"],
       ["Size", ({ value }) => size(bytesOf(value).length), "number.optional"],
     ],
     { key: positionOf, details: (record) => record === open && details(route, stream, record, origin) },
