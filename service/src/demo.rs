@@ -9,6 +9,7 @@ mod input;
 mod node;
 mod script;
 mod shell;
+mod topic;
 
 use std::path::PathBuf;
 

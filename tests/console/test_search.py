@@ -2,7 +2,9 @@
 
 import re
 
+from node import Node
 from playwright.sync_api import expect
+from registry import UNKNOWN, Registry, avro_order, framed
 
 from console import append, orders
 
@@ -47,8 +49,9 @@ def test_first_bad_record_is_found_and_rolled_back(console, secure_cluster):
 def test_pages_cover_all_partitions_in_both_directions(console, node):
     expected = fill(node, "wide", 120)
     console.open(node, "stream?name=wide")
-    assert_keys(console, expected[70:][::-1])
+    assert_keys(console, expected[70:])
     for link, shown in (
+        ("Newest", expected[70:][::-1]),
         ("Older", expected[20:70][::-1]),
         ("Older", expected[19::-1]),
         ("Oldest", expected[:50]),
@@ -89,3 +92,28 @@ def test_integer_keys_are_shown_as_numbers(console, node):
     append(node, "numbers", [{"key": key} for key in ["text", "\0\0\0*", {"base64": "//////////4="}]])
     console.open(node, "stream?name=numbers")
     assert_keys(console, ["int64 -2", "int32 42", "text"])
+
+
+def test_records_are_decoded_or_show_the_reason(console, tmp_path):
+    with Registry() as registry, Node(tmp_path, {"schema_registry.url": registry.url}) as node:
+        node.ctl("topic", "create", "orders", "--partitions=2")
+        values = [avro_order("<img src=x onerror=alert(1)>\u202e", 7), avro_order("lamp", 9), framed(UNKNOWN, b"\xff")]
+        append(node, "orders", [{"key": str(number), "value": value, "partition": 1} for number, value in enumerate(values)])
+        for view in "&partition=1", "&from=0-0-0", "":
+            console.open(node, f"stream?name=orders{view}")
+            console.shows(r'"name":"<img src=x onerror=alert(1)>\u202e"', "Not decoded")
+        console.review("decoded-records")
+        console.rows.first.get_by_role("link").click()
+        console.shows('"cents": 7', "1 (avro)")
+        console.review("decoded-record")
+        console.follow("Search")
+        console.enter("Search for", '"cents":9')
+        assert_keys(console, ["1"])
+        console.shows("Matches may be missing")
+        console.review("search-incomplete")
+        console.page.get_by_label("Condition").select_option("undecodable")
+        console.button("Search").click()
+        assert_keys(console, ["2"])
+        console.rows.first.get_by_role("link").click()
+        console.shows("has no schema with this id")
+        console.review("undecodable-record")

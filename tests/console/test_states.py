@@ -121,6 +121,15 @@ def test_demo_leaves_a_node_with_mistakes_to_undo(console, tmp_path):
         console.follow("ci", "Restore to this time…")
         console.enter("To confirm", "ci")
         console.shows("The restore has finished", "386 of 386 records")
+        console.visit("stream?name=shop-orders")
+        expect(console.page.locator(".activity .busy").nth(20)).to_be_visible()
+        console.review("demo-topic")
+        console.page.locator(".activity .busy").last.click()
+        console.shows("Viewing the past", " appended")
+        console.visit("stream?name=shop-orders&tab=search&text=null")
+        console.rows.first.get_by_role("link").click()
+        console.follow("Who has consumed it?")
+        expect(console.rows).to_contain_text(["billing30 records", "reportsNone"])
     finally:
         demo.terminate()
     assert demo.wait() == 0

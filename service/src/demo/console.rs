@@ -16,6 +16,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::input::Input;
 use super::node::DemoNode;
 use super::script::{RECORDS_PER_APPEND, main_branch, record, say};
+use super::topic::Orders;
 use super::{DemoArgs, input};
 use crate::Environment;
 use crate::config::Tokens;
@@ -61,8 +62,9 @@ pub async fn run(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
     let node =
         DemoNode::start_in(Environment { clock: clock.clone(), ..Environment::machine() }, config.clone())
             .await?;
-    append_gradually(&node.client, &input, &clock).await?;
-    make_mistakes(&node.client, &input, &clock).await?;
+    let mut orders = Orders::create(&node.client).await?;
+    append_gradually(&node.client, &input, &mut orders, &clock).await?;
+    make_mistakes(&node.client, &input, &mut orders, &clock).await?;
     node.stop().await?;
 
     let node = DemoNode::start_in(Environment::machine(), config).await?;
@@ -82,6 +84,7 @@ pub async fn run(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
     say(
         "Open Streams, drag the time slider to just before a mistake, check the records, and restore the stream.",
     );
+    say("For the topic, search it for null, open the first match, and see who has consumed it.");
     say(&format!(
         "For duramenctl: export DURAMEN_ENDPOINT={} DURAMEN_ADMIN={}",
         node.client.endpoint(),
@@ -95,10 +98,16 @@ pub async fn run(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
     node.stop().await
 }
 
-async fn append_gradually(client: &Client, input: &Input, clock: &BackdatedClock) -> anyhow::Result<()> {
+async fn append_gradually(
+    client: &Client,
+    input: &Input,
+    orders: &mut Orders<'_>,
+    clock: &BackdatedClock,
+) -> anyhow::Result<()> {
     let cursor = CursorName::parse("dashboard")?;
     for round in 0..ROUNDS {
         clock.advance(1);
+        orders.append_good().await?;
         for (stream, records) in &input.streams {
             let share = records.chunks(records.len().div_ceil(ROUNDS)).nth(round).unwrap_or_default();
             for batch in share.chunks(RECORDS_PER_APPEND) {
@@ -111,14 +120,20 @@ async fn append_gradually(client: &Client, input: &Input, clock: &BackdatedClock
     Ok(())
 }
 
-/// Makes one mistake in each of the three largest streams.
-async fn make_mistakes(client: &Client, input: &Input, clock: &BackdatedClock) -> anyhow::Result<()> {
+/// Makes one mistake in the topic, and in each of the three largest streams.
+async fn make_mistakes(
+    client: &Client,
+    input: &Input,
+    orders: &mut Orders<'_>,
+    clock: &BackdatedClock,
+) -> anyhow::Result<()> {
     let mut streams: Vec<_> = input.streams.iter().collect();
     streams.sort_by_key(|(_, records)| Reverse(records.len()));
     clock.advance(2);
     client.create_restore_point(&RestorePointName::parse("before-the-deploy")?).await?;
     say("  created the restore point before-the-deploy");
     clock.advance(4);
+    orders.append_bad().await?;
     if let Some((stream, _)) = streams.get(1) {
         let records = [1, 2, 3].map(|number| record(&format!("bad record {number}")));
         client.append(stream, &records, &AppendOptions::default()).await?;
