@@ -79,6 +79,13 @@ fn search_page_prints_the_shown_output() -> Result<()> {
 }
 
 #[test]
+fn groups_page_prints_the_shown_output() -> Result<()> {
+    let session = Session::parse(&text("docs/operations/groups.md"))?;
+    let directory = tempfile::tempdir()?;
+    session.check(&session.run(shell_in(directory.path())?.0)?)
+}
+
+#[test]
 fn tables_page_prints_the_shown_output() -> Result<()> {
     let Some(_) = duramen_tests::tool("sqlite3")? else { return Ok(()) };
     let page = text("docs/develop/tables.md");
