@@ -81,7 +81,7 @@ def test_undecodable_values_are_found_with_their_reasons(node, topic):
     assert [(record["partition"], "value_error" in record) for record in found] == [(41, False), (3, True), (5, True)]
     assert found[2]["value_error"] in node.ctl("read", topic, "--partition=5", "--decode")
     assert partitions(node, topic, "--decode", "--contains=cents", "-n1") == [7]
-    with pytest.raises(CommandError, match=r"not_decoded.*partition 5"):
+    with pytest.raises(CommandError, match=r"not_decoded.*partition 3"):
         partitions(node, topic, "--decode", "--contains=cents")
 
 
@@ -113,3 +113,22 @@ def test_hanging_registry_blocks_nothing_and_hides_no_match(tmp_path):
                 partitions(node, "t", "--decode", condition)
         registry.running.set()
         wait_for("the registry to be used again", lambda: "cents" in node.ctl("read", "t", "--decode"))
+
+
+def test_search_without_a_registry_does_not_guess(tmp_path):
+    with Node(tmp_path) as node:
+        create(node, "t", [{"key": framed(STRING, b"\x04ab"), "value": framed(AVRO, b"{}")}])
+        assert "key_error" in node.ctl_json("read", "t", "--decode")[0]
+        for condition in "--key=ab", "--undecodable":
+            with pytest.raises(CommandError, match="not_decoded"):
+                partitions(node, "t", "--decode", condition)
+
+
+def test_integer_keys_cause_few_registry_requests(tmp_path):
+    with Registry() as registry, Node(tmp_path, {"schema_registry.url": registry.url}) as node:
+        keys = [number << 32 for number in range(1, 200)]
+        node.ctl(
+            "append", "t", "--import", stdin="\n".join(json.dumps({"key": {"base64": b64encode(key.to_bytes(8)).decode()}}) for key in keys)
+        )
+        assert [record["decoded_key"] for record in node.ctl_json("read", "t", "--decode")] == keys
+        assert len(registry.requests) < 20

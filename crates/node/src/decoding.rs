@@ -6,6 +6,7 @@ use bytes::Bytes;
 use duramen_api::{Code, Decoded, DecodedRecord, Error, Result};
 use duramen_archive::Blocking;
 use duramen_config::SchemaRegistry;
+use duramen_schema::Error::{InvalidData, NoRegistry, UnknownSchema};
 use duramen_schema::{Decoder, Registry, RegistryOptions, Text, split_prefix};
 use duramen_types::TenantName;
 use tokio::runtime::Handle;
@@ -15,6 +16,8 @@ use tokio_util::sync::CancellationToken;
 /// How many pages of records a node decodes at once, apart from searches, and the size of text at which a page ends.
 const MAX_RUNNING: usize = 4;
 const PAGE_BYTES: usize = 3 << 20;
+
+type TextResult = std::result::Result<Text, duramen_schema::Error>;
 
 #[derive(Debug)]
 pub(crate) struct Decoding {
@@ -72,44 +75,61 @@ impl Decoding {
     }
 }
 
-/// It blocks.
+/// Decodes the parts that have a readable form. It may block on the registry.
 pub(crate) fn decode_record(
     decoder: &mut Decoder,
     key: Option<&[u8]>,
     value: Option<&[u8]>,
 ) -> DecodedRecord {
-    let mut decode = |bytes| {
-        let (id, body) = split_prefix(bytes)?;
-        let mut decoded = Box::<Decoded>::default();
-        decoded.schema_id = Some(id);
-        match decoder.decode(id, body) {
-            Ok(Text { format, json, .. }) => {
-                decoded.format = Some(format);
-                decoded.json = Some(json);
-            }
-            Err(error) => decoded.error = Some(error.to_string()),
-        }
-        Some(decoded)
-    };
     let mut record = DecodedRecord::default();
-    record.key = key.and_then(&mut decode);
-    record.value = value.and_then(&mut decode);
-    // Most 64-bit integers look as if they had the prefix.
-    if record.key.as_ref().is_none_or(|key| key.json.is_none())
-        && let Some((format, number)) = key.and_then(integer)
-    {
-        let key = record.key.insert(Box::default());
-        key.format = Some(format);
-        key.json = Some(number.to_string());
-    }
+    record.key = key.and_then(|key| match decode_key(decoder, key, value) {
+        Some((id, result)) => Some(describe(id, result)),
+        None => integer(key),
+    });
+    record.value =
+        value.and_then(split_prefix).map(|(id, body)| describe(id, decoder.decode_leniently(id, body)));
     record
 }
 
-/// The format and number of a key from Kafka's serialisers for integers, unless the key is printable text.
-fn integer(key: &[u8]) -> Option<(&'static str, i64)> {
-    let is_text =
-        str::from_utf8(key).is_ok_and(|text| !text.contains(|c: char| c.is_control() && !c.is_whitespace()));
-    Some((if key.len() == 4 { "int32" } else { "int64" }, big_endian(key).filter(|_| !is_text)?))
+/// Returns `None` unless the key has the prefix. Most 64-bit integers look as if they had it, so the registry or the value must confirm it.
+pub(crate) fn decode_key(
+    decoder: &mut Decoder,
+    key: &[u8],
+    value: Option<&[u8]>,
+) -> Option<(u32, TextResult)> {
+    let (id, body) = split_prefix(key)?;
+    let result = decoder.decode_leniently(id, body);
+    let lacks_schema = match result {
+        Err(InvalidData(_) | UnknownSchema) => true,
+        Err(NoRegistry) => {
+            value.is_none_or(|value| split_prefix(value).is_none() || big_endian(value).is_some())
+        }
+        _ => false,
+    };
+    (!lacks_schema || big_endian(key).is_none()).then_some((id, result))
+}
+
+fn describe(id: u32, result: TextResult) -> Box<Decoded> {
+    let mut decoded = Box::<Decoded>::default();
+    decoded.schema_id = Some(id);
+    match result {
+        Ok(Text { format, json, .. }) => {
+            decoded.format = Some(format);
+            decoded.json = Some(json);
+        }
+        Err(error) => decoded.error = Some(error.to_string()),
+    }
+    decoded
+}
+
+/// The number in a key from Kafka's serialisers for integers, unless the key is printable text.
+fn integer(key: &[u8]) -> Option<Box<Decoded>> {
+    let is_printable = |text: &str| !text.contains(|c: char| c.is_control() && !c.is_whitespace());
+    let number = big_endian(key).filter(|_| !str::from_utf8(key).is_ok_and(is_printable))?;
+    let mut decoded = Box::<Decoded>::default();
+    decoded.format = Some(if key.len() == 4 { "int32" } else { "int64" });
+    decoded.json = Some(number.to_string());
+    Some(decoded)
 }
 
 /// The signed number in four or eight bytes.

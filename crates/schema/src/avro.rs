@@ -1,4 +1,4 @@
-//! Avro. The text has plain values for unions and decimals, unlike Avro's own JSON encoding.
+//! Avro. The text has plain values for most unions and for decimals, unlike Avro's own JSON encoding.
 
 use std::collections::BTreeMap;
 use std::sync::Once;
@@ -8,8 +8,6 @@ use apache_avro::reader::datum::GenericDatumReader;
 use apache_avro::schema::{NamesRef, ResolvedSchema};
 use apache_avro::types::Value;
 use apache_avro::{AvroResult, BigDecimal, Schema, util, validator};
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use serde::ser::Error as _;
 use serde::{Serialize, Serializer};
 
@@ -29,9 +27,9 @@ impl AvroSchema {
         static SETUP: Once = Once::new();
         SETUP.call_once(set_up_library);
         let references: Vec<_> =
-            source.references.iter().map(|(_, text)| without_defaults(text)).collect::<Result<_, _>>()?;
-        let (root, mut all) = Schema::parse_str_with_list(&without_defaults(&source.text)?, references)
-            .map_err(Error::schema)?;
+            source.references.iter().map(|(_, text)| relaxed(text)).collect::<Result<_, _>>()?;
+        let (root, mut all) =
+            Schema::parse_str_with_list(&relaxed(&source.text)?, references).map_err(Error::schema)?;
         all.push(root);
         Ok(Self(all))
     }
@@ -55,18 +53,21 @@ impl AvroSchema {
         if !rest.is_empty() {
             return Err(Error::data(format_args!("{} of them are left over", rest.len())));
         }
-        json::write("avro", |out| Datum { value: &value, schema, names: resolved.get_names() }.serialize(out))
+        json::write("avro", &Datum { value: &value, schema, names: resolved.get_names() })
     }
 }
 
-/// Defaults don't affect decoding, and registries have many that the library rejects.
-fn without_defaults(text: &str) -> Result<String, Error> {
+/// Removes what only makes the library stricter than the writers: defaults, and the logical types of strings, such as `uuid`.
+fn relaxed(text: &str) -> Result<String, Error> {
     let mut schema: serde_json::Value = serde_json::from_str(text).map_err(Error::schema)?;
     let mut pending = vec![&mut schema];
     while let Some(part) = pending.pop() {
         match part {
             serde_json::Value::Object(members) => {
                 members.remove("default");
+                if members.get("type").is_some_and(|kind| kind == "string") {
+                    members.remove("logicalType");
+                }
                 pending.extend(members.values_mut());
             }
             serde_json::Value::Array(items) => pending.extend(items),
@@ -131,7 +132,13 @@ impl Serialize for Datum<'_> {
                 datum(value, schema).serialize(out)
             }
             (Value::Union(index, value), Schema::Union(union)) => {
-                datum(value, &union.variants()[*index as usize]).serialize(out)
+                let schema = &union.variants()[*index as usize];
+                // Two kinds of event may have the same fields.
+                let is_ambiguous = union.variants().iter().filter_map(Schema::name).count() > 1;
+                match schema.name().filter(|_| is_ambiguous) {
+                    Some(name) => out.collect_map([(name.to_string(), datum(value, schema))]),
+                    None => datum(value, schema).serialize(out),
+                }
             }
             (Value::Record(values), Schema::Record(record)) => {
                 let fields = values.iter().zip(&record.fields);
@@ -150,10 +157,9 @@ impl Serialize for Datum<'_> {
             }
             (Value::BigDecimal(number), _) => decimal(number, out),
             (Value::String(text) | Value::Enum(_, text), _) => out.serialize_str(text),
-            (Value::Bytes(bytes) | Value::Fixed(_, bytes), _) => out.serialize_str(&STANDARD.encode(bytes)),
-            (Value::Float(number), _) if number.is_finite() => out.serialize_f32(*number),
-            (Value::Float(number), _) => float(f64::from(*number), out),
-            (Value::Double(number), _) => float(*number, out),
+            (Value::Bytes(bytes) | Value::Fixed(_, bytes), _) => json::bytes(bytes, out),
+            (Value::Float(number), _) => json::float(*number, out),
+            (Value::Double(number), _) => json::float(*number, out),
             (other, _) => {
                 serde_json::Value::try_from(other.clone()).map_err(S::Error::custom)?.serialize(out)
             }
@@ -167,14 +173,4 @@ fn decimal<S: Serializer>(number: &BigDecimal, out: S) -> Result<S::Ok, S::Error
         return Err(S::Error::custom("a decimal has over a thousand digits"));
     }
     out.serialize_str(&number.to_plain_string())
-}
-
-/// Spells the values that JSON lacks as Protobuf does.
-fn float<S: Serializer>(number: f64, out: S) -> Result<S::Ok, S::Error> {
-    match number {
-        f64::INFINITY => out.serialize_str("Infinity"),
-        f64::NEG_INFINITY => out.serialize_str("-Infinity"),
-        _ if number.is_nan() => out.serialize_str("NaN"),
-        _ => out.serialize_f64(number),
-    }
 }

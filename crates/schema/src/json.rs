@@ -1,13 +1,11 @@
 //! Checks JSON bodies, and writes the JSON text of the other formats within limits.
 
-use std::collections::BTreeMap;
 use std::io;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use serde::de::IgnoredAny;
-use serde::ser::Error as _;
-use serde::{Deserialize, Serialize};
-use serde_json::Serializer;
-use serde_json::value::RawValue;
+use serde::{Serialize, Serializer};
 
 use crate::{Error, Text};
 
@@ -21,37 +19,32 @@ pub(crate) fn decode(body: &[u8]) -> Result<Text, Error> {
     Ok(Text { format: "json", json: json.to_owned() })
 }
 
-pub(crate) fn write(
-    format: &'static str,
-    serialize: impl FnOnce(&mut Serializer<Output, Depth>) -> serde_json::Result<()>,
-) -> Result<Text, Error> {
-    let mut serializer = Serializer::with_formatter(Output(Vec::new()), Depth(0));
-    serialize(&mut serializer)
+pub(crate) fn write(format: &'static str, value: &impl Serialize) -> Result<Text, Error> {
+    let mut serializer = serde_json::Serializer::with_formatter(Output(Vec::new()), Depth(0));
+    value
+        .serialize(&mut serializer)
         .map_err(|error| if error.is_io() { Error::TooLarge } else { Error::data(error) })?;
     Ok(Text { format, json: String::from_utf8(serializer.into_inner().0).expect("JSON is UTF-8") })
 }
 
-/// Sorts the members of all objects by name. Numbers keep their digits.
-pub(crate) fn sorted(text: &Text) -> Result<Text, Error> {
-    write(text.format, |out| serde_json::from_str::<Sorted<'_>>(&text.json)?.serialize(out))
-}
-
-#[derive(Deserialize)]
-struct Sorted<'a>(#[serde(borrow)] &'a RawValue);
-
-impl Serialize for Sorted<'_> {
-    fn serialize<S: serde::Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
-        match self.0.get().as_bytes().first() {
-            Some(b'{') => {
-                BTreeMap::<String, Self>::deserialize(self.0).map_err(S::Error::custom)?.serialize(out)
-            }
-            Some(b'[') => Vec::<Self>::deserialize(self.0).map_err(S::Error::custom)?.serialize(out),
-            _ => self.0.serialize(out),
-        }
+/// Writes the values that JSON lacks as strings.
+pub(crate) fn float<S: Serializer>(
+    number: impl Into<f64> + Serialize + Copy,
+    out: S,
+) -> Result<S::Ok, S::Error> {
+    match number.into() {
+        f64::INFINITY => out.serialize_str("Infinity"),
+        f64::NEG_INFINITY => out.serialize_str("-Infinity"),
+        wide if wide.is_nan() => out.serialize_str("NaN"),
+        _ => number.serialize(out),
     }
 }
 
-pub(crate) struct Output(Vec<u8>);
+pub(crate) fn bytes<S: Serializer>(bytes: &[u8], out: S) -> Result<S::Ok, S::Error> {
+    out.serialize_str(&STANDARD.encode(bytes))
+}
+
+struct Output(Vec<u8>);
 
 impl io::Write for Output {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
@@ -67,7 +60,7 @@ impl io::Write for Output {
 }
 
 /// The number of open objects.
-pub(crate) struct Depth(usize);
+struct Depth(usize);
 
 impl serde_json::ser::Formatter for Depth {
     fn begin_object<W: ?Sized + io::Write>(&mut self, out: &mut W) -> io::Result<()> {

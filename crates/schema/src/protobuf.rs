@@ -1,8 +1,10 @@
 //! Protobuf. A body starts with the indexes that select its message type in the schema's file.
 
+mod text;
+
 use std::collections::BTreeMap;
 
-use prost_reflect::{DynamicMessage, FileDescriptor, MessageDescriptor, SerializeOptions};
+use prost_reflect::{DynamicMessage, FileDescriptor, MessageDescriptor};
 use protox::Compiler;
 use protox::file::{File, FileResolver, GoogleFileResolver};
 
@@ -10,11 +12,6 @@ use crate::schema::Source;
 use crate::{Error, Text, json};
 
 const ROOT_FILE: &str = "registered schema";
-/// Fields with default values are written too, so that a search finds them.
-const JSON_OPTIONS: SerializeOptions = SerializeOptions::new()
-    .use_proto_field_name(true)
-    .skip_default_fields(false)
-    .stringify_64_bit_integers(false);
 
 /// The file, name and fields of common types that a schema may import without a reference. The fields are numbered from 1.
 const IMPLICIT_TYPES: [(&str, &str, &[&str]); 6] = [
@@ -37,26 +34,29 @@ const IMPLICIT_TYPES: [(&str, &str, &[&str]); 6] = [
 #[derive(Debug)]
 pub(crate) struct ProtobufSchema {
     file: FileDescriptor,
-    /// The library writes maps in a random order, but a search must find the same text every time.
-    has_maps: bool,
+    /// Indexes count the messages in the text. Those include the entry types of maps only if the text spells them out.
+    declares_map_entries: bool,
 }
 
 impl ProtobufSchema {
     pub(crate) fn parse(source: Source) -> Result<Self, Error> {
+        let declares_map_entries = source.text.contains("map_entry");
         let mut files = BTreeMap::from_iter(source.references);
         files.insert(ROOT_FILE.to_owned(), source.text);
         let mut compiler = Compiler::with_file_resolver(Files(files));
         let pool = compiler.open_file(ROOT_FILE).map_err(Error::schema)?.descriptor_pool();
-        let has_maps = pool.all_messages().any(|message| message.is_map_entry());
-        Ok(Self { file: pool.get_file_by_name(ROOT_FILE).expect("it was just compiled"), has_maps })
+        Ok(Self {
+            file: pool.get_file_by_name(ROOT_FILE).expect("it was just compiled"),
+
+            declares_map_entries,
+        })
     }
 
     pub(crate) fn decode(&self, mut body: &[u8]) -> Result<Text, Error> {
         let descriptor =
             self.message_type(&mut body).ok_or_else(|| Error::data("they name no message type of it"))?;
         let message = DynamicMessage::decode(descriptor, body).map_err(Error::data)?;
-        let text = json::write("protobuf", |out| message.serialize_with_options(out, &JSON_OPTIONS))?;
-        if self.has_maps { json::sorted(&text) } else { Ok(text) }
+        json::write("protobuf", &text::Message(&message))
     }
 
     /// Reads a count and that many indexes, all as zigzag varints. The count 0 selects the first message.
@@ -69,7 +69,8 @@ impl ProtobufSchema {
         };
         let count = next()?;
         let outermost = self.file.messages().nth(if count == 0 { 0 } else { next()? })?;
-        (1..count).try_fold(outermost, |parent, _| parent.child_messages().nth(next()?))
+        let is_declared = |child: &MessageDescriptor| self.declares_map_entries || !child.is_map_entry();
+        (1..count).try_fold(outermost, |parent, _| parent.child_messages().filter(is_declared).nth(next()?))
     }
 }
 

@@ -1,5 +1,7 @@
 //! A schema of any format.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
 use parking_lot::Mutex;
 
 use crate::avro::AvroSchema;
@@ -36,8 +38,8 @@ pub(crate) enum Schema {
 impl Schema {
     pub(crate) fn parse(source: Source) -> Result<Self, Error> {
         match source.kind.as_str() {
-            "AVRO" => AvroSchema::parse(&source).map(Self::Avro),
-            "PROTOBUF" => ProtobufSchema::parse(source).map(Self::Protobuf),
+            "AVRO" => contained(|| AvroSchema::parse(&source)).map(Self::Avro),
+            "PROTOBUF" => contained(|| ProtobufSchema::parse(source)).map(Self::Protobuf),
             "JSON" => Ok(Self::Json),
             other => Err(Error::schema(format_args!("its type {other} is unknown"))),
         }
@@ -48,9 +50,14 @@ impl Schema {
         let _turn = (body.len() > SMALL_BODY_BYTES).then(|| LARGE_BODY.lock());
         match self {
             _ if body.len() > MAX_BODY_BYTES => Err(Error::TooLarge),
-            Self::Avro(schema) => schema.decode(body),
-            Self::Protobuf(schema) => schema.decode(body),
+            Self::Avro(schema) => contained(|| schema.decode(body)),
+            Self::Protobuf(schema) => contained(|| schema.decode(body)),
             Self::Json => json::decode(body),
         }
     }
+}
+
+/// The libraries accept some malformed schemas, and then panic. They change no shared state.
+fn contained<T>(work: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
+    catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| Err(Error::schema("it is malformed")))
 }

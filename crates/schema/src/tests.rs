@@ -16,8 +16,8 @@ fn only_a_positive_id_is_a_prefix() {
 
 #[test]
 fn json_object_needs_no_registry() {
-    assert_eq!(Decoder::new(None).decode(1, br#"{"a": 1}"#).unwrap().json, r#"{"a": 1}"#);
-    assert_eq!(Decoder::new(None).decode(1, b"2"), Err(Error::NoRegistry));
+    assert_eq!(Decoder::new(None).decode_leniently(1, br#"{"a": 1}"#).unwrap().json, r#"{"a": 1}"#);
+    assert_eq!(Decoder::new(None).decode_leniently(1, b"2"), Err(Error::NoRegistry));
 }
 
 #[test]
@@ -30,6 +30,12 @@ fn avro_values_become_plain_json() {
             r#""-12.34""#,
         ),
         (r#"{"type":"map","values":"int"}"#, b"\x06\x02c\x02\x02a\x04\x02b\x06\0", r#"{"a":2,"b":3,"c":1}"#),
+        (r#"{"type":"string","logicalType":"uuid"}"#, b"\x02x", r#""x""#),
+        (
+            r#"[{"type":"record","name":"A","fields":[]},{"type":"record","name":"B","fields":[]}]"#,
+            b"\x02",
+            r#"{"B":{}}"#,
+        ),
         (r#""float""#, &0.1_f32.to_le_bytes(), "0.1"),
         (r#""double""#, &f64::NAN.to_le_bytes(), r#""NaN""#),
         (r#""bytes""#, b"\xff", r#""/w==""#),
@@ -64,8 +70,8 @@ fn avro_garbage_is_rejected_within_limits() {
 
 #[test]
 fn protobuf_indexes_select_the_message() {
-    let schema =
-        "syntax = 'proto3'; message A { int64 order_id = 1; } message B { message C { string c = 1; } }";
+    let schema = "syntax = 'proto3'; message A { int64 order_id = 1; }
+        message B { map<int32, int32> m = 1; message C { string c = 1; } }";
     assert_eq!(decode("PROTOBUF", schema, b"\0").as_deref(), Ok(r#"{"order_id":0}"#));
     assert_eq!(decode("PROTOBUF", schema, b"\x04\x02\0\x0a\x01x").as_deref(), Ok(r#"{"c":"x"}"#));
     for body in [&b""[..], b"\x02\x04", b"\x01", b"\0\x08", b"\xfe\xff\xff\xff\x0f\0"] {
@@ -82,7 +88,7 @@ fn protobuf_accepts_what_registries_return() {
             message TagsEntry { option map_entry = true; string key = 1; int32 value = 2; }
         }";
     let entries = b"edcba".map(|key| [0x12, 3, 0x0a, 1, key]).concat();
-    let json = r#"{"day":{"day":0,"month":5,"year":0},"tags":{"a":0,"b":0,"c":0,"d":0,"e":0}}"#;
+    let json = r#"{"day":{"year":0,"month":5,"day":0},"tags":{"a":0,"b":0,"c":0,"d":0,"e":0}}"#;
     assert_eq!(
         decode("PROTOBUF", schema, &[b"\0\x0a\x02\x10\x05", &entries[..]].concat()).as_deref(),
         Ok(json)
@@ -101,7 +107,35 @@ fn protobuf_nesting_cannot_overflow_the_stack() {
     let in_any = |inner, _| field(1, [field(1, b"type.googleapis.com/A".to_vec()), field(2, inner)].concat());
     let nested = |body: Vec<u8>| decode("PROTOBUF", schema, &[vec![0], body].concat());
     assert_eq!(nested((0..5000).fold(Vec::new(), in_any)), Err(Error::TooLarge));
-    assert!(nested((0..62).fold(plain(5000), in_any)).is_err());
+    assert!(nested((0..30).fold(plain(5000), in_any)).unwrap().contains("type_url"));
     let option = format!("option (a) = {}{};", "{a:".repeat(100_000), "}".repeat(100_000));
     assert!(decode("PROTOBUF", &option, b"\0").is_err());
+}
+
+#[test]
+fn protobuf_shows_odd_values_of_standard_types() {
+    for (file, name, content, json) in [
+        ("timestamp", "Timestamp", &b"\x08\x05"[..], r#""1970-01-01T00:00:05Z""#),
+        ("timestamp", "Timestamp", b"\x08\x80\x80\x80\x80\x80\x40", r#"{"seconds":2199023255552,"nanos":0}"#),
+        ("any", "Any", b"\x0a\x02/A", r#"{"A":{}}"#),
+        ("any", "Any", b"\x0a\x02/B\x12\x01\xff", r#"{"type_url":"/B","value":"/w=="}"#),
+        ("wrappers", "Int64Value", b"", "0"),
+        ("struct", "Struct", b"\x0a\x07\x0a\x01k\x12\x02\x08\0", r#"{"k":null}"#),
+    ] {
+        let schema = format!(
+            "import 'google/protobuf/{file}.proto'; message A {{ optional google.protobuf.{name} f = 1; }}"
+        );
+        let body = [&[0, 0x0a, content.len() as u8], content].concat();
+        assert_eq!(decode("PROTOBUF", &schema, &body), Ok(format!(r#"{{"f":{json}}}"#)));
+    }
+}
+
+#[test]
+fn protobuf_rejects_missing_fields_and_malformed_maps() {
+    assert!(matches!(
+        decode("PROTOBUF", "message A { required int32 a = 1; }", b"\0"),
+        Err(Error::InvalidData(_))
+    ));
+    let schema = "message A { repeated E e = 1; message E { option map_entry = true; } }";
+    assert!(matches!(decode("PROTOBUF", schema, b"\0\x0a\0"), Err(Error::InvalidSchema(_))));
 }

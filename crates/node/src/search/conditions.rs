@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 use duramen_api::{Code, Error, Result, SearchQuery};
-use duramen_schema::Error::{InvalidData, NoRegistry, UnknownSchema};
+use duramen_schema::Error::{InvalidData, UnknownSchema};
 use duramen_schema::{Decoder, split_prefix};
 use duramen_types::batch::RecordRef;
 use memchr::memmem::Finder;
 use regex::bytes::{Regex, RegexBuilder};
 
-use crate::decoding::big_endian;
+use crate::decoding::{big_endian, decode_key};
 
 /// Matching takes at most the compiled pattern's size times the value's, so these limits bound the time for each byte.
 const MAX_PATTERN_BYTES: usize = 1024;
@@ -58,7 +58,7 @@ impl Conditions {
         if !self.match_header(record) {
             return Ok(false);
         }
-        let key = self.match_key(record.key, decoder);
+        let key = self.match_key(record, decoder);
         Ok(key != Ok(false) && self.match_value(record.value, decoder)? && key?)
     }
 
@@ -72,31 +72,30 @@ impl Conditions {
             && self.regex.as_ref().is_none_or(|regex| regex.is_match(text))
     }
 
-    fn match_key(&self, key: Option<&[u8]>, decoder: &mut Decoder) -> IsMatch {
-        let Some((wanted, key)) = self.key.as_deref().zip(key) else { return Ok(self.key.is_none()) };
+    fn match_key(&self, record: &RecordRef<'_>, decoder: &mut Decoder) -> IsMatch {
+        let Some((wanted, key)) = self.key.as_deref().zip(record.key) else { return Ok(self.key.is_none()) };
         let number = big_endian(key);
         if key == wanted || (number.is_some() && number == self.integer_key) {
             return Ok(true);
         }
         let is_wanted = |text: &String| text.as_bytes() == wanted;
-        match split_prefix(key).map(|(id, body)| decoder.decode(id, body)) {
-            Some(Ok(text)) => {
-                Ok(is_wanted(&text.json) || serde_json::from_str(&text.json).as_ref().is_ok_and(is_wanted))
-            }
-            None | Some(Err(InvalidData(_))) => Ok(false),
-            Some(Err(NoRegistry | UnknownSchema)) if number.is_some() => Ok(false),
-            Some(Err(error)) => Err(error),
-        }
+        let Some((_, text)) = decode_key(decoder, key, record.value) else { return Ok(false) };
+        let json = text?.json;
+        Ok(is_wanted(&json) || serde_json::from_str(&json).as_ref().is_ok_and(is_wanted))
     }
 
     fn match_value(&self, value: Option<&[u8]>, decoder: &mut Decoder) -> IsMatch {
         let Some(value) = value.filter(|_| self.concern_value()) else { return Ok(!self.concern_value()) };
-        match split_prefix(value).map(|(id, body)| decoder.decode(id, body)) {
-            Some(Ok(text)) => Ok(!self.undecodable && self.match_text(text.json.as_bytes())),
-            None | Some(Err(InvalidData(_))) => Ok(self.match_text(value)),
-            Some(Err(UnknownSchema)) if self.undecodable => Ok(self.match_text(value)),
-            Some(Err(_)) if !self.undecodable && self.match_text(value) => Ok(true),
-            Some(Err(error)) => Err(error),
+        let Some((id, body)) = split_prefix(value) else { return Ok(self.match_text(value)) };
+        if self.undecodable {
+            return match decoder.decode(id, body) {
+                Err(InvalidData(_) | UnknownSchema) => Ok(self.match_text(value)),
+                other => other.map(|_| false),
+            };
+        }
+        match decoder.decode_leniently(id, body) {
+            Err(_) if self.match_text(value) => Ok(true),
+            text => Ok(self.match_text(text?.json.as_bytes())),
         }
     }
 }
