@@ -61,7 +61,8 @@ def test_archived_activity_reads_no_records(tmp_path):
         first.ctl("topic", "create", "t", "--partitions=100")
         for count in 100, 30:
             burst(first, "t", count, 100_000)
-            first.ctl("archive", "snapshot")
+            first.ctl("archive", "flush")
+        first.ctl("archive", "snapshot")
         first.ctl("restore-point", "create", "all")
         first.restore("all", "branch", others)
         cluster.start()

@@ -129,8 +129,9 @@ impl History {
         while let Some(row) = cursor.next().await? {
             let rows = self.stream_rows(&row, &self.open(&row).await?, stream, Offset::ZERO).await?;
             if let Some(later) = rows.iter().find(|row| row.last_time > time) {
+                // The last record is known to be later.
                 let passed =
-                    u128::from(later.end.since(later.first)) * time.since(later.first_time).as_micros();
+                    u128::from(later.end.since(later.first) - 1) * time.since(later.first_time).as_micros();
                 let records = passed.div_ceil(later.last_time.since(later.first_time).as_micros().max(1));
                 return Ok(Some(later.first.plus(records as u64)));
             }
