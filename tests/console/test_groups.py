@@ -166,3 +166,16 @@ def test_limited_token_sees_only_its_groups_and_appends(console, secure_cluster)
     console.enter("Time", "-1s")
     console.shows("Your token doesn't allow this")
     console.review("reset-denied")
+
+
+def test_reset_asks_again_if_it_would_skip_more(console, node):
+    node.append("t", ["a"])
+    node.ctl("group", "reset", "g", "--topic=t", "--to-start", "--yes")
+    console.open(node, "reset?name=g&to=end")
+    node.append("t", ["b", "c"])
+    console.button("Reset the offsets").click()
+    console.shows("Confirm again to skip 3 records")
+    console.review("reset-changed")
+    assert node.ctl_json("group", "list")[0]["lag_records"] == 3
+    console.button("Reset the offsets").click()
+    console.shows("The group skips 3 records")

@@ -117,3 +117,5 @@ def test_records_are_decoded_or_show_the_reason(console, tmp_path):
         console.rows.first.get_by_role("link").click()
         console.shows("has no schema with this id")
         console.review("undecodable-record")
+        console.visit("stream?name=orders&tab=search&by=bytes&text=%08lamp")
+        assert_keys(console, ["1"])

@@ -9,7 +9,7 @@ import { SECOND, ago, dateTime, duration, exactTime, now, parseTime, synchronise
 import { Route } from "./route.js";
 import { Scheduler } from "./scheduler.js";
 
-/** @typedef {{ kind: string, time: number, label: string }} Marker */
+/** @typedef {{ kind: string, time: number, label: string, origin?: number }} Marker `origin` is the time that a rollback went back to. */
 
 const PAGES = ["streams", "stream"];
 const REFRESH_MS = 5000;
@@ -81,7 +81,7 @@ export class TimeSlider {
   #fit() {
     const [at, present, spans] = [this.#route.at, now(), this.#spans()];
     const recent = this.#markers.slice(-3).find(({ time }) => time > present - 86_400 * SECOND);
-    const needed = present - Math.min(at ?? Infinity, recent?.time ?? present - 3000 * SECOND);
+    const needed = present - Math.min(at ?? Infinity, recent?.origin ?? recent?.time ?? present - 3000 * SECOND);
     const span = (this.#chosenSpan ?? spans.find((span) => span * SECOND >= needed * 1.1) ?? Math.max(...spans)) * SECOND;
     const endsNow = at === null || at >= present - span;
     const end = endsNow ? present : at + span / 2;
@@ -261,7 +261,12 @@ async function loadMarkers(api, route) {
   // A topic's partitions are deleted and restored with it.
   const events = timeline.events.filter(({ stream, kind }) => kind === "trimmed" || stream === route.name || !stream.includes("~"));
   const markers = [
-    ...events.map(({ stream, kind, just_before }) => ({ kind, time: just_before, label: `Just before ${stream} was ${kind}` })),
+    ...events.map(({ stream, kind, just_before, restore }) => ({
+      kind,
+      origin: restore?.mode === "replace" ? restore.as_of : undefined,
+      time: just_before,
+      label: `Just before ${stream} was ${kind}`,
+    })),
     ...(points?.restore_points ?? []).map(({ name, time }) => ({ kind: "point", time, label: `Restore point ${name}` })),
   ];
   return [timeline, markers.filter(({ time }) => time > timeline.earliest).sort((one, other) => one.time - other.time)];

@@ -5,7 +5,7 @@
 import { Api, ApiError, orError, tenantPath, unless } from "../api.js";
 import { age, card, heading, link, linkButton, muted, notice, pager, stat, state, table, tabs } from "../components.js";
 import { h } from "../dom.js";
-import { number, sentence, visible } from "../format.js";
+import { counted, number, sentence, visible } from "../format.js";
 import { lagWarnings, stateBadge, totalLag } from "./groups.js";
 
 const PAGE_SIZE = 100;
@@ -54,7 +54,8 @@ export async function group(api, route) {
       h("button", { onclick: () => remove(route), disabled: group.member_count > 0 }, "Delete"),
       linkButton(route.to("reset", { name, to: since && "as_of", time: since && since - 1 }), "Reset the offsets…", "primary"),
     ),
-    route.query.reset && notice("ok", "The offsets were reset.", link(undo, "Undo…")),
+    route.query.skipped &&
+      notice("ok", "The offsets were reset.", `The group skips ${counted(route.number("skipped") ?? 0, "record")}. `, link(undo, "Undo…")),
     h(
       "div.stats",
       {},

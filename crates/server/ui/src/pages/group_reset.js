@@ -59,7 +59,7 @@ export async function groupReset(api, route) {
       card(
         "",
         controls,
-        confirmation(route, plan, () => send(new Api(), false)),
+        confirmation(route, plan, (isDryRun) => send(new Api(), isDryRun)),
         changes(route, plan),
       ),
     ),
@@ -98,15 +98,32 @@ function options(route, needsTime, topics) {
 /**
  * @param {Route} route
  * @param {GroupReset} plan
- * @param {() => Promise<GroupReset | ApiError>} send
+ * @param {(isDryRun: boolean) => Promise<GroupReset | ApiError>} send
  */
 function confirmation(route, { replayed_records, skipped_records, member_count }, send) {
+  // The plan is checked only once, because a running producer would change it every time.
+  let needsCheck = true;
   const onclick = async (/** @type {Event} */ event) => {
     const [button, outcome] = [control(event), byId("outcome")];
     button.disabled = true;
-    const result = await send();
+    const latest = needsCheck ? await send(true) : null;
+    if (button.onclick !== onclick || !button.isConnected) return undefined;
+    if (latest && !(latest instanceof ApiError) && latest.skipped_records > skipped_records) {
+      button.disabled = needsCheck = false;
+      return render(
+        outcome,
+        notice(
+          "warning",
+          "The plan has changed.",
+          `Confirm again to skip ${counted(latest.skipped_records, "record")}, and any further ones.`,
+        ),
+      );
+    }
+    const result = latest instanceof ApiError ? latest : await send(false);
     if (!(result instanceof ApiError))
-      return route.to("group", { name: route.name, reset: 1, undo: result.undo_as_of, topic: route.query.topic }).go();
+      return route
+        .to("group", { name: route.name, skipped: result.skipped_records, undo: result.undo_as_of, topic: route.query.topic })
+        .go();
     button.disabled = false;
     const title = result.mayHaveHadEffect ? "Some offsets may have moved. Reset them again." : "The offsets were not reset.";
     return render(outcome, notice("danger", title, sentence(result.message)));

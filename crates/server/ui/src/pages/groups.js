@@ -14,7 +14,8 @@ export async function groups(api, route) {
   const { topic, after } = route.query;
   const since = topic ? route.number("since") : null;
   /** @type {GroupList} */
-  const list = await api.get(tenantPath(route.tenant, "groups"), { topic, since, page: after });
+  const list = await api.get(tenantPath(route.tenant, "groups"), { topic, since, page: after, limit: since && 1000 });
+  list.groups.sort((one, other) => (other.consumed_records ?? 0) - (one.consumed_records ?? 0));
   const rows = table(
     list.groups,
     [
@@ -54,8 +55,8 @@ export async function groups(api, route) {
 }
 
 /** @param {Group} group */
-function consumed({ consumed_records, lag_records }) {
-  return consumed_records ? badge("danger", counted(consumed_records, "record")) : muted(lag_records === null ? "Unknown" : "None");
+function consumed({ consumed_records }) {
+  return consumed_records ? badge("danger", counted(consumed_records, "record")) : muted(consumed_records === null ? "Unknown" : "None");
 }
 
 /** @param {Group} group */

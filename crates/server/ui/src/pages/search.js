@@ -19,6 +19,7 @@ const CONDITIONS = new Map([
   ["regex", "Value matches regex"],
   ["key", "Key is"],
   ["header", "Has header (name=value)"],
+  ["bytes", "Raw bytes contain"],
   ["undecodable", "Value fails its schema"],
 ]);
 
@@ -51,7 +52,14 @@ export async function search(api, route, topic) {
     return [form(route), state("Find the first bad record", "The search covers every partition, and lists the earliest match first.")];
   const condition = CONDITIONS.has(by) ? by : "contains";
   const path = tenantPath(route.tenant, "topics", route.name, "search");
-  const query = { [condition]: text, since, before: until, from, as_of: route.at, decode: "true" };
+  const query = {
+    [by === "bytes" ? "contains" : condition]: text,
+    since,
+    before: until,
+    from,
+    as_of: route.at,
+    decode: String(by !== "bytes"),
+  };
   const id = JSON.stringify([path, query, topic.streams[0].id]);
   if (current?.id !== id) {
     current = { id, found: null, error: null };
@@ -93,7 +101,7 @@ function progress(route, found) {
   const { records = [], searched_records: searched = 0, total_records: total = 0 } = found ?? {};
   const last = records[PAGE_RECORDS - 1];
   const hasMore = found?.next_page !== null;
-  const summary = `Found ${counted(records.length, "record")} after searching ${hasMore ? `${number(searched)} of` : "all"} ${number(total)}`;
+  const summary = `Found ${counted(records.length, "record")} after searching ${hasMore ? `${number(searched)} of` : route.query.from ? "the remaining" : "all"} ${number(total)}`;
   return toolbar(
     h("span", { role: "status" }, muted(found ? summary : "The search has not started")),
     hasMore && !last && h("progress", { value: searched, max: total || 1, "aria-label": "Searched records" }),
