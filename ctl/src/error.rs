@@ -8,6 +8,9 @@ use serde_json::{Value, json};
 
 use crate::wait::AwaitedResponse;
 
+/// A node rejects a method that it doesn't know without error details, which the client reports as `internal`.
+pub const OLD_NODE_ADVICE: &str = "check that the node runs release 0.4.0 or later, and see its server log";
+
 pub const FAILED: u8 = 1;
 pub const USAGE: u8 = 2;
 pub const UNKNOWN_OUTCOME: u8 = 3;

@@ -12,7 +12,7 @@ use crate::catalog::{PAGE_SIZE, all_pages};
 use crate::cli::{GroupCommand, ResetArgs};
 use crate::confirm::confirm;
 use crate::connection::{Connection, quoted};
-use crate::error::CommandError;
+use crate::error::{CommandError, OLD_NODE_ADVICE};
 use crate::output::{self, visible};
 
 type Result<T = ()> = std::result::Result<T, CommandError>;
@@ -54,7 +54,11 @@ async fn request<T>(
     crate::request(to, is_change, call).await.map_err(|error| {
         error
             .with_advice_for(ErrorCode::Unimplemented, "upgrade all nodes to release 0.4.0")
-            .with_advice_for(ErrorCode::UnknownCursor, "check the name with `duramenctl group list`")
+            .with_advice_for(
+                ErrorCode::UnknownCursor,
+                "check the name with `duramenctl group list`, and any time that you gave",
+            )
+            .with_advice_for(ErrorCode::Internal, OLD_NODE_ADVICE)
             .with_advice_for(
                 ErrorCode::InvalidArgument,
                 "`duramenctl group describe` shows the group's members and topics",
@@ -159,7 +163,11 @@ fn print_list(groups: &[GroupInfo], has_consumed: bool, as_json: bool) -> Result
         return Ok(());
     }
     let row = |group: &GroupInfo| {
-        let last = group.consumed_records.map_or_else(|| group.topics.join(", "), |count| count.to_string());
+        let last = match group.consumed_records {
+            Some(count) => count.to_string(),
+            None if has_consumed => "unknown".to_owned(),
+            None => group.topics.join(", "),
+        };
         vec![visible(&group.name), group.state.clone(), group.member_count.to_string(), lag(group), last]
     };
     output::table(

@@ -10,7 +10,7 @@ use serde_json::json;
 use crate::catalog::{as_of_just_before, suggested};
 use crate::cli::{ReadFormat, SearchArgs};
 use crate::connection::Connection;
-use crate::error::CommandError;
+use crate::error::{CommandError, OLD_NODE_ADVICE};
 use crate::read::{SLOW_READ_REASONS, choose_format, print_found};
 use crate::wait::{AwaitedResponse, ResponseWaiter};
 
@@ -27,10 +27,7 @@ pub async fn page(
     let what = || format!("records of {topic}");
     let awaited = AwaitedResponse { what: &what, why: &|| SLOW_READ_REASONS.to_owned(), is_change: false };
     let page = waiter.wait(awaited, client.search(topic, options)).await?;
-    page.map_err(|error| {
-        CommandError::from(error)
-            .with_advice_for(ErrorCode::Unimplemented, "upgrade the nodes to release 0.4.0")
-    })
+    page.map_err(|error| CommandError::from(error).with_advice_for(ErrorCode::Internal, OLD_NODE_ADVICE))
 }
 
 struct Search<'a> {
@@ -79,7 +76,7 @@ pub async fn run(
         Err(CommandError::failed(
             "not_decoded",
             what,
-            "fix that and search again, or search the bytes without --decode",
+            "check the registry, list invalid records with --undecodable, or search the bytes without --decode",
         ))
     })
 }
@@ -181,6 +178,9 @@ impl Search<'_> {
                         as_of_just_before(first.time)
                     );
                 }
+            }
+            None if matches == 0 && total > 0 && !self.args.decode && !self.args.undecodable => {
+                eprintln!("note: this searched the bytes. For Avro, Protobuf or integer keys, add --decode")
             }
             None => {}
         }

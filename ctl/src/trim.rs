@@ -62,8 +62,14 @@ async fn trim_topic(client: &Client, args: &TrimArgs, to: &Connection) -> Result
         Ok::<_, CommandError>((time, passed_cursors(client, &stream, offsets.end, to).await))
     };
     let results = stream::iter(&plan).map(trim).buffered(CONCURRENT_PARTITIONS).try_collect::<Vec<_>>().await;
-    let results = results
-        .map_err(|error| if error.is_access_denied() { error } else { error.with_unknown_outcome() })?;
+    let advice = "some partitions may be trimmed; run the command again, or undo it with `duramenctl stream restore --untrim`";
+    let results = results.map_err(|error| {
+        if error.is_access_denied() {
+            error
+        } else {
+            error.with_unknown_outcome().with_advice(advice.to_owned())
+        }
+    })?;
     let mut missed = BTreeMap::<&str, u64>::new();
     for ((_, offsets), (_, cursors)) in plan.iter().zip(&results) {
         cursors

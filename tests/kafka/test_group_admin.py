@@ -3,6 +3,8 @@
 import json
 import re
 import shlex
+from concurrent.futures import ThreadPoolExecutor
+from itertools import cycle
 
 import pytest
 from cluster import Cluster
@@ -115,6 +117,7 @@ def test_reset_after_a_rollback_skips_no_new_record(cluster, topic, group):
         assert offsets(cluster, group) == [expected] * PARTITIONS, target
     with GroupConsumer(cluster.kafka, group, topic, {"auto.offset.reset": "latest"}) as consumer:
         wait_until_equal(lambda: [consumer.records(index) for index in range(PARTITIONS)], [[(1, "late"), (2, "new")]] * PARTITIONS)
+    assert [node.ctl_json("group", "list", "--topic", topic, "--since", time)[0]["consumed_records"] for time in (late, bad)] == [230, 130]
 
 
 def test_printed_commands_undo_a_reset_and_a_deletion(cluster, topic):
@@ -147,6 +150,56 @@ def test_past_offsets_that_lost_their_meaning_skip_nothing(node, topic, group):
     assert offsets(node, group) == [0, 0]
 
 
+def test_consumption_outlasts_a_deletion_or_is_unknown(node, topic, group):
+    def consumed(since):
+        return node.ctl_json("group", "list", "--topic", topic, "--since", since)[0]["consumed_records"]
+
+    create(node, topic, ["good", "bad"], 2)
+    reset(node, group, "--to-end", "--topic", topic)
+    bad = first_time(node, topic, "bad")
+    node.ctl("topic", "delete", topic)
+    create(node, topic, ["new"], 2)
+    new = first_time(node, topic, "new")
+    assert (consumed(bad), consumed(new)) == (2, None)
+    node.ctl("stream", "restore", topic, "--keep-new", "--partitioner=java")
+    assert (consumed(bad), consumed(new)) == (2, 0)
+    reset(node, group, "--to-end")
+    assert consumed(new) is None
+    for command in ["list", "--since"], ["reset", group, "--yes", "--to-time"]:
+        with pytest.raises(CommandError, match="invalid_argument"):
+            node.ctl_json("group", *command, first_time(node, topic, "good"), "--topic", topic)
+    assert reset(node, group, "--to-time", new, "--dry-run")["warnings"]
+
+
+def test_reset_covers_a_topic_that_was_created_again(node, topic, group):
+    names = [topic, f"{topic}-2"]
+    for name in names:
+        create(node, name, ["a"], 1)
+        reset(node, group, "--to-end", "--topic", name)
+    node.ctl("topic", "delete", topic)
+    create(node, topic, ["b"], 1)
+    assert [change["topic"] for change in reset(node, group, "--to-start")["partitions"]] == names
+
+
+def test_joining_member_gets_the_last_acknowledged_reset(cluster, topic, group):
+    node = cluster.nodes[2]
+    create(node, topic, ["a", "b"])
+    targets = {f"--to-time={first_time(node, topic, 'b')}": [(1, "b")], "--to-start": [(0, "a"), (1, "b")]}
+    acknowledged = ["--to-start"]
+    reset(node, group, "--to-start", "--topic", topic)
+
+    def reset_until_rejected():
+        for target, _ in zip(cycle(targets), range(1000), strict=False):
+            reset(node, group, target)
+            acknowledged.append(target)
+
+    with ThreadPoolExecutor() as pool:
+        resets = pool.submit(reset_until_rejected)
+        with GroupConsumer(cluster.kafka, group, topic) as consumer:
+            assert "invalid_argument" in str(resets.exception())
+            wait_until_equal(lambda: [consumer.records(index) for index in range(PARTITIONS)], [targets[acknowledged[-1]]] * PARTITIONS)
+
+
 def test_log_times_before_a_forgotten_restore_stay_right(tmp_path):
     with Node(tmp_path, {"cluster.shards": 1}) as node:
         create(node, "t", ["a", "b"], 3)
@@ -176,6 +229,7 @@ def test_token_sees_and_resets_only_the_groups_of_its_topics(tenant, tmp_path):
         return run(tmp_path, BINARIES / "duramenctl", "--json", *options, *line.split())
 
     assert re.findall('"name":"(.*?)"', limited("group list")) == ["own"]
+    assert re.findall("own|shared|secret", limited("group list --topic mine")) == ["own", "shared"]
     resets = [f"reset {rest} --dry-run" for rest in ("shared --to-end --topic mine", "own --to-end --topic secret", f"gone --as-of {then}")]
     for line in "search secret", *(f"group {rest}" for rest in ("list --topic secret", "describe shared", "delete shared", *resets)):
         with pytest.raises(CommandError, match="permission_denied"):
@@ -183,3 +237,4 @@ def test_token_sees_and_resets_only_the_groups_of_its_topics(tenant, tmp_path):
     limited("group reset own --to-start --yes")
     entries = wait_for("the audit entry", lambda: [entry for entry in node.ctl_json("audit") if entry["act"] == "reset_group"])
     assert [(entry["actor"], entry["cursor"], entry["outcome"]) for entry in entries] == [("limited", "own", "ok")]
+    assert "gone" in [entry["cursor"] for entry in node.ctl_json("audit") if entry["act"] == "delete_group"]

@@ -36,7 +36,7 @@ pub struct GroupInfo {
     pub uncommitted_partitions: u64,
     /// The records after the committed offsets that were trimmed, so that the group will miss them.
     pub trimmed_records: u64,
-    /// How many of the records from [`GroupFilter::since`] on precede the committed offsets.
+    /// How many of the records from [`GroupFilter::since`] on precede the committed offsets, if that is known.
     pub consumed_records: Option<u64>,
 }
 
@@ -95,7 +95,7 @@ pub enum ResetTarget {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ResetOptions {
-    /// If it is empty, the reset covers all topics in which the group has offsets.
+    /// If it is empty, the reset covers all of the group's topics.
     pub topics: Vec<StreamName>,
     /// If it is empty, the reset covers all partitions. Otherwise there must be only one topic.
     pub partitions: Vec<u32>,
@@ -109,7 +109,7 @@ pub struct GroupReset {
     pub partitions: Vec<OffsetChange>,
     /// The records that the group will read again.
     pub replayed_records: u64,
-    /// The records that the group will skip. A partition without an offset counts from its start.
+    /// The records that the group will skip.
     pub skipped_records: u64,
     /// In a dry run: the members that must stop before the reset.
     pub member_count: u64,
@@ -128,7 +128,7 @@ pub struct OffsetChange {
 }
 
 impl Client {
-    /// Lists the groups whose topics the token covers, sorted by name.
+    /// Lists the groups of one topic, or all whose topics the token covers, sorted by name.
     pub async fn list_groups(
         &self,
         filter: &GroupFilter,

@@ -23,7 +23,7 @@ pub enum GroupCommand {
         since: Option<HybridTime>,
     },
     /// Show a group's members, assignments, offsets and lag.
-    #[command(after_help = examples!["duramenctl group describe billing"])]
+    #[command(visible_alias = "info", after_help = examples!["duramenctl group describe billing"])]
     Describe {
         /// Id of the group.
         #[arg(value_parser = CursorName::parse)]
@@ -55,7 +55,7 @@ pub struct ResetArgs {
     pub group: CursorName,
     #[command(flatten)]
     pub to: TargetArgs,
-    /// Topics to reset, separated by commas [default: all in which the group has offsets].
+    /// Topics to reset, separated by commas [default: all of the group's].
     #[arg(long, value_delimiter = ',', value_parser = StreamName::parse)]
     pub topic: Vec<StreamName>,
     /// Partitions of one topic to reset, separated by commas [default: all].

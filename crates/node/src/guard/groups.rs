@@ -14,7 +14,7 @@ use crate::call::attended;
 use crate::kafka::{GroupDescription, GroupList, GroupQuery, GroupReset, ResetRequest, ResetTarget};
 
 impl Guard {
-    /// Lists the groups whose topics the token covers.
+    /// Lists the groups of one topic, or all whose topics the token covers.
     pub fn list_groups(&self, tenant: TenantName, query: GroupQuery) -> BoxFuture<'_, Result<GroupList>> {
         Box::pin(async move {
             self.check_tenant(&[Read, Admin], &tenant)?;

@@ -65,13 +65,16 @@ impl GroupAdmin {
             (None, Some(_)) => return Err(Error::new(Code::InvalidArgument, "`since` requires `topic`")),
             (_, None) => None,
         };
+        // Whoever may read a topic can list its cursors, and must get all of its groups.
         let is_wanted = |group: &LiveGroup| {
             group.name.as_str() > query.after.as_str()
-                && query.topic.as_ref().is_none_or(|topic| group.topics.contains(topic))
-                && check(&group.topics).is_ok()
+                && query
+                    .topic
+                    .as_ref()
+                    .map_or_else(|| check(&group.topics).is_ok(), |topic| group.topics.contains(topic))
         };
         let mut list = GroupList { groups: Vec::new(), next_page: None };
-        for group in self.coordinators.list(tenant).await?.into_iter().filter(is_wanted) {
+        for mut group in self.coordinators.list(tenant).await?.into_iter().filter(is_wanted) {
             if list.groups.len() >= query.limit {
                 list.next_page = list.groups.last().map(|last| last.name.clone());
                 break;
@@ -79,7 +82,11 @@ impl GroupAdmin {
             let id = GroupId { tenant: tenant.clone(), name: group.name.clone() };
             let topics = query.topic.clone().map_or_else(|| group.topics.clone(), |topic| [topic].into());
             let found = positions.of_group(&id, &topics)?;
-            let consumed_records = consumption.as_ref().map(|consumption| consumption.of(&id)).transpose()?;
+            if check(&group.topics).is_err() {
+                group.topics = topics;
+            }
+            let consumed_records =
+                consumption.as_ref().map(|consumption| consumption.of(&id)).transpose()?.flatten();
             list.groups.push(GroupInfo { consumed_records, ..summarise(&group, &found) });
             tokio::task::yield_now().await;
         }

@@ -1486,7 +1486,7 @@ pub struct GroupInfo {
     /// The records after the committed offsets that were trimmed, so that the group will miss them.
     #[prost(uint64, tag = "8")]
     pub trimmed_records: u64,
-    /// With `since`: how many of the records from that time on precede the committed offsets.
+    /// With `since`: how many of the records from that time on precede the committed offsets, if that is known.
     #[prost(uint64, optional, tag = "9")]
     pub consumed_records: ::core::option::Option<u64>,
 }
@@ -1582,7 +1582,7 @@ pub struct ResetGroupRequest {
     /// The group's id.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
-    /// The topics to reset. The default is all topics in which the group has offsets.
+    /// The topics to reset. The default is all of the group's topics.
     #[prost(string, repeated, tag = "8")]
     pub topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The partitions to reset, if there is only one topic. The default is all.
@@ -1626,7 +1626,7 @@ pub struct GroupReset {
     /// The records that the group will read again.
     #[prost(uint64, tag = "2")]
     pub replayed_records: u64,
-    /// The records that the group will skip. A partition without an offset counts from its start.
+    /// The records that the group will skip.
     #[prost(uint64, tag = "3")]
     pub skipped_records: u64,
     /// In a dry run: the members that must stop before the reset.
@@ -2750,7 +2750,7 @@ pub mod log_client {
             req.extensions_mut().insert(GrpcMethod::new("duramen.v1.Log", "Search"));
             self.inner.unary(req, path, codec).await
         }
-        /// Lists the Kafka consumer groups whose topics the token covers.
+        /// Lists the Kafka consumer groups of one topic, or all whose topics the token covers.
         pub async fn list_groups(
             &mut self,
             request: impl tonic::IntoRequest<super::ListGroupsRequest>,
@@ -3168,7 +3168,7 @@ pub mod log_server {
         ) -> std::result::Result<tonic::Response<super::SearchResponse>, tonic::Status> {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
-        /// Lists the Kafka consumer groups whose topics the token covers.
+        /// Lists the Kafka consumer groups of one topic, or all whose topics the token covers.
         async fn list_groups(
             &self,
             request: tonic::Request<super::ListGroupsRequest>,

@@ -66,7 +66,7 @@ pub(crate) struct ResetJson {
     to: ResetTargetJson,
     /// It is required unless `to` is `start` or `end`.
     time: Option<PointInTimeJson>,
-    /// The default is all topics in which the group has offsets.
+    /// The default is all of the group's topics.
     topics: Option<Vec<String>>,
     /// The partitions to reset, if there is only one topic. The default is all.
     partitions: Option<Vec<u32>>,
@@ -86,7 +86,7 @@ pub(crate) struct DeletedGroupJson {
     undo_as_of: u64,
 }
 
-/// Lists the consumer groups whose topics the token covers.
+/// Lists the consumer groups of one topic, or all whose topics the token covers.
 #[utoipa::path(
     get, path = "/v1/tenants/{tenant}/groups", tag = "groups",
     params(("tenant" = String, Path), ListParameters),

@@ -34,7 +34,7 @@ pub enum ResetTarget {
 #[derive(Debug, Clone)]
 pub struct ResetRequest {
     pub to: ResetTarget,
-    /// If it is empty, the reset covers all topics in which the group has offsets.
+    /// If it is empty, the reset covers all of the group's topics.
     pub topics: BTreeSet<StreamName>,
     /// If it is empty, the reset covers all partitions.
     pub partitions: BTreeSet<u32>,
@@ -59,7 +59,7 @@ pub struct GroupInfo {
     pub uncommitted_partitions: u64,
     /// The records after the committed offsets that were trimmed, so that the group will miss them.
     pub trimmed_records: u64,
-    /// With `since`: how many of the records from that time on precede the committed offsets.
+    /// With `since`: how many of the records from that time on precede the committed offsets, if that is known.
     pub consumed_records: Option<u64>,
 }
 
@@ -130,7 +130,7 @@ pub struct GroupReset {
     pub partitions: Vec<OffsetChange>,
     /// The records that the group will read again.
     pub replayed_records: u64,
-    /// The records that the group will skip. A partition without an offset counts from its start.
+    /// The records that the group will skip.
     pub skipped_records: u64,
     /// In a dry run: the members that must stop before the reset.
     pub member_count: u64,

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use duramen_api::{Code, Error, Result};
 use duramen_types::kafka::{CommittedOffset, GroupId};
@@ -10,7 +9,7 @@ use duramen_types::{HybridTime, Offset, StreamName, counted};
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 
-use super::positions::{Position, Positions};
+use super::positions::{JUST_BEFORE, Position, Positions, partitions_before};
 use super::{CheckTopics, GroupReset, OffsetChange, ResetRequest, ResetTarget, unknown_group};
 use crate::errors::restoring;
 use crate::kafka::offsets::{ResetOffset, topic_of};
@@ -43,7 +42,7 @@ impl Choice {
     ) -> Self {
         let first = now.found.first;
         let shared = shared_end(&now.found.shard.local_state(), then.found.id, now.found.id);
-        let (offset, warning) = match shared.or((offset == Offset::ZERO).then_some(offset)) {
+        let (offset, warning) = match shared {
             None => (
                 first,
                 "the topic was created again or restored since, so the group starts at the first record",
@@ -81,6 +80,10 @@ impl Planner<'_> {
             _ => Vec::new(),
         };
         let mut report = GroupReset::default();
+        if matches!(request.to, ResetTarget::Timestamp(time) if time > self.directory.local.clock.cluster_time())
+        {
+            report.warnings.push("the timestamp is in the future; check its time zone".to_owned());
+        }
         let mut commits = Vec::new();
         let live = Positions::new(self.directory, &View::Live);
         for name in self.select_topics(id, topics, request, &earlier, &mut report.warnings)? {
@@ -163,21 +166,15 @@ impl Planner<'_> {
             if self.directory.lookup(&View::Live).running_restore(&topic).is_some() {
                 return Err(restoring(&topic));
             }
-            let current = live.of_group(id, &[name.clone()].into())?;
-            let mut all = current.iter().chain(earlier);
-            let has_offsets =
-                all.any(|position| position.commit.is_some() && position.partition.topic == topic);
-            if current.is_empty() && has_offsets {
-                warnings.push(format!("topic {name} was deleted since, so it is left out"));
-            }
-            if current.is_empty() || (!has_offsets && request.topics.is_empty()) {
+            if live.require_topic(&topic).is_err() {
+                warnings.push(format!("topic {name} does not exist, so it is left out"));
                 topics.remove(&name);
             }
         }
         warnings.extend(is_new.then(|| "the group does not exist, so the reset creates it".to_owned()));
         match topics.len() {
             0 if is_new && earlier.is_empty() => Err(unknown_group(id)),
-            0 => Err(invalid("the group has no offsets in any existing topic; name the topics to reset")),
+            0 => Err(invalid("the group has no existing topic; name the topics to reset")),
             2.. if !request.partitions.is_empty() => {
                 Err(invalid("a reset of single partitions needs exactly one topic"))
             }
@@ -236,7 +233,7 @@ impl Planner<'_> {
         if time > self.directory.local.clock.cluster_time().max(self.directory.local.latest_time()) {
             return Err(Error::new(Code::FutureTime, "the time is in the future; check its time zone"));
         }
-        let before = time.before(Duration::from_micros(1));
+        let before = time.before(JUST_BEFORE);
         let Some(Position { partition, found, .. }) = positions.first() else { return Ok(Vec::new()) };
         let created = positions[0].created(&View::Live).unwrap_or(HybridTime::MAX);
         if before >= self.reads.restore_times.get(&self.reads.as_of, &found.shard, found.id, created).await {
@@ -246,8 +243,7 @@ impl Planner<'_> {
             return look_up(positions, lookups.collect()).await;
         }
         // The restored records have new log times, but their offsets are those of the past.
-        let view = self.past.at(before, async {}).await?;
-        let earlier = Positions::new(self.directory, &view).partitions(&partition.topic)?;
+        let earlier = partitions_before(self.directory, self.past, &partition.topic, time).await?;
         let choose = |now: &Position| match earlier.get(now.partition.index as usize) {
             Some(then) => Choice::from_past(
                 now,

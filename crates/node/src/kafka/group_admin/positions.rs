@@ -1,14 +1,18 @@
 //! Reads a group's offsets in all partitions of its topics, without read barriers.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use duramen_api::{Code, Error, Result, StreamRef};
 use duramen_types::kafka::{CommittedOffset, GroupId};
 use duramen_types::{HybridTime, Offset, StreamName};
 
 use crate::kafka::offsets::{CommitOf, topic_of};
+use crate::query::stream::RestoreStart;
 use crate::topics::lookup::{Directory, Located, Lookup, Partition};
-use crate::topics::past::View;
+use crate::topics::past::{PastViews, View};
+
+pub(super) const JUST_BEFORE: Duration = Duration::from_micros(1);
 
 #[derive(Debug)]
 pub(super) struct Position {
@@ -79,4 +83,22 @@ impl<'a> Positions<'a> {
             .read_replica(shard, |state| state.kafka().groups.get(id).map(|group| group.topics.clone()))
             .unwrap_or_default()
     }
+}
+
+/// The partitions just before a record's log time. It rejects the time of a restore's copy, which says nothing about the record's place.
+pub(super) async fn partitions_before(
+    directory: &Directory,
+    past: &PastViews,
+    topic: &StreamRef,
+    time: HybridTime,
+) -> Result<Vec<Position>> {
+    let view = past.at(time.before(JUST_BEFORE), async {}).await?;
+    if view.query(&directory.local.shards, topic, RestoreStart).is_some() {
+        let message = format!(
+            "a restore was copying the records of {topic} at that time; for a record's original time, search the topic \
+             as it was before that restore"
+        );
+        return Err(Error::new(Code::InvalidArgument, message));
+    }
+    Positions::new(directory, &view).partitions(topic)
 }
