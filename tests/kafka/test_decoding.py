@@ -126,9 +126,12 @@ def test_search_without_a_registry_does_not_guess(tmp_path):
 
 def test_integer_keys_cause_few_registry_requests(tmp_path):
     with Registry() as registry, Node(tmp_path, {"schema_registry.url": registry.url}) as node:
-        keys = [number << 32 for number in range(1, 200)]
+        keys = [number << 48 for number in range(1, 200)]
         node.ctl(
             "append", "t", "--import", stdin="\n".join(json.dumps({"key": {"base64": b64encode(key.to_bytes(8)).decode()}}) for key in keys)
         )
         assert [record["decoded_key"] for record in node.ctl_json("read", "t", "--decode")] == keys
-        assert len(registry.requests) < 20
+        assert registry.requests == []
+        create(node, "mixed", [{"key": framed(schema, b"\x04ab")} for schema in (1001, 1002, 1003, STRING)])
+        assert (partitions(node, "mixed", "--decode", f"--key={10**12}"), registry.requests) == ([], [])
+        assert partitions(node, "mixed", "--decode", "--key=ab") == [0]

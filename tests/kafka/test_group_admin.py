@@ -117,6 +117,7 @@ def test_reset_after_a_rollback_skips_no_new_record(cluster, topic, group):
         assert offsets(cluster, group) == [expected] * PARTITIONS, target
     with GroupConsumer(cluster.kafka, group, topic, {"auto.offset.reset": "latest"}) as consumer:
         wait_until_equal(lambda: [consumer.records(index) for index in range(PARTITIONS)], [[(1, "late"), (2, "new")]] * PARTITIONS)
+    node.ctl("topic", "set", topic, "--partitions=101")
     assert [node.ctl_json("group", "list", "--topic", topic, "--since", time)[0]["consumed_records"] for time in (late, bad)] == [230, 130]
 
 

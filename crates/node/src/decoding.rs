@@ -16,6 +16,8 @@ use tokio_util::sync::CancellationToken;
 /// How many pages of records a node decodes at once, apart from searches, and the size of text at which a page ends.
 const MAX_RUNNING: usize = 4;
 const PAGE_BYTES: usize = 3 << 20;
+/// A key of eight bytes with a higher schema id is an integer. Looking each one up would cost a request for every record.
+const MAX_AMBIGUOUS_ID: u32 = 1_000_000;
 
 type TextResult = std::result::Result<Text, duramen_schema::Error>;
 
@@ -97,12 +99,14 @@ pub(crate) fn decode_key(
     key: &[u8],
     value: Option<&[u8]>,
 ) -> Option<(u32, TextResult)> {
-    let (id, body) = split_prefix(key)?;
+    let (id, body) =
+        split_prefix(key).filter(|(id, _)| *id <= MAX_AMBIGUOUS_ID || big_endian(key).is_none())?;
     let result = decoder.decode_leniently(id, body);
     let lacks_schema = match result {
-        Err(InvalidData(_) | UnknownSchema) => true,
-        Err(NoRegistry) => {
-            value.is_none_or(|value| split_prefix(value).is_none() || big_endian(value).is_some())
+        Err(InvalidData(_)) => true,
+        Err(ref error @ (NoRegistry | UnknownSchema)) => {
+            let prefixed = value.filter(|value| big_endian(value).is_none()).and_then(split_prefix);
+            prefixed.is_none_or(|(id, body)| decoder.decode(id, body).err().as_ref() != Some(error))
         }
         _ => false,
     };

@@ -20,9 +20,6 @@ const REFRESH_AFTER: Duration = Duration::from_secs(60);
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 /// A decoder starts no further download once it has waited this long in total.
 const MAX_WAIT: Duration = Duration::from_secs(3);
-/// A 64-bit integer looks like a prefix and a body of this size. After a few unknown ids, such data causes no more requests.
-const INTEGER_BODY_BYTES: usize = 3;
-const MAX_INTEGER_LOOKUPS: usize = 3;
 
 #[derive(Debug, Clone)]
 struct Entry {
@@ -100,17 +97,16 @@ impl Entry {
 pub struct Decoder {
     registry: Option<Arc<Registry>>,
     waited: Duration,
-    failed_integer_lookups: usize,
 }
 
 impl Decoder {
     pub const fn new(registry: Option<Arc<Registry>>) -> Self {
-        Self { registry, waited: Duration::ZERO, failed_integer_lookups: 0 }
+        Self { registry, waited: Duration::ZERO }
     }
 
     /// Decodes the result of [`split_prefix`](crate::split_prefix).
     pub fn decode(&mut self, id: u32, body: &[u8]) -> Result<Text, Error> {
-        self.schema(id, body.len() == INTEGER_BODY_BYTES)?.decode(body)
+        self.schema(id)?.decode(body)
     }
 
     /// Like [`Self::decode`], but accepts a JSON object if the registry can't say what its schema is.
@@ -122,19 +118,14 @@ impl Decoder {
         })
     }
 
-    fn schema(&mut self, id: u32, may_be_integer: bool) -> Result<Arc<Schema>, Error> {
+    fn schema(&mut self, id: u32) -> Result<Arc<Schema>, Error> {
         let registry = self.registry.as_ref().ok_or(Error::NoRegistry)?;
         let now = Instant::now();
         match registry.cache.get(&id).map(|cached| cached.value().clone()) {
             Some(entry) if now < entry.expires || self.waited >= MAX_WAIT => entry.schema,
-            None if may_be_integer && self.failed_integer_lookups >= MAX_INTEGER_LOOKUPS => {
-                Err(Error::UnknownSchema)
-            }
             None if self.waited >= MAX_WAIT => Err(Error::TimedOut),
             expired => {
                 let entry = registry.load(id, expired);
-                self.failed_integer_lookups +=
-                    usize::from(may_be_integer && matches!(entry.schema, Err(Error::UnknownSchema)));
                 self.waited += now.elapsed();
                 registry.cache.insert(id, entry.clone());
                 entry.schema

@@ -13,6 +13,8 @@ use crate::decoding::{big_endian, decode_key};
 /// Matching takes at most the compiled pattern's size times the value's, so these limits bound the time for each byte.
 const MAX_PATTERN_BYTES: usize = 1024;
 const MAX_COMPILED_BYTES: usize = 64 << 10;
+/// No schema can make a larger number of an eight-byte key, so a search for one needs no request for such keys.
+const MAX_THREE_BYTE_NUMBER: u64 = 1 << 24;
 
 /// It is an error if the record's text could have matched, but is not available.
 type IsMatch = std::result::Result<bool, duramen_schema::Error>;
@@ -77,6 +79,11 @@ impl Conditions {
         let number = big_endian(key);
         if key == wanted || (number.is_some() && number == self.integer_key) {
             return Ok(true);
+        }
+        if number.is_some()
+            && self.integer_key.is_some_and(|wanted| wanted.unsigned_abs() > MAX_THREE_BYTE_NUMBER)
+        {
+            return Ok(false);
         }
         let is_wanted = |text: &String| text.as_bytes() == wanted;
         let Some((_, text)) = decode_key(decoder, key, record.value) else { return Ok(false) };

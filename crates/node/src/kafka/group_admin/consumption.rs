@@ -6,9 +6,9 @@
 use std::ops::Range;
 
 use duramen_api::{Result, StreamRef};
-use duramen_state::{Change, ShardState};
+use duramen_state::ShardState;
 use duramen_types::kafka::GroupId;
-use duramen_types::{HybridTime, Offset, StreamId, StreamName};
+use duramen_types::{HybridTime, Offset, RestoreMode, StreamId, StreamName};
 
 use super::positions::{JUST_BEFORE, Position, Positions, partitions_before};
 use crate::positions::shared_end;
@@ -31,7 +31,7 @@ struct Appended {
     start: Offset,
     /// For each newer version and this one, the offset up to which it has this one's records.
     shared_ends: Vec<Offset>,
-    /// The records that `--keep-new` has moved here. Their original times are lost.
+    /// The records that `--keep-new` or `--as` has brought here. Their original times are lost.
     moved: Range<Offset>,
 }
 
@@ -121,11 +121,12 @@ fn appended(versions: &[(View, Vec<Position>)], earlier: &[Position]) -> Option<
     partitions.iter().enumerate().map(describe).collect()
 }
 
-/// The offsets between a stream's restored records and its first append.
+/// The offsets between the records that a restore has put back into a stream and its first append.
 fn end_of_copy(state: &ShardState, stream: StreamId) -> Option<Range<Offset>> {
-    state.journal().events().filter(|event| event.stream == stream).find_map(|event| match &event.change {
-        Change::Restored(job) => Some(job.spec.end..event.tail),
-        Change::Created(_) => Some(Range::default()),
-        _ => None,
-    })
+    let mut events = state.journal().events().filter(|event| event.stream == stream);
+    match events.find_map(|event| Some((&event.restored()?.spec, event.tail))) {
+        Some((spec, tail)) if spec.mode == RestoreMode::Copy => Some(spec.first..tail),
+        Some((spec, tail)) => Some(spec.end..tail),
+        None => (state.journal().evicted() < Some(state.stream(stream)?.created)).then(Range::default),
+    }
 }
