@@ -122,6 +122,10 @@ def test_search_without_a_registry_does_not_guess(tmp_path):
         for condition in "--key=ab", "--undecodable":
             with pytest.raises(CommandError, match="not_decoded"):
                 partitions(node, "t", "--decode", condition)
+        create(node, "tombstones", [{"key": framed(AVRO, b"\xf4\x9c\x01")}])
+        assert partitions(node, "tombstones", "--decode", "--key=10043") == []
+        with pytest.raises(CommandError, match="not_decoded"):
+            partitions(node, "tombstones", "--decode", "--key=10042")
 
 
 def test_integer_keys_cause_few_registry_requests(tmp_path):
@@ -132,6 +136,8 @@ def test_integer_keys_cause_few_registry_requests(tmp_path):
         )
         assert [record["decoded_key"] for record in node.ctl_json("read", "t", "--decode")] == keys
         assert registry.requests == []
-        create(node, "mixed", [{"key": framed(schema, b"\x04ab")} for schema in (1001, 1002, 1003, STRING)])
+        create(
+            node, "mixed", [{"key": framed(schema, b"\x04ab" if schema == STRING else b"\0\0\0")} for schema in (1001, 1002, 1003, STRING)]
+        )
         assert (partitions(node, "mixed", "--decode", f"--key={10**12}"), registry.requests) == ([], [])
         assert partitions(node, "mixed", "--decode", "--key=ab") == [0]

@@ -86,9 +86,21 @@ impl Conditions {
             return Ok(false);
         }
         let is_wanted = |text: &String| text.as_bytes() == wanted;
-        let Some((_, text)) = decode_key(decoder, key, record.value) else { return Ok(false) };
+        let text = match (decode_key(decoder, key, record.value), split_prefix(key)) {
+            (Some((_, text)), _) => text,
+            (None, Some((id, body))) if self.may_be_key(body, wanted) => decoder.decode(id, body),
+            (None, _) => return Ok(false),
+        };
         let json = text?.json;
         Ok(is_wanted(&json) || serde_json::from_str(&json).as_ref().is_ok_and(is_wanted))
+    }
+
+    /// Whether a schema could make `wanted` of the last bytes of an apparent integer: as a record, a string or an Avro number.
+    fn may_be_key(&self, body: &[u8], wanted: &[u8]) -> bool {
+        let zigzag = body.iter().rfold(0, |number, byte| number << 7 | i64::from(byte & 0x7f));
+        wanted.starts_with(b"{")
+            || body.ends_with(wanted)
+            || self.integer_key == Some((zigzag >> 1) ^ -(zigzag & 1))
     }
 
     fn match_value(&self, value: Option<&[u8]>, decoder: &mut Decoder) -> IsMatch {

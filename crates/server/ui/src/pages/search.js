@@ -101,7 +101,8 @@ function progress(route, found) {
   const { records = [], searched_records: searched = 0, total_records: total = 0 } = found ?? {};
   const last = records[PAGE_RECORDS - 1];
   const hasMore = found?.next_page !== null;
-  const summary = `Found ${counted(records.length, "record")} after searching ${hasMore ? `${number(searched)} of` : route.query.from ? "the remaining" : "all"} ${number(total)}`;
+  const whole = route.query.from ? "the remaining" : "all";
+  const summary = `Found ${counted(records.length, "record")} after searching ${hasMore ? `${number(searched)} of` : whole} ${number(total)}`;
   return toolbar(
     h("span", { role: "status" }, muted(found ? summary : "The search has not started")),
     hasMore && !last && h("progress", { value: searched, max: total || 1, "aria-label": "Searched records" }),
