@@ -292,7 +292,12 @@ impl PlainHttpResponse {
 fn never_sent(status: &Status) -> bool {
     causes(status).any(|error| {
         error.is::<tonic::ConnectError>() || error.downcast_ref().is_some_and(hyper::Error::is_canceled)
-    }) || http2_error(status).is_some_and(|error| error.reason() == Some(h2::Reason::REFUSED_STREAM))
+    }) || http2_error(status).is_some_and(|error| {
+        // A graceful GOAWAY fails only the streams after the last one that the server has accepted.
+        let is_excluded =
+            error.is_go_away() && error.is_remote() && error.reason() == Some(h2::Reason::NO_ERROR);
+        is_excluded || error.reason() == Some(h2::Reason::REFUSED_STREAM)
+    })
 }
 
 /// Whether a streaming call ended in the way that nginx ends a call that exceeds its size limit after the response has begun.
@@ -367,6 +372,27 @@ mod tests {
             shown.contains(fact) && shown.contains("rolled back") && !shown.contains("is gone"),
             "{shown}"
         );
+    }
+
+    #[tokio::test]
+    async fn only_a_request_that_a_goaway_excludes_had_no_effect() {
+        use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+        for (last_stream, is_excluded) in [(0, true), (1, false)] {
+            let (near, mut far) = tokio::io::duplex(1 << 16);
+            let (mut sender, connection) = h2::client::handshake(near).await.unwrap();
+            let request = hyper::Request::post("http://node/").body(()).unwrap();
+            let (response, _body) = sender.send_request(request, false).unwrap();
+            tokio::spawn(connection);
+            let settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+            let goaway = [0, 0, 8, 7, 0, 0, 0, 0, 0, 0, 0, 0, last_stream, 0, 0, 0, 0];
+            // The preface, the settings and the start of the request.
+            far.read_exact(&mut [0; 24 + 9 + 9]).await.unwrap();
+            far.write_all(&[&settings[..], &goaway].concat()).await.unwrap();
+            far.shutdown().await.unwrap();
+            let status = Status::from_error(Box::new(response.await.unwrap_err()));
+            assert_eq!(never_sent(&status), is_excluded, "{status:?}");
+        }
     }
 
     /// This happens when a node shuts down gracefully just before a session is opened.
