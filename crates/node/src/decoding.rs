@@ -93,7 +93,8 @@ pub(crate) fn decode_record(
     record
 }
 
-/// Returns `None` unless the key has the prefix. Most 64-bit integers look as if they had it, so the registry or the value must confirm it.
+/// Returns `None` unless the key has the prefix. Most 64-bit integers look as if they had it, so the registry or the value must
+/// confirm it.
 pub(crate) fn decode_key(
     decoder: &mut Decoder,
     key: &[u8],

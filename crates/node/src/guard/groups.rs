@@ -1,4 +1,4 @@
-//! Consumer groups in the native interfaces. As on the Kafka port, a token must cover all of a group's topics.
+//! Consumer groups in the native interfaces. A token must cover all of a group's topics, except to list one topic's groups.
 
 use std::collections::BTreeSet;
 

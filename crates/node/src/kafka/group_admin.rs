@@ -65,7 +65,7 @@ impl GroupAdmin {
             (None, Some(_)) => return Err(Error::new(Code::InvalidArgument, "`since` requires `topic`")),
             (_, None) => None,
         };
-        // Whoever may read a topic can list its cursors, and must get all of its groups.
+        // The list for one topic includes all of its groups, because the token can already list that topic's cursors.
         let is_wanted = |group: &LiveGroup| {
             group.name.as_str() > query.after.as_str()
                 && query
