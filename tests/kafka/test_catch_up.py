@@ -209,12 +209,20 @@ def test_slow_reader_gives_up_its_turn_for_memory(store, tmp_path, topic):
         other.produce(topic, batch([value(0, 200, 10)]))
         offsets = {0: 0}
 
-        def is_served():
-            time.sleep(0.5)
+        def read_slowly():
             advance(offsets, slow.call(**fetch_request(topic, offsets, max_bytes=1)))
+            time.sleep(0.3)
+
+        def is_served():
             return 1 in advance({0: 200, 1: 0}, other.call(**fetch_request(topic, {0: 200, 1: 0})))
 
-        wait_for("the other client's turn", is_served)
+        read_slowly()
+        # On one thread, each client would be idle while the other waits for memory, and would lose its turn for that reason.
+        with ThreadPoolExecutor() as pool:
+            turn = pool.submit(wait_for, "the other client's turn", is_served)
+            while not turn.done():
+                read_slowly()
+            turn.result()
         assert offsets[0] < 100, "the slow client should not have finished its first block"
 
 
