@@ -19,7 +19,7 @@ pub const EXIT_TRY_AGAIN: u8 = 6;
 #[error("{0}")]
 pub struct UsageError(pub String);
 
-/// Maintain an archive: expire segments, move or encrypt it, manage its keys, and archive a stopped node
+/// Maintain an archive: expire and merge segments, move or encrypt it, manage its keys, and archive a stopped node
 #[derive(Debug, Parser)]
 #[command(name = "duramen-archiver", version = duramen_build_info::VERSION, after_help = help::MAIN)]
 pub struct Cli {
@@ -77,9 +77,16 @@ pub enum Command {
         #[arg(long)]
         delete: bool,
     },
-    /// Delete segments that no restore within the retention window needs
+    /// Run the daily maintenance: expire old segments, merge small ones, and delete replaced objects
     #[command(after_help = help::EXPIRE)]
     Expire(Expire),
+    /// Rebuild the lost bases of a merged archive from its segments
+    #[command(after_help = help::REBUILD)]
+    Rebuild {
+        /// Show the bases that would be rebuilt, and change nothing
+        #[arg(long)]
+        dry_run: bool,
+    },
     /// Rebuild a lost archive.json from the recovery file, or from the objects of a plain archive
     #[command(after_help = help::REBUILD_IDENTITY)]
     RebuildIdentity {
@@ -122,10 +129,19 @@ pub struct Expire {
     /// Key of a permanently lost segment, snapshot or branch file that this and later runs should ignore; repeatable
     #[arg(long, value_name = "KEY")]
     pub lost: Vec<String>,
-    /// Advance the retention horizon and delete segments, instead of doing a dry run
+    /// Enable merging for this and all later runs; release 0.3.0 can't use the archive afterwards
+    #[arg(long)]
+    pub merge: bool,
+    /// Enable merging, and let a node start the daily runs from now on; any later run without this option ends that
+    #[arg(long)]
+    pub hosted: bool,
+    /// Stop the runs that a node starts, including one in progress, and do nothing else
+    #[arg(long, conflicts_with_all = ["window", "floor", "lost", "merge", "hosted", "delete"])]
+    pub pause: bool,
+    /// Change the archive, instead of doing a dry run
     #[arg(long)]
     pub delete: bool,
-    /// Skip the confirmation that the first run, a shorter window, --floor and --lost require
+    /// Skip the confirmation for a first or shorter window, for enabling merging, and for --floor and --lost
     #[arg(long, requires = "delete")]
     pub yes: bool,
 }

@@ -3,8 +3,11 @@
 use std::io::{IsTerminal as _, stdin};
 
 use duramen_archive::{Branch, Floor, Identity, Store};
+use duramen_text::progress::ProgressDisplay;
 use duramen_text::when;
-use duramen_tiering::expiry::{Error, Options, expire};
+use duramen_tiering::expiry::{Error, Options};
+use duramen_tiering::maintenance::{self, MaintenanceReport, Progress, Trigger, maintain};
+use parking_lot::Mutex;
 
 use crate::cli::Expire;
 use crate::versioning;
@@ -14,57 +17,103 @@ pub async fn run(store: &Store, arguments: &Expire, json: bool) -> anyhow::Resul
         // Unwrap the key first, because an unavailable KMS has its own exit code.
         Identity::open(store).await?;
     }
+    if arguments.pause {
+        return pause(store, json).await;
+    }
     let options = Options {
         window: arguments.window,
         floor: arguments.floor,
         delete: arguments.delete,
         lost: &arguments.lost,
     };
+    let trigger = match (arguments.hosted, arguments.merge) {
+        (true, _) => Trigger::EnableHosting,
+        (false, true) => Trigger::EnableMerging,
+        (false, false) => Trigger::Job,
+    };
     if options.delete && !arguments.yes {
-        confirm(store, &options).await?;
+        confirm(store, &options, trigger).await?;
     }
-    let report = expire(store, &options).await?;
+    let display = Mutex::new(None);
+    let report = maintain(store, &options, trigger, &|progress| show(&mut display.lock(), progress)).await;
+    drop(display);
+    let report = report?;
     let versioned = versioning::is_enabled(store).await;
     if json {
         let mut document = serde_json::to_value(&report)?;
         document["versioned"] = versioned.into();
-        return crate::print_line(&document.to_string());
+        crate::print_line(&document.to_string())?;
+    } else {
+        let note = versioning::note(versioned).map(|note| format!("\n{note}")).unwrap_or_default();
+        let end = if options.delete { "" } else { "\nnothing was changed (dry run); add --delete to apply" };
+        crate::print_line(&format!("{report}{note}{end}"))?;
     }
-    let note = versioning::note(versioned).map(|note| format!("\n{note}")).unwrap_or_default();
-    let end = if report.dry_run { "\nnothing was changed (dry run); add --delete to apply" } else { "" };
-    crate::print_line(&format!("{report}{note}{end}"))
+    anyhow::ensure!(report.problems().is_empty(), "the run is incomplete: {}", report.problems().join("\n"));
+    Ok(())
 }
 
-async fn confirm(store: &Store, options: &Options<'_>) -> anyhow::Result<()> {
+fn show(display: &mut Option<ProgressDisplay>, progress: Progress) {
+    if let Progress::Read(bytes) = progress {
+        return display.iter().for_each(|display| display.advance(1, bytes));
+    }
+    *display = None;
+    if let Progress::Rewriting(inputs) = progress {
+        display.insert(ProgressDisplay::new("merging")).plan(inputs.objects, inputs.bytes);
+    }
+}
+
+async fn pause(store: &Store, json: bool) -> anyhow::Result<()> {
+    let was_hosted = maintenance::pause(store).await?;
+    if json {
+        return crate::print_line(&serde_json::json!({ "was_hosted": was_hosted }).to_string());
+    }
+    crate::print_line(if was_hosted {
+        "paused: no node starts a run until you run `duramen-archiver expire --hosted --delete`"
+    } else {
+        "no node hosts the runs of this archive; if a job runs `duramen-archiver expire`, stop that job"
+    })
+}
+
+async fn confirm(store: &Store, options: &Options<'_>, trigger: Trigger) -> anyhow::Result<()> {
     let is_shorter = |last: &Floor| options.window.is_some_and(|window| window < last.window());
     let last = Floor::newest(store).await.map_err(Error::from)?;
-    let mut warning = match &last {
-        None => {
-            "After the first deletion, every node and tool that uses this archive must run this release or a newer one"
-                .to_owned()
+    let enables_merging = trigger != Trigger::Job && last.as_ref().is_none_or(|last| last.merging.is_none());
+    let reason = match last.filter(Floor::has_window) {
+        None if options.window.is_some() => Some(format!(
+            "After the first deletion, every node and tool that uses this archive must run this release or a newer one{}",
+            lapsing_copies_warning(store).await.map_err(Error::from)?
+        )),
+        Some(last) if is_shorter(&last) => Some(format!(
+            "This shortens the retention window, which was {}",
+            when::format_days(last.window())
+        )),
+        _ if options.floor.is_some() => {
+            Some("The retention horizon can't be moved back afterwards".to_owned())
         }
-        Some(last) if is_shorter(last) => {
-            format!("This shortens the retention window, which was {}", when::format_days(last.window()))
+        _ if !options.lost.is_empty() => {
+            Some("Segments that only a lost branch needed will be deleted".to_owned())
         }
-        Some(_) if options.floor.is_some() => "The retention horizon can't be moved back afterwards".to_owned(),
-        Some(_) if !options.lost.is_empty() => "Segments that only a lost branch needed will be deleted".to_owned(),
-        Some(_) => return Ok(()),
+        _ if enables_merging => None,
+        _ => return Ok(()),
     };
-    let report = expire(store, &Options { delete: false, ..*options }).await?;
-    if let Some(time) = report.idle_since {
-        warning += &format!(
-            ". The last write to the archive was at {}, so check this machine's clock",
-            when::format(time)
+    let report = maintain(store, &Options { delete: false, ..*options }, trigger, &|_| {}).await?;
+    let mut warnings = Vec::from_iter(reason);
+    if !warnings.is_empty() && report.expiry.window_seconds > 0 {
+        warnings.insert(
+            0,
+            format!(
+                "{} will no longer be restorable to times before {}",
+                store.url(),
+                when::format(report.expiry.floor)
+            ),
         );
+        let idle = report.expiry.idle_since.map(when::format);
+        warnings.extend(idle.map(|time| {
+            format!("The last write to the archive was at {time}, so check this machine's clock")
+        }));
     }
-    if last.is_none() {
-        warning += &lapsing_copies_warning(store).await.map_err(Error::from)?;
-    }
-    let warning = format!(
-        "{} will no longer be restorable to times before {}. {warning}",
-        store.url(),
-        when::format(report.floor)
-    );
+    warnings.extend(enables_merging.then(|| merging_warning(&report)));
+    let warning = warnings.join(". ");
     if !stdin().is_terminal() {
         return Err(Error::Usage(format!("{warning}. Nothing was changed; add --yes to confirm")).into());
     }
@@ -75,6 +124,20 @@ async fn confirm(store: &Store, options: &Options<'_>) -> anyhow::Result<()> {
         "y" | "yes" => Ok(()),
         _ => Err(Error::Usage("cancelled; nothing was changed".to_owned()).into()),
     }
+}
+
+fn merging_warning(report: &MaintenanceReport) -> String {
+    let warning = "Merging can't be turned off. The tools of release 0.3.0 reject a merged archive, and after a week no cluster can be rolled \
+                   back to that release";
+    let legacy: Vec<_> =
+        report.merging.iter().flat_map(|merging| &merging.legacy_branches).map(ToString::to_string).collect();
+    if legacy.is_empty() {
+        return warning.to_owned();
+    }
+    format!(
+        "{warning}. Make sure that no node runs on these branches, which are below feature level 3: {}",
+        legacy.join(", ")
+    )
 }
 
 /// Returns a warning that names the copy branches that will lapse, or an empty string if there are none.

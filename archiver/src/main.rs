@@ -4,6 +4,7 @@ mod cli;
 mod copy;
 mod expire;
 mod key;
+mod rebuild;
 mod rebuild_identity;
 mod run;
 mod versioning;
@@ -101,6 +102,7 @@ async fn dispatch(cli: Cli) -> anyhow::Result<()> {
         Command::Run { data, snapshot } => run::run(&store, &data, snapshot, clock, random, json).await,
         Command::Orphans { branch, delete } => orphans(&store, &branch, delete, json).await,
         Command::Expire(arguments) => expire::run(&store, &arguments, json).await,
+        Command::Rebuild { dry_run } => rebuild::run(&store, dry_run, json).await,
         Command::RebuildIdentity { shards, allow_empty_shards, dry_run } => {
             let mut options = duramen_archive::RebuildOptions::default();
             options.shards = shards;

@@ -31,8 +31,10 @@ Examples:
   duramen-archiver orphans --archive s3://bucket/prefix --branch main --delete";
 
 pub(super) const EXPIRE: &str = "\
-Run this command daily. Each run advances the retention horizon (the earliest restorable time) by at most two days. A segment is \
-deleted a week after a run first finds that no restore needs it.
+Run this command daily, unless a node hosts the runs (see `duramenctl archive status`). \
+Each run advances the retention horizon (the earliest restorable time) by at most two days. A segment is \
+deleted a week after a run first finds that no restore needs it, or merges it into a larger one. Without a \
+window, every point in time is kept.
 
 Examples:
   # Preview, without changing anything
@@ -40,7 +42,20 @@ Examples:
   # Turn expiry on
   duramen-archiver expire --archive s3://bucket/prefix --window 30d --delete
   # The daily run, which uses the stored window
-  duramen-archiver expire --archive s3://bucket/prefix --delete";
+  duramen-archiver expire --archive s3://bucket/prefix --delete
+  # Turn merging on, for an archive from release 0.3.0 or with create-only nodes
+  duramen-archiver expire --archive s3://bucket/prefix --merge --delete
+  # Set a window, and leave the daily runs to the nodes
+  duramen-archiver expire --archive s3://bucket/prefix --window 30d --hosted --delete
+  # Stop those runs during an incident
+  duramen-archiver expire --archive s3://bucket/prefix --pause";
+
+pub(super) const REBUILD: &str = "\
+A base lists the merged segments of one shard. This command reads all segments of each shard whose base is missing or corrupt, and \
+deletes nothing. Afterwards, run `duramen-restore verify --full`.
+
+Example:
+  duramen-archiver rebuild --archive s3://bucket/prefix";
 
 pub(super) const REBUILD_IDENTITY: &str = "\
 An existing archive.json is never replaced. Afterwards, run `duramen-restore verify --full`.

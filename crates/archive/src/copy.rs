@@ -10,6 +10,7 @@ mod abort_lock;
 mod destination;
 mod error;
 mod fence;
+mod replaced;
 mod reports;
 #[cfg(test)]
 mod tests;
@@ -154,11 +155,13 @@ impl<'a> ArchiveCopy<'a> {
             self.transfer.run(&Selection::new(&ends, Stage::Finished), &mut report).await?;
         } else {
             loop {
+                let mut before = self.source.last(paths::FLOORS).await?;
                 self.transfer.run(&Selection::new(&ends, Stage::Fenced), &mut report).await?;
-                // An expiry run that began before the fence may have written its horizon after that folder was listed.
-                if self.source.last(paths::FLOORS).await?.map(|key| key.to_string())
-                    <= self.destination.last(paths::FLOORS).await?.map(|key| key.to_string())
-                {
+                if !duramen_failpoint::applies("rule.whole_pass") {
+                    before = self.destination.last(paths::FLOORS).await?;
+                }
+                // A run that began before the fence may have committed meanwhile. The pass may then have missed the horizon or its objects.
+                if self.source.last(paths::FLOORS).await? == before {
                     break;
                 }
             }

@@ -11,7 +11,7 @@ use crate::paths::DocumentKey;
 use crate::relocation::Relocation;
 use crate::{
     Branch, Closed, DeletionMarker, DrillReport, Expired, Floor, FormatError, Hold, MAX_PUT_BYTES, Manifest,
-    ObjectKey, Owner, Snapshot, Store, Trailer, Verdict,
+    ObjectKey, Owner, Rewritten, RewrittenKind, Snapshot, Store, Trailer, Verdict,
 };
 
 /// Decodes an object and returns its contents as JSON. Hashes and ids are strings, and times are microseconds since 1970.
@@ -29,7 +29,11 @@ pub fn describe(key: &ObjectKey, bytes: &Bytes) -> Result<Value, FormatError> {
         ObjectKey::Floor { .. } => to_json(&Floor::decode(bytes)?),
         ObjectKey::Expired { .. } => to_json(&Expired::decode(bytes)?),
         ObjectKey::Check { .. } => json!({ "text": String::from_utf8_lossy(bytes) }),
-        ObjectKey::Segment { .. } => segment(bytes)?,
+        ObjectKey::Segment { id, .. } => match Rewritten::of(*id).map(|rewritten| rewritten.kind) {
+            Some(RewrittenKind::Base) => to_json(&Checkpoint::decode(bytes)?),
+            Some(RewrittenKind::BasePage) => to_json(&Page::decode(bytes)?),
+            _ => segment(bytes)?,
+        },
         ObjectKey::Snapshot { .. } => snapshot(&Snapshot::decode(bytes)?),
     };
     Ok(value)

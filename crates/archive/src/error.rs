@@ -274,6 +274,21 @@ impl Error {
         }
     }
 
+    /// The key of the object that is missing, corrupt or of a newer format.
+    pub fn object(&self) -> Option<&str> {
+        match self {
+            Self::Missing(at)
+            | Self::AlteredInStore(at)
+            | Self::WrongSize { at, .. }
+            | Self::TooLarge { at, .. } => Some(&at.key),
+            Self::Damaged { key, .. }
+            | Self::NotSupported { key, .. }
+            | Self::Newer { key, .. }
+            | Self::MissingManifest { key, .. } => Some(key),
+            _ => None,
+        }
+    }
+
     /// Returns whether the requested object does not exist.
     pub const fn is_missing(&self) -> bool {
         matches!(self, Self::Missing(_))
@@ -363,7 +378,9 @@ const fn permission_hint(operation: Operation) -> &'static str {
              s3:ListBucket, S3 also reports a missing object as denied"
         }
         Operation::List => "grant s3:ListBucket on the bucket (or read permission on the directory)",
-        Operation::Delete => "deleting needs credentials with s3:DeleteObject, which a node should not have",
+        Operation::Delete => {
+            "deleting needs credentials with s3:DeleteObject on the prefix (or write permission on the directory)"
+        }
     }
 }
 

@@ -2,6 +2,8 @@
 //!
 //! A note is durable a week before its segments are deleted. Readers use it to tell an expired segment from a lost one.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use duramen_types::{BranchName, DecodeError, Index, ShardId};
 use serde::{Deserialize, Serialize};
@@ -64,8 +66,25 @@ impl Expired {
 
     /// Whether an object is a segment that expiry may have deleted.
     pub async fn has(store: &Store, key: &ObjectKey) -> Result<bool> {
-        let ObjectKey::Segment { branch, shard, first, .. } = key else { return Ok(false) };
-        Ok(Self::of(store, branch, *shard).await?.at(*first).is_some())
+        match key {
+            ObjectKey::Segment { branch, shard, first, end, .. } if key.is_segment() => {
+                Ok(Self::of(store, branch, *shard).await?.due(*first..*end).is_some())
+            }
+            _ => Ok(false),
+        }
+    }
+
+    /// The age at which a segment with these entries is due; `None` unless all of them are listed.
+    ///
+    /// A stalled run can list one input of a merged segment. That must not make the loss of the whole segment look like expiry.
+    pub fn due(&self, mut entries: Range<Index>) -> Option<u64> {
+        let mut due = None;
+        while !entries.is_empty() {
+            let noted = self.at(entries.start)?;
+            due = due.max(Some(noted.due));
+            entries.start = noted.end;
+        }
+        due
     }
 
     /// Returns the range that contains `index`.

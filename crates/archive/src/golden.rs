@@ -215,6 +215,7 @@ fn retention_horizon_and_expiry_note_match_golden_files() {
         time: CREATED,
         branches: [(name("main"), Some(kept)), (name("copy-main"), None)].into(),
         holds: [(Uuid::from_u128(10), 7)].into(),
+        merging: None,
     };
     assert_golden_round_trip(
         "floor.json",

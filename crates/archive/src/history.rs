@@ -3,6 +3,7 @@
 //! [`History`] combines the manifests ([`ShardView`](crate::ShardView)) with the contents of the segments. It reads segments from the
 //! object store or a local mirror, through one [`SegmentCache`].
 
+mod dropped;
 mod entries;
 mod error;
 mod in_flight;
@@ -131,9 +132,9 @@ impl History {
         &self.inner.cache
     }
 
-    /// Returns whether `error` was caused by a segment that expiry has deleted.
+    /// Returns whether `error` was caused by a segment that expiry has deleted, or by a batch that thinning has dropped.
     pub async fn has_expired(&self, error: &HistoryError) -> Result<bool> {
-        let Some(key) = error.missing() else { return Ok(false) };
+        let Some(key) = error.missing() else { return Ok(error.is_dropped()) };
         Ok(Expired::has(self.store(), &key).await?)
     }
 

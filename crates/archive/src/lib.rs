@@ -27,6 +27,7 @@ pub mod paths;
 mod random;
 mod relocation;
 mod retention_horizon;
+mod rewritten;
 mod segment_presence;
 mod store;
 mod token_table;
@@ -47,14 +48,15 @@ pub use hold::Hold;
 pub use identity::{Identity, MAX_SHARDS};
 pub use identity_rebuild::{RebuildError, RebuildOptions, RebuildReport, rebuild_identity};
 pub use manifest::{
-    Committer, Edit, HistoryPoint, LogOptions, MAX_ROWS_PER_MANIFEST, Manifest, ManifestLog, RowCursor, Rows,
-    SegmentRow, SnapshotRow, StreamFilter, StreamQuery,
+    BaseEnd, BaseWriter, Committer, Edit, HistoryPoint, LogOptions, MAX_ROWS_PER_MANIFEST, Manifest,
+    ManifestLog, RowCursor, Rows, SegmentRow, SnapshotRow, StreamFilter, StreamQuery,
 };
 pub use owner::Owner;
 pub use paths::ObjectKey;
 pub use random::Random;
 pub use relocation::check_not_moved;
-pub use retention_horizon::{Floor, Kept, Witness};
+pub use retention_horizon::{BaseRef, Floor, Kept, MergedBranch, Merging, RunSummary, Usage, Witness};
+pub use rewritten::{Rewritten, RewrittenKind};
 pub use segment_presence::{Present, uncommitted};
 pub use store::{
     CheckReport, Checksum, LOCATION_HINT, LOG_DIRECTIVES, Limits, Listed, LocationError, MAX_PUT_BYTES,
@@ -76,9 +78,10 @@ pub use history::{
     ReadAhead, Scan, StreamReader,
 };
 pub use segment::{
-    Block, BlockBatch, BytesSource, EntryRow, Fate, FileSource, Location, RangeSource, RejectionCode,
-    SegmentError, SegmentFacts, SegmentIdentity, SegmentIndex, SegmentObject, SegmentOptions, SegmentReader,
-    SegmentWriter, StoreSource, StreamRow, TableBatch, Trailer, WriteError,
+    Block, BlockBatch, BytesSource, EntryDigest, EntryRow, Fate, FileSource, LoadedSegment, Location,
+    RangeSource, RejectionCode, SegmentError, SegmentFacts, SegmentIdentity, SegmentIndex, SegmentObject,
+    SegmentOptions, SegmentReader, SegmentRewriter, SegmentWriter, StoreSource, StreamRow, TableBatch,
+    Trailer, WriteError,
 };
 pub use snapshot::Snapshot;
 

@@ -3,11 +3,15 @@
 //! Manifests are numbered from 0 without gaps, and each is created only once. Creating a manifest commits its range to the archive. Every
 //! 256 manifests, a manifest checkpoint records the whole state. Most of that state is in immutable pages that are loaded on demand.
 //!
+//! In a merged archive, the retention horizon names a base, which stands in for the manifests up to some number.
+//!
 //! These invariants are checked on commit and on read:
 //! - Rows are contiguous from the branch's start.
 //! - Each row's `chain_before` equals its predecessor's `chain_after`.
 //! - Times and terms never decrease.
 
+mod base;
+mod base_writer;
 mod checkpoint;
 mod filter;
 mod follow;
@@ -16,7 +20,9 @@ mod log;
 mod row;
 mod rows;
 mod state;
+mod table;
 
+pub use base_writer::{BaseEnd, BaseWriter};
 pub use filter::{StreamFilter, StreamQuery};
 #[cfg(test)]
 pub(crate) use format::PageRef;

@@ -14,6 +14,7 @@
 //! {branch}/shard-{shard:04}/checkpoint/{number:020}
 //! {branch}/shard-{shard:04}/pages/{id}
 //! {branch}/shard-{shard:04}/segments/{first:020}-{end:020}-{id}
+//! {branch}/shard-{shard:04}/merged/{first:020}-{end:020}-{horizon:020}-{id}
 //! {branch}/shard-{shard:04}/snapshots/{index:020}
 //! {branch}/shard-{shard:04}/expired/{number:020}
 //! _floors/{number:020}
@@ -36,7 +37,11 @@ use std::fmt;
 use duramen_types::{BranchName, HybridTime, Index, ManifestNumber, NodeId, SegmentId, ShardId};
 use uuid::Uuid;
 
+use crate::Rewritten;
+
 /// The key of one object of an archive.
+///
+/// `Segment` stands for every object under `merged/` too, including bases; see [`Rewritten`] and [`ObjectKey::is_segment`].
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum ObjectKey {
     Archive,
@@ -71,9 +76,14 @@ impl fmt::Display for ObjectKey {
             Self::Page { branch, shard, id } => {
                 write!(f, "{}{id}", ShardFolder::Pages.prefix(branch, *shard))
             }
-            Self::Segment { branch, shard, first, end, id } => {
-                write!(f, "{}{first:020}-{end:020}-{id}", ShardFolder::Segments.prefix(branch, *shard))
-            }
+            Self::Segment { branch, shard, first, end, id } => match Rewritten::of(*id) {
+                Some(Rewritten { horizon, .. }) => {
+                    write!(f, "{}{first:020}-{end:020}-{horizon:020}-{id}", merged_prefix(branch, *shard))
+                }
+                None => {
+                    write!(f, "{}{first:020}-{end:020}-{id}", ShardFolder::Segments.prefix(branch, *shard))
+                }
+            },
             Self::Snapshot { branch, shard, index } => {
                 write!(f, "{}{index:020}", ShardFolder::Snapshots.prefix(branch, *shard))
             }
@@ -180,6 +190,11 @@ pub fn closed_prefix(branch: &BranchName) -> String {
     format!("{branch}/closed/")
 }
 
+/// Returns the prefix of a shard's rewritten segments and bases.
+pub fn merged_prefix(branch: &BranchName, shard: ShardId) -> String {
+    format!("{branch}/shard-{shard:04}/merged/")
+}
+
 /// Returns the shard of a folder such as `main/shard-0003`.
 pub(crate) fn shard_of_folder(folder: &str) -> Option<ShardId> {
     folder.split_once("/shard-")?.1.parse().ok()
@@ -257,6 +272,16 @@ impl ObjectKey {
         }
         let shard = folder.strip_prefix("shard-")?.parse().ok()?;
         let (folder, name) = rest.split_once('/')?;
+        if folder == "merged" {
+            let [first, end, _horizon, id] = *name.splitn(4, '-').collect::<Vec<_>>() else { return None };
+            return Some(Self::Segment {
+                branch,
+                shard,
+                first: first.parse().ok()?,
+                end: end.parse().ok()?,
+                id: id.parse().ok()?,
+            });
+        }
         let folder = ShardFolder::ALL.into_iter().find(|candidate| candidate.name() == folder)?;
         Some(match folder {
             ShardFolder::Manifest => Self::Manifest { branch, shard, number: name.parse().ok()? },
@@ -273,6 +298,11 @@ impl ObjectKey {
                 Self::Segment { branch, shard, first, end, id }
             }
         })
+    }
+
+    /// Whether the object holds entries, unlike a base or its page.
+    pub fn is_segment(&self) -> bool {
+        matches!(self, Self::Segment { .. }) && Rewritten::at(self).is_none_or(Rewritten::is_segment)
     }
 
     /// The branch that the object belongs to, if it belongs to one.

@@ -2,53 +2,60 @@
 
 use std::fmt;
 
-use duramen_types::{BranchName, Index};
+use duramen_types::Index;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 
-use crate::paths::ShardFolder;
-use crate::{Listed, ObjectKey, Result, Store, ViewRow};
+use crate::paths::{ShardFolder, merged_prefix};
+use crate::{Listed, ObjectKey, Result, Rewritten, Store, ViewRow};
 
 /// Checks whether the segments of one shard exist. They must be queried in index order.
+#[derive(Debug)]
 pub struct Present {
     store: Store,
-    /// The branch whose folder is listed.
-    branch: Option<BranchName>,
-    listed: stream::BoxStream<'static, Result<Listed>>,
+    originals: Option<Listing>,
+    rewritten: Option<Listing>,
+}
+
+/// A position in the listing of one folder.
+struct Listing {
+    folder: String,
+    objects: stream::BoxStream<'static, Result<Listed>>,
     ahead: Option<Listed>,
 }
 
 impl Present {
     pub fn new(store: &Store) -> Self {
-        Self { store: store.clone(), branch: None, listed: stream::empty().boxed(), ahead: None }
+        Self { store: store.clone(), originals: None, rewritten: None }
     }
 
     /// Returns the size of the row's segment, or `None` if it does not exist. `row` must come after all rows queried before.
     pub async fn size_of(&mut self, row: &ViewRow) -> Result<Option<u64>> {
-        if self.branch.as_ref() != Some(&row.branch) {
-            let folder = ShardFolder::Segments.prefix(&row.branch, row.shard);
+        let (listing, folder) = match Rewritten::of(row.row.id) {
+            Some(_) => (&mut self.rewritten, merged_prefix(&row.branch, row.shard)),
+            None => (&mut self.originals, ShardFolder::Segments.prefix(&row.branch, row.shard)),
+        };
+        listing.take_if(|listing| listing.folder != folder);
+        let listing = listing.get_or_insert_with(|| {
             let before = format!("{folder}{:020}", row.row.first);
-            self.listed = self.store.list(&folder, Some(&before)).boxed();
-            self.ahead = None;
-            self.branch = Some(row.branch.clone());
-        }
-        let key = row.key().to_string();
-        loop {
-            match &self.ahead {
-                Some(found) if found.path == key => return Ok(Some(found.bytes)),
-                Some(found) if found.path > key => return Ok(None),
-                Some(_) | None => {}
-            }
-            match self.listed.try_next().await? {
-                Some(next) => self.ahead = Some(next),
-                None => return Ok(None),
-            }
-        }
+            Listing { objects: self.store.list(&folder, Some(&before)).fuse().boxed(), folder, ahead: None }
+        });
+        listing.size_of(&row.key().to_string()).await
     }
 }
 
-impl fmt::Debug for Present {
+impl Listing {
+    async fn size_of(&mut self, key: &str) -> Result<Option<u64>> {
+        while self.ahead.as_ref().is_none_or(|found| found.path.as_str() < key) {
+            let Some(next) = self.objects.try_next().await? else { return Ok(None) };
+            self.ahead = Some(next);
+        }
+        Ok(self.ahead.as_ref().filter(|found| found.path == key).map(|found| found.bytes))
+    }
+}
+
+impl fmt::Debug for Listing {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Present").field("ahead", &self.ahead).finish_non_exhaustive()
+        f.debug_struct("Listing").field("ahead", &self.ahead).finish_non_exhaustive()
     }
 }
 

@@ -30,6 +30,7 @@ mod response;
 mod tls;
 mod walk;
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::Range;
 use std::path::PathBuf;
@@ -38,7 +39,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
-use duramen_types::{ArchiveId, Clock, READ_BUFFERS};
+use duramen_types::{ArchiveId, Clock, HybridTime, READ_BUFFERS, SegmentId};
 use futures::stream::BoxStream;
 use futures::{Stream, TryStreamExt as _};
 use object_store::path::Path;
@@ -55,9 +56,9 @@ pub use tls::check_ca_bundle;
 use self::encrypted::{EncryptedObject, HeaderCache};
 use crate::encryption::{ExpectedKeyId, KeyId, KeySource, Keyring, cobblestone};
 use crate::paths::{self, DocumentKey};
-use crate::{At, Error, FormatError, ObjectKey, Operation, Random, Result};
+use crate::{At, Error, FormatError, ObjectKey, Operation, Random, Result, Rewritten, Usage};
 
-/// The size limit of a single PUT. No unmerged archive object is larger.
+/// The size limit of a single PUT. No archive object is larger.
 pub const MAX_PUT_BYTES: u64 = 256 << 20;
 
 /// An archive's object store below its prefix. Cheap to clone; all clones share connections and randomness.
@@ -83,6 +84,8 @@ struct Inner {
     /// `None` unless writes go to a remote store that was opened from a URL.
     create_only: Option<Arc<create_only::CreateOnlyCheck>>,
     ignores_floor: bool,
+    /// The rewritten segments in which a read has failed. `None` if readers must not fall back to replaced objects.
+    suspects: Option<Arc<Mutex<BTreeSet<SegmentId>>>>,
     /// `None` if the store was not opened from a URL.
     location: Option<Arc<options::StoreUrl>>,
     keyring: Arc<Keyring>,
@@ -195,6 +198,7 @@ impl Store {
             binding: None,
             create_only: None,
             ignores_floor: false,
+            suspects: Some(Arc::default()),
             location: None,
             keyring: Arc::new(Keyring::plain()),
             headers: Arc::default(),
@@ -272,6 +276,31 @@ impl Store {
 
     pub fn ignores_floor(&self) -> bool {
         self.inner.ignores_floor
+    }
+
+    /// The same store, except that readers fail at an unusable base or rewritten segment, instead of reading the objects that it replaced.
+    #[must_use]
+    pub fn without_fallback(&self) -> Self {
+        Self { inner: Arc::new(Inner { suspects: None, ..Inner::clone(&self.inner) }) }
+    }
+
+    pub(crate) fn falls_back(&self) -> bool {
+        self.inner.suspects.is_some()
+    }
+
+    /// Makes this store's readers prefer the objects that a rewritten segment replaced, as long as those exist. Returns whether that is a
+    /// change, so that a failed read is worth repeating.
+    pub fn suspect(&self, key: &ObjectKey) -> bool {
+        match (key, &self.inner.suspects) {
+            (ObjectKey::Segment { id, .. }, Some(suspects)) => {
+                Rewritten::of(*id).is_some() && suspects.lock().insert(*id)
+            }
+            _ => false,
+        }
+    }
+
+    pub(crate) fn is_suspect(&self, id: SegmentId) -> bool {
+        self.inner.suspects.as_ref().is_some_and(|suspects| suspects.lock().contains(&id))
     }
 
     /// The same store, except that new objects stay in memory and the archive is never changed. Reads find those objects, but listings
@@ -358,12 +387,8 @@ impl Store {
     /// it.
     ///
     /// In a copy of an archive, this is the time at which the object was copied.
-    pub async fn modified(&self, key: &ObjectKey) -> Result<Option<duramen_types::HybridTime>> {
-        let micros = requests::head(self, key).await?.last_modified.timestamp_micros();
-        Ok(u64::try_from(micros)
-            .ok()
-            .filter(|micros| *micros > 0)
-            .map(duramen_types::HybridTime::from_micros))
+    pub async fn modified(&self, key: &ObjectKey) -> Result<Option<HybridTime>> {
+        Ok(requests::modified(&requests::head(self, key).await?))
     }
 
     /// Returns whether the bucket had versioning enabled when the object was written. Deleting such an object frees no space.
@@ -385,7 +410,22 @@ impl Store {
         folder: &str,
         after: Option<&str>,
     ) -> impl Stream<Item = Result<Listed>> + Send + Unpin + 'static + use<> {
-        requests::list(self.clone(), folder.to_owned(), after.map(str::to_owned))
+        requests::list(self.clone(), folder.to_owned(), after.map(str::to_owned)).map_ok(|(object, _)| object)
+    }
+
+    /// Like [`Store::list`], with the time that [`Store::modified`] returns for each object.
+    pub fn list_modified(&self, folder: &str) -> BoxStream<'static, Result<(Listed, Option<HybridTime>)>> {
+        Box::pin(requests::list(self.clone(), folder.to_owned(), None))
+    }
+
+    /// Counts all objects, with one request for each thousand.
+    pub async fn usage(&self) -> Result<Usage> {
+        let mut usage = Usage::default();
+        let mut objects = self.list_all(None);
+        while let Some(object) = objects.try_next().await? {
+            usage.add(object.bytes);
+        }
+        Ok(usage)
     }
 
     /// Lists all objects whose paths sort after `after`, in path order on every store. Costs a few listings more per branch than

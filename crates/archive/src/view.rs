@@ -14,9 +14,10 @@ use std::sync::Arc;
 use duramen_types::{BranchName, DecodeError, FeatureLevel, Index, ShardId};
 use tokio::sync::OnceCell;
 
+use crate::retention_horizon::HorizonTracker;
 use crate::{
-    Branch, HistoryPoint, Identity, LogOptions, ManifestLog, ObjectKey, Result, SegmentError, SegmentReader,
-    Store,
+    Branch, Floor, HistoryPoint, Identity, LogOptions, ManifestLog, ObjectKey, Result, SegmentError,
+    SegmentReader, Store,
 };
 
 pub use outline::Outline;
@@ -38,6 +39,7 @@ struct Inner {
     /// The ancestors, oldest first, then the branch itself.
     line: Vec<Arc<Branch>>,
     options: LogOptions,
+    horizons: Arc<HorizonTracker>,
     /// The manifest logs, indexed by position in `line` and then by shard.
     logs: Vec<Arc<[OnceCell<ManifestLog>]>>,
 }
@@ -66,19 +68,30 @@ impl BranchView {
             }
         }
         let logs = line.iter().map(|_| (0..shards).map(|_| OnceCell::new()).collect()).collect();
-        Ok(Self { inner: Arc::new(Inner { store: store.clone(), identity, line, options, logs }) })
+        Ok(Self {
+            inner: Arc::new(Inner {
+                store: store.clone(),
+                identity,
+                line,
+                options,
+                horizons: Arc::default(),
+                logs,
+            }),
+        })
     }
 
     /// Opens several branches, whose views share the manifest logs that they have in common.
     pub async fn open_all(store: &Store, branches: &[BranchName]) -> Result<Vec<Self>> {
         let mut views = Vec::new();
         let mut logs = BTreeMap::new();
+        let horizons = Arc::default();
         for branch in branches {
             let mut inner =
                 Arc::into_inner(Self::open(store, branch).await?.inner).expect("it was not cloned");
             for (member, own) in inner.line.iter().zip(&mut inner.logs) {
                 *own = Arc::clone(logs.entry(member.name.clone()).or_insert_with(|| Arc::clone(own)));
             }
+            inner.horizons = Arc::clone(&horizons);
             views.push(Self { inner: Arc::new(inner) });
         }
         Ok(views)
@@ -90,6 +103,7 @@ impl BranchView {
     pub async fn open_child(&self, branch: &BranchName) -> Result<Self> {
         let child = Self::open_with(self.store(), branch, self.inner.options).await?;
         let mut inner = Arc::into_inner(child.inner).expect("it was not cloned");
+        inner.horizons = Arc::clone(&self.inner.horizons);
         for (member, logs) in inner.line.iter().zip(&mut inner.logs) {
             if let Some((_, known)) =
                 self.line().zip(&self.inner.logs).find(|(own, _)| own.name == member.name)
@@ -189,6 +203,22 @@ impl BranchView {
         Ok(found)
     }
 
+    /// The newest readable retention horizon that the view has seen, whether or not it has a window.
+    pub async fn horizon(&self) -> Result<Option<Arc<Floor>>> {
+        self.inner.horizons.known(self.store()).await
+    }
+
+    /// Switches the open manifest logs to the bases of `newest`, which was just read. A long-lived reader should call it daily.
+    pub async fn follow_horizon(&self, newest: &Floor) -> Result<()> {
+        self.inner.horizons.forget_unless(newest);
+        let open: Vec<_> =
+            self.inner.logs.iter().flat_map(|logs| logs.iter()).filter_map(OnceCell::get).collect();
+        for log in open {
+            log.follow(Some(newest)).await?;
+        }
+        Ok(())
+    }
+
     /// Returns where each branch's part of the history ends, oldest first. The last item is `None`, because the branch itself is
     /// open-ended.
     fn ends(&self, shard: ShardId) -> impl Iterator<Item = Option<Index>> {
@@ -211,7 +241,15 @@ impl BranchView {
         let branch = inner.line.get(member).ok_or_else(unknown)?;
         let start = branch.start(shard).ok_or_else(unknown)?;
         log.get_or_try_init(|| {
-            ManifestLog::open_readable(&inner.store, &branch.name, shard, start, inner.options)
+            ManifestLog::at_start(
+                &inner.store,
+                &branch.name,
+                shard,
+                start,
+                inner.options,
+                Arc::clone(&inner.horizons),
+            )
+            .opened()
         })
         .await
     }

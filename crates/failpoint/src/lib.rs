@@ -109,8 +109,22 @@ pub const fn wants_small_pages() -> bool {
     false
 }
 
+/// Whether a test has requested that only segments of a few kilobytes are merged.
+#[cfg(not(feature = "enabled"))]
+#[inline(always)]
+pub const fn wants_small_merges() -> bool {
+    false
+}
+
+/// Whether a safety rule applies, which is always so in this build.
+#[cfg(not(feature = "enabled"))]
+#[inline(always)]
+pub const fn applies(_rule: &str) -> bool {
+    true
+}
+
 #[cfg(feature = "enabled")]
-pub use enabled::{reached, reached_named, wants_small_pages};
+pub use enabled::{applies, reached, reached_named, set, wants_small_merges, wants_small_pages};
 
 #[cfg(feature = "enabled")]
 mod enabled {
@@ -137,6 +151,23 @@ mod enabled {
     /// Whether a test has requested very small manifest checkpoints and pages, so that a few manifests fill them.
     pub fn wants_small_pages() -> bool {
         is_set("checkpoint.small")
+    }
+
+    /// Whether a safety rule applies. The simulation removes each one in turn, to show that a seed then fails.
+    pub fn applies(rule: &str) -> bool {
+        !is_set(rule)
+    }
+
+    /// Whether a test has requested that only segments of a few kilobytes are merged.
+    pub fn wants_small_merges() -> bool {
+        is_set("merge.small")
+    }
+
+    /// Sets a failpoint for this process, as `FAILPOINTS` would.
+    pub fn set(name: &str) {
+        if !is_set(name) {
+            fail::cfg(name, "return").expect("that action exists");
+        }
     }
 
     fn is_set(name: &str) -> bool {

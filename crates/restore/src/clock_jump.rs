@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use duramen_archive::{BranchView, ClosedTimes, HistoryPoint, ObjectKey, ViewRow};
+use duramen_archive::{BranchView, ClosedTimes, HistoryPoint, ObjectKey, Rewritten, ViewRow};
 use duramen_types::{HybridTime, ShardId};
 
 use crate::point::{self, NextEntry};
@@ -106,6 +106,10 @@ async fn was_stored_early(view: &BranchView, entry: &NextEntry) -> Result<bool> 
 
 /// How much later `time` is than the moment at which the object was stored. `None` if the object is gone or the store doesn't say.
 async fn lead(view: &BranchView, key: &ObjectKey, time: HybridTime) -> Result<Option<Duration>> {
+    // A rewritten segment was stored long after its entries.
+    if Rewritten::at(key).is_some() {
+        return Ok(None);
+    }
     match view.store().modified(key).await {
         Err(error) if error.is_missing() => Ok(None),
         stored => Ok(stored?.map(|stored| time.since(stored))),

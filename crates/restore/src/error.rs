@@ -210,6 +210,24 @@ impl Error {
         }
     }
 
+    /// The key of the object that is missing, corrupt or incomplete.
+    pub(crate) fn object(&self) -> Option<&str> {
+        match self {
+            Self::Archive(error) => error.object(),
+            Self::Segment(error) => error.object(),
+            _ => None,
+        }
+    }
+
+    /// Makes readers avoid the rewritten segment that has caused this error. Returns whether the operation is worth repeating.
+    pub(crate) fn suspect_in(&self, store: &duramen_archive::Store) -> bool {
+        self.is_damage()
+            && self
+                .object()
+                .and_then(duramen_archive::ObjectKey::parse)
+                .is_some_and(|key| store.suspect(&key))
+    }
+
     /// Whether the archive does not cover the target.
     pub const fn is_not_covered(&self) -> bool {
         matches!(

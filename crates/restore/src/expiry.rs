@@ -66,7 +66,7 @@ impl ExpiryRecords {
             Some(note) => note,
             None => Expired::of(store, &row.branch, row.shard).await?,
         };
-        Ok(self.0.insert(note).at(row.row.first).is_some())
+        Ok(self.0.insert(note).due(row.row.first..row.row.end).is_some())
     }
 }
 

@@ -465,7 +465,12 @@ pub(crate) fn download<'a>(
         if !std::mem::replace(&mut details.looked, true) {
             note(dir, store, details, "nothing is downloaded yet".to_owned())?;
         }
-        let fetched = fetch::fetch(&view, dir, details, options).await?;
+        let fetched = loop {
+            match fetch::fetch(&view, dir, details, options).await {
+                Err(error) if error.suspect_in(store) => {}
+                fetched => break fetched?,
+            }
+        };
         fetch::outline(&view, dir, options).await?;
         note(dir, store, details, "everything is downloaded and verified".to_owned())?;
         let node = NodeDescription {

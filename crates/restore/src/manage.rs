@@ -27,7 +27,9 @@ pub async fn show(store: &Store, key: &str) -> Result<Value> {
     let Some(parsed) = ObjectKey::parse(key) else {
         return Err(Error::NotAKey { text: key.chars().take(200).collect() });
     };
-    if let ObjectKey::Segment { branch, shard, id, .. } = &parsed {
+    if let ObjectKey::Segment { branch, shard, id, .. } = &parsed
+        && parsed.is_segment()
+    {
         let identity = Identity::open(store).await?;
         let length = store.size(&parsed).await?;
         let segment = SegmentIdentity {

@@ -1,4 +1,4 @@
-//! Reads staged local files, and names the object of an error.
+//! Reads staged local files.
 
 use std::ops::Range;
 
@@ -39,20 +39,5 @@ impl RangeSource for DiskSource {
             reason: error.to_string(),
         });
         Box::pin(std::future::ready(result))
-    }
-}
-
-/// The key of the object that an archive error refers to.
-pub(crate) fn object_key_of(error: &duramen_archive::Error) -> Option<String> {
-    use duramen_archive::Error as E;
-    match error {
-        E::Missing(at) | E::AlteredInStore(at) | E::WrongSize { at, .. } | E::TooLarge { at, .. } => {
-            Some(at.key.to_string())
-        }
-        E::Damaged { key, .. }
-        | E::NotSupported { key, .. }
-        | E::Newer { key, .. }
-        | E::MissingManifest { key, .. } => Some(key.to_string()),
-        _ => None,
     }
 }

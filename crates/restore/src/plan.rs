@@ -129,7 +129,16 @@ async fn plan_without_fallback(view: &BranchView, target: &Target) -> Result<Pla
     Ok(plan)
 }
 
-fn cut_without_fallback<'a>(view: &'a BranchView, target: &'a Target) -> BoxFuture<'a, Result<Plan>> {
+async fn cut_without_fallback(view: &BranchView, target: &Target) -> Result<Plan> {
+    loop {
+        match find_cut(view, target).await {
+            Err(error) if error.suspect_in(view.store()) => {}
+            plan => return plan,
+        }
+    }
+}
+
+fn find_cut<'a>(view: &'a BranchView, target: &'a Target) -> BoxFuture<'a, Result<Plan>> {
     Box::pin(async move {
         let closed = ClosedTimes::of(view).await?;
         let resolved = resolve(view, target, &closed).await?;
@@ -344,8 +353,12 @@ fn reach(view: &BranchView, shard: ShardId, end: Index) -> BoxFuture<'_, Result<
     Box::pin(async move {
         let rows = view.readable(shard).await?;
         let store = view.store();
-        let needs = history(view).needs(&rows, end).await?;
+        let history = history(view);
+        // This comes first, because it makes the view use the inputs of a thinned segment if they are needed and still exist.
+        let is_complete = history.check_not_dropped(&rows, end..=end).await;
+        let needs = history.needs(&rows, end).await?;
         let mut reach = segments(store, &rows, needs, end).await?;
+        is_complete?;
         let mut nearest = rows.snapshot_at(end).await?;
         while let Some(snapshot) = nearest {
             match store.size(&snapshot.key()).await {

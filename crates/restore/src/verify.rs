@@ -33,7 +33,6 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use uuid::Uuid;
 
-use crate::object::object_key_of;
 use crate::{Error, MAX_PARALLELISM, Observer, Result, Step, expiry};
 use newest::UnreferencedObjects;
 
@@ -111,6 +110,11 @@ impl VerifyContext {
         self.found.lock().insert((key.to_string(), problem.into()));
     }
 
+    /// Whether the key is of a manifest, checkpoint or closed-timestamp object that is no longer needed.
+    pub(crate) fn may_be_swept(&self, key: &ObjectKey) -> bool {
+        self.floor.as_ref().is_some_and(|floor| floor.supersedes(key))
+    }
+
     fn keys_found(&self) -> BTreeSet<String> {
         self.found.lock().iter().map(|(key, _)| key.clone()).collect()
     }
@@ -121,6 +125,10 @@ impl VerifyContext {
         found.extend(self.floor.iter().flat_map(|floor| floor.lost.iter().cloned()));
         for (name, verdict) in self.newest.missing() {
             let Some(key) = ObjectKey::parse(&name).filter(|_| !found.contains(&name)) else { continue };
+            // An operator may delete a corrupt horizon.
+            if self.may_be_swept(&key) || matches!(key, ObjectKey::Floor { .. }) {
+                continue;
+            }
             // The listing may have been stale, so check the object directly.
             match self.store.size(&key).await {
                 Ok(_) => {}
@@ -143,9 +151,18 @@ impl VerifyContext {
     pub(crate) fn absorb<T>(&self, key: &ObjectKey, result: duramen_archive::Result<T>) -> Result<Option<T>> {
         match result {
             Ok(value) => Ok(Some(value)),
+            Err(error)
+                if error.is_missing()
+                    && error
+                        .object()
+                        .and_then(ObjectKey::parse)
+                        .is_some_and(|key| self.may_be_swept(&key)) =>
+            {
+                Ok(None)
+            }
             Err(error) if error.is_damage() || is_newer_document(&error) => {
                 self.add_finding(
-                    object_key_of(&error).unwrap_or_else(|| key.to_string()),
+                    error.object().map_or_else(|| key.to_string(), str::to_owned),
                     describe_error(&error),
                 );
                 Ok(None)
@@ -181,7 +198,7 @@ impl VerifyContext {
 /// That is corruption if the verification completes, because a newer archive also has newer manifests, and those abort it.
 fn is_newer_document(error: &duramen_archive::Error) -> bool {
     use ObjectKey as Key;
-    let key = object_key_of(error).filter(|_| error.is_newer()).and_then(|key| Key::parse(&key));
+    let key = error.object().filter(|_| error.is_newer()).and_then(Key::parse);
     matches!(
         key,
         Some(
@@ -219,6 +236,8 @@ fn describe_error(error: &duramen_archive::Error) -> String {
 /// findings, or when a pass has none, which is the only way to a clean report. After four differing passes, the report lists the objects
 /// that all passes flagged. If there are none, the result is [`Error::Inconclusive`].
 pub async fn verify(store: &Store, branch: &BranchName, options: &VerifyOptions) -> Result<VerifyReport> {
+    // The objects that readers could fall back to are about to be deleted.
+    let store = &store.without_fallback();
     let verify = verify_until_stable(store, branch, options);
     if options.record {
         expiry::read_under_hold(store, branch, "being verified", verify).await
@@ -280,7 +299,14 @@ async fn run_pass(
         objects: AtomicU64::new(0),
         bytes: AtomicU64::new(0),
     };
-    context.floor = context.absorb(&ObjectKey::Archive, Floor::newest(store).await)?.flatten();
+    context.floor = match context.absorb(&ObjectKey::Archive, Floor::newest(store).await)? {
+        Some(newest) => newest,
+        None => Floor::newest_readable(store).await?,
+    };
+    if let Some(floor) = context.floor.as_ref().filter(|floor| floor.merging.is_some()) {
+        // The next incremental verification reads the segments that later horizons commit.
+        context.newest.see(&ObjectKey::Floor { number: floor.number });
+    }
     global_objects::holds(&context).await?;
     global_objects::branches(&context).await?;
     let (earlier, all) = global_objects::verdicts(&context).await?;

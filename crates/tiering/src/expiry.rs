@@ -14,18 +14,23 @@ mod survey;
 
 use std::time::Duration;
 
-use duramen_archive::{Floor, HistoryError, Identity, ObjectKey, Store};
+use duramen_archive::{
+    Expired, Floor, HistoryError, Identity, ManifestLog, ObjectKey, Store, check_not_moved,
+};
 use duramen_types::{BranchName, HybridTime, Index, SegmentId, ShardId};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
-use self::inventory::Inventory;
+pub(crate) use self::horizon::first_without_window;
+pub(crate) use self::inventory::Inventory;
 use self::losses::AcceptedLosses;
 pub use self::report::{Amount, Reason, Report, Stays};
+pub(crate) use self::roots::{branch_positions, hold_positions};
 use self::survey::Survey;
+pub(crate) use self::survey::is_first_segment;
 
-const DAY: Duration = Duration::from_secs(24 * 3600);
+pub(crate) const DAY: Duration = Duration::from_secs(24 * 3600);
 /// The delay between noting a segment as unneeded and deleting it.
-const DELETION_DELAY: Duration = DAY.saturating_mul(7);
+pub(crate) const DELETION_DELAY: Duration = DAY.saturating_mul(7);
 const MAX_CONCURRENT_DELETES: usize = 16;
 
 /// The options of an expiry run.
@@ -41,6 +46,20 @@ pub struct Options<'a> {
     pub lost: &'a [String],
 }
 
+/// What has started a run. It decides whether the run enables merging, and who starts the next one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Trigger {
+    /// An operator or a scheduled job. Nodes then stop hosting runs, so that stopping the job stops all deletion.
+    Job,
+    /// The same, and it enables merging.
+    EnableMerging,
+    /// An operator who enables merging, and leaves the following runs to a node.
+    EnableHosting,
+    /// A node. The run fails unless hosting is enabled.
+    Node,
+}
+
 /// The reason why an expiry run stopped. No needed object was deleted.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -48,11 +67,13 @@ pub enum Error {
     #[error("{0}")]
     Usage(String),
     #[error(
-        "nothing was deleted, because the archive is incomplete: {0}. If the archive is still being copied, wait for the copy to \
+        "the run stopped, because the archive is incomplete: {0}. If the archive is still being copied, wait for the copy to \
          finish. Otherwise put the affected objects back, or see \"Nothing expires\" in the runbook"
     )]
     NotWhole(String),
-    #[error("nothing was deleted, because another expiry run wrote {0} first; one run a day is enough")]
+    #[error(
+        "the run stopped, because another expiry run or command wrote {0} first; one run a day is enough"
+    )]
     Overtaken(String),
     #[error(transparent)]
     Archive(HistoryError),
@@ -79,37 +100,82 @@ impl From<duramen_archive::Error> for Error {
 /// Runs expiry once, on all branches. It is safe to run concurrently with nodes, restores and other expiry runs.
 ///
 /// A run that cannot do its work writes no horizon, so a single alert on a stale horizon covers every cause.
+///
+/// It neither merges nor sweeps, unlike [`maintain`](crate::maintenance::maintain).
 pub async fn expire(store: &Store, options: &Options<'_>) -> Result<Report> {
+    Ok(run(store, options, Trigger::Job).await?.report)
+}
+
+/// The result of expiry's steps, from which the rest of a maintenance run continues.
+pub(crate) struct Expiry {
+    pub report: Report,
+    pub floor: Floor,
+    /// It has every hold and branch that existed when `floor` was written.
+    pub inventory: Inventory,
+    /// The changed notes. A dry run and the first run with a window don't write them.
+    notes: Vec<Expired>,
+}
+
+impl Expiry {
+    /// The segments of a manifest log that have expired, or are about to.
+    pub(crate) async fn note(&self, log: &ManifestLog) -> Result<Expired> {
+        match self.notes.iter().find(|note| (&note.branch, note.shard) == (log.branch(), log.shard())) {
+            Some(note) => Ok(note.clone()),
+            None => Ok(Expired::of(log.store(), log.branch(), log.shard()).await?),
+        }
+    }
+}
+
+pub(crate) async fn run(store: &Store, options: &Options<'_>, trigger: Trigger) -> Result<Expiry> {
     Identity::open(store).await?;
     let last = Floor::newest(store).await?;
     let lost = AcceptedLosses::new(store, last.as_ref(), options.lost).await?;
-    let inventory = Inventory::take(store, last.as_ref(), lost).await?;
-    let floor = horizon::next(store, last.as_ref(), &inventory, options).await?;
+    let mut inventory = Inventory::take(store, last.as_ref(), lost).await?;
+    let floor = horizon::next(store, last.as_ref(), &inventory, options, trigger).await?;
     let mut survey = Survey::of(&inventory, &floor).await?;
+    // The first run with a window counts as the first run.
+    let last = last.filter(Floor::has_window);
+    let merges = floor.merging.is_some();
     if options.delete {
-        if !survey.due.is_empty() {
-            store.delete(&delete_probe_key()).await?;
+        if merges {
+            check_not_moved(store).await?;
+        }
+        // Merging without deleting would only add objects.
+        if merges || !survey.due.is_empty() {
+            check_may_delete(store).await?;
         }
         floor.write(store).await?;
-    }
-    if options.delete && last.is_some() {
-        if inventory.has_grown(store).await? {
-            let inventory = Inventory::take(store, Some(&floor), inventory.lost).await?;
+        if (merges || last.is_some())
+            && duramen_failpoint::applies("rule.list_after")
+            && inventory.has_grown(store).await?
+        {
+            inventory = Inventory::take(store, Some(&floor), inventory.lost).await?;
             survey = survey.repeat(&inventory, &floor).await?;
         }
-        for note in &survey.notes {
+    }
+    let notes = std::mem::take(&mut survey.notes);
+    if options.delete && last.is_some() {
+        for note in &notes {
             note.write(store).await?;
         }
         let delete = |key| async move { store.delete(&key).await };
         let due = std::mem::take(&mut survey.due);
         stream::iter(due).map(Ok).try_for_each_concurrent(MAX_CONCURRENT_DELETES, delete).await?;
     }
-    Ok(Report::of(survey, floor, last.as_ref(), options))
+    Ok(Expiry { report: Report::of(survey, floor.clone(), last.as_ref(), options), floor, inventory, notes })
 }
 
-/// Returns a key that no segment has. Deleting it tests whether the credentials may delete segments.
-fn delete_probe_key() -> ObjectKey {
+/// Tests whether the credentials may delete segments, by deleting a key that no segment has.
+pub(crate) async fn check_may_delete(store: &Store) -> duramen_archive::Result<()> {
     let branch = BranchName::default();
     let id = SegmentId::from_bytes([0; 16]);
-    ObjectKey::Segment { branch, shard: ShardId::META, first: Index::ZERO, end: Index::ZERO, id }
+    store
+        .delete(&ObjectKey::Segment {
+            branch,
+            shard: ShardId::META,
+            first: Index::ZERO,
+            end: Index::ZERO,
+            id,
+        })
+        .await
 }

@@ -1,4 +1,4 @@
-//! Everything that changes an archive: segment uploads, manifests, snapshots, closed timestamps, orphan collection and expiry.
+//! Everything that changes an archive: segment uploads, manifests, snapshots, closed timestamps, orphan collection, expiry and merging.
 //!
 //! [`ShardArchiver`] works on one shard of one branch. The node runs one for each shard that it leads; the
 //! `duramen-archiver` binary runs them for a stopped node's data directory.
@@ -7,6 +7,7 @@ mod build;
 mod competing_writer;
 mod error;
 pub mod expiry;
+pub mod maintenance;
 mod orphans;
 mod shard;
 

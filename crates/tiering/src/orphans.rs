@@ -26,7 +26,9 @@ pub async fn collect_orphans(view: &BranchView, shard: ShardId, dry_run: bool) -
     let rows = view.log(shard).await.map_err(archive)?.rows();
     let branch = view.branch().name.clone();
     let mut named = BTreeSet::new();
-    let mut cursor = rows.cursor(Index::ZERO, None);
+    // Within a base, unlisted segments may be the inputs of a recent merge, which only the sweep may delete.
+    let begin = rows.base().map_or(Index::ZERO, |base| base.tip.end);
+    let mut cursor = rows.cursor(begin, None);
     while let Some(row) = cursor.next().await.map_err(archive)? {
         named.insert(row.key(&branch, shard).to_string());
     }
@@ -34,8 +36,8 @@ pub async fn collect_orphans(view: &BranchView, shard: ShardId, dry_run: bool) -
     let mut orphans = Orphans::default();
     let mut listed = view.store().list(&ShardFolder::Segments.prefix(&branch, shard), None);
     while let Some(object) = listed.try_next().await.map_err(archive)? {
-        let Some(key @ ObjectKey::Segment { end: object_end, .. }) = object.key else { continue };
-        if object_end <= end && !named.contains(&object.path) {
+        let Some(key @ ObjectKey::Segment { first, end: object_end, .. }) = object.key else { continue };
+        if first >= begin && object_end <= end && !named.contains(&object.path) {
             if !dry_run {
                 view.store().delete(&key).await.map_err(archive)?;
                 duramen_failpoint::reached(Point::OrphanDeleted);

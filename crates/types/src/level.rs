@@ -22,6 +22,8 @@ impl FeatureLevel {
     pub const ENCRYPTION: Self = Self(2);
     /// The level from which a restore may keep newer records and reset cursors, and shards record the time that a cluster restore skips.
     pub const TOPIC_RECOVERY: Self = Self(3);
+    /// The level from which the segments of an archive may be merged.
+    pub const MERGING: Self = Self(3);
     /// The highest level that this release supports.
     pub const NEWEST: Self = Self(3);
 

@@ -14,7 +14,7 @@ use super::{CopyError, Result};
 use crate::manifest::MAX_MANIFEST_BYTES;
 use crate::paths::{DocumentKey, ShardFolder};
 use crate::relocation::Relocation;
-use crate::{Branch, Error, Hold, Identity, Limits, Manifest, ObjectKey, Store};
+use crate::{Branch, Error, Floor, Hold, Identity, Limits, Manifest, ObjectKey, Store};
 
 const MAX_CONCURRENT_SHARDS: usize = 16;
 /// How many manifest numbers of one shard may be lost to its writer.
@@ -68,13 +68,15 @@ impl Fence<'_> {
         // The loss of a branch file doesn't stop the branch's writer.
         branches.extend(Branch::lost(self.source, &branches).await?);
         branches.sort();
+        let floor = Floor::newest_readable(self.source).await?;
+        let floor = floor.as_ref();
         let ends = branches
             .iter()
-            .flat_map(|branch| self.identity.shard_ids().map(move |shard| self.end(branch, shard)));
+            .flat_map(|branch| self.identity.shard_ids().map(move |shard| self.end(branch, shard, floor)));
         stream::iter(ends.collect::<Vec<_>>()).buffered(MAX_CONCURRENT_SHARDS).try_collect().await
     }
 
-    async fn end(&self, branch: &BranchName, shard: ShardId) -> Result<ShardEnd> {
+    async fn end(&self, branch: &BranchName, shard: ShardId, floor: Option<&Floor>) -> Result<ShardEnd> {
         let mut end = ShardEnd {
             branch: branch.clone(),
             shard,
@@ -119,6 +121,11 @@ impl Fence<'_> {
             end.next = end.next.max(number.next());
             break;
         }
+        // A writer continues after the base, even if the manifests within it are lost.
+        if let Some(base) = floor.and_then(|floor| floor.base(branch, shard)) {
+            end.next = end.next.max(base.manifest.next());
+            end.committed = end.committed.max(base.tip.end);
+        }
         Ok(end)
     }
 
@@ -151,7 +158,7 @@ impl Fence<'_> {
                     return Ok(());
                 }
                 Err(Error::Exists(_)) if attempt % ATTEMPTS_PER_LISTING == 0 => {
-                    end = self.end(&end.branch, end.shard).await?
+                    end = self.end(&end.branch, end.shard, None).await?
                 }
                 Err(Error::Exists(_)) => end.next = end.next.next(),
                 Err(error) => return Err(error.into()),

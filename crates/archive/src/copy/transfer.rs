@@ -6,6 +6,7 @@ use serde::Serialize;
 use tokio::sync::Semaphore;
 
 use super::fence::ShardEnd;
+use super::replaced::Replaced;
 
 use super::{CopyError, CopyReport, Progress, Result, Stage};
 use crate::paths::{self, DocumentKey};
@@ -154,11 +155,19 @@ impl Transfer<'_> {
             let [mut source, mut destination] = [self.source, self.destination].map(|store| store.list_all(after.as_deref()));
             let mut copy = destination.try_next().await?;
             let mut note = None;
+            // Only a finished destination has maintenance runs of its own.
+            let mut replaced = match selection.stage {
+                Stage::Finished => Some(Replaced::of(self.destination).await?),
+                _ => None,
+            };
             while let Some(object) = source.try_next().await? {
                 while copy.as_ref().is_some_and(|copy| copy.path < object.path) {
                     copy = destination.try_next().await?;
                 }
                 let copy = copy.as_ref().filter(|copy| copy.path == object.path);
+                if let (None, Some(key), Some(replaced)) = (copy, &object.key, &mut replaced) && Box::pin(replaced.has(key)).await? {
+                    continue;
+                }
                 if is_foreign(&object) || self.is_missing(selection, &object, copy, &mut note).await? {
                     yield object;
                 }
@@ -177,15 +186,21 @@ impl Transfer<'_> {
         match (copy, &object.key) {
             _ if !selection.includes(object) => Ok(false),
             (Some(copy), _) if copy.bytes == object.bytes => Ok(false),
+            // A paused writer has reused the number of a swept manifest.
+            (Some(_), Some(key @ ObjectKey::Manifest { .. }))
+                if Box::pin(Replaced::of(self.source).await?.has(key)).await? =>
+            {
+                Ok(false)
+            }
             (Some(_), _) => Err(CopyError::Conflict { path: object.path.clone() }),
-            (None, Some(ObjectKey::Segment { branch, shard, first, .. }))
-                if selection.stage == Stage::Finished =>
+            (None, Some(key @ ObjectKey::Segment { branch, shard, first, end, .. }))
+                if selection.stage == Stage::Finished && key.is_segment() =>
             {
                 let known = match note.take().filter(|note| (&note.branch, &note.shard) == (branch, shard)) {
                     Some(known) => known,
                     None => Expired::of(self.destination, branch, *shard).await?,
                 };
-                Ok(note.insert(known).at(*first).is_none())
+                Ok(note.insert(known).due(*first..*end).is_none())
             }
             (None, _) => Ok(true),
         }
@@ -199,8 +214,19 @@ impl Transfer<'_> {
         let _memory = budget.acquire_many(object.bytes.min(MAX_BYTES_IN_FLIGHT.into()) as u32).await;
         let bytes =
             match (self.source.get_at(&object.path, object.bytes.min(MAX_PUT_BYTES)).await, &object.key) {
-                // It has expired or was released since the listing.
-                (Err(Error::Missing(_)), Some(ObjectKey::Segment { .. } | ObjectKey::Hold { .. })) => {
+                // It has expired, or was swept or released since the listing.
+                (
+                    Err(Error::Missing(_)),
+                    Some(
+                        ObjectKey::Segment { .. }
+                        | ObjectKey::Snapshot { .. }
+                        | ObjectKey::Manifest { .. }
+                        | ObjectKey::Checkpoint { .. }
+                        | ObjectKey::Page { .. }
+                        | ObjectKey::Closed { .. }
+                        | ObjectKey::Hold { .. },
+                    ),
+                ) => {
                     return Ok(None);
                 }
                 // A concurrent run has fenced the shard.

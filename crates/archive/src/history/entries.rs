@@ -9,15 +9,20 @@ use futures::{StreamExt, TryStreamExt, stream};
 
 use super::pages::Pages;
 use super::pipeline::{Pipeline, compute};
-use super::{History, Result};
+use super::{History, HistoryError, Result};
 use crate::{Block, EntryRow, SegmentReader, ShardView};
 
 /// A reader of the entries in a range, as they were in the Raft log; see [`History::entries`].
 #[derive(Debug)]
 pub struct Entries {
     history: History,
+    view: ShardView,
+    /// The entries that were not returned yet.
+    range: Range<Index>,
     pages: Pipeline<Pages>,
     current: Option<Pages>,
+    /// An error that other objects may avoid. It is kept here, so that a cancelled call doesn't lose it.
+    failure: Option<HistoryError>,
     blocks: LoadedBlocks,
 }
 
@@ -38,14 +43,37 @@ impl History {
     /// A segment stores its batches in stream order, so the reader keeps the segment's blocks in memory while it iterates over the entries.
     /// Beyond [`HistoryOptions::entries_bytes`](super::HistoryOptions::entries_bytes), blocks are dropped and read again.
     pub fn entries(&self, view: &ShardView, range: Range<Index>) -> Entries {
-        let pages = self.pages(view, range);
-        Entries { history: self.clone(), pages, current: None, blocks: LoadedBlocks::default() }
+        let pages = self.pages(view, range.clone());
+        Entries {
+            history: self.clone(),
+            view: view.clone(),
+            range,
+            pages,
+            current: None,
+            failure: None,
+            blocks: LoadedBlocks::default(),
+        }
     }
 }
 
 impl Entries {
     /// The next entry with its id and effective time; `None` at the end. Cancel-safe.
     pub async fn next(&mut self) -> Result<Option<(EntryId, HybridTime, Entry)>> {
+        loop {
+            if let Some(error) = &self.failure {
+                match self.view.avoiding(error).await {
+                    Some(view) => *self = self.history.entries(&view, self.range.clone()),
+                    None => self.failure.take().map_or(Ok(()), Err)?,
+                }
+            }
+            match self.read().await {
+                Err(error) => self.failure = Some(error),
+                found => return found,
+            }
+        }
+    }
+
+    async fn read(&mut self) -> Result<Option<(EntryId, HybridTime, Entry)>> {
         loop {
             if self.current.as_ref().is_none_or(|pages| pages.entries.is_empty()) {
                 self.current = self.pages.next().await?;
@@ -62,6 +90,7 @@ impl Entries {
                 Some(block.batches().get(usize::try_from(location.slot).ok()?)?.batch.clone())
             })?;
             let found = (row.id, row.time, entry);
+            self.range.start = row.id.index.next();
             pages.entries.pop_front();
             return Ok(Some(found));
         }

@@ -52,6 +52,24 @@ impl HistoryError {
         }
     }
 
+    /// The key or path of the object that is missing, corrupt or incomplete.
+    pub fn object(&self) -> Option<&str> {
+        match self {
+            Self::Archive(error) => error.object(),
+            Self::Segment(error) => error.object(),
+            Self::Snapshot { object, .. }
+            | Self::Inconsistent { object, .. }
+            | Self::Replay { object, .. }
+            | Self::Diverged { object, .. } => Some(object),
+            _ => None,
+        }
+    }
+
+    /// Whether the read needs a batch that thinning has dropped.
+    pub const fn is_dropped(&self) -> bool {
+        matches!(self, Self::Segment(SegmentError::Dropped { .. }))
+    }
+
     /// Whether the same read may succeed later.
     pub const fn is_retryable(&self) -> bool {
         match self {

@@ -65,7 +65,7 @@ impl History {
         Ok(SegmentReader::new(source, waiter.wait().await?))
     }
 
-    /// Returns the stream's rows in one segment that end after `from`.
+    /// Returns the stream's rows in one segment that end after `from`. They include its dropped batches within the view.
     pub(super) async fn stream_rows(
         &self,
         row: &ViewRow,
@@ -74,7 +74,7 @@ impl History {
         from: Offset,
     ) -> Result<Vec<StreamRow>> {
         let index = reader.index();
-        let mut found = Vec::new();
+        let mut found: Vec<StreamRow> = Vec::new();
         for number in index.stream_page_of(stream, from)..index.stream_pages() {
             let page = self.stream_page(row.row.id, reader, number).await?;
             let later = &page[page.partition_point(|row| (row.stream, row.end) <= (stream, from))..];
@@ -83,6 +83,7 @@ impl History {
                 break;
             }
         }
+        found.retain(|stream_row| !stream_row.is_dropped() || row.dropped_at(stream_row).is_some());
         Ok(found)
     }
 
@@ -108,13 +109,15 @@ impl History {
         waiter.wait().await
     }
 
-    /// Returns the blocks `numbers`, which must be ascending. Adjacent blocks that are not cached are fetched in one request.
+    /// Returns the blocks of one stream's consecutive rows. Adjacent blocks that are not cached are fetched in one request.
     pub(super) async fn blocks(
         &self,
         row: &ViewRow,
         reader: &SegmentReader,
-        numbers: impl IntoIterator<Item = u32>,
+        stream_rows: &[StreamRow],
     ) -> Result<Vec<Arc<Block>>> {
+        let numbers =
+            stream_rows.iter().map(|stream_row| row.block_of(stream_row)).collect::<Result<Vec<_>, _>>()?;
         let mut blocks = Vec::new();
         for block in self.request_blocks(row.row.id, reader, numbers, None) {
             blocks.push(block.await?);

@@ -28,23 +28,40 @@ impl History {
     /// A corrupt snapshot is skipped with a warning, because replaying from an older snapshot gives the same state. Any other failure to
     /// read a snapshot is an error.
     pub async fn nearest_state(&self, view: &ShardView, cut: Index) -> Result<ShardState> {
-        let mut nearest = view.snapshot_at(cut).await?;
-        while let Some(snapshot) = nearest {
-            match self.snapshot(&snapshot).await {
-                Err(error) if error.is_damage() => {
-                    tracing::warn!(%error, "ignoring a corrupt snapshot");
-                    nearest = view.snapshot_before(&snapshot).await?;
+        view.retrying(move |view| async move {
+            let view = &view;
+            let mut nearest = view.snapshot_at(cut).await?;
+            while let Some(snapshot) = nearest {
+                match self.snapshot(&snapshot).await {
+                    Err(error) if error.is_damage() && view.avoiding(&error).await.is_none() => {
+                        tracing::warn!(%error, "ignoring a corrupt snapshot");
+                        nearest = view.snapshot_before(&snapshot).await?;
+                    }
+                    read => return read,
                 }
-                read => return read,
             }
-        }
-        Ok(ShardState::new(view.shard()))
+            Ok(ShardState::new(view.shard()))
+        })
+        .await
     }
 
     /// Replays the entries of `view` from `state` up to `cut`. Call it repeatedly to step through a history.
     ///
     /// After an error, `state` is somewhere between its starting position and `cut`.
     pub async fn advance(&self, view: &ShardView, state: &mut ShardState, cut: Index) -> Result<()> {
+        let mut view = view.clone();
+        loop {
+            match self.replay_to(&view, state, cut).await {
+                // Other errors arise while an entry is applied, so the state can't be continued.
+                Err(error @ (HistoryError::Archive(_) | HistoryError::Segment(_))) => {
+                    view = view.avoiding(&error).await.ok_or(error)?
+                }
+                done => return done,
+            }
+        }
+    }
+
+    async fn replay_to(&self, view: &ShardView, state: &mut ShardState, cut: Index) -> Result<()> {
         if cut <= state.end() {
             return Ok(());
         }
@@ -79,24 +96,29 @@ impl History {
     ///
     /// This does not check that the archive's closed timestamp has reached `time`.
     pub async fn cut_at_time(&self, view: &ShardView, time: HybridTime) -> Result<Index> {
-        let Some(row) = view.first_after(time).await? else { return Ok(view.tip().end) };
-        let mut cursor = view.cursor(row.visible.start, None);
-        // One segment usually suffices. The loop continues only if the visible part of that segment has no entry later than `time`.
-        while let Some(row) = cursor.next().await? {
-            if row.row.last_time <= time {
-                continue;
+        view.retrying(move |view| async move {
+            let view = &view;
+            let Some(row) = view.first_after(time).await? else { return Ok(view.tip().end) };
+            let mut cursor = view.cursor(row.visible.start, None);
+            // One segment usually suffices. The loop continues only if the visible part of that segment has no entry later than `time`.
+            while let Some(row) = cursor.next().await? {
+                if row.row.last_time <= time {
+                    continue;
+                }
+                let reader = self.open(&row).await?;
+                let page = reader.entry_page(reader.index().entry_page_at(time)).await?;
+                let later = page.iter().find(|entry| entry.time > time).map(|entry| entry.id.index);
+                // The page's first entry is not later than `time`, or it is the segment's first.
+                let found = later
+                    .or_else(|| page.last().map(|entry| entry.id.index.next()))
+                    .unwrap_or(row.visible.end);
+                if found < row.visible.end {
+                    return Ok(found.max(row.visible.start));
+                }
             }
-            let reader = self.open(&row).await?;
-            let page = reader.entry_page(reader.index().entry_page_at(time)).await?;
-            let later = page.iter().find(|entry| entry.time > time).map(|entry| entry.id.index);
-            // The page's first entry is not later than `time`, or it is the segment's first.
-            let found =
-                later.or_else(|| page.last().map(|entry| entry.id.index.next())).unwrap_or(row.visible.end);
-            if found < row.visible.end {
-                return Ok(found.max(row.visible.start));
-            }
-        }
-        Ok(view.tip().end)
+            Ok(view.tip().end)
+        })
+        .await
     }
 }
 

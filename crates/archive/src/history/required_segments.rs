@@ -54,9 +54,15 @@ impl History {
     ///
     /// This rebuilds the state at `cut` and runs one search for each trimmed stream. Without a snapshot, both steps are skipped.
     pub async fn needs(&self, view: &ShardView, cut: Index) -> Result<Needs> {
-        match self.find_needs(view, cut).await {
-            Err(error) if error.is_damage() => Ok(Needs { doubt: Some(error), ..Needs::default() }),
-            found => found,
+        let mut view = view.clone();
+        loop {
+            let needs = match self.find_needs(&view, cut).await {
+                Err(error) if error.is_damage() => Needs { doubt: Some(error), ..Needs::default() },
+                found => found?,
+            };
+            let Some(doubt) = &needs.doubt else { return Ok(needs) };
+            let Some(other) = view.avoiding(doubt).await else { return Ok(needs) };
+            view = other;
         }
     }
 

@@ -34,15 +34,20 @@ impl History {
         range: Range<Offset>,
         time: HybridTime,
     ) -> Result<Option<Offset>> {
-        let Some(first) = view.first_after(time).await? else { return Ok(None) };
-        match self.first_later_from(view, stream, &range, time, first.visible.start).await {
-            // The stream's records in an expired segment are already trimmed, so resume the search at `range.start`.
-            Err(error) if self.has_expired(&error).await? => {
-                let start = self.position_of(view, stream, range.start).await?;
-                self.first_later_from(view, stream, &range, time, start).await
+        let range = &range;
+        view.retrying(move |view| async move {
+            let view = &view;
+            let Some(first) = view.first_after(time).await? else { return Ok(None) };
+            match self.first_later_from(view, stream, range, time, first.visible.start).await {
+                // The stream's records in an expired segment are already trimmed, so resume the search at `range.start`.
+                Err(error) if self.has_expired(&error).await? => {
+                    let start = self.position_of(view, stream, range.start).await?;
+                    self.first_later_from(view, stream, range, time, start).await
+                }
+                found => found,
             }
-            found => found,
-        }
+        })
+        .await
     }
 
     async fn first_later_from(
@@ -64,7 +69,7 @@ impl History {
                 if stream_row.first_time > time && !row.is_clipped() {
                     return Ok(Some(stream_row.first.max(range.start)));
                 }
-                for block in &self.blocks(&row, &reader, [stream_row.block]).await? {
+                for block in &self.blocks(&row, &reader, &[*stream_row]).await? {
                     let batches = batches_of(&row, stream_row, block)?.iter();
                     let mut later = batches.filter(|batch| {
                         row.visible.contains(&batch.index) && batch.time > time && batch.end() > range.start
@@ -90,23 +95,27 @@ impl History {
         end: Offset,
         bytes: u64,
     ) -> Result<BytesBefore> {
-        let mut at = from;
-        let start = self.position_of(view, stream, from.offset).await?;
-        let mut cursor = view.cursor(start, Some(stream));
-        while at.bytes < bytes
-            && at.offset < end
-            && let Some(row) = cursor.next().await?
-        {
-            for extent in self.batch_extents(view, &row, stream).await? {
-                if extent.base >= end || at.bytes >= bytes {
-                    break;
-                }
-                if extent.base >= at.offset {
-                    at = BytesBefore { offset: extent.end, bytes: at.bytes.saturating_add(extent.bytes) };
+        view.retrying(move |view| async move {
+            let view = &view;
+            let mut at = from;
+            let start = self.position_of(view, stream, from.offset).await?;
+            let mut cursor = view.cursor(start, Some(stream));
+            while at.bytes < bytes
+                && at.offset < end
+                && let Some(row) = cursor.next().await?
+            {
+                for extent in self.batch_extents(view, &row, stream).await? {
+                    if extent.base >= end || at.bytes >= bytes {
+                        break;
+                    }
+                    if extent.base >= at.offset {
+                        at = BytesBefore { offset: extent.end, bytes: at.bytes.saturating_add(extent.bytes) };
+                    }
                 }
             }
-        }
-        Ok(at)
+            Ok(at)
+        })
+        .await
     }
 
     /// Like [`History::forward_to_bytes`], but searches backward from `from`, and no further than `begin`. Use it when the byte count is
@@ -119,29 +128,33 @@ impl History {
         from: BytesBefore,
         bytes: u64,
     ) -> Result<BytesBefore> {
-        let start = self.position_of(view, stream, begin).await?;
-        let end = self.position_of(view, stream, from.offset).await?;
-        let mut cursor = view.cursor(start, Some(stream));
-        let mut rows = Vec::new();
-        while let Some(row) = cursor.next().await? {
-            let last = row.visible.start > end;
-            rows.push(row);
-            if last {
-                break;
-            }
-        }
-        let mut at = from;
-        for row in rows.iter().rev() {
-            let batch_extents = self.batch_extents(view, row, stream).await?;
-            for extent in batch_extents.iter().rev().filter(|extent| extent.end <= from.offset) {
-                let before = at.bytes.saturating_sub(extent.bytes);
-                if extent.base < begin || before < bytes {
-                    return Ok(at);
+        view.retrying(move |view| async move {
+            let view = &view;
+            let start = self.position_of(view, stream, begin).await?;
+            let end = self.position_of(view, stream, from.offset).await?;
+            let mut cursor = view.cursor(start, Some(stream));
+            let mut rows = Vec::new();
+            while let Some(row) = cursor.next().await? {
+                let last = row.visible.start > end;
+                rows.push(row);
+                if last {
+                    break;
                 }
-                at = BytesBefore { offset: extent.base, bytes: before };
             }
-        }
-        Ok(at)
+            let mut at = from;
+            for row in rows.iter().rev() {
+                let batch_extents = self.batch_extents(view, row, stream).await?;
+                for extent in batch_extents.iter().rev().filter(|extent| extent.end <= from.offset) {
+                    let before = at.bytes.saturating_sub(extent.bytes);
+                    if extent.base < begin || before < bytes {
+                        return Ok(at);
+                    }
+                    at = BytesBefore { offset: extent.base, bytes: before };
+                }
+            }
+            Ok(at)
+        })
+        .await
     }
 
     /// Returns the size of the stream's records in `range`, or `None` if they are spread over more than `max_segments` segments.
@@ -154,21 +167,26 @@ impl History {
         range: Range<Offset>,
         max_segments: usize,
     ) -> Result<Option<u64>> {
-        let mut cursor = view.cursor(self.position_of(view, stream, range.start).await?, Some(stream));
-        let mut bytes = 0_u64;
-        for _ in 0..max_segments {
-            let Some(row) = cursor.next().await? else { break };
-            for extent in self.batch_extents(view, &row, stream).await? {
-                let records = extent.end.min(range.end).since(extent.base.max(range.start));
-                bytes = bytes.saturating_add(
-                    extent.bytes.saturating_mul(records) / extent.end.since(extent.base).max(1),
-                );
-                if extent.end >= range.end {
-                    return Ok(Some(bytes));
+        let range = &range;
+        view.retrying(move |view| async move {
+            let view = &view;
+            let mut cursor = view.cursor(self.position_of(view, stream, range.start).await?, Some(stream));
+            let mut bytes = 0_u64;
+            for _ in 0..max_segments {
+                let Some(row) = cursor.next().await? else { break };
+                for extent in self.batch_extents(view, &row, stream).await? {
+                    let records = extent.end.min(range.end).since(extent.base.max(range.start));
+                    bytes = bytes.saturating_add(
+                        extent.bytes.saturating_mul(records) / extent.end.since(extent.base).max(1),
+                    );
+                    if extent.end >= range.end {
+                        return Ok(Some(bytes));
+                    }
                 }
             }
-        }
-        Ok(None)
+            Ok(None)
+        })
+        .await
     }
 
     /// Returns the extents of the stream's batches in one segment, in order.

@@ -124,19 +124,23 @@ impl History {
         stream: StreamId,
         time: HybridTime,
     ) -> Result<Option<Offset>> {
-        let Some(first) = view.first_after(time).await? else { return Ok(None) };
-        let mut cursor = view.cursor(first.visible.start.max(creation_index(stream)), Some(stream));
-        while let Some(row) = cursor.next().await? {
-            let rows = self.stream_rows(&row, &self.open(&row).await?, stream, Offset::ZERO).await?;
-            if let Some(later) = rows.iter().find(|row| row.last_time > time) {
-                // The last record is known to be later.
-                let passed =
-                    u128::from(later.end.since(later.first) - 1) * time.since(later.first_time).as_micros();
-                let records = passed.div_ceil(later.last_time.since(later.first_time).as_micros().max(1));
-                return Ok(Some(later.first.plus(records as u64)));
+        view.retrying(move |view| async move {
+            let view = &view;
+            let Some(first) = view.first_after(time).await? else { return Ok(None) };
+            let mut cursor = view.cursor(first.visible.start.max(creation_index(stream)), Some(stream));
+            while let Some(row) = cursor.next().await? {
+                let rows = self.stream_rows(&row, &self.open(&row).await?, stream, Offset::ZERO).await?;
+                if let Some(later) = rows.iter().find(|row| row.last_time > time) {
+                    // The last record is known to be later.
+                    let passed = u128::from(later.end.since(later.first) - 1)
+                        * time.since(later.first_time).as_micros();
+                    let records = passed.div_ceil(later.last_time.since(later.first_time).as_micros().max(1));
+                    return Ok(Some(later.first.plus(records as u64)));
+                }
             }
-        }
-        Ok(None)
+            Ok(None)
+        })
+        .await
     }
 
     /// The first offset in `range` whose record has a timestamp of at least `timestamp` (ms since 1970), or `None`.
@@ -150,34 +154,39 @@ impl History {
         range: Range<Offset>,
         timestamp: i64,
     ) -> Result<Option<Offset>> {
-        if range.is_empty() {
-            return Ok(None);
-        }
-        let start = self.position_of(view, stream, range.start).await?;
-        let mut cursor = view.cursor(start, Some(stream));
-        while let Some(row) = cursor.next().await? {
-            if row.row.record_times.is_none_or(|(_, max)| max < timestamp) {
-                continue;
+        let range = &range;
+        view.retrying(move |view| async move {
+            let view = &view;
+            if range.is_empty() {
+                return Ok(None);
             }
-            let reader = self.open(&row).await?;
-            let rows = self.stream_rows(&row, &reader, stream, range.start).await?;
-            for stream_row in rows.iter().filter(|row| row.max_timestamp >= timestamp) {
-                if stream_row.first >= range.end {
-                    return Ok(None);
+            let start = self.position_of(view, stream, range.start).await?;
+            let mut cursor = view.cursor(start, Some(stream));
+            while let Some(row) = cursor.next().await? {
+                if row.row.record_times.is_none_or(|(_, max)| max < timestamp) {
+                    continue;
                 }
-                let blocks = self.blocks(&row, &reader, [stream_row.block]).await?;
-                for block in &blocks {
-                    let batches = batches_of(&row, stream_row, block)?;
-                    let in_view = batches.iter().filter(|batch| row.visible.contains(&batch.index));
-                    for batch in in_view {
-                        if let Some(offset) = first_record_at(batch, timestamp, &range)? {
-                            return Ok(Some(offset));
+                let reader = self.open(&row).await?;
+                let rows = self.stream_rows(&row, &reader, stream, range.start).await?;
+                for stream_row in rows.iter().filter(|row| row.max_timestamp >= timestamp) {
+                    if stream_row.first >= range.end {
+                        return Ok(None);
+                    }
+                    let blocks = self.blocks(&row, &reader, &[*stream_row]).await?;
+                    for block in &blocks {
+                        let batches = batches_of(&row, stream_row, block)?;
+                        let in_view = batches.iter().filter(|batch| row.visible.contains(&batch.index));
+                        for batch in in_view {
+                            if let Some(offset) = first_record_at(batch, timestamp, range)? {
+                                return Ok(Some(offset));
+                            }
                         }
                     }
                 }
             }
-        }
-        Ok(None)
+            Ok(None)
+        })
+        .await
     }
 }
 

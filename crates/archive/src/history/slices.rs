@@ -86,6 +86,23 @@ impl History {
         from: Option<Index>,
         segments: usize,
     ) -> Scan {
+        let mut view = view.clone();
+        loop {
+            let scan = self.scan_once(&view, stream, offsets.clone(), from, segments).await;
+            let Err(error) = &scan.next else { return scan };
+            let Some(other) = view.avoiding(error).await else { return scan };
+            view = other;
+        }
+    }
+
+    async fn scan_once(
+        &self,
+        view: &ShardView,
+        stream: StreamId,
+        offsets: Range<Offset>,
+        from: Option<Index>,
+        segments: usize,
+    ) -> Scan {
         let mut slices = Vec::new();
         let scan = async {
             let mut next = match from {
@@ -93,7 +110,11 @@ impl History {
                 None => self.position_of(view, stream, offsets.start).await?,
             };
             let history = self.clone();
-            let locate = move |row| history.clone().slices_in(Arc::new(row), stream, offsets.clone()).boxed();
+            let locate = move |mut row: ViewRow| {
+                // The previous scan may have covered segments that have been merged into this one since.
+                row.visible.start = row.visible.start.max(next);
+                history.clone().slices_in(Arc::new(row), stream, offsets.clone()).boxed()
+            };
             let rows = view.cursor(next, Some(stream)).until(view.tip().end).take(segments);
             let mut found = rows.err_into().map_ok(locate).try_buffered(segments).boxed();
             for _ in 0..segments {
@@ -117,6 +138,9 @@ impl History {
     ) -> Result<(Vec<BlockSlice>, Option<Index>)> {
         let reader = self.open(&segment).await?;
         let rows = self.stream_rows(&segment, &reader, stream, offsets.start).await?;
+        for row in rows.iter().take_while(|row| row.first < offsets.end) {
+            segment.block_of(row)?;
+        }
         let is_last = rows.last().is_some_and(|row| row.end >= offsets.end) && !segment.is_clipped();
         let slice = |(position, row): (usize, &StreamRow)| {
             let is_interleaved = position > 0 && rows.len() >= MIN_INTERLEAVED_BLOCKS;

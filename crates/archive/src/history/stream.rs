@@ -15,10 +15,14 @@ use crate::{Block, BlockBatch, SegmentReader, ShardView, StreamRow, ViewRow};
 /// The batches of a stream in order; see [`History::stream`].
 #[derive(Debug)]
 pub struct StreamReader {
+    history: History,
+    view: ShardView,
     stream: StreamId,
     range: Range<Offset>,
     steps: Pipeline<Step>,
     current: Step,
+    /// An error that other objects may avoid. It is kept here, so that a cancelled call doesn't lose it.
+    failure: Option<HistoryError>,
 }
 
 /// The batches of a few blocks, with the read-ahead permit for those blocks.
@@ -39,6 +43,7 @@ impl History {
     /// budget that all readers share. A corrupt segment after the range is not reported.
     pub fn stream(&self, view: &ShardView, stream: StreamId, range: Range<Offset>) -> StreamReader {
         let history = self.clone();
+        let own_view = view.clone();
         let view = view.clone();
         let wanted = range.clone();
         let ahead = self.inner.options.read_ahead;
@@ -76,7 +81,15 @@ impl History {
             }
             Ok(())
         });
-        StreamReader { stream, range, steps, current: Step::default() }
+        StreamReader {
+            history: self.clone(),
+            view: own_view,
+            stream,
+            range,
+            steps,
+            current: Step::default(),
+            failure: None,
+        }
     }
 
     /// Acquires a permit for up to `wanted` blocks, leaving most of the shared budget to other readers.
@@ -101,7 +114,7 @@ impl History {
         wanted: Range<Offset>,
     ) -> Result<VecDeque<BlockBatch>> {
         let rows: Vec<StreamRow> = rows.into_iter().filter(|row| row.first < wanted.end).collect();
-        let blocks = self.blocks(&row, &reader, rows.iter().map(|row| row.block)).await?;
+        let blocks = self.blocks(&row, &reader, &rows).await?;
         let mut found = VecDeque::new();
         for (stream_row, block) in rows.iter().zip(blocks) {
             let batches = batches_of(&row, stream_row, &block)?;
@@ -145,9 +158,16 @@ impl StreamReader {
             let Some(batch) = self.current.batches.pop_front() else {
                 // Release this step's permit first, because the next step may be waiting for it.
                 self.current = Step::default();
-                match self.steps.next().await? {
-                    Some(step) => self.current = step,
-                    None => return Ok(None),
+                if let Some(error) = &self.failure {
+                    match self.view.avoiding(error).await {
+                        Some(view) => *self = self.history.stream(&view, self.stream, self.range.clone()),
+                        None => self.failure.take().map_or(Ok(()), Err)?,
+                    }
+                }
+                match self.steps.next().await {
+                    Ok(Some(step)) => self.current = step,
+                    Ok(None) => return Ok(None),
+                    Err(error) => self.failure = Some(error),
                 }
                 continue;
             };

@@ -3,17 +3,17 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use duramen_failpoint::Point;
-use duramen_types::{DecodeError, FeatureLevel, Hash, ManifestNumber, SegmentId, ShardId};
+use duramen_types::{DecodeError, FeatureLevel, Hash, Index, ManifestNumber, SegmentId, ShardId};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
+use super::base_writer::Paginator;
 use super::format::{Checkpoint, MAX_CHECKPOINT_BYTES, MAX_PAGE_BYTES, Manifest, Page, PageRef};
 use super::log::{LogOptions, ManifestLog};
 use super::row::SegmentRow;
 use super::state::{HistoryPoint, LogState};
 use crate::paths::ShardFolder;
-use crate::{Branch, Error, ObjectKey, Result, Store};
+use crate::{BaseRef, Branch, Error, ObjectKey, Outline, Result, Store};
 
 /// A page is about 1 MiB. Readers visit pages in order, so a small cache is enough.
 const CACHED_PAGES: usize = 4;
@@ -32,6 +32,7 @@ impl PageCache {
     }
 
     fn put(&mut self, id: SegmentId, page: Arc<Page>) {
+        self.0.retain(|(cached, _)| *cached != id);
         while self.0.len() >= CACHED_PAGES {
             self.0.pop_front();
         }
@@ -81,10 +82,21 @@ impl ManifestLog {
         shard: ShardId,
         number: ManifestNumber,
     ) -> Result<Vec<SegmentId>> {
+        Self::checkpoint_pages_after(store, branch, shard, number, Index::ZERO).await
+    }
+
+    /// Like [`Self::checkpoint_pages`], without the pages that end at or before `after`.
+    pub async fn checkpoint_pages_after(
+        store: &Store,
+        branch: &Branch,
+        shard: ShardId,
+        number: ManifestNumber,
+        after: Index,
+    ) -> Result<Vec<SegmentId>> {
         let start = branch.start(shard).unwrap_or_else(|| HistoryPoint::genesis(shard));
-        let log = Self::at_start(store, &branch.name, shard, start, LogOptions::default());
+        let log = Self::at_start(store, &branch.name, shard, start, LogOptions::default(), Arc::default());
         let state = log.load_checkpoint(number).await?;
-        Ok(state.pages.iter().map(|page| page.id).collect())
+        Ok(state.pages.iter().filter(|page| page.end > after).map(|page| page.id).collect())
     }
 
     async fn load_checkpoint(&self, number: ManifestNumber) -> Result<LogState> {
@@ -119,7 +131,7 @@ impl ManifestLog {
             Ok(mut state) => {
                 // Only another writer's invalid checkpoint can fail to join the manifest. The current state then stays.
                 if covers_newest || state.apply(newest).is_ok() {
-                    self.publish(state);
+                    self.publish(LogState { base: current.base.clone(), ..state });
                 }
             }
             Err(error) => {
@@ -156,35 +168,54 @@ impl ManifestLog {
         }
     }
 
-    /// Encodes a checkpoint of the current state, whether or not the archive has one. Returns its key, its bytes and the keys of its pages;
-    /// `None` if there is no manifest.
-    pub(crate) fn summary(&self) -> Option<(ObjectKey, Bytes, Vec<ObjectKey>)> {
+    /// Adds a checkpoint of the current rows to `outline`, with its pages. It includes the rows of the base, so it needs no horizon.
+    pub(crate) async fn add_to(&self, outline: &mut Outline) -> Result<()> {
         let state = self.state();
-        let number = state.next.previous()?;
-        let pages = state.pages.iter().map(|page| self.page_key(page.id)).collect();
-        Some((self.checkpoint_key(number), state.to_checkpoint(number).encode(), pages))
+        let Some(number) = state.next.previous() else { return Ok(()) };
+        let mut new_pages = Vec::new();
+        let checkpoint = if state.base.is_some() {
+            let rows = self.rows();
+            let shared = rows.verified_base_pages().await.unwrap_or_default();
+            let mut paginator = Paginator::new(self, shared);
+            let mut snapshots = rows.snapshots().await?;
+            let mut cursor = rows.cursor(Index::ZERO, None);
+            while let Some(row) = cursor.next().await? {
+                let within =
+                    snapshots.drain(..snapshots.partition_point(|snapshot| snapshot.index <= row.end));
+                new_pages.extend(
+                    paginator.push(row, within.as_slice()).map(|(page, bytes)| (self.page_key(page), bytes)),
+                );
+            }
+            paginator.finish(number)
+        } else {
+            state.to_checkpoint(number)
+        };
+        let pages = checkpoint.pages.iter().map(|page| self.page_key(page));
+        outline.copies.extend(pages.filter(|key| new_pages.iter().all(|(new, _)| new != key)));
+        outline.objects.extend(new_pages);
+        outline.objects.push((self.checkpoint_key(number), checkpoint.encode()));
+        Ok(())
     }
 
     async fn write_page(&self, page: Page) -> Result<Arc<PageRef>> {
-        let bytes = page.encode();
-        let hash = Hash::from_bytes(blake3::hash(&bytes).into());
-        let size = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
-        let found = PageRef::of(&page, hash, size).expect("a page is made of at least one row");
-        self.shared.store.create(&self.page_key(found.id), bytes).await?;
+        let (found, bytes) = page.seal();
+        self.shared.store.create(&self.page_key(&found), bytes).await?;
         duramen_failpoint::reached(Point::CheckpointPage);
         self.shared.pages.lock().put(found.id, Arc::new(page));
         Ok(Arc::new(found))
     }
 
-    /// Loads the page that `found` refers to from the cache or the store. A corrupt page is rebuilt from the manifests.
-    pub(super) async fn load_page(&self, found: &PageRef) -> Result<Arc<Page>> {
-        if let Some(page) = self.shared.pages.lock().get(found.id) {
+    /// Loads a page from the cache or the store. A node's corrupt page is rebuilt from the manifests, without the rows within `base`.
+    pub(super) async fn load_page(&self, found: &PageRef, base: Option<&BaseRef>) -> Result<Arc<Page>> {
+        let begin = base.map_or(found.first, |base| base.tip.end.max(found.first));
+        let is_enough = |page: &Arc<Page>| page.rows.first().map_or(found.end, |row| row.first) <= begin;
+        if let Some(page) = self.shared.pages.lock().get(found.id).filter(is_enough) {
             return Ok(page);
         }
         let page = match self.read_page(found).await {
-            Err(error) if error.is_damage() => {
+            Err(error) if error.is_damage() && !found.is_of_base() => {
                 tracing::warn!(%error, "ignoring a corrupt row page, and reading the manifests instead");
-                self.rebuild_page(found).await?
+                self.rebuild_page(found, base).await?
             }
             read => read?,
         };
@@ -194,7 +225,7 @@ impl ManifestLog {
     }
 
     async fn read_page(&self, found: &PageRef) -> Result<Page> {
-        let key = self.page_key(found.id);
+        let key = self.page_key(found);
         let store = &self.shared.store;
         let bytes = store.get(&key, MAX_PAGE_BYTES).await?;
         let damaged = |reason: String| store.unreadable(&key, DecodeError::invalid("row page", reason));
@@ -208,9 +239,12 @@ impl ManifestLog {
     }
 
     /// Rebuilds a page's rows from the manifests that committed them. Its snapshots are omitted, so readers use earlier snapshots.
-    async fn rebuild_page(&self, found: &PageRef) -> Result<Page> {
+    async fn rebuild_page(&self, found: &PageRef, base: Option<&BaseRef>) -> Result<Page> {
+        if base.is_some_and(|base| found.end <= base.tip.end) {
+            return Ok(Page::default());
+        }
         // Binary search for the last manifest whose `previous_end` is at or before the page's first index.
-        let mut number = ManifestNumber::ZERO;
+        let mut number = base.map_or(ManifestNumber::ZERO, |base| base.manifest.next());
         let mut after = self.next_number();
         while after.since(number) > 1 {
             let middle = number.plus(after.since(number) / 2);
@@ -228,10 +262,15 @@ impl ManifestLog {
             );
         }
         let page = Page { rows, snapshots: vec![] };
-        let without = PageRef { snapshots: None, ..found.clone() };
-        without
-            .check(&page)
-            .map_err(|reason| self.gap(format!("page {} can't be rebuilt: {reason}", found.id)))?;
+        let checked = match base.filter(|base| found.first < base.tip.end) {
+            Some(base) => page.rows.iter().try_fold(base.tip, |tip, row| tip.join(row)).and_then(|tip| {
+                (tip == found.point_after())
+                    .then_some(())
+                    .ok_or_else(|| "its end doesn't match its checkpoint".to_owned())
+            }),
+            None => PageRef { snapshots: None, ..found.clone() }.check(&page),
+        };
+        checked.map_err(|reason| self.gap(format!("page {} can't be rebuilt: {reason}", found.id)))?;
         Ok(page)
     }
 
@@ -245,7 +284,14 @@ impl ManifestLog {
         ObjectKey::Checkpoint { branch: self.shared.branch.clone(), shard: self.shared.shard, number }
     }
 
-    fn page_key(&self, id: SegmentId) -> ObjectKey {
-        ObjectKey::Page { branch: self.shared.branch.clone(), shard: self.shared.shard, id }
+    pub(super) fn page_key(&self, page: &PageRef) -> ObjectKey {
+        let branch = self.shared.branch.clone();
+        let shard = self.shared.shard;
+        let PageRef { first, end, id, .. } = *page;
+        if page.is_of_base() {
+            ObjectKey::Segment { branch, shard, first, end, id }
+        } else {
+            ObjectKey::Page { branch, shard, id }
+        }
     }
 }

@@ -1,16 +1,22 @@
 //! Reads manifests in order, and distinguishes a missing manifest from the end of the manifest log.
+//!
+//! A sweep deletes manifests, and a paused writer may reuse their numbers. So manifests count only if the horizon that is the newest
+//! **after** they were read has no base that covers them.
 
 use std::pin::pin;
+use std::sync::Arc;
 
 use duramen_types::{BranchName, DecodeError, ManifestNumber, ShardId};
+use futures::future::BoxFuture;
 use futures::{Stream, TryStreamExt as _};
 
+use super::base::Base;
 use super::format::{MAX_MANIFEST_BYTES, Manifest};
 use super::log::{LogOptions, ManifestLog};
 use super::state::{HistoryPoint, LogState};
 use crate::paths::ShardFolder;
 use crate::relocation::Relocation;
-use crate::{AccessProblem, Error, ObjectKey, Result, Store};
+use crate::{AccessProblem, Error, Floor, ObjectKey, Result, Store};
 
 /// How many manifests are fetched at once.
 const MAX_CONCURRENT_READS: usize = 8;
@@ -41,28 +47,101 @@ impl ManifestLog {
         start: HistoryPoint,
         options: LogOptions,
     ) -> Result<Self> {
-        let log = Self::at_start(store, branch, shard, start, options);
-        let (newest_checkpoint, newest) = log.newest_checkpoint(None).await?;
-        let mut state = newest_checkpoint.unwrap_or_else(|| LogState::new(start));
-        log.catch_up(&mut state).await?;
-        // Even a corrupt checkpoint proves, by its key, that the manifest log was at least that long.
-        if let Some(newest) = newest.filter(|newest| state.next <= *newest && state.obstacle.is_none()) {
-            state.obstacle = Some(log.missing(state.next, &log.checkpoint_key(newest)));
+        Self::at_start(store, branch, shard, start, options, Arc::default()).opened().await
+    }
+
+    pub(crate) async fn opened(self) -> Result<Self> {
+        self.publish(self.load().await?);
+        Ok(self)
+    }
+
+    /// Reads the whole state, and repeats that if a new base appears meanwhile.
+    fn load(&self) -> BoxFuture<'_, Result<LogState>> {
+        Box::pin(async move {
+            let mut base = self.base_in(self.shared.horizons.known(self.store()).await?.as_deref());
+            loop {
+                let (newest_checkpoint, newest) = self.newest_checkpoint(None).await?;
+                let mut state = newest_checkpoint.unwrap_or_else(|| LogState::new(self.start()));
+                self.catch_up(&mut state).await?;
+                if let Some(base) = base.as_ref().filter(|base| state.next <= base.reference.manifest) {
+                    state = LogState::after_base(self.start(), &base.reference);
+                    self.catch_up(&mut state).await?;
+                }
+                // Even a corrupt checkpoint proves, by its key, that the manifest log was at least that long.
+                if let Some(newest) =
+                    newest.filter(|newest| state.next <= *newest && state.obstacle.is_none())
+                {
+                    state.obstacle = Some(self.missing(state.next, &self.checkpoint_key(newest)));
+                }
+                state.base = self.newest_base().await?;
+                if state.base.as_ref().map(|base| &base.reference)
+                    == base.as_ref().map(|base| &base.reference)
+                {
+                    return Ok(state);
+                }
+                base = state.base;
+            }
+        })
+    }
+
+    /// The base of the newest horizon. Costs one GET.
+    pub(super) async fn newest_base(&self) -> Result<Option<Arc<Base>>> {
+        Ok(self.base_in(self.shared.horizons.check(self.store()).await?.as_deref()))
+    }
+
+    fn base_in(&self, floor: Option<&Floor>) -> Option<Arc<Base>> {
+        let reference = floor?.base(self.branch(), self.shard())?;
+        let swept = floor?.swept();
+        let loaded =
+            self.state().base.clone().filter(|base| base.reference == *reference && base.swept == swept);
+        Some(loaded.unwrap_or_else(|| Base::new(reference, swept, self.store().falls_back())))
+    }
+
+    /// Completes a state whose manifests were read from `first` on. If the newest base covers that manifest, everything is read again.
+    async fn settle(&self, first: ManifestNumber, state: Result<LogState>) -> Result<LogState> {
+        if state.as_ref().is_err_and(|error| !error.is_damage())
+            || !duramen_failpoint::applies("rule.reader_check")
+        {
+            return state;
         }
-        log.publish(state);
-        Ok(log)
+        match self.newest_base().await? {
+            Some(base) if first <= base.reference.manifest => self.load().await,
+            base => Ok(LogState { base, ..state? }),
+        }
+    }
+
+    /// Switches to the base of the newest horizon. Costs one GET if it is unchanged.
+    pub async fn follow_horizon(&self) -> Result<()> {
+        self.follow(self.shared.horizons.check(self.store()).await?.as_deref()).await
+    }
+
+    /// The same for a horizon that was just read.
+    pub(crate) async fn follow(&self, floor: Option<&Floor>) -> Result<()> {
+        if self.base_in(floor).as_ref().map(Arc::as_ptr) == self.state().base.as_ref().map(Arc::as_ptr) {
+            return Ok(());
+        }
+        let _advancing = self.shared.advancing.lock().await;
+        let state = (*self.state()).clone();
+        let state = self.settle(state.next, Ok(state)).await?;
+        self.publish_without_fence(state);
+        Ok(())
+    }
+
+    /// A fence is not remembered, so that the rows before it stay readable, and the writer resumes if the move is aborted.
+    fn publish_without_fence(&self, mut state: LogState) -> Option<Error> {
+        let moved = state.obstacle.take_if(|error| error.access_problem() == Some(AccessProblem::Moved));
+        self.publish(state);
+        moved
     }
 
     /// Reads a manifest log that has ended early again, because an operator may have put an object back. Nothing changes unless that gets
     /// further.
     pub(crate) async fn reopen(&self) {
         let _advancing = self.shared.advancing.lock().await;
-        let open =
-            Self::open_readable(self.store(), self.branch(), self.shard(), self.start(), self.shared.options);
-        if let Ok(log) = Box::pin(open).await
-            && log.next_number() > self.next_number()
+        if let Ok(state) = self.load().await
+            && state.next > self.next_number()
         {
-            self.publish((*log.state()).clone());
+            self.publish(state);
         }
     }
 
@@ -86,28 +165,27 @@ impl ManifestLog {
             state = newer;
         }
         self.catch_up(&mut state).await?;
+        let state = self.settle(before, Ok(state)).await?;
         if state.next < before {
             return Err(self.gap(format!("manifest {} has disappeared", state.next)));
         }
         let found = state.next.since(before);
-        // A fence is not remembered, so that the rows before it stay readable, and the writer resumes if the move is aborted.
-        let moved = state.obstacle.take_if(|error| error.access_problem() == Some(AccessProblem::Moved));
-        self.publish(state);
+        let moved = self.publish_without_fence(state);
         self.check_whole()?;
         moved.map_or(Ok(found), Err)
     }
 
-    /// Like [`ManifestLog::refresh`], but treats the first absent manifest as the end, so it costs one request if nothing is new.
+    /// Like [`ManifestLog::refresh`], but treats the first absent manifest as the end, so it costs two requests if nothing is new.
     ///
     /// This is meant for the writer, which has already read the whole manifest log and checks often for a competing writer.
     pub async fn refresh_own(&self) -> Result<u64> {
         let _advancing = self.shared.advancing.lock().await;
         let mut state = (*self.state()).clone();
         let before = state.next;
-        self.apply_present(&mut state).await?;
+        let applied = self.apply_present(&mut state).await;
+        let state = self.settle(before, applied.map(|()| state)).await?;
         let found = state.next.since(before);
-        self.publish(state);
-        Ok(found)
+        self.publish_without_fence(state).map_or(Ok(found), Err)
     }
 
     /// Reads one manifest; `None` if it does not exist.
@@ -191,7 +269,7 @@ impl ManifestLog {
     }
 
     fn missing(&self, number: ManifestNumber, later: &ObjectKey) -> Error {
-        let url = std::sync::Arc::clone(self.shared.store.url());
+        let url = Arc::clone(self.shared.store.url());
         let key = self.manifest_key(number).to_string();
         let later = later.to_string();
         Error::MissingManifest { key: key.into(), later: later.into(), url }

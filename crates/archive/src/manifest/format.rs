@@ -14,7 +14,7 @@
 //! A manifest has version 1 at the base feature level. Above it, a manifest has version 2 and names its level, so that a release that
 //! doesn't support the level stops there.
 //!
-//! A page is named by the first 16 bytes of its BLAKE3 hash. Magics: `DURMANIF`, `DURMPAGE`, `DURCHECK`.
+//! A node's page is named by the first 16 bytes of its BLAKE3 hash. Magics: `DURMANIF`, `DURMPAGE`, `DURCHECK`.
 
 #![cfg_attr(
     not(test),
@@ -88,7 +88,7 @@ impl Manifest {
 }
 
 /// An immutable run of up to a few thousand rows, in index order.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct Page {
     pub rows: Vec<Arc<SegmentRow>>,
     pub snapshots: Vec<SnapshotRow>,
@@ -283,6 +283,14 @@ impl Manifest {
 }
 
 impl Page {
+    /// Encodes a page that has at least one row, and returns its reference too.
+    pub(super) fn seal(&self) -> (PageRef, Bytes) {
+        let bytes = self.encode();
+        let hash = Hash::from_bytes(blake3::hash(&bytes).into());
+        let size = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
+        (PageRef::of(self, hash, size).expect("a page is made of at least one row"), bytes)
+    }
+
     pub(crate) fn encode(&self) -> Bytes {
         PAGE.seal(&WirePage {
             rows: wire_rows(&self.rows),

@@ -8,12 +8,14 @@ use duramen_types::{BranchName, DecodeError, FeatureLevel, Index, ManifestNumber
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Mutex as AsyncMutex;
 
+use super::base::Base;
 use super::checkpoint::PageCache;
 use super::format::{Committer, MAX_ROWS_PER_MANIFEST, MAX_ROWS_PER_PAGE, Manifest};
 use super::row::{SegmentRow, SnapshotRow};
 use super::rows::Rows;
 use super::state::{HistoryPoint, LogState};
-use crate::{Error, ObjectKey, Result, Store};
+use crate::retention_horizon::HorizonTracker;
+use crate::{Error, Floor, ObjectKey, Result, Store};
 
 /// Checkpoint settings of a manifest log. The defaults are the values that the format specifies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,6 +59,7 @@ pub(super) struct LogInner {
     pub start: HistoryPoint,
     pub options: LogOptions,
     pub pages: Mutex<PageCache>,
+    pub horizons: Arc<HorizonTracker>,
     state: RwLock<Arc<LogState>>,
     /// Held while the state is being advanced, by a commit or a refresh.
     pub advancing: AsyncMutex<()>,
@@ -64,12 +67,13 @@ pub(super) struct LogInner {
 
 impl ManifestLog {
     /// Creates a manifest log at its start point, without reading the store.
-    pub(super) fn at_start(
+    pub(crate) fn at_start(
         store: &Store,
         branch: &BranchName,
         shard: ShardId,
         start: HistoryPoint,
         options: LogOptions,
+        horizons: Arc<HorizonTracker>,
     ) -> Self {
         let rows_per_page = options.rows_per_page.clamp(1, MAX_ROWS_PER_PAGE);
         let options = LogOptions { checkpoint_every: options.checkpoint_every.max(1), rows_per_page };
@@ -80,6 +84,7 @@ impl ManifestLog {
             start,
             options,
             pages: Mutex::default(),
+            horizons,
             state: RwLock::new(Arc::new(LogState::new(start))),
             advancing: AsyncMutex::new(()),
         };
@@ -108,13 +113,21 @@ impl ManifestLog {
         Rows::new(self.clone(), self.state())
     }
 
+    /// Like [`Self::rows`], but with exactly the base that `floor` names, and without a fallback to replaced objects.
+    pub fn rows_at(&self, floor: &Floor) -> Rows {
+        let falls_back = false;
+        self.rows().with_base(
+            floor.base(self.branch(), self.shard()).map(|base| Base::new(base, floor.swept(), falls_back)),
+        )
+    }
+
     /// The point up to which the history is archived.
     pub fn tip(&self) -> HistoryPoint {
         self.state().tip
     }
 
     /// The feature level of the newest manifest.
-    pub(crate) fn level(&self) -> FeatureLevel {
+    pub fn level(&self) -> FeatureLevel {
         self.state().level
     }
 
@@ -126,7 +139,7 @@ impl ManifestLog {
     /// Commits `edit` as the next manifest. On `Ok`, the edit is durable and permanently part of the history.
     ///
     /// - [`Error::Discontinuous`]: the edit does not continue the history. Nothing was written.
-    /// - [`Error::Lost`]: another writer took this number. Refresh, and start again from the new end.
+    /// - [`Error::Lost`]: another writer took this number, or a base covers it. Refresh, and start again from the new end.
     /// - After a retryable error, the outcome is unknown until the next refresh.
     ///
     /// A manifest log that cannot be read to its end rejects all commits.
@@ -168,6 +181,13 @@ impl ManifestLog {
             Err(error) => return Err(error),
         }
         duramen_failpoint::reached(Point::ManifestCreated);
+        if duramen_failpoint::applies("rule.writer_check") {
+            // A sweep may have freed this number while the writer was paused. No reader would see such a manifest.
+            state.base = self.newest_base().await?;
+            if state.base.as_ref().is_some_and(|base| number <= base.reference.manifest) {
+                return Err(Error::Lost { key: key.to_string().into(), url: Arc::clone(self.store().url()) });
+            }
+        }
         self.publish(state);
         self.checkpoint_if_due(&before, &manifest).await;
         Ok(number)
@@ -176,13 +196,37 @@ impl ManifestLog {
     /// Reads a committed manifest back from the store, compares it with the in-memory state, and returns its end index. The entries in this
     /// manifest's rows may then be purged from other storage.
     pub async fn confirm(&self, number: ManifestNumber) -> Result<Index> {
+        let end = self.tip().end;
+        match self.compare(number).await {
+            Err(error) => Ok(self.end_of_base_with(number, error).await?.min(end)),
+            confirmed => confirmed,
+        }
+    }
+
+    /// Excuses the `error` about a manifest if the newest base covers that manifest, and returns the end of the base.
+    async fn end_of_base_with(&self, number: ManifestNumber, error: Error) -> Result<Index> {
+        if !error.is_damage() {
+            return Err(error);
+        }
+        let Some(base) = self.newest_base().await?.filter(|base| number <= base.reference.manifest) else {
+            return Err(error);
+        };
+        // A cached horizon doesn't show that the store still holds this archive.
+        match self.store().size(&base.reference.key(self.branch(), self.shard())).await {
+            Err(absent) if absent.is_missing() => Err(error),
+            found => found.map(|_| base.reference.tip.end),
+        }
+    }
+
+    async fn compare(&self, number: ManifestNumber) -> Result<Index> {
         let key = self.manifest_key(number);
         let state = self.state();
         let Some(manifest) = self.read(number).await? else {
             return Err(self.gap(format!("manifest {number} was committed, but is missing")));
         };
         let rows = Rows::new(self.clone(), Arc::clone(&state));
-        for row in &manifest.rows {
+        let is_replaced = rows.base().is_some_and(|base| number <= base.manifest);
+        for row in if is_replaced { &[][..] } else { &manifest.rows } {
             if rows.containing(row.first).await?.as_ref() != Some(row) {
                 let reason =
                     format!("its segment {}..{} differs from the one that was committed", row.first, row.end);
@@ -197,15 +241,19 @@ impl ManifestLog {
     }
 
     /// Checks that the last manifest that was read is still in the store. Fails with [`Error::Gap`] if it is gone or belongs to another
-    /// history. An empty manifest log always passes.
+    /// history. An empty manifest log always passes, and so does one whose last manifest a base covers.
     pub async fn check_end(&self) -> Result<()> {
         let state = self.state();
         let Some(last) = state.next.previous() else { return Ok(()) };
-        match self.read(last).await? {
+        let checked = match self.read(last).await? {
             Some(manifest) => self.check_last(&state, &manifest),
             None => Err(self.gap(format!(
                 "manifest {last} has disappeared, so the object store was emptied or replaced"
             ))),
+        };
+        match checked {
+            Err(error) => Box::pin(self.end_of_base_with(last, error)).await.map(drop),
+            checked => checked,
         }
     }
 
@@ -251,6 +299,10 @@ impl ManifestLog {
     }
 
     pub(super) fn publish(&self, state: LogState) {
+        debug_assert!(
+            state.base.as_ref().is_none_or(|base| base.reference.manifest < state.next),
+            "the base is ahead of the manifests"
+        );
         *self.shared.state.write() = Arc::new(state);
     }
 }

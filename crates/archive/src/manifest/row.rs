@@ -10,9 +10,9 @@ use duramen_types::{BranchName, ChainValue, DecodeError, Hash, HybridTime, Index
 use serde::Serialize;
 
 use super::filter::StreamFilter;
-use crate::ObjectKey;
 use crate::frame::{FormatError, array};
 use crate::segment::TAIL_READ_BYTES;
+use crate::{ObjectKey, Rewritten, RewrittenKind};
 
 /// The description of one archived segment, with everything that a reader needs to decide whether to open it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -39,7 +39,7 @@ pub struct SegmentRow {
     pub streams: StreamFilter,
     /// The BLAKE3 hash of the whole object.
     pub hash: Hash,
-    /// How many times the segment has been merged.
+    /// 1 if the segment is rewritten, and otherwise 0.
     pub level: u32,
 }
 
@@ -47,6 +47,11 @@ impl SegmentRow {
     /// Whether opening the segment fetches all of it, so that reading it costs one request.
     pub const fn is_small(&self) -> bool {
         self.bytes <= TAIL_READ_BYTES
+    }
+
+    /// Whether some of the segment's batches were dropped.
+    pub fn is_thinned(&self) -> bool {
+        Rewritten::of(self.id).is_some_and(|rewritten| rewritten.kind == RewrittenKind::Thinned)
     }
 
     /// The key of the segment's object, in the branch that wrote it.
@@ -179,7 +184,7 @@ impl From<&SegmentRow> for WireRow {
             hash: hash_bytes(&row.hash),
             level: row.level,
             wrapped_key: None,
-            batches_dropped: false,
+            batches_dropped: row.is_thinned(),
         }
     }
 }
@@ -188,9 +193,6 @@ impl WireRow {
     pub(super) fn into_row(self, what: &'static str) -> Result<SegmentRow, FormatError> {
         if self.wrapped_key.is_some() {
             return Err(FormatError::NotSupported("encryption"));
-        }
-        if self.batches_dropped {
-            return Err(FormatError::NotSupported("segments without their expired batches"));
         }
         let row = SegmentRow {
             id: SegmentId::from_bytes(array(what, "a segment's id", &self.id)?),
@@ -214,6 +216,9 @@ impl WireRow {
             hash: Hash::from_bytes(array(what, "a segment's hash", &self.hash)?),
             level: self.level,
         };
+        if self.batches_dropped != row.is_thinned() {
+            return Err(FormatError::NotSupported("segments without their expired batches"));
+        }
         if row.first >= row.end || row.first_time > row.last_time {
             let reason = format!("segment {} has the reversed range {}..{}", row.id, row.first, row.end);
             return Err(DecodeError::invalid(what, reason).into());

@@ -2,13 +2,16 @@
 
 use std::sync::Arc;
 
-use duramen_types::{ChainValue, FeatureLevel, HybridTime, Index, ManifestNumber, ShardId, Term, genesis};
+use duramen_types::{
+    ChainValue, FeatureLevel, Hash, HybridTime, Index, ManifestNumber, SegmentId, ShardId, Term, genesis,
+};
 use serde::{Deserialize, Serialize};
 
+use super::base::Base;
 use super::filter::StreamFilter;
 use super::format::{Checkpoint, Manifest, Page, PageRef};
 use super::row::{SegmentRow, SnapshotRow};
-use crate::Error;
+use crate::{BaseRef, Error, Rewritten};
 
 /// A point in a shard's history, just before the index `end`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,6 +74,8 @@ pub(super) struct LogState {
     pub level: FeatureLevel,
     /// The error that makes the following manifests unreadable; `None` if all manifests were read.
     pub obstacle: Option<Error>,
+    /// The base from which readers take the older rows. Invariant: `base.manifest < next`.
+    pub base: Option<Arc<Base>>,
 }
 
 impl LogState {
@@ -88,6 +93,35 @@ impl LogState {
             tip: start,
             level: FeatureLevel::BASE,
             obstacle: None,
+            base: None,
+        }
+    }
+
+    /// The state after a base's last manifest, for a log whose checkpoints and manifests don't reach that far. Its only page doesn't exist,
+    /// like one that a sweep has deleted.
+    pub(super) fn after_base(start: HistoryPoint, base: &BaseRef) -> Self {
+        let page = PageRef {
+            id: SegmentId::from_bytes([0; 16]),
+            hash: Hash::from_bytes([0; 32]),
+            bytes: 0,
+            rows: 1,
+            first: start.end,
+            end: base.tip.end,
+            first_time: start.time,
+            last_time: base.tip.time,
+            last_term: base.tip.term,
+            chain_before: start.chain,
+            chain_after: base.tip.chain,
+            streams: StreamFilter::Any,
+            snapshots: None,
+            segment_bytes: 0,
+            records: 0,
+        };
+        Self {
+            next: base.manifest.next(),
+            pages: vec![Arc::new(page)],
+            level: FeatureLevel::new(base.level),
+            ..Self::new(base.tip)
         }
     }
 
@@ -153,6 +187,7 @@ impl LogState {
             tip,
             level: FeatureLevel::BASE,
             obstacle: None,
+            base: None,
         })
     }
 
@@ -178,6 +213,11 @@ pub(super) fn rows_from(rows: &[Arc<SegmentRow>], index: Index) -> &[Arc<Segment
 }
 
 impl PageRef {
+    /// Whether the page belongs to a base. The id of a node's page is the start of its hash, and may resemble any other id.
+    pub(super) fn is_of_base(&self) -> bool {
+        Rewritten::of(self.id).is_some() && !self.hash.as_bytes().starts_with(self.id.as_bytes())
+    }
+
     pub(super) const fn point_after(&self) -> HistoryPoint {
         HistoryPoint { end: self.end, chain: self.chain_after, term: self.last_term, time: self.last_time }
     }
@@ -185,8 +225,11 @@ impl PageRef {
     /// Checks that `page` matches this reference and that its rows are contiguous. The error describes the mismatch.
     pub(super) fn check(&self, page: &Page) -> Result<(), String> {
         // The stream filter is not compared, because the writer is free to choose how it combines the rows' filters.
-        let found =
-            Self::of(page, self.hash, self.bytes).map(|of| Self { streams: self.streams.clone(), ..of });
+        let found = Self::of(page, self.hash, self.bytes).map(|of| Self {
+            id: self.id,
+            streams: self.streams.clone(),
+            ..of
+        });
         if found.as_ref() != Some(self) {
             return Err("its rows don't match its checkpoint".to_owned());
         }

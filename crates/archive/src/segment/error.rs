@@ -29,7 +29,7 @@ pub enum SegmentError {
     #[error("{object} is encrypted, which this release can't read; use a newer release")]
     Encrypted { object: String },
     /// Expiry dropped the entry's batches.
-    #[error("entry {index} of {object} can't be rebuilt, because its batches have expired")]
+    #[error("records of entry {index} have expired, and were dropped from {object}")]
     Dropped { object: String, index: Index },
     #[error("{object} does not contain entry {index}")]
     NotHeld { object: String, index: Index },
@@ -64,6 +64,18 @@ pub(crate) fn local_advice(object: &str) -> Option<&'static str> {
 }
 
 impl SegmentError {
+    /// The key or path of the object that is missing, corrupt or incomplete.
+    pub fn object(&self) -> Option<&str> {
+        match self {
+            Self::Store(error) => error.object(),
+            Self::Damaged { object, .. }
+            | Self::Altered { object, .. }
+            | Self::Swapped { object, .. }
+            | Self::Dropped { object, .. } => Some(object),
+            _ => None,
+        }
+    }
+
     /// Whether the same read may succeed later.
     pub const fn is_retryable(&self) -> bool {
         match self {

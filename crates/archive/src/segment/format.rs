@@ -28,6 +28,8 @@
 //! stream page (raw) = stream row …, by (stream, first offset): one for each block that the stream has batches in
 //! stream row        = stream u64 | first offset u64 | end offset u64 | block u32 | first row in the block u32
 //!                   | batches u32 | min and max record timestamp i64, i64 | first and last time u64, u64
+//!                     block 2^32 - 1: a run of dropped batches; `first row` is then its first entry's index minus the
+//!                     segment's first index. No run continues across the fork point of a branch
 //! stream directory  = count u32 | (part | first stream u64 | first offset u64 | rows u32) …
 //!
 //! trailer = magic "DURASEGT" | version u32 | encryption u8 = 0 | level u8 | shard u16 | archive id 16

@@ -203,6 +203,21 @@ impl SegmentIndex {
         self.decode_block(number, bytes)
     }
 
+    /// The size of the blocks and entry pages before compression.
+    pub(super) fn raw_bytes(&self) -> u64 {
+        let blocks = self.blocks.iter().map(|block| block.part.raw);
+        blocks.chain(self.entry_pages.iter().map(|page| page.part.raw)).map(u64::from).sum()
+    }
+
+    /// Estimates how many bytes of the object a stream row's batches take, from their share of the block's batches.
+    pub fn stored_share(&self, row: &StreamRow) -> u64 {
+        let Some(block) = self.blocks.get(length(row.block)) else { return 0 };
+        u64::from(block.part.stored)
+            .saturating_mul(row.batches.into())
+            .checked_div(block.batches.into())
+            .unwrap_or(0)
+    }
+
     /// The size of a block in the object.
     pub(crate) fn stored_bytes(&self, number: u32) -> usize {
         self.blocks.get(length(number)).map_or(0, |block| length(block.part.stored))
@@ -275,7 +290,8 @@ impl SegmentIndex {
         let rows = raw.and_then(|raw| StreamRow::decode_page(&raw, page.rows));
         let rows = rows.map_err(|cause| damaged(&self.name, &part, cause))?;
         let in_place = rows.first().is_some_and(|row| (row.stream, row.first) == (page.stream, page.first));
-        let known = rows.iter().all(|row| {
+        let is_rewritten = self.trailer.level > 0;
+        let known = rows.iter().filter(|row| !(is_rewritten && row.is_dropped())).all(|row| {
             let end = u64::from(row.slot).saturating_add(row.batches.into());
             let block = self.blocks.get(length(row.block));
             block.is_some_and(|block| block.kind == BlockKind::Streams && end <= u64::from(block.batches))

@@ -64,6 +64,15 @@ impl SegmentReader {
         self.index.decode_stream_page(number, stored)
     }
 
+    /// Reads all stream pages.
+    pub async fn all_stream_rows(&self) -> Result<Vec<StreamRow>, SegmentError> {
+        let mut rows = Vec::new();
+        for number in 0..self.index.stream_pages() {
+            rows.extend(self.stream_page(number).await?);
+        }
+        Ok(rows)
+    }
+
     /// Reads block `number`.
     pub async fn block(&self, number: u32) -> Result<Block, SegmentError> {
         let stored = self.read_blocks(number..number.saturating_add(1)).await?;

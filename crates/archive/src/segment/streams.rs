@@ -10,7 +10,10 @@ const FORMAT_NAME: &str = "stream page";
 /// The encoded size of a row.
 pub(super) const ROW_BYTES: usize = 68;
 
-/// The batches of one stream in one block.
+/// The block number of dropped batches.
+pub(super) const DROPPED_BLOCK: u32 = u32::MAX;
+
+/// The batches of one stream in one block, or a run of its batches that were dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StreamRow {
     pub stream: StreamId,
@@ -20,6 +23,7 @@ pub struct StreamRow {
     /// The block's number in the segment.
     pub block: u32,
     /// The slot of the stream's first batch in the block. `batches` is the number of its consecutive batches.
+    /// For dropped batches, it is the number of entries in the segment before that of the first batch.
     pub slot: u32,
     pub batches: u32,
     /// Record timestamps, ms since 1970, both inclusive.
@@ -31,6 +35,10 @@ pub struct StreamRow {
 }
 
 impl StreamRow {
+    pub const fn is_dropped(&self) -> bool {
+        self.block == DROPPED_BLOCK
+    }
+
     /// Creates the row for one batch. `timestamps` holds the minimum and maximum from the batch's header.
     pub(super) fn new(batch: &BlockBatch, block: u32, slot: u32, timestamps: (i64, i64)) -> Self {
         Self {

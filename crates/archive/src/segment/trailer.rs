@@ -16,7 +16,7 @@ const BRANCH_FIELD_LEN: usize = 63;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Trailer {
     pub identity: SegmentIdentity,
-    /// How many times the segment's entries have been merged into larger segments.
+    /// 1 if the segment is rewritten, and otherwise 0.
     pub level: u8,
     pub first: Index,
     pub end: Index,

@@ -2,10 +2,11 @@
 
 #![deny(clippy::indexing_slicing, clippy::cast_possible_truncation, clippy::arithmetic_side_effects)]
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use duramen_types::batch::Batch;
-use duramen_types::{BatchHeader, Hash, leaf};
+use duramen_types::{BatchHeader, Hash, Index, Offset, StreamId, leaf};
 
 use super::block::BlockBatch;
 use super::directory::BlockKind;
@@ -26,11 +27,39 @@ struct Totals {
     timestamps: Option<(i64, i64)>,
 }
 
+/// The runs of dropped batches that the entry table has not accounted for yet, by their stream and next offset.
+struct DroppedRuns(BTreeMap<(StreamId, Offset), StreamRow>);
+
+impl DroppedRuns {
+    fn of(rows: &[StreamRow]) -> Self {
+        Self(rows.iter().filter(|row| row.is_dropped()).map(|row| ((row.stream, row.first), *row)).collect())
+    }
+
+    /// Accounts for an entry of the segment that begins at `first`. Returns `None` if one of its dropped batches continues no run.
+    fn take(&mut self, entry: &EntryRow, first: Index) -> Option<()> {
+        for (header, batch) in entry.head.body.batches().iter().zip(&entry.batches) {
+            let Some((stream, base)) = batch.fate.place(header.stream).filter(|_| batch.location.is_none())
+            else {
+                continue;
+            };
+            let run = self
+                .0
+                .remove(&(stream, base))
+                .filter(|run| run.first < base || first.plus(run.slot.into()) == entry.id.index)?;
+            let end = base.plus(header.records.into());
+            if end != run.end {
+                self.0.insert((stream, end), run);
+            }
+        }
+        Some(())
+    }
+}
+
 impl SegmentReader {
     /// Verifies everything except the data blocks: each entry's index, time and leaf hash, the chain from the trailer's `chain_before` to
     /// its `chain_after`, the totals, and the order of the stream index.
     ///
-    /// Holds one page in memory. The caller must compare the trailer's chain values with the manifest.
+    /// Holds the stream index and one entry page in memory. The caller must compare the trailer's chain values with the manifest.
     pub async fn verify_structure(&self) -> Result<(), SegmentError> {
         let index = self.index();
         let lead = self.source().read(0..u64::try_from(LEAD.len()).unwrap_or(u64::MAX)).await?;
@@ -41,6 +70,12 @@ impl SegmentReader {
         let mut chain = trailer.chain_before;
         let mut last = None;
         let mut totals = Totals::default();
+        let stream_rows = self.all_stream_rows().await?;
+        if !stream_rows.is_sorted_by(StreamRow::precedes) {
+            return Err(index.altered("stream index", "it is out of order"));
+        }
+        let mut dropped = DroppedRuns::of(&stream_rows);
+        let unmarked = || index.altered("stream index", "its dropped offsets don't match the entry table");
         for (number, page) in index.entry_page_entries().iter().enumerate() {
             let part = || format!("entry page {number}");
             if page.chain_before != chain {
@@ -63,6 +98,7 @@ impl SegmentReader {
                 last = Some((row.id.term, row.time));
                 chain = chain.extend(&leaf(row.id, row.time, &row.head_bytes));
                 self.tally_and_check_locations(row, &mut totals)?;
+                dropped.take(row, trailer.first).ok_or_else(unmarked)?;
             }
         }
         if chain != trailer.chain_after {
@@ -81,16 +117,7 @@ impl SegmentReader {
                 format!("its totals are {totals:?}, but the trailer has {stated:?}"),
             ));
         }
-        let mut last: Option<StreamRow> = None;
-        for number in 0..index.stream_pages() {
-            for row in self.stream_page(number).await? {
-                if last.is_some_and(|last| !last.precedes(&row)) {
-                    return Err(index.altered(format!("stream page {number}"), "it is out of order"));
-                }
-                last = Some(row);
-            }
-        }
-        Ok(())
+        if dropped.0.is_empty() { Ok(()) } else { Err(unmarked()) }
     }
 
     fn tally_and_check_locations(&self, row: &EntryRow, totals: &mut Totals) -> Result<(), SegmentError> {
@@ -268,7 +295,7 @@ struct StreamRowCursor {
 impl StreamRowCursor {
     async fn next(&mut self, reader: &SegmentReader) -> Result<Option<StreamRow>, SegmentError> {
         loop {
-            if let Some(row) = self.rows.next() {
+            if let Some(row) = self.rows.find(|row| !row.is_dropped()) {
                 return Ok(Some(row));
             }
             if self.page >= reader.index().stream_pages() {

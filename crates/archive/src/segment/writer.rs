@@ -7,18 +7,19 @@ use std::ops::Range;
 use bytes::Bytes;
 use duramen_state::BatchOutcome;
 use duramen_types::{
-    ChainValue, Compression, DecodeError, Entry, EntryId, Hash, HybridTime, Index, StreamId, Term,
+    BatchHeader, ChainValue, Compression, DecodeError, Entry, EntryId, Hash, HybridTime, Index, StreamId,
+    Term, leaf,
 };
 use object_store::PutPayload;
 
 use super::block;
 use super::directory::EntryPageEntry;
-use super::entries::{self, Fate};
+use super::entries::{self, EntryRow, Fate};
 use super::format::{LEAD, SegmentIdentity, TARGET_BLOCK_BYTES, TARGET_ENTRY_PAGE_BYTES};
 use super::part::Part;
 use super::streams;
 use super::trailer::Trailer;
-use crate::{SegmentRow, StreamFilter};
+use crate::{Rewritten, SegmentRow, StreamFilter};
 
 mod layout;
 
@@ -118,7 +119,7 @@ impl SegmentFacts {
             chain_after: self.chain_after,
             streams: StreamFilter::of(self.streams.iter().copied()),
             hash: self.hash,
-            level: 0,
+            level: Rewritten::of(self.identity.segment).is_some().into(),
         }
     }
 }
@@ -130,7 +131,9 @@ impl SegmentFacts {
 /// many streams, its memory is freed only once the last of them is encoded.
 #[derive(Debug)]
 pub struct SegmentWriter {
-    options: SegmentOptions,
+    pub(super) options: SegmentOptions,
+    /// The indexes at which a run of dropped batches must end.
+    pub(super) forks: BTreeSet<Index>,
     entries: Vec<PendingEntry>,
     /// The concatenated heads of the entries. They are copied because a slice of an entry's payload would keep its batches in memory.
     heads: Vec<u8>,
@@ -162,6 +165,7 @@ struct PendingBatch {
     timestamps: (i64, i64),
     hash: Hash,
     fate: Fate,
+    is_dropped: bool,
     batch: Bytes,
 }
 
@@ -177,6 +181,7 @@ impl SegmentWriter {
         Self {
             chain: options.chain_before,
             options,
+            forks: BTreeSet::new(),
             entries: Vec::new(),
             heads: Vec::new(),
             batches: Vec::new(),
@@ -209,17 +214,47 @@ impl SegmentWriter {
         if !self.entries.is_empty() && self.size_bound_with(entry) > limit {
             return Err(WriteError::Full { id, limit });
         }
-        let head = entry.head_bytes();
-        let fates: Vec<Fate> = outcomes.iter().map(Fate::from).collect();
-        self.begin_page(entries::encoded_len(head.len(), &fates));
-        self.chain = self.chain.extend(&entry.leaf(id, time));
-        let at = self.entries.len();
+        let fates = outcomes.iter().map(Fate::from).collect();
         self.raw_bytes += raw_size(entry);
         self.has_user_entries |= entry.body().is_user();
+        self.add(
+            id,
+            time,
+            &entry.head_bytes(),
+            fates,
+            entry.batches().map(|(header, batch)| (header, Some(batch))),
+        );
+        Ok(())
+    }
+
+    /// Adds an entry of another segment, with the bytes of each batch that is not dropped. The caller limits the size.
+    pub(super) fn push_archived(&mut self, entry: &EntryRow, batches: Vec<Option<Bytes>>) {
+        let fates = entry.batches.iter().map(|batch| batch.fate).collect();
+        self.has_user_entries |= entry.head.body.is_user();
+        self.add(
+            entry.id,
+            entry.time,
+            &entry.head_bytes,
+            fates,
+            entry.head.body.batches().iter().zip(batches),
+        );
+    }
+
+    fn add<'a>(
+        &mut self,
+        id: EntryId,
+        time: HybridTime,
+        head: &[u8],
+        fates: Vec<Fate>,
+        batches: impl Iterator<Item = (&'a BatchHeader, Option<Bytes>)>,
+    ) {
+        self.begin_page(entries::encoded_len(head.len(), &fates));
+        self.chain = self.chain.extend(&leaf(id, time, head));
+        let at = self.entries.len();
         let begin = self.heads.len();
-        self.heads.extend_from_slice(&head);
+        self.heads.extend_from_slice(head);
         self.entries.push(PendingEntry { id, time, head: begin..self.heads.len(), batches: fates.len() });
-        for ((header, batch), fate) in entry.batches().zip(fates) {
+        for ((header, batch), fate) in batches.zip(fates) {
             if let Some((stream, _)) = fate.place(header.stream) {
                 self.streams.insert(stream);
             }
@@ -230,10 +265,10 @@ impl SegmentWriter {
                 timestamps: (header.base_timestamp.min(header.max_timestamp), header.max_timestamp),
                 hash: header.hash,
                 fate,
-                batch,
+                is_dropped: batch.is_none(),
+                batch: batch.unwrap_or_default(),
             });
         }
-        Ok(())
     }
 
     fn begin_page(&mut self, encoded: usize) {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use bytes::Bytes;
 use duramen_failpoint::Point;
+use duramen_types::HybridTime;
 use futures::future::BoxFuture;
 use futures::{FutureExt, Stream, StreamExt, TryStreamExt};
 use object_store::path::Path;
@@ -490,7 +491,7 @@ pub(super) fn list(
     store: Store,
     folder: String,
     after: Option<String>,
-) -> impl Stream<Item = Result<Listed>> + Send + Unpin + 'static {
+) -> impl Stream<Item = Result<(Listed, Option<HybridTime>)>> + Send + Unpin + 'static {
     let stream = async_stream::try_stream! {
         let at = store.at(Operation::List, &folder);
         let folder = store.path(&at, &folder)?;
@@ -514,7 +515,7 @@ pub(super) fn list(
                     Ok(Some(object)) if last.as_ref().is_none_or(|last| object.location > *last) => {
                         last = Some(object.location.clone());
                         retry_state = store.retry_state();
-                        yield listed(&store, &object);
+                        yield (listed(&store, &object), modified(&object));
                         continue;
                     }
                     Ok(Some(object)) => {
@@ -539,6 +540,11 @@ pub(super) fn list(
 fn listed(store: &Store, object: &object_store::ObjectMeta) -> Listed {
     let path = below(store, &object.location);
     Listed { key: ObjectKey::parse(&path), bytes: store.content_size(&path, object.size), path }
+}
+
+pub(super) fn modified(object: &object_store::ObjectMeta) -> Option<HybridTime> {
+    let micros = u64::try_from(object.last_modified.timestamp_micros()).ok();
+    micros.filter(|micros| *micros > 0).map(HybridTime::from_micros)
 }
 
 fn below(store: &Store, location: &Path) -> String {

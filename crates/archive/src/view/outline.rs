@@ -23,11 +23,7 @@ impl BranchView {
         outline.objects.push((ObjectKey::Archive, self.identity().encode()));
         for shard in self.shard_ids() {
             for member in 0..self.inner.line.len() {
-                let log = self.member_log(member, shard).await?;
-                if let Some((key, checkpoint, pages)) = log.summary() {
-                    outline.objects.push((key, checkpoint));
-                    outline.copies.extend(pages);
-                }
+                self.member_log(member, shard).await?.add_to(&mut outline).await?;
             }
         }
         Ok(outline)

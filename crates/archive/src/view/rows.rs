@@ -4,9 +4,13 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use duramen_types::{ArchiveId, BranchName, HybridTime, Index, ShardId, StreamId};
+use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, StreamExt as _};
 
-use crate::{Error, HistoryPoint, ObjectKey, Result, RowCursor, Rows, SegmentRow, SnapshotRow};
+use crate::{
+    BaseRef, Error, HistoryError, HistoryPoint, ManifestLog, ObjectKey, Result, RowCursor, Rows, SegmentRow,
+    SnapshotRow, StreamRow,
+};
 use crate::{RangeSource, SegmentError, SegmentIdentity, SegmentReader, Store, StoreSource};
 
 /// An immutable view of one shard's whole history on a branch at one moment. Cheap to clone.
@@ -15,6 +19,7 @@ pub struct ShardView {
     shard: ShardId,
     /// Contiguous parts, oldest first. Only the last part can be empty.
     parts: Arc<[BranchPart]>,
+    tip: HistoryPoint,
     obstacle: Option<Error>,
 }
 
@@ -38,6 +43,25 @@ pub struct ViewRow {
 }
 
 impl ViewRow {
+    /// The whole of a segment in this manifest log.
+    pub fn whole(log: &ManifestLog, row: Arc<SegmentRow>) -> Self {
+        Self { shard: log.shard(), branch: log.branch().clone(), visible: row.first..row.end, row }
+    }
+
+    /// If the stream row stands for dropped batches that belong to the view, returns the index of the first one's entry.
+    pub fn dropped_at(&self, row: &StreamRow) -> Option<Index> {
+        let index = self.row.first.plus(row.slot.into());
+        (row.is_dropped() && index < self.visible.end).then_some(index)
+    }
+
+    /// Returns the block of a stream row, and fails if its batches were dropped.
+    pub(crate) fn block_of(&self, row: &StreamRow) -> Result<u32, SegmentError> {
+        match self.dropped_at(row) {
+            Some(index) => Err(SegmentError::Dropped { object: self.key().to_string(), index }),
+            None => Ok(row.block),
+        }
+    }
+
     /// The key of the segment's object.
     pub fn key(&self) -> ObjectKey {
         self.row.key(&self.branch, self.shard)
@@ -124,7 +148,65 @@ impl ShardView {
                 break;
             }
         }
-        Ok(Self { shard, parts: joined.into(), obstacle })
+        let tip = joined.last().map_or_else(|| HistoryPoint::genesis(shard), |part| part.rows.tip());
+        Ok(Self { shard, parts: joined.into(), tip, obstacle })
+    }
+
+    /// The rows of one branch of this history, including those after its part.
+    pub fn rows_of(&self, branch: &BranchName) -> Option<&Rows> {
+        self.parts.iter().find(|part| part.branch == *branch).map(|part| &part.rows)
+    }
+
+    pub(crate) fn has_base(&self) -> bool {
+        self.bases().any(|base| base.is_some())
+    }
+
+    fn bases(&self) -> impl Iterator<Item = Option<&BaseRef>> {
+        self.parts.iter().map(|part| part.rows.base())
+    }
+
+    /// Returns the same history in other objects, if that avoids the missing or corrupt object of `error`. Either a newer base has replaced
+    /// the object, or it is a rewritten segment whose inputs still exist.
+    pub fn avoiding<'a>(&'a self, error: &'a HistoryError) -> BoxFuture<'a, Option<Self>> {
+        Box::pin(async move {
+            let store = self.parts.first()?.rows.log().store();
+            if !error.is_damage() || !store.falls_back() {
+                return None;
+            }
+            let mut parts = Vec::new();
+            for BranchPart { rows, branch, range } in self.parts.iter() {
+                rows.log().follow_horizon().await.ok()?;
+                parts.push(BranchPart {
+                    rows: rows.log().rows(),
+                    branch: branch.clone(),
+                    range: range.clone(),
+                });
+            }
+            let renewed = Self { parts: parts.into(), ..self.clone() };
+            let helps = match error.object().and_then(ObjectKey::parse) {
+                Some(ref key @ ObjectKey::Segment { ref branch, .. }) if key.is_segment() => {
+                    store.suspect(key);
+                    !renewed.rows_of(branch)?.lists(key).await.ok()?
+                }
+                _ => !renewed.bases().eq(self.bases()),
+            };
+            helps.then_some(renewed)
+        })
+    }
+
+    /// Runs `read`, and repeats it for as long as [`Self::avoiding`] helps.
+    pub(crate) async fn retrying<T, F>(&self, read: impl Fn(Self) -> F) -> Result<T, HistoryError>
+    where
+        F: Future<Output = Result<T, HistoryError>>,
+    {
+        let mut view = self.clone();
+        loop {
+            let error = match Box::pin(read(view.clone())).await {
+                Ok(found) => return Ok(found),
+                Err(error) => error,
+            };
+            view = view.avoiding(&error).await.ok_or(error)?;
+        }
     }
 
     /// Returns the error that makes the history after [`ShardView::tip`] unreadable; `None` if the whole history is readable.
@@ -138,7 +220,7 @@ impl ShardView {
 
     /// Where the archived history ends.
     pub fn tip(&self) -> HistoryPoint {
-        self.parts.last().map_or_else(|| HistoryPoint::genesis(self.shard), |part| part.rows.tip())
+        self.tip
     }
 
     /// Returns the branches that hold this history, oldest first, each with its index range.

@@ -2,7 +2,8 @@
 //!
 //! 1. Place a hold. Every run that writes its retention horizon from now on keeps the branch.
 //! 2. Read the horizon, and check that no earlier run can have found a needed segment due. That the segments exist proves nothing, because
-//!    such a run may be about to delete them.
+//!    such a run may be about to delete them. In a merged archive, first write a horizon, so that no earlier run can commit a
+//!    thinned segment, and also check that no needed batch was dropped.
 //! 3. Remove the marker.
 //! 4. Write a horizon that retains the branch. Restores then work at once, and a run that read the marker before step 3 is overtaken. If
 //!    the command is killed before this step, the next run writes such a horizon.
@@ -10,11 +11,9 @@
 use std::collections::BTreeMap;
 
 use duramen_archive::{
-    BranchView, ClosedTimes, DeletionMarker, Expired, Floor, HistoryError, Hold, Kept, Present, Store,
-    ViewRow,
+    BranchView, ClosedTimes, DeletionMarker, Expired, Floor, HistoryError, Kept, Present, Store, ViewRow,
 };
 use duramen_types::{BranchName, Index, ShardId};
-use uuid::Uuid;
 
 use super::DeletionError;
 use crate::expiry::{ExpiryRecords, HoldGuard};
@@ -26,6 +25,8 @@ type Result<T> = std::result::Result<T, DeletionError>;
 ///
 /// Fails with [`DeletionError::Expired`] if expiry has deleted a segment that the branch needs, or may be about to. A dry run only checks.
 pub async fn undelete_branch(store: &Store, branch: &BranchName, dry_run: bool) -> Result<bool> {
+    // The inputs of a thinned segment don't count, because a sweep may be about to delete them.
+    let store = &store.without_fallback();
     let view = BranchView::open(store, branch).await?;
     let Some(marker) = DeletionMarker::read(store, branch).await? else { return Ok(false) };
     // Also checked before the hold, which would delay the branch's expiry even if the command is rejected.
@@ -35,6 +36,10 @@ pub async fn undelete_branch(store: &Store, branch: &BranchName, dry_run: bool) 
     }
     let guard = HoldGuard::place(store, branch, "the branch is being undeleted").await?;
     let undeleted = Box::pin(async {
+        if duramen_failpoint::applies("rule.overtake") {
+            overtake_merging(store).await?;
+        }
+        let view = BranchView::open(store, branch).await?;
         check(&view, &marker).await?;
         marker.remove(store).await?;
         write_horizon(&view).await
@@ -46,11 +51,23 @@ pub async fn undelete_branch(store: &Store, branch: &BranchName, dry_run: bool) 
     undeleted.map(|()| true)
 }
 
+async fn overtake_merging(store: &Store) -> Result<()> {
+    while let Some(last) =
+        Floor::newest(store).await?.filter(|last| last.merging.is_some() && last.has_window())
+    {
+        match last.successor(store).await?.write(store).await {
+            Err(duramen_archive::Error::Exists(_)) => {}
+            written => return Ok(written?),
+        }
+    }
+    Ok(())
+}
+
 /// Step 2.
 async fn check(view: &BranchView, marker: &DeletionMarker) -> Result<()> {
     let store = view.store();
     let branch = view.branch();
-    let Some(floor) = Floor::newest(store).await? else { return Ok(()) };
+    let Some(floor) = Floor::newest(store).await?.filter(Floor::has_window) else { return Ok(()) };
     let has_lapsed = floor.kept(branch).is_none();
     if has_lapsed && branch.lapses() && ClosedTimes::of(view).await?.latest().max(branch.created) < floor.time
     {
@@ -65,7 +82,7 @@ async fn check(view: &BranchView, marker: &DeletionMarker) -> Result<()> {
             // A later run may have restarted a segment's week, but a stalled run still acts on the note that it has read.
             let mut next = Some(Expired::of(store, writer, shard).await?);
             while let Some(note) = next.filter(|note| note.number >= marker.note_number(writer, shard)) {
-                let dates = rows.iter().filter_map(|row| Some((note.at(row.row.first)?.due, row)));
+                let dates = rows.iter().filter_map(|row| Some((note.due(row.row.first..row.row.end)?, row)));
                 let Some((due, row)) = dates.min_by_key(|(due, _)| *due) else { break };
                 if due <= floor.age_seconds {
                     return Err(expired(view, &row.key()));
@@ -111,6 +128,12 @@ async fn noted_segments(
     if let Some(doubt) = &needs.doubt {
         check_not_expired(view, doubt).await?;
     }
+    match plan::history(view).check_not_dropped(&rows, cut..=Index::MAX).await {
+        Err(error) if error.is_dropped() => {
+            return Err(expired(view, &format!("a part of {}", error.object().unwrap_or_default())));
+        }
+        checked => checked?,
+    }
     let mut present = Present::new(store);
     let mut notes = ExpiryRecords::default();
     let mut cursor = rows.cursor(needs.start(), None);
@@ -138,17 +161,11 @@ fn expired(view: &BranchView, what: &impl ToString) -> DeletionError {
     DeletionError::Expired { branch: view.branch().name.clone(), what: what.to_string() }
 }
 
-/// Step 4. The new horizon repeats the last one's clocks, so it neither advances expiry nor hides that expiry has stopped running.
+/// Step 4.
 async fn write_horizon(view: &BranchView) -> Result<()> {
     let store = view.store();
-    while let Some(last) = Floor::newest(store).await? {
-        let mut next = Floor {
-            number: last.number.saturating_add(1),
-            nonce: Uuid::from_bytes(store.random().bytes16()),
-            // Listed after the last horizon was read, as `Floor::of_hold` requires.
-            holds: Hold::list(store).await?.iter().map(|hold| (hold.id, last.of_hold(hold.id))).collect(),
-            ..last.clone()
-        };
+    while let Some(last) = Floor::newest(store).await?.filter(Floor::has_window) {
+        let mut next = last.successor(store).await?;
         if last.kept(view.branch()).is_none() {
             next.branches.insert(view.branch().name.clone(), Some(position(view, &last).await?));
         }

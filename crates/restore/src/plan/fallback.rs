@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_archive::{BranchView, ClosedTimes, ObjectKey, Present, SegmentError, ViewRow, uncommitted};
+use duramen_archive::{BranchView, ClosedTimes, ObjectKey, Present, ViewRow, uncommitted};
 use duramen_types::{HybridTime, ShardId};
 
 use super::plan_without_fallback;
 use crate::expiry::ExpiryRecords;
-use crate::object::object_key_of;
+
 use crate::{Error, Result, Target};
 
 /// The limit on corrupt objects to work around. Each one costs a scan of the whole archive.
@@ -49,7 +49,7 @@ pub(crate) async fn with_fallback(view: &BranchView, error: Error, done: &'stati
 /// sizes can show.
 async fn latest(view: &BranchView, error: &Error) -> Result<Option<HybridTime>> {
     let closed = ClosedTimes::of(view).await?.latest();
-    let mut damaged: BTreeSet<String> = object(error).into_iter().collect();
+    let mut damaged: BTreeSet<String> = error.object().map(str::to_owned).into_iter().collect();
     for _ in 0..MAX_CORRUPT_OBJECTS {
         let mut time = closed;
         for shard in view.shard_ids() {
@@ -60,7 +60,7 @@ async fn latest(view: &BranchView, error: &Error) -> Result<Option<HybridTime>> 
         match Box::pin(plan_without_fallback(view, &Target::Time(time))).await {
             Ok(_) => return Ok(Some(time)),
             // Another object is corrupt: try again without it.
-            Err(error) if object(&error).is_some_and(|object| damaged.insert(object)) => {}
+            Err(error) if error.object().is_some_and(|object| damaged.insert(object.to_owned())) => {}
             Err(_) => return Ok(None),
         }
     }
@@ -84,17 +84,4 @@ async fn first_unusable_segment(
         }
     }
     Ok(None)
-}
-
-/// The key of the object that an error refers to.
-fn object(error: &Error) -> Option<String> {
-    match error {
-        Error::Archive(error) | Error::Segment(SegmentError::Store(error)) => object_key_of(error),
-        Error::Segment(
-            SegmentError::Damaged { object, .. }
-            | SegmentError::Altered { object, .. }
-            | SegmentError::Swapped { object, .. },
-        ) => Some(object.clone()),
-        _ => None,
-    }
 }

@@ -11,6 +11,8 @@ pub(super) struct VerifiedPrefix {
     /// The newest manifest and checkpoint at that time. Reports of version 1 name neither.
     pub manifest: Option<ManifestNumber>,
     pub checkpoint: Option<ManifestNumber>,
+    /// The newest horizon of a merged archive at that time, or 0.
+    pub horizon: u64,
 }
 
 impl VerifiedPrefix {
@@ -18,7 +20,7 @@ impl VerifiedPrefix {
         let covered = verdict.shards.iter().find(|covered| covered.shard == shard)?;
         let end = covered.end;
         let chain = covered.chain;
-        let mut verified = Self { end, chain, manifest: None, checkpoint: None };
+        let mut verified = Self { end, chain, manifest: None, checkpoint: None, horizon: 0 };
         for key in verdict.newest.iter().filter_map(|key| ObjectKey::parse(key)) {
             match key {
                 ObjectKey::Manifest { branch, shard: of, number }
@@ -31,6 +33,7 @@ impl VerifiedPrefix {
                 {
                     verified.checkpoint = Some(number);
                 }
+                ObjectKey::Floor { number } => verified.horizon = number,
                 _ => {}
             }
         }

@@ -103,6 +103,9 @@ impl ClosedWalk {
             return Ok(());
         };
         let previous = ObjectKey::Closed { branch: context.branch.clone(), time, node: found.node };
+        if context.may_be_swept(&previous) {
+            return Ok(());
+        }
         match context.store.size(&previous).await {
             Ok(_) => Ok(()),
             Err(error) if error.is_missing() => {

@@ -37,6 +37,7 @@ impl UnreferencedObjects {
             ObjectKey::Closed { node, .. } => format!("closed {node}"),
             ObjectKey::Manifest { shard, .. } => format!("manifest {shard}"),
             ObjectKey::Checkpoint { shard, .. } => format!("checkpoint {shard}"),
+            ObjectKey::Floor { .. } => "horizon".to_owned(),
             _ => return,
         };
         seen.expected.remove(&text);

@@ -36,7 +36,9 @@ impl Replay {
         visible: &Range<Index>,
     ) -> Result<Result<(), String>, SegmentError> {
         let Some(state) = &mut self.0 else { return Ok(Ok(())) };
-        for number in 0..reader.index().entry_pages() {
+        for number in reader.index().entry_page_of(state.end().max(visible.start))
+            ..=reader.index().entry_page_of(visible.end)
+        {
             for row in reader.entry_page(number).await? {
                 if !visible.contains(&row.id.index) || row.id.index < state.end() {
                     continue;

@@ -2,6 +2,7 @@
 
 mod checkpoints;
 mod expired;
+mod merged;
 mod missing;
 mod objects;
 mod prefetch;
@@ -74,12 +75,15 @@ pub(super) async fn verify_shard(
         let end = ancestry.get(number).map(|ancestor| ancestor.ends.get(at).copied().unwrap_or_default());
         if end.is_none_or(|end| end > from) {
             let is_verified = end.is_some_and(|end| since.is_some_and(|since| end <= since.end));
-            if !is_verified {
+            if is_verified {
+                walk.base(member, end).await?;
+            } else {
                 walk.member(member, end).await?;
             }
             from = end.unwrap_or(from);
         }
     }
+    walk.dropped_batches().await?;
     if let Some(state) = walk.replay.at(walk.tip.end) {
         identity::check_shards(context, state);
     }
@@ -124,13 +128,26 @@ impl ShardWalk<'_> {
         let since = self.since.filter(|_| end.is_none());
         let checkpoints = self.checkpoints(branch, since.and_then(|since| since.checkpoint)).await?;
         let newest = checkpoints.newest();
-        let verified = match since {
+        let base = self.base_of(branch).cloned();
+        let resumed = match since
+            .filter(|since| base.as_ref().is_none_or(|base| since.manifest > Some(base.manifest)))
+        {
             Some(since) => self.resume_after(branch, since).await?,
             None => None,
         };
-        if verified.is_none() {
+        if resumed.is_none() {
             self.begin(branch).await?;
         }
+        self.base(branch, end).await?;
+        if let Some(base) = base.as_ref().filter(|_| resumed.is_none()) {
+            self.tip = base.tip;
+            let next = base.tip.end.min(end.unwrap_or(Index::MAX));
+            self.reader_cursor = self.rows.as_ref().map(|rows| rows.cursor(next, None));
+            if Some(next) == end {
+                return Ok(());
+            }
+        }
+        let verified = resumed.or(base.map(|base| base.manifest));
         let folder = ShardFolder::Manifest.prefix(&branch.name, self.shard);
         let after = verified.map(|last| self.manifest_key(branch, last).to_string());
         let mut listed = prefetch::manifests(&context.store, &folder, after.as_deref());
@@ -307,7 +324,9 @@ impl ShardWalk<'_> {
         {
             let missing =
                 ObjectKey::Checkpoint { branch: branch.name.clone(), shard: self.shard, number: checkpoint };
-            context.add_finding(missing, format!("missing, although {key} refers to it"));
+            if !context.may_be_swept(&missing) {
+                context.add_finding(missing, format!("missing, although {key} refers to it"));
+            }
         }
         for row in &manifest.rows {
             if end.is_some_and(|end| row.first >= end) {
@@ -318,7 +337,7 @@ impl ShardWalk<'_> {
         }
         for snapshot in &manifest.snapshots {
             if end.is_none_or(|end| snapshot.index <= end) {
-                self.snapshot(branch, snapshot, &key).await?;
+                self.snapshot(&branch.name, snapshot, &key, self.tip.end).await?;
             }
         }
         Ok(())
@@ -339,6 +358,10 @@ impl ShardWalk<'_> {
             );
         }
         self.tip = HistoryPoint::after(row);
+        self.check_unchanged(key, row);
+    }
+
+    fn check_unchanged(&self, key: &ObjectKey, row: &SegmentRow) {
         if let Some(since) = self.since
             && since.end == row.end
             && since.chain != row.chain_after
@@ -365,7 +388,7 @@ impl ShardWalk<'_> {
         if self.has_expired(&row).await? {
             self.prefetch.reset();
             self.replay.lose();
-        } else if !self.segment(&key, &row, manifest).await? {
+        } else if !self.segment(&key, &row, manifest, &[]).await? {
             self.replay.lose();
         }
         Ok(())

@@ -1,15 +1,15 @@
 //! Computes the next retention horizon.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use duramen_archive::{Floor, Hold, Kept, Store, Witness};
+use duramen_archive::{Floor, Kept, Merging, Store, Witness};
 use duramen_text::when;
-use duramen_types::HybridTime;
+use duramen_types::{FeatureLevel, HybridTime};
 use uuid::Uuid;
 
 use super::inventory::{BranchSummary, Inventory};
-use super::{DAY, Error, Options, Result};
+use super::{DAY, Error, Options, Result, Trigger};
 
 /// The maximum time that counts as elapsed between two runs. It limits the effect of a clock that jumps forward.
 const MAX_CLOCK_STEP: Duration = DAY.saturating_mul(2);
@@ -19,11 +19,20 @@ pub(super) async fn next(
     last: Option<&Floor>,
     inventory: &Inventory,
     options: &Options<'_>,
+    trigger: Trigger,
 ) -> Result<Floor> {
-    let Some(window) = options.window.or(last.map(Floor::window)) else {
+    let merging = next_merging(store, last, inventory, trigger).await?;
+    let expiring = last.filter(|last| last.has_window());
+    let window = options.window.or(expiring.map(Floor::window));
+    if window.is_none() && (merging.is_none() || options.floor.is_some()) {
         return Err(Error::Usage("this archive has no retention window yet; use --window to set how far back restores must reach, such \
-            as --window 30d".to_owned()));
-    };
+             as --window 30d, or use --merge alone to merge small segments and keep every point in time".to_owned()));
+    }
+    if merging.is_some() && window.is_some_and(|window| window.as_secs() == 0) {
+        return Err(Error::Usage("the retention window must be at least a second".to_owned()));
+    }
+    let has_window = window.is_some();
+    let window = window.unwrap_or_default();
     let now = store.clock().now();
     let written = inventory.written()?;
     let runs = advance_witness(last.map(|last| last.runs), now);
@@ -35,13 +44,16 @@ pub(super) async fn next(
         .min(MAX_CLOCK_STEP);
     let horizon_for = |time: HybridTime| time.before(window).before(DAY);
     let witnessed = horizon_for(written);
-    let time = match (options.floor, last) {
-        (Some(requested), _) => validate_requested(requested, last, now.before(window))?,
+    let time = match (options.floor, expiring) {
+        _ if !has_window => HybridTime::ZERO,
+        (Some(requested), _) => validate_requested(requested, expiring, now.before(window))?,
         (None, None) => horizon_for(now).min(witnessed),
         // The horizon advances with elapsed time. It catches up at twice that speed if the writers' timestamps confirm that it lags.
         (None, Some(last)) => {
-            let reached =
-                witnessed.clamp(last.time.after(elapsed), last.time.after(MAX_CLOCK_STEP.min(elapsed * 2)));
+            // A node has written those timestamps itself, so a wrong clock would confirm itself.
+            let speed = if trigger == Trigger::Node { 1 } else { 2 };
+            let reached = witnessed
+                .clamp(last.time.after(elapsed), last.time.after(MAX_CLOCK_STEP.min(elapsed * speed)));
             reached.min(horizon_for(now)).max(last.time)
         }
     };
@@ -57,14 +69,67 @@ pub(super) async fn next(
         branches: BTreeMap::new(),
         holds: BTreeMap::new(),
         lost: inventory.lost.keys(),
+        merging,
     };
-    let holds = inventory.holds.iter().filter(|hold| is_hold_active(hold, &floor));
+    let holds = inventory.holds.iter().filter(|hold| floor.honours(hold));
     floor.holds = holds.map(|hold| (hold.id, last.map_or(0, |last| last.of_hold(hold.id)))).collect();
     let from = effective_time(&floor);
     for (name, summary) in &inventory.branches {
-        floor.branches.insert(name.clone(), kept(inventory, summary, last, from).await?);
+        let kept =
+            if has_window { kept(inventory, summary, last, from).await? } else { Some(Kept::default()) };
+        floor.branches.insert(name.clone(), kept);
     }
     Ok(floor)
+}
+
+/// Repeats the bases of the last horizon, or enables merging. `None` if the archive stays at horizon version 1.
+async fn next_merging(
+    store: &Store,
+    last: Option<&Floor>,
+    inventory: &Inventory,
+    trigger: Trigger,
+) -> Result<Option<Merging>> {
+    let merging = last.and_then(|last| last.merging.clone());
+    if trigger == Trigger::Node && merging.as_ref().is_none_or(|merging| !merging.hosted) {
+        return Err(Error::Usage("hosted maintenance is not enabled for this archive".to_owned()));
+    }
+    let mut merging = match merging {
+        Some(merging) => merging,
+        None if trigger == Trigger::Job => return Ok(None),
+        // Only such a manifest stops the `copy` of release 0.3.0, which would omit `merged/`.
+        None if inventory.branches.values().all(|summary| summary.level < FeatureLevel::MERGING) => {
+            return Err(Error::Usage("merging needs feature level 3; run `duramenctl cluster finalize` and `duramenctl archive flush` first".to_owned()));
+        }
+        None => {
+            let mut merging = Merging::default();
+            merging.since = store.clock().now();
+            merging.legacy = inventory.legacy_branches();
+            merging
+        }
+    };
+    merging.hosted = matches!(trigger, Trigger::EnableHosting | Trigger::Node);
+    Ok(Some(merging))
+}
+
+/// The first horizon of a merged archive that keeps every point in time.
+pub(crate) fn first_without_window(store: &Store) -> Floor {
+    let now = store.clock().now();
+    let mut merging = Merging::default();
+    merging.since = now;
+    Floor {
+        number: 1,
+        nonce: Uuid::from_bytes(store.random().bytes16()),
+        written: now,
+        age_seconds: 0,
+        runs: advance_witness(None, now),
+        writers: advance_witness(None, now),
+        window_seconds: 0,
+        time: HybridTime::ZERO,
+        branches: BTreeMap::new(),
+        holds: BTreeMap::new(),
+        lost: BTreeSet::new(),
+        merging: Some(merging),
+    }
 }
 
 /// Returns the time from which this run retains active branches.
@@ -80,11 +145,6 @@ fn advance_witness(last: Option<Witness>, observed: HybridTime) -> Witness {
         latest: last.latest.max(observed),
         seconds: last.seconds + observed.since(last.latest).min(MAX_CLOCK_STEP).as_secs(),
     }
-}
-
-/// Returns whether a hold is still in effect. The horizon must confirm that it has lapsed, because this machine's clock may be ahead.
-pub(super) fn is_hold_active(hold: &Hold, floor: &Floor) -> bool {
-    !hold.has_lapsed(floor.written.min(floor.time.after(floor.window())))
 }
 
 fn validate_requested(

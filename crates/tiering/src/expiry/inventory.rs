@@ -3,16 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use duramen_archive::{
-    Branch, BranchView, ClosedTimes, DeletionMarker, Floor, History, HistoryError, HistoryOptions, Hold,
-    Identity, ObjectKey, SegmentCache, Store, Verdict, paths, uncommitted,
+    Blocking, Branch, BranchView, ClosedTimes, DeletionMarker, Floor, History, HistoryError, HistoryOptions,
+    Hold, Identity, ObjectKey, SegmentCache, Store, Verdict, paths, uncommitted,
 };
-use duramen_types::{BranchName, HybridTime};
+use duramen_types::{BranchName, FeatureLevel, HybridTime, ManifestNumber};
 
 use super::{AcceptedLosses, Error, Result};
 
-const CACHE_BYTES: usize = 64 << 20;
+const CACHE_BYTES: usize = 16 << 20;
+/// Decoded entry pages take ten times their stored size, and a merged segment has megabytes of them.
+const REQUEST_BYTES: u64 = 512 << 10;
 
-pub(super) struct Inventory {
+pub(crate) struct Inventory {
     pub identity: Identity,
     pub history: History,
     pub holds: Vec<Hold>,
@@ -21,13 +23,16 @@ pub(super) struct Inventory {
 }
 
 /// A branch with its ancestors, and its timestamps.
-pub(super) struct BranchSummary {
+pub(crate) struct BranchSummary {
     pub view: BranchView,
     /// The branch's recovery point, which `--latest` restores.
     pub latest: HybridTime,
     /// The time of the last write to any shard. Before the first write, it is the time of the branch's restore position, or a root's
     /// creation time.
     pub written: HybridTime,
+    /// The highest feature level of the branch's own manifests, and the number of each shard's next one.
+    pub level: FeatureLevel,
+    manifests: Vec<ManifestNumber>,
     /// Set if the branch is deleted, unless a later manifest has suspended the deletion.
     deletion: Option<Deletion>,
 }
@@ -41,7 +46,7 @@ impl Inventory {
     pub(super) async fn take(store: &Store, floor: Option<&Floor>, lost: AcceptedLosses) -> Result<Self> {
         // Read the objects that refer to branches before listing the branches, because a restore writes its branch and then releases its
         // hold.
-        let mut referenced = branches_in_reports(store, &lost).await?;
+        let mut referenced = branches_in_reports(store, floor, &lost).await?;
         let holds = Hold::list(store).await?;
         referenced.extend(holds.iter().map(|hold| hold.branch.clone()));
         referenced.extend(floor.iter().flat_map(|floor| floor.branches.keys().cloned()));
@@ -68,7 +73,12 @@ impl Inventory {
         }
         let identity = Identity::open(store).await?;
         let cache = SegmentCache::new(CACHE_BYTES);
-        let history = History::new(store.clone(), identity.archive, cache, HistoryOptions::default());
+        let options = HistoryOptions {
+            blocking: Blocking::for_current_runtime(),
+            request_bytes: REQUEST_BYTES,
+            ..HistoryOptions::default()
+        };
+        let history = History::new(store.clone(), identity.archive, cache, options);
         Ok(Self { identity, history, holds, lost, branches })
     }
 
@@ -79,6 +89,15 @@ impl Inventory {
             .map(|summary| summary.written)
             .max()
             .ok_or_else(|| Error::NotWhole("it has no branches".to_owned()))
+    }
+
+    /// Returns the branches on which a node of release 0.3.0 may be running, with the number of each shard's next manifest.
+    pub(crate) fn legacy_branches(&self) -> BTreeMap<BranchName, Vec<ManifestNumber>> {
+        let legacy = self.branches.iter().filter(|(_, summary)| {
+            let is_written = summary.manifests.iter().any(|next| *next > ManifestNumber::ZERO);
+            is_written && summary.level < FeatureLevel::MERGING && summary.deletion.is_none()
+        });
+        legacy.map(|(name, summary)| (name.clone(), summary.manifests.clone())).collect()
     }
 
     /// Returns whether the unreadable object in `error` has expired or is an accepted loss.
@@ -133,12 +152,25 @@ impl BranchSummary {
             }
             _ => None,
         };
-        Ok(Self { view, latest: closed.latest(), written, deletion })
+        let mut level = FeatureLevel::BASE;
+        let mut manifests = Vec::new();
+        for shard in view.shard_ids() {
+            let log = view.log(shard).await?;
+            level = level.max(log.level());
+            manifests.push(log.next_number());
+        }
+        Ok(Self { view, latest: closed.latest(), written, level, manifests, deletion })
     }
 }
 
 /// Returns the branches that any verification report mentions. Fails if the newest manifest that the reports list for any shard is missing.
-async fn branches_in_reports(store: &Store, lost: &AcceptedLosses) -> Result<BTreeSet<BranchName>> {
+///
+/// A rewritten segment with a finding becomes suspect, so that the run replaces it if its inputs still exist.
+async fn branches_in_reports(
+    store: &Store,
+    floor: Option<&Floor>,
+    lost: &AcceptedLosses,
+) -> Result<BTreeSet<BranchName>> {
     let mut branches = BTreeSet::new();
     let mut manifests = BTreeMap::new();
     for (_, verdict) in Verdict::each(store).await? {
@@ -149,9 +181,13 @@ async fn branches_in_reports(store: &Store, lost: &AcceptedLosses) -> Result<BTr
                 manifests.insert((branch.clone(), *shard), key);
             }
         }
+        for key in verdict.findings.iter().filter_map(|finding| ObjectKey::parse(&finding.key)) {
+            store.suspect(&key);
+        }
         branches.insert(verdict.branch);
     }
     manifests.retain(|(branch, _), _| !lost.has(&ObjectKey::Branch(branch.clone())));
+    manifests.retain(|_, key| floor.is_none_or(|floor| !floor.supersedes(key)));
     for key in manifests.values() {
         store.size(key).await?;
     }

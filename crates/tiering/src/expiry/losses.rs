@@ -8,7 +8,7 @@ use super::{Error, Result};
 
 /// The accepted losses: object keys, which are stored in the horizon, and segment folders, which apply to one run only.
 #[derive(Clone)]
-pub(super) struct AcceptedLosses(BTreeSet<String>);
+pub(crate) struct AcceptedLosses(BTreeSet<String>);
 
 impl AcceptedLosses {
     /// Combines the losses in the last horizon with `requested`. Drops branches that exist again, because a second loss has not been
@@ -17,6 +17,7 @@ impl AcceptedLosses {
         let is_known = |text: &String| {
             let key = ObjectKey::parse(text);
             text.ends_with("/segments/")
+                || text.ends_with("/merged/")
                 || matches!(
                     key,
                     Some(ObjectKey::Segment { .. } | ObjectKey::Snapshot { .. } | ObjectKey::Branch(_))
@@ -44,7 +45,7 @@ impl AcceptedLosses {
         Ok(Self(lost))
     }
 
-    pub(super) fn has(&self, key: &impl ToString) -> bool {
+    pub(crate) fn has(&self, key: &impl ToString) -> bool {
         self.0.iter().any(|lost| key.to_string().starts_with(lost))
     }
 

@@ -22,6 +22,7 @@ const MAX_SHOWN_REASONS: usize = 10;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Report {
     pub dry_run: bool,
+    /// This and `floor` are zero if the archive has no retention window.
     pub window_seconds: u64,
     pub floor: HybridTime,
     /// The previous retention horizon; `None` in the first run, which only writes its horizon.
@@ -116,7 +117,11 @@ impl Report {
             window_seconds: floor.window_seconds,
             floor: floor.time,
             last_floor: last.map(|last| last.time),
-            behind_seconds: floor.written.before(floor.window()).before(DAY).since(floor.time).as_secs(),
+            behind_seconds: if floor.has_window() {
+                floor.written.before(floor.window()).before(DAY).since(floor.time).as_secs()
+            } else {
+                0
+            },
             later_clock: Some(floor.runs.latest).filter(|latest| latest.since(floor.written) > DAY / 24),
             deleted: survey.to_delete,
             waiting: survey.waiting,
@@ -136,6 +141,9 @@ impl Report {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.window_seconds == 0 && self.floor == HybridTime::ZERO {
+            return f.write_str("no retention window, so every point in time is kept");
+        }
         let moved = match self.last_floor.map(|last| self.floor.since(last).as_secs()) {
             None => "first run".to_owned(),
             Some(0) => "unchanged since the last run".to_owned(),

@@ -20,33 +20,8 @@ pub(super) struct RetentionRoot {
 impl RetentionRoot {
     /// Returns all retention roots of a shard. Roots that would keep a segment regardless of the others come first.
     pub(super) async fn all(inventory: &Inventory, floor: &Floor, shard: ShardId) -> Result<Vec<Self>> {
-        let mut wanted = Vec::new();
-        for (name, summary) in &inventory.branches {
-            let kept = match floor.kept(summary.view.branch()) {
-                Some(kept) => kept,
-                None if summary.has_lapsed(horizon::effective_time(floor)) => continue,
-                // The branch was undeleted or written to after this run computed its horizon.
-                None => Kept::from_start(summary.view.branch()),
-            };
-            let reason =
-                (kept.time < floor.time).then(|| Reason::Branch { branch: name.clone(), from: kept.time });
-            wanted.push((reason, name, kept.end(shard)));
-        }
-        for hold in inventory.holds.iter().filter(|hold| horizon::is_hold_active(hold, floor)) {
-            let Some(branch) = inventory.branches.get(&hold.branch).map(|summary| summary.view.branch())
-            else {
-                continue;
-            };
-            let kept = match floor.of_hold(hold.id) {
-                0 => Kept::default(),
-                number => Floor::read(inventory.history.store(), number)
-                    .await?
-                    .kept(branch)
-                    .unwrap_or_else(|| Kept::from_start(branch)),
-            };
-            let reason = Reason::Hold { id: hold.id, purpose: hold.reason.clone(), until: hold.deadline };
-            wanted.push((Some(reason), &hold.branch, kept.end(shard)));
-        }
+        let mut wanted = branch_positions(inventory, floor, shard);
+        wanted.extend(hold_positions(inventory, floor, shard).await?);
         wanted.sort();
         let mut roots = Vec::new();
         let mut known = BTreeSet::new();
@@ -133,4 +108,50 @@ async fn verified_needs(
     let mut needs = history.needs(rows, cut).await?;
     needs.replayed = needs.replayed.min(older.row.index);
     needs.doubt.take().map_or(Ok(needs), Err)
+}
+
+/// The earliest retained index of a branch's shard, and the reason if it lies before the horizon.
+type Position<'a> = (Option<Reason>, &'a BranchName, Index);
+
+pub(crate) fn branch_positions<'a>(
+    inventory: &'a Inventory,
+    floor: &Floor,
+    shard: ShardId,
+) -> Vec<Position<'a>> {
+    let mut wanted = Vec::new();
+    for (name, summary) in &inventory.branches {
+        let kept = match floor.kept(summary.view.branch()) {
+            Some(kept) => kept,
+            None if summary.has_lapsed(horizon::effective_time(floor)) => continue,
+            // The branch was undeleted or written to after this run computed its horizon.
+            None => Kept::from_start(summary.view.branch()),
+        };
+        let reason =
+            (kept.time < floor.time).then(|| Reason::Branch { branch: name.clone(), from: kept.time });
+        wanted.push((reason, name, kept.end(shard)));
+    }
+    wanted
+}
+
+pub(crate) async fn hold_positions<'a>(
+    inventory: &'a Inventory,
+    floor: &Floor,
+    shard: ShardId,
+) -> Result<Vec<Position<'a>>> {
+    let mut wanted = Vec::new();
+    for hold in inventory.holds.iter().filter(|hold| floor.honours(hold)) {
+        let Some(branch) = inventory.branches.get(&hold.branch).map(|summary| summary.view.branch()) else {
+            continue;
+        };
+        let kept = match floor.of_hold(hold.id) {
+            0 => Kept::default(),
+            number => Floor::read(inventory.history.store(), number)
+                .await?
+                .kept(branch)
+                .unwrap_or_else(|| Kept::from_start(branch)),
+        };
+        let reason = Reason::Hold { id: hold.id, purpose: hold.reason.clone(), until: hold.deadline };
+        wanted.push((Some(reason), &hold.branch, kept.end(shard)));
+    }
+    Ok(wanted)
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashSet};
 
 use duramen_archive::paths::ShardFolder;
-use duramen_archive::{Expired, Floor, ManifestLog, ObjectKey, Present, ViewRow};
+use duramen_archive::{Expired, Floor, ManifestLog, ObjectKey, Present, SegmentRow, ViewRow};
 use duramen_types::{HybridTime, Index};
 use futures::TryStreamExt as _;
 
@@ -79,17 +79,16 @@ impl Survey {
         let mut cursor = log.rows().cursor(Index::ZERO, None);
         let mut present = Present::new(store);
         while let Some(row) = cursor.next().await? {
-            let seen = ViewRow { shard, branch: branch.clone(), visible: row.first..row.end, row };
+            let seen = ViewRow::whole(log, row);
             let row = &*seen.row;
             let size = present.size_of(&seen).await?;
             let mut due =
-                old.at(row.first).map(|noted| if noted.due > floor.age_seconds { noted.due } else { 0 });
+                old.due(row.first..row.end).map(|due| if due > floor.age_seconds { due } else { 0 });
             let must_be_there = due.is_none_or(|due| due == NEVER_DUE);
             if must_be_there && !lost.has(&seen.key()) {
                 self.check_size(&seen.key(), row.bytes, size);
             }
-            // Restore plans read a history's first segments to find out when it begins.
-            let is_first = row.first == Index::ZERO || row.first_time == HybridTime::ZERO;
+            let is_first = is_first_segment(row);
             let root =
                 || roots.iter().find_map(|root| root.keeps(&seen)).or(is_first.then_some(Reason::Replay));
             let kept = size.map(|_| root());
@@ -159,4 +158,9 @@ impl Survey {
             None => format!("{key} is missing"),
         });
     }
+}
+
+/// Restore plans read a history's first segments to find out when it begins.
+pub(crate) fn is_first_segment(row: &SegmentRow) -> bool {
+    row.first == Index::ZERO || row.first_time == HybridTime::ZERO
 }

@@ -1,5 +1,6 @@
 //! Builds a segment from the collected entries: sorts batches into blocks, compresses them, and assembles the object.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,13 +14,16 @@ use super::super::directory::{BlockEntry, BlockKind, DirectoryRow, StreamPageEnt
 use super::super::entries::{self, Location, TableBatch};
 use super::super::format::{LEAD, SHARED_BLOCK_BYTES, TARGET_BLOCK_BYTES, TARGET_STREAM_PAGE_BYTES};
 use super::super::part::{Compressor, Part};
-use super::super::streams::{self, StreamRow};
+use super::super::streams::{self, DROPPED_BLOCK, StreamRow};
 use super::super::trailer::{Extent, Trailer};
 use super::{PendingBatch, PendingEntry, SegmentFacts, SegmentObject, SegmentWriter, WriteError};
+use crate::Rewritten;
 
 /// The assignment of batches to blocks. `order` holds the sorted batch numbers, and each block is a range of `order`.
 struct BlockPlan {
     order: Vec<usize>,
+    /// The dropped batches, in the same order.
+    dropped: Vec<usize>,
     blocks: Vec<(BlockKind, Compression, Range<usize>)>,
 }
 
@@ -100,6 +104,13 @@ fn plan_blocks(
     };
     let mut order: Vec<usize> = (0..batches.len()).collect();
     order.sort_unstable_by_key(key);
+    // A stream has one row for each block, so its batches after a dropped one start a new block.
+    let after_dropped: BTreeSet<usize> = order
+        .windows(2)
+        .filter(|pair| batches[pair[0]].is_dropped && !batches[pair[1]].is_dropped)
+        .map(|pair| pair[1])
+        .collect();
+    let dropped = order.extract_if(.., |number| batches[*number].is_dropped).collect();
     let mut blocks: Vec<(BlockKind, Compression, Range<usize>)> = Vec::new();
     let encoded_len = |number: &usize| batches[*number].batch.len() + block::ROW_BYTES;
     let mut size = 0;
@@ -108,7 +119,7 @@ fn plan_blocks(
     for (at, number) in order.iter().enumerate() {
         let batch = &batches[*number];
         let kind = key(number).0;
-        let mut may_continue = true;
+        let mut may_continue = !after_dropped.contains(number);
         if stream != Some(batch.stream) {
             stream = Some(batch.stream);
             wanted = compression(batch.stream);
@@ -131,7 +142,7 @@ fn plan_blocks(
             }
         }
     }
-    BlockPlan { order, blocks }
+    BlockPlan { order, dropped, blocks }
 }
 
 impl SegmentWriter {
@@ -173,6 +184,33 @@ impl SegmentWriter {
                 }
             }
         }
+        rows.extend(self.dropped_rows(plan));
+        rows.sort_by_key(|row| (row.stream, row.first));
+        rows
+    }
+
+    /// One row for each run of dropped offsets. A run ends at a fork point, so a branch includes either all of it or nothing.
+    fn dropped_rows(&self, plan: &BlockPlan) -> Vec<StreamRow> {
+        let mut rows: Vec<StreamRow> = Vec::new();
+        let mut last_fork = None;
+        for number in &plan.dropped {
+            let PendingBatch { entry, stream, fate, timestamps, .. } = self.batches[*number];
+            if fate.place(stream).is_none() {
+                break;
+            }
+            let batch = self.block_batch(*number, Bytes::new());
+            let fork = self.forks.range(..=batch.index).next_back();
+            match rows.last_mut() {
+                Some(row) if (row.stream, row.end, last_fork) == (stream, batch.base, fork) => {
+                    row.extend(&batch, timestamps)
+                }
+                _ => {
+                    let entry = u32::try_from(entry).expect("a segment is too small for 2^32 entries");
+                    rows.push(StreamRow::new(&batch, DROPPED_BLOCK, entry, timestamps));
+                }
+            }
+            last_fork = fork;
+        }
         rows
     }
 
@@ -184,7 +222,7 @@ impl SegmentWriter {
             at = range.end;
             let batches = range.map(|number| TableBatch {
                 fate: self.batches[number].fate,
-                location: Some(locations[number]),
+                location: Some(locations[number]).filter(|_| !self.batches[number].is_dropped),
             });
             entries::encode(entry.id, entry.time, &self.heads[entry.head.clone()], batches, &mut out);
         }
@@ -240,7 +278,7 @@ impl SegmentWriter {
         let time = |entry: Option<&PendingEntry>| entry.map_or(HybridTime::ZERO, |entry| entry.time);
         let trailer = Trailer {
             identity: self.options.identity.clone(),
-            level: 0,
+            level: Rewritten::of(self.options.identity.segment).is_some().into(),
             first: self.options.first,
             end: self.end(),
             first_time: time(self.entries.first()),

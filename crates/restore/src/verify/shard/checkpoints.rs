@@ -74,7 +74,10 @@ impl ShardWalk<'_> {
         key: &ObjectKey,
         number: ManifestNumber,
     ) -> Result<Vec<SegmentId>> {
-        let read = ManifestLog::checkpoint_pages(&self.context.store, branch, self.shard, number).await;
+        let replaced = self.base_of(branch).map(|base| base.tip.end).unwrap_or_default();
+        let read =
+            ManifestLog::checkpoint_pages_after(&self.context.store, branch, self.shard, number, replaced)
+                .await;
         let Some(pages) = self.context.absorb(key, read)? else { return Ok(Vec::new()) };
         self.see(branch, key);
         self.context.count_object(0);
@@ -93,8 +96,10 @@ impl ShardWalk<'_> {
                 self.context.add_finding(&object.path, "unexpected object that is not part of an archive");
                 continue;
             };
-            referred.remove(&id);
-            self.page(branch, id).await?;
+            // A sweep may be deleting the other pages.
+            if referred.remove(&id).is_some() || self.base_of(branch).is_none() {
+                self.page(branch, id).await?;
+            }
         }
         for (id, checkpoint) in referred {
             let key = ObjectKey::Page { branch: branch.name.clone(), shard: self.shard, id };

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use duramen_archive::{Branch, BytesSource, ObjectKey, RangeSource, Snapshot, SnapshotRow, ViewRow};
-use duramen_types::Hash;
+use duramen_archive::{BytesSource, ObjectKey, RangeSource, Snapshot, SnapshotRow, ViewRow};
+use duramen_types::{BranchName, Hash, Index};
 
 use super::ShardWalk;
 use crate::Result;
@@ -15,11 +15,14 @@ const READ_CHUNK_BYTES: u64 = 8 << 20;
 
 impl ShardWalk<'_> {
     /// Verifies one segment and its manifest row. Returns whether the segment is intact.
+    ///
+    /// A full verification also compares the snapshots `inside` a merged segment with the replayed state.
     pub(super) async fn segment(
         &mut self,
         key: &ObjectKey,
         row: &ViewRow,
         manifest: &ObjectKey,
+        inside: &[SnapshotRow],
     ) -> Result<bool> {
         let context = self.context;
         let prefetched = self.prefetch.take(row).await?;
@@ -60,20 +63,25 @@ impl ShardWalk<'_> {
         let verified = async {
             let reader = row.open_from(source, context.identity.archive).await?;
             reader.verify_full().await?;
-            self.filters(&reader, row, manifest).await?;
-            self.replay.apply(&reader, &row.visible).await
+            self.filters(&reader, row, manifest).await.map(|()| reader)
         };
-        match context.absorb_segment(key, verified.await)? {
-            Some(Ok(())) => {
-                self.entries(row, manifest);
-                Ok(hash == row.row.hash)
+        let Some(reader) = context.absorb_segment(key, verified.await)? else { return Ok(false) };
+        for snapshot in inside.iter().map(Some).chain([None]) {
+            let end = snapshot.map_or(row.visible.end, |snapshot| snapshot.index);
+            match context.absorb_segment(key, self.replay.apply(&reader, &(row.visible.start..end)).await)? {
+                Some(Ok(())) => {}
+                Some(Err(problem)) => {
+                    context.add_finding(key, problem);
+                    return Ok(false);
+                }
+                None => return Ok(false),
             }
-            Some(Err(problem)) => {
-                context.add_finding(key, problem);
-                Ok(false)
+            if let Some(snapshot) = snapshot {
+                self.snapshot(&row.branch, snapshot, manifest, end).await?;
             }
-            None => Ok(false),
         }
+        self.entries(row, manifest);
+        Ok(hash == row.row.hash)
     }
 
     /// Returns a source of the object's bytes, and the hash of the whole object.
@@ -110,15 +118,16 @@ impl ShardWalk<'_> {
         Ok(Some((row.source(&context.store), Hash::from_bytes(hasher.finalize().into()))))
     }
 
-    /// Verifies one snapshot, and compares it with the replayed state if that is available.
+    /// Verifies one snapshot, and compares it with the replayed state if that is available. The walk has reached `position`.
     pub(super) async fn snapshot(
         &mut self,
-        branch: &Branch,
+        branch: &BranchName,
         row: &SnapshotRow,
         manifest: &ObjectKey,
+        position: Index,
     ) -> Result<()> {
         let context = self.context;
-        let key = row.key(&branch.name, self.shard);
+        let key = row.key(branch, self.shard);
         if row.index < self.skip() {
             return Ok(());
         }
@@ -139,7 +148,7 @@ impl ShardWalk<'_> {
             context.add_finding(&key, format!("its hash is {hash}, but its manifest expects {}", row.hash));
         }
         let decoded = Snapshot::decode(&bytes).and_then(|snapshot| {
-            snapshot.check(context.identity.archive, &branch.name, self.shard, row).map(|()| snapshot)
+            snapshot.check(context.identity.archive, branch, self.shard, row).map(|()| snapshot)
         });
         let Some(snapshot) = context.decoded(&key, decoded.map_err(Into::into))? else { return Ok(()) };
         if snapshot.state.time() != row.time {
@@ -155,7 +164,7 @@ impl ShardWalk<'_> {
             Some(_) => {
                 context.add_finding(&key, "its state differs from the result of replaying the history")
             }
-            None if self.tip.end == row.index => self.replay.resume(snapshot.state),
+            None if position == row.index => self.replay.resume(snapshot.state),
             None => {}
         }
         Ok(())

@@ -1,0 +1,210 @@
+//! The daily maintenance run: it expires, merges, thins and sweeps. `docs/internals/merging.md` states the rules.
+//!
+//! A run changes what readers see only by writing a retention horizon, and each of its horizons directly follows its previous one. So it
+//! can be killed at any point, and it stops if any other run or command writes a horizon.
+//!
+//! | Module | Job |
+//! | --- | --- |
+//! | `liveness` | which batches and snapshots the retained positions need |
+//! | `audit` | finding rewritten segments that must give way to their inputs |
+//! | `plan`, `clock_jumps` | choosing the end of the next base, and the segments to rewrite |
+//! | `rewrite` | writing those segments and the base |
+//! | `commit` | the run's chain of horizons |
+//! | `sweep` | deleting the objects that were replaced a week ago |
+//! | `hosting`, `rebuild` | the other commands that write a horizon |
+
+mod audit;
+mod clock_jumps;
+mod commit;
+mod hosting;
+mod liveness;
+mod plan;
+mod rebuild;
+mod report;
+mod rewrite;
+mod sweep;
+
+use duramen_archive::{Floor, ManifestLog, Store, Usage};
+use futures::future::BoxFuture;
+
+use self::audit::Audit;
+use self::commit::Commits;
+pub use self::hosting::{host_new_archive, pause};
+use self::liveness::{Liveness, Roots};
+use self::plan::{Examination, Planner};
+pub use self::rebuild::{RebuiltBase, rebuild};
+pub use self::report::{MaintenanceReport, MergeReport};
+use self::rewrite::Rewrites;
+use self::sweep::Sweep;
+pub use crate::expiry::Trigger;
+use crate::expiry::{self, DELETION_DELAY, Error, Expiry, Options};
+
+type Result<T> = std::result::Result<T, Error>;
+
+/// An event for a progress display.
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub enum Progress {
+    /// The run is about to rewrite these segments of a shard.
+    Rewriting(Usage),
+    /// It has read a segment of this many bytes.
+    Read(u64),
+    Sweeping,
+}
+
+type Observer<'a> = &'a (dyn Fn(Progress) + Sync);
+
+/// Runs expiry, and in a merged archive all other maintenance. It is safe to run concurrently with nodes, restores and other runs.
+///
+/// An unreadable object that stops only its own rewrite or sweep is no error, but is listed in [`MergeReport::problems`].
+pub fn maintain<'a>(
+    store: &'a Store,
+    options: &'a Options<'a>,
+    trigger: Trigger,
+    observer: Observer<'a>,
+) -> BoxFuture<'a, Result<MaintenanceReport>> {
+    Box::pin(async move {
+        let expiry = Box::pin(expiry::run(store, options, trigger)).await?;
+        let Some(merging) = &expiry.floor.merging else {
+            return Ok(MaintenanceReport { expiry: expiry.report, merging: None });
+        };
+        let mut report = MergeReport { hosted: merging.hosted, ..MergeReport::default() };
+        for (name, manifests) in expiry.inventory.legacy_branches() {
+            if merging.legacy.get(&name) != Some(&manifests) {
+                report.add_problem(format_args!(
+                    "nothing was merged or swept, because branch {name} was written below feature level 3; run `duramenctl cluster \
+                     finalize` on its cluster, or `duramen-restore branch delete {name}`"
+                ));
+            }
+            report.legacy_branches.push(name);
+        }
+        if report.problems.is_empty() {
+            let week_old = week_old(store, &expiry.floor).await?;
+            let commits = Commits::new(store, expiry.floor.clone(), week_old.as_ref(), options.delete);
+            let audit = Audit::new(expiry.floor.swept(), commits.sweep_number());
+            let run = Run {
+                store,
+                expiry: &expiry,
+                writes: options.delete,
+                observer,
+                week_old,
+                commits,
+                audit,
+                report: &mut report,
+            };
+            Box::pin(run.execute()).await?;
+        } else {
+            report.stored = store.usage().await?;
+        }
+        Ok(MaintenanceReport { expiry: expiry.report, merging: Some(report) })
+    })
+}
+
+/// The newest horizon that is a week older than `floor`.
+async fn week_old(store: &Store, floor: &Floor) -> Result<Option<Floor>> {
+    let Some(age) = floor.age_seconds.checked_sub(DELETION_DELAY.as_secs()) else { return Ok(None) };
+    let mut number = floor.number;
+    while let Some(older) = Floor::readable_up_to(store, number - 1).await? {
+        if older.age_seconds <= age {
+            return Ok(Some(older));
+        }
+        number = older.number.max(1);
+    }
+    Ok(None)
+}
+
+/// The steps of a run that follow expiry.
+struct Run<'a> {
+    store: &'a Store,
+    expiry: &'a Expiry,
+    /// False in a dry run.
+    writes: bool,
+    observer: Observer<'a>,
+    week_old: Option<Floor>,
+    commits: Commits<'a>,
+    audit: Audit,
+    report: &'a mut MergeReport,
+}
+
+impl Run<'_> {
+    async fn execute(mut self) -> Result<()> {
+        let Expiry { inventory, floor, .. } = self.expiry;
+        let examination = Examination::due(floor, self.week_old.as_ref());
+        for shard in inventory.identity.shard_ids() {
+            let roots = Box::pin(Roots::of(inventory, floor, self.week_old.as_ref(), shard)).await?;
+            for summary in inventory.branches.values() {
+                let log = summary.view.log(shard).await?;
+                Box::pin(self.rewrite(log, roots.in_branch(log.branch()), examination)).await?;
+            }
+        }
+        examination.record(self.commits.pending());
+        for (name, summary) in &inventory.branches {
+            let branch = self.commits.pending().branches.entry(name.clone()).or_default();
+            branch.closed_from = branch.closed_from.max(summary.latest);
+        }
+        self.commits.commit().await?;
+
+        (self.observer)(Progress::Sweeping);
+        if let Some(by) = Floor::readable_up_to(self.store, self.commits.sweep_number()).await? {
+            let sweep = Sweep::new(inventory, &by, &self.commits, &mut self.audit, self.report);
+            Box::pin(sweep.run()).await?;
+        }
+        self.report.stored = self.store.usage().await?;
+        if self.report.problems.is_empty() {
+            let mut freed = self.report.swept;
+            freed.objects += self.expiry.report.deleted.segments;
+            freed.bytes += self.expiry.report.deleted.bytes;
+            self.commits.complete(self.report.stored, freed).await?;
+        }
+        Ok(())
+    }
+
+    /// Extends the base of one manifest log, and rewrites its segments.
+    async fn rewrite(
+        &mut self,
+        log: &ManifestLog,
+        liveness: Liveness,
+        examination: Examination,
+    ) -> Result<()> {
+        let inventory = &self.expiry.inventory;
+        if self.writes {
+            self.audit.check(&inventory.history, log, &liveness).await?;
+        }
+        let Some(end) = plan::base_end(log).await? else { return Ok(()) };
+        let planner = Planner { expiry: self.expiry, log, liveness: &liveness, examination };
+        let (mut jobs, inputs) = planner.jobs(end.index, self.report).await?;
+        if !self.writes {
+            self.report.rewritten += inputs;
+            return Ok(());
+        }
+        if !jobs.is_empty() {
+            (self.observer)(Progress::Rewriting(inputs));
+        }
+        loop {
+            let mut rewrites =
+                Rewrites::new(inventory, log, &liveness, self.commits.next_number(), self.observer);
+            while let Some(job) = jobs.front_mut() {
+                job.start = Box::pin(rewrites.rewrite_some(job.clone(), self.report)).await?;
+                jobs.pop_front_if(|job| job.is_empty());
+                if self.commits.is_due() {
+                    break;
+                }
+            }
+            let base = Box::pin(rewrites.write_base(end)).await?;
+            self.commits
+                .pending()
+                .branches
+                .entry(log.branch().clone())
+                .or_default()
+                .bases
+                .insert(log.shard(), base);
+            if self.commits.is_due() {
+                self.commits.commit().await?;
+                log.follow_horizon().await?;
+            }
+            if jobs.is_empty() {
+                return Ok(());
+            }
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! The horizons that a run writes after expiry's. Each repeats its time and age, and takes the next number.
+
+use std::time::Duration;
+
+use duramen_archive::{Floor, Merging, ObjectKey, RunSummary, Store, Usage};
+use duramen_failpoint::{applies, reached_named};
+
+use super::{Error, Result};
+
+/// A long run commits this often, so that a kill loses little work.
+const COMMIT_INTERVAL: Duration = Duration::from_secs(3600);
+
+pub(super) struct Commits<'a> {
+    store: &'a Store,
+    /// The last horizon that this run wrote.
+    last: Floor,
+    /// The monotonic time of that.
+    since: Duration,
+    pending: Merging,
+    /// The number of the newest horizon that is a week old, or 0.
+    week_old: u64,
+    /// False in a dry run.
+    pub writes: bool,
+}
+
+impl<'a> Commits<'a> {
+    pub(super) fn new(store: &'a Store, last: Floor, week_old: Option<&Floor>, writes: bool) -> Self {
+        let pending = last.merging.clone().unwrap_or_default();
+        Self {
+            store,
+            last,
+            since: store.clock().monotonic(),
+            pending,
+            week_old: week_old.map_or(0, |floor| floor.number),
+            writes,
+        }
+    }
+
+    pub(super) const fn last(&self) -> &Floor {
+        &self.last
+    }
+
+    /// The content of the next commit.
+    pub(super) const fn pending(&mut self) -> &mut Merging {
+        &mut self.pending
+    }
+
+    pub(super) const fn next_number(&self) -> u64 {
+        self.last.number + 1
+    }
+
+    pub(super) fn is_due(&self) -> bool {
+        self.store.clock().monotonic().saturating_sub(self.since) >= COMMIT_INTERVAL
+    }
+
+    /// The horizon by which to sweep: the week-old one, or that of a hold if it is older. Zero means none.
+    pub(super) fn sweep_number(&self) -> u64 {
+        self.last
+            .holds
+            .values()
+            .copied()
+            .filter(|_| applies("rule.sweep_holds"))
+            .fold(self.week_old, u64::min)
+    }
+
+    /// Fails with [`Error::Overtaken`] if another run or command has written a horizon. It may retain what this run has dropped.
+    pub(super) async fn commit(&mut self) -> Result<()> {
+        if !self.writes {
+            return Ok(());
+        }
+
+        let mut next = self.last.successor(self.store).await?;
+        if !applies("rule.commit_holds") {
+            next.holds.clone_from(&self.last.holds);
+        }
+        if !applies("rule.next_number") {
+            next.number = Floor::newest(self.store).await?.map_or(1, |newest| newest.number + 1);
+        }
+        // The sweep goes by the holds that the commit records.
+        self.last.holds.clone_from(&next.holds);
+        self.pending.swept = self.pending.swept.max(self.sweep_number());
+        next.merging = Some(self.pending.clone());
+        reached_named("merge.committing");
+        next.write(self.store).await?;
+        reached_named("merge.committed");
+        self.last = next;
+        self.since = self.store.clock().monotonic();
+        Ok(())
+    }
+
+    /// Fails if there is a later horizon, so that `expire --pause` also stops a sweep.
+    pub(super) async fn check_not_overtaken(&self) -> Result<()> {
+        let key = ObjectKey::Floor { number: self.next_number() };
+        match self.store.size(&key).await {
+            Ok(_) => Err(Error::Overtaken(key.to_string())),
+            Err(error) if error.is_missing() => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Records that the run has finished without a problem.
+    pub(super) async fn complete(&mut self, stored: Usage, freed: Usage) -> Result<()> {
+        let mut run = RunSummary::default();
+        run.finished = self.store.clock().now();
+        run.stored = stored;
+        run.freed = freed;
+        self.pending.last_run = Some(run);
+        self.commit().await
+    }
+}

@@ -1,0 +1,235 @@
+//! Decides which batches and snapshots are dead.
+//!
+//! A root is the earliest position that a branch or hold retains. A batch is dead if it precedes every root whose history includes it, and
+//! none of those can read it. The roots of both today's horizon and the week-old one count, as for the deletion of a whole segment.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+
+use duramen_archive::{Floor, History, HistoryError, ShardView, StreamRow};
+use duramen_types::access::{ACCESS_STREAM, RESERVED_TENANT};
+use duramen_types::{BranchName, Index, Offset, ShardId, StreamId};
+
+use super::Result;
+use crate::expiry::{Inventory, branch_positions, hold_positions};
+
+#[derive(Debug)]
+struct Root {
+    /// Where the history leaves each branch. It never leaves its own.
+    ends: BTreeMap<BranchName, Index>,
+    /// Whether it is a root of today's horizon.
+    is_current: bool,
+    /// `None` if the state at the root is unreadable. The root then keeps everything.
+    needs: Option<RootNeeds>,
+}
+
+#[derive(Debug, Default)]
+struct RootNeeds {
+    cut: Index,
+    /// The older of the last two snapshots before `cut`, or zero.
+    replayed: Index,
+    /// The first readable offset of each stream that exists at `cut`.
+    streams: BTreeMap<StreamId, Offset>,
+}
+
+impl RootNeeds {
+    async fn at(history: &History, rows: &ShardView, cut: Index) -> std::result::Result<Self, HistoryError> {
+        let mut state = history.nearest_state(rows, cut).await?;
+        let older = match state.end().previous() {
+            Some(before) => rows.snapshot_at(before).await?,
+            None => None,
+        };
+        history.advance(rows, &mut state, cut).await?;
+        let streams = state.streams().map(|(id, stream)| {
+            // Restores and salvage read old token tables.
+            let is_access =
+                stream.tenant.as_str() == RESERVED_TENANT && stream.name.as_str() == ACCESS_STREAM;
+            (id, if is_access { Offset::ZERO } else { stream.trimmed })
+        });
+        Ok(Self {
+            cut,
+            replayed: older.map_or(Index::ZERO, |snapshot| snapshot.row.index),
+            streams: streams.collect(),
+        })
+    }
+
+    fn reads(&self, index: Index, place: Option<&(StreamId, Range<Offset>)>) -> bool {
+        index >= self.cut
+            || place.is_some_and(|(stream, offsets)| {
+                self.streams.get(stream).is_some_and(|first| offsets.end > *first)
+            })
+    }
+}
+
+/// The roots of one shard.
+pub(super) struct Roots {
+    roots: Vec<Arc<Root>>,
+    forks: BTreeMap<BranchName, BTreeSet<Index>>,
+}
+
+impl Roots {
+    pub(super) async fn of(
+        inventory: &Inventory,
+        floor: &Floor,
+        week_old: Option<&Floor>,
+        shard: ShardId,
+    ) -> Result<Self> {
+        // Each position, and whether today's horizon has it.
+        let mut positions: BTreeMap<_, _> = match week_old {
+            Some(old) => branch_positions(inventory, old, shard)
+                .into_iter()
+                .map(|(_, branch, cut)| ((branch, cut), false))
+                .collect(),
+            None => inventory.branches.keys().map(|branch| ((branch, Index::ZERO), false)).collect(),
+        };
+        let held = hold_positions(inventory, floor, shard).await?;
+        for (_, branch, cut) in branch_positions(inventory, floor, shard).into_iter().chain(held) {
+            positions.insert((branch, cut), true);
+        }
+
+        let mut roots = Vec::new();
+        for ((branch, cut), is_current) in positions {
+            let rows = inventory.branches[branch].view.shard(shard).await?;
+            let needs = match RootNeeds::at(&inventory.history, &rows, cut).await {
+                Err(error) if error.is_damage() => None,
+                needs => Some(needs?),
+            };
+            let mut ends: BTreeMap<_, _> =
+                rows.parts().map(|(name, part)| (name.clone(), part.end)).collect();
+            ends.insert(branch.clone(), Index::MAX);
+            roots.push(Arc::new(Root { ends, is_current, needs }));
+        }
+
+        let mut forks = BTreeMap::<_, BTreeSet<_>>::new();
+        for ancestor in inventory.branches.values().flat_map(|summary| &summary.view.branch().ancestry) {
+            forks
+                .entry(ancestor.branch.clone())
+                .or_default()
+                .extend(ancestor.ends.get(usize::from(shard.get())).copied());
+        }
+        Ok(Self { roots, forks })
+    }
+
+    pub(super) fn in_branch(&self, branch: &BranchName) -> Liveness {
+        let roots = self.roots.iter().filter_map(|root| Some((*root.ends.get(branch)?, Arc::clone(root))));
+        Liveness { roots: roots.collect(), forks: self.forks.get(branch).cloned().unwrap_or_default() }
+    }
+}
+
+/// The roots whose history includes entries that one branch wrote to one shard.
+#[derive(Debug, Clone)]
+pub(super) struct Liveness {
+    /// Each with the end of those entries.
+    roots: Vec<(Index, Arc<Root>)>,
+    /// The indexes at which other branches leave this one.
+    pub forks: BTreeSet<Index>,
+}
+
+/// How much a snapshot is needed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum SnapshotUse {
+    None,
+    /// It only shortens replays within the retention window.
+    Shortcut,
+    /// A root's state is rebuilt from it: today's, or that of any horizon of the last week.
+    Required,
+}
+
+impl Liveness {
+    fn including(&self, index: Index) -> impl Iterator<Item = &Root> {
+        self.roots.iter().filter(move |(end, _)| index < *end).map(|(_, root)| &**root)
+    }
+
+    /// `place` is `None` for a duplicate or a rejected batch.
+    pub(super) fn is_dead(&self, index: Index, place: Option<&(StreamId, Range<Offset>)>) -> bool {
+        self.including(index).all(|root| root.needs.as_ref().is_some_and(|needs| !needs.reads(index, place)))
+    }
+
+    /// Whether one of today's roots can read a run of dropped batches that begins at `index`.
+    pub(super) fn needs_dropped(&self, index: Index, row: &StreamRow) -> bool {
+        let mut needs =
+            self.including(index).filter(|root| root.is_current).filter_map(|root| root.needs.as_ref());
+        needs.any(|needs| needs.reads(index, Some(&(row.stream, row.first..row.end))))
+    }
+
+    /// Estimates how many records of a stream row are dead, in a segment that begins at `first`.
+    pub(super) fn dead_records(&self, first: Index, row: &StreamRow) -> u64 {
+        // A stream's id is the index of the entry that created it.
+        let earliest = first.max(Index::new(row.stream.get()));
+        let first_live = self.including(earliest).map(|root| match &root.needs {
+            Some(needs) if earliest < needs.cut => needs.streams.get(&row.stream).copied().unwrap_or(row.end),
+            _ => row.first,
+        });
+        first_live.fold(row.end, Ord::min).since(row.first)
+    }
+
+    pub(super) fn snapshot_use(&self, index: Index) -> SnapshotUse {
+        let roots =
+            || self.roots.iter().filter(|(end, _)| index <= *end).map(|(_, root)| root.needs.as_ref());
+        if roots().all(|needs| needs.is_some_and(|needs| index < needs.replayed)) {
+            SnapshotUse::None
+        } else if roots().all(|needs| needs.is_some_and(|needs| index > needs.cut)) {
+            SnapshotUse::Shortcut
+        } else {
+            SnapshotUse::Required
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const STREAM: StreamId = StreamId::new(2);
+
+    /// A root whose history ends at `end`. At `cut`, the stream is trimmed to `trimmed`, or doesn't exist.
+    fn root(end: u64, cut: u64, trimmed: Option<u64>) -> (Index, Arc<Root>) {
+        let streams = trimmed.map(|trimmed| (STREAM, Offset::new(trimmed))).into_iter().collect();
+        let needs = RootNeeds { cut: Index::new(cut), replayed: Index::new(cut / 2), streams };
+        (Index::new(end), Arc::new(Root { ends: BTreeMap::new(), is_current: true, needs: Some(needs) }))
+    }
+
+    fn unreadable() -> (Index, Arc<Root>) {
+        (Index::MAX, Arc::new(Root { ends: BTreeMap::new(), is_current: true, needs: None }))
+    }
+
+    #[test]
+    fn batch_is_dead_only_if_no_root_can_read_it() {
+        for (case, roots, is_dead) in [
+            ("wholly trimmed", vec![root(99, 11, Some(8))], true),
+            ("partly trimmed", vec![root(99, 11, Some(7))], false),
+            ("deleted stream", vec![root(99, 11, None)], true),
+            ("at the root", vec![root(99, 10, None)], false),
+            ("a child has it", vec![root(99, 50, None), root(11, 50, Some(0))], false),
+            ("a child forks before it", vec![root(99, 50, None), root(10, 5, Some(0))], true),
+            ("an unreadable root", vec![root(99, 50, None), unreadable()], false),
+        ] {
+            let liveness = Liveness { roots, forks: BTreeSet::new() };
+            assert_eq!(
+                liveness.is_dead(Index::new(10), Some(&(STREAM, Offset::new(5)..Offset::new(8)))),
+                is_dead,
+                "{case}"
+            );
+        }
+    }
+
+    #[test]
+    fn snapshots_between_the_oldest_and_newest_root_are_required() {
+        let mut liveness =
+            Liveness { roots: vec![root(999, 20, None), root(999, 80, None)], forks: BTreeSet::new() };
+        let uses = [9, 10, 30, 80, 81].map(|index| liveness.snapshot_use(Index::new(index)));
+        assert_eq!(
+            uses,
+            [
+                SnapshotUse::None,
+                SnapshotUse::Required,
+                SnapshotUse::Required,
+                SnapshotUse::Required,
+                SnapshotUse::Shortcut
+            ]
+        );
+        liveness.roots.push(unreadable());
+        assert_eq!([9, 81].map(|index| liveness.snapshot_use(Index::new(index))), [SnapshotUse::Required; 2]);
+    }
+}

@@ -1,0 +1,168 @@
+//! Chooses where the next base of a manifest log ends, and which of its segments to rewrite. Writes nothing.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::time::Duration;
+
+use duramen_archive::{BaseEnd, Floor, HistoryError, ManifestLog, Merging, SegmentRow, Usage, ViewRow};
+use duramen_types::{HybridTime, Index, ManifestNumber};
+
+use super::liveness::Liveness;
+use super::{MergeReport, Result, clock_jumps};
+use crate::expiry::{DAY, Expiry, is_first_segment};
+
+/// A base covers only manifests of this age, so that it seldom overtakes a writer or a follower.
+const MIN_MANIFEST_AGE: Duration = Duration::from_secs(3600);
+/// Adjacent segments below this size are merged.
+const SMALL_SEGMENT_BYTES: u64 = 1 << 20;
+/// How often all old segments are examined, because their records may have been trimmed since the last time.
+const EXAMINATION_INTERVAL: Duration = DAY.saturating_mul(30);
+
+/// The newest manifest that is old enough, or else the end of the current base. `None` if a base would have no rows.
+pub(super) async fn base_end(log: &ManifestLog) -> Result<Option<BaseEnd>> {
+    let rows = log.rows();
+    let old = log.store().clock().now().before(MIN_MANIFEST_AGE);
+    let mut end = rows.base().map(BaseEnd::from);
+    let mut candidates =
+        rows.base().map_or(ManifestNumber::ZERO, |base| base.manifest.next())..log.next_number();
+    while !candidates.is_empty() {
+        let middle = candidates.start.plus(candidates.end.since(candidates.start) / 2);
+        let manifest = match log.read(middle).await {
+            // The log was opened, so a checkpoint has this manifest's rows.
+            Err(error) if error.is_damage() => None,
+            read => read?.filter(|manifest| manifest.number == middle),
+        };
+        if manifest.as_ref().is_some_and(|manifest| manifest.created > old) {
+            candidates.end = middle;
+        } else {
+            end = manifest.as_ref().map(BaseEnd::from).or(end);
+            candidates.start = middle.next();
+        }
+    }
+    Ok(end.filter(|end| end.index > log.start().end))
+}
+
+/// The segments whose stream pages this run reads, to see whether they are worth thinning.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Examination {
+    /// The times of the week-old horizon at the last run and now.
+    after: HybridTime,
+    until: HybridTime,
+    /// The age of this run's horizon, if it examines all segments that start before `until`.
+    all: Option<u64>,
+}
+
+impl Examination {
+    pub(super) fn due(floor: &Floor, week_old: Option<&Floor>) -> Self {
+        let (after, last) = floor
+            .merging
+            .as_ref()
+            .map(|merging| (merging.examined, merging.examined_all))
+            .unwrap_or_default();
+        let until = week_old.map_or(HybridTime::ZERO, |old| old.time);
+        let is_due = until > HybridTime::ZERO
+            && last.is_none_or(|last| floor.age_seconds >= last + EXAMINATION_INTERVAL.as_secs());
+        Self { after, until, all: is_due.then_some(floor.age_seconds) }
+    }
+
+    fn includes(self, row: &SegmentRow) -> bool {
+        match self.all {
+            Some(_) => row.first_time <= self.until,
+            None => self.after < row.last_time && row.last_time <= self.until,
+        }
+    }
+
+    pub(super) fn record(self, merging: &mut Merging) {
+        merging.examined = self.after.max(self.until);
+        merging.examined_all = self.all.or(merging.examined_all);
+    }
+}
+
+pub(super) struct Planner<'a> {
+    pub expiry: &'a Expiry,
+    pub log: &'a ManifestLog,
+    pub liveness: &'a Liveness,
+    pub examination: Examination,
+}
+
+/// Adjacent small segments, or one large one.
+struct Group {
+    first: ViewRow,
+    end: Index,
+    size: Usage,
+    is_open: bool,
+}
+
+impl Planner<'_> {
+    /// Returns the ranges of entries before `end` whose segments are to be rewritten, and the size of those segments.
+    pub(super) async fn jobs(
+        &self,
+        end: Index,
+        report: &mut MergeReport,
+    ) -> Result<(VecDeque<Range<Index>>, Usage)> {
+        let note = self.expiry.note(self.log).await?;
+        let clock_jumps = clock_jumps::evidence(self.log, self.expiry.floor.time).await?;
+        let mut jobs = VecDeque::new();
+        let mut inputs = Usage::default();
+        let mut group: Option<Group> = None;
+        let mut cursor = self.log.rows().cursor(Index::ZERO, None);
+        loop {
+            let row = cursor.next().await?.filter(|row| row.end <= end);
+            let continues = |group: &Group| {
+                row.as_ref().is_some_and(|row| group.is_open && group.end == row.first && is_mergeable(row))
+            };
+            if let Some(done) = group.take_if(|group| !continues(group))
+                && (done.size.objects > 1 || self.should_thin(&done.first, report).await?)
+            {
+                jobs.push_back(done.first.row.first..done.end);
+                inputs += done.size;
+            }
+            let Some(row) = row else { return Ok((jobs, inputs)) };
+            let segment = ViewRow::whole(self.log, row);
+            let SegmentRow { first, end, bytes, .. } = *segment.row;
+            if note.due(first..end).is_some()
+                || clock_jumps.contains(&first)
+                || self.expiry.inventory.lost.has(&segment.key())
+            {
+                continue;
+            }
+            let group = group.get_or_insert_with(|| Group {
+                is_open: is_mergeable(&segment.row),
+                first: segment,
+                end,
+                size: Usage::default(),
+            });
+            group.end = end;
+            group.size.add(bytes);
+        }
+    }
+
+    async fn should_thin(&self, segment: &ViewRow, report: &mut MergeReport) -> Result<bool> {
+        if !self.examination.includes(&segment.row) {
+            return Ok(false);
+        }
+        match self.dead_bytes(segment).await {
+            Err(error) if error.is_damage() => {
+                report.skip_input(segment, &error);
+                Ok(false)
+            }
+            dead => Ok(dead? >= segment.row.bytes / 2),
+        }
+    }
+
+    async fn dead_bytes(&self, segment: &ViewRow) -> std::result::Result<u64, HistoryError> {
+        let reader = self.expiry.inventory.history.open(segment).await?;
+        let rows = reader.all_stream_rows().await?;
+        let dead = rows.iter().map(|row| {
+            let records = self.liveness.dead_records(segment.row.first, row);
+            reader.index().stored_share(row).saturating_mul(records) / row.end.since(row.first)
+        });
+        Ok(dead.sum())
+    }
+}
+
+/// A shard's first segments never expire, and every restore plan reads them, so they stay small.
+fn is_mergeable(row: &SegmentRow) -> bool {
+    let limit = if duramen_failpoint::wants_small_merges() { 8 << 10 } else { SMALL_SEGMENT_BYTES };
+    row.bytes < limit && !is_first_segment(row)
+}

@@ -1,0 +1,298 @@
+//! Rebuilds lost bases from the segments themselves.
+//!
+//! It walks back from the end of a base, where a manifest or the horizon gives the chain value. So it accepts only segments of this
+//! history, whichever run or node has uploaded them.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use duramen_archive::paths::{self, ShardFolder};
+use duramen_archive::{
+    BaseEnd, BaseRef, BaseWriter, Branch, BranchView, Expired, Floor, HistoryPoint, Identity, LoadedSegment,
+    MAX_PUT_BYTES, ManifestLog, ObjectKey, Rewritten, RewrittenKind, SegmentIdentity, SegmentRow, Snapshot,
+    SnapshotRow, Store, StreamFilter, check_not_moved,
+};
+use duramen_types::{ArchiveId, BranchName, Hash, Index, SegmentId, ShardId};
+use futures::TryStreamExt as _;
+use serde::Serialize;
+
+use super::rewrite::compute_in_background;
+use super::{Error, Result};
+use crate::expiry::first_without_window;
+
+/// A base that was rebuilt, or that would be in a dry run.
+#[derive(Debug, Clone, Serialize)]
+#[non_exhaustive]
+pub struct RebuiltBase {
+    pub branch: BranchName,
+    pub shard: ShardId,
+    pub segments: usize,
+    pub snapshots: usize,
+}
+
+/// Rebuilds every base that is missing or corrupt, and commits them with one horizon. It reads all segments of those shards, and deletes
+/// nothing. If all horizons are lost, the new one has no retention window.
+pub async fn rebuild(store: &Store, dry_run: bool) -> Result<Vec<RebuiltBase>> {
+    let archive = Identity::open(store).await?.archive;
+    check_not_moved(store).await?;
+    let last = Floor::newest(store).await?;
+    let mut next = match &last {
+        Some(last) => last.successor(store).await?,
+        None => first_without_window(store),
+    };
+    let mut rebuilt = Vec::new();
+    for view in BranchView::open_all(&store.without_fallback(), &Branch::list(store).await?).await? {
+        for shard in view.shard_ids() {
+            let log = view.log(shard).await?;
+            let Some((end, tip)) = lost_base(log, last.as_ref()).await? else { continue };
+            let segments = Segments::list(log, archive, &next).await?;
+            let rows = segments.rows_up_to(tip).await?;
+            let snapshots = snapshots(log, archive, tip.end).await?;
+            rebuilt.push(RebuiltBase {
+                branch: log.branch().clone(),
+                shard,
+                segments: rows.len(),
+                snapshots: snapshots.len(),
+            });
+            if !dry_run {
+                let base = write(log, next.number, rows, snapshots, end).await?;
+                next.merging
+                    .get_or_insert_default()
+                    .branches
+                    .entry(log.branch().clone())
+                    .or_default()
+                    .bases
+                    .insert(shard, base);
+            }
+        }
+    }
+    if !dry_run && !rebuilt.is_empty() {
+        next.write(store).await?;
+    }
+    Ok(rebuilt)
+}
+
+/// The end of the base to rebuild; `None` if the log needs none.
+async fn lost_base(log: &ManifestLog, floor: Option<&Floor>) -> Result<Option<(BaseEnd, HistoryPoint)>> {
+    let rows = log.rows();
+    if floor.is_none_or(|floor| floor.merging.is_none()) {
+        let was_merged = log
+            .store()
+            .list(&paths::merged_prefix(log.branch(), log.shard()), None)
+            .try_next()
+            .await?
+            .is_some();
+        let Some(number) = log.next_number().previous().filter(|_| was_merged) else { return Ok(None) };
+        let last = log.read(number).await?.ok_or_else(|| {
+            Error::NotWhole(format!("manifest {number} of shard {} is missing", log.shard()))
+        })?;
+        return Ok(Some((BaseEnd::from(&last), log.tip())));
+    }
+    let Some(base) = rows.base() else { return Ok(None) };
+    let mut cursor = rows.cursor(Index::ZERO, None);
+    while cursor.position() < base.tip.end {
+        match cursor.next().await {
+            Err(error) if error.is_damage() => return Ok(Some((base.into(), base.tip))),
+            row => drop(row?),
+        }
+    }
+    Ok(None)
+}
+
+async fn write(
+    log: &ManifestLog,
+    horizon: u64,
+    rows: Vec<SegmentRow>,
+    mut snapshots: Vec<SnapshotRow>,
+    end: BaseEnd,
+) -> Result<BaseRef> {
+    let mut base = BaseWriter::new(&log.rows(), horizon).await?;
+    for row in rows {
+        let within: Vec<_> =
+            snapshots.drain(..snapshots.partition_point(|snapshot| snapshot.index <= row.end)).collect();
+        base.push(Arc::new(row), &within).await?;
+    }
+    Ok(base.finish(end).await?)
+}
+
+/// The readable snapshots up to `end`, in order.
+async fn snapshots(log: &ManifestLog, archive: ArchiveId, end: Index) -> Result<Vec<SnapshotRow>> {
+    let mut rows = Vec::new();
+    let mut listed = log.store().list(&ShardFolder::Snapshots.prefix(log.branch(), log.shard()), None);
+    while let Some(object) = listed.try_next().await? {
+        if let Some(key @ ObjectKey::Snapshot { index, .. }) = object.key
+            && index <= end
+        {
+            let bytes = match log.store().get(&key, MAX_PUT_BYTES).await {
+                Err(error) if error.is_damage() => continue,
+                bytes => bytes?,
+            };
+            let snapshot = Snapshot::decode(&bytes)
+                .ok()
+                .filter(|snapshot| snapshot.archive == archive && snapshot.key() == key);
+            rows.extend(snapshot.map(|snapshot| snapshot.row(&bytes)));
+        }
+    }
+    Ok(rows)
+}
+
+/// The stored segments of one manifest log, and those that are known to be gone.
+struct Segments<'a> {
+    log: &'a ManifestLog,
+    archive: ArchiveId,
+    /// The first index and id of the segments at each end, the best first.
+    by_end: BTreeMap<Index, Vec<(Index, SegmentId)>>,
+    /// The same for the accepted losses.
+    lost: BTreeMap<Index, (Index, SegmentId)>,
+    note: Expired,
+}
+
+/// A part of a rebuilt history.
+enum Piece {
+    Stored(SegmentRow),
+    /// Entries up to `end` that have expired, or whose segment is an accepted loss.
+    Absent {
+        end: Index,
+        lost: Option<SegmentId>,
+    },
+}
+
+impl<'a> Segments<'a> {
+    async fn list(log: &'a ManifestLog, archive: ArchiveId, floor: &Floor) -> Result<Self> {
+        let mut by_end = BTreeMap::<_, Vec<_>>::new();
+        let mut lost = BTreeMap::new();
+        for folder in [
+            ShardFolder::Segments.prefix(log.branch(), log.shard()),
+            paths::merged_prefix(log.branch(), log.shard()),
+        ] {
+            let mut listed = log.store().list(&folder, None);
+            while let Some(object) = listed.try_next().await? {
+                if let Some(ObjectKey::Segment { first, end, id, .. }) =
+                    object.key.filter(ObjectKey::is_segment)
+                    && first < end
+                {
+                    by_end.entry(end).or_default().push((first, id));
+                }
+            }
+            for key in floor.lost.iter().filter(|key| key.starts_with(&folder)) {
+                if let Some(ObjectKey::Segment { first, end, id, .. }) = ObjectKey::parse(key)
+                    && first < end
+                {
+                    lost.insert(end, (first, id));
+                }
+            }
+        }
+        // A recent thinned segment may be from a run that an undelete has overtaken, so the oldest of them is the last resort.
+        let risk = |id| {
+            Rewritten::of(id)
+                .filter(|found| found.kind == RewrittenKind::Thinned && found.horizon > floor.swept())
+                .map(|found| found.horizon)
+        };
+        for candidates in by_end.values_mut() {
+            candidates.sort_by_key(|(first, id)| {
+                (risk(*id), *first, Reverse(Rewritten::of(*id).map(|found| found.horizon)))
+            });
+        }
+        Ok(Self {
+            log,
+            archive,
+            by_end,
+            lost,
+            note: Expired::of(log.store(), log.branch(), log.shard()).await?,
+        })
+    }
+
+    async fn rows_up_to(&self, tip: HistoryPoint) -> Result<Vec<SegmentRow>> {
+        let mut pieces = Vec::new();
+        let mut end = tip.end;
+        let mut chain = Some(tip.chain);
+        while end > self.log.start().end {
+            let row = self.ending_at(end, chain).await?;
+            chain = row.as_ref().map(|row| row.chain_before);
+            let (first, piece) = match (row, self.lost.get(&end)) {
+                (Some(row), _) => (row.first, Piece::Stored(row)),
+                (None, Some((first, id))) => (*first, Piece::Absent { end, lost: Some(*id) }),
+                (None, None) => (self.expired_from(end)?, Piece::Absent { end, lost: None }),
+            };
+            pieces.push(piece);
+            end = first;
+        }
+        let mut rows: Vec<SegmentRow> = Vec::new();
+        while let Some(piece) = pieces.pop() {
+            let before = rows.last().map_or(self.log.start(), HistoryPoint::after);
+            rows.push(match (piece, pieces.last()) {
+                (Piece::Stored(row), _) => row,
+                (Piece::Absent { lost, .. }, None) => absent_row(before, tip, lost),
+                (Piece::Absent { end, lost }, Some(Piece::Absent { .. })) => {
+                    absent_row(before, HistoryPoint { end, ..before }, lost)
+                }
+                (Piece::Absent { end, lost }, Some(Piece::Stored(next))) => absent_row(
+                    before,
+                    HistoryPoint { end, chain: next.chain_before, time: next.first_time, ..before },
+                    lost,
+                ),
+            });
+        }
+        Ok(rows)
+    }
+
+    /// The best intact segment with this end, and with this chain value if it is known.
+    async fn ending_at(&self, end: Index, chain: Option<Hash>) -> Result<Option<SegmentRow>> {
+        let branch = self.log.branch();
+        let shard = self.log.shard();
+        for &(first, id) in self.by_end.get(&end).into_iter().flatten() {
+            let key = ObjectKey::Segment { branch: branch.clone(), shard, first, end, id };
+            let identity =
+                SegmentIdentity { archive: self.archive, branch: branch.clone(), shard, segment: id };
+            let bytes = self.log.store().get(&key, MAX_PUT_BYTES).await;
+            match compute_in_background(move || LoadedSegment::derive_row(key.to_string(), bytes?, &identity))
+                .await?
+            {
+                Ok(row)
+                    if (row.first, row.end) == (first, end)
+                        && chain.is_none_or(|chain| chain == row.chain_after) =>
+                {
+                    return Ok(Some(row));
+                }
+                Ok(_) => {}
+                Err(error) if error.is_damage() => tracing::warn!(%error, "ignoring a corrupt segment"),
+                Err(error) => return Err(Error::Archive(error.into())),
+            }
+        }
+        Ok(None)
+    }
+
+    /// The start of the expired entries that precede `end`. Fails if they have not expired.
+    fn expired_from(&self, end: Index) -> Result<Index> {
+        let stored = self.by_end.range(..end).next_back().map_or(self.log.start().end, |(end, _)| *end);
+        let noted = end.previous().and_then(|last| self.note.at(last)).ok_or_else(|| {
+            let folder = paths::merged_prefix(self.log.branch(), self.log.shard());
+            Error::NotWhole(format!(
+                "no intact segment in {folder} or beside it has the entries before index {end}"
+            ))
+        })?;
+        Ok(noted.first.max(stored))
+    }
+}
+
+/// A row for entries whose segment is gone. Any stream may have records in a lost one, whereas those in an expired one are trimmed.
+fn absent_row(before: HistoryPoint, after: HistoryPoint, lost: Option<SegmentId>) -> SegmentRow {
+    SegmentRow {
+        id: lost.unwrap_or(SegmentId::from_bytes([0; 16])),
+        first: before.end,
+        end: after.end,
+        first_time: before.time,
+        last_time: after.time,
+        last_term: after.term,
+        bytes: 1,
+        records: 0,
+        record_times: lost.map(|_| (i64::MIN, i64::MAX)),
+        has_user_entries: true,
+        chain_before: before.chain,
+        chain_after: after.chain,
+        streams: if lost.is_some() { StreamFilter::Any } else { StreamFilter::of([]) },
+        hash: Hash::from_bytes([0; 32]),
+        level: 0,
+    }
+}

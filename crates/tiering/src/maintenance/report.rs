@@ -1,0 +1,94 @@
+//! The report of a maintenance run, as JSON and as text.
+
+use std::fmt;
+
+use bytesize::ByteSize;
+use duramen_archive::{Usage, ViewRow};
+use duramen_types::{BranchName, counted};
+use serde::Serialize;
+
+use crate::expiry::Report;
+
+const MAX_PROBLEMS: usize = 20;
+
+/// The result of a maintenance run or a dry run.
+#[derive(Debug, Clone, Serialize)]
+#[non_exhaustive]
+pub struct MaintenanceReport {
+    #[serde(flatten)]
+    pub expiry: Report,
+    /// `None` unless merging is enabled.
+    pub merging: Option<MergeReport>,
+}
+
+/// The result of the steps that follow expiry.
+#[derive(Debug, Clone, Default, Serialize)]
+#[non_exhaustive]
+pub struct MergeReport {
+    /// Whether a node starts the following runs.
+    pub hosted: bool,
+    /// The segments that were merged or thinned. They are deleted a week later.
+    pub rewritten: Usage,
+    /// Their replacements. A dry run knows neither these nor the dropped batches.
+    pub written: Usage,
+    pub dropped_batches: u64,
+    /// The replaced objects that were deleted.
+    pub swept: Usage,
+    /// The whole archive after the run.
+    pub stored: Usage,
+    /// The branches below feature level 3, whose manifests stay.
+    pub legacy_branches: Vec<BranchName>,
+    /// Why some of the work was not done. At most the first 20 are listed.
+    pub problems: Vec<String>,
+}
+
+impl MergeReport {
+    pub(super) fn add_problem(&mut self, problem: fmt::Arguments<'_>) {
+        let problem = problem.to_string();
+        if self.problems.len() < MAX_PROBLEMS && !self.problems.contains(&problem) {
+            self.problems.push(problem);
+        }
+    }
+
+    pub(super) fn skip_input(&mut self, segment: &ViewRow, error: &dyn fmt::Display) {
+        self.add_problem(format_args!("cannot rewrite a segment ({error}); put it back from a copy of the archive, or accept its loss with --lost {}", segment.key()));
+    }
+}
+
+impl MaintenanceReport {
+    /// See [`MergeReport::problems`].
+    pub fn problems(&self) -> &[String] {
+        self.merging.as_ref().map_or(&[], |merging| &merging.problems)
+    }
+}
+
+impl fmt::Display for MaintenanceReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.expiry.fmt(f)?;
+        let Some(merging) = &self.merging else { return Ok(()) };
+        let mut line = |label: &str, usage: Usage, noun| {
+            write!(
+                f,
+                "\n{label:<24}{:>10}  in {}",
+                ByteSize(usage.bytes).to_string(),
+                counted(usage.objects, noun)
+            )
+        };
+        if self.expiry.dry_run {
+            line("would merge or thin:", merging.rewritten, "segment")?;
+            line("would sweep:", merging.swept, "replaced object")?;
+        } else {
+            line("merged or thinned:", merging.rewritten, "segment")?;
+            line("  into:", merging.written, "segment")?;
+            line("swept:", merging.swept, "replaced object")?;
+        }
+        line("whole archive:", merging.stored, "object")?;
+        f.write_str(match (self.expiry.dry_run, merging.hosted) {
+            (true, _) => "",
+            (false, true) => "\na node starts the daily runs from now on",
+            (false, false) => {
+                "\nno node starts the daily runs; schedule this command, or run it once with --hosted"
+            }
+        })
+    }
+}

@@ -1,0 +1,226 @@
+//! Deletes the objects that a week-old horizon does without.
+//!
+//! It works from listings, so it also removes the uploads of failed runs, and cleans the destination of a move. It never goes by the newest
+//! horizon, which an operator may delete if it is corrupt.
+
+use duramen_archive::paths::{self, ShardFolder};
+use duramen_archive::{
+    BaseRef, Branch, Expired, Floor, ManifestLog, ObjectKey, Rewritten, Rows, Store, ViewRow,
+};
+use duramen_failpoint::{applies, reached_named};
+use duramen_types::{HybridTime, Index};
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt as _, TryStreamExt as _};
+
+use super::audit::Audit;
+use super::commit::Commits;
+use super::{Error, MergeReport, Result};
+use crate::expiry::Inventory;
+
+const MAX_CONCURRENT_DELETES: usize = 64;
+/// Before each batch of deletes, the sweep checks that it was not paused.
+const DELETES_PER_BATCH: usize = 1000;
+
+pub(super) struct Sweep<'a> {
+    inventory: &'a Inventory,
+    store: &'a Store,
+    by: &'a Floor,
+    commits: &'a Commits<'a>,
+    audit: &'a mut Audit,
+    report: &'a mut MergeReport,
+    batch: Vec<ObjectKey>,
+}
+
+/// One manifest log, as the sweep's horizon and the newest one have it. The newest can list a replaced object again, after a repair.
+struct Bases {
+    old: Rows,
+    newest: Rows,
+    note: Expired,
+}
+
+impl<'a> Sweep<'a> {
+    pub(super) fn new(
+        inventory: &'a Inventory,
+        by: &'a Floor,
+        commits: &'a Commits<'a>,
+        audit: &'a mut Audit,
+        report: &'a mut MergeReport,
+    ) -> Self {
+        assert!(by.number < commits.last().number, "a sweep must not go by the newest horizon");
+        Self { inventory, store: inventory.history.store(), by, commits, audit, report, batch: Vec::new() }
+    }
+
+    pub(super) async fn run(mut self) -> Result<()> {
+        for (name, summary) in &self.inventory.branches {
+            // A node of an older release would reuse the number of a swept manifest.
+            let keeps_metadata = self.report.legacy_branches.contains(name);
+            for shard in summary.view.shard_ids() {
+                let log = summary.view.log(shard).await?;
+                match self.sweep_shard(log, keeps_metadata).await {
+                    // The run has read the newest base, so this is an older one that was replaced because of its damage.
+                    Err(Error::NotWhole(cause)) => {
+                        tracing::warn!(%name, %shard, cause, "this shard is swept once its new base is a week old")
+                    }
+                    swept => swept?,
+                }
+            }
+            if !keeps_metadata {
+                self.closed_timestamps(summary.view.branch()).await?;
+            }
+        }
+        self.flush().await
+    }
+
+    async fn sweep_shard(&mut self, log: &ManifestLog, keeps_metadata: bool) -> Result<()> {
+        let branch = log.branch();
+        let shard = log.shard();
+        let note = Expired::of(self.store, branch, shard).await?;
+        let bases = Bases { old: log.rows_at(self.by), newest: log.rows_at(self.commits.last()), note };
+        let end = bases.old.base().map_or(Index::ZERO, |base| base.tip.end);
+        let mut is_whole = true;
+        for folder in [
+            ShardFolder::Segments.prefix(branch, shard),
+            paths::merged_prefix(branch, shard),
+            ShardFolder::Snapshots.prefix(branch, shard),
+        ] {
+            let mut objects = self.list(&folder);
+            while let Some((key, bytes)) = objects.try_next().await? {
+                match (Rewritten::at(&key), &key) {
+                    // A later horizon may list it, or a run may be about to commit it.
+                    (Some(rewritten), _)
+                        if rewritten.horizon > self.by.number && applies("rule.later_uploads") =>
+                    {
+                        continue;
+                    }
+                    (None, ObjectKey::Segment { first: index, .. } | ObjectKey::Snapshot { index, .. })
+                        if *index >= end =>
+                    {
+                        break;
+                    }
+                    _ if bases.old.lists(&key).await? || bases.newest.lists(&key).await? => continue,
+                    _ => {}
+                }
+                if key.is_segment() {
+                    let is_replaced = self.is_replaced(&bases, &key, end).await?;
+                    is_whole &= is_replaced;
+                    if is_replaced {
+                        self.delete(key, bytes).await?;
+                    }
+                } else if is_whole {
+                    self.delete(key, bytes).await?;
+                }
+            }
+        }
+        // Older bases and manifests lead readers to the inputs of a corrupt replacement.
+        match bases.old.base().filter(|_| is_whole && !keeps_metadata) {
+            Some(base) => self.manifests(&bases.old, base).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Whether the segment's entries before `base_end` have expired, or are in segments whose hashes match.
+    async fn is_replaced(&mut self, bases: &Bases, key: &ObjectKey, base_end: Index) -> Result<bool> {
+        let ObjectKey::Segment { first, end, .. } = *key else { return Ok(false) };
+        let mut position = first;
+        while self.commits.writes
+            && position < end.min(base_end)
+            && let Some(row) = bases.old.containing(position).await?
+        {
+            position = row.end;
+            let due = bases.note.due(row.first..row.end);
+            let replacement = ViewRow::whole(bases.old.log(), row);
+            if due.is_some_and(|due| due <= self.commits.last().age_seconds)
+                || self.audit.is_intact(self.store, &replacement).await?
+            {
+                continue;
+            }
+            let key = replacement.key();
+            if self.inventory.lost.has(&key) {
+                continue;
+            }
+            if bases.newest.lists(&key).await? {
+                self.report.add_problem(format_args!(
+                    "{key} is missing or corrupt, so the objects that it replaces stay; run `duramen-restore verify --full`, and then \
+                     this command again"
+                ));
+            }
+            return Ok(false);
+        }
+        Ok(true)
+    }
+
+    /// Two checkpoints stay within the base, with the manifests from the older one on.
+    async fn manifests(&mut self, rows: &Rows, base: &BaseRef) -> Result<()> {
+        let folder = |kind: ShardFolder| kind.prefix(rows.branch(), rows.log().shard());
+        let mut checkpoints = Vec::new();
+        let mut objects = self.list(&folder(ShardFolder::Checkpoint));
+        while let Some((ObjectKey::Checkpoint { number, .. }, _)) = objects.try_next().await?
+            && number <= base.manifest
+        {
+            checkpoints.push(number);
+        }
+        let kept = checkpoints.iter().nth_back(1).copied().unwrap_or_default();
+        for kind in [ShardFolder::Checkpoint, ShardFolder::Manifest] {
+            let mut objects = self.list(&folder(kind));
+            while let Some((
+                key @ (ObjectKey::Checkpoint { number, .. } | ObjectKey::Manifest { number, .. }),
+                bytes,
+            )) = objects.try_next().await?
+                && number < kept
+            {
+                self.delete(key, bytes).await?;
+            }
+        }
+        let replaced = rows.replaced_pages();
+        let mut objects = self.list(&folder(ShardFolder::Pages));
+        while let Some((key, bytes)) = objects.try_next().await? {
+            if replaced.contains(&key) {
+                self.delete(key, bytes).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn closed_timestamps(&mut self, branch: &Branch) -> Result<()> {
+        // The first one after a restore stays, because it shows for how long the cluster was down.
+        let mut restored = branch.cut.as_ref().map_or(HybridTime::MAX, |cut| cut.time);
+        let mut objects = self.list(&paths::closed_prefix(&branch.name));
+        while let Some((key @ ObjectKey::Closed { time, .. }, bytes)) = objects.try_next().await?
+            && self.by.supersedes(&key)
+        {
+            if time >= restored {
+                restored = HybridTime::MAX;
+            } else {
+                self.delete(key, bytes).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Lists the keys and sizes in a folder. Foreign objects are left alone.
+    fn list(&self, folder: &str) -> BoxStream<'static, duramen_archive::Result<(ObjectKey, u64)>> {
+        self.store
+            .list(folder, None)
+            .try_filter_map(|object| std::future::ready(Ok(object.key.map(|key| (key, object.bytes)))))
+            .boxed()
+    }
+
+    async fn delete(&mut self, key: ObjectKey, bytes: u64) -> Result<()> {
+        self.report.swept.add(bytes);
+        self.batch.extend(self.commits.writes.then_some(key));
+        if self.batch.len() < DELETES_PER_BATCH { Ok(()) } else { self.flush().await }
+    }
+
+    async fn flush(&mut self) -> Result<()> {
+        if self.batch.is_empty() {
+            return Ok(());
+        }
+        self.commits.check_not_overtaken().await?;
+        let store = self.store;
+        let delete = |key| async move { store.delete(&key).await.map(|()| reached_named("merge.deleted")) };
+        Ok(stream::iter(std::mem::take(&mut self.batch))
+            .map(Ok)
+            .try_for_each_concurrent(MAX_CONCURRENT_DELETES, delete)
+            .await?)
+    }
+}
