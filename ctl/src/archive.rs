@@ -70,7 +70,36 @@ fn summary(status: &Value) -> Vec<(&'static str, String)> {
         ("recovery point", time(&status["closed_through"])),
         ("lag", lag),
     ];
-    rows.into_iter().chain(errors).collect()
+    rows.into_iter().chain(maintenance(&status["maintenance"])).chain(errors).collect()
+}
+
+/// Returns no rows for a node that doesn't report maintenance.
+fn maintenance(state: &Value) -> Vec<(&'static str, String)> {
+    let mode = match (state["merging"].as_bool(), state["hosted"] == true) {
+        (None, _) => return Vec::new(),
+        (Some(false), _) => {
+            return vec![("maintenance", "merging is off; see `duramen-archiver expire --help`".to_owned())];
+        }
+        (Some(true), true) => "daily, on a node",
+        (Some(true), false) => "only when `duramen-archiver expire --delete` runs",
+    };
+    let stalled = if state["stalled"] == true { "stalled; " } else { "" };
+    let mut rows = vec![("maintenance", format!("{stalled}{mode}"))];
+    if state["finished"].is_null() {
+        rows.push(("last run", "none yet".to_owned()));
+    } else {
+        let freed = duramen_types::counted(state["freed_objects"].as_u64().unwrap_or_default(), "object");
+        rows.push((
+            "last run",
+            format!("{}, freed {} in {freed}", time(&state["finished"]), size(&state["freed_bytes"])),
+        ));
+        rows.push((
+            "objects",
+            format!("{} ({}) after that run", text(&state["objects"]), size(&state["bytes"])),
+        ));
+    }
+    rows.extend(state["error"].is_string().then(|| ("failed run", text(&state["error"]))));
+    rows
 }
 
 /// Asks the node to write snapshots and prints them, or a notice if there was nothing new to write.

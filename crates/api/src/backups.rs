@@ -16,6 +16,21 @@ pub struct Recovery {
     pub drill_records: Option<u64>,
 }
 
+/// Whether the archive is merged, and the result of its last completed maintenance run.
+#[derive(Debug, Clone, Default, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct Maintenance {
+    pub merging: Option<bool>,
+    pub hosted: bool,
+    pub stalled: bool,
+    pub finished: Option<u64>,
+    pub objects: Option<u64>,
+    pub bytes: Option<u64>,
+    pub freed_objects: Option<u64>,
+    pub freed_bytes: Option<u64>,
+    pub error: Option<String>,
+}
+
 /// Whether the archive is encrypted, and whether its keys are at risk.
 #[derive(Debug, Clone, Default, Serialize, ToSchema)]
 #[non_exhaustive]

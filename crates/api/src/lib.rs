@@ -11,7 +11,7 @@ pub mod status;
 mod topics;
 
 pub use activity::Activity;
-pub use backups::{ArchiveBranch, Encryption, Recovery};
+pub use backups::{ArchiveBranch, Encryption, Maintenance, Recovery};
 pub use encoder::{Encoder, NO_TIMESTAMP};
 pub use error::{Code, Error, More, Result, invalid_batch};
 pub use requests::{

@@ -323,6 +323,9 @@ section! {
         /// snapshot get a new one. A snapshot contains the shard's catalogue and no records. With more frequent snapshots, a restore has
         /// less to replay.
         snapshot_schedule: String = "0 0 * * * *".to_owned();
+        /// Whether the node may host the archive's daily [maintenance](../operations/maintenance.md), and enables that in an archive which
+        /// it creates. It never sets a retention window. Use the same value on all nodes.
+        maintenance: bool = true;
         /// How often the node checks that the object store is reachable, for its metrics and alerts. Each check is one request, even on an
         /// idle node. `/health` and `/ready` make their own check, at most once every ten seconds.
         check_interval: Duration = 60 * SECOND, in 10 * SECOND => DAY;

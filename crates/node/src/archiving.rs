@@ -13,6 +13,7 @@ mod errors;
 mod key_monitor;
 mod lag;
 mod log_throttle;
+mod maintenance;
 mod moved;
 mod open;
 mod probe;
@@ -57,6 +58,7 @@ use context::{Context, STORE_TIMEOUT};
 use cycles::Closing;
 use key_monitor::KeyMonitor;
 use lag::LagTracker;
+use maintenance::MaintenanceHost;
 use probe::Probe;
 use reports::Reports;
 use retention::Purging;
@@ -177,6 +179,7 @@ pub struct ArchiveTask {
     watermarks: Arc<WatermarkCache>,
     schedule: Arc<Schedule>,
     horizon: Arc<Horizon>,
+    maintenance: Arc<MaintenanceHost>,
     reports: Arc<Reports>,
     key: Arc<KeyMonitor>,
     pub(crate) cold: ColdReads,
@@ -234,6 +237,7 @@ impl ArchiveTask {
                 reports.clone(),
             )),
             cold: ColdReads::new(context.clone(), horizon.clone()),
+            maintenance: Arc::new(MaintenanceHost::new(context.clone(), horizon.clone())),
             probe: Probe::new(context.clone()),
             backups: backups::BackupCache::default(),
             lookups: backup_health::Lookups::default(),
@@ -260,6 +264,7 @@ impl ArchiveTask {
         let schedule = self.schedule.clone();
         let reports = self.reports.clone();
         let key = self.key.clone();
+        let maintenance = self.maintenance.clone();
         async move {
             let mut tasks = JoinSet::new();
             // The lag is tracked even if the archive can't be opened.
@@ -284,6 +289,7 @@ impl ArchiveTask {
             tasks.spawn(closing.run(purging, opened.clone()));
             tasks.spawn(read_damage::clear_resolved(context.clone(), opened.clone()));
             tasks.spawn(schedule.run(opened));
+            tasks.spawn(maintenance.run());
             context.stopping.run_until_cancelled(propagate_panic(&mut tasks)).await;
             tasks.shutdown().await;
         }

@@ -154,6 +154,11 @@ impl Monitor {
                 key.map(|(condition, detail)| timed(&self.local, "archive_key", start, condition, detail)),
             );
             checks.extend(archive.report_conditions().map(|(name, result)| self.check(name, || result)));
+            checks.extend(
+                archive
+                    .maintenance_problem()
+                    .map(|detail| self.check("maintenance", || (Condition::Degraded, detail))),
+            );
         }
         let condition = checks.iter().map(|check| check.condition).max().unwrap_or(Condition::Ok);
         Health { condition, checks }

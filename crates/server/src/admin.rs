@@ -177,8 +177,17 @@ async fn snapshot(Extension(guard): Extension<Guard>) -> Result<Json<Value>, Htt
     Ok(Json(guard.snapshot().await?))
 }
 
-async fn archive_status(Extension(guard): Extension<Guard>) -> Result<Json<ArchiveStatus>, HttpError> {
-    Ok(Json(guard.archive_status().await?))
+/// [`ArchiveStatus`] is released, and can't get another field.
+#[derive(serde::Serialize)]
+struct ArchiveOverview {
+    #[serde(flatten)]
+    status: ArchiveStatus,
+    maintenance: duramen_api::Maintenance,
+}
+
+async fn archive_status(Extension(guard): Extension<Guard>) -> Result<Json<ArchiveOverview>, HttpError> {
+    let (status, maintenance) = tokio::try_join!(guard.archive_status(), guard.archive_maintenance())?;
+    Ok(Json(ArchiveOverview { status, maintenance }))
 }
 
 async fn archive_recovery(Extension(guard): Extension<Guard>) -> Result<Json<Recovery>, HttpError> {

@@ -241,9 +241,18 @@ metrics! {
          the archive is open.";
     ARCHIVE_FLOOR = "duramen_archive_floor_seconds", MetricType::Gauge, "seconds", [],
         "The archive's retention horizon, as a Unix timestamp. Earlier points in time have expired. It is \
-         0 if expiry has never run, and is refreshed on `archive.snapshot_schedule`.";
+         0 without a retention window, and is refreshed on `archive.snapshot_schedule`.";
     ARCHIVE_EXPIRED = "duramen_archive_expiry_timestamp_seconds", MetricType::Gauge, "seconds", [],
-        "Time at which expiry last wrote the retention horizon, as a Unix timestamp. It is 0 if expiry has never run.";
+        "Time at which expiry last wrote the retention horizon, as a Unix timestamp. It is 0 without a retention window.";
+    ARCHIVE_MAINTAINED = "duramen_archive_maintenance_timestamp_seconds", MetricType::Gauge, "seconds", [],
+        "Time of the last maintenance run that completed without a problem, as a Unix timestamp. Before the \
+         first, it is the time at which merging was enabled. It is 0 if merging is off.";
+    ARCHIVE_OBJECTS = "duramen_archive_objects", MetricType::Gauge, "", [],
+        "Objects in the whole archive after the last completed maintenance run. It is 0 before the first.";
+    ARCHIVE_STORED = "duramen_archive_stored_bytes", MetricType::Gauge, "bytes", [],
+        "Size of the whole archive after the last completed maintenance run, without old bucket versions.";
+    ARCHIVE_FREED = "duramen_archive_maintenance_freed_bytes", MetricType::Gauge, "bytes", [],
+        "Size of the expired and replaced objects that the last completed maintenance run deleted.";
     ARCHIVE_VERIFIED = "duramen_archive_verification_timestamp_seconds", MetricType::Gauge, "seconds", [],
         "Time of the branch's last full verification (`verify --full`, with or without `--since`), as a \
          Unix timestamp. Quick verifications don't count. It is 0 if there was none, and is refreshed on \

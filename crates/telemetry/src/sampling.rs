@@ -89,6 +89,10 @@ pub struct Observed {
     drill: Gauge,
     drill_duration: Gauge,
     drill_failed: Gauge,
+    maintained: Gauge,
+    objects: Gauge,
+    stored: Gauge,
+    freed: Gauge,
     encrypted: Gauge,
     key_failing: Gauge,
     single_key: Gauge,
@@ -140,6 +144,10 @@ impl Observed {
             drill: registry.gauge(names::ARCHIVE_DRILL, &[]),
             drill_duration: registry.gauge(names::ARCHIVE_DRILL_DURATION, &[]),
             drill_failed: registry.gauge(names::ARCHIVE_DRILL_FAILED, &[]),
+            maintained: registry.gauge(names::ARCHIVE_MAINTAINED, &[]),
+            objects: registry.gauge(names::ARCHIVE_OBJECTS, &[]),
+            stored: registry.gauge(names::ARCHIVE_STORED, &[]),
+            freed: registry.gauge(names::ARCHIVE_FREED, &[]),
             encrypted: registry.gauge(names::ARCHIVE_ENCRYPTED, &[]),
             key_failing: registry.gauge(names::ARCHIVE_KEY_FAILING, &[]),
             single_key: registry.gauge(names::ARCHIVE_SINGLE_KEY, &[]),
@@ -254,6 +262,14 @@ impl Observed {
         self.drill.set(time);
         self.drill_duration.set(seconds);
         self.drill_failed.set(u8::from(has_failed));
+    }
+
+    /// Sets the Unix time of the last completed maintenance run, the archive's size after it, and the bytes that it freed.
+    pub fn maintenance(&self, time: f64, objects: u64, stored_bytes: u64, freed_bytes: u64) {
+        self.maintained.set(time);
+        self.objects.set(objects as f64);
+        self.stored.set(stored_bytes as f64);
+        self.freed.set(freed_bytes as f64);
     }
 
     /// Sets whether the archive is encrypted, whether its key failed its last check, and whether a spare key is lacking.

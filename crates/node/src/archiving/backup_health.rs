@@ -49,7 +49,7 @@ impl Budget {
 }
 
 impl ArchiveTask {
-    /// Reads the reports, the keys and the marker of a move again, unless the store is failing or the budget is used up.
+    /// Reads the reports, the horizon, the keys and the marker of a move again, unless the store is failing or the budget is used up.
     pub(crate) fn refresh_evidence(&self) -> BoxFuture<'_, ()> {
         let lookup = async move {
             let asked = Instant::now();
@@ -62,6 +62,7 @@ impl ArchiveTask {
                     self.reports.refresh_verification(),
                     self.reports.refresh_drills(),
                     refresh_fence(&self.context),
+                    self.horizon.refresh(Duration::ZERO),
                     self.key.refresh()
                 );
             }
@@ -73,6 +74,11 @@ impl ArchiveTask {
         Box::pin(async move {
             let _ = timeout(LOOKUP_TIMEOUT, lookup).await;
         })
+    }
+
+    /// Why the check `maintenance` fails, if it does. This sends no request.
+    pub(crate) fn maintenance_problem(&self) -> Option<String> {
+        self.maintenance.problem()
     }
 
     /// The names and results of the checks on reports. This sends no request.

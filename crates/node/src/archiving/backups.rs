@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use duramen_api::{ArchiveBranch, Encryption, Recovery, Result};
+use duramen_api::{ArchiveBranch, Encryption, Maintenance, Recovery, Result};
 use duramen_archive::{Branch, ClosedTimes, DeletionMarker, Store};
 use duramen_types::{BranchName, HybridTime, ShardId};
 use futures::future::BoxFuture;
@@ -75,6 +75,11 @@ impl ArchiveTask {
             }
             Ok(recovery)
         })
+    }
+
+    pub(crate) async fn maintenance(&self) -> Maintenance {
+        self.refresh_evidence().await;
+        self.maintenance.status()
     }
 
     pub(crate) async fn encryption(&self) -> Encryption {

@@ -59,6 +59,8 @@ impl ColdReads {
         let cut = self.within(&readable, history.cut_at_time(&view, time)).await?;
         // This is `History::state_at` with a timeout for each step, so that a long replay isn't mistaken for an outage.
         let mut state = self.context.bounded(history.nearest_state(&view, cut)).await?;
+        // Those reads may have found a newer base.
+        let view = self.view(&readable.view, shard).await?;
         let mut segments = view.cursor(state.end(), None);
         while state.end() < cut {
             let step = async {

@@ -109,10 +109,28 @@ impl ColdShard {
     ) -> Vec<Result<Arc<Block>>> {
         match timeout(STORE_TIMEOUT, self.readable.history.download(first, count, decoders)).await {
             Ok(Ok(blocks)) => {
-                blocks.into_iter().map(|block| block.map_err(|error| self.error(&error))).collect()
+                let mut results = Vec::with_capacity(count);
+                for block in blocks {
+                    results.push(match block {
+                        Ok(block) => Ok(block),
+                        Err(error) => Err(self.download_error(&error).await),
+                    });
+                }
+                results
             }
-            Ok(Err(error)) => vec![Err(self.error(&error)); count],
+            Ok(Err(error)) => vec![Err(self.download_error(&error).await); count],
             Err(_) => vec![Err(self.context.store_timeout()); count],
+        }
+    }
+
+    /// If other objects hold the same records, the reader only has to locate them again.
+    async fn download_error(&self, error: &HistoryError) -> Error {
+        match timeout(STORE_TIMEOUT, self.view.avoiding(error)).await {
+            Ok(Some(_)) => Error::new(
+                Code::Unavailable,
+                format!("the records have moved within the archive, so try again: {error}"),
+            ),
+            _ => self.error(error),
         }
     }
 }

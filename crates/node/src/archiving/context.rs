@@ -100,6 +100,12 @@ impl Context {
 
 pub(crate) fn archive_error(error: &HistoryError) -> Error {
     // A rejected request or a missing bucket is no evidence of corruption.
-    let code = if error.is_damage() { Code::Corruption } else { Code::Unavailable };
+    let code = if error.is_dropped() {
+        Code::NotCovered
+    } else if error.is_damage() {
+        Code::Corruption
+    } else {
+        Code::Unavailable
+    };
     Error::new(code, error.to_string())
 }

@@ -1,7 +1,7 @@
 //! The downtime of every cluster restore that led to this node's branch, as the archive shows it.
 //!
 //! A shard's state records a period exactly, but may lack it: below feature level 3, or if the shard had archived nothing before the next
-//! restore. A cluster writes a closed timestamp soon after its first start, and those objects never expire.
+//! restore. A cluster writes a closed timestamp soon after its first start, and that object is never deleted.
 
 use std::ops::Range;
 

@@ -96,7 +96,7 @@ fn modification_time(path: &Path) -> Option<SystemTime> {
 }
 
 fn is_segment(key: &str) -> bool {
-    matches!(ObjectKey::parse(key), Some(ObjectKey::Segment { .. }))
+    ObjectKey::parse(key).is_some_and(|key| key.is_segment())
 }
 
 impl ReadDamage {

@@ -2,10 +2,11 @@
 //! and the node reads the horizon much more often.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use duramen_api::{Code, Error, More, Result};
-use duramen_archive::Floor;
+use duramen_archive::{Branch, Floor, RunSummary};
 use duramen_replication::time::rfc3339;
 use duramen_types::HybridTime;
 use parking_lot::Mutex;
@@ -28,20 +29,54 @@ pub(super) struct Expiry {
     has_lapsed: bool,
 }
 
+/// What the newest horizon of a merged archive says about its maintenance.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct MergingState {
+    pub is_hosted: bool,
+    /// When the last run began.
+    pub written: HybridTime,
+    pub last_run: Option<RunSummary>,
+    since: HybridTime,
+}
+
+impl MergingState {
+    /// When the last run completed, or else when merging was enabled.
+    pub(super) fn completed(&self) -> HybridTime {
+        self.last_run.map_or(self.since, |run| run.finished)
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Horizon {
     context: Arc<Context>,
     expiry: Mutex<Option<Expiry>>,
+    merging: Mutex<Option<MergingState>>,
+    /// Whether a read has succeeded.
+    is_known: AtomicBool,
     read_at: Mutex<Option<HybridTime>>,
 }
 
 impl Horizon {
     pub(super) fn new(context: Arc<Context>) -> Self {
-        Self { context, expiry: Mutex::default(), read_at: Mutex::default() }
+        Self {
+            context,
+            expiry: Mutex::default(),
+            merging: Mutex::default(),
+            is_known: AtomicBool::default(),
+            read_at: Mutex::default(),
+        }
     }
 
     pub(super) fn expiry(&self) -> Option<Expiry> {
         *self.expiry.lock()
+    }
+
+    pub(super) fn merging(&self) -> Option<MergingState> {
+        *self.merging.lock()
+    }
+
+    pub(super) fn is_known(&self) -> bool {
+        self.is_known.load(Ordering::Relaxed)
     }
 
     /// Reads the newest horizon, unless that was tried within `fresh`. If the read fails, the previous value stays.
@@ -52,28 +87,44 @@ impl Horizon {
             return;
         }
         let before = self.expiry_error();
-        match tokio::time::timeout(STORE_TIMEOUT, Floor::look(&self.context.store)).await {
-            Ok(Ok(Some(floor))) => {
-                let kept = floor.kept(opened.view.branch());
-                let had_lapsed = self.expiry().is_some_and(|known| known.has_lapsed);
-                // A deleted branch has an error of its own, which an undelete clears.
-                let has_lapsed = had_lapsed || kept.is_none() && opened.view.branch().lapses();
-                let earliest = kept.map_or(floor.time, |kept| kept.time);
-                *self.expiry.lock() = Some(Expiry {
-                    floor: floor.time,
-                    written: floor.written,
-                    window: floor.window(),
-                    has_lapsed,
-                    earliest,
-                });
-            }
-            Ok(Err(error)) => tracing::debug!(%error, "failed to read the archive's retention horizon"),
-            Ok(Ok(None)) | Err(_) => {}
+        let read = async {
+            let floor = Floor::newest_readable(&self.context.store).await?;
+            self.is_known.store(true, Ordering::Relaxed);
+            let Some(floor) = floor else { return Ok(()) };
+            self.record(&floor, opened.view.branch());
+            opened.view.follow_horizon(&floor).await
+        };
+        if let Ok(Err(error)) = Box::pin(tokio::time::timeout(STORE_TIMEOUT, read)).await {
+            tracing::debug!(%error, "failed to read the archive's retention horizon");
         }
         *self.read_at.lock() = Some(now);
         if let Some(detail) = self.expiry_error().filter(|_| before.is_none()) {
             tracing::warn!(detail, "archive expiry keeps less history than this node needs");
         }
+    }
+
+    fn record(&self, floor: &Floor, branch: &Branch) {
+        *self.merging.lock() = floor.merging.as_ref().map(|merging| MergingState {
+            is_hosted: merging.hosted,
+            written: floor.written,
+            last_run: merging.last_run,
+            since: merging.since,
+        });
+        if !floor.has_window() {
+            return;
+        }
+        let kept = floor.kept(branch);
+        let had_lapsed = self.expiry().is_some_and(|known| known.has_lapsed);
+        // A deleted branch has an error of its own, which an undelete clears.
+        let has_lapsed = had_lapsed || kept.is_none() && branch.lapses();
+        let earliest = kept.map_or(floor.time, |kept| kept.time);
+        *self.expiry.lock() = Some(Expiry {
+            floor: floor.time,
+            written: floor.written,
+            window: floor.window(),
+            has_lapsed,
+            earliest,
+        });
     }
 
     pub(super) fn expiry_error(&self) -> Option<String> {

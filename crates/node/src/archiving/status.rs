@@ -92,6 +92,14 @@ impl ArchiveTask {
             cache_misses,
         });
         self.key.observe(observed);
+        let merging = self.horizon.merging();
+        let run = merging.and_then(|merging| merging.last_run).unwrap_or_default();
+        observed.maintenance(
+            seconds(merging.map(|merging| merging.completed())),
+            run.stored.objects,
+            run.stored.bytes,
+            run.freed.bytes,
+        );
         let passed = reports.drills.last_passed.as_ref();
         observed.drill(
             seconds(passed.map(|drill| drill.time)),

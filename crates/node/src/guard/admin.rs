@@ -62,6 +62,10 @@ impl Guard {
         self.observe()?.archive_status().await
     }
 
+    pub async fn archive_maintenance(&self) -> Result<duramen_api::Maintenance> {
+        Ok(self.observe()?.0.local.archive()?.maintenance().await)
+    }
+
     pub async fn archive_recovery(&self) -> Result<Recovery> {
         self.observe()?.0.local.archive()?.recovery().await
     }

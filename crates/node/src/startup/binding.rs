@@ -10,6 +10,7 @@ use duramen_config::{self as config, Config};
 use duramen_failpoint::Point;
 use duramen_replication::shard::{Checkpoint, ShardContext, seed};
 use duramen_state::ShardState;
+use duramen_tiering::maintenance::host_new_archive;
 use duramen_types::{BranchName, Clock, ClusterId, FeatureLevel, Index, NodeId, ShardId};
 use duramen_wal::datadir::{DataDir, FORMAT_VERSION, KeyIdFile, MEMBER_VERSION, NodeDescription};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -144,7 +145,8 @@ pub(super) async fn bind(
             Err(error) => return Err(error.into()),
         }
     }
-    check_encryption_level(&store, if known.is_some() { directory.pinned_level()? } else { level }).await?;
+    let first_level = if known.is_some() { directory.pinned_level()? } else { level };
+    check_encryption_level(&store, first_level).await?;
     let identity = Identity::open_or_create(&store, wanted.shards).await?;
     duramen_failpoint::reached(Point::ClaimCreated);
     if branch == BranchName::default() {
@@ -169,6 +171,8 @@ pub(super) async fn bind(
     if Owner::read(&store, &branch).await?.is_some() {
         // Fail before writing anything locally, so that the directory stays empty for the restore that the error advises.
         Owner::claim(&store, &branch, wanted.cluster).await?;
+    } else if config.archive.maintenance && first_level >= FeatureLevel::MERGING {
+        Box::pin(host_maintenance_if_new(&store)).await?;
     }
     // Durable before the branch is claimed, so that the node has the same cluster id after a crash.
     let description = directory.bind_at(&wanted, level)?;
@@ -178,6 +182,22 @@ pub(super) async fn bind(
     note_url(directory, url);
     let store = store.bound_to(identity.archive);
     Ok((description.clone(), Some(Binding { store, description, branch, away: None })))
+}
+
+/// Enables hosted maintenance in an archive without any history. That precedes the claim, so a crash can't skip it.
+async fn host_maintenance_if_new(store: &Store) -> Result<(), StartError> {
+    let root = BranchName::default();
+    if Branch::list(store).await? != [root.clone()] || Branch::is_written(store, &root).await? {
+        return Ok(());
+    }
+    match host_new_archive(store).await {
+        Err(error) if error.is_retryable() => return Err(error.into()),
+        Err(error) => {
+            tracing::info!(%error, "this node can't maintain the archive; run `duramen-archiver expire --merge --delete` daily")
+        }
+        Ok(()) => {}
+    }
+    Ok(())
 }
 
 /// Rejects the creation of an encrypted archive while the previous release, which can't read it, is still a way back.

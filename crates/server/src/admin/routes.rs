@@ -147,12 +147,14 @@ routes! {
     }
     get "/admin/archive/status" => super::archive_status, {
         permission: Permission::Observe,
-        summary: "Get the archive lag and the current archiving errors.",
+        summary: "Get the archive lag, the current archiving errors and the last maintenance run.",
         response: "An [ArchiveStatus](#archivestatus) object.",
         errors: &[(Code::InvalidArgument, "The node has no archive.")],
         example_response: r#"{"url":"file:///srv/archive","branch":"main","reachable":true,"troubles":[],
   "lag_entries":0,"lag_bytes":0,"lag_seconds":0.0,"closed_through":1798376234097733,
-  "shards":[{"shard":1,"archived":7,"committed":8,"manifest":0,"snapshot":null}]}"#,
+  "shards":[{"shard":1,"archived":7,"committed":8,"manifest":0,"snapshot":null}],
+  "maintenance":{"merging":true,"hosted":true,"stalled":false,"finished":null,"objects":null,"bytes":null,"freed_objects":null,
+  "freed_bytes":null,"error":null}}"#,
     }
     get "/admin/archive/recovery" => super::archive_recovery, {
         permission: Permission::Observe,

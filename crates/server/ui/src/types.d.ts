@@ -213,7 +213,20 @@ export interface Cluster {
   problems: { message: string }[];
   warnings: { message: string }[];
 }
+export interface Maintenance {
+  merging: boolean | null;
+  hosted: boolean;
+  stalled: boolean;
+  finished: number | null;
+  objects: number | null;
+  bytes: number | null;
+  freed_objects: number | null;
+  freed_bytes: number | null;
+  error: string | null;
+}
+
 export interface ArchiveStatus {
+  maintenance: Maintenance;
   url: string;
   branch: string;
   reachable: boolean;

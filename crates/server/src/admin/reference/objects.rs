@@ -147,6 +147,18 @@ pub(super) const ALL: &[(&str, &str, &[Field])] = &[
         ("lag_seconds", "number", "The age of the oldest unarchived user entry."),
         ("closed_through", "integer or null", "The closed timestamp, which is the hybrid time that `--latest` restores to."),
         ("shards", "array of [ArchivedShard](#archivedshard)", "The progress of each shard."),
+        ("maintenance", "[Maintenance](#maintenance)", "The state of merging. The response to a flush omits it."),
+    ]),
+    ("Maintenance", "Whether the archive is merged, and the result of its last completed maintenance run.", &[
+        ("merging", "boolean or null", "Whether merging is enabled. It is `null` until the node has read the archive."),
+        ("hosted", "boolean", "Whether a node starts the daily runs."),
+        ("stalled", "boolean", "Whether no run has completed for three days."),
+        ("finished", "integer or null", "The time of the last run that completed without a problem."),
+        ("objects", "integer or null", "The number of objects in the whole archive after that run."),
+        ("bytes", "integer or null", "Their total size."),
+        ("freed_objects", "integer or null", "The number of expired and replaced objects that the run deleted."),
+        ("freed_bytes", "integer or null", "Their total size."),
+        ("error", "string or null", "Why a later run on this node failed, if one did."),
     ]),
     ("Recovery", "The restorable range of the node's branch, and its last checks.", &[
         ("earliest", "integer or null", "The start of the history or the retention horizon, whichever is later. It is `null` until something is archived."),
@@ -265,7 +277,8 @@ fn documented_fields_match_the_status_types() {
     assert_fields::<status::WindowStatus>(&[]);
     assert_fields::<status::RescuedStream>(&[]);
     assert_fields::<status::AcceptedTailLoss>(&[]);
-    assert_fields::<status::ArchiveStatus>(&[]);
+    assert_fields::<status::ArchiveStatus>(&["maintenance"]);
+    assert_fields::<duramen_api::Maintenance>(&[]);
     assert_fields::<status::ArchiveTrouble>(&[]);
     assert_fields::<status::ArchivedShard>(&[]);
     assert_fields::<duramen_api::Recovery>(&[]);

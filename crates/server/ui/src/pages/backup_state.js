@@ -1,7 +1,7 @@
 // The state of the backup, in plain words.
 
 /** @import { Tone } from "../components.js" */
-/** @import { ArchiveStatus, Encryption, Recovery } from "../types.js" */
+/** @import { ArchiveStatus, Encryption, Maintenance, Recovery } from "../types.js" */
 import { Api, ApiError, orError } from "../api.js";
 import { badge, card, facts, failure, muted, state } from "../components.js";
 import { h } from "../dom.js";
@@ -116,6 +116,7 @@ export async function backupState(hasMajority = true) {
     ["Restorable", known ? range(known, isDoubtful) : unknown()],
     ["Last verification", known ? verification(known) : unknown()],
     ["Last drill", known ? drill(known) : unknown()],
+    ["Maintenance", status.maintenance.merging === null ? unknown() : maintenance(status.maintenance)],
     ["Encryption", keys && keys.encrypted !== null ? encryption(keys) : unknown()],
     ["Location", [h("code", {}, status.url), ", branch ", h("code", {}, status.branch)]],
   ]);
@@ -143,6 +144,19 @@ function range({ earliest, latest }, isDoubtful) {
   if (!earliest || !latest) return "Nothing has been archived yet.";
   const times = `from ${dateTime(earliest)} to ${dateTime(latest)}`;
   return isDoubtful ? [badge("danger", "In doubt"), `The history runs ${times}, but a restore may fail.`] : `Any moment ${times}.`;
+}
+
+/** @param {Maintenance} maintenance */
+function maintenance({ merging, hosted, stalled, finished, objects, bytes, freed_objects, freed_bytes, error }) {
+  if (!merging) {
+    return [badge("neutral", "Not merged"), "Merge small objects with ", h("code", {}, "duramen-archiver expire --merge --delete"), "."];
+  }
+  const freed = `The last run, ${ago(finished ?? 0)}, freed ${size(freed_bytes ?? 0)} in ${counted(freed_objects ?? 0, "object")}.`;
+  return [
+    stalled || error ? badge("warning", stalled ? "Stalled" : "Failed") : badge("ok", hosted ? "Daily, on a node" : "By a job"),
+    finished ? `${freed} It left ${counted(objects ?? 0, "object")} (${size(bytes ?? 0)}).` : "No run has completed yet.",
+    error && h("p", {}, sentence(error)),
+  ];
 }
 
 /** @param {Encryption} encryption */
