@@ -19,6 +19,7 @@ use object_store::{
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use tokio::sync::oneshot;
 
 /// Fault injection settings. Each rate is the number of affected requests per thousand. Stored bytes are never corrupted, because no
 /// guarantee could hold then. Finding such corruption is the job of `verify`.
@@ -102,9 +103,11 @@ struct State {
     settings: StoreFaults,
     faults: u64,
     watcher: Watcher,
+    awaited: Option<(Matcher, oneshot::Sender<()>)>,
     rejected_shard: Option<ShardId>,
 }
 
+type Matcher = Box<dyn FnMut(Operation, &str) -> bool + Send>;
 type Watcher = Box<dyn FnMut(Operation, &Path) + Send>;
 
 /// The fault that is injected into one request.
@@ -130,6 +133,7 @@ impl FaultyStore {
             settings: StoreFaults::clear(),
             faults: 0,
             watcher: Box::new(|_, _| {}),
+            awaited: None,
             rejected_shard: None,
         };
         Self { inner, state: Arc::new(Mutex::new(state)) }
@@ -152,6 +156,16 @@ impl FaultyStore {
     /// Calls `watcher` for each PUT and DELETE that reaches the store.
     pub fn watch(&self, watcher: impl FnMut(Operation, &Path) + Send + 'static) {
         self.state.lock().watcher = Box::new(watcher);
+    }
+
+    /// Notifies the result when the first request that `matches` is sent, before its latency has passed and it takes effect.
+    pub fn notify_before(
+        &self,
+        matches: impl FnMut(Operation, &str) -> bool + Send + 'static,
+    ) -> oneshot::Receiver<()> {
+        let (sender, receiver) = oneshot::channel();
+        self.state.lock().awaited = Some((Box::new(matches), sender));
+        receiver
     }
 
     /// Whether the settings are those of [`StoreFaults::clear`].
@@ -184,6 +198,12 @@ enum Access {
 }
 
 impl State {
+    fn announce(&mut self, operation: Operation, path: &str) {
+        if let Some((_, sender)) = self.awaited.take_if(|(matches, _)| matches(operation, path)) {
+            let _ = sender.send(());
+        }
+    }
+
     fn draw(&mut self, access: Access) -> (Duration, Fault) {
         let writes = access == Access::Write;
         let StoreFaults { latency, down, .. } = self.settings;
@@ -256,6 +276,7 @@ impl fmt::Debug for FaultyStore {
 #[async_trait]
 impl ObjectStore for FaultyStore {
     async fn put_opts(&self, path: &Path, payload: PutPayload, options: PutOptions) -> Result<PutResult> {
+        self.state.lock().announce(Operation::Create, path.as_ref());
         let fault = self.fault(Access::Write).await;
         let fault = if self.is_rejected(path) { Fault::Error } else { fault };
         if let Some(error) = rejection(fault, path.as_ref()) {
@@ -294,6 +315,7 @@ impl ObjectStore for FaultyStore {
     }
 
     async fn get_opts(&self, path: &Path, options: GetOptions) -> Result<GetResult> {
+        self.state.lock().announce(Operation::Read, path.as_ref());
         let fault = self.fault(Access::Read).await;
         if let Some(error) = rejection(fault, path.as_ref()) {
             return Err(error);
@@ -329,6 +351,7 @@ impl ObjectStore for FaultyStore {
             let state = Arc::clone(&state);
             async move {
                 let path = path?;
+                state.lock().announce(Operation::Delete, path.as_ref());
                 let (latency, fault) = state.lock().draw(Access::Write);
                 tokio::time::sleep(latency).await;
                 match (rejection(fault, path.as_ref()), fault) {
@@ -380,6 +403,7 @@ impl FaultyStore {
         let state = Arc::clone(&self.state);
         let prefix = prefix.map(ToString::to_string).unwrap_or_default();
         async move {
+            state.lock().announce(Operation::List, &prefix);
             let (latency, fault) = state.lock().draw(Access::Read);
             tokio::time::sleep(latency).await;
             if let Some(error) = rejection(fault, &prefix) {

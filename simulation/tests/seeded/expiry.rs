@@ -5,6 +5,8 @@
 
 mod deletion;
 mod deployment;
+mod horizons;
+pub mod merging;
 mod model;
 mod random;
 mod scenarios;

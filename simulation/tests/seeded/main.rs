@@ -24,7 +24,7 @@ use duramen_types::{Clock as _, SystemClock};
 type Suite = (&'static str, fn() -> Result<()>);
 
 /// The suites that use one core come first, so that none of them runs alone at the end.
-const SUITES: [Suite; 9] = [
+const SUITES: [Suite; 10] = [
     ("corrupt_copies", corrupt_copies::run),
     ("corrupt_disk", corrupt_disk::run),
     ("store_faults", store_faults::run),
@@ -32,6 +32,7 @@ const SUITES: [Suite; 9] = [
     ("full_disk", full_disk::run),
     ("power_cuts", power_cuts::run),
     ("expiry", expiry::run),
+    ("merging", expiry::merging::run),
     ("histories", histories::run),
     ("clusters", clusters::run),
 ];

@@ -17,7 +17,7 @@ use super::deployment::{DELETE, Deployment, main, stop};
 use super::model::DAY;
 use super::scenarios::{SLOW, keys};
 
-async fn fork(deployment: &mut Deployment<'_>, parent: &BranchName, name: &str) -> Result<BranchName> {
+pub async fn fork(deployment: &mut Deployment<'_>, parent: &BranchName, name: &str) -> Result<BranchName> {
     let name = BranchName::parse(name)?;
     let options = BranchOptions::default();
     let report =
@@ -45,7 +45,7 @@ async fn side_segments(deployment: &Deployment<'_>) -> Result<usize> {
     Ok(keys.iter().filter(|key| matches!(key, ObjectKey::Segment { .. })).count())
 }
 
-async fn delete(deployment: &Deployment<'_>, name: &BranchName) -> Result<()> {
+pub async fn delete(deployment: &Deployment<'_>, name: &BranchName) -> Result<()> {
     let time = Owner::read(&deployment.store, name).await?.map_or(HybridTime::ZERO, |_| deployment.now());
     Box::pin(DeletionPlan::new(&deployment.store, name, &main())).await?.execute(&deployment.store).await?;
     deployment.model.lock().lines.get_mut(name).context("its history")?.deleted = Some(time);
@@ -53,7 +53,7 @@ async fn delete(deployment: &Deployment<'_>, name: &BranchName) -> Result<()> {
 }
 
 /// Returns false if the branch has expired.
-async fn undelete(deployment: &Deployment<'_>, name: &BranchName) -> Result<bool> {
+pub async fn undelete(deployment: &Deployment<'_>, name: &BranchName) -> Result<bool> {
     let is_promised = || deployment.model.lock().lines[name].is_promised(name, deployment.now());
     match undelete_branch(&deployment.store, name, false).await {
         Err(DeletionError::Expired { .. }) if !is_promised() => return Ok(false),

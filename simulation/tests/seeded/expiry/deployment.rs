@@ -6,12 +6,15 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use duramen_api::{AppendPayload, AppendRequest, Code};
-use duramen_archive::{Blocking, BranchView, ClosedTimes, Depth, Floor, ObjectKey, Operation, Store};
+use duramen_archive::{
+    Blocking, BranchView, ClosedTimes, Depth, Floor, Identity, ObjectKey, Operation, Store,
+};
 use duramen_config::Config;
 use duramen_node::Node;
 use duramen_restore_core::{ExportFormat, HydrateOptions, Observer, Streams, Target, VerifyOptions};
 use duramen_simulation::{FaultyStore, SimClock, World, observe, stream_ref};
 use duramen_tiering::expiry::{self, Options, Report};
+use duramen_tiering::maintenance::{Trigger, maintain};
 use duramen_types::{BranchName, Clock, HybridTime, Index, NodeId, Offset, batch, shard_of};
 use duramen_wal::sim::SimDisk;
 use parking_lot::Mutex;
@@ -19,6 +22,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 
+use super::horizons::Horizons;
 use super::model::{BranchHistory, DAY, Model, ModelState, RETENTION_WINDOW, Record, Values};
 
 pub const DELETE: Options<'_> =
@@ -35,6 +39,12 @@ pub struct Deployment<'a> {
     /// The expiry machine's connection to the store, and how far its clock is ahead.
     pub expiry_store: Arc<FaultyStore>,
     pub ahead: Duration,
+    /// How the daily runs are started.
+    pub options: Options<'static>,
+    pub trigger: Trigger,
+    pub horizons: Arc<Mutex<Horizons>>,
+    /// Compressible records take too little of a segment for it to be thinned.
+    pub is_compressible: bool,
 }
 
 #[derive(Debug)]
@@ -63,28 +73,46 @@ impl<'a> Deployment<'a> {
         let expiry_store = Arc::new(FaultyStore::new(Arc::clone(&world.objects) as _, seed));
         let watching = Arc::clone(&model);
         let clock = Arc::clone(&world.clock);
+        let store = world.store();
+        let horizons = Arc::new(Mutex::new(Horizons::new(store.clone())));
+        let needs = Arc::clone(&horizons);
         expiry_store.watch(move |operation, path| {
             let mut model = watching.lock();
             model.writes += 1;
             if operation == Operation::Delete {
-                model.delete(&ObjectKey::parse(path.as_ref()).expect("it is the archive's"), clock.now());
+                match ObjectKey::parse(path.as_ref()).expect("it is the archive's") {
+                    ObjectKey::Check { .. } => {}
+                    key if needs.lock().is_replaced(&key).expect("a sweep deletes only replaced objects") => {
+                        needs
+                            .lock()
+                            .check_batches(&model, clock.now())
+                            .expect("their replacements have every needed batch");
+                        model.swept += 1;
+                    }
+                    key => model.delete(&key, clock.now()),
+                }
             }
         });
         let mut config = duramen_simulation::config();
         // Segments end only when the test flushes.
         config.archive.segment_age = Duration::from_secs(3600);
         config.archive.recovery_window = DAY * 1000;
+        config.archive.maintenance = false;
         let random = StdRng::seed_from_u64(seed);
         let disks = [(main(), world.disk.clone())].into();
         Self {
             world,
-            store: world.store(),
+            store,
             random,
             model,
             disks,
             config,
             expiry_store,
             ahead: Duration::ZERO,
+            options: DELETE,
+            trigger: Trigger::Job,
+            horizons,
+            is_compressible: true,
         }
     }
 
@@ -115,15 +143,39 @@ impl<'a> Deployment<'a> {
         ))
     }
 
-    pub async fn expire(&self, options: Options<'_>) -> Result<Report, expiry::Error> {
+    /// Runs the daily maintenance. A problem in its report is an error too.
+    pub fn expire<'o>(
+        &self,
+        options: Options<'o>,
+    ) -> impl Future<Output = Result<Report, expiry::Error>> + use<'o> {
         let store = self.store_ahead().wrapped(|_| Arc::clone(&self.expiry_store) as _);
-        Box::pin(expiry::expire(&store, &options)).await
+        let trigger = self.trigger;
+        let unlocked = self.store.clone();
+        let horizons = Arc::clone(&self.horizons);
+        let model = Arc::clone(&self.model);
+        async move {
+            // The checks can't wait for the key of an encrypted archive.
+            let _ = Identity::open(&unlocked).await;
+            let report = maintain(&store, &options, trigger, &|_| {}).await?;
+            horizons
+                .lock()
+                .check_batches(&model.lock(), unlocked.clock().now())
+                .expect("thinning drops only dead batches");
+            match report.problems().first() {
+                Some(problem) => Err(expiry::Error::NotWhole(problem.clone())),
+                None => Ok(report.expiry),
+            }
+        }
     }
 
     pub async fn start(&self, branch: &BranchName) -> Result<Node> {
         let mut config = self.config.clone();
         config.archive.branch = Some(branch.clone());
-        Ok(Box::pin(Node::start_in(self.world.beside(self.disks[branch].clone()), &config)).await?)
+        let mut environment = self.world.beside(self.disks[branch].clone());
+        if config.archive.maintenance {
+            environment.store = Some(self.store.wrapped(|_| Arc::clone(&self.expiry_store) as _));
+        }
+        Ok(Box::pin(Node::start_in(environment, &config)).await?)
     }
 
     /// Appends, trims and deletes at random. `snapshots` is the probability of a snapshot after each flush.
@@ -164,7 +216,13 @@ impl<'a> Deployment<'a> {
             }
             _ => {
                 // The values are large enough for the WAL to purge them.
-                let values = [(); 2].map(|()| format!("{:<2000}", self.random.random::<u32>()));
+                let values = [(); 2].map(|()| {
+                    let numbers = if self.is_compressible { 1 } else { 200 };
+                    format!(
+                        "{:<2000}",
+                        (0..numbers).map(|_| self.random.random::<u32>().to_string()).collect::<String>()
+                    )
+                });
                 let batch = values
                     .clone()
                     .map(|value| batch::Record { value: Some(value.into()), ..batch::Record::default() });
@@ -195,7 +253,7 @@ impl<'a> Deployment<'a> {
     pub async fn days(&mut self, days: u32) -> Result<()> {
         for _ in 0..days {
             self.run_main_node().await?;
-            self.expire(DELETE).await?;
+            self.expire(self.options).await?;
             tokio::time::sleep(DAY).await;
         }
         Ok(())
@@ -248,10 +306,14 @@ impl<'a> Deployment<'a> {
     /// Checks on every branch that each state from the retention horizon on can be restored. The state just before it must be restorable or
     /// expired.
     pub async fn check_restores(&self) -> Result<()> {
+        self.check_restores_from(&self.store.without_fallback()).await
+    }
+
+    pub async fn check_restores_from(&self, store: &Store) -> Result<()> {
         let floor = self.floor().await?;
         let lines = self.model.lock().lines.clone();
         for (name, line) in lines {
-            let view = BranchView::open(&self.store, &name).await?;
+            let view = BranchView::open(store, &name).await?;
             let Some(kept) = floor.kept(view.branch()) else {
                 ensure!(!line.is_promised(&name, self.now()), "{name} lapsed early");
                 continue;
@@ -267,7 +329,7 @@ impl<'a> Deployment<'a> {
                 let time = if at == first { moment.time.max(kept.time) } else { moment.time };
                 let restored = async {
                     duramen_restore_core::plan(&view, &Target::Time(time)).await?;
-                    export(self.store.clone(), name.clone(), time, Observer::default()).await
+                    export(store.clone(), name.clone(), time, Observer::default()).await
                 };
                 match restored.await.with_context(|| format!("{name} at {time}")) {
                     Err(error) if has_expired(&error) && (at < first || self.floor().await? != floor) => {}

@@ -70,6 +70,8 @@ pub struct Model {
     /// The number of PUTs and DELETEs that expiry has sent, and the number of segments that it has deleted.
     pub writes: u64,
     pub deleted: u64,
+    /// The number of replaced objects that it has deleted.
+    pub swept: u64,
 }
 
 impl Model {

@@ -1,0 +1,182 @@
+//! The expiry simulation on an archive that is merged, thinned and swept. Each history starts with one scenario.
+
+mod damage;
+mod races;
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use duramen_archive::Rewritten;
+use duramen_simulation::World;
+use duramen_tiering::maintenance::{Trigger, pause};
+use tokio::time::sleep;
+
+use super::deployment::{DELETE, Deployment, main, stop};
+use super::model::DAY;
+use super::{deletion, random, scenarios};
+use crate::{runner, support};
+
+const SEED_VARIABLE: &str = "DURAMEN_MERGING_SEED";
+const RULE_VARIABLE: &str = "DURAMEN_MERGING_WITHOUT";
+const SCENARIOS: u64 = 16;
+/// Each safety rule of docs/internals/merging.md, and a seed that fails without it.
+const RULES: [(&str, u64); 9] = [
+    ("later_uploads", 0),
+    ("writer_check", 1),
+    ("reader_check", 2),
+    ("next_number", 3),
+    ("commit_holds", 4),
+    ("sweep_holds", 4),
+    ("list_after", 5),
+    ("overtake", 6),
+    ("whole_pass", 7),
+];
+
+pub fn run() -> Result<()> {
+    if let Some(number) = support::setting::<usize>(RULE_VARIABLE) {
+        let (rule, seed) = RULES[number];
+        duramen_failpoint::set(&format!("rule.{rule}"));
+        return play(support::setting(SEED_VARIABLE).unwrap_or(seed));
+    }
+    if let Some(seed) = support::setting(SEED_VARIABLE) {
+        return play(seed);
+    }
+    let first: u64 = support::setting("DURAMEN_SIM_FIRST").unwrap_or(0);
+    let count: u64 = support::sample("DURAMEN_MERGING_SEEDS", 2, 3 * SCENARIOS);
+    runner::for_each(first..first + count, |seed| {
+        runner::run_child(SEED_VARIABLE, seed).map(|output| println!("{output}"))
+    })?;
+    runner::for_each(0..RULES.len() as u64, |number| {
+        let (rule, seed) = RULES[number as usize];
+        if (first..first + count).contains(&seed) {
+            let error = runner::run_child(RULE_VARIABLE, number)
+                .err()
+                .with_context(|| format!("seed {seed} passes without the rule {rule}"))?;
+            println!("without the rule {rule}: {}", error.to_string().replace('\n', " "));
+        }
+        Ok(())
+    })
+}
+
+fn play(seed: u64) -> Result<()> {
+    let scenario = seed % SCENARIOS;
+    let round = seed / SCENARIOS;
+    // Only small checkpoints let manifests be swept, and only small merges leave segments that expire as a whole.
+    if round % 5 != 4 || matches!(scenario, 1 | 2) {
+        duramen_failpoint::set("checkpoint.small");
+    }
+    if !round.is_multiple_of(3) {
+        duramen_failpoint::set("merge.small");
+    }
+    support::seeded(seed, || {
+        let world = World::new(seed);
+        world.live(Box::pin(async {
+            let mut deployment = Deployment::new(&world, seed);
+            deployment.is_compressible = false;
+            // Some archives start without a window, and some are merged only after expiry has noted segments.
+            deployment.options.window = DELETE.window.filter(|_| !matches!(scenario, 2 | 10 | 11));
+            if deployment.options.window.is_some() && round % 4 == 3 {
+                deployment.days(6).await?;
+            }
+            deployment.trigger = Trigger::EnableMerging;
+            let name = Box::pin(play_scenario(&mut deployment, scenario)).await?;
+            // After a move, the archive is fenced.
+            if scenario != 7 {
+                deployment.trigger = Trigger::Job;
+                Box::pin(random::play(&mut deployment, round % 2 == 1)).await?;
+                deployment.verify().await.context("at the end")?;
+            }
+            let swept = deployment.model.lock().swept;
+            let thinned = deployment.horizons.lock().thinned_segments();
+            println!(
+                "seed {seed}: {name}; {swept} objects swept, {thinned} segments thinned, {} expired",
+                deployment.deleted()
+            );
+            Ok(())
+        }))
+    })
+}
+
+async fn play_scenario(deployment: &mut Deployment<'_>, number: u64) -> Result<&'static str> {
+    if number != 10 {
+        deployment.days(3).await?;
+        // Its report names objects that are swept later.
+        deployment.verify().await?;
+    }
+    let (name, outcome) = match number {
+        0 => ("a kill at any step", Box::pin(races::kills(deployment)).await),
+        1 => ("a writer that pauses for weeks", Box::pin(races::paused_writer(deployment)).await),
+        2 => ("a reader that pauses for weeks", Box::pin(races::paused_reader(deployment)).await),
+        3 => ("a run that stalls for weeks", Box::pin(races::stalled_run(deployment)).await),
+        4 => ("a hold just before a commit", Box::pin(races::hold_before_commit(deployment)).await),
+        5 => ("a branch just before thinning", Box::pin(races::branch_before_thinning(deployment)).await),
+        6 => {
+            ("an undelete just before thinning", Box::pin(races::undelete_before_thinning(deployment)).await)
+        }
+        7 => ("a commit during a move", Box::pin(races::commit_during_move(deployment)).await),
+        8 => ("missing and corrupt replacements", Box::pin(damage::unusable_replacements(deployment)).await),
+        9 => ("lost bases", Box::pin(damage::lost_bases(deployment)).await),
+        10 => ("hosted runs and a pause", Box::pin(hosted(deployment)).await),
+        11 => ("a corrupt input", Box::pin(damage::corrupt_input(deployment)).await),
+        12 => ("a corrupt horizon", Box::pin(damage::corrupt_horizon(deployment)).await),
+        13 => ("a branch just after thinning", Box::pin(races::branch_after_thinning(deployment)).await),
+        14 => (
+            "a replacement that is corrupt before its sweep",
+            Box::pin(damage::corrupt_before_sweep(deployment)).await,
+        ),
+        _ => ("a deleted branch without children", Box::pin(deleted_branch(deployment)).await),
+    };
+    outcome.context(name).map(|()| name)
+}
+
+async fn hosted(deployment: &mut Deployment<'_>) -> Result<()> {
+    deployment.config.archive.maintenance = true;
+    let day = async |deployment: &mut Deployment<'_>| {
+        let node = deployment.start(&main()).await?;
+        deployment.work(&node, &main(), 0.8).await?;
+        sleep(Duration::from_secs(30)).await;
+        deployment.check_node(&node, &main()).await?;
+        let is_stalled = node.health().await.checks.iter().any(|check| check.name == "maintenance");
+        stop(node).await?;
+        sleep(DAY).await;
+        anyhow::Ok(is_stalled)
+    };
+    for _ in 0..10 {
+        ensure!(!day(deployment).await?, "the health check fails");
+    }
+    let floor = deployment.floor().await?;
+    ensure!(
+        !floor.has_window()
+            && floor.merging.and_then(|merging| merging.last_run).is_some_and(|run| run.freed.objects > 0)
+    );
+    deployment.check_restores().await?;
+
+    ensure!(pause(&deployment.store).await?);
+    let paused = deployment.floor().await?.number;
+    sleep(DAY * 3).await;
+    ensure!(day(deployment).await?, "the health check misses the pause");
+    ensure!(deployment.floor().await?.number == paused, "a node has run despite the pause");
+    deployment.config.archive.maintenance = false;
+    Ok(())
+}
+
+/// Its merged segments expire like any others.
+async fn deleted_branch(deployment: &mut Deployment<'_>) -> Result<()> {
+    let side = deletion::fork(deployment, &main(), "side").await?;
+    let node = deployment.start(&side).await?;
+    for _ in 0..4 {
+        deployment.work(&node, &side, 0.5).await?;
+    }
+    stop(node).await?;
+    deployment.days(2).await?;
+    deletion::delete(deployment, &side).await?;
+    deployment.days(13).await?;
+    let mut left = scenarios::keys(&deployment.store, "side/").await?;
+    left.retain(|key| key.is_segment());
+    ensure!(left.is_empty(), "{left:?}");
+    ensure!(
+        scenarios::keys(&deployment.store, "side/").await?.iter().any(|key| Rewritten::at(key).is_some()),
+        "it had no base"
+    );
+    Ok(())
+}
