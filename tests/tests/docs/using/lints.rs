@@ -38,6 +38,7 @@ fn python_scripts_pass_ruff_and_mypy() -> Result<()> {
                 "bench/beside/kafka_scale.py",
                 "bench/encryption.py",
                 "tests/format/decrypt.py",
+                "tests/format/read_archive.py",
             ]))?;
     }
     Ok(())
