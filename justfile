@@ -39,7 +39,12 @@ quick *arguments:
 # Run the full tier's simulations with seeds that the commit hash determines, because fixed seeds find nothing new
 sims-of-commit:
     DURAMEN_TESTS=full DURAMEN_SIM_FIRST=$((0x$(git rev-parse HEAD | cut -c1-7))) \
-        cargo test --workspace --test seeded -- histories clusters topics expiry
+        cargo test --workspace --test seeded -- histories clusters topics expiry merging
+
+# Simulate merging with many seeds, and then measure a year of one record a second
+merging seeds="3000":
+    DURAMEN_MERGING_SEEDS={{ seeds }} cargo test --release -p duramen-simulation --test seeded -- merging
+    DURAMEN_MERGING_DAYS=365 cargo test --release -p duramen-simulation --test seeded -- merging
 
 # Run the single-node simulation with one seed
 sim seed:
@@ -91,7 +96,7 @@ encrypted seeds="1000":
     export DURAMEN_TESTS=full DURAMEN_TEST_KEY=file:$PWD/tests/tests/golden/encrypted/test.key
     cargo test --workspace --test system -- recovery::
     DURAMEN_SIM_COUNT={{ seeds }} DURAMEN_SIM_CLUSTERS={{ seeds }} cargo test --release -p duramen-simulation \
-        --test seeded --test scripted -- histories clusters expiry salvage power_cuts store_faults
+        --test seeded --test scripted -- histories clusters expiry merging salvage power_cuts store_faults
 
 # Run all tests of the web console on an optimised build, and save screenshots in target/screenshots
 console *arguments:

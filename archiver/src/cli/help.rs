@@ -54,7 +54,8 @@ pub(super) const REBUILD: &str = "\
 A base lists the merged segments of one shard. This command reads all segments of each shard whose base is missing or corrupt, and \
 deletes nothing. Afterwards, run `duramen-restore verify --full`.
 
-Example:
+Examples:
+  duramen-archiver rebuild --archive s3://bucket/prefix --dry-run
   duramen-archiver rebuild --archive s3://bucket/prefix";
 
 pub(super) const REBUILD_IDENTITY: &str = "\

@@ -15,7 +15,7 @@ mod survey;
 use std::time::Duration;
 
 use duramen_archive::{
-    Expired, Floor, HistoryError, Identity, ManifestLog, ObjectKey, Store, check_not_moved,
+    Expired, Floor, HistoryError, Identity, MAX_PUT_BYTES, ManifestLog, ObjectKey, Store, check_not_moved,
 };
 use duramen_types::{BranchName, HybridTime, Index, SegmentId, ShardId};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -31,7 +31,9 @@ pub(crate) use self::survey::is_first_segment;
 pub(crate) const DAY: Duration = Duration::from_secs(24 * 3600);
 /// The delay between noting a segment as unneeded and deleting it.
 pub(crate) const DELETION_DELAY: Duration = DAY.saturating_mul(7);
-const MAX_CONCURRENT_DELETES: usize = 16;
+const MAX_CONCURRENT_DELETES: usize = 32;
+/// In a merged archive, a run checks before each batch of deletes that it was not paused.
+pub(crate) const DELETES_PER_BATCH: usize = 1000;
 
 /// The options of an expiry run.
 #[derive(Debug, Clone, Copy, Default)]
@@ -158,11 +160,24 @@ pub(crate) async fn run(store: &Store, options: &Options<'_>, trigger: Trigger) 
         for note in &notes {
             note.write(store).await?;
         }
-        let delete = |key| async move { store.delete(&key).await };
-        let due = std::mem::take(&mut survey.due);
-        stream::iter(due).map(Ok).try_for_each_concurrent(MAX_CONCURRENT_DELETES, delete).await?;
+        delete_all(store, &floor, std::mem::take(&mut survey.due)).await?;
     }
     Ok(Expiry { report: Report::of(survey, floor.clone(), last.as_ref(), options), floor, inventory, notes })
+}
+
+/// Deletes objects for the run whose last horizon is `floor`. In a merged archive, a later horizon stops it.
+pub(crate) async fn delete_all(store: &Store, floor: &Floor, keys: Vec<ObjectKey>) -> Result<()> {
+    let next = ObjectKey::Floor { number: floor.number + 1 };
+    for batch in keys.chunks(DELETES_PER_BATCH) {
+        if floor.merging.is_some() && store.get_if_present(&next, MAX_PUT_BYTES).await?.is_some() {
+            return Err(Error::Overtaken(next.to_string()));
+        }
+        let delete = |key| async move {
+            store.delete(&key).await.map(|()| duramen_failpoint::reached_named("merge.deleted"))
+        };
+        stream::iter(batch.to_vec()).map(Ok).try_for_each_concurrent(MAX_CONCURRENT_DELETES, delete).await?;
+    }
+    Ok(())
 }
 
 /// Tests whether the credentials may delete segments, by deleting a key that no segment has.

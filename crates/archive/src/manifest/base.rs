@@ -56,6 +56,13 @@ impl Base {
         })
     }
 
+    /// The same base without its choices of stand-ins; `None` if it has made none.
+    pub(super) fn without_stand_ins(&self) -> Option<Arc<Self>> {
+        let has_any =
+            self.segments.lock().values().any(|check| matches!(check.stand_in.get(), Some(Some(_))));
+        has_any.then(|| Self::new(&self.reference, self.swept, self.falls_back))
+    }
+
     pub(super) async fn table<'a>(&'a self, log: &'a ManifestLog) -> Result<Table<'a>> {
         if let Some(damage) = self.damage.get() {
             return Err(damage.clone());

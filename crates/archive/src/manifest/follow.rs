@@ -127,6 +127,17 @@ impl ManifestLog {
         Ok(())
     }
 
+    /// Makes new views choose their stand-ins again, because a sweep may have deleted those.
+    pub(crate) async fn forget_stand_ins(&self) {
+        let fresh = || self.state().base.as_ref()?.without_stand_ins();
+        if fresh().is_some() {
+            let _advancing = self.shared.advancing.lock().await;
+            if let base @ Some(_) = fresh() {
+                self.publish(LogState { base, ..(*self.state()).clone() });
+            }
+        }
+    }
+
     /// A fence is not remembered, so that the rows before it stay readable, and the writer resumes if the move is aborted.
     fn publish_without_fence(&self, mut state: LogState) -> Option<Error> {
         let moved = state.obstacle.take_if(|error| error.access_problem() == Some(AccessProblem::Moved));

@@ -2,10 +2,12 @@
 
 #![deny(clippy::indexing_slicing, clippy::cast_possible_truncation, clippy::arithmetic_side_effects)]
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use duramen_state::{BatchOutcome, Rejection};
 use duramen_types::{
-    DecodeError, EntryHead, EntryId, HybridTime, Index, Offset, Reader, StreamId, Term, Writer,
+    BatchHeader, DecodeError, EntryHead, EntryId, HybridTime, Index, Offset, Reader, StreamId, Term, Writer,
 };
 
 const FORMAT_NAME: &str = "entry page";
@@ -113,6 +115,11 @@ impl Fate {
             Self::Rescued { stream, base } => Some((*stream, *base)),
             Self::Duplicate { .. } | Self::Rejected(_) => None,
         }
+    }
+
+    /// Like [`Self::place`], with all the batch's offsets.
+    pub fn offsets(&self, header: &BatchHeader) -> Option<(StreamId, Range<Offset>)> {
+        self.place(header.stream).map(|(stream, base)| (stream, base..base.plus(header.records.into())))
     }
 
     /// Returns the stream and base offset that the batch's row in a block records.

@@ -209,17 +209,8 @@ impl SegmentIndex {
         blocks.chain(self.entry_pages.iter().map(|page| page.part.raw)).map(u64::from).sum()
     }
 
-    /// Estimates how many bytes of the object a stream row's batches take, from their share of the block's batches.
-    pub fn stored_share(&self, row: &StreamRow) -> u64 {
-        let Some(block) = self.blocks.get(length(row.block)) else { return 0 };
-        u64::from(block.part.stored)
-            .saturating_mul(row.batches.into())
-            .checked_div(block.batches.into())
-            .unwrap_or(0)
-    }
-
     /// The size of a block in the object.
-    pub(crate) fn stored_bytes(&self, number: u32) -> usize {
+    pub fn stored_bytes(&self, number: u32) -> usize {
         self.blocks.get(length(number)).map_or(0, |block| length(block.part.stored))
     }
 

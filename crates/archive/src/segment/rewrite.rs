@@ -158,11 +158,7 @@ impl SegmentRewriter {
         each_entry(&input.reader, |entry| {
             let mut batches = Vec::with_capacity(entry.batches.len());
             for (header, batch) in entry.head.body.batches().iter().zip(&entry.batches) {
-                let place = batch
-                    .fate
-                    .place(header.stream)
-                    .map(|(stream, base)| (stream, base..base.plus(header.records.into())));
-                let kept = batch.location.filter(|_| !is_dead(entry.id.index, place));
+                let kept = batch.location.filter(|_| !is_dead(entry.id.index, batch.fate.offsets(header)));
                 self.newly_dropped += u64::from(kept != batch.location);
                 self.is_thinned |= kept.is_none();
                 batches.push(kept.map(|location| blocks.batch(location)).transpose()?);

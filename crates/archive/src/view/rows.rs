@@ -176,6 +176,9 @@ impl ShardView {
             let mut parts = Vec::new();
             for BranchPart { rows, branch, range } in self.parts.iter() {
                 rows.log().follow_horizon().await.ok()?;
+                if error.missing().is_some() {
+                    rows.log().forget_stand_ins().await;
+                }
                 parts.push(BranchPart {
                     rows: rows.log().rows(),
                     branch: branch.clone(),

@@ -62,7 +62,7 @@ impl ArchiveTask {
                     self.reports.refresh_verification(),
                     self.reports.refresh_drills(),
                     refresh_fence(&self.context),
-                    self.horizon.refresh(Duration::ZERO),
+                    self.horizon.refresh_if_changed(),
                     self.key.refresh()
                 );
             }

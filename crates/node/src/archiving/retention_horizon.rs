@@ -2,11 +2,11 @@
 //! and the node reads the horizon much more often.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+
 use std::time::Duration;
 
 use duramen_api::{Code, Error, More, Result};
-use duramen_archive::{Branch, Floor, RunSummary};
+use duramen_archive::{Branch, Floor, ObjectKey, RunSummary};
 use duramen_replication::time::rfc3339;
 use duramen_types::HybridTime;
 use parking_lot::Mutex;
@@ -51,8 +51,8 @@ pub(super) struct Horizon {
     context: Arc<Context>,
     expiry: Mutex<Option<Expiry>>,
     merging: Mutex<Option<MergingState>>,
-    /// Whether a read has succeeded.
-    is_known: AtomicBool,
+    /// The number of the horizon that was read, or 0 if there was none. `None` until a read has succeeded.
+    number: Mutex<Option<u64>>,
     read_at: Mutex<Option<HybridTime>>,
 }
 
@@ -62,7 +62,7 @@ impl Horizon {
             context,
             expiry: Mutex::default(),
             merging: Mutex::default(),
-            is_known: AtomicBool::default(),
+            number: Mutex::default(),
             read_at: Mutex::default(),
         }
     }
@@ -76,7 +76,18 @@ impl Horizon {
     }
 
     pub(super) fn is_known(&self) -> bool {
-        self.is_known.load(Ordering::Relaxed)
+        self.number.lock().is_some()
+    }
+
+    /// Reads the newest horizon if there is a new one. Otherwise it costs one request, and no listing.
+    pub(super) async fn refresh_if_changed(&self) {
+        let known = *self.number.lock();
+        if let Some(number) = known
+            && self.context.store.size(&ObjectKey::Floor { number: number.saturating_add(1) }).await.is_err()
+        {
+            return;
+        }
+        self.refresh(Duration::ZERO).await;
     }
 
     /// Reads the newest horizon, unless that was tried within `fresh`. If the read fails, the previous value stays.
@@ -89,7 +100,7 @@ impl Horizon {
         let before = self.expiry_error();
         let read = async {
             let floor = Floor::newest_readable(&self.context.store).await?;
-            self.is_known.store(true, Ordering::Relaxed);
+            *self.number.lock() = Some(floor.as_ref().map_or(0, |floor| floor.number));
             let Some(floor) = floor else { return Ok(()) };
             self.record(&floor, opened.view.branch());
             opened.view.follow_horizon(&floor).await

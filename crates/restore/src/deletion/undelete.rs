@@ -132,7 +132,11 @@ async fn noted_segments(
         Err(error) if error.is_dropped() => {
             return Err(expired(view, &format!("a part of {}", error.object().unwrap_or_default())));
         }
-        checked => checked?,
+        Err(error) => {
+            check_not_expired(view, &error).await?;
+            return Err(error.into());
+        }
+        Ok(()) => {}
     }
     let mut present = Present::new(store);
     let mut notes = ExpiryRecords::default();

@@ -108,7 +108,9 @@ metrics! {
     "snapshot_age", "Seconds", Source::Age(prometheus::ARCHIVE_SNAPSHOT), Scope::Archive,
         "Time since the last scheduled snapshot run that covered every changed shard.";
     "expiry_age", "Seconds", Source::Age(prometheus::ARCHIVE_EXPIRED), Scope::Archive,
-        "Time since archive expiry last wrote a retention horizon. Omitted if expiry has never run.";
+        "Time since archive expiry last wrote a retention horizon. Omitted without a retention window.";
+    "maintenance_age", "Seconds", Source::Age(prometheus::ARCHIVE_MAINTAINED), Scope::Archive,
+        "Time since the last completed maintenance run, or since merging was enabled. Omitted if merging is off.";
     "verification_age", "Seconds", Source::VerificationAge, Scope::Archive,
         "Time since the last full verification of the branch, or since the node started if it knows of no verification.";
     "verification_findings", "Count", Source::Now(prometheus::ARCHIVE_FINDINGS), Scope::Archive,

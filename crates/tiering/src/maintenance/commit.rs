@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use duramen_archive::{Floor, Merging, ObjectKey, RunSummary, Store, Usage};
+use duramen_archive::{Floor, Merging, RunSummary, Store, Usage};
 use duramen_failpoint::{applies, reached_named};
 
-use super::{Error, Result};
+use super::Result;
 
 /// A long run commits this often, so that a kill loses little work.
 const COMMIT_INTERVAL: Duration = Duration::from_secs(3600);
@@ -63,7 +63,7 @@ impl<'a> Commits<'a> {
             .fold(self.week_old, u64::min)
     }
 
-    /// Fails with [`Error::Overtaken`] if another run or command has written a horizon. It may retain what this run has dropped.
+    /// Fails with `Overtaken` if another run or command has written a horizon, which may retain batches that this run has dropped.
     pub(super) async fn commit(&mut self) -> Result<()> {
         if !self.writes {
             return Ok(());
@@ -86,16 +86,6 @@ impl<'a> Commits<'a> {
         self.last = next;
         self.since = self.store.clock().monotonic();
         Ok(())
-    }
-
-    /// Fails if there is a later horizon, so that `expire --pause` also stops a sweep.
-    pub(super) async fn check_not_overtaken(&self) -> Result<()> {
-        let key = ObjectKey::Floor { number: self.next_number() };
-        match self.store.size(&key).await {
-            Ok(_) => Err(Error::Overtaken(key.to_string())),
-            Err(error) if error.is_missing() => Ok(()),
-            Err(error) => Err(error.into()),
-        }
     }
 
     /// Records that the run has finished without a problem.

@@ -1,10 +1,12 @@
 //! Chooses where the next base of a manifest log ends, and which of its segments to rewrite. Writes nothing.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
-use duramen_archive::{BaseEnd, Floor, HistoryError, ManifestLog, Merging, SegmentRow, Usage, ViewRow};
+use duramen_archive::{
+    BaseEnd, Floor, HistoryError, ManifestLog, Merging, SegmentReader, SegmentRow, Usage, ViewRow,
+};
 use duramen_types::{HybridTime, Index, ManifestNumber};
 
 use super::liveness::Liveness;
@@ -141,23 +143,66 @@ impl Planner<'_> {
         if !self.examination.includes(&segment.row) {
             return Ok(false);
         }
-        match self.dead_bytes(segment).await {
+        match self.is_half_dead(segment).await {
             Err(error) if error.is_damage() => {
                 report.skip_input(segment, &error);
                 Ok(false)
             }
-            dead => Ok(dead? >= segment.row.bytes / 2),
+            is_half_dead => Ok(is_half_dead?),
         }
     }
 
-    async fn dead_bytes(&self, segment: &ViewRow) -> std::result::Result<u64, HistoryError> {
+    /// The stream pages usually settle this. Only if many blocks are partly dead, the entry table must supply the sizes of their batches.
+    async fn is_half_dead(&self, segment: &ViewRow) -> std::result::Result<bool, HistoryError> {
         let reader = self.expiry.inventory.history.open(segment).await?;
-        let rows = reader.all_stream_rows().await?;
-        let dead = rows.iter().map(|row| {
-            let records = self.liveness.dead_records(segment.row.first, row);
-            reader.index().stored_share(row).saturating_mul(records) / row.end.since(row.first)
-        });
-        Ok(dead.sum())
+        let half = segment.row.bytes / 2;
+        let mut records = DeadShares::default();
+        for row in reader.all_stream_rows().await? {
+            records.add(
+                row.block,
+                self.liveness.dead_records(segment.row.first, &row),
+                row.end.since(row.first),
+            );
+        }
+        let at_least = records.sum(&reader, |stored, dead, all| if dead == all { stored } else { 0 });
+        let at_most = records.sum(&reader, |stored, dead, _| if dead > 0 { stored } else { 0 });
+        if at_least >= half || at_most < half {
+            return Ok(at_least >= half);
+        }
+        let mut bytes = DeadShares::default();
+        for page in 0..reader.index().entry_pages() {
+            for entry in reader.entry_page(page).await? {
+                for (header, batch) in entry.head.body.batches().iter().zip(&entry.batches) {
+                    let Some(location) = batch.location else { continue };
+                    let is_dead = self.liveness.is_dead(entry.id.index, batch.fate.offsets(header).as_ref());
+                    bytes.add(
+                        location.block,
+                        if is_dead { header.bytes.into() } else { 0 },
+                        header.bytes.into(),
+                    );
+                }
+            }
+        }
+        Ok(bytes.sum(&reader, |stored, dead, all| stored * dead / all.max(1)) >= half)
+    }
+}
+
+/// The dead part and the total of each block, in records or in bytes.
+#[derive(Default)]
+struct DeadShares(BTreeMap<u32, (u64, u64)>);
+
+impl DeadShares {
+    fn add(&mut self, block: u32, dead: u64, all: u64) {
+        let share = self.0.entry(block).or_default();
+        *share = (share.0 + dead, share.1 + all);
+    }
+
+    /// Sums up a function of each block's stored size, dead part and total.
+    fn sum(&self, reader: &SegmentReader, dead_bytes: impl Fn(u64, u64, u64) -> u64) -> u64 {
+        self.0
+            .iter()
+            .map(|(block, (dead, all))| dead_bytes(reader.index().stored_bytes(*block) as u64, *dead, *all))
+            .sum()
     }
 }
 

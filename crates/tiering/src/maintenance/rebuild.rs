@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use duramen_archive::paths::{self, ShardFolder};
 use duramen_archive::{
-    BaseEnd, BaseRef, BaseWriter, Branch, BranchView, Expired, Floor, HistoryPoint, Identity, LoadedSegment,
-    MAX_PUT_BYTES, ManifestLog, ObjectKey, Rewritten, RewrittenKind, SegmentIdentity, SegmentRow, Snapshot,
-    SnapshotRow, Store, StreamFilter, check_not_moved,
+    BaseEnd, BaseRef, BaseWriter, Branch, BranchView, ClosedTimes, Expired, Floor, HistoryPoint, Identity,
+    LoadedSegment, MAX_PUT_BYTES, ManifestLog, ObjectKey, Rewritten, RewrittenKind, SegmentIdentity,
+    SegmentRow, Snapshot, SnapshotRow, Store, StreamFilter, check_not_moved,
 };
 use duramen_types::{ArchiveId, BranchName, Hash, Index, SegmentId, ShardId};
 use futures::TryStreamExt as _;
@@ -43,6 +43,12 @@ pub async fn rebuild(store: &Store, dry_run: bool) -> Result<Vec<RebuiltBase>> {
     };
     let mut rebuilt = Vec::new();
     for view in BranchView::open_all(&store.without_fallback(), &Branch::list(store).await?).await? {
+        if last.as_ref().is_none_or(|last| last.merging.is_none()) {
+            // The lost horizons may have let any earlier closed timestamp be swept.
+            let branch =
+                next.merging.get_or_insert_default().branches.entry(view.branch().name.clone()).or_default();
+            branch.closed_from = ClosedTimes::of(&view).await?.latest();
+        }
         for shard in view.shard_ids() {
             let log = view.log(shard).await?;
             let Some((end, tip)) = lost_base(log, last.as_ref()).await? else { continue };

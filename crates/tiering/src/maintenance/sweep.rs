@@ -7,19 +7,15 @@ use duramen_archive::paths::{self, ShardFolder};
 use duramen_archive::{
     BaseRef, Branch, Expired, Floor, ManifestLog, ObjectKey, Rewritten, Rows, Store, ViewRow,
 };
-use duramen_failpoint::{applies, reached_named};
+use duramen_failpoint::applies;
 use duramen_types::{HybridTime, Index};
-use futures::stream::{self, BoxStream};
+use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 
 use super::audit::Audit;
 use super::commit::Commits;
 use super::{Error, MergeReport, Result};
-use crate::expiry::Inventory;
-
-const MAX_CONCURRENT_DELETES: usize = 64;
-/// Before each batch of deletes, the sweep checks that it was not paused.
-const DELETES_PER_BATCH: usize = 1000;
+use crate::expiry::{DELETES_PER_BATCH, Inventory, delete_all};
 
 pub(super) struct Sweep<'a> {
     inventory: &'a Inventory,
@@ -212,15 +208,6 @@ impl<'a> Sweep<'a> {
     }
 
     async fn flush(&mut self) -> Result<()> {
-        if self.batch.is_empty() {
-            return Ok(());
-        }
-        self.commits.check_not_overtaken().await?;
-        let store = self.store;
-        let delete = |key| async move { store.delete(&key).await.map(|()| reached_named("merge.deleted")) };
-        Ok(stream::iter(std::mem::take(&mut self.batch))
-            .map(Ok)
-            .try_for_each_concurrent(MAX_CONCURRENT_DELETES, delete)
-            .await?)
+        delete_all(self.store, self.commits.last(), std::mem::take(&mut self.batch)).await
     }
 }

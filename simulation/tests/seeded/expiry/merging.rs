@@ -2,6 +2,7 @@
 
 mod damage;
 mod races;
+mod year;
 
 use std::time::Duration;
 
@@ -33,6 +34,9 @@ const RULES: [(&str, u64); 9] = [
 ];
 
 pub fn run() -> Result<()> {
+    if let Some(days) = support::setting("DURAMEN_MERGING_DAYS") {
+        return support::seeded(1, || year::measure(days));
+    }
     if let Some(number) = support::setting::<usize>(RULE_VARIABLE) {
         let (rule, seed) = RULES[number];
         duramen_failpoint::set(&format!("rule.{rule}"));

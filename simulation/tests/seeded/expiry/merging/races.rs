@@ -18,6 +18,7 @@ use tokio::time::sleep;
 use crate::expiry::deletion;
 use crate::expiry::deployment::{DELETE, Deployment, main, stop};
 use crate::expiry::model::{DAY, ModelState};
+use crate::expiry::scenarios::keys;
 
 /// Runs `work` until it is about to send a request to `store` for which `is_next` holds. It continues when the result is awaited.
 async fn stall<F: Future>(
@@ -79,6 +80,27 @@ pub async fn kills(deployment: &mut Deployment<'_>) -> Result<()> {
         deployment.run_main_node().await?;
         sleep(DAY).await;
     }
+
+    // A run that takes hours commits in between, and a pause stops its deletes.
+    let first = deployment.floor().await?.number + 1;
+    let run = stall(&deployment.expiry_store, deployment.expire(DELETE), |operation, key| {
+        operation == Operation::Create && key.contains("/merged/")
+    })
+    .await;
+    sleep(DAY / 12).await;
+    run.await?;
+    ensure!(deployment.floor().await?.number == first + 3);
+    sleep(DAY * 2).await;
+    let mut has_committed = false;
+    let mut commit = before_commit();
+    let before_sweep = move |operation, key: &str| {
+        has_committed = has_committed || commit(operation, key);
+        has_committed && operation == Operation::List
+    };
+    let run = stall(&deployment.expiry_store, deployment.expire(DELETE), before_sweep).await;
+    duramen_tiering::maintenance::pause(&deployment.store).await?;
+    let swept = deployment.model.lock().swept;
+    ensure!(run.await.is_err() && deployment.model.lock().swept == swept, "the sweep ignores the pause");
     Ok(())
 }
 
@@ -142,6 +164,11 @@ pub async fn paused_reader(deployment: &mut Deployment<'_>) -> Result<()> {
     };
     let before = read().await?;
     let idle = open_log(deployment).await?;
+    // The reader distrusts the first rewrites, as after a corrupt response.
+    for key in keys(&deployment.store, "/merged/").await? {
+        view.store().suspect(&key);
+    }
+    ensure!(read().await? == before);
     let current = until_next_is_swept(deployment, &idle).await?;
     idle.check_end().await?;
     ensure!(duramen_tiering::confirm(&idle).await? == idle.tip().end);
@@ -277,14 +304,14 @@ pub async fn commit_during_move(deployment: &mut Deployment<'_>) -> Result<()> {
     elsewhere.clock = Arc::clone(&deployment.world.clock);
     let destination = elsewhere.store();
     let copy = ArchiveCopy::open(&source, &destination, &|_| {}).await?;
-    let mut steps =
-        vec![(Operation::List, "_floors"), (Operation::List, "2026-fix"), (Operation::Create, "moved.json")];
+    // The store in memory takes a listing when it is requested.
+    let mut steps = vec![(Operation::List, "2026-fix"), (Operation::Create, "moved.json")];
     let after_the_branch = move |operation, key: &str| {
         steps.pop_if(|step| *step == (operation, key));
         steps.is_empty()
     };
     let finish = stall(&objects, copy.finish(false), after_the_branch).await;
-    let _ = run.await;
+    run.await?;
     finish.await?;
     copy.check().await?;
     deployment.store = destination.clone();
