@@ -303,6 +303,17 @@ groups:
             (reported by{{ range printf "duramen_archive_floor_seconds{cluster=%q} > 0" $labels.cluster | query | sortByLabel "instance" }} {{ .Labels.instance }}{{ end }})
           runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#nothing-expires
 
+      - alert: DuramenMaintenanceStalled
+        expr: time() - max by (cluster) (duramen_archive_maintenance_timestamp_seconds > 0) > 259200
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            Archive maintenance{{ with $labels.cluster }} in cluster {{ . }}{{ end }} has not completed a run for three days
+            (reported by{{ range printf "duramen_archive_maintenance_timestamp_seconds{cluster=%q} > 0" $labels.cluster | query | sortByLabel "instance" }} {{ .Labels.instance }}{{ end }})
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#maintenance-has-stalled
+
       - alert: DuramenVerificationOld
         # Only full verifications count, including incremental ones (`--full --since`). If a branch has never had one, the age counts from
         # the start of the longest-running node. Nodes without an archive are excluded.

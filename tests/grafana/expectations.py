@@ -226,6 +226,10 @@ def snapshot_age(w: Window) -> Bounds:
     return w.age(Bounds(min(node.spawned for node in w.nodes), min(node.ready for node in w.nodes) + 3))
 
 
+def archive_age(w: Window) -> Bounds:
+    return w.age(Bounds(min(node.spawned for node in w.cluster.nodes), min(node.ready for node in w.cluster.nodes)))
+
+
 # The WAL, from its files.
 
 
@@ -322,6 +326,11 @@ EXPECTATIONS: dict[str, list[Expectation]] = {
     "archive/Last passed drill": [if_archived(once(lambda w: w.age(w.load.drilled)))],
     "archive/Drill duration": [if_archived(once(lambda w: w.load.drill_seconds))],
     "archive/Encryption": [if_archived(once(lambda w: 0))],
+    # No maintenance run is due, so the age counts from the creation of the archive.
+    "archive/Last maintenance": [if_archived(once(archive_age))],
+    "archive/Archive objects": [lambda w: {}],
+    "archive/Archive size": [lambda w: {}],
+    "archive/Freed by the last run": [lambda w: {}],
     "archive/Lag in seconds": [archive_lag("lag"), if_archived(once(lambda w: 5 * SEGMENT_AGE_SECONDS, "limit"))],
     "archive/Lag in entries": [if_archived(once(unarchived_entries, "lag"))],
     "archive/Lag in bytes": [if_archived(once(lambda w: ENCODED_BYTES * RECORDS_PER_APPEND * w.load.unarchived_appends, "lag"))],

@@ -34,7 +34,7 @@ class Release:
         self.values["archive"] |= {"url": store.url(namespace), "caSecret": "store-ca", "keySecret": "duramen-archive-key"}
         self.values["kafka"] = {"enabled": True, "externalDomain": "kafka.test"}
         self.values["drill"] = {"enabled": True, "scratchSize": "2Gi"}
-        self.values["expiry"] = {"enabled": True, "windowDays": 7, "credentialsSecret": "duramen-expiry"}
+        self.values["expiry"] = {"enabled": True, "windowDays": 7, "merge": True, "credentialsSecret": "duramen-expiry"}
 
         labels = {"pod-security.kubernetes.io/enforce": "restricted"}
         self.api.create("/api/v1/namespaces", {"metadata": {"name": namespace, "labels": labels}})

@@ -137,6 +137,7 @@ def test_timeouts_allow_slow_starts_stores_and_stops() -> None:
         ("kafka.enabled=true,kafka.externalDomain=kafka.test:9094", "externalDomain"),
         ("kafka.enabled=true,kafka.externalDomain=kafka.test,allowInsecure=true,tls.serverSecret=", "tls.serverSecret"),
         ("expiry.enabled=true", "expiry.credentialsSecret"),
+        ("expiry.merge=true", "expiry.credentialsSecret"),
         ("expiry.enabled=true,expiry.credentialsSecret=duramen-store", "expiry.credentialsSecret"),
         ("expiry.enabled=true,expiry.credentialsSecret=own,settings.archive.recovery_window=90d", "recovery_window"),
         ("restore.args={salvage},restore.oldClaims={data-duramen-2}", "storage.name"),

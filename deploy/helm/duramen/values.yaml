@@ -106,6 +106,8 @@ expiry:
   enabled: false
   # The retention window. It also sets the nodes' archive.recovery_window.
   windowDays: 30
+  # Merges small objects, which release 0.3.0 can't read. Without `enabled`, the job sets no window. See docs/operations/maintenance.md.
+  merge: false
   # Keep it daily, because one run advances the retention horizon by at most two days.
   schedule: "43 3 * * *"
   # Expiry has its own credentials and service account, because only expiry may delete objects.

@@ -132,6 +132,30 @@ tests:
       - eval_time: 74h
         alertname: DuramenExpiryStalled
         exp_alerts: []
+  - name: DuramenMaintenanceStalled fires
+    interval: 4m
+    input_series:
+      - series: 'duramen_archive_maintenance_timestamp_seconds{instance="n1"}'
+        values: '60x1200'
+    alert_rule_test:
+      - eval_time: 74h
+        alertname: DuramenMaintenanceStalled
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: "Archive maintenance has not completed a run for three days (reported by n1)"
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#maintenance-has-stalled
+  - name: DuramenMaintenanceStalled is silent
+    interval: 4m
+    input_series:
+      - series: 'duramen_archive_maintenance_timestamp_seconds{instance="n1"}'
+        values: '60x360 86460x840'
+      - series: 'duramen_archive_maintenance_timestamp_seconds{cluster="not-merged", instance="n2"}'
+        values: '0x1200'
+    alert_rule_test:
+      - eval_time: 74h
+        alertname: DuramenMaintenanceStalled
+        exp_alerts: []
   - name: Alerts on the archive's ages fire once per cluster
     interval: 1h
     input_series:

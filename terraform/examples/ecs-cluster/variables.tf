@@ -98,6 +98,12 @@ variable "image" {
   }
 }
 
+variable "merge" {
+  description = "Whether a daily task merges the archive's small objects. It loses no point in time, but release 0.3.0 can't read the archive afterwards."
+  type        = bool
+  default     = false
+}
+
 variable "window_days" {
   description = "Number of days that restores can go back. If set, archive expiry deletes segments that no such restore needs. If unset, the archive keeps everything."
   type        = number

@@ -32,7 +32,7 @@ module "node" {
   drill_scratch_gib = var.drill_scratch_gib
   kafka             = var.kafka
 
-  expiry = var.window_days == null ? null : { window_days = var.window_days, policy_arn = module.archive.expiry_policy_arn }
+  expiry = var.window_days == null && !var.merge ? null : { window_days = var.window_days, merge = var.merge, policy_arn = module.archive.expiry_policy_arn }
 }
 
 module "monitoring" {

@@ -69,7 +69,7 @@ locals {
         Effect = "Deny"
         Action = "s3:PutObject"
         Resource = [
-          for key in ["_floors/*", "*/shard-*/expired/*", "moved.json", "pending.json", "_aborts/*"] :
+          for key in ["_floors/*", "*/shard-*/expired/*", "*/shard-*/merged/*", "moved.json", "pending.json", "_aborts/*"] :
           "${local.bucket_arn}/${var.prefix}/${key}"
         ]
       },
@@ -80,7 +80,7 @@ locals {
     Version = "2012-10-17"
     Statement = concat(local.read_statements, [
       {
-        # Expiry writes the retention horizon and the lists of expired segments.
+        # Expiry writes the retention horizon, the lists of expired segments, and merged segments.
         Sid       = "CreateOnly"
         Effect    = "Allow"
         Action    = "s3:PutObject"

@@ -2,9 +2,10 @@
 
 locals {
   expiry_family = "${var.name}-expire"
+  expiry_window = try("${var.expiry.window_days}d", null)
 
   # A node reports that it is degraded if its recovery window is longer than the history that expiry keeps.
-  expiry_settings = var.expiry == null ? {} : { "archive.recovery_window" = "${var.expiry.window_days}d" }
+  expiry_settings = local.expiry_window == null ? {} : { "archive.recovery_window" = local.expiry_window }
 }
 
 resource "aws_iam_role" "expiry" {
@@ -37,7 +38,7 @@ resource "aws_ecs_task_definition" "expiry" {
   container_definitions = jsonencode([merge(local.container, local.restore, local.logs["expire"], {
     name       = "expire"
     entryPoint = ["/usr/bin/duramen-archiver"]
-    command    = ["expire", "--window", "${var.expiry.window_days}d", "--delete", "--yes"]
+    command    = concat(["expire"], local.expiry_window == null ? [] : ["--window", local.expiry_window], var.expiry.merge ? ["--merge"] : [], ["--delete", "--yes"])
     secrets    = [for name, arn in var.expiry.secrets : { name = name, valueFrom = arn }]
   })])
 

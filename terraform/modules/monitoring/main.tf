@@ -24,6 +24,7 @@ locals {
     snapshot-old        = { metric = "snapshot_age", statistic = "Minimum", above = 86400, minutes = 3, missing = "notBreaching", about = "has changed shards with no snapshot in the last day: RUNBOOK.md#snapshot-old" }
     verification-failed = { metric = "verification_findings", statistic = "Minimum", above = 0, minutes = 1, missing = "notBreaching", about = "reports altered or missing archive objects: RUNBOOK.md#verification-failed" }
     expiry-stalled      = { metric = "expiry_age", statistic = "Minimum", above = 259200, minutes = 3, missing = "notBreaching", about = "reports no successful archive expiry run in three days: RUNBOOK.md#nothing-expires" }
+    maintenance-stalled = { metric = "maintenance_age", statistic = "Minimum", above = 259200, minutes = 3, missing = "notBreaching", about = "reports no completed archive maintenance run in three days: RUNBOOK.md#maintenance-has-stalled" }
     verification-old    = { metric = "verification_age", statistic = "Minimum", above = 691200, minutes = 3, missing = "notBreaching", about = "reports no full archive verification in eight days: RUNBOOK.md#verification-failed" }
     drill-failed        = { metric = "drill_failed", statistic = "Minimum", above = 0, minutes = 1, missing = "notBreaching", about = "reports that the last restore drill failed: RUNBOOK.md#drill-failed" }
     drill-old           = { metric = "drill_age", statistic = "Minimum", above = 1296000, minutes = 3, missing = "notBreaching", about = "reports no passed restore drill in 15 days: RUNBOOK.md#drill-failed" }

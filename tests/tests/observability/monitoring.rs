@@ -64,13 +64,16 @@ fn is_kafka_query(query: &str) -> bool {
     query.contains("duramen_kafka_") || query.contains("port=\"kafka\"")
 }
 
-/// Whether the query only has data on nodes with certificates, tokens, archive expiry or encryption.
+/// Whether the query only has data on nodes with certificates, tokens, days of archive maintenance or encryption.
 fn is_optional(query: &str) -> bool {
     [
         "duramen_certificate_",
         "duramen_token_",
         "duramen_audit_",
         "duramen_archive_floor_",
+        "duramen_archive_maintenance_",
+        "duramen_archive_objects",
+        "duramen_archive_stored_",
         "_key_failing",
         "_single_key",
     ]

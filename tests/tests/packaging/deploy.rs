@@ -156,7 +156,7 @@ fn units_are_packaged_and_timers_are_documented() -> Result<()> {
         let unit = text(&format!("deploy/systemd/{service}.service"));
         if service == "duramen-expire" {
             ensure!(!unit.contains("duramen.env") && !unit.contains("User=duramen"), "the node could delete");
-            ensure!(text("docs/operations/retention.md").contains(&name));
+            ensure!(text("docs/operations/maintenance.md").contains(&name));
             continue;
         }
         if service == "duramen-drill" {

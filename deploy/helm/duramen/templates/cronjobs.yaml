@@ -22,11 +22,13 @@
 ) }}
 {{- end }}
 
-{{- if .Values.expiry.enabled }}
+{{- if or .Values.expiry.enabled .Values.expiry.merge }}
+{{- $window := and .Values.expiry.enabled (printf "--window=%dd" (int .Values.expiry.windowDays)) }}
+{{- $merge := and .Values.expiry.merge "--merge" }}
 {{- $jobs = append $jobs (dict
   "component" "expire"
   "schedule" .Values.expiry.schedule
-  "command" (list "/usr/bin/duramen-archiver" "expire" (printf "--window=%dd" (int .Values.expiry.windowDays)) "--delete" "--yes")
+  "command" (compact (list "/usr/bin/duramen-archiver" "expire" $window $merge "--delete" "--yes"))
   "account" (print $name "-expire")
   "credentials" .Values.expiry.credentialsSecret
   "finalExitCodes" (list 2)

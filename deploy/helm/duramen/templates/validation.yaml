@@ -30,7 +30,7 @@
 {{- $errors = append $errors "kafka.externalDomain requires tls.serverSecret, because its load balancers may be public" }}
 {{- end }}
 {{- end }}
-{{- if and .Values.expiry.enabled .Values.archive.credentialsSecret }}
+{{- if and (or .Values.expiry.enabled .Values.expiry.merge) .Values.archive.credentialsSecret }}
 {{- if eq .Values.expiry.credentialsSecret .Values.archive.credentialsSecret }}
 {{- $errors = append $errors "expiry.credentialsSecret must differ from archive.credentialsSecret, because nodes must not be able to delete" }}
 {{- else if not (or .Values.expiry.credentialsSecret .Values.expiry.serviceAccountAnnotations) }}

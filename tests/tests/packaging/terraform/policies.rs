@@ -126,7 +126,7 @@ fn each_role_has_its_own_policy_and_none_may_delete() -> Result<()> {
 #[test]
 fn window_days_adds_a_scheduled_expiry_task() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
-    std::fs::write(terraform.example("ecs").join("terraform.tfvars"), "window_days = 45")?;
+    std::fs::write(terraform.example("ecs").join("terraform.tfvars"), "window_days = 45\nmerge = true")?;
     let resources = terraform.apply("ecs", "acme-duramen")?;
     let of = |kind| only(&resources, kind, "expiry");
     let role = of("aws_iam_role")?;
@@ -140,7 +140,7 @@ fn window_days_adds_a_scheduled_expiry_task() -> Result<()> {
     ensure!(
         task["container_definitions"]
             .as_str()
-            .is_some_and(|text| text.contains(r#"["expire","--window","45d","--delete","--yes"]"#))
+            .is_some_and(|text| text.contains(r#"["expire","--window","45d","--merge","--delete","--yes"]"#))
     );
     Ok(())
 }
@@ -223,7 +223,14 @@ async fn archive_policies_allow_only_each_roles_operations() -> Result<()> {
     expect_denied("the node's delete", mine.delete(&identity).await.map_err(Into::into))?;
     let elsewhere = Path::from("elsewhere/object");
     expect_denied("writing beside the archive", mine.put(&elsewhere, "x".into()).await.map_err(Into::into))?;
-    for key in ["_floors/1", "main/shard-0001/expired/1", "moved.json", "pending.json", "_aborts/1"] {
+    for key in [
+        "_floors/1",
+        "main/shard-0001/expired/1",
+        "main/shard-0001/merged/1",
+        "moved.json",
+        "pending.json",
+        "_aborts/1",
+    ] {
         let path = Path::from(format!("duramen/{key}"));
         expect_denied(key, mine.put(&path, "x".into()).await.map_err(Into::into))?;
     }
