@@ -10,6 +10,7 @@ mod drill;
 mod durability;
 pub mod expiry;
 mod fixture;
+pub mod merging;
 mod minio_outages;
 mod object_store;
 mod orphans;

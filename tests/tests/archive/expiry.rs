@@ -25,16 +25,16 @@ use serde_json::Value;
 
 use crate::embedded;
 
-const DAY: Duration = Duration::from_secs(24 * 3600);
+pub(super) const DAY: Duration = Duration::from_secs(24 * 3600);
 const MINUTE: Duration = Duration::from_secs(60);
 const STREAMS: [&str; 2] = ["a", "b"];
 
 /// The system clock, plus an offset that the test can advance.
 #[derive(Debug, Default)]
-struct OffsetClock(SystemClock, AtomicU64);
+pub(super) struct OffsetClock(SystemClock, AtomicU64);
 
 impl OffsetClock {
-    fn advance(&self, time: Duration) {
+    pub(super) fn advance(&self, time: Duration) {
         self.1.fetch_add(time.as_secs(), Ordering::Relaxed);
     }
 
@@ -179,7 +179,7 @@ fn expiry_needs_confirmation_and_expired_targets_fail() -> Result<()> {
     let settings =
         |data| NodeSettings::in_directory(data).archive_in_directory(&archive).set("cluster.shards", "1");
     let data = directory.path().join("node");
-    let node = settings(&data).start()?;
+    let node = settings(&data).set("archive.maintenance", "false").start()?;
     let ctl = |line: &str| Tool::ctl(&node)?.line(line).input("x\n").succeed();
     let json = |output: String| serde_json::from_str::<Value>(&output);
     let [archiver, restore] =

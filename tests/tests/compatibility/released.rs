@@ -16,6 +16,7 @@ use duramen_types::{Clock as _, FeatureLevel, SystemClock};
 use serde_json::{Value, json};
 
 use crate::archive::expiry::expire_through;
+use crate::archive::merging::Maintainer;
 
 /// The data that `tests/released/make` stored, and a point in time (`then`) just before the incident that the script simulates.
 struct ReleaseData {
@@ -183,7 +184,7 @@ fn check_opens_intact(release: &Path, level: u16) -> Result<()> {
     check_expiry(&ReleaseData::unpack(release)?)
 }
 
-/// Finalizes the stored node, and checks reads and restores of the time before that and of the present.
+/// Finalizes the stored node and merges its archive. Checks reads and restores of the time before that and of the present.
 fn check_finalized(stored: &ReleaseData, stored_level: u16) -> Result<()> {
     let mut node = stored.settings("node").start()?;
     let restore_point = finalize(&node, stored_level)?;
@@ -192,9 +193,14 @@ fn check_finalized(stored: &ReleaseData, stored_level: u16) -> Result<()> {
     node.start_again()?;
     check_latest(&node)?;
     check_before_incident(&node, &format!("--as-of {}", stored.then))?;
+    for _ in 0..2 {
+        Tool::ctl(&node)?.line("append scratch --ack archived").input("x\n").succeed()?;
+    }
     node.terminate()?;
-
     stored.restore("verify --full --branch main")?.succeed()?;
+    merge_with_kills(stored)?;
+    check_before_incident(&stored.settings("branch").set("archive.branch", "old").start()?, "")?;
+
     let restored = |name: &str, target: &str, level: u16| {
         let line = format!("hydrate --copy --branch main {target} --to");
         stored.restore(&line)?.args([stored.directory.path().join(name)]).succeed()?;
@@ -206,6 +212,22 @@ fn check_finalized(stored: &ReleaseData, stored_level: u16) -> Result<()> {
     check_before_incident(&restored("then", &format!("--target-time {}", stored.then), stored_level)?, "")?;
     check_latest(&restored("before", &format!("--target-name {restore_point}"), stored_level)?)?;
     check_latest(&restored("latest", "--latest", FeatureLevel::NEWEST.get())?)
+}
+
+/// Merges and sweeps the archive, with a `kill -9` at each step.
+fn merge_with_kills(stored: &ReleaseData) -> Result<()> {
+    let run = Tool::archiver(&stored.archive().display().to_string())?.line("expire --merge --delete --yes");
+    let maintainer = Maintainer::of_directory(&stored.archive(), None)?;
+    for step in ["uploaded", "base", "committing", "committed", "deleted"] {
+        if step == "deleted" {
+            maintainer.age()?;
+        }
+        let killed = run.clone().variable("FAILPOINTS", &format!("merge.{step}=return")).run()?;
+        ensure!(killed.stderr.contains("failpoint"), "the run has not reached merge.{step}");
+        stored.restore("verify --full --branch main")?.succeed()?;
+    }
+    maintainer.merge_and_sweep()?;
+    stored.restore("verify --full --branch main")?.succeed().map(drop)
 }
 
 /// Runs expiry with the retention horizon at the incident and then at the present, and checks restores after each run.

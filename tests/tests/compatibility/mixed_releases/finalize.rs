@@ -11,6 +11,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::*;
+use crate::archive::merging::Maintainer;
 use crate::cluster::record;
 
 /// An idempotent producer of the Rust client that appends numbered records. Any failed append ends it with an error.
@@ -194,7 +195,7 @@ fn check_way_back(level: u16) -> Result<()> {
         Tool::at(&old.duramen_archiver).variable("DURAMEN_ARCHIVE", &format!("file://{}", archive.display()));
     for tool in [
         archiver.clone().line("expire --window 30d --delete --yes"),
-        archiver.line("orphans --delete"),
+        archiver.clone().line("orphans --delete"),
         node.restore(old).line("export orders --latest"),
     ] {
         tool.fail(1, &["newer release"])?;
@@ -217,5 +218,22 @@ fn check_way_back(level: u16) -> Result<()> {
     node.tool(0, old).line("append orders").input("after going back\n").succeed()?;
     let values = node.tool(0, new).line("read orders --format value").succeed()?;
     ensure!(values == "by the old release\nbefore finalizing\nafter going back\n", "{values}");
-    node.ctl(0, old, "archive flush").map(drop)
+    node.ctl(0, old, "archive flush")?;
+    node.nodes[0].kill_9()?;
+
+    // The old tools can read the manifests of this branch, so only the horizon stops them.
+    Maintainer::of_directory(&archive, None)?.merge_and_sweep()?;
+    let before = contents(&archive)?;
+    let restore = node.restore(old).variable("DURAMEN_BRANCH", "back");
+    for tool in [
+        archiver.clone().line("expire --window 30d --delete --yes"),
+        archiver.line("copy --finish --to").args([node.directory.path().join("moved")]),
+        restore.clone().line("export orders --latest"),
+        restore.clone().line("branch other --latest"),
+        restore.line("hydrate --latest --to").args([node.directory.path().join("rejected")]),
+    ] {
+        tool.fail(1, &["newer release"])?;
+    }
+    ensure!(contents(&archive)? == before, "a tool of the old release has changed the merged archive");
+    Ok(())
 }

@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use duramen_tests::{NodeProcess, NodeSettings, Tool, free_addresses, start_together};
 use serde_json::Value;
 
-use super::{CENTURY, earthquakes, extract, finalize, json, read, release, values};
+use super::{CENTURY, Maintainer, earthquakes, extract, finalize, json, read, release, values};
 
 #[test]
 fn cluster_of_0_2_0_opens_intact_at_new_addresses() -> Result<()> {
@@ -53,10 +53,13 @@ fn check_opens_intact(commit: &str, level: u16) -> Result<()> {
     nodes.iter_mut().try_for_each(NodeProcess::kill_9)?;
 
     let restore = Tool::restore(&format!("file://{}", root.join("archive").display()))?;
+    let unmerged = restore.clone().line("export --all --latest").succeed()?;
+    Maintainer::of_directory(&root.join("archive"), None)?.merge_and_sweep()?;
     restore.clone().line("verify --full").succeed()?;
     let before = restore.clone().line("export tail --target-name").args([restore_point]).succeed()?;
     ensure!(before.lines().count() == 2000);
-    ensure!(restore.line("export tail --latest").succeed()?.lines().count() == 2001);
+    ensure!(restore.clone().line("export tail --latest").succeed()?.lines().count() == 2001);
+    ensure!(restore.line("export --all --latest").succeed()? == unmerged);
     Ok(())
 }
 

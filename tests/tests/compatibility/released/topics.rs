@@ -97,6 +97,8 @@ fn topics_of_0_3_0_open_intact_and_survive_finalizing() -> Result<()> {
     Tool::ctl(&node)?.line("stream restore deleted").succeed()?;
     Tool::ctl(&node)?.line("archive flush").succeed()?;
     node.kill_9()?;
+    super::Maintainer::of_directory(&stored.path("archive"), Some(stored.key("new.key")))?
+        .merge_and_sweep()?;
     stored.hydrate()?;
     let node = stored.settings("again", "old.key").start()?;
     assert_eq!(stored.consume("deleted", "test")?.len(), 40);

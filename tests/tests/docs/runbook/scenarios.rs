@@ -73,6 +73,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario::inline("Capacity and cost"),
     Scenario::inline("The bill grows"),
     Scenario::inline("Nothing expires"),
+    Scenario::inline("Maintenance has stalled"),
     Scenario::inline("Restore target has expired"),
     Scenario::inline("TLS and tokens"),
     Scenario::inline("Certificate renewal"),

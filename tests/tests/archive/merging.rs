@@ -1,0 +1,433 @@
+//! Merging and thinning with real nodes and tools. The races and most faults are in `simulation/tests/seeded/expiry/merging.rs`.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use anyhow::{Context as _, Result, ensure};
+use duramen_archive::{BranchView, Floor, History, ObjectKey, Random, SegmentCache, Store, StoreOptions};
+use duramen_archiver::expiry::{Options, expire};
+use duramen_archiver::maintenance::{MergeReport, Trigger, maintain};
+use duramen_tests::{Bucket, Deadline, NodeProcess, NodeSettings, Tool, python, workspace};
+use duramen_types::{Clock as _, ShardId, SystemClock};
+use futures::TryStreamExt as _;
+use rand::SeedableRng as _;
+use rand::distr::{Alphanumeric, SampleString as _};
+use rand::rngs::StdRng;
+use serde_json::Value;
+use tokio::runtime::Runtime;
+
+use super::expiry::{DAY, OffsetClock};
+
+/// A machine that runs maintenance, and whose clock advances by two days before each run.
+pub struct Maintainer {
+    runtime: Runtime,
+    clock: Arc<OffsetClock>,
+    store: Store,
+    options: Options<'static>,
+}
+
+impl Maintainer {
+    pub fn of_directory(archive: &Path, key: Option<String>) -> Result<Self> {
+        let options = StoreOptions { key, ..StoreOptions::default() };
+        Self::new(async |clock| {
+            Ok(Store::open(&archive.display().to_string(), &options, clock, Random::from_system()).await?)
+        })
+    }
+
+    fn new(open: impl AsyncFnOnce(Arc<OffsetClock>) -> Result<Store>) -> Result<Self> {
+        let runtime = Runtime::new()?;
+        let clock = Arc::new(OffsetClock::default());
+        let store = runtime.block_on(open(Arc::clone(&clock)))?;
+        Ok(Self { runtime, clock, store, options: Options { delete: true, ..Options::default() } })
+    }
+
+    /// Lets everything before the present expire.
+    fn with_window(self) -> Self {
+        Self {
+            options: Options { window: Some(DAY), floor: Some(SystemClock::new().now()), ..self.options },
+            ..self
+        }
+    }
+
+    fn run(&self) -> Result<MergeReport> {
+        self.clock.advance(DAY * 2);
+        self.runtime
+            .block_on(maintain(&self.store, &self.options, Trigger::EnableMerging, &|_| {}))?
+            .merging
+            .context("its report")
+    }
+
+    /// Runs until the first run's inputs are swept.
+    pub fn merge_and_sweep(&self) -> Result<()> {
+        let reports = (0..5).map(|_| self.run()).collect::<Result<Vec<_>>>()?;
+        ensure!(reports.iter().all(|report| report.problems.is_empty()), "{reports:?}");
+        ensure!(
+            reports[0].rewritten.objects > 0 && reports[4].swept.objects >= reports[0].rewritten.objects,
+            "{reports:?}"
+        );
+        Ok(())
+    }
+
+    /// Lets a week pass without a sweep.
+    pub fn age(&self) -> Result<()> {
+        for _ in 0..4 {
+            self.clock.advance(DAY * 2);
+            self.runtime.block_on(expire(&self.store, &self.options))?;
+        }
+        Ok(())
+    }
+
+    fn keys(&self, part: &str) -> Result<BTreeSet<String>> {
+        let listed: Vec<_> = self.runtime.block_on(self.store.list("", None).try_collect())?;
+        Ok(listed.into_iter().map(|object| object.path).filter(|path| path.contains(part)).collect())
+    }
+}
+
+/// An archive in a directory, for nodes with one data shard.
+struct Site(tempfile::TempDir);
+
+impl Site {
+    fn new() -> Result<Self> {
+        Ok(Self(tempfile::tempdir()?))
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    fn settings(&self, data: &str) -> NodeSettings {
+        NodeSettings::in_directory(&self.path(data))
+            .archive_in_directory(&self.path("archive"))
+            .set("cluster.shards", "1")
+    }
+
+    fn maintainer(&self) -> Result<Maintainer> {
+        Maintainer::of_directory(&self.path("archive"), None)
+    }
+
+    fn archiver(&self, line: &str) -> Result<Tool> {
+        Ok(Tool::archiver(&self.path("archive").display().to_string())?.line(line))
+    }
+
+    fn restore(&self, line: &str) -> Result<Tool> {
+        Ok(Tool::restore(&self.path("archive").display().to_string())?.line(line))
+    }
+}
+
+fn ctl(node: &NodeProcess, line: &str) -> Result<String> {
+    Tool::ctl(node)?.line(line).succeed()
+}
+
+/// Writes `count` segments, each with a record of `ledger` and one of `bulk`. Returns the time of each.
+fn write(node: &NodeProcess, count: usize, bulk_bytes: usize) -> Result<Vec<String>> {
+    let mut random = StdRng::seed_from_u64(1);
+    let segment = |number: usize| {
+        ensure!(node.append("ledger", "", number.to_string())?.0 == 200);
+        ensure!(node.append("bulk", "", Alphanumeric.sample_string(&mut random, bulk_bytes))?.0 == 200);
+        let time = SystemClock::new().now();
+        ctl(node, "archive flush").map(|_| duramen_client::when::format(time))
+    };
+    (0..count).map(segment).collect()
+}
+
+fn maintenance(node: &NodeProcess) -> Result<Value> {
+    Ok(node.admin_page("/admin/archive/status")?["maintenance"].clone())
+}
+
+#[test]
+fn thinning_frees_the_bytes_that_a_kept_stream_pins() -> Result<()> {
+    let site = Site::new()?;
+    let bucket = Bucket::create()?;
+    if duramen_tests::minio_program()?.is_some() {
+        bucket.enable_versioning()?;
+    }
+    let node = site.settings("node").archive_in(&bucket, "log").start()?;
+    let times = write(&node, 40, 670_000)?;
+    ctl(&node, "stream trim bulk 40")?;
+    ctl(&node, "archive flush")?;
+    let restore = Tool::restore(&bucket.archive_url("log"))?.bucket(&bucket);
+    let ledger = restore.clone().line("export ledger --latest").succeed()?;
+    let old_bulk = restore.clone().line("export bulk --ignore-floor --target-time").args([&times[1]]);
+
+    let maintainer = Maintainer::new(async |clock| {
+        Ok(Store::new(bucket.store(), "log".into(), clock, Random::from_system()))
+    })?
+    .with_window();
+    let pinned = maintainer.runtime.block_on(maintainer.store.usage())?.bytes;
+    maintainer.merge_and_sweep()?;
+    ensure!(
+        old_bulk.succeed()?.lines().count() == 2,
+        "the inputs of a thinned segment are readable for a week"
+    );
+    let last = (0..4).map(|_| maintainer.run()).last().context("a run")??;
+    println!("{} of {pinned} bytes are left", last.stored.bytes);
+    ensure!(last.stored.bytes < pinned / 10);
+
+    ensure!(
+        ledger.lines().count() == 40 && restore.clone().line("export ledger --latest").succeed()? == ledger
+    );
+    old_bulk.fail(3, &["expired"])?;
+    restore.clone().line("plan --ignore-floor --target-time").args([&times[1]]).fail(3, &["expired"])?;
+    restore.line("verify --full").succeed()?;
+    let status = maintenance(&node)?;
+    ensure!(
+        status["objects"] == last.stored.objects && status["freed_bytes"] == last.swept.bytes,
+        "{status}"
+    );
+    ensure!(ctl(&node, "archive status")?.contains(&format!(" {} (", last.stored.objects)));
+    Deadline::after_secs(60).wait(|| {
+        let page = node.admin_get("/metrics")?.1;
+        let freed = page
+            .lines()
+            .find_map(|line| line.strip_prefix("duramen_archive_maintenance_freed_bytes "))
+            .context("the metric")?;
+        ensure!(freed.parse::<f64>()? == last.swept.bytes as f64, "{freed}");
+        Ok(())
+    })
+}
+
+#[test]
+fn only_an_explicit_run_enables_merging_or_hosting() -> Result<()> {
+    let site = Site::new()?;
+    let node = site.settings("node").set("cluster.level", "2").start()?;
+    write(&node, 3, 10)?;
+    let maintainer = site.maintainer()?;
+    let hosted = || {
+        anyhow::Ok(
+            maintainer
+                .runtime
+                .block_on(Floor::newest(&maintainer.store))?
+                .and_then(|floor| floor.merging)
+                .map(|merging| merging.hosted),
+        )
+    };
+    site.archiver("expire --merge --delete --yes")?.fail(2, &["finalize"])?;
+    ctl(&node, "cluster finalize")?;
+    ctl(&node, "archive flush")?;
+    site.archiver("expire --delete")?.fail(2, &["--window"])?;
+    site.archiver("expire --merge --delete")?.fail(2, &["0.3.0", "--yes"])?;
+    site.archiver("expire --merge")?.succeed()?;
+    ensure!(maintainer.keys("_floors/")?.is_empty() && maintenance(&node)?["merging"] == false);
+    for (line, expected) in [
+        ("--window 30d --delete --yes", None),
+        ("--hosted --delete --yes", Some(true)),
+        ("--json", Some(true)),
+        ("--pause", Some(false)),
+        ("--hosted --delete", Some(true)),
+        ("--delete", Some(false)),
+    ] {
+        site.archiver("expire")?.line(line).succeed()?;
+        ensure!(hosted()? == expected, "{line}");
+    }
+    Ok(())
+}
+
+#[test]
+fn branch_below_level_3_stops_merging_until_it_is_deleted() -> Result<()> {
+    let site = Site::new()?;
+    let node = site.settings("node").set("cluster.level", "2").start()?;
+    write(&node, 3, 10)?;
+    ctl(&node, "cluster finalize")?;
+    ctl(&node, "archive flush")?;
+    let maintainer = site.maintainer()?;
+    maintainer.run()?;
+    site.restore("branch copy-back --target-name before-level-3")?.succeed()?;
+    let mut old = site.settings("old").set("archive.branch", "copy-back").start()?;
+    write(&old, 1, 10)?;
+    old.terminate()?;
+    maintainer.age()?;
+    let before = maintainer.keys("/segments/")?;
+    site.archiver("expire --delete")?.fail(1, &["copy-back", "feature level 3"])?;
+    ensure!(maintainer.keys("/segments/")? == before);
+    site.restore("branch delete copy-back")?.succeed()?;
+    ensure!(maintainer.run()?.swept.objects > 0);
+    Ok(())
+}
+
+#[test]
+fn orphans_and_moves_leave_replaced_objects_to_the_sweep() -> Result<()> {
+    let site = Site::new()?;
+    let mut node = site.settings("node").start()?;
+    write(&node, 4, 10)?;
+    node.terminate()?;
+    let source = site.maintainer()?;
+    ensure!(source.run()?.rewritten.objects > 0);
+    let before = source.keys("")?;
+    site.archiver("orphans --delete")?.succeed()?;
+    ensure!(source.keys("")? == before);
+
+    let copy = site.archiver("copy --to")?.args([site.path("moved")]);
+    copy.clone().line("--finish").succeed()?;
+    site.archiver("expire --delete")?.fail(1, &["moved"])?;
+    let destination = Maintainer::of_directory(&site.path("moved"), None)?;
+    destination.age()?;
+    ensure!(destination.run()?.swept.objects > 0);
+    let swept = destination.keys("")?;
+    for key in destination.keys("/merged/")?.iter().filter(|key| key.contains("-6d67-8000-")) {
+        std::fs::remove_file(site.path("moved").join(key))?;
+    }
+    copy.clone().line("--check").fail(1, &["/merged/"])?;
+    copy.clone().line("--finish").succeed()?;
+    ensure!(destination.keys("")? == swept, "only the needed objects come back");
+    copy.line("--check").succeed().map(drop)
+}
+
+#[test]
+fn hydrated_node_serves_merged_records_without_its_archive() -> Result<()> {
+    let site = Site::new()?;
+    let mut node = site.settings("node").start()?;
+    let times = write(&node, 5, 10)?;
+    node.terminate()?;
+    let maintainer = site.maintainer()?;
+    maintainer.merge_and_sweep()?;
+    site.restore("hydrate --new-branch again --target-time")?
+        .args([&times[2], "--to"])
+        .args([site.path("again")])
+        .succeed()?;
+    std::fs::rename(site.path("archive"), site.path("away"))?;
+    let mut node = site.settings("again").start()?;
+    ensure!(ctl(&node, "read ledger --format value")? == "0\n1\n2\n");
+    node.kill_9()?;
+
+    std::fs::remove_dir(site.path("archive")).ok();
+    std::fs::rename(site.path("away"), site.path("archive"))?;
+    node.start_again()?;
+    write(&node, 4, 10)?;
+    let closed = maintainer.keys("again/closed/")?;
+    maintainer.merge_and_sweep()?;
+    let left = maintainer.keys("again/closed/")?;
+    ensure!(
+        left.len() < closed.len() && left.first() == closed.first(),
+        "the first closed timestamp dates the downtime"
+    );
+    Ok(())
+}
+
+#[test]
+fn merging_keeps_the_evidence_of_a_clock_jump() -> Result<()> {
+    let site = Site::new()?;
+    let mut node = site.settings("node").start()?;
+    write(&node, 5, 10)?;
+    let target = duramen_client::when::format(SystemClock::new().now());
+    let maintainer = site.maintainer()?;
+    let before = maintainer.keys("/segments/")?;
+    write(&node, 1, 10)?;
+    // These segments were stored an hour before the times of their entries.
+    for key in maintainer.keys("/segments/")?.difference(&before) {
+        File::open(site.path("archive").join(key))?.set_modified(SystemTime::now() - DAY / 24)?;
+    }
+    write(&node, 3, 10)?;
+    node.terminate()?;
+    let plan = site.restore("plan --target-time")?.args([target]);
+    let rejection = plan.fail(4, &["clock"])?;
+    maintainer.merge_and_sweep()?;
+    ensure!(plan.fail(4, &[])? == rejection);
+    Ok(())
+}
+
+#[test]
+fn incremental_verification_reads_new_merged_segments() -> Result<()> {
+    let site = Site::new()?;
+    let mut node = site.settings("node").start()?;
+    write(&node, 4, 1000)?;
+    ctl(&node, "snapshot")?;
+    node.terminate()?;
+    let verify = site.restore("verify --full --since")?;
+    verify.succeed()?;
+    let maintainer = site.maintainer()?;
+    maintainer.run()?;
+    let merged = maintainer.keys("-6d67-8000-")?.pop_last().context("a merged segment")?;
+    let path = site.path("archive").join(&merged);
+    let mut bytes = std::fs::read(&path)?;
+    bytes[100] ^= 1;
+    std::fs::write(path, bytes)?;
+    verify.fail(3, &[])?;
+    ensure!(site.restore("export bulk --latest")?.succeed()?.lines().count() == 4, "readers use its inputs");
+    maintainer.run()?;
+    verify.succeed().map(drop)
+}
+
+#[test]
+fn reader_returns_to_a_merged_segment_once_its_inputs_are_swept() -> Result<()> {
+    let site = Site::new()?;
+    let mut node = site.settings("node").start()?;
+    write(&node, 4, 10)?;
+    node.terminate()?;
+    let Maintainer { runtime, store, .. } = &site.maintainer()?;
+    let maintainer = site.maintainer()?;
+    maintainer.run()?;
+    // One corrupt response has this effect.
+    maintainer
+        .keys("/merged/")?
+        .iter()
+        .filter_map(|key| ObjectKey::parse(key))
+        .for_each(|key| _ = store.suspect(&key));
+    let view = runtime.block_on(BranchView::open(store, &Default::default()))?;
+    let rows = runtime.block_on(view.shard(ShardId::new(1)))?;
+    let state = || {
+        let history =
+            History::new(store.clone(), view.identity().archive, SegmentCache::new(0), Default::default());
+        runtime.block_on(history.state_at(&rows, rows.tip().end))
+    };
+    let before = state()?;
+    std::fs::remove_file(
+        site.path("archive").join(maintainer.keys("0001/segments/")?.last().context("an input")?),
+    )?;
+    ensure!(state()? == before);
+    Ok(())
+}
+
+#[test]
+fn rebuild_recovers_from_lost_bases_and_horizons() -> Result<()> {
+    let site = Site::new()?;
+    let mut node = site.settings("node").start()?;
+    write(&node, 4, 10)?;
+    node.terminate()?;
+    let export = site.restore("export ledger --latest")?;
+    let records = export.succeed()?;
+    let maintainer = site.maintainer()?;
+    maintainer.merge_and_sweep()?;
+    for (lost, hint) in [("-6d67-8002-", "duramen-archiver rebuild"), ("_floors/", "")] {
+        maintainer
+            .keys(lost)?
+            .iter()
+            .try_for_each(|key| std::fs::remove_file(site.path("archive").join(key)))?;
+        site.archiver("rebuild --dry-run")?.succeed()?;
+        export.fail(3, &[hint])?;
+        site.archiver("rebuild")?.succeed()?;
+        ensure!(export.succeed()? == records);
+        site.restore("verify --full")?.succeed()?;
+    }
+    Ok(())
+}
+
+#[test]
+fn python_reader_reads_a_merged_and_thinned_archive() -> Result<()> {
+    let (site, Some(python)) = (Site::new()?, python()?) else { return Ok(()) };
+    let node = site.settings("node").variable("FAILPOINTS", "checkpoint.small=return").start()?;
+    write(&node, 12, 3000)?;
+    ctl(&node, "stream trim bulk 10")?;
+    ctl(&node, "archive flush")?;
+    let maintainer = site.maintainer()?.with_window();
+    (0..9).try_for_each(|_| maintainer.run().map(drop))?;
+    write(&node, 1, 3000)?;
+    ensure!(
+        !maintainer.keys("-6d67-8001-")?.is_empty()
+            && maintainer.keys("0001/manifest/00000000000000000000")?.is_empty()
+    );
+
+    let read = Tool::at(&python)
+        .line("-B")
+        .args([workspace().join("tests/format/read_archive.py"), site.path("archive")])
+        .line("main")
+        .succeed()?;
+    let lines = read.lines().map(serde_json::from_str).collect::<Result<Vec<Value>, _>>()?;
+    let values: String =
+        lines.iter().filter_map(|line| line["value"].as_str()).map(|value| format!("{value}\n")).collect();
+    ensure!(values == ctl(&node, "read ledger --format value")? + &ctl(&node, "read bulk --format value")?);
+    ensure!(lines.iter().any(|line| line["dropped"][1] == 10), "{read}");
+    Ok(())
+}
