@@ -83,6 +83,9 @@ pub enum Command {
     /// Rebuild the lost bases of a merged archive from its segments
     #[command(after_help = help::REBUILD)]
     Rebuild {
+        /// Continue although segments are missing or corrupt; reads of their records then fail
+        #[arg(long)]
+        accept_losses: bool,
         /// Show the bases that would be rebuilt, and change nothing
         #[arg(long)]
         dry_run: bool,
@@ -138,6 +141,9 @@ pub struct Expire {
     /// Stop the runs that a node starts, including one in progress, and do nothing else
     #[arg(long, conflicts_with_all = ["window", "floor", "lost", "merge", "hosted", "delete"])]
     pub pause: bool,
+    /// Count days from this machine's time again, after a node has run with a clock that was ahead, and do nothing else
+    #[arg(long, conflicts_with_all = ["window", "floor", "lost", "merge", "hosted", "delete", "pause"])]
+    pub reset_clock: bool,
     /// Change the archive, instead of doing a dry run
     #[arg(long)]
     pub delete: bool,

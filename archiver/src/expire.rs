@@ -17,6 +17,9 @@ pub async fn run(store: &Store, arguments: &Expire, json: bool) -> anyhow::Resul
         // Unwrap the key first, because an unavailable KMS has its own exit code.
         Identity::open(store).await?;
     }
+    if arguments.reset_clock {
+        return reset_clock(store, json).await;
+    }
     if arguments.pause {
         return pause(store, json).await;
     }
@@ -62,6 +65,14 @@ fn show(display: &mut Option<ProgressDisplay>, progress: Progress) {
     }
 }
 
+async fn reset_clock(store: &Store, json: bool) -> anyhow::Result<()> {
+    crate::print_line(&match maintenance::reset_clock(store).await? {
+        later if json => serde_json::json!({ "later_clock": later }).to_string(),
+        Some(later) => format!("runs count the days from now on, instead of from {}", when::format(later)),
+        None => "no run has recorded a later time than this machine's".to_owned(),
+    })
+}
+
 async fn pause(store: &Store, json: bool) -> anyhow::Result<()> {
     let was_hosted = maintenance::pause(store).await?;
     if json {
@@ -91,7 +102,7 @@ async fn confirm(store: &Store, options: &Options<'_>, trigger: Trigger) -> anyh
             Some("The retention horizon can't be moved back afterwards".to_owned())
         }
         _ if !options.lost.is_empty() => {
-            Some("Segments that only a lost branch needed will be deleted".to_owned())
+            Some("Runs will no longer miss the lost objects, and will delete the segments that only a lost branch needed".to_owned())
         }
         _ if enables_merging => None,
         _ => return Ok(()),
@@ -113,6 +124,9 @@ async fn confirm(store: &Store, options: &Options<'_>, trigger: Trigger) -> anyh
         }));
     }
     warnings.extend(enables_merging.then(|| merging_warning(&report)));
+    if report.merging.as_ref().is_some_and(|merging| merging.was_hosted && !merging.hosted) {
+        warnings.push("The nodes will stop hosting the daily runs, unless you add --hosted".to_owned());
+    }
     let warning = warnings.join(". ");
     if !stdin().is_terminal() {
         return Err(Error::Usage(format!("{warning}. Nothing was changed; add --yes to confirm")).into());
@@ -127,8 +141,8 @@ async fn confirm(store: &Store, options: &Options<'_>, trigger: Trigger) -> anyh
 }
 
 fn merging_warning(report: &MaintenanceReport) -> String {
-    let warning = "Merging can't be turned off. The tools of release 0.3.0 reject a merged archive, and after a week no cluster can be rolled \
-                   back to that release";
+    let warning = "This enables merging for good. The tools of release 0.3.0 reject a merged archive, and after a week no cluster can be \
+                   rolled back to that release";
     let legacy: Vec<_> =
         report.merging.iter().flat_map(|merging| &merging.legacy_branches).map(ToString::to_string).collect();
     if legacy.is_empty() {

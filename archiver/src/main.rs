@@ -102,7 +102,12 @@ async fn dispatch(cli: Cli) -> anyhow::Result<()> {
         Command::Run { data, snapshot } => run::run(&store, &data, snapshot, clock, random, json).await,
         Command::Orphans { branch, delete } => orphans(&store, &branch, delete, json).await,
         Command::Expire(arguments) => expire::run(&store, &arguments, json).await,
-        Command::Rebuild { dry_run } => rebuild::run(&store, dry_run, json).await,
+        Command::Rebuild { accept_losses, dry_run } => {
+            let mut options = duramen_tiering::maintenance::RebuildOptions::default();
+            options.accepts_losses = accept_losses;
+            options.dry_run = dry_run;
+            rebuild::run(&store, options, json).await
+        }
         Command::RebuildIdentity { shards, allow_empty_shards, dry_run } => {
             let mut options = duramen_archive::RebuildOptions::default();
             options.shards = shards;

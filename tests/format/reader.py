@@ -753,7 +753,7 @@ def framed(data, magic, notes=None):
 def document(data, kind):
     envelope = json.loads(data)
     check(list(envelope) == ["format", "version", "crc32", "body"], "an envelope")
-    versions = (1, 2) if kind == "verdict" else (1,)
+    versions = (1, 2) if kind in ("verdict", "floor") else (1,)
     check(envelope["format"] == f"duramen-{kind}" and envelope["version"] in versions, "its format")
     body = data[data.index(b'"body":') + 7 : data.rstrip().rindex(b"}")]
     check(int(envelope["crc32"], 16) == zlib.crc32(body), "the body's checksum is true")
@@ -853,6 +853,7 @@ def everything(root):
         ("owner", "owner"),
         ("hold", "hold"),
         ("floor", "floor"),
+        ("floor-merged", "floor"),
         ("expired", "expired"),
         ("deleted", "deleted"),
         ("drill", "drill"),

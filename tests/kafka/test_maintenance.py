@@ -11,12 +11,14 @@ from processes import DEADLINE_SECONDS, run, wait_until_equal
 from store import Store
 
 PARTITIONS = range(100)
+# The `faketime` command fails if a killed process with the same pid has left its shared memory behind.
+FAKED_CLOCK = ["env", "LD_PRELOAD=/usr/$LIB/faketime/libfaketime.so.1", "FAKETIME_DONT_FAKE_MONOTONIC=1", "FAKETIME_DISABLE_SHM=1"]
 
 
 def maintain(store, directory, days, *options):
     """Runs the job on each of these future days, and returns the totals of its reports."""
     command = [BINARIES / "duramen-archiver", "expire", "--archive", store.url, "--delete", "--yes", "--json", *options]
-    reports = [json.loads(run(directory, "faketime", "--exclude-monotonic", "-f", f"+{day}d", *command))["merging"] for day in days]
+    reports = [json.loads(run(directory, *FAKED_CLOCK, f"FAKETIME=+{day}d", *command))["merging"] for day in days]
     return sum(report["swept"]["objects"] for report in reports), sum(report["dropped_batches"] for report in reports)
 
 

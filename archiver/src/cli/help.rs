@@ -39,7 +39,7 @@ window, every point in time is kept.
 Examples:
   # Preview, without changing anything
   duramen-archiver expire --archive s3://bucket/prefix --window 30d
-  # Turn expiry on
+  # Turn expiry on, for a scheduled job
   duramen-archiver expire --archive s3://bucket/prefix --window 30d --delete
   # The daily run, which uses the stored window
   duramen-archiver expire --archive s3://bucket/prefix --delete

@@ -37,6 +37,9 @@ pub struct Noted {
 }
 
 impl Expired {
+    /// The due age of a noted segment that is needed again. Its week of delay restarts once it is unneeded again.
+    pub const NEVER_DUE: u64 = u64::MAX;
+
     /// Reads the newest note, or returns an empty one if there is none. Costs one listing and one read.
     pub async fn of(store: &Store, branch: &BranchName, shard: ShardId) -> Result<Self> {
         let Some(key) = store.last(&ShardFolder::Expired.prefix(branch, shard)).await? else {

@@ -224,6 +224,37 @@ fn retention_horizon_and_expiry_note_match_golden_files() {
         |bytes| fix_document_checksum(bytes),
         |bytes| Floor::decode(bytes),
     );
+    let tip = crate::HistoryPoint { end: Index::new(18), ..crate::HistoryPoint::genesis(ShardId::new(1)) };
+    let id = "00000008-6d67-8002-8000-000000000001".parse().unwrap();
+    let base = crate::BaseRef {
+        id,
+        hash: tip.chain,
+        first: Index::ZERO,
+        tip,
+        manifest: ManifestNumber::new(5),
+        level: 3,
+    };
+    let key = base.key(&name("main"), ShardId::new(1));
+    let path = format!("main/shard-0001/merged/{:020}-{:020}-{:020}-{id}", 0, 18, 8);
+    assert_eq!(crate::ObjectKey::parse(&path), Some(key));
+    assert_eq!(crate::ObjectKey::parse(&path.replace("08-00000008", "09-00000008")), None);
+    let merging = crate::Merging {
+        branches: [(
+            name("main"),
+            crate::MergedBranch { closed_from: CREATED, bases: [(ShardId::new(1), base)].into() },
+        )]
+        .into(),
+        last_run: Some(crate::RunSummary::default()),
+        ..crate::Merging::default()
+    };
+    let merged = Floor { merging: Some(merging), ..floor };
+    assert_golden_round_trip(
+        "floor-merged.json",
+        &merged,
+        &merged.encode(),
+        |bytes| fix_document_checksum(bytes),
+        |bytes| Floor::decode(bytes),
+    );
     let ranges = vec![crate::Noted { first: Index::new(4), end: Index::new(9), due: 604_800 }];
     let note = Expired { branch: name("main"), shard: ShardId::new(1), number: 2, ranges };
     assert_golden_round_trip(

@@ -123,8 +123,11 @@ impl Floor {
 
     /// Whether a hold is still in effect. With a window, the horizon must confirm that it has lapsed, because a run's clock may be ahead.
     pub fn honours(&self, hold: &Hold) -> bool {
-        let now =
-            if self.has_window() { self.written.min(self.time.after(self.window())) } else { self.written };
+        let confirmed = self
+            .time
+            .after(self.window())
+            .max(self.merging.as_ref().map_or(HybridTime::ZERO, |merging| merging.passed));
+        let now = if self.has_window() { self.written.min(confirmed) } else { self.written };
         !hold.has_lapsed(now)
     }
 
@@ -195,6 +198,7 @@ impl Floor {
         }
         // No checksum covers the version, so one horizon of a newer version may be corrupt. Two are the work of a newer release.
         match Self::read(store, limit).await {
+            Err(error) if error.is_missing() => {}
             Err(error) if error.is_unreadable() => {
                 tracing::warn!(%error, "using the previous retention horizon")
             }

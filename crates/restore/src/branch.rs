@@ -71,12 +71,23 @@ pub async fn branch_and_parent(
         let plan = plan::cut_to_start(&view, target).await?;
         let (branch, created) = create(store, &view, name, &plan, &options.creator).await?;
         let floor = expiry::check_plan(store, view.branch(), &plan).await?;
-        let note = expiry::note_on_copy(floor.as_ref(), &branch);
+        let note = expiry::join_notes(
+            expiry::note_on_copy(floor.as_ref(), &branch),
+            note_on_rollback(&view, target).await?,
+        );
         Ok::<_, Error>((BranchReport { branch: branch.name, plan, created, note }, view))
     };
     let made = made.await;
     let note = guard.release().await;
     made.map(|(report, view)| (BranchReport { note: expiry::join_notes(report.note, note), ..report }, view))
+}
+
+/// Warns an operator who is about to stop the cluster for a rollback that merging has ruled out.
+async fn note_on_rollback(view: &BranchView, target: &Target) -> Result<Option<String>> {
+    let is_rollback = matches!(target, Target::Name(name) if name.as_str() == "before-level-3");
+    let is_merged = view.horizon().await?.is_some_and(|floor| floor.merging.is_some());
+    let note = "this archive is merged, so release 0.3.0 can't start on the branch once the first merge is a week old";
+    Ok((is_rollback && is_merged).then(|| note.to_owned()))
 }
 
 /// Writes the branch for `plan` unless the same branch already exists. Returns the branch and whether this call wrote it.

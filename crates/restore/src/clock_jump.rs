@@ -88,10 +88,16 @@ async fn was_stored_early(view: &BranchView, entry: &NextEntry) -> Result<bool> 
     // A store whose clock is behind makes every object look early. Only a difference from other objects shows a jump.
     let rows = view.readable(entry.segment.shard).await?;
     let stamped = |segment: ViewRow| (segment.key(), segment.row.last_time);
+    let root = view.line().next().map(|root| (ObjectKey::Branch(root.name.clone()), root.created));
     let previous = match entry.segment.visible.start.previous() {
-        Some(index) => rows.containing(index).await?.map(stamped),
-        None => view.line().next().map(|root| (ObjectKey::Branch(root.name.clone()), root.created)),
+        Some(index) => rows.containing(index).await?,
+        None => None,
     };
+    // Merging keeps the predecessor of a jump, unless that is in an ancestor.
+    let previous = previous
+        .filter(|previous| previous.row.level == 0 || previous.branch == entry.segment.branch)
+        .map(stamped)
+        .or(root);
     let newest = match rows.tip().end.previous() {
         Some(index) => rows.containing(index).await?.map(stamped),
         None => None,

@@ -71,7 +71,7 @@ pub(crate) async fn from_preceding_entry(
         let end = shard.tip().end;
         return Err(Error::BeyondEnd { branch, shard: shard.shard(), asked: index, end });
     };
-    if row.row.end == index {
+    if row.row.end == index && !row.row.is_placeholder() {
         return Ok(HistoryPoint::after(&row.row));
     }
     match scan(view, &row, |entry| entry.id.index == index).await? {

@@ -70,7 +70,7 @@ pub enum Error {
     Usage(String),
     #[error(
         "the run stopped, because the archive is incomplete: {0}. If the archive is still being copied, wait for the copy to \
-         finish. Otherwise put the affected objects back, or see \"Nothing expires\" in the runbook"
+         finish. Otherwise put the affected objects back, or accept their loss; see \"Nothing expires\" in the runbook"
     )]
     NotWhole(String),
     #[error(
@@ -112,6 +112,7 @@ pub async fn expire(store: &Store, options: &Options<'_>) -> Result<Report> {
 pub(crate) struct Expiry {
     pub report: Report,
     pub floor: Floor,
+    pub was_hosted: bool,
     /// It has every hold and branch that existed when `floor` was written.
     pub inventory: Inventory,
     /// The changed notes. A dry run and the first run with a window don't write them.
@@ -135,6 +136,7 @@ pub(crate) async fn run(store: &Store, options: &Options<'_>, trigger: Trigger) 
     let mut inventory = Inventory::take(store, last.as_ref(), lost).await?;
     let floor = horizon::next(store, last.as_ref(), &inventory, options, trigger).await?;
     let mut survey = Survey::of(&inventory, &floor).await?;
+    let was_hosted = last.iter().flat_map(|last| &last.merging).any(|merging| merging.hosted);
     // The first run with a window counts as the first run.
     let last = last.filter(Floor::has_window);
     let merges = floor.merging.is_some();
@@ -162,7 +164,13 @@ pub(crate) async fn run(store: &Store, options: &Options<'_>, trigger: Trigger) 
         }
         delete_all(store, &floor, std::mem::take(&mut survey.due)).await?;
     }
-    Ok(Expiry { report: Report::of(survey, floor.clone(), last.as_ref(), options), floor, inventory, notes })
+    Ok(Expiry {
+        report: Report::of(survey, floor.clone(), last.as_ref(), options),
+        floor,
+        was_hosted,
+        inventory,
+        notes,
+    })
 }
 
 /// Deletes objects for the run whose last horizon is `floor`. In a merged archive, a later horizon stops it.

@@ -11,33 +11,34 @@
 //! | `rewrite` | writing those segments and the base |
 //! | `commit` | the run's chain of horizons |
 //! | `sweep` | deleting the objects that were replaced a week ago |
-//! | `hosting`, `rebuild` | the other commands that write a horizon |
+//! | `settings`, `rebuild` | the other commands that write a horizon |
 
 mod audit;
 mod clock_jumps;
 mod commit;
-mod hosting;
 mod liveness;
 mod plan;
 mod rebuild;
 mod report;
 mod rewrite;
+mod settings;
 mod sweep;
 
 use duramen_archive::{Floor, ManifestLog, Store, Usage};
+use duramen_text::when;
 use futures::future::BoxFuture;
 
 use self::audit::Audit;
 use self::commit::Commits;
-pub use self::hosting::{host_new_archive, pause};
 use self::liveness::{Liveness, Roots};
 use self::plan::{Examination, Planner};
-pub use self::rebuild::{RebuiltBase, rebuild};
+pub use self::rebuild::{RebuildOptions, RebuiltBase, rebuild};
 pub use self::report::{MaintenanceReport, MergeReport};
 use self::rewrite::Rewrites;
+pub use self::settings::{host_new_archive, pause, reset_clock};
 use self::sweep::Sweep;
 pub use crate::expiry::Trigger;
-use crate::expiry::{self, DELETION_DELAY, Error, Expiry, Options};
+use crate::expiry::{self, DAY, DELETION_DELAY, Error, Expiry, Options};
 
 type Result<T> = std::result::Result<T, Error>;
 
@@ -68,9 +69,11 @@ pub fn maintain<'a>(
         let Some(merging) = &expiry.floor.merging else {
             return Ok(MaintenanceReport { expiry: expiry.report, merging: None });
         };
-        let mut report = MergeReport { hosted: merging.hosted, ..MergeReport::default() };
+        let mut report =
+            MergeReport { hosted: merging.hosted, was_hosted: expiry.was_hosted, ..MergeReport::default() };
         for (name, manifests) in expiry.inventory.legacy_branches() {
-            if merging.legacy.get(&name) != Some(&manifests) {
+            let has_lapsed = expiry.floor.branches.get(&name) == Some(&None);
+            if merging.legacy.get(&name) != Some(&manifests) && !has_lapsed {
                 report.add_problem(format_args!(
                     "nothing was merged or swept, because branch {name} was written below feature level 3; run `duramenctl cluster \
                      finalize` on its cluster, or `duramen-restore branch delete {name}`"
@@ -129,6 +132,14 @@ struct Run<'a> {
 impl Run<'_> {
     async fn execute(mut self) -> Result<()> {
         let Expiry { inventory, floor, .. } = self.expiry;
+        let latest = floor.runs.latest.min(floor.writers.latest);
+        if latest.since(floor.written) > DAY * 2 {
+            self.report.add_problem(format_args!(
+                "nothing ages until {}, which both an earlier run and a node have recorded; if this machine's clock is right, run \
+                 `duramen-archiver expire --reset-clock`",
+                when::format(latest)
+            ));
+        }
         let examination = Examination::due(floor, self.week_old.as_ref());
         for shard in inventory.identity.shard_ids() {
             let roots = Box::pin(Roots::of(inventory, floor, self.week_old.as_ref(), shard)).await?;
@@ -138,12 +149,14 @@ impl Run<'_> {
             }
         }
         examination.record(self.commits.pending());
+        self.commits.pending().unreadable.clone_from(&self.report.unreadable);
         for (name, summary) in &inventory.branches {
             let branch = self.commits.pending().branches.entry(name.clone()).or_default();
             branch.closed_from = branch.closed_from.max(summary.latest);
         }
         self.commits.commit().await?;
 
+        self.report.delaying_holds = self.commits.delaying_holds();
         (self.observer)(Progress::Sweeping);
         if let Some(by) = Floor::readable_up_to(self.store, self.commits.sweep_number()).await? {
             let sweep = Sweep::new(inventory, &by, &self.commits, &mut self.audit, self.report);
@@ -168,7 +181,7 @@ impl Run<'_> {
     ) -> Result<()> {
         let inventory = &self.expiry.inventory;
         if self.writes {
-            self.audit.check(&inventory.history, log, &liveness).await?;
+            self.audit.check(&inventory.history, log, &liveness, self.report).await?;
         }
         let Some(end) = plan::base_end(log).await? else { return Ok(()) };
         let planner = Planner { expiry: self.expiry, log, liveness: &liveness, examination };

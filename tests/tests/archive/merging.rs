@@ -133,6 +133,12 @@ fn write(node: &NodeProcess, count: usize, bulk_bytes: usize) -> Result<Vec<Stri
     (0..count).map(segment).collect()
 }
 
+fn corrupt_first_block(segment: &Path) -> Result<()> {
+    let mut bytes = std::fs::read(segment)?;
+    bytes[30] ^= 1;
+    Ok(std::fs::write(segment, bytes)?)
+}
+
 fn maintenance(node: &NodeProcess) -> Result<Value> {
     Ok(node.admin_page("/admin/archive/status")?["maintenance"].clone())
 }
@@ -193,7 +199,7 @@ fn thinning_frees_the_bytes_that_a_kept_stream_pins() -> Result<()> {
 fn only_an_explicit_run_enables_merging_or_hosting() -> Result<()> {
     let site = Site::new()?;
     let node = site.settings("node").set("cluster.level", "2").start()?;
-    write(&node, 3, 10)?;
+    write(&node, 4, 10)?;
     let maintainer = site.maintainer()?;
     let hosted = || {
         anyhow::Ok(
@@ -229,7 +235,7 @@ fn only_an_explicit_run_enables_merging_or_hosting() -> Result<()> {
 fn branch_below_level_3_stops_merging_until_it_is_deleted() -> Result<()> {
     let site = Site::new()?;
     let node = site.settings("node").set("cluster.level", "2").start()?;
-    write(&node, 3, 10)?;
+    write(&node, 4, 10)?;
     ctl(&node, "cluster finalize")?;
     ctl(&node, "archive flush")?;
     let maintainer = site.maintainer()?;
@@ -242,7 +248,7 @@ fn branch_below_level_3_stops_merging_until_it_is_deleted() -> Result<()> {
     let before = maintainer.keys("/segments/")?;
     site.archiver("expire --delete")?.fail(1, &["copy-back", "feature level 3"])?;
     ensure!(maintainer.keys("/segments/")? == before);
-    site.restore("branch delete copy-back")?.succeed()?;
+    site.restore("branch delete copy-back --confirm copy-back")?.succeed()?;
     ensure!(maintainer.run()?.swept.objects > 0);
     Ok(())
 }
@@ -251,7 +257,7 @@ fn branch_below_level_3_stops_merging_until_it_is_deleted() -> Result<()> {
 fn orphans_and_moves_leave_replaced_objects_to_the_sweep() -> Result<()> {
     let site = Site::new()?;
     let mut node = site.settings("node").start()?;
-    write(&node, 4, 10)?;
+    write(&node, 5, 10)?;
     node.terminate()?;
     let source = site.maintainer()?;
     ensure!(source.run()?.rewritten.objects > 0);
@@ -295,7 +301,7 @@ fn hydrated_node_serves_merged_records_without_its_archive() -> Result<()> {
     std::fs::remove_dir(site.path("archive")).ok();
     std::fs::rename(site.path("away"), site.path("archive"))?;
     node.start_again()?;
-    write(&node, 4, 10)?;
+    write(&node, 5, 10)?;
     let closed = maintainer.keys("again/closed/")?;
     maintainer.merge_and_sweep()?;
     let left = maintainer.keys("again/closed/")?;
@@ -313,17 +319,18 @@ fn merging_keeps_the_evidence_of_a_clock_jump() -> Result<()> {
     write(&node, 5, 10)?;
     let target = duramen_client::when::format(SystemClock::new().now());
     let maintainer = site.maintainer()?;
+    // The shard is idle and merged when the clock jumps, and the clock stays ahead.
+    maintainer.run()?;
     let before = maintainer.keys("/segments/")?;
-    write(&node, 1, 10)?;
+    write(&node, 5, 10)?;
+    node.terminate()?;
     // These segments were stored an hour before the times of their entries.
     for key in maintainer.keys("/segments/")?.difference(&before) {
         File::open(site.path("archive").join(key))?.set_modified(SystemTime::now() - DAY / 24)?;
     }
-    write(&node, 3, 10)?;
-    node.terminate()?;
     let plan = site.restore("plan --target-time")?.args([target]);
     let rejection = plan.fail(4, &["clock"])?;
-    maintainer.merge_and_sweep()?;
+    ensure!(maintainer.run()?.rewritten.objects > 0);
     ensure!(plan.fail(4, &[])? == rejection);
     Ok(())
 }
@@ -332,7 +339,7 @@ fn merging_keeps_the_evidence_of_a_clock_jump() -> Result<()> {
 fn incremental_verification_reads_new_merged_segments() -> Result<()> {
     let site = Site::new()?;
     let mut node = site.settings("node").start()?;
-    write(&node, 4, 1000)?;
+    write(&node, 5, 1000)?;
     ctl(&node, "snapshot")?;
     node.terminate()?;
     let verify = site.restore("verify --full --since")?;
@@ -340,12 +347,9 @@ fn incremental_verification_reads_new_merged_segments() -> Result<()> {
     let maintainer = site.maintainer()?;
     maintainer.run()?;
     let merged = maintainer.keys("-6d67-8000-")?.pop_last().context("a merged segment")?;
-    let path = site.path("archive").join(&merged);
-    let mut bytes = std::fs::read(&path)?;
-    bytes[100] ^= 1;
-    std::fs::write(path, bytes)?;
+    corrupt_first_block(&site.path("archive").join(merged))?;
     verify.fail(3, &[])?;
-    ensure!(site.restore("export bulk --latest")?.succeed()?.lines().count() == 4, "readers use its inputs");
+    ensure!(site.restore("export bulk --latest")?.succeed()?.lines().count() == 5, "readers use its inputs");
     maintainer.run()?;
     verify.succeed().map(drop)
 }
@@ -354,7 +358,7 @@ fn incremental_verification_reads_new_merged_segments() -> Result<()> {
 fn reader_returns_to_a_merged_segment_once_its_inputs_are_swept() -> Result<()> {
     let site = Site::new()?;
     let mut node = site.settings("node").start()?;
-    write(&node, 4, 10)?;
+    write(&node, 5, 10)?;
     node.terminate()?;
     let Maintainer { runtime, store, .. } = &site.maintainer()?;
     let maintainer = site.maintainer()?;
@@ -374,7 +378,7 @@ fn reader_returns_to_a_merged_segment_once_its_inputs_are_swept() -> Result<()> 
     };
     let before = state()?;
     std::fs::remove_file(
-        site.path("archive").join(maintainer.keys("0001/segments/")?.last().context("an input")?),
+        site.path("archive").join(maintainer.keys("0001/segments/")?.iter().nth_back(1).context("an input")?),
     )?;
     ensure!(state()? == before);
     Ok(())
@@ -384,7 +388,7 @@ fn reader_returns_to_a_merged_segment_once_its_inputs_are_swept() -> Result<()> 
 fn rebuild_recovers_from_lost_bases_and_horizons() -> Result<()> {
     let site = Site::new()?;
     let mut node = site.settings("node").start()?;
-    write(&node, 4, 10)?;
+    write(&node, 5, 10)?;
     node.terminate()?;
     let export = site.restore("export ledger --latest")?;
     let records = export.succeed()?;
@@ -401,6 +405,114 @@ fn rebuild_recovers_from_lost_bases_and_horizons() -> Result<()> {
         ensure!(export.succeed()? == records);
         site.restore("verify --full")?.succeed()?;
     }
+    maintainer.age()?;
+    maintainer.run()?;
+    ensure!(maintainer.keys("-6d67-8002-")?.len() == 2, "the bases of the lost horizons are swept");
+    Ok(())
+}
+
+#[test]
+fn rebuild_accepts_a_corrupt_segment_only_on_request() -> Result<()> {
+    let site = Site::new()?;
+    let mut node = site.settings("node").start()?;
+    write(&node, 5, 100_000)?;
+    node.terminate()?;
+    let maintainer = site.maintainer()?;
+    maintainer.merge_and_sweep()?;
+    let merged = maintainer.keys("-6d67-8000-")?.pop_last().context("a merged segment")?;
+    corrupt_first_block(&site.path("archive").join(&merged))?;
+    maintainer
+        .keys("-6d67-8002-")?
+        .iter()
+        .try_for_each(|key| std::fs::remove_file(site.path("archive").join(key)))?;
+    site.archiver("rebuild")?.fail(1, &[&merged, "--accept-losses"])?;
+    site.archiver("rebuild --accept-losses")?.succeed()?;
+    ensure!(site.restore("export bulk --latest")?.succeed()?.lines().count() == 5);
+    site.restore("export ledger --latest")?.fail(3, &[&merged]).map(drop)
+}
+
+#[test]
+fn every_run_reports_a_corrupt_segment_until_its_loss_is_accepted() -> Result<()> {
+    let site = Site::new()?;
+    let mut node = site.settings("node").start()?;
+    write(&node, 1, 10)?;
+    write(&node, 4, 800_000)?;
+    node.terminate()?;
+    let maintainer = site.maintainer()?;
+    // Its neighbours end up too large or too new to be merged with it.
+    let input = maintainer.keys("0001/segments/")?.into_iter().nth_back(1).context("an input")?;
+    corrupt_first_block(&site.path("archive").join(&input))?;
+    ensure!(maintainer.run()?.written.bytes > 1 << 20);
+    site.archiver("expire --delete")?.fail(1, &[&input])?;
+    site.archiver("expire --delete --yes --lost")?.args([input]).succeed().map(drop)
+}
+
+#[test]
+fn branch_keeps_the_swept_records_that_were_put_back() -> Result<()> {
+    let site = Site::new()?;
+    let mut node = site.settings("node").start()?;
+    let times = write(&node, 5, 5000)?;
+    ctl(&node, "stream trim bulk 5")?;
+    node.terminate()?;
+    let maintainer = site.maintainer()?.with_window();
+    maintainer.merge_and_sweep()?;
+    let copy =
+        |from, to| Tool::at(Path::new("cp")).line("-rT").args([site.path(from), site.path(to)]).succeed();
+    copy("archive/main", "versions")?;
+    (0..5).try_for_each(|_| maintainer.run().map(drop))?;
+    let branch = site.restore("branch saved --ignore-floor --target-time")?.args([&times[4]]);
+    branch.fail(3, &["expired"])?;
+    copy("versions", "archive/main")?;
+    branch.succeed()?;
+    for _ in 0..6 {
+        ensure!(maintainer.run()?.problems.is_empty());
+    }
+    ensure!(site.restore("export bulk --branch saved --latest")?.succeed()?.lines().count() == 5);
+    site.restore("verify --full --branch saved")?.succeed().map(drop)
+}
+
+#[test]
+fn surviving_inputs_of_a_lost_segment_are_kept() -> Result<()> {
+    for is_missing in [true, false] {
+        let site = Site::new()?;
+        let mut node = site.settings("node").start()?;
+        write(&node, 6, 10)?;
+        node.terminate()?;
+        let maintainer = site.maintainer()?;
+        maintainer.run()?;
+        let merged = maintainer.keys("-6d67-8000-")?.pop_last().context("a merged segment")?;
+        let input = maintainer.keys("0001/segments/")?.into_iter().nth_back(1).context("an input")?;
+        std::fs::remove_file(site.path("archive").join(&input))?;
+        if is_missing {
+            std::fs::remove_file(site.path("archive").join(&merged))?;
+            site.archiver("expire --delete")?.fail(1, &[&input])?;
+        } else {
+            corrupt_first_block(&site.path("archive").join(&merged))?;
+            let inputs = maintainer.keys("0001/segments/")?;
+            maintainer.age()?;
+            site.archiver("expire --delete")?.fail(1, &[&merged])?;
+            site.archiver("expire --delete --yes --lost")?.args([merged]).succeed()?;
+            ensure!(maintainer.keys("0001/segments/")? == inputs);
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn repair_removes_a_hydrated_file_whose_original_is_swept() -> Result<()> {
+    let site = Site::new()?;
+    let mut node = site.settings("node").start()?;
+    write(&node, 5, 10)?;
+    node.terminate()?;
+    site.restore("hydrate --latest --to")?.args([site.path("again")]).succeed()?;
+    site.settings("again").start()?.terminate()?;
+    let maintainer = site.maintainer()?;
+    let input = maintainer.keys("main/shard-0001/segments/")?.into_iter().nth_back(1).context("an input")?;
+    maintainer.merge_and_sweep()?;
+    let file = site.path("again/hydrated").join(input);
+    corrupt_first_block(&file)?;
+    site.restore("repair --data")?.args([site.path("again")]).succeed()?;
+    ensure!(!file.exists());
     Ok(())
 }
 

@@ -193,7 +193,7 @@ fn check_finalized(stored: &ReleaseData, stored_level: u16) -> Result<()> {
     node.start_again()?;
     check_latest(&node)?;
     check_before_incident(&node, &format!("--as-of {}", stored.then))?;
-    for _ in 0..2 {
+    for _ in 0..3 {
         Tool::ctl(&node)?.line("append scratch --ack archived").input("x\n").succeed()?;
     }
     node.terminate()?;

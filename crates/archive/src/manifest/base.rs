@@ -39,7 +39,7 @@ pub(super) struct Base {
 #[derive(Debug, Default)]
 struct SegmentCheck {
     is_present: OnceCell<bool>,
-    /// `None` if the replaced objects are not all there.
+    /// `None` if the replaced objects are no help.
     stand_in: OnceCell<Option<Predecessor>>,
 }
 
@@ -135,9 +135,10 @@ impl Base {
         }
         let find = || async {
             let predecessor = self.before(log, rewritten.horizon).await?;
-            match has_all_inputs(&rows.with_base(predecessor.clone()), row).await {
-                Ok(true) => {
-                    tracing::warn!(%key, "a rewritten segment is unusable; reading the segments that it replaced");
+            // Some of the inputs are better than nothing, but not better than a segment with one corrupt block.
+            match count_inputs(&rows.with_base(predecessor.clone()), row).await {
+                Ok((found @ 1.., all)) if found == all || !probe().await? => {
+                    tracing::warn!(%key, "a rewritten segment is missing, is corrupt or lacks expired records; reading its inputs");
                     Ok(Some(predecessor))
                 }
                 Err(error) if !error.is_damage() => Err(error),
@@ -148,19 +149,19 @@ impl Base {
     }
 }
 
-/// Whether the segments of `earlier` cover exactly the entries of `row`, and exist.
-async fn has_all_inputs(earlier: &Rows, row: &SegmentRow) -> Result<bool> {
+/// How many of the inputs of `row` exist, and how many it has. Both are zero unless they cover exactly its entries.
+async fn count_inputs(earlier: &Rows, row: &SegmentRow) -> Result<(u64, u64)> {
     let mut present = Present::new(earlier.log().store());
     let mut position = row.first;
-    while position < row.end {
-        let Some(input) = earlier.containing(position).await?.filter(|input| input.first == position) else {
-            return Ok(false);
-        };
+    let mut found = 0;
+    let mut all = 0;
+    while position < row.end
+        && let Some(input) = earlier.containing(position).await?.filter(|input| input.first == position)
+    {
         position = input.end;
         let bytes = input.bytes;
-        if present.size_of(&ViewRow::whole(earlier.log(), input)).await? != Some(bytes) {
-            return Ok(false);
-        }
+        found += u64::from(present.size_of(&ViewRow::whole(earlier.log(), input)).await? == Some(bytes));
+        all += 1;
     }
-    Ok(position == row.end)
+    Ok(if position == row.end { (found, all) } else { (0, 0) })
 }

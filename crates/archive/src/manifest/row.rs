@@ -49,6 +49,11 @@ impl SegmentRow {
         self.bytes <= TAIL_READ_BYTES
     }
 
+    /// Whether a rebuilt base has this row only to bridge a segment that is gone. Its chain values, term and times are not exact.
+    pub fn is_placeholder(&self) -> bool {
+        self.hash == Hash::from_bytes([0; 32])
+    }
+
     /// Whether some of the segment's batches were dropped.
     pub fn is_thinned(&self) -> bool {
         Rewritten::of(self.id).is_some_and(|rewritten| rewritten.kind == RewrittenKind::Thinned)

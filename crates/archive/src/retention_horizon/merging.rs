@@ -1,6 +1,6 @@
 //! The part of a retention horizon that version 2 adds: the bases, and the state of maintenance.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use duramen_types::{BranchName, Hash, HybridTime, Index, ManifestNumber, SegmentId, ShardId};
 use serde::{Deserialize, Serialize};
@@ -18,6 +18,8 @@ pub struct Merging {
     pub since: HybridTime,
     /// The highest horizon by which a sweep may have run. The objects that later horizons have replaced still exist.
     pub swept: u64,
+    /// A time that both a run and a node had reached a week ago. Holds with an earlier deadline have lapsed, even if the horizon lags.
+    pub passed: HybridTime,
     /// The segments that end at or before this time have been examined for thinning at least once.
     pub examined: HybridTime,
     /// The horizon's age when all old segments were last examined.
@@ -25,6 +27,8 @@ pub struct Merging {
     pub branches: BTreeMap<BranchName, MergedBranch>,
     /// The branches that were below feature level 3 when merging was enabled, with each shard's next manifest number at that time.
     pub legacy: BTreeMap<BranchName, Vec<ManifestNumber>>,
+    /// The keys of the segments that the last run couldn't read. Each run tries them again.
+    pub unreadable: BTreeSet<String>,
     /// The last run that finished without a problem.
     pub last_run: Option<RunSummary>,
 }

@@ -46,17 +46,17 @@ impl LoadedSegment {
         Ok(Self { row, reader })
     }
 
-    /// Verifies an object that has no row, and derives one from it.
+    /// Derives the row of an object whose index and entry table are intact. Also returns whether its batches are.
     pub fn derive_row(
         name: String,
         bytes: Bytes,
         identity: &SegmentIdentity,
-    ) -> Result<SegmentRow, SegmentError> {
+    ) -> Result<(SegmentRow, bool), SegmentError> {
         let hash = Hash::from_bytes(blake3::hash(&bytes).into());
         let length = bytes.len() as u64;
         let reader =
             block_on(SegmentReader::open(Arc::new(BytesSource::new(name, bytes)), length, identity))?;
-        block_on(reader.verify_full())?;
+        block_on(reader.verify_structure())?;
         let mut last_term = Default::default();
         let mut has_user_entries = false;
         each_entry(&reader, |entry| {
@@ -65,7 +65,7 @@ impl LoadedSegment {
             Ok(())
         })?;
         let trailer = reader.index().trailer();
-        Ok(SegmentRow {
+        let row = SegmentRow {
             id: identity.segment,
             first: trailer.first,
             end: trailer.end,
@@ -81,7 +81,8 @@ impl LoadedSegment {
             streams: StreamFilter::of(block_on(reader.all_stream_rows())?.iter().map(|row| row.stream)),
             hash,
             level: Rewritten::of(identity.segment).is_some().into(),
-        })
+        };
+        Ok((row, block_on(reader.verify_full()).is_ok()))
     }
 
     /// The memory that rewriting the segment takes if nothing is dropped.

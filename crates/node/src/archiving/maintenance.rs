@@ -89,7 +89,8 @@ impl MaintenanceHost {
                     rewritten = merging.rewritten.objects,
                     swept = merging.swept.objects,
                     objects = merging.stored.objects,
-                    "archive maintenance has finished"
+                    problems = merging.problems.len(),
+                    "archive maintenance has ended"
                 );
                 merging.problems.into_iter().next()
             }
@@ -124,15 +125,15 @@ impl MaintenanceHost {
             .map(|(error, _)| error);
         let is_catching_up =
             merging.is_hosted && status.error.is_none() && self.started.elapsed() < RETRY_DELAY;
-        status.stalled =
-            self.context.clock.wall().now().since(merging.completed()) > STALL_TIME && !is_catching_up;
+        let now = self.context.clock.wall().now();
+        status.stalled = now.since(merging.completed(now)) > STALL_TIME && !is_catching_up;
         status
     }
 
     /// The detail of the health check `maintenance`, if it fails.
     pub(super) fn problem(&self) -> Option<String> {
         let status = Some(self.status()).filter(|status| status.stalled && !self.is_on_copy())?;
-        let since = rfc3339(self.horizon.merging()?.completed());
+        let since = rfc3339(self.horizon.merging()?.completed(self.context.clock.wall().now()));
         let cause = status.error.map(|error| format!(": {error}")).unwrap_or_default();
         Some(format!(
             "no maintenance run has completed since {since} (see \"Maintenance has stalled\" in the runbook){cause}"

@@ -16,6 +16,7 @@ use super::context::STORE_TIMEOUT;
 
 /// A point-in-time read uses a horizon that is at most this old.
 const MAX_HORIZON_AGE: Duration = Duration::from_secs(600);
+const MAX_CLOCK_LEAD: Duration = Duration::from_secs(24 * 3600);
 
 /// The newest retention horizon, as it applies to the node's branch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,9 +41,12 @@ pub(super) struct MergingState {
 }
 
 impl MergingState {
-    /// When the last run completed, or else when merging was enabled.
-    pub(super) fn completed(&self) -> HybridTime {
-        self.last_run.map_or(self.since, |run| run.finished)
+    /// When the last run completed, or else when merging was enabled. A time from a clock that was far ahead would hide a stall.
+    pub(super) fn completed(&self, now: HybridTime) -> HybridTime {
+        self.last_run
+            .map(|run| run.finished)
+            .filter(|finished| finished.since(now) < MAX_CLOCK_LEAD)
+            .unwrap_or(self.since)
     }
 }
 

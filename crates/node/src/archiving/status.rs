@@ -95,7 +95,7 @@ impl ArchiveTask {
         let merging = self.horizon.merging();
         let run = merging.and_then(|merging| merging.last_run).unwrap_or_default();
         observed.maintenance(
-            seconds(merging.map(|merging| merging.completed())),
+            seconds(merging.map(|merging| merging.completed(self.context.clock.wall().now()))),
             run.stored.objects,
             run.stored.bytes,
             run.freed.bytes,

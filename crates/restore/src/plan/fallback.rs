@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_archive::{BranchView, ClosedTimes, ObjectKey, Present, ViewRow, uncommitted};
+use duramen_archive::{BranchView, ClosedTimes, ObjectKey, Present, SegmentError, ViewRow, uncommitted};
 use duramen_types::{HybridTime, ShardId};
 
 use super::plan_without_fallback;
@@ -37,7 +37,9 @@ pub(crate) async fn check_readable_to_end(view: &BranchView, closed: &ClosedTime
 /// Wraps a corruption error with `done`, which describes the work done so far, and with the latest point in time that can still be
 /// restored. Returns any other error unchanged.
 pub(crate) async fn with_fallback(view: &BranchView, error: Error, done: &'static str) -> Error {
-    if !error.is_damage() || matches!(error, Error::NotWhole { .. }) {
+    if !error.is_damage()
+        || matches!(error, Error::NotWhole { .. } | Error::Segment(SegmentError::Dropped { .. }))
+    {
         return error;
     }
     // If the search fails, the original error must still be reported.

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use duramen_archive::{
-    Blocking, FileSource, ObjectKey, RangeSource, SegmentIdentity, SegmentReader, Snapshot, Store,
-    StoreSource,
+    Blocking, BranchView, Expired, FileSource, ObjectKey, RangeSource, SegmentIdentity, SegmentReader,
+    Snapshot, Store, StoreSource,
 };
 use duramen_types::ArchiveId;
 use duramen_wal::datadir::{DataDir, NodeDescription};
@@ -76,10 +76,40 @@ async fn check(
     }
 }
 
-/// Checks that the archive has an intact copy of the object.
+/// Checks that the archive has an intact copy of the object, or of the objects that have replaced it.
 async fn check_archived(store: &Store, key: &ObjectKey, archive: ArchiveId) -> Result<(), String> {
-    let length = store.size(key).await.map_err(|error| error.to_string())?;
-    check(Arc::new(StoreSource::new(store, key.clone())), length, key, archive).await
+    let replacements = Box::pin(replacements(store, key)).await.ok().flatten();
+    for key in replacements.unwrap_or_else(|| vec![key.clone()]) {
+        let length = store.size(&key).await.map_err(|error| error.to_string())?;
+        check(Arc::new(StoreSource::new(store, key.clone())), length, &key, archive).await?;
+    }
+    Ok(())
+}
+
+/// The unexpired segments that have the entries of `key` now; `None` unless a base does without that object.
+async fn replacements(store: &Store, key: &ObjectKey) -> duramen_archive::Result<Option<Vec<ObjectKey>>> {
+    let (branch, shard, entries) = match key {
+        ObjectKey::Segment { branch, shard, first, end, .. } => (branch, *shard, *first..*end),
+        ObjectKey::Snapshot { branch, shard, index } => (branch, *shard, *index..*index),
+        _ => return Ok(None),
+    };
+    let rows = BranchView::open(&store.without_fallback(), branch).await?.log(shard).await?.rows();
+    if rows.base().is_none_or(|base| base.tip.end < entries.end) || rows.lists(key).await? {
+        return Ok(None);
+    }
+    let note = Expired::of(store, branch, shard).await?;
+    let mut keys = Vec::new();
+    let mut cursor = rows.cursor(entries.start, None);
+    while cursor.position() < entries.end
+        && let Some(row) = cursor.next().await?
+    {
+        keys.extend(
+            note.due(row.first..row.end)
+                .is_none_or(|due| due == Expired::NEVER_DUE)
+                .then(|| row.key(branch, shard)),
+        );
+    }
+    Ok(Some(keys))
 }
 
 /// The corrupt files found in `hydrated/`, and what was done with them.

@@ -53,7 +53,7 @@ impl ClosedClaims {
                 if row.row.first < item.end || row.is_clipped() || !row.row.has_user_entries {
                     continue;
                 }
-                if row.row.last_time <= item.closed {
+                if row.row.last_time <= item.closed && !row.row.is_placeholder() {
                     contradicted(
                         context,
                         key,

@@ -25,8 +25,15 @@ pub(super) async fn next(
     let expiring = last.filter(|last| last.has_window());
     let window = options.window.or(expiring.map(Floor::window));
     if window.is_none() && (merging.is_none() || options.floor.is_some()) {
-        return Err(Error::Usage("this archive has no retention window yet; use --window to set how far back restores must reach, such \
-             as --window 30d, or use --merge alone to merge small segments and keep every point in time".to_owned()));
+        let alternative = if merging.is_none() {
+            ", or --merge alone to merge small segments and keep every point in time"
+        } else {
+            ""
+        };
+        return Err(Error::Usage(format!(
+            "this archive has no retention window yet; use --window to set how far back restores must reach, such as --window \
+             30d{alternative}"
+        )));
     }
     if merging.is_some() && window.is_some_and(|window| window.as_secs() == 0) {
         return Err(Error::Usage("the retention window must be at least a second".to_owned()));

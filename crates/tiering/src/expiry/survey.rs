@@ -13,8 +13,6 @@ use super::{AcceptedLosses, Amount, DELETION_DELAY, Error, Reason, Result};
 
 /// The maximum number of missing objects that an error lists.
 const MAX_LISTED_PROBLEMS: usize = 10;
-/// The due age of a noted segment that is needed again. Its week of delay restarts once it is unneeded again.
-const NEVER_DUE: u64 = u64::MAX;
 
 #[derive(Default)]
 pub(super) struct Survey {
@@ -84,7 +82,7 @@ impl Survey {
             let size = present.size_of(&seen).await?;
             let mut due =
                 old.due(row.first..row.end).map(|due| if due > floor.age_seconds { due } else { 0 });
-            let must_be_there = due.is_none_or(|due| due == NEVER_DUE);
+            let must_be_there = due.is_none_or(|due| due == Expired::NEVER_DUE);
             if must_be_there && !lost.has(&seen.key()) {
                 self.check_size(&seen.key(), row.bytes, size);
             }
@@ -92,9 +90,9 @@ impl Survey {
             let root =
                 || roots.iter().find_map(|root| root.keeps(&seen)).or(is_first.then_some(Reason::Replay));
             let kept = size.map(|_| root());
-            if matches!(kept, Some(Some(_))) && due.is_some_and(|due| due != NEVER_DUE) {
+            if matches!(kept, Some(Some(_))) && due.is_some_and(|due| due != Expired::NEVER_DUE) {
                 changed = true;
-                due = Some(NEVER_DUE);
+                due = Some(Expired::NEVER_DUE);
             }
             match kept {
                 None if must_be_there && root().is_none() => {
@@ -112,7 +110,7 @@ impl Survey {
                     }
                 }
                 Some(None) => {
-                    due = due.filter(|due| *due != NEVER_DUE);
+                    due = due.filter(|due| *due != Expired::NEVER_DUE);
                     changed |= due.is_none();
                     due = due.or(Some(floor.age_seconds + DELETION_DELAY.as_secs()));
                     self.first_due = self.first_due.or(due).min(due);

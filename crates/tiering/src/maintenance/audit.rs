@@ -3,13 +3,13 @@
 //! A segment fails if it is corrupt, or if it lacks a batch that is needed again, as after `branch create --ignore-floor`. It then becomes
 //! [suspect](duramen_archive::Store::suspect), so that the run sees its inputs instead, and puts them into the next base.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use duramen_archive::{History, HistoryError, ManifestLog, Rewritten, Store, ViewRow};
-use duramen_types::{Hash, Index, SegmentId};
+use duramen_types::{BranchName, Hash, Index, SegmentId, ShardId};
 
-use super::Result;
 use super::liveness::Liveness;
+use super::{MergeReport, Result};
 
 const READ_CHUNK_BYTES: u64 = 8 << 20;
 
@@ -19,11 +19,12 @@ pub(super) struct Audit {
     sweeping: u64,
     /// Whether each segment that was read has its row's hash.
     hashed: BTreeMap<SegmentId, bool>,
+    incomplete: BTreeSet<(BranchName, ShardId)>,
 }
 
 impl Audit {
     pub(super) const fn new(swept: u64, sweeping: u64) -> Self {
-        Self { swept, sweeping, hashed: BTreeMap::new() }
+        Self { swept, sweeping, hashed: BTreeMap::new(), incomplete: BTreeSet::new() }
     }
 
     pub(super) async fn check(
@@ -31,6 +32,7 @@ impl Audit {
         history: &History,
         log: &ManifestLog,
         liveness: &Liveness,
+        report: &mut MergeReport,
     ) -> Result<()> {
         let rows = log.rows();
         let end = rows.base().map_or(Index::ZERO, |base| base.tip.end);
@@ -39,23 +41,34 @@ impl Audit {
             && let Some(row) = rows.containing(position).await?
         {
             position = row.end;
-            let Some(rewritten) = Rewritten::of(row.id).filter(|rewritten| rewritten.horizon > self.swept)
-            else {
-                continue;
-            };
+            let Some(rewritten) = Rewritten::of(row.id) else { continue };
             let segment = ViewRow::whole(log, row);
-            let is_corrupt =
-                rewritten.horizon <= self.sweeping && !self.is_intact(log.store(), &segment).await?;
-            let fails = match lacks_needed_batch(history, &segment, liveness).await {
-                Err(error) if error.is_damage() => true,
-                lacks => lacks? || is_corrupt,
+            let key = segment.key();
+            let is_due = self.swept < rewritten.horizon && rewritten.horizon <= self.sweeping;
+            // Older segments count too, because an operator may have put their inputs back.
+            let reader = match reader_of_dropped(history, &segment, liveness).await {
+                Err(error) if error.is_damage() => None,
+                reader => reader?,
             };
-            if fails && log.store().suspect(&segment.key()) {
+            if reader.is_none() && (!is_due || self.is_intact(log.store(), &segment).await?) {
+                continue;
+            }
+            if log.store().suspect(&key) {
                 // Its inputs may be rewritten segments too.
                 position = segment.row.first;
+            } else if let Some(branch) = reader {
+                report.add_problem(format_args!(
+                    "branch {branch} needs expired records that {key} lacks; put its inputs back, or delete the branch"
+                ));
+                self.incomplete.insert((log.branch().clone(), log.shard()));
             }
         }
         Ok(())
+    }
+
+    /// Whether a revived branch lacks records of this log. Its replaced objects may have some of them.
+    pub(super) fn is_incomplete(&self, log: &ManifestLog) -> bool {
+        self.incomplete.contains(&(log.branch().clone(), log.shard()))
     }
 
     /// Whether the object has the hash in its row. Each object is read once.
@@ -88,14 +101,14 @@ async fn hash(store: &Store, segment: &ViewRow) -> duramen_archive::Result<Hash>
     Ok(Hash::from_bytes(hasher.finalize().into()))
 }
 
-async fn lacks_needed_batch(
+async fn reader_of_dropped<'a>(
     history: &History,
     segment: &ViewRow,
-    liveness: &Liveness,
-) -> std::result::Result<bool, HistoryError> {
-    if !segment.row.is_thinned() {
-        return Ok(false);
+    liveness: &'a Liveness,
+) -> std::result::Result<Option<&'a BranchName>, HistoryError> {
+    if !segment.row.is_thinned() || !liveness.is_revived(segment.row.first) {
+        return Ok(None);
     }
     let rows = history.open(segment).await?.all_stream_rows().await?;
-    Ok(rows.iter().any(|row| segment.dropped_at(row).is_some_and(|index| liveness.needs_dropped(index, row))))
+    Ok(rows.iter().find_map(|row| liveness.reader_of_dropped(segment.dropped_at(row)?, row)))
 }

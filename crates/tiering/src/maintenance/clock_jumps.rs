@@ -22,6 +22,8 @@ pub(super) async fn evidence(log: &ManifestLog, horizon: HybridTime) -> Result<B
     let Some(newest) = rows.containing(rows.tip().end.previous().unwrap_or_default()).await? else {
         return Ok(kept);
     };
+    // If the clock jumps later, this is the predecessor.
+    kept.insert(newest.first);
     let newest_lead = match log.store().modified(&newest.key(log.branch(), log.shard())).await {
         Err(error) if error.is_missing() => None,
         stored => stored?
@@ -37,9 +39,11 @@ pub(super) async fn evidence(log: &ManifestLog, horizon: HybridTime) -> Result<B
         let Some(row) = rows.containing(first).await?.filter(|row| row.id == id) else { continue };
         let lead = row.last_time.since(stored);
         let adjacent = previous.filter(|(entries, _)| entries.end == row.first);
-        let usual = adjacent.iter().map(|(_, lead)| *lead).chain(newest_lead).min();
+        // The predecessor of a branch's first segment is in another log.
+        let at_start = (row.first == log.start().end).then_some(Duration::ZERO);
+        let usual = adjacent.iter().map(|(_, lead)| *lead).chain(newest_lead).chain(at_start).min();
         if row.last_time > horizon && usual.is_some_and(|usual| lead > usual + MAX_LEAD) {
-            kept.extend([row.first, newest.first]);
+            kept.insert(row.first);
             kept.extend(adjacent.map(|(entries, _)| entries.start));
         }
         previous = Some((row.first..row.end, lead));

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use duramen_archive::{Floor, Merging, RunSummary, Store, Usage};
 use duramen_failpoint::{applies, reached_named};
+use uuid::Uuid;
 
 use super::Result;
 
@@ -25,7 +26,8 @@ pub(super) struct Commits<'a> {
 
 impl<'a> Commits<'a> {
     pub(super) fn new(store: &'a Store, last: Floor, week_old: Option<&Floor>, writes: bool) -> Self {
-        let pending = last.merging.clone().unwrap_or_default();
+        let mut pending = last.merging.clone().unwrap_or_default();
+        pending.passed = week_old.map(|old| old.written.min(old.writers.latest)).unwrap_or_default();
         Self {
             store,
             last,
@@ -61,6 +63,11 @@ impl<'a> Commits<'a> {
             .copied()
             .filter(|_| applies("rule.sweep_holds"))
             .fold(self.week_old, u64::min)
+    }
+
+    /// The holds whose horizons are older than a week.
+    pub(super) fn delaying_holds(&self) -> Vec<Uuid> {
+        self.last.holds.iter().filter(|(_, number)| **number < self.week_old).map(|(id, _)| *id).collect()
     }
 
     /// Fails with `Overtaken` if another run or command has written a horizon, which may retain batches that this run has dropped.

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-use duramen_archive::{Floor, History, HistoryError, ShardView, StreamRow};
+use duramen_archive::{Branch, Floor, History, HistoryError, Kept, ShardView, StreamRow};
 use duramen_types::access::{ACCESS_STREAM, RESERVED_TENANT};
 use duramen_types::{BranchName, Index, Offset, ShardId, StreamId};
 
@@ -18,8 +18,8 @@ use crate::expiry::{Inventory, branch_positions, hold_positions};
 struct Root {
     /// Where the history leaves each branch. It never leaves its own.
     ends: BTreeMap<BranchName, Index>,
-    /// Whether it is a root of today's horizon.
-    is_current: bool,
+    /// The root's branch, if earlier runs may not have retained it: it was created before the horizon, or has come back after lapsing.
+    revived: Option<BranchName>,
     /// `None` if the state at the root is unreadable. The root then keeps everything.
     needs: Option<RootNeeds>,
 }
@@ -62,6 +62,13 @@ impl RootNeeds {
     }
 }
 
+/// Whether the horizon has a position for the branch, or for an ancestor that the branch has left after that position.
+fn retains(floor: &Floor, branch: &Branch) -> bool {
+    floor
+        .kept(branch)
+        .is_some_and(|kept| floor.branches.contains_key(&branch.name) || kept != Kept::from_start(branch))
+}
+
 /// The roots of one shard.
 pub(super) struct Roots {
     roots: Vec<Arc<Root>>,
@@ -75,7 +82,7 @@ impl Roots {
         week_old: Option<&Floor>,
         shard: ShardId,
     ) -> Result<Self> {
-        // Each position, and whether today's horizon has it.
+        // Each position, and whether it is that of a revived branch.
         let mut positions: BTreeMap<_, _> = match week_old {
             Some(old) => branch_positions(inventory, old, shard)
                 .into_iter()
@@ -83,13 +90,21 @@ impl Roots {
                 .collect(),
             None => inventory.branches.keys().map(|branch| ((branch, Index::ZERO), false)).collect(),
         };
-        let held = hold_positions(inventory, floor, shard).await?;
-        for (_, branch, cut) in branch_positions(inventory, floor, shard).into_iter().chain(held) {
-            positions.insert((branch, cut), true);
+        positions.extend(
+            hold_positions(inventory, floor, shard)
+                .await?
+                .into_iter()
+                .map(|(_, branch, cut)| ((branch, cut), false)),
+        );
+        let swept = Floor::readable_up_to(inventory.history.store(), floor.swept()).await?;
+        for (_, name, cut) in branch_positions(inventory, floor, shard) {
+            let was_retained =
+                swept.as_ref().is_some_and(|swept| retains(swept, inventory.branches[name].view.branch()));
+            positions.insert((name, cut), !was_retained);
         }
 
         let mut roots = Vec::new();
-        for ((branch, cut), is_current) in positions {
+        for ((branch, cut), is_revived) in positions {
             let rows = inventory.branches[branch].view.shard(shard).await?;
             let needs = match RootNeeds::at(&inventory.history, &rows, cut).await {
                 Err(error) if error.is_damage() => None,
@@ -98,7 +113,7 @@ impl Roots {
             let mut ends: BTreeMap<_, _> =
                 rows.parts().map(|(name, part)| (name.clone(), part.end)).collect();
             ends.insert(branch.clone(), Index::MAX);
-            roots.push(Arc::new(Root { ends, is_current, needs }));
+            roots.push(Arc::new(Root { ends, revived: is_revived.then(|| branch.clone()), needs }));
         }
 
         let mut forks = BTreeMap::<_, BTreeSet<_>>::new();
@@ -146,11 +161,18 @@ impl Liveness {
         self.including(index).all(|root| root.needs.as_ref().is_some_and(|needs| !needs.reads(index, place)))
     }
 
-    /// Whether one of today's roots can read a run of dropped batches that begins at `index`.
-    pub(super) fn needs_dropped(&self, index: Index, row: &StreamRow) -> bool {
-        let mut needs =
-            self.including(index).filter(|root| root.is_current).filter_map(|root| root.needs.as_ref());
-        needs.any(|needs| needs.reads(index, Some(&(row.stream, row.first..row.end))))
+    /// Whether the history of a revived branch includes the entry.
+    pub(super) fn is_revived(&self, index: Index) -> bool {
+        self.including(index).any(|root| root.revived.is_some())
+    }
+
+    /// A revived branch that can read a run of dropped batches, which begins at `index`.
+    pub(super) fn reader_of_dropped(&self, index: Index, row: &StreamRow) -> Option<&BranchName> {
+        let place = (row.stream, row.first..row.end);
+        let mut readers = self
+            .including(index)
+            .filter(|root| root.needs.as_ref().is_some_and(|needs| needs.reads(index, Some(&place))));
+        readers.find_map(|root| root.revived.as_ref())
     }
 
     /// Estimates how many records of a stream row are dead, in a segment that begins at `first`.
@@ -187,11 +209,11 @@ mod tests {
     fn root(end: u64, cut: u64, trimmed: Option<u64>) -> (Index, Arc<Root>) {
         let streams = trimmed.map(|trimmed| (STREAM, Offset::new(trimmed))).into_iter().collect();
         let needs = RootNeeds { cut: Index::new(cut), replayed: Index::new(cut / 2), streams };
-        (Index::new(end), Arc::new(Root { ends: BTreeMap::new(), is_current: true, needs: Some(needs) }))
+        (Index::new(end), Arc::new(Root { ends: BTreeMap::new(), revived: None, needs: Some(needs) }))
     }
 
     fn unreadable() -> (Index, Arc<Root>) {
-        (Index::MAX, Arc::new(Root { ends: BTreeMap::new(), is_current: true, needs: None }))
+        (Index::MAX, Arc::new(Root { ends: BTreeMap::new(), revived: None, needs: None }))
     }
 
     #[test]

@@ -114,7 +114,7 @@ impl Planner<'_> {
                 row.as_ref().is_some_and(|row| group.is_open && group.end == row.first && is_mergeable(row))
             };
             if let Some(done) = group.take_if(|group| !continues(group))
-                && (done.size.objects > 1 || self.should_thin(&done.first, report).await?)
+                && (done.size.objects > 1 || self.should_rewrite_alone(&done.first, report).await?)
             {
                 jobs.push_back(done.first.row.first..done.end);
                 inputs += done.size;
@@ -139,7 +139,16 @@ impl Planner<'_> {
         }
     }
 
-    async fn should_thin(&self, segment: &ViewRow, report: &mut MergeReport) -> Result<bool> {
+    async fn should_rewrite_alone(&self, segment: &ViewRow, report: &mut MergeReport) -> Result<bool> {
+        if self
+            .expiry
+            .floor
+            .merging
+            .as_ref()
+            .is_some_and(|merging| merging.unreadable.contains(&segment.key().to_string()))
+        {
+            return Ok(true);
+        }
         if !self.examination.includes(&segment.row) {
             return Ok(false);
         }

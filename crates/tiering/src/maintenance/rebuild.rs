@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use duramen_archive::paths::{self, ShardFolder};
 use duramen_archive::{
-    BaseEnd, BaseRef, BaseWriter, Branch, BranchView, ClosedTimes, Expired, Floor, HistoryPoint, Identity,
-    LoadedSegment, MAX_PUT_BYTES, ManifestLog, ObjectKey, Rewritten, RewrittenKind, SegmentIdentity,
-    SegmentRow, Snapshot, SnapshotRow, Store, StreamFilter, check_not_moved,
+    BaseEnd, BaseRef, BaseWriter, Branch, BranchView, ClosedTimes, Expired, Floor, HistoryPoint, Hold,
+    Identity, LoadedSegment, MAX_PUT_BYTES, ManifestLog, ObjectKey, Rewritten, RewrittenKind,
+    SegmentIdentity, SegmentRow, Snapshot, SnapshotRow, Store, StreamFilter, check_not_moved,
 };
 use duramen_types::{ArchiveId, BranchName, Hash, Index, SegmentId, ShardId};
 use futures::TryStreamExt as _;
@@ -21,6 +21,16 @@ use super::rewrite::compute_in_background;
 use super::{Error, Result};
 use crate::expiry::first_without_window;
 
+const UNKNOWN_SEGMENT: SegmentId = SegmentId::from_bytes([0; 16]);
+
+#[derive(Debug, Clone, Copy, Default)]
+#[non_exhaustive]
+pub struct RebuildOptions {
+    pub dry_run: bool,
+    /// Whether to continue if no intact segment has some unexpired entries. Reads of the affected records then fail.
+    pub accepts_losses: bool,
+}
+
 /// A base that was rebuilt, or that would be in a dry run.
 #[derive(Debug, Clone, Serialize)]
 #[non_exhaustive]
@@ -29,20 +39,23 @@ pub struct RebuiltBase {
     pub shard: ShardId,
     pub segments: usize,
     pub snapshots: usize,
+    /// The keys of its missing or corrupt segments, whose loss is accepted.
+    pub lost: Vec<String>,
 }
 
-/// Rebuilds every base that is missing or corrupt, and commits them with one horizon. It reads all segments of those shards, and deletes
+/// Rebuilds every base that is missing or corrupt, and commits them together. It reads all segments of those shards, and deletes
 /// nothing. If all horizons are lost, the new one has no retention window.
-pub async fn rebuild(store: &Store, dry_run: bool) -> Result<Vec<RebuiltBase>> {
+pub async fn rebuild(store: &Store, options: RebuildOptions) -> Result<Vec<RebuiltBase>> {
     let archive = Identity::open(store).await?.archive;
     check_not_moved(store).await?;
     let last = Floor::newest(store).await?;
+    let views = BranchView::open_all(&store.without_fallback(), &Branch::list(store).await?).await?;
     let mut next = match &last {
         Some(last) => last.successor(store).await?,
-        None => first_without_window(store),
+        None => replacement_horizon(store, &views).await?,
     };
     let mut rebuilt = Vec::new();
-    for view in BranchView::open_all(&store.without_fallback(), &Branch::list(store).await?).await? {
+    for view in views {
         if last.as_ref().is_none_or(|last| last.merging.is_none()) {
             // The lost horizons may have let any earlier closed timestamp be swept.
             let branch =
@@ -53,15 +66,22 @@ pub async fn rebuild(store: &Store, dry_run: bool) -> Result<Vec<RebuiltBase>> {
             let log = view.log(shard).await?;
             let Some((end, tip)) = lost_base(log, last.as_ref()).await? else { continue };
             let segments = Segments::list(log, archive, &next).await?;
-            let rows = segments.rows_up_to(tip).await?;
+            let (rows, lost) = segments.rows_up_to(tip).await?;
+            if let Some(key) = lost.iter().find(|key| !next.lost.contains(*key) && !options.accepts_losses) {
+                return Err(Error::NotWhole(format!(
+                    "no intact segment has the entries of {key}; add --accept-losses to rebuild the base without them"
+                )));
+            }
+            next.lost.extend(lost.iter().cloned());
             let snapshots = snapshots(log, archive, tip.end).await?;
             rebuilt.push(RebuiltBase {
                 branch: log.branch().clone(),
                 shard,
                 segments: rows.len(),
                 snapshots: snapshots.len(),
+                lost,
             });
-            if !dry_run {
+            if !options.dry_run {
                 let base = write(log, next.number, rows, snapshots, end).await?;
                 next.merging
                     .get_or_insert_default()
@@ -73,10 +93,29 @@ pub async fn rebuild(store: &Store, dry_run: bool) -> Result<Vec<RebuiltBase>> {
             }
         }
     }
-    if !dry_run && !rebuilt.is_empty() {
+    if !options.dry_run && !rebuilt.is_empty() {
         next.write(store).await?;
+        // A new hold refers to the horizon before the newest, which must have these bases too.
+        next.successor(store).await?.write(store).await?;
     }
     Ok(rebuilt)
+}
+
+/// The first horizon after all were lost. Its number continues theirs, because a sweep spares the objects of later horizons.
+async fn replacement_horizon(store: &Store, views: &[BranchView]) -> Result<Floor> {
+    let mut floor = first_without_window(store);
+    floor.holds = Hold::list(store).await?.iter().map(|hold| (hold.id, 0)).collect();
+    for view in views {
+        for shard in view.shard_ids() {
+            let mut listed = store.list(&paths::merged_prefix(&view.branch().name, shard), None);
+            while let Some(object) = listed.try_next().await? {
+                let horizon =
+                    object.key.as_ref().and_then(Rewritten::at).map_or(0, |rewritten| rewritten.horizon);
+                floor.number = floor.number.max(horizon + 1);
+            }
+        }
+    }
+    Ok(floor)
 }
 
 /// The end of the base to rebuild; `None` if the log needs none.
@@ -209,19 +248,21 @@ impl<'a> Segments<'a> {
         })
     }
 
-    async fn rows_up_to(&self, tip: HistoryPoint) -> Result<Vec<SegmentRow>> {
+    /// Also returns the keys of the rows whose segments are missing or corrupt, but have not expired.
+    async fn rows_up_to(&self, tip: HistoryPoint) -> Result<(Vec<SegmentRow>, Vec<String>)> {
         let mut pieces = Vec::new();
+        let mut losses = Vec::new();
         let mut end = tip.end;
         let mut chain = Some(tip.chain);
         while end > self.log.start().end {
-            let row = self.ending_at(end, chain).await?;
-            chain = row.as_ref().map(|row| row.chain_before);
-            let (first, piece) = match (row, self.lost.get(&end)) {
-                (Some(row), _) => (row.first, Piece::Stored(row)),
-                (None, Some((first, id))) => (*first, Piece::Absent { end, lost: Some(*id) }),
-                (None, None) => (self.expired_from(end)?, Piece::Absent { end, lost: None }),
+            let found = self.ending_at(end, chain).await?;
+            chain = found.as_ref().map(|(row, _)| row.chain_before);
+            let (first, lost) = match &found {
+                Some((row, is_intact)) => (row.first, (!is_intact).then_some(row.id)),
+                None => self.gap_before(end),
             };
-            pieces.push(piece);
+            losses.extend(lost.map(|id| self.key(first, end, id).to_string()));
+            pieces.push(found.map_or(Piece::Absent { end, lost }, |(row, _)| Piece::Stored(row)));
             end = first;
         }
         let mut rows: Vec<SegmentRow> = Vec::new();
@@ -240,52 +281,58 @@ impl<'a> Segments<'a> {
                 ),
             });
         }
-        Ok(rows)
+        Ok((rows, losses))
     }
 
-    /// The best intact segment with this end, and with this chain value if it is known.
-    async fn ending_at(&self, end: Index, chain: Option<Hash>) -> Result<Option<SegmentRow>> {
-        let branch = self.log.branch();
-        let shard = self.log.shard();
+    fn key(&self, first: Index, end: Index, id: SegmentId) -> ObjectKey {
+        ObjectKey::Segment { branch: self.log.branch().clone(), shard: self.log.shard(), first, end, id }
+    }
+
+    /// The best segment with this end, and with this chain value if it is known. Also returns whether its batches are intact.
+    async fn ending_at(&self, end: Index, chain: Option<Hash>) -> Result<Option<(SegmentRow, bool)>> {
+        let mut partial = None;
         for &(first, id) in self.by_end.get(&end).into_iter().flatten() {
-            let key = ObjectKey::Segment { branch: branch.clone(), shard, first, end, id };
-            let identity =
-                SegmentIdentity { archive: self.archive, branch: branch.clone(), shard, segment: id };
+            let key = self.key(first, end, id);
+            let identity = SegmentIdentity {
+                archive: self.archive,
+                branch: self.log.branch().clone(),
+                shard: self.log.shard(),
+                segment: id,
+            };
             let bytes = self.log.store().get(&key, MAX_PUT_BYTES).await;
             match compute_in_background(move || LoadedSegment::derive_row(key.to_string(), bytes?, &identity))
                 .await?
             {
-                Ok(row)
-                    if (row.first, row.end) == (first, end)
-                        && chain.is_none_or(|chain| chain == row.chain_after) =>
-                {
-                    return Ok(Some(row));
-                }
-                Ok(_) => {}
+                Ok((row, _))
+                    if (row.first, row.end) != (first, end)
+                        || chain.is_some_and(|chain| chain != row.chain_after) => {}
+                Ok(found @ (_, true)) => return Ok(Some(found)),
+                Ok(found) => partial = partial.or(Some(found)),
                 Err(error) if error.is_damage() => tracing::warn!(%error, "ignoring a corrupt segment"),
                 Err(error) => return Err(Error::Archive(error.into())),
             }
         }
-        Ok(None)
+        Ok(partial)
     }
 
-    /// The start of the expired entries that precede `end`. Fails if they have not expired.
-    fn expired_from(&self, end: Index) -> Result<Index> {
+    /// The start of the entries before `end` that no readable segment has. Unless they have expired, also an id for their lost segment.
+    fn gap_before(&self, end: Index) -> (Index, Option<SegmentId>) {
         let stored = self.by_end.range(..end).next_back().map_or(self.log.start().end, |(end, _)| *end);
-        let noted = end.previous().and_then(|last| self.note.at(last)).ok_or_else(|| {
-            let folder = paths::merged_prefix(self.log.branch(), self.log.shard());
-            Error::NotWhole(format!(
-                "no intact segment in {folder} or beside it has the entries before index {end}"
-            ))
-        })?;
-        Ok(noted.first.max(stored))
+        let noted = self.note.ranges.iter().rfind(|noted| noted.first < end);
+        match (noted, self.lost.get(&end)) {
+            (_, Some((first, id))) => (*first, Some(*id)),
+            (Some(noted), None) if end <= noted.end => {
+                (noted.first.max(stored), (noted.due == Expired::NEVER_DUE).then_some(UNKNOWN_SEGMENT))
+            }
+            _ => (noted.map_or(stored, |noted| noted.end.max(stored)), Some(UNKNOWN_SEGMENT)),
+        }
     }
 }
 
 /// A row for entries whose segment is gone. Any stream may have records in a lost one, whereas those in an expired one are trimmed.
 fn absent_row(before: HistoryPoint, after: HistoryPoint, lost: Option<SegmentId>) -> SegmentRow {
     SegmentRow {
-        id: lost.unwrap_or(SegmentId::from_bytes([0; 16])),
+        id: lost.unwrap_or(UNKNOWN_SEGMENT),
         first: before.end,
         end: after.end,
         first_time: before.time,

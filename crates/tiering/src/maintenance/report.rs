@@ -1,15 +1,18 @@
 //! The report of a maintenance run, as JSON and as text.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use bytesize::ByteSize;
 use duramen_archive::{Usage, ViewRow};
 use duramen_types::{BranchName, counted};
 use serde::Serialize;
+use uuid::Uuid;
 
 use crate::expiry::Report;
 
 const MAX_PROBLEMS: usize = 20;
+const MAX_UNREADABLE: usize = 1000;
 
 /// The result of a maintenance run or a dry run.
 #[derive(Debug, Clone, Serialize)]
@@ -25,8 +28,9 @@ pub struct MaintenanceReport {
 #[derive(Debug, Clone, Default, Serialize)]
 #[non_exhaustive]
 pub struct MergeReport {
-    /// Whether a node starts the following runs.
+    /// Whether a node starts the following runs, and whether that was so before.
     pub hosted: bool,
+    pub was_hosted: bool,
     /// The segments that were merged or thinned. They are deleted a week later.
     pub rewritten: Usage,
     /// Their replacements. A dry run knows neither these nor the dropped batches.
@@ -34,10 +38,14 @@ pub struct MergeReport {
     pub dropped_batches: u64,
     /// The replaced objects that were deleted.
     pub swept: Usage,
+    /// The holds for which replaced objects stay longer than a week.
+    pub delaying_holds: Vec<Uuid>,
     /// The whole archive after the run.
     pub stored: Usage,
     /// The branches below feature level 3, whose manifests stay.
     pub legacy_branches: Vec<BranchName>,
+    /// The keys of the corrupt segments that were skipped, at most 1,000.
+    pub unreadable: BTreeSet<String>,
     /// Why some of the work was not done. At most the first 20 are listed.
     pub problems: Vec<String>,
 }
@@ -51,6 +59,9 @@ impl MergeReport {
     }
 
     pub(super) fn skip_input(&mut self, segment: &ViewRow, error: &dyn fmt::Display) {
+        if self.unreadable.len() < MAX_UNREADABLE {
+            self.unreadable.insert(segment.key().to_string());
+        }
         self.add_problem(format_args!("cannot rewrite a segment ({error}); put it back from a copy of the archive, or accept its loss with --lost {}", segment.key()));
     }
 }
@@ -83,7 +94,13 @@ impl fmt::Display for MaintenanceReport {
             line("swept:", merging.swept, "replaced object")?;
         }
         line("whole archive:", merging.stored, "object")?;
+        for hold in &merging.delaying_holds {
+            write!(f, "\nhold {hold} delays the sweep; see `duramen-restore hold list`")?;
+        }
         f.write_str(match (self.expiry.dry_run, merging.hosted) {
+            (true, false) if merging.was_hosted => {
+                "\nthis run would end the daily runs on a node; add --hosted to keep them"
+            }
             (true, _) => "",
             (false, true) => "\na node starts the daily runs from now on",
             (false, false) => {

@@ -34,6 +34,15 @@ struct Bases {
     note: Expired,
 }
 
+/// The state of the segments that have taken over another segment's entries.
+enum Replacement {
+    /// Their hashes match, or they have expired.
+    Intact,
+    /// An operator has accepted the loss of one. Its inputs stay, because they are the only copies.
+    Lost,
+    Damaged,
+}
+
 impl<'a> Sweep<'a> {
     pub(super) fn new(
         inventory: &'a Inventory,
@@ -52,6 +61,9 @@ impl<'a> Sweep<'a> {
             let keeps_metadata = self.report.legacy_branches.contains(name);
             for shard in summary.view.shard_ids() {
                 let log = summary.view.log(shard).await?;
+                if self.audit.is_incomplete(log) {
+                    continue;
+                }
                 match self.sweep_shard(log, keeps_metadata).await {
                     // The run has read the newest base, so this is an older one that was replaced because of its damage.
                     Err(Error::NotWhole(cause)) => {
@@ -97,10 +109,10 @@ impl<'a> Sweep<'a> {
                     _ => {}
                 }
                 if key.is_segment() {
-                    let is_replaced = self.is_replaced(&bases, &key, end).await?;
-                    is_whole &= is_replaced;
-                    if is_replaced {
-                        self.delete(key, bytes).await?;
+                    match self.replacement(&bases, &key, end).await? {
+                        Replacement::Intact => self.delete(key, bytes).await?,
+                        Replacement::Lost => {}
+                        Replacement::Damaged => is_whole = false,
                     }
                 } else if is_whole {
                     self.delete(key, bytes).await?;
@@ -114,9 +126,9 @@ impl<'a> Sweep<'a> {
         }
     }
 
-    /// Whether the segment's entries before `base_end` have expired, or are in segments whose hashes match.
-    async fn is_replaced(&mut self, bases: &Bases, key: &ObjectKey, base_end: Index) -> Result<bool> {
-        let ObjectKey::Segment { first, end, .. } = *key else { return Ok(false) };
+    /// Checks the replacement of the segment's entries before `base_end`.
+    async fn replacement(&mut self, bases: &Bases, key: &ObjectKey, base_end: Index) -> Result<Replacement> {
+        let ObjectKey::Segment { first, end, .. } = *key else { return Ok(Replacement::Damaged) };
         let mut position = first;
         while self.commits.writes
             && position < end.min(base_end)
@@ -132,7 +144,7 @@ impl<'a> Sweep<'a> {
             }
             let key = replacement.key();
             if self.inventory.lost.has(&key) {
-                continue;
+                return Ok(Replacement::Lost);
             }
             if bases.newest.lists(&key).await? {
                 self.report.add_problem(format_args!(
@@ -140,9 +152,9 @@ impl<'a> Sweep<'a> {
                      this command again"
                 ));
             }
-            return Ok(false);
+            return Ok(Replacement::Damaged);
         }
-        Ok(true)
+        Ok(Replacement::Intact)
     }
 
     /// Two checkpoints stay within the base, with the manifests from the older one on.

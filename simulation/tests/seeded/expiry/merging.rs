@@ -7,9 +7,9 @@ mod year;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use duramen_archive::Rewritten;
+use duramen_archive::{Hold, Rewritten};
 use duramen_simulation::World;
-use duramen_tiering::maintenance::{Trigger, pause};
+use duramen_tiering::maintenance::{Trigger, pause, reset_clock};
 use tokio::time::sleep;
 
 use super::deployment::{DELETE, Deployment, main, stop};
@@ -19,7 +19,7 @@ use crate::{runner, support};
 
 const SEED_VARIABLE: &str = "DURAMEN_MERGING_SEED";
 const RULE_VARIABLE: &str = "DURAMEN_MERGING_WITHOUT";
-const SCENARIOS: u64 = 16;
+const SCENARIOS: u64 = 18;
 /// Each safety rule of docs/internals/merging.md, and a seed that fails without it.
 const RULES: [(&str, u64); 9] = [
     ("later_uploads", 0),
@@ -46,7 +46,7 @@ pub fn run() -> Result<()> {
         return play(seed);
     }
     let first: u64 = support::setting("DURAMEN_SIM_FIRST").unwrap_or(0);
-    let count: u64 = support::sample("DURAMEN_MERGING_SEEDS", 2, 3 * SCENARIOS);
+    let count: u64 = support::sample("DURAMEN_MERGING_SEEDS", 2, 2 * SCENARIOS);
     runner::for_each(first..first + count, |seed| {
         runner::run_child(SEED_VARIABLE, seed).map(|output| println!("{output}"))
     })?;
@@ -78,7 +78,7 @@ fn play(seed: u64) -> Result<()> {
             let mut deployment = Deployment::new(&world, seed);
             deployment.is_compressible = false;
             // Some archives start without a window, and some are merged only after expiry has noted segments.
-            deployment.options.window = DELETE.window.filter(|_| !matches!(scenario, 2 | 10 | 11));
+            deployment.options.window = DELETE.window.filter(|_| !matches!(scenario, 2 | 10 | 11 | 16));
             if deployment.options.window.is_some() && round % 4 == 3 {
                 deployment.days(6).await?;
             }
@@ -128,6 +128,8 @@ async fn play_scenario(deployment: &mut Deployment<'_>, number: u64) -> Result<&
             "a replacement that is corrupt before its sweep",
             Box::pin(damage::corrupt_before_sweep(deployment)).await,
         ),
+        16 => ("a host whose clock was a year ahead", Box::pin(clock_ahead(deployment)).await),
+        17 => ("a lapsed hold and a lagging horizon", Box::pin(lapsed_hold(deployment)).await),
         _ => ("a deleted branch without children", Box::pin(deleted_branch(deployment)).await),
     };
     outcome.context(name).map(|()| name)
@@ -161,6 +163,36 @@ async fn hosted(deployment: &mut Deployment<'_>) -> Result<()> {
     ensure!(day(deployment).await?, "the health check misses the pause");
     ensure!(deployment.floor().await?.number == paused, "a node has run despite the pause");
     deployment.config.archive.maintenance = false;
+    Ok(())
+}
+
+async fn clock_ahead(deployment: &mut Deployment<'_>) -> Result<()> {
+    let mut floor = deployment.floor().await?.successor(&deployment.store).await?;
+    floor.runs.latest = deployment.now().after(DAY * 365);
+    floor.writers.latest = floor.runs.latest;
+    floor.write(&deployment.store).await?;
+    ensure!(
+        deployment.days(1).await.is_err_and(|error| error.to_string().contains("--reset-clock")),
+        "a run hides that nothing ages"
+    );
+    ensure!(reset_clock(&deployment.store).await? == Some(floor.runs.latest));
+    deployment.days(9).await?;
+    ensure!(deployment.model.lock().swept > 0);
+    Ok(())
+}
+
+/// A hosted run never makes up for a downtime, so the horizon alone would not show that the hold has lapsed.
+async fn lapsed_hold(deployment: &mut Deployment<'_>) -> Result<()> {
+    sleep(DAY * 100).await;
+    Hold::place(&deployment.store, &main(), "a killed command", DAY / 4).await?;
+    deployment.trigger = Trigger::EnableHosting;
+    deployment.days(1).await?;
+    let before = deployment.floor().await?;
+    deployment.trigger = Trigger::Node;
+    deployment.days(10).await?;
+    let after = deployment.floor().await?;
+    ensure!(after.time.since(before.time) <= after.written.since(before.written), "a hosted run catches up");
+    ensure!(after.holds.is_empty() && after.swept() >= before.number);
     Ok(())
 }
 

@@ -42,7 +42,7 @@ impl ShardWalk<'_> {
     }
 
     async fn base_row(&mut self, base: &ObjectKey, row: &ViewRow, inside: &[SnapshotRow]) -> Result<()> {
-        if !row.is_clipped() {
+        if !row.is_clipped() && !row.row.is_placeholder() {
             self.check_unchanged(base, &row.row);
         }
         let horizon = Rewritten::of(row.row.id).map_or(0, |rewritten| rewritten.horizon);

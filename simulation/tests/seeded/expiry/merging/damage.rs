@@ -94,12 +94,12 @@ pub async fn corrupt_before_sweep(deployment: &mut Deployment<'_>) -> Result<()>
 
 pub async fn lost_bases(deployment: &mut Deployment<'_>) -> Result<()> {
     deployment.days(14).await?;
-    ensure!(rebuild(&deployment.store, false).await?.is_empty(), "an intact base is rebuilt");
+    ensure!(rebuild(&deployment.store, Default::default()).await?.is_empty(), "an intact base is rebuilt");
     for key in keys(&deployment.store, "/merged/").await?.iter().filter(|key| !key.is_segment()) {
         deployment.store.delete(key).await?;
     }
     ensure!(deployment.expire(deployment.options).await.is_err(), "a run goes on without the bases");
-    ensure!(rebuild(&deployment.store, false).await?.len() == 3);
+    ensure!(rebuild(&deployment.store, Default::default()).await?.len() == 3);
     deployment.verify().await
 }
 
@@ -112,7 +112,10 @@ pub async fn corrupt_input(deployment: &mut Deployment<'_>) -> Result<()> {
         segment.row.level == 0 && segment.row.first > Index::ZERO && segment.row.bytes < 6000
     };
     let before = segments(deployment).await?;
-    let pairs: Vec<_> = before.windows(2).filter(|pair| pair.iter().all(is_input)).collect();
+    let pairs: Vec<_> = before
+        .windows(3)
+        .filter(|three| three[..2].iter().all(is_input) && three[1].shard == three[2].shard)
+        .collect();
     let key = pairs.choose(&mut deployment.random).context("two inputs")?[1].key();
     let original = corrupt(deployment, &key).await?;
     let completed = deployment.floor().await?.merging.and_then(|merging| merging.last_run);
