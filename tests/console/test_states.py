@@ -87,6 +87,18 @@ def test_backups_show_branches_checks_and_corruption(console, node):
     console.review("backup-failing")
 
 
+def test_backups_show_the_last_maintenance_run(console, node):
+    append(node, "orders", orders(10))
+    node.ctl("archive", "flush")
+    run(node.directory, BINARIES / "duramen-archiver", "expire", "--merge", "--delete", "--archive", node.archive)
+    node.kill()
+    node.start()
+    console.open(node, "backups")
+    console.shows("The last run", "in 0 objects")
+    expect(console.content).to_contain_text(re.compile(r"It left [1-9]\d* objects"))
+    console.review("maintenance")
+
+
 def test_single_and_missing_keys_are_announced_on_every_page(console: Console, tmp_path: Path) -> None:
     key = tmp_path / "archive.key"
     banner = console.page.locator("#alerts")

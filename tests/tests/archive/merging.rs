@@ -1,5 +1,7 @@
 //! Merging and thinning with real nodes and tools. The races and most faults are in `simulation/tests/seeded/expiry/merging.rs`.
 
+#![expect(clippy::disallowed_methods, reason = "a test's own files")]
+
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::{Path, PathBuf};

@@ -160,6 +160,7 @@ fn longest_line_fits_in_one_atomic_pipe_write() {
     };
     metrics.observed().archive(&long_ago);
     metrics.observed().drill(1.0 / 3.0, 1.0, true);
+    metrics.observed().maintenance(1.0 / 3.0, 1, 1, 1);
     metrics.observed().cluster(ClusterUse {
         leaderless: (0..=256).map(|shard| (shard, true)).collect(),
         peers: [(u64::MAX, PeerUse { silent_seconds: 1e9 / 3.0, behind: Some(u64::MAX) })].into(),

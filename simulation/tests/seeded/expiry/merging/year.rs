@@ -115,6 +115,7 @@ async fn read(world: &World, store: &CountingStore, offsets: std::ops::Range<u64
     Ok(store.bill().since(before).get)
 }
 
+#[expect(clippy::disallowed_methods, reason = "a test's own files")]
 async fn copy_to(world: &World, directory: &str) -> Result<()> {
     let mut objects = world.objects.list(None);
     while let Some(object) = objects.try_next().await? {
