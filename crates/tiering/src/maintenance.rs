@@ -24,8 +24,11 @@ mod rewrite;
 mod settings;
 mod sweep;
 
+use std::collections::BTreeSet;
+
 use duramen_archive::{Floor, ManifestLog, Store, Usage};
 use duramen_text::when;
+use duramen_types::ShardId;
 use futures::future::BoxFuture;
 
 use self::audit::Audit;
@@ -141,13 +144,21 @@ impl Run<'_> {
             ));
         }
         let examination = Examination::due(floor, self.week_old.as_ref());
+        let mut retained: BTreeSet<_> = expiry::branch_positions(inventory, floor, ShardId::new(0))
+            .into_iter()
+            .map(|(_, name, _)| name.clone())
+            .collect();
+        // From its first commit on, this run may drop the batches of any other branch.
+        self.commits.pending().audited.retain(|name| retained.contains(name));
         for shard in inventory.identity.shard_ids() {
             let roots = Box::pin(Roots::of(inventory, floor, self.week_old.as_ref(), shard)).await?;
+            roots.unreadable().for_each(|name| _ = retained.remove(name));
             for summary in inventory.branches.values() {
                 let log = summary.view.log(shard).await?;
                 Box::pin(self.rewrite(log, roots.in_branch(log.branch()), examination)).await?;
             }
         }
+        self.commits.pending().audited = if self.audit.is_complete() { retained } else { BTreeSet::new() };
         examination.record(self.commits.pending());
         self.commits.pending().unreadable.clone_from(&self.report.unreadable);
         for (name, summary) in &inventory.branches {

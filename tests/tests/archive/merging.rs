@@ -9,11 +9,13 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use anyhow::{Context as _, Result, ensure};
-use duramen_archive::{BranchView, Floor, History, ObjectKey, Random, SegmentCache, Store, StoreOptions};
+use duramen_archive::{
+    BranchView, Floor, History, Hold, ObjectKey, Random, SegmentCache, Store, StoreOptions,
+};
 use duramen_archiver::expiry::{Options, expire};
 use duramen_archiver::maintenance::{MergeReport, Trigger, maintain};
 use duramen_tests::{Bucket, Deadline, NodeProcess, NodeSettings, Tool, python, workspace};
-use duramen_types::{Clock as _, ShardId, SystemClock};
+use duramen_types::{BranchName, Clock as _, ShardId, SystemClock};
 use futures::TryStreamExt as _;
 use rand::SeedableRng as _;
 use rand::distr::{Alphanumeric, SampleString as _};
@@ -108,6 +110,15 @@ impl Site {
 
     fn maintainer(&self) -> Result<Maintainer> {
         Maintainer::of_directory(&self.path("archive"), None)
+    }
+
+    /// Removes the objects whose keys contain `part`.
+    fn remove(&self, part: &str) -> Result<()> {
+        Ok(self
+            .maintainer()?
+            .keys(part)?
+            .iter()
+            .try_for_each(|key| std::fs::remove_file(self.path("archive").join(key)))?)
     }
 
     fn archiver(&self, line: &str) -> Result<Tool> {
@@ -397,10 +408,7 @@ fn rebuild_recovers_from_lost_bases_and_horizons() -> Result<()> {
     let maintainer = site.maintainer()?;
     maintainer.merge_and_sweep()?;
     for (lost, hint) in [("-6d67-8002-", "duramen-archiver rebuild"), ("_floors/", "")] {
-        maintainer
-            .keys(lost)?
-            .iter()
-            .try_for_each(|key| std::fs::remove_file(site.path("archive").join(key)))?;
+        site.remove(lost)?;
         site.archiver("rebuild --dry-run")?.succeed()?;
         export.fail(3, &[hint])?;
         site.archiver("rebuild")?.succeed()?;
@@ -423,10 +431,7 @@ fn rebuild_accepts_a_corrupt_segment_only_on_request() -> Result<()> {
     maintainer.merge_and_sweep()?;
     let merged = maintainer.keys("-6d67-8000-")?.pop_last().context("a merged segment")?;
     corrupt_first_block(&site.path("archive").join(&merged))?;
-    maintainer
-        .keys("-6d67-8002-")?
-        .iter()
-        .try_for_each(|key| std::fs::remove_file(site.path("archive").join(key)))?;
+    site.remove("-6d67-8002-")?;
     site.archiver("rebuild")?.fail(1, &[&merged, "--accept-losses"])?;
     site.archiver("rebuild --accept-losses")?.succeed()?;
     ensure!(site.restore("export bulk --latest")?.succeed()?.lines().count() == 5);
@@ -466,11 +471,80 @@ fn branch_keeps_the_swept_records_that_were_put_back() -> Result<()> {
     branch.fail(3, &["expired"])?;
     copy("versions", "archive/main")?;
     branch.succeed()?;
+    // They are lost again, and stay away for more than a week.
+    site.remove("-6d67-8000-")?;
+    for _ in 0..7 {
+        ensure!(maintainer.run()?.problems.concat().contains("needs expired records"));
+    }
+    copy("versions", "archive/main")?;
     for _ in 0..6 {
         ensure!(maintainer.run()?.problems.is_empty());
     }
     ensure!(site.restore("export bulk --branch saved --latest")?.succeed()?.lines().count() == 5);
     site.restore("verify --full --branch saved")?.succeed().map(drop)
+}
+
+#[test]
+fn new_branch_keeps_dropped_records_although_a_hold_has_delayed_the_sweep() -> Result<()> {
+    let site = Site::new()?;
+    let mut node = site.settings("node").start()?;
+    let early = write(&node, 2, 10)?;
+    site.restore("branch side --target-time")?.args([&early[0]]).succeed()?;
+    let times = write(&node, 5, 5000)?;
+    ctl(&node, "stream trim bulk 7")?;
+    node.terminate()?;
+    let mut maintainer = site.maintainer()?;
+    maintainer.options.window = Some(DAY * 365);
+    maintainer.merge_and_sweep()?;
+    let maintainer = maintainer.with_window();
+    let Maintainer { runtime, store, .. } = &maintainer;
+    let hold = runtime.block_on(Hold::place(store, &BranchName::parse("side")?, "test", DAY * 60))?;
+    (0..6).try_for_each(|_| maintainer.run().map(drop))?;
+    ensure!(!maintainer.keys("-6d67-8001-")?.is_empty(), "nothing was thinned");
+    site.restore("branch saved --branch main --ignore-floor --target-time")?.args([&times[4]]).succeed()?;
+    runtime.block_on(Hold::release(store, hold.id))?;
+    (0..6).try_for_each(|_| maintainer.run().map(drop))?;
+    ensure!(site.restore("export bulk --branch saved --latest")?.succeed()?.lines().count() == 7);
+    Ok(())
+}
+
+#[test]
+fn accepted_loss_of_a_rebuild_can_be_repaired_later() -> Result<()> {
+    for is_missing in [true, false] {
+        let site = Site::new()?;
+        let mut node = site.settings("node").start()?;
+        write(&node, 6, 10)?;
+        node.terminate()?;
+        let maintainer = site.maintainer()?;
+        maintainer.run()?;
+        let merged = site
+            .path("archive")
+            .join(maintainer.keys("-6d67-8000-")?.pop_last().context("a merged segment")?);
+        let intact = std::fs::read(&merged)?;
+        if is_missing {
+            std::fs::remove_file(&merged)?;
+        } else {
+            corrupt_first_block(&merged)?;
+        }
+        site.remove(maintainer.keys("0001/segments/")?.iter().nth_back(1).context("an input")?)?;
+        site.remove("-6d67-8002-")?;
+        site.archiver("rebuild --accept-losses")?.succeed()?;
+        if !is_missing {
+            let inputs = maintainer.keys("0001/segments/")?;
+            maintainer.age()?;
+            maintainer.run()?;
+            ensure!(maintainer.keys("0001/segments/")? == inputs, "the only intact copies were swept");
+        }
+
+        std::fs::write(merged, intact)?;
+        site.archiver("rebuild")?.succeed()?;
+        site.restore("verify --full")?.succeed()?;
+        ensure!(site.restore("export ledger --latest")?.succeed()?.lines().count() == 6);
+        let repaired = maintainer.keys("")?;
+        site.archiver("rebuild")?.succeed()?;
+        ensure!(maintainer.keys("")? == repaired);
+    }
+    Ok(())
 }
 
 #[test]

@@ -29,6 +29,8 @@ pub struct Merging {
     pub legacy: BTreeMap<BranchName, Vec<ManifestNumber>>,
     /// The keys of the segments that the last run couldn't read. Each run tries them again.
     pub unreadable: BTreeSet<String>,
+    /// The branches that need no dropped batch: a run has checked that, and every later run has retained them.
+    pub audited: BTreeSet<BranchName>,
     /// The last run that finished without a problem.
     pub last_run: Option<RunSummary>,
 }

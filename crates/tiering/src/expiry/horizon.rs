@@ -114,6 +114,8 @@ async fn next_merging(
             merging
         }
     };
+    // A time from a clock that was ahead would hide a stall.
+    merging.since = merging.since.min(store.clock().now());
     merging.hosted = matches!(trigger, Trigger::EnableHosting | Trigger::Node);
     Ok(Some(merging))
 }

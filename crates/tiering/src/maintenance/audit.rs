@@ -66,6 +66,11 @@ impl Audit {
         Ok(())
     }
 
+    /// Whether no branch lacks records.
+    pub(super) fn is_complete(&self) -> bool {
+        self.incomplete.is_empty()
+    }
+
     /// Whether a revived branch lacks records of this log. Its replaced objects may have some of them.
     pub(super) fn is_incomplete(&self, log: &ManifestLog) -> bool {
         self.incomplete.contains(&(log.branch().clone(), log.shard()))

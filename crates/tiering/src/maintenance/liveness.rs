@@ -18,7 +18,7 @@ use crate::expiry::{Inventory, branch_positions, hold_positions};
 struct Root {
     /// Where the history leaves each branch. It never leaves its own.
     ends: BTreeMap<BranchName, Index>,
-    /// The root's branch, if earlier runs may not have retained it: it was created before the horizon, or has come back after lapsing.
+    /// The root's branch, if earlier runs may not have retained it: it is new, has come back after lapsing, or has failed its last audit.
     revived: Option<BranchName>,
     /// `None` if the state at the root is unreadable. The root then keeps everything.
     needs: Option<RootNeeds>,
@@ -100,7 +100,8 @@ impl Roots {
         for (_, name, cut) in branch_positions(inventory, floor, shard) {
             let was_retained =
                 swept.as_ref().is_some_and(|swept| retains(swept, inventory.branches[name].view.branch()));
-            positions.insert((name, cut), !was_retained);
+            let is_audited = floor.merging.as_ref().is_some_and(|merging| merging.audited.contains(name));
+            positions.insert((name, cut), !(was_retained && is_audited));
         }
 
         let mut roots = Vec::new();
@@ -124,6 +125,11 @@ impl Roots {
                 .extend(ancestor.ends.get(usize::from(shard.get())).copied());
         }
         Ok(Self { roots, forks })
+    }
+
+    /// The revived branches whose state is unreadable, so that no audit can tell what they need.
+    pub(super) fn unreadable(&self) -> impl Iterator<Item = &BranchName> {
+        self.roots.iter().filter(|root| root.needs.is_none()).filter_map(|root| root.revived.as_ref())
     }
 
     pub(super) fn in_branch(&self, branch: &BranchName) -> Liveness {

@@ -43,8 +43,8 @@ pub struct RebuiltBase {
     pub lost: Vec<String>,
 }
 
-/// Rebuilds every base that is missing or corrupt, and commits them together. It reads all segments of those shards, and deletes
-/// nothing. If all horizons are lost, the new one has no retention window.
+/// Rebuilds every base that is missing or corrupt, or that lacks a segment which has been put back, and commits them together.
+/// It reads all segments of those shards, and deletes nothing. If all horizons are lost, the new one has no retention window.
 pub async fn rebuild(store: &Store, options: RebuildOptions) -> Result<Vec<RebuiltBase>> {
     let archive = Identity::open(store).await?.archive;
     check_not_moved(store).await?;
@@ -64,9 +64,21 @@ pub async fn rebuild(store: &Store, options: RebuildOptions) -> Result<Vec<Rebui
         }
         for shard in view.shard_ids() {
             let log = view.log(shard).await?;
-            let Some((end, tip)) = lost_base(log, last.as_ref()).await? else { continue };
+            let Some(Damage { end, tip, lost_rows }) = damage(log, last.as_ref()).await? else { continue };
             let segments = Segments::list(log, archive, &next).await?;
             let (rows, lost) = segments.rows_up_to(tip).await?;
+            let recovers = |old: &Arc<SegmentRow>| {
+                rows.iter().any(|new| {
+                    new.first < old.end
+                        && old.first < new.end
+                        && new.hash != old.hash
+                        && new.id != UNKNOWN_SEGMENT
+                        && !lost.contains(&new.key(log.branch(), shard).to_string())
+                })
+            };
+            if lost_rows.is_some_and(|lost_rows| !lost_rows.iter().any(recovers)) {
+                continue;
+            }
             if let Some(key) = lost.iter().find(|key| !next.lost.contains(*key) && !options.accepts_losses) {
                 return Err(Error::NotWhole(format!(
                     "no intact segment has the entries of {key}; add --accept-losses to rebuild the base without them"
@@ -118,8 +130,15 @@ async fn replacement_horizon(store: &Store, views: &[BranchView]) -> Result<Floo
     Ok(floor)
 }
 
-/// The end of the base to rebuild; `None` if the log needs none.
-async fn lost_base(log: &ManifestLog, floor: Option<&Floor>) -> Result<Option<(BaseEnd, HistoryPoint)>> {
+/// A base that may need rebuilding.
+struct Damage {
+    end: BaseEnd,
+    tip: HistoryPoint,
+    /// If the base is readable: its accepted losses, whose segments an operator may have put back.
+    lost_rows: Option<Vec<Arc<SegmentRow>>>,
+}
+
+async fn damage(log: &ManifestLog, floor: Option<&Floor>) -> Result<Option<Damage>> {
     let rows = log.rows();
     if floor.is_none_or(|floor| floor.merging.is_none()) {
         let was_merged = log
@@ -132,17 +151,22 @@ async fn lost_base(log: &ManifestLog, floor: Option<&Floor>) -> Result<Option<(B
         let last = log.read(number).await?.ok_or_else(|| {
             Error::NotWhole(format!("manifest {number} of shard {} is missing", log.shard()))
         })?;
-        return Ok(Some((BaseEnd::from(&last), log.tip())));
+        return Ok(Some(Damage { end: BaseEnd::from(&last), tip: log.tip(), lost_rows: None }));
     }
     let Some(base) = rows.base() else { return Ok(None) };
     let mut cursor = rows.cursor(Index::ZERO, None);
+    let damage = |lost_rows| Damage { end: base.into(), tip: base.tip, lost_rows };
+    let is_lost = |row: &Arc<SegmentRow>| {
+        floor.is_some_and(|floor| floor.lost.contains(&row.key(log.branch(), log.shard()).to_string()))
+    };
+    let mut lost_rows = Vec::new();
     while cursor.position() < base.tip.end {
         match cursor.next().await {
-            Err(error) if error.is_damage() => return Ok(Some((base.into(), base.tip))),
-            row => drop(row?),
+            Err(error) if error.is_damage() => return Ok(Some(damage(None))),
+            row => lost_rows.extend(row?.filter(is_lost)),
         }
     }
-    Ok(None)
+    Ok((!lost_rows.is_empty()).then(|| damage(Some(lost_rows))))
 }
 
 async fn write(
@@ -223,6 +247,7 @@ impl<'a> Segments<'a> {
             for key in floor.lost.iter().filter(|key| key.starts_with(&folder)) {
                 if let Some(ObjectKey::Segment { first, end, id, .. }) = ObjectKey::parse(key)
                     && first < end
+                    && id != UNKNOWN_SEGMENT
                 {
                     lost.insert(end, (first, id));
                 }

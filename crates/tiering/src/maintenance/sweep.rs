@@ -137,14 +137,16 @@ impl<'a> Sweep<'a> {
             position = row.end;
             let due = bases.note.due(row.first..row.end);
             let replacement = ViewRow::whole(bases.old.log(), row);
-            if due.is_some_and(|due| due <= self.commits.last().age_seconds)
-                || self.audit.is_intact(self.store, &replacement).await?
-            {
+            if due.is_some_and(|due| due <= self.commits.last().age_seconds) {
                 continue;
             }
             let key = replacement.key();
+            // This comes before the hash, because a rebuilt base has the hash of the corrupt bytes.
             if self.inventory.lost.has(&key) {
                 return Ok(Replacement::Lost);
+            }
+            if self.audit.is_intact(self.store, &replacement).await? {
+                continue;
             }
             if bases.newest.lists(&key).await? {
                 self.report.add_problem(format_args!(
