@@ -105,8 +105,10 @@ fn branch_and_start_requests_do_not_grow_with_archive_size() -> Result<()> {
     // Each existing branch is checked for whether it is the successor of the source branch.
     let others = |branches: u64| 3 * branches;
     ensure!(large.branch <= small.branch + more + others(2), "a branch: {small:?}, {large:?}");
-    ensure!(large.start <= small.start + more, "a start: {small:?}, {large:?}");
-    ensure!(large.restart <= small.restart + more, "the next start: {small:?}, {large:?}");
+    // A node's background requests may come before or after the count. One request for each segment would add over 250.
+    let background = 40;
+    ensure!(large.start <= small.start + more + background, "a start: {small:?}, {large:?}");
+    ensure!(large.restart <= small.restart + more + background, "the next start: {small:?}, {large:?}");
     // The count peaks just before a checkpoint: each manifest is read once, and the segments since the last snapshot are replayed once.
     ensure!(most.branch <= small.branch + 250 + others(1), "a branch: {small:?}, {most:?}");
     ensure!(most.start <= small.start + 250 + 2 * 64, "a start: {small:?}, {most:?}");

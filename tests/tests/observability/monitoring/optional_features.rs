@@ -56,7 +56,9 @@ fn certificate_token_audit_expiry_and_key_alerts_fire() -> Result<()> {
 
     std::fs::write(
         &rules,
-        accelerated_rules().replace("audit_failures_total[15s]", "audit_failures_total[10m]"),
+        accelerated_rules()
+            .replace("audit_failures_total[15s]", "audit_failures_total[10m]")
+            .replace("maintenance_timestamp_seconds > 0) > 259200", "maintenance_timestamp_seconds > 0) > 1"),
     )?;
     let mut prometheus = Prometheus::start(&program, &[("test", node.admin_url())], &rules)?;
     let client = prometheus.client();
@@ -71,7 +73,7 @@ fn certificate_token_audit_expiry_and_key_alerts_fire() -> Result<()> {
         seen.extend(
             alerts.iter().filter(|rule| rule["state"] == "firing").map(|rule| rule["name"].to_string()),
         );
-        ensure!(seen.len() == alerts.len().max(7), "only {seen:?} fired");
+        ensure!(seen.len() == alerts.len().max(8), "only {seen:?} fired");
         Ok(())
     })
 }
