@@ -226,10 +226,6 @@ def snapshot_age(w: Window) -> Bounds:
     return w.age(Bounds(min(node.spawned for node in w.nodes), min(node.ready for node in w.nodes) + 3))
 
 
-def archive_age(w: Window) -> Bounds:
-    return w.age(Bounds(min(node.spawned for node in w.cluster.nodes), min(node.ready for node in w.cluster.nodes)))
-
-
 # The WAL, from its files.
 
 
@@ -326,8 +322,8 @@ EXPECTATIONS: dict[str, list[Expectation]] = {
     "archive/Last passed drill": [if_archived(once(lambda w: w.age(w.load.drilled)))],
     "archive/Drill duration": [if_archived(once(lambda w: w.load.drill_seconds))],
     "archive/Encryption": [if_archived(once(lambda w: 0))],
-    # No maintenance run is due, so the age counts from the creation of the archive.
-    "archive/Last maintenance": [if_archived(once(archive_age))],
+    # No maintenance run is due, so the age counts from the creation of the archive. The single node's feature level has no merging.
+    "archive/Last maintenance": [if_replicated(once(lambda w: w.age(w.load.created)))],
     "archive/Archive objects": [lambda w: {}],
     "archive/Archive size": [lambda w: {}],
     "archive/Freed by the last run": [lambda w: {}],

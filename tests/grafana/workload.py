@@ -36,7 +36,7 @@ class Workload:
         self.unread_segments = ARCHIVED[1:]
         self.appends_since_kill = self.unarchived_appends = 0
         # The times between which these events happened.
-        self.verified = self.drilled = self.flushed = self.first_unarchived = exactly(0)
+        self.created = self.verified = self.drilled = self.flushed = self.first_unarchived = exactly(0)
         self.drill_seconds = exactly(0)
         # The client's latencies in the current round, by acknowledgement level and by source.
         self.appends: dict[str, list[float]] = defaultdict(list)
@@ -47,8 +47,10 @@ class Workload:
         """Starts the cluster, and leaves some records only in the archive and others only on disk."""
         cluster, node = self.cluster, self.cluster.nodes[0]
         if cluster.archive:
+            start = time.time()
             cluster.start(PURGING_SETTINGS)
             self._seed(ARCHIVED, "archived")
+            self.created = Bounds(start, time.time())
             segments = [file for one in cluster.nodes for file in one.data.glob("wal/*.wal")]
             self._seed([FILLER] * 4, "archived", 120_000)
             wait_until("the first WAL segments are deleted", lambda: not any(file.exists() for file in segments))
