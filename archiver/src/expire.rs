@@ -141,7 +141,7 @@ async fn confirm(store: &Store, options: &Options<'_>, trigger: Trigger) -> anyh
 }
 
 fn merging_warning(report: &MaintenanceReport) -> String {
-    let warning = "This enables merging for good. The tools of release 0.3.0 reject a merged archive, and after a week no cluster can be \
+    let warning = "Merging cannot be disabled again. The tools of release 0.3.0 reject a merged archive, and after a week no cluster can be \
                    rolled back to that release";
     let legacy: Vec<_> =
         report.merging.iter().flat_map(|merging| &merging.legacy_branches).map(ToString::to_string).collect();

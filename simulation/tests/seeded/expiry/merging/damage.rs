@@ -98,7 +98,7 @@ pub async fn lost_bases(deployment: &mut Deployment<'_>) -> Result<()> {
     for key in keys(&deployment.store, "/merged/").await?.iter().filter(|key| !key.is_segment()) {
         deployment.store.delete(key).await?;
     }
-    ensure!(deployment.expire(deployment.options).await.is_err(), "a run goes on without the bases");
+    ensure!(deployment.expire(deployment.options).await.is_err(), "a run succeeds without the bases");
     ensure!(rebuild(&deployment.store, Default::default()).await?.len() == 3);
     deployment.verify().await
 }
@@ -147,7 +147,7 @@ pub async fn corrupt_horizon(deployment: &mut Deployment<'_>) -> Result<()> {
         stop(node).await?;
         ensure!(
             deployment.expire(deployment.options).await.is_err(),
-            "a run goes on without its last horizon"
+            "a run succeeds without its last horizon"
         );
         deployment.store.delete(&ObjectKey::Floor { number }).await?;
         deployment.horizons.lock().forget(number);
