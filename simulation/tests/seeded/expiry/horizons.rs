@@ -130,8 +130,9 @@ impl Horizons {
             if !key.is_segment() {
                 let object = self.json(key).await;
                 for row in ["pages", "tail", "rows"].into_iter().flat_map(|name| items(&object, name)) {
-                    let (first, end, id) =
-                        from_value(serde_json::json!([row["first"], row["end"], row["id"]]))?;
+                    let first = from_value(row["first"].clone())?;
+                    let end = from_value(row["end"].clone())?;
+                    let id = from_value(row["id"].clone())?;
                     pending.push(ObjectKey::Segment { branch: branch.clone(), shard, first, end, id });
                 }
                 for snapshot in items(&object, "snapshots") {
