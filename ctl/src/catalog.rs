@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use duramen_client::{
-    Client, CursorInfo, Error, ErrorCode, Page, RestorePoint, StreamInfo, TenantInfo, TopicInfo, when,
+    Client, CursorInfo, Error, ErrorCode, Page, PartitionCompaction, RestorePoint, StreamInfo, TenantInfo,
+    TopicInfo, when,
 };
 use duramen_types::{HybridTime, StreamConfig, StreamName, counted};
 use serde_json::{Value, json};
@@ -13,7 +14,7 @@ use crate::cli::{AsOfArg, CursorCommand, RestorePointCommand, StreamCommand};
 use crate::connection::Connection;
 use crate::error::CommandError;
 use crate::topic::{self, Totals};
-use crate::{history, output, read, restore, trim};
+use crate::{compaction, history, output, read, restore, trim};
 
 pub const PAGE_SIZE: u32 = 1000;
 /// The timeout of a description that only improves a command's message, and so must not delay the command.
@@ -21,13 +22,22 @@ pub const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub async fn stream(client: &Client, command: &StreamCommand, to: &Connection) -> Result<(), CommandError> {
     let as_json = to.as_json;
+    let show_changed = async |topic: TopicInfo, name: &StreamName| {
+        // The change is made, so this must not fail the command.
+        let status =
+            tokio::time::timeout(describe_timeout(to), compaction::describe(client, name, &topic, None))
+                .await;
+        show_topic(&topic, &status.ok().and_then(Result::ok).unwrap_or_default(), as_json)
+    };
     match command {
         StreamCommand::Create { stream, config } => match config.topic() {
-            Some(new) => show_topic(&client.create_topic(stream, &new).await?, as_json),
-            None => show_topic(&client.create_stream(stream, &config.config()).await?.into(), as_json),
+            Some(new) => show_changed(client.create_topic(stream, &new).await?, stream).await,
+            None => show_topic(&client.create_stream(stream, &config.config()).await?.into(), &[], as_json),
         },
         StreamCommand::Describe { stream, past } => {
-            show_topic(&topic::describe(client, stream, past.time()?).await?, as_json)
+            let time = past.time()?;
+            let topic = topic::describe(client, stream, time).await?;
+            show_topic(&topic, &compaction::describe(client, stream, &topic, time).await?, as_json)
         }
         StreamCommand::Set { stream, change } => {
             // The topic is changed first, because the node is more likely to reject that part.
@@ -35,7 +45,7 @@ pub async fn stream(client: &Client, command: &StreamCommand, to: &Connection) -
             if let Some(topic_change) = &topic_change {
                 let topic = client.configure_topic(stream, topic_change).await?;
                 if change.change().is_empty() {
-                    return show_topic(&topic, as_json);
+                    return show_changed(topic, stream).await;
                 }
             }
             let info = match client.configure_stream(stream, change.change()).await {
@@ -48,7 +58,7 @@ pub async fn stream(client: &Client, command: &StreamCommand, to: &Connection) -
                 }
                 info => info?,
             };
-            show_topic(&try_describe(client, stream, to).await.unwrap_or_else(|| info.into()), as_json)
+            show_changed(try_describe(client, stream, to).await.unwrap_or_else(|| info.into()), stream).await
         }
         StreamCommand::List { prefix, deleted: true, .. } => history::list_deleted(client, prefix, to).await,
         StreamCommand::List { prefix, past, .. } => {
@@ -318,7 +328,7 @@ pub async fn all_pages<T>(
     }
 }
 
-fn show_topic(topic: &TopicInfo, as_json: bool) -> Result<(), CommandError> {
+fn show_topic(topic: &TopicInfo, passes: &[PartitionCompaction], as_json: bool) -> Result<(), CommandError> {
     let stream = &topic.streams[0];
     let totals = Totals::of(&topic.streams);
     if as_json {
@@ -329,6 +339,9 @@ fn show_topic(topic: &TopicInfo, as_json: bool) -> Result<(), CommandError> {
             document["records"] = totals.records().into();
             document["settings"] = json!(topic.settings);
             document["streams"] = topic.streams.iter().map(stream_json).collect();
+        }
+        if !passes.is_empty() {
+            document["compaction"] = passes.iter().map(compaction::json).collect();
         }
         return output::json(&document);
     }
@@ -346,7 +359,10 @@ fn show_topic(topic: &TopicInfo, as_json: bool) -> Result<(), CommandError> {
             ("first readable offset", stream.first_readable.to_string()),
             ("tail", stream.tail.to_string()),
         ],
-        count => vec![("partitions", count.to_string()), ("records", totals.records().to_string())],
+        count => vec![
+            ("partitions", count.to_string()),
+            (if passes.is_empty() { "records" } else { "offsets" }, totals.records().to_string()),
+        ],
     });
     fields.extend([
         ("bytes appended", ByteSize(totals.bytes).to_string()),
@@ -370,6 +386,7 @@ fn show_topic(topic: &TopicInfo, as_json: bool) -> Result<(), CommandError> {
         ("timestamps", mark(text_of(&json!(effective.timestamps)), set.timestamps.is_none())),
         ("rescue", mark(text_of(&json!(effective.rescue)), set.rescue.is_none())),
     ]);
+    fields.extend(compaction::fields(passes));
     fields.extend(
         topic
             .settings

@@ -31,7 +31,17 @@ pub async fn run(to: &Connection, dry_run: bool, as_json: bool) -> Result<(), Co
     if as_json {
         return output::json(&result);
     }
-    describe(&result).iter().try_for_each(|line| output::line(line))
+    describe(&result).iter().try_for_each(|line| output::line(line))?;
+    let topics = result["uncompacted_topics"].as_array().map_or(&[][..], Vec::as_slice);
+    if !topics.is_empty() {
+        output::line(
+            "these topics have cleanup.policy=compact, but keep every record until you run `duramenctl stream set TOPIC --compact`:",
+        )?;
+    }
+    topics
+        .iter()
+        .filter_map(Value::as_str)
+        .try_for_each(|topic| output::line(&format!("  {}", output::visible(topic))))
 }
 
 fn describe(result: &Value) -> Vec<String> {

@@ -8,6 +8,7 @@ mod catalog;
 mod catch_up;
 mod cli;
 mod cluster;
+mod compaction;
 mod confirm;
 mod connection;
 mod context;

@@ -3,10 +3,12 @@
 mod by_search;
 mod found;
 
+use std::collections::VecDeque;
 use std::io::{self, IsTerminal as _, Write as _};
+use std::ops::Range;
 
 use duramen_client::{Client, Error, ErrorCode, ReadFrom, ReadOptions, Reader, jsonl, when};
-use duramen_types::{Clock as _, CursorName, HybridTime, Offset, StreamName, SystemClock, counted};
+use duramen_types::{Clock as _, CursorName, HybridTime, Offset, ReadView, StreamName, SystemClock, counted};
 
 pub use self::found::print_found;
 use crate::catalog::DESCRIBE_TIMEOUT;
@@ -71,6 +73,7 @@ pub struct Request {
     has_partition: bool,
     all_partitions: bool,
     decode: bool,
+    view: ReadView,
     start: Start,
     /// The other options. Their `from` is unused.
     options: ReadOptions,
@@ -96,6 +99,7 @@ impl Request {
             has_partition: args.partition.is_some(),
             all_partitions: args.all_partitions,
             decode: args.decode,
+            view: ReadView::compacted_if(args.compacted),
             start,
             options,
             format,
@@ -126,10 +130,12 @@ pub async fn open(
     stream: &StreamName,
     start: &Start,
     options: &ReadOptions,
+    view: ReadView,
 ) -> Result<Reader, Error> {
+    let reader = |options| client.reader(stream, options).with_view(view);
     let count = match start {
         Start::At(from) => {
-            let mut reader = client.reader(stream, ReadOptions { from: from.clone(), ..options.clone() });
+            let mut reader = reader(ReadOptions { from: from.clone(), ..options.clone() });
             return reader.start().await.map(|_| reader);
         }
         Start::Last(count) => *count,
@@ -138,23 +144,58 @@ pub async fn open(
     loop {
         // An empty read at the tail reports both ends of the stream, and needs no other rights than the read itself.
         let at_tail = ReadOptions { from: ReadFrom::Tail, as_of: options.as_of, ..ReadOptions::default() };
-        let mut ends = client.reader(stream, at_tail);
+        let mut ends = reader(at_tail);
         let tail = ends.start().await?;
-        let count = count.min(tail.since(ends.first_readable()));
+        let mut count = count.min(tail.since(ends.first_readable()));
+        let mut first = Offset::new(tail.get() - count);
+        if count > 0 && first < ends.gaps_end() {
+            let from = |offset| {
+                reader(ReadOptions {
+                    from: ReadFrom::Offset(offset),
+                    as_of: options.as_of,
+                    ..ReadOptions::default()
+                })
+            };
+            (first, count) = last_records(from, ends.first_readable()..tail, count).await?;
+        }
         let limit_records = match options.follow {
             true => options.limit_records,
             false if count == 0 => return Ok(ends),
             // Records that are appended in the meantime must not make the output longer than `count`.
             false => Some(options.limit_records.map_or(count, |limit| limit.min(count))),
         };
-        let from = ReadFrom::Offset(Offset::new(tail.get() - count));
-        let mut reader = client.reader(stream, ReadOptions { from, limit_records, ..options.clone() });
+        let from = ReadFrom::Offset(first);
+        let mut reader = reader(ReadOptions { from, limit_records, ..options.clone() });
         match reader.start().await {
             Err(error) if error.code() == ErrorCode::OutOfRange && restarts < MAX_RESTARTS_AFTER_TRIM => {
                 restarts += 1
             }
             started => return started.map(|_| reader),
         }
+    }
+}
+
+/// The first offset and the number of the last `count` records of a stream with gaps. Each round starts further back.
+async fn last_records(
+    read_from: impl Fn(Offset) -> Reader,
+    offsets: Range<Offset>,
+    count: u64,
+) -> Result<(Offset, u64), Error> {
+    let mut distance = count;
+    loop {
+        let start = Offset::new(offsets.end.get().saturating_sub(distance)).max(offsets.start);
+        let mut reader = read_from(start);
+        let mut last = VecDeque::new();
+        while let Some(record) = reader.next().await?.filter(|record| record.offset < offsets.end) {
+            if last.len() as u64 == count {
+                last.pop_front();
+            }
+            last.push_back(record.offset);
+        }
+        if last.len() as u64 == count || start == offsets.start {
+            return Ok((last.front().copied().unwrap_or(start), last.len() as u64));
+        }
+        distance = distance.saturating_mul(4);
     }
 }
 
@@ -190,7 +231,7 @@ async fn print(client: &Client, request: &Request, waiter: ResponseWaiter) -> Re
     let note = partition_note(client, request, &waiter).await;
     let why = || SLOW_READ_REASONS.to_owned();
     let what = || format!("records of {stream}");
-    let opened = open(client, stream, &request.start, &request.options);
+    let opened = open(client, stream, &request.start, &request.options, request.view);
     let mut reader =
         waiter.wait(AwaitedResponse { what: &what, why: &why, is_change: false }, opened).await??;
     if let Some(note) = note {

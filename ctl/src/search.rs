@@ -92,6 +92,7 @@ fn options(args: &SearchArgs) -> SearchOptions {
     options.regex.clone_from(&args.regex);
     options.decode = args.decode;
     options.undecodable = args.undecodable;
+    options.compacted = args.compacted;
     options.since = args.since;
     options.before = args.before;
     options.as_of = args.as_of;

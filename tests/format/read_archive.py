@@ -37,6 +37,7 @@ Json = dict[str, Any]
 
 APPEND_ENTRY, RESCUE_ENTRY, LAST_ENTRY_KIND = 2, 4, 6
 APPENDED, DUPLICATE, REJECTED, RESCUED = range(4)
+IMAGE_FLAG = 64
 DROPPED_FLAG = 128
 DROPPED_BLOCK = 2**32 - 1
 MERGED_MARK = b"mg\x80"
@@ -146,6 +147,7 @@ class BatchHeader(NamedTuple):
     base_timestamp: int
     max_timestamp: int
     hash: bytes
+    flags: int
 
 
 class Batch(NamedTuple):
@@ -157,7 +159,7 @@ class Batch(NamedTuple):
     time: int
     location: tuple[int, int]
     header: BatchHeader
-    values: list[str | None]
+    values: dict[int, str | None]  # by offset delta
 
 
 def object_key(prefix: str, first: int, end: int, id_: bytes) -> str:
@@ -178,26 +180,27 @@ def batch_headers(data: bytes, effective_time: int) -> Iterator[BatchHeader]:
     if kind in (APPEND_ENTRY, RESCUE_ENTRY):
         head.take(16 if kind == RESCUE_ENTRY else 0)  # origin
         for _ in range(head.number("I")):
-            yield BatchHeader(*head.unpack("QIIqq32s"))
-            flags = head.number("B")
-            require(flags < 16, "unknown batch flags")
+            header = BatchHeader(*head.unpack("QIIqq32sB"))
+            yield header
+            flags = header.flags
+            require(flags & ~IMAGE_FLAG < 16, "unknown batch flags")
             head.take(14 if flags & 1 else 0)  # producer
             head.take(8 if flags & 2 else 0)  # match offset
             head.take(head.number("H") if flags & 4 else 0)  # fencing token
         head.finish()
 
 
-def batch_values(data: bytes, header: BatchHeader) -> list[str | None]:
+def batch_values(data: bytes, header: BatchHeader) -> dict[int, str | None]:
     batch = reader.batch(data)
-    actual = (batch["count"], len(data), batch["base"], batch["max"], reader.derive("duramen 2026 batch", data))
-    require(actual == header[1:], "a batch doesn't match its header")
+    actual = (batch["span"], len(data), batch["base"], batch["max"], reader.derive("duramen 2026 batch", data))
+    require(actual == header[1:-1], "a batch doesn't match its header")
     if codec := batch["codec"]:
         # reader.batch decodes only uncompressed records, so rebuild the batch without its codec.
         require(codec in (1, 4), f"unsupported batch codec {codec}")
         records = gzip.decompress(data[61:]) if codec == 1 else unzstd(data[61:], 256 << 20)
         body = bytes([0, data[22] & ~7]) + data[23:61] + records
         batch = reader.batch(struct.pack(">qiibI", 0, len(body) + 9, -1, 2, reader.crc32c(body)) + body)
-    return [None if record["value"] is None else record["value"].decode(errors="backslashreplace") for record in batch["records"]]
+    return {item["delta"]: None if item["value"] is None else item["value"].decode(errors="backslashreplace") for item in batch["records"]}
 
 
 def timestamp_range(batches: list[Batch]) -> tuple[int, int]:
@@ -230,7 +233,7 @@ class Segment:
         for directory in directories:
             self.section(*directory)
         self.body.finish()
-        records = sum(batch.header.records for batch in self.batches)
+        records = sum(batch.header.records for batch in self.batches if not batch.header.flags & IMAGE_FLAG)
         require(totals == (count, records, *timestamp_range(self.batches), len(data)), "wrong totals in the trailer")
         require((row.records, row.size) == (records, len(data)), "wrong totals in the row")
 
@@ -288,7 +291,7 @@ class Segment:
         accepted = kind in (APPENDED, RESCUED)
         if dropped:
             require(self.row.thinned, "a batch is dropped, but the segment is not thinned")
-            location, values = (DROPPED_BLOCK, index - self.row.first), []
+            location, values = (DROPPED_BLOCK, index - self.row.first), {}
         else:
             location = page.unpack("II")
             require(location in self.stored, "a batch's location doesn't exist, or is used twice")
@@ -325,8 +328,8 @@ class Segment:
                 yield {"stream": first.stream, "dropped": [first.offset, last.offset + last.header.records]}
             for batch in run:
                 if batch.entry < end:
-                    for offset, value in enumerate(batch.values, batch.offset):
-                        yield {"stream": batch.stream, "offset": offset, "value": value}
+                    for delta, value in batch.values.items():
+                        yield {"stream": batch.stream, "offset": batch.offset + delta, "value": value}
 
 
 class Archive:

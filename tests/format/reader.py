@@ -212,25 +212,28 @@ def batch(data, notes=None):
     reader.number(">h", "producer epoch")
     reader.number(">i", "base sequence")
     count = reader.number(">i", "records")
-    check(count >= 1 and last == count - 1, "offsets are dense")
-    found = {"count": count, "producer": producer, "codec": attributes & 7, "records": [], "max": largest, "base": base}
+    check(0 <= count <= last + 1 and last >= 0, "its offsets have room for its records")
+    found = {"count": count, "producer": producer, "codec": attributes & 7, "records": [], "max": largest, "base": base, "span": last + 1}
     if found["codec"]:
         reader.take(reader.left(), "records, compressed")
         return found
-    for number in range(count):
+    delta = -1
+    for _ in range(count):
         length = varint(reader, "record: length")
         end = reader.at + length
         check(reader.take(1, "attributes") == b"\0", "a record has no attributes")
         time = base + varint(reader, "timestamp delta")
-        check(varint(reader, "offset delta") == number, "offsets are dense")
-        record = {"key": sized(reader, "key"), "value": sized(reader, "value"), "headers": []}
+        previous, delta = delta, varint(reader, "offset delta")
+        check(delta > previous, "offsets ascend")
+        record = {"key": sized(reader, "key"), "value": sized(reader, "value"), "headers": [], "delta": delta}
         for _ in range(varint(reader, "headers: count")):
             record["headers"].append((sized(reader, "header's key").decode(), sized(reader, "header's value")))
         check(reader.at == end, "a record ends where it says")
         record["time"] = largest if attributes & 8 else time
         found["records"].append(record)
     reader.finish()
-    if not attributes & 8:
+    check(delta in (-1, last), "it ends with a record, or has none")
+    if count and not attributes & 8:
         check(max(record["time"] for record in found["records"]) == largest, "max timestamp is the largest")
     return found
 

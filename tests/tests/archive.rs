@@ -4,6 +4,7 @@ mod archiver_run;
 mod branch_deletion;
 mod branch_requests;
 mod bucket_replacement;
+mod compaction;
 mod create_only;
 pub mod credentials;
 mod drill;

@@ -2,6 +2,7 @@
 
 mod activity;
 mod backups;
+mod compaction;
 mod encoder;
 mod error;
 mod requests;
@@ -12,6 +13,7 @@ mod topics;
 
 pub use activity::Activity;
 pub use backups::{ArchiveBranch, Encryption, Maintenance, Recovery};
+pub use compaction::PartitionCompaction;
 pub use encoder::{Encoder, NO_TIMESTAMP};
 pub use error::{Code, Error, More, Result, invalid_batch};
 pub use requests::{

@@ -174,6 +174,7 @@ pub struct ReadBatch {
     /// The encoded record batch.
     pub batch: Bytes,
     pub base: Offset,
+    /// The number of offsets that the batch spans. It has fewer records if it is compacted.
     pub records: u32,
     /// Records of the batch below this offset were not asked for: skip them.
     pub from: Offset,

@@ -67,6 +67,8 @@ pub struct SearchQuery {
     pub decode: bool,
     /// Selects the values that lack the Schema Registry prefix, name an unknown schema, or don't match theirs. It implies `decode`.
     pub undecodable: bool,
+    /// Searches only the records that compaction has kept, and the newer ones.
+    pub compacted: bool,
 }
 
 /// The request for one page of a search.

@@ -158,6 +158,8 @@ pub struct Finalization {
     /// The restore point from which the previous release can be started. `None` without an archive, at the limit of restore points,
     /// or if the level didn't change.
     pub restore_point: Option<String>,
+    /// The topics, as `tenant/name`, whose `cleanup.policy` includes `compact`, but that keep every record until someone opts in.
+    pub uncompacted_topics: Vec<String>,
 }
 
 impl Finalization {
@@ -167,7 +169,13 @@ impl Finalization {
         level: FeatureLevel,
         restore_point: Option<String>,
     ) -> Self {
-        Self { dry_run, previous_level: previous.get(), level: level.get(), restore_point }
+        Self {
+            dry_run,
+            previous_level: previous.get(),
+            level: level.get(),
+            restore_point,
+            uncompacted_topics: Vec::new(),
+        }
     }
 }
 

@@ -7,6 +7,7 @@ mod dropped;
 mod entries;
 mod error;
 mod in_flight;
+mod layouts;
 mod pages;
 mod parts;
 mod pipeline;
@@ -29,6 +30,7 @@ use tokio::sync::Semaphore;
 
 use crate::{Blocking, Expired, SegmentCache, SegmentReader, Store, ViewCursor, ViewRow};
 
+pub use self::layouts::LayoutReader;
 pub use entries::Entries;
 pub use error::HistoryError;
 pub use read_ahead::ReadAhead;

@@ -53,6 +53,7 @@
 mod append;
 mod appender;
 mod client;
+mod compaction;
 mod connections;
 mod credentials;
 mod cursors;
@@ -79,6 +80,7 @@ mod topics;
 pub use append::{AppendOptions, Appended};
 pub use appender::{AckFuture, Appender, AppenderOptions};
 pub use client::{Client, ConnectOptions};
+pub use compaction::PartitionCompaction;
 pub use credentials::{Credentials, is_on_this_machine};
 pub use duramen_proto::ErrorCode;
 #[doc(inline)]

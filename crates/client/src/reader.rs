@@ -6,11 +6,14 @@ use std::time::Duration;
 
 use backon::{BackoffBuilder as _, ExponentialBackoff};
 use bytes::Bytes;
-use duramen_proto::{SKIPPED_RECORDS_HEADER, v1};
+use duramen_proto::{
+    GAPS_END_HEADER, GAPS_HEADER, SKIPPED_RECORDS_HEADER, VIEW_HEADER, VIEW_TIME_HEADER, v1,
+};
 use duramen_types::batch::{self, Batch, Record};
-use duramen_types::{CursorName, HybridTime, Offset, StreamName};
+use duramen_types::{Choice as _, CursorName, HybridTime, Offset, ReadView, StreamName};
 use futures::Stream;
 use tonic::Streaming;
+use tonic::metadata::MetadataValue;
 
 use crate::connections::CallSlot;
 use crate::retry::{self, Effect};
@@ -71,12 +74,12 @@ pub struct ReadRecord {
 }
 
 impl ReadBatch {
-    /// The batch as it was appended.
+    /// The batch as it was appended, or as compaction has rewritten it. It may then have fewer records than offsets, or none.
     pub const fn batch(&self) -> &Batch {
         &self.batch
     }
 
-    /// The offset of the batch's first record.
+    /// The batch's first offset.
     pub const fn base(&self) -> Offset {
         self.base
     }
@@ -129,6 +132,10 @@ pub struct Reader {
     origin: Origin,
     seen_tail: SeenTail,
     skipped_records: u64,
+    view: ReadView,
+    /// It makes a resumed call return the same compacted records.
+    view_time: Option<u64>,
+    gaps_end: Offset,
     /// The offset at which the read ends. Without `follow`, this is the tail in the first response.
     end: Option<Offset>,
     waiting: VecDeque<ReadBatch>,
@@ -164,6 +171,9 @@ impl Client {
             origin: Origin::default(),
             seen_tail: SeenTail::default(),
             skipped_records: 0,
+            view: ReadView::Uncompacted,
+            view_time: None,
+            gaps_end: Offset::ZERO,
             end: None,
             waiting: VecDeque::new(),
             records: VecDeque::new(),
@@ -273,6 +283,18 @@ impl Reader {
         self.resuming(stream_id)
     }
 
+    /// Selects the records of a compacted stream. The default is [`ReadView::Uncompacted`]. Call it before the read starts.
+    #[must_use]
+    pub const fn with_view(mut self, view: ReadView) -> Self {
+        self.view = view;
+        self
+    }
+
+    /// The offset before which compaction may have left gaps, or zero. It is known once the read has [started](Self::start).
+    pub const fn gaps_end(&self) -> Offset {
+        self.gaps_end
+    }
+
     /// The number of records that a read from a cursor has missed, because they were trimmed. It is known once the read has
     /// [started](Self::start), and is always 0 with nodes before release 0.4.0.
     pub const fn skipped_records(&self) -> u64 {
@@ -355,7 +377,13 @@ impl Reader {
         if self.call.is_none() {
             let rotations = self.client.token().rotations();
             let mut request = self.client.streaming_request(self.request());
-            self.origin.add_to_request(request.metadata_mut());
+            let headers = request.metadata_mut();
+            self.origin.add_to_request(headers);
+            headers.insert(GAPS_HEADER, MetadataValue::from_static("1"));
+            headers.insert(VIEW_HEADER, MetadataValue::from_static(self.view.as_str()));
+            if let Some(time) = self.view_time {
+                headers.insert(VIEW_TIME_HEADER, time.into());
+            }
             self.failovers = self.client.failovers();
             let (mut log, slot) = self.client.reserve_slot();
             let opened = within(self.client.options().request_timeout, log.read(request)).await?;
@@ -364,6 +392,8 @@ impl Reader {
             })?;
             self.client.note_metadata(response.metadata());
             self.origin = Origin::of_response(response.metadata());
+            self.view_time = numeric_header(response.metadata(), VIEW_TIME_HEADER);
+            self.gaps_end = Offset::new(numeric_header(response.metadata(), GAPS_END_HEADER).unwrap_or(0));
             if let Some(skipped) = numeric_header(response.metadata(), SKIPPED_RECORDS_HEADER) {
                 tracing::warn!(stream = %self.stream, skipped, "records after the cursor were trimmed");
                 self.skipped_records = skipped;
@@ -424,9 +454,9 @@ impl Reader {
         };
         let mut sent = next;
         for stored in response.batches {
-            let bytes = u64::try_from(stored.data.len()).unwrap_or(u64::MAX);
             let (base, batch) = decode(stored.data)?;
-            let end = base.plus(u64::from(batch.count()));
+            let bytes = batch.bytes().len() as u64;
+            let end = base.plus(u64::from(batch.span()));
             if !(base..end).contains(&sent) {
                 return Err(protocol_error(format!(
                     "received a batch with offsets {base}..{end}, but expected offset {sent}"
@@ -437,13 +467,16 @@ impl Reader {
                 self.options.limit_bytes = Some(0);
                 break;
             }
-            let wanted = next..self.wanted_end(next, end);
-            let count = wanted.end.since(next);
-            take_from(&mut self.options.limit_records, count);
-            take_from(&mut self.options.limit_bytes, bytes);
-            next = wanted.end;
+            let limit = self.options.limit_records.unwrap_or(u64::MAX);
+            let (wanted_end, count) = batch.select(base, next..self.end.unwrap_or(end), limit)?;
+            let wanted = next..wanted_end;
+            next = wanted_end;
             if count > 0 {
+                take_from(&mut self.options.limit_records, count);
+                take_from(&mut self.options.limit_bytes, bytes);
                 self.began = true;
+            }
+            if !wanted.is_empty() {
                 let time = HybridTime::from_micros(stored.time);
                 self.waiting.push_back(ReadBatch { batch, base, wanted, time });
             }
@@ -455,12 +488,6 @@ impl Reader {
         }
         self.next = Some(next);
         Ok(())
-    }
-
-    /// Returns the end of the requested range within a batch that ends at `end`.
-    fn wanted_end(&self, next: Offset, end: Offset) -> Offset {
-        let limit = self.options.limit_records.map_or(end, |left| next.plus(left));
-        end.min(limit).min(self.end.unwrap_or(end)).max(next)
     }
 
     /// Backs off before the next attempt, or returns the error if it can't be retried. `began` is the start time of the failed attempt.

@@ -34,6 +34,8 @@ pub struct SearchOptions {
     pub decode: bool,
     /// Selects the values that lack the Schema Registry prefix, name an unknown schema, or don't match theirs. It implies `decode`.
     pub undecodable: bool,
+    /// Searches only the records that compaction has kept, and the newer ones.
+    pub compacted: bool,
     /// The maximum number of records in the page. With 0, the page only describes the search.
     pub limit: Option<u32>,
     /// The `next` of the previous page.
@@ -107,6 +109,7 @@ impl Client {
             partition: options.partition,
             decode: options.decode,
             undecodable: options.undecodable,
+            compacted: options.compacted,
         };
         let page = self.call("searching a topic", Effect::None, request, |mut log, request| async move {
             log.search(request).await

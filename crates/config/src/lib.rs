@@ -31,8 +31,8 @@ pub use load::{Layers, Loaded, Problem, Problems, Source};
 pub use patterns::Patterns;
 pub use reference::reference;
 pub use sections::{
-    Access, Archive, CloudWatch, Cluster, DEFAULT_SHARDS, Kafka, Limits, Listen, LocalRetention, Log, Node,
-    Peers, SchemaRegistry, Shutdown, Telemetry, Wal,
+    Access, Archive, CloudWatch, Cluster, Compaction, DEFAULT_SHARDS, Kafka, Limits, Listen, LocalRetention,
+    Log, Node, Peers, SchemaRegistry, Shutdown, Telemetry, Wal,
 };
 pub use value::{Fsync, LogFormat, Tokens};
 pub use variables::Unread;
@@ -71,6 +71,7 @@ config! {
     wal: Wal,
     log: Log,
     kafka: Kafka,
+    compaction: Compaction,
     schema_registry: SchemaRegistry,
     archive: Archive,
     local_retention: LocalRetention,

@@ -355,6 +355,14 @@ section! {
 }
 
 section! {
+    /// Key compaction. Each topic's own settings decide whether and when it is compacted.
+    Compaction ["compaction"] {
+        /// The maximum number of bytes that a node's compaction writes per second.
+        rate: ByteSize = ByteSize::mib(20), in ByteSize::kib(1) => ByteSize::gib(100);
+    }
+}
+
+section! {
     /// The server log, cursor metrics and traces.
     Telemetry ["telemetry"] {
         /// The format of the server log: `text` for human-readable lines, or `json` for one JSON object per line. The log is written to

@@ -116,6 +116,13 @@ pub const fn wants_small_merges() -> bool {
     false
 }
 
+/// Whether a test has requested that compaction starts quickly, spills after a few keys, and writes tiny batches.
+#[cfg(not(feature = "enabled"))]
+#[inline(always)]
+pub const fn wants_small_images() -> bool {
+    false
+}
+
 /// Whether a safety rule applies, which is always so in this build.
 #[cfg(not(feature = "enabled"))]
 #[inline(always)]
@@ -124,7 +131,9 @@ pub const fn applies(_rule: &str) -> bool {
 }
 
 #[cfg(feature = "enabled")]
-pub use enabled::{applies, reached, reached_named, set, wants_small_merges, wants_small_pages};
+pub use enabled::{
+    applies, reached, reached_named, set, wants_small_images, wants_small_merges, wants_small_pages,
+};
 
 #[cfg(feature = "enabled")]
 mod enabled {
@@ -161,6 +170,11 @@ mod enabled {
     /// Whether a test has requested that only segments of a few kilobytes are merged.
     pub fn wants_small_merges() -> bool {
         is_set("merge.small")
+    }
+
+    /// Whether a test has requested that compaction starts quickly, spills after a few keys, and writes tiny batches.
+    pub fn wants_small_images() -> bool {
+        is_set("compaction.small")
     }
 
     /// Sets a failpoint for this process, as `FAILPOINTS` would.

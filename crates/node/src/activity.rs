@@ -186,7 +186,7 @@ fn appends_in(
     for (id, stream) in
         state.streams().filter(|(_, stream)| stream.last_append >= since && stream.next > Offset::ZERO)
     {
-        if stream.tenant == *tenant && selection(&stream.name) && !state.restores().jobs().contains_key(&id) {
+        if stream.tenant == *tenant && selection(&stream.name) && !stream.name.is_hidden() {
             streams.insert(
                 id,
                 Appends { offsets: Offset::ZERO..stream.next, times: stream.created..stream.last_append },

@@ -10,6 +10,7 @@ mod cycles;
 mod deleted_branch;
 mod downtime;
 mod errors;
+mod horizon_images;
 mod key_monitor;
 mod lag;
 mod log_throttle;

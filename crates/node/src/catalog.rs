@@ -7,11 +7,12 @@ pub(crate) mod producer_id;
 use std::sync::Arc;
 
 use duramen_api::{
-    Code, Error, RestorePointInfo, Result, StreamConfigPatch, StreamInfo, StreamPage, StreamRef, TenantInfo,
+    Code, Error, PartitionCompaction, RestorePointInfo, Result, StreamConfigPatch, StreamInfo, StreamPage,
+    StreamRef, TenantInfo,
 };
 use duramen_archive::Random;
 use duramen_replication::shard::{Job, Outcome, Shard, Waiter};
-use duramen_state::{ControlResult, MAX_RESTORE_POINTS, Rejection, ShardState, Stream};
+use duramen_state::{ControlResult, Layout, MAX_RESTORE_POINTS, Rejection, ShardState, Stream};
 use duramen_types::{
     ControlOp, FencingToken, HybridTime, Offset, ProducerId, RestorePointName, ShardId, StreamConfig,
     StreamId, StreamName, TenantName,
@@ -26,6 +27,7 @@ use crate::errors::{
     not_proposed, reject_system_stream, rejected, rejected_in_meta, restoring, unknown_stream,
 };
 use crate::local::{LocalNode, Settings};
+use crate::query::compaction::compaction_status;
 use crate::query::meta::{self, HasRestorePoint, HasTenant, RestorePoints};
 use crate::query::stream::RestoreStart;
 use crate::query::topic::TopicSummary;
@@ -386,15 +388,25 @@ fn describe(settings: &Settings, shard: ShardId, id: StreamId, stream: &Stream) 
 pub(crate) struct DescribePartition<'a>(pub(crate) &'a Settings);
 
 impl StreamQuery for DescribePartition<'_> {
-    type Response = Option<(StreamInfo, Option<TopicSummary>)>;
+    type Response = Option<PartitionInfo>;
 
     fn evaluate(&self, state: &ShardState, stream: &StreamRef) -> Self::Response {
         let (id, found) = state.find(&stream.tenant, &stream.name)?;
-        Some((
-            describe(self.0, state.shard(), id, found),
-            state.kafka().topics.get(id).map(TopicSummary::from),
-        ))
+        Some(PartitionInfo {
+            stream: describe(self.0, state.shard(), id, found),
+            topic: state.kafka().topics.get(id).map(TopicSummary::from),
+            layout: state.compaction().layout(id),
+            compaction: compaction_status(state, id, found),
+        })
     }
+}
+
+pub(crate) struct PartitionInfo {
+    pub(crate) stream: StreamInfo,
+    pub(crate) topic: Option<TopicSummary>,
+    /// The compacted view.
+    pub(crate) layout: Layout,
+    pub(crate) compaction: PartitionCompaction,
 }
 
 /// The first `limit` of a tenant's streams whose names start with `prefix` and sort after `after`.

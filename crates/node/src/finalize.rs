@@ -18,6 +18,7 @@ use crate::cluster::{Cluster, name_nodes};
 use crate::local::LocalNode;
 use crate::pin::LevelPin;
 use crate::query::meta::HasRestorePoint;
+use crate::query::topic::UncompactedTopics;
 
 /// How long the shards may take to commit the new level, and how long archiving is retried.
 const STEP_TIMEOUT: Duration = Duration::from_secs(20);
@@ -73,7 +74,11 @@ impl Finalizer {
                 })?;
                 tracing::info!(level = level.get(), "the feature level is finalized");
             }
-            Ok(Finalization::new(dry_run, previous, level, point.map(|name| name.to_string())))
+            let mut result = Finalization::new(dry_run, previous, level, point.map(|name| name.to_string()));
+            let topics = self.local.shards.query_data_shards(UncompactedTopics).flatten();
+            result.uncompacted_topics = topics.map(|topic| topic.to_string()).collect();
+            result.uncompacted_topics.sort_unstable();
+            Ok(result)
         })
     }
 

@@ -13,6 +13,7 @@ use crate::append::Appends;
 use crate::archiving::ArchiveTask;
 use crate::cluster::Cluster;
 use crate::local::LocalNode;
+use crate::query::compaction::count_stalled_compactions;
 
 /// How often the gauges are set.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -71,13 +72,16 @@ impl Gauges {
         observed.process();
         let mut restores = 0;
         let mut stalled = 0;
+        let mut stalled_compactions = 0;
         for shard in self.local.shards.data_replicas().iter().filter(|shard| shard.is_leader()) {
+            stalled_compactions += count_stalled_compactions(&shard.local_state());
             for job in shard.local_state().restores().jobs().values() {
                 restores += 1;
                 stalled += u64::from(job.error.is_some());
             }
         }
         observed.stream_restores(restores, stalled);
+        observed.compactions_stalled(stalled_compactions);
         if let Some(bytes) = file_system_size(&self.local.log_directory()) {
             observed.disk_size(bytes);
         }
@@ -131,7 +135,7 @@ fn sample_streams(
 ) -> Option<StreamId> {
     let state = shard.local_state();
     let mut sampled = 0;
-    for (id, stream) in state.streams_from(from).filter(|(_, stream)| !stream.name.is_restoring()) {
+    for (id, stream) in state.streams_from(from).filter(|(_, stream)| !stream.name.is_hidden()) {
         if sampled >= SAMPLES_PER_LOCK {
             return Some(id);
         }

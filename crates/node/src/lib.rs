@@ -7,12 +7,13 @@
 //! | `shutdown`, `startup`, `guard` | the node's life cycle, and authorisation of each request |
 //! | `node` | the facade |
 //! | `stream_restore`, `stream_history` | restores of single streams, and the events that show which time to restore |
+//! | `compaction` | the passes of key compaction |
 //! | `health` | the health checks and the status page |
 //! | `kafka` | consumer groups, and the other semantics of the Kafka protocol |
 //! | `finalize`, `gauges`, `retention`, `cursors`, `reserved_streams`, `certificates` | jobs on top of the data path |
 //! | `search`, `decoding`, `activity` | finding records during an incident |
 //! | `topics` | streams with several partitions |
-//! | `append`, `read` | the data path |
+//! | `bulk_appends`, `append`, `read` | the data path |
 //! | `access_control` | authentication, quotas and the audit trail |
 //! | `catalog` | tenants, streams and producers |
 //! | `cluster` | membership, leadership, self-checks and peer requests |
@@ -23,10 +24,12 @@ mod access_control;
 mod activity;
 mod append;
 pub mod archiving;
+mod bulk_appends;
 pub mod call;
 mod catalog;
 mod certificates;
 mod cluster;
+mod compaction;
 mod compat;
 mod corruption;
 mod cursors;
@@ -73,7 +76,7 @@ pub use self::environment::{Environment, LogDriver};
 pub use self::failure::Failure;
 pub use self::node::Node;
 pub use self::positions::ReadOrigin;
-pub use self::read::{Extent, ReadSession};
+pub use self::read::{Extent, ReadSession, ViewRequest};
 pub use self::startup::{StartError, StartupStatus};
 
 #[cfg(test)]

@@ -29,7 +29,7 @@ use crate::finalize::Finalizer;
 use crate::health::Monitor;
 use crate::kafka::Kafka;
 use crate::local::LocalNode;
-use crate::read::{ReadSession, Reads};
+use crate::read::{ReadSession, Reads, ViewRequest};
 use crate::search::Searches;
 use crate::stream_restore::StreamRestores;
 use crate::tasks::Tasks;
@@ -164,7 +164,12 @@ impl Node {
 
     /// Opens a read; nothing is fetched yet.
     pub async fn read(&self, request: ReadRequest) -> Result<ReadSession> {
-        let mut session = self.0.reads.read(request).await?;
+        self.read_view(request, ViewRequest::default()).await
+    }
+
+    /// Like [`Self::read`], with a choice of the view of a compacted stream.
+    pub async fn read_view(&self, request: ReadRequest, view: ViewRequest) -> Result<ReadSession> {
+        let mut session = self.0.reads.read(request, view).await?;
         session.keep_alive = Some(self.0.clone());
         Ok(session)
     }

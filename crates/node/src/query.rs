@@ -8,6 +8,7 @@
 //! [`ShardMap`]: crate::shard_map::ShardMap
 //! [`Shard::local_state`]: duramen_replication::shard::Shard::local_state
 
+pub(crate) mod compaction;
 pub(crate) mod meta;
 pub(crate) mod stream;
 pub(crate) mod topic;

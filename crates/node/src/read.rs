@@ -8,6 +8,7 @@ mod open;
 mod permits;
 mod prefetch;
 mod restore_times;
+mod sizes;
 mod source;
 mod wal_batches;
 
@@ -18,7 +19,7 @@ use std::time::Duration;
 use duramen_api::{Code, Error, ReadBatch, Result, StreamRef};
 use duramen_replication::shard::Shard;
 use duramen_state::{Change, ShardState};
-use duramen_types::{Offset, RestoreMode, StreamId};
+use duramen_types::{HybridTime, Offset, ReadView, RestoreMode, StreamId};
 use tokio::sync::Notify;
 
 use crate::access_control::Throttle;
@@ -32,7 +33,28 @@ pub(crate) use chunks::{Chunk, ChunkEnd, RawBatch};
 pub(crate) use open::Reads;
 pub(crate) use prefetch::{PrefetchClient, Prefetched, Prefetches};
 pub(crate) use restore_times::RestoreTime;
+pub(crate) use sizes::{bytes_before, indexed_bytes_before};
 use source::BatchSource;
+
+/// Selects the records of a compacted stream.
+#[derive(Debug, Clone, Copy)]
+pub struct ViewRequest {
+    view: ReadView,
+    time: Option<HybridTime>,
+}
+
+impl ViewRequest {
+    /// `time` is the [`ReadSession::view_time`] of the read that this one resumes.
+    pub const fn new(view: ReadView, time: Option<HybridTime>) -> Self {
+        Self { view, time }
+    }
+}
+
+impl Default for ViewRequest {
+    fn default() -> Self {
+        Self::new(ReadView::Uncompacted, None)
+    }
+}
 
 /// What a read may see: the live stream, or the stream at a point in time.
 #[derive(Debug, Clone)]
@@ -105,6 +127,7 @@ pub struct ReadSession {
     source: BatchSource,
     skipped_records: u64,
     follow: bool,
+    view_time: Option<HybridTime>,
     /// How long opening took. It is cleared when the first records are served.
     opening: Option<Duration>,
     /// Limits the read to its tenant's rate.
@@ -236,6 +259,16 @@ impl ReadSession {
             self.reads.local.history.id(),
             self.extent().stream,
         )
+    }
+
+    /// For a compacted read of the present: the log time whose image it uses.
+    pub const fn view_time(&self) -> Option<HybridTime> {
+        self.view_time
+    }
+
+    /// The offset before which the stream may have gaps, or zero.
+    pub const fn gaps_end(&self) -> Offset {
+        self.source.layout().gaps_end()
     }
 
     /// For a read from a cursor: the number of records between the cursor and the start of the read, which were trimmed.

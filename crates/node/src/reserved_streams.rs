@@ -109,7 +109,8 @@ impl ReservedLog for ReservedStreams {
 
     fn value_at<'a>(&'a self, stream: &'a StreamRef, offset: Offset) -> BoxFuture<'a, Result<Bytes>> {
         Box::pin(async move {
-            let found = self.reads.live(stream, &ReadFrom::Offset(offset)).await?.next().await;
+            let found =
+                self.reads.live(stream, &ReadFrom::Offset(offset), Default::default()).await?.next().await;
             first_value(stream, found.ok_or_else(|| corrupt(stream, &"its last record is missing"))??.batch)
         })
     }

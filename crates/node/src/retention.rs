@@ -16,7 +16,7 @@ use duramen_archive::BytesBefore;
 use duramen_replication::index::{Kept, Limit};
 use duramen_replication::shard::Shard;
 use duramen_replication::time::Age;
-use duramen_state::Downtime;
+use duramen_state::{Downtime, Image};
 use duramen_types::{ControlOp, FeatureLevel, HybridTime, Offset, RetentionPolicy, ShardId, StreamId};
 use parking_lot::Mutex;
 
@@ -45,6 +45,7 @@ struct SearchPosition {
 }
 
 /// A snapshot of a stream that has a retention limit.
+#[derive(Clone)]
 struct LimitedStream {
     id: StreamId,
     name: StreamRef,
@@ -54,6 +55,8 @@ struct LimitedStream {
     trimmed: Offset,
     next: Offset,
     bytes: u64,
+    /// Its image, with the size of that.
+    image: Option<(Image, u64)>,
 }
 
 /// Trims the streams of the shards that this node leads.
@@ -171,7 +174,7 @@ impl Retention {
             let limited = state.streams().filter(|(id, stream)| {
                 stream.trimmed < stream.next
                     && stream.config.retention != RetentionPolicy::default()
-                    && !stream.name.is_restoring()
+                    && !stream.name.is_hidden()
                     && state.restores().of_live(*id).is_none()
                     && state.kafka().topics.of(*id, stream).config.allows_deletion()
             });
@@ -187,6 +190,10 @@ impl Retention {
                     trimmed: stream.trimmed,
                     next: stream.next,
                     bytes: stream.appended_bytes,
+                    image: state
+                        .compaction()
+                        .image(id)
+                        .and_then(|image| Some((image.clone(), state.stream(image.id)?.appended_bytes))),
                 })
                 .collect()
         };
@@ -218,19 +225,11 @@ impl Retention {
         cutoff: Option<HybridTime>,
         found: &mut SearchPositions,
     ) -> Result<()> {
-        let mut to = stream.trimmed;
-        let excess = stream.policy.bytes.map_or(0, |limit| stream.bytes.saturating_sub(limit));
-        if excess > 0 && stream.size_is_minimum {
-            // Keep every batch that reaches into the newest `limit` bytes.
-            let within = self.first_kept(shard, stream, Limit::Bytes(excess + 1), found).await?;
-            to = to.max(self.previous_batch(stream, within, found.entry(stream.id).or_default()).await?);
-        } else if excess > 0 {
-            // Keep the batches that lie entirely within the newest `limit` bytes.
-            to = to.max(self.first_kept(shard, stream, Limit::Bytes(excess), found).await?);
-        }
-        if let Some(cutoff) = cutoff.filter(|_| !self.cluster.has_wrong_clock()) {
-            to = to.max(self.first_kept(shard, stream, Limit::Later(cutoff), found).await?);
-        }
+        let cutoff = cutoff.filter(|_| !self.cluster.has_wrong_clock());
+        let to = match &stream.image {
+            Some(image) => self.compacted_trim_point(shard, stream, image, cutoff, found).await?,
+            None => self.trim_point(shard, stream, cutoff, found).await?,
+        };
         if to > stream.trimmed {
             tracing::debug!(shard = %shard.id, stream = %stream.name, %to, "trimming the stream to enforce its retention");
             let op = if shard.view.level() >= FeatureLevel::STREAM_RESTORE {
@@ -244,6 +243,66 @@ impl Retention {
         Ok(())
     }
 
+    /// The first offset that both limits keep.
+    async fn trim_point(
+        &self,
+        shard: &Arc<Shard>,
+        stream: &LimitedStream,
+        cutoff: Option<HybridTime>,
+        found: &mut SearchPositions,
+    ) -> Result<Offset> {
+        let mut to = stream.trimmed;
+        let excess = stream.policy.bytes.map_or(0, |limit| stream.bytes.saturating_sub(limit));
+        if excess > 0 && stream.size_is_minimum {
+            // Keep every batch that reaches into the newest `limit` bytes.
+            let within = self.first_kept(shard, stream, Limit::Bytes(excess + 1), found).await?;
+            to = to.max(self.previous_batch(stream, within, found.entry(stream.id).or_default()).await?);
+        } else if excess > 0 {
+            // Keep the batches that lie entirely within the newest `limit` bytes.
+            to = to.max(self.first_kept(shard, stream, Limit::Bytes(excess), found).await?);
+        }
+        if let Some(cutoff) = cutoff {
+            to = to.max(self.first_kept(shard, stream, Limit::Later(cutoff), found).await?);
+        }
+        Ok(to)
+    }
+
+    /// Like [`Self::trim_point`]. The originals before the image's end don't count, and may have expired.
+    async fn compacted_trim_point(
+        &self,
+        shard: &Arc<Shard>,
+        stream: &LimitedStream,
+        (image, image_bytes): &(Image, u64),
+        cutoff: Option<HybridTime>,
+        found: &mut SearchPositions,
+    ) -> Result<Offset> {
+        let end = image.mark().end;
+        let dirty_bytes = stream.bytes.saturating_sub(image.summary.source_bytes);
+        let image_limit = stream.policy.bytes.map(|limit| limit.saturating_sub(dirty_bytes));
+        if image_limit == Some(0) || Some(image.summary.log_time) <= cutoff {
+            let policy = RetentionPolicy {
+                bytes: stream.policy.bytes.filter(|limit| *limit < dirty_bytes),
+                ..stream.policy
+            };
+            return self
+                .trim_point(shard, &LimitedStream { trimmed: end, policy, ..stream.clone() }, cutoff, found)
+                .await;
+        }
+        // An image's batches may be much larger than the limit, so the one in which the limit falls stays.
+        let policy = RetentionPolicy { bytes: image_limit, ..stream.policy };
+        let hidden = LimitedStream {
+            id: image.id,
+            policy,
+            size_is_minimum: true,
+            next: end,
+            bytes: *image_bytes,
+            ..stream.clone()
+        };
+        let by_size = self.trim_point(shard, &hidden, None, found).await?;
+        let old_marks = image.marks.iter().filter(|mark| Some(mark.finished) <= cutoff);
+        Ok(old_marks.map(|mark| mark.end).fold(by_size, Ord::max))
+    }
+
     /// The first offset of the batch that ends at `end`.
     async fn previous_batch(
         &self,
@@ -255,7 +314,8 @@ impl Retention {
             return Ok(stream.trimmed);
         };
         if known.batch.end != end {
-            let batch = self.reads.range(&stream.name, stream.id, last..end).next().await.transpose()?;
+            let batch =
+                self.reads.range(&stream.name, stream.id.into(), last..end).next().await.transpose()?;
             known.batch = batch.map_or(stream.trimmed, |batch| batch.base)..end;
         }
         Ok(known.batch.start)

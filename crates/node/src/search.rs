@@ -21,9 +21,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_api::{
-    Code, Error, NewestRecords, Result, SearchPage, SearchRequest, StreamInfo, StreamRef, TopicPosition,
-};
+use duramen_api::{Code, Error, NewestRecords, Result, SearchPage, SearchRequest, StreamRef, TopicPosition};
 use duramen_types::{HybridTime, Offset};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -35,6 +33,7 @@ use self::scan::Scan;
 use self::span::{Bounds, start_of};
 use self::token::{PageToken, fingerprint};
 use crate::access_control::Throttle;
+use crate::catalog::PartitionInfo;
 use crate::decoding::Decoding;
 use crate::read::{CatchUps, Reads};
 
@@ -47,7 +46,7 @@ const PAGE_BYTES: usize = 3 << 20;
 
 /// Returns the partitions that the topic has now, or had at a time.
 pub(crate) type Describe<'a> =
-    dyn Fn(Option<HybridTime>) -> BoxFuture<'a, Result<Vec<StreamInfo>>> + Send + Sync + 'a;
+    dyn Fn(Option<HybridTime>) -> BoxFuture<'a, Result<Vec<PartitionInfo>>> + Send + Sync + 'a;
 
 #[derive(Debug)]
 pub(crate) struct Searches {
@@ -118,7 +117,7 @@ impl Searches {
 
     pub(crate) async fn newest(
         &self,
-        partitions: Vec<StreamInfo>,
+        partitions: Vec<PartitionInfo>,
         before: Option<TopicPosition>,
         limit: usize,
         mut throttle: Throttle,
@@ -138,12 +137,12 @@ impl Searches {
         let bounds = Bounds::of(&request.query)?;
         let partitions = describe(request.query.as_of).await?;
         let local = &self.reads.local;
-        let last_appends = partitions.iter().map(|partition| partition.last_append);
+        let last_appends = partitions.iter().map(|partition| partition.stream.last_append);
         let now = last_appends.fold(local.clock.cluster_time(), HybridTime::max);
         let as_of = request.query.as_of.unwrap_or(now);
         let before = request.query.before.unwrap_or(HybridTime::MAX).min(as_of.next());
-        let fingerprint = fingerprint(&partitions);
-        page.topic_version = token::topic_version(local, &partitions[0]);
+        let fingerprint = fingerprint(&partitions, request.query.compacted);
+        page.topic_version = token::topic_version(local, &partitions[0].stream);
         let spans = bounds.select(&self.reads, partitions).await?;
         for span in &spans {
             request.query.before.iter().try_for_each(|before| span.check_has_times(*before))?;
@@ -152,6 +151,7 @@ impl Searches {
             page.offsets.resize(span.partition as usize, Default::default());
             page.offsets.push(span.offsets.clone());
         }
+        let images = token::images(&spans);
         let scan = Scan::new(self, &request.topic, spans, bounds.start, filter);
         let total_records = scan.merge.remaining_records();
         Ok((
@@ -161,6 +161,7 @@ impl Searches {
                 as_of,
                 history: local.history.id().start,
                 fingerprint,
+                images,
                 total_records,
             },
             scan,
@@ -180,7 +181,9 @@ impl Searches {
         }
         let query = &request.query;
         let partitions = match describe(None).await {
-            Ok(partitions) if fingerprint(&partitions) == token.fingerprint => partitions,
+            Ok(partitions) if fingerprint(&partitions, request.query.compacted) == token.fingerprint => {
+                partitions
+            }
             _ => describe(Some(token.as_of)).await?,
         };
         let bounds = Bounds {
@@ -188,8 +191,14 @@ impl Searches {
             end: Some(start_of(token.before)),
             from_offsets: &query.from_offsets,
             partition: query.partition,
+            is_compacted: query.compacted,
         };
         let spans = bounds.select(&self.reads, partitions).await?;
+        if token::images(&spans) != token.images {
+            let message =
+                "compaction has changed the searched records since this search began; start it again";
+            return Err(Error::new(Code::InvalidArgument, message));
+        }
         Ok(Scan::new(self, &request.topic, spans, bounds.start, self.filter(request)?))
     }
 

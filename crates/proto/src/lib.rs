@@ -43,6 +43,18 @@ pub const STREAM_EPOCH_HEADER: &str = "duramen-stream-epoch";
 /// Response header of a read from a cursor, with the number of records after the cursor that were trimmed. It is absent if there are none.
 pub const SKIPPED_RECORDS_HEADER: &str = "duramen-skipped-records";
 
+/// Request header with which a read accepts batches that have fewer records than offsets. Its value is `1`.
+pub const GAPS_HEADER: &str = "duramen-gaps";
+
+/// Response header of reads with the offset before which the stream may have gaps. It is absent if there are none.
+pub const GAPS_END_HEADER: &str = "duramen-gaps-end";
+
+/// Request header that selects the view of a read: `compacted`, or the default `uncompacted`.
+pub const VIEW_HEADER: &str = "duramen-view";
+
+/// Response header of a compacted read. A read that sends it back ignores later compaction passes, within the recovery window.
+pub const VIEW_TIME_HEADER: &str = "duramen-view-time";
+
 /// Response header with the commit time of a change whose response has no body, in decimal digits.
 pub const COMMITTED_HEADER: &str = "duramen-committed";
 

@@ -39,7 +39,13 @@ impl Content {
     async fn of(state: &ShardState, history: &History, rows: &ShardView) -> Self {
         let mut content = Self::default();
         let mut trimmed = Vec::new();
-        for (id, stream) in state.streams().filter(|(_, stream)| !stream.name.is_restoring()) {
+        for (id, stream) in state.streams().filter(|(_, stream)| !stream.name.is_hidden()) {
+            if let Some((image, bytes)) = state.compaction().image(id).zip(state.compacted_bytes(id)) {
+                let end = image.mark().end;
+                let records = image.summary.records.min(end.since(stream.trimmed)) + stream.next.since(end);
+                content = content.plus(Self { streams: 1, records, bytes, as_of: None });
+                continue;
+            }
             let records = stream.next.since(stream.trimmed);
             let bytes = estimated_bytes(stream, Offset::ZERO);
             content = content.plus(Self { streams: 1, records, bytes, as_of: None });
@@ -178,7 +184,8 @@ impl Later {
     fn take(&mut self, entry: &EntryRow) {
         let batches = entry.head.body.batches().iter().zip(&entry.batches);
         let appended = batches.filter(|(header, found)| found.fate.place(header.stream).is_some());
-        let records = appended.fold(0_u64, |sum, (header, _)| sum.saturating_add(u64::from(header.records)));
+        let records =
+            appended.fold(0_u64, |sum, (header, _)| sum.saturating_add(u64::from(header.new_records())));
         self.records = self.records.saturating_add(records);
         self.changes = self.changes.saturating_add(u64::from(records == 0));
     }

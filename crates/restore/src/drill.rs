@@ -5,6 +5,7 @@
 
 mod comparison;
 mod error;
+mod images;
 mod node;
 mod scratch;
 mod target;

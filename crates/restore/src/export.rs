@@ -10,12 +10,12 @@ use std::ops::Range;
 use std::time::Duration;
 
 use duramen_archive::{BlockBatch, BranchView, History, ShardView, Store};
-use duramen_state::{ShardState, Stream};
+use duramen_state::{Layout, ShardState, Stream};
 use duramen_text::jsonl::TopicLine;
 use duramen_types::access::{ACCESS_STREAM, is_reserved};
 use duramen_types::batch::{Batch, RecordRef};
 use duramen_types::{
-    BranchName, HybridTime, Index, Offset, ShardId, StreamId, StreamName, TenantName, shard_of,
+    BranchName, HybridTime, Index, Offset, ReadView, ShardId, StreamId, StreamName, TenantName, shard_of,
 };
 use serde::Serialize;
 
@@ -62,6 +62,8 @@ pub struct ParquetOptions {
     /// Whether keys and values are strings instead of binary. Invalid UTF-8 then fails the export with [`Error::Output`], of the kind
     /// [`io::ErrorKind::InvalidData`].
     pub text: bool,
+    /// Whether to omit the records that compaction has removed.
+    pub compacted: bool,
     /// The earliest log time to export.
     pub since: Option<HybridTime>,
     /// The maximum number of records to write.
@@ -106,8 +108,22 @@ pub async fn export_with(
     options: &ExportOptions,
     out: &mut (dyn Write + Send),
 ) -> Result<ExportReport> {
+    export_view(store, branch, target, streams, ReadView::Uncompacted, options, out).await
+}
+
+/// Like [`export_with`], with a choice of the view of compacted streams.
+pub async fn export_view(
+    store: &Store,
+    branch: &BranchName,
+    target: &Target,
+    streams: &Streams,
+    view: ReadView,
+    options: &ExportOptions,
+    out: &mut (dyn Write + Send),
+) -> Result<ExportReport> {
     let settings = Settings {
         encoding: Encoding::JsonLines(options.format),
+        view,
         since: None,
         limit: options.limit,
         observer: &options.observer,
@@ -130,6 +146,7 @@ pub async fn export_parquet(
     let settings = Settings {
         encoding: Encoding::Parquet { text: options.text },
         since: options.since,
+        view: ReadView::compacted_if(options.compacted),
         limit: options.limit,
         observer: &options.observer,
     };
@@ -140,6 +157,7 @@ pub async fn export_parquet(
 /// The options of an export in any format.
 struct Settings<'a> {
     encoding: Encoding,
+    view: ReadView,
     since: Option<HybridTime>,
     limit: Option<u64>,
     observer: &'a Observer,
@@ -167,6 +185,7 @@ async fn write(
         topics: Topics::default(),
         observer: settings.observer,
         since: settings.since,
+        read_view: settings.view,
         remaining: settings.limit.unwrap_or(u64::MAX),
         report: ExportReport { branch: branch.clone(), time: plan.time, streams: 0, records: 0 },
     };
@@ -242,6 +261,7 @@ struct Export<'a> {
     plan: &'a Plan,
     topics: Topics,
     history: History,
+    read_view: ReadView,
     since: Option<HybridTime>,
     observer: &'a Observer,
     /// How many records may still be written.
@@ -285,8 +305,12 @@ impl Export<'_> {
         }
         let rows = self.view.readable(shard).await?;
         let state = self.load(&rows).await?;
+        let images = match self.read_view {
+            ReadView::Compacted => state.compaction().clone(),
+            _ => Box::pin(self.history.oldest_images(self.view.branch(), &rows, &state)).await?,
+        };
         let is_listed =
-            |stream: &Stream| !is_reserved(&stream.tenant, &stream.name) && !stream.name.is_restoring();
+            |stream: &Stream| !is_reserved(&stream.tenant, &stream.name) && !stream.name.is_hidden();
         let streams: Vec<(StreamId, &Stream)> = match wanted {
             Streams::All => state.streams().filter(|(_, stream)| is_listed(stream)).collect(),
             Streams::Tenant(tenant) => {
@@ -304,12 +328,12 @@ impl Export<'_> {
                     .filter(|_| !is_table)
                     .ok_or_else(|| self.unknown(&state, tenant, stream))?;
                 out.begin(tenant, stream, None);
-                return self.stream(&rows, id, found, out).await;
+                return self.stream(&rows, &images.layout(id), found, out).await;
             }
         };
         for (id, stream) in streams {
             if self.remaining > 0 && self.begin(&state, id, stream, out).await? {
-                self.stream(&rows, id, stream, out).await?;
+                self.stream(&rows, &images.layout(id), stream, out).await?;
             }
         }
         Ok(())
@@ -378,17 +402,21 @@ impl Export<'_> {
     async fn stream(
         &mut self,
         rows: &ShardView,
-        id: StreamId,
+        layout: &Layout,
         stream: &Stream,
         out: &mut Output<'_>,
     ) -> Result<()> {
         let mut range = stream.trimmed..stream.next;
-        if let Some(since) = self.since {
+        if let Some(since) = self.since.filter(|since| layout.piece_at(range.start).time < Some(*since)) {
+            range.start = range.start.max(layout.own_start());
             let earlier = since.before(Duration::from_micros(1));
-            range.start =
-                self.history.first_later(rows, id, range.clone(), earlier).await?.unwrap_or(range.end);
+            range.start = self
+                .history
+                .first_later(rows, layout.stream(), range.clone(), earlier)
+                .await?
+                .unwrap_or(range.end);
         }
-        let mut reader = self.history.stream(rows, id, range.clone());
+        let mut reader = self.history.read(rows, layout, range.clone());
         while self.remaining > 0
             && let Some(found) = reader.next().await?
         {

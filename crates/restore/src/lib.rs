@@ -37,7 +37,8 @@ pub use deletion::{DeletedBranch, DeletionError, DeletionPlan, deleted_branch, u
 pub use drill::{DrillError, DrillOptions, DrillOutcome, drill, plan_drill};
 pub use error::{Error, Result};
 pub use export::{
-    ExportFormat, ExportOptions, ExportReport, ParquetOptions, Streams, export, export_parquet, export_with,
+    ExportFormat, ExportOptions, ExportReport, ParquetOptions, Streams, export, export_parquet, export_view,
+    export_with,
 };
 pub use hydrate::{
     HydrateOptions, HydrateReport, MAX_PARALLELISM, begun, hydrate, hydrate_and_parent, resume,

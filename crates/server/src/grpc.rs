@@ -41,7 +41,7 @@ const THROTTLE_NOTICE_INTERVAL: Duration = Duration::from_secs(1);
 const WHOLE_SERVER: &str = "";
 
 /// Every method that a client can call, sorted. These are the values of the endpoint label in metrics.
-const CALLS: [&str; 40] = [
+const CALLS: [&str; 41] = [
     "duramen.v1.Log/AllocateProducer",
     "duramen.v1.Log/Append",
     "duramen.v1.Log/AppendSession",
@@ -60,6 +60,7 @@ const CALLS: [&str; 40] = [
     "duramen.v1.Log/DescribeGroup",
     "duramen.v1.Log/DescribeStream",
     "duramen.v1.Log/DescribeTopic",
+    "duramen.v1.Log/DescribeCompaction",
     "duramen.v1.Log/GetCursor",
     "duramen.v1.Log/GetStreamHistory",
     "duramen.v1.Log/GetStreamRestore",

@@ -96,6 +96,7 @@ fn parts() -> (Router<Arc<Edge>>, utoipa::openapi::OpenApi) {
         .routes(routes!(streams::trim_stream))
         .routes(routes!(streams::set_fencing_token))
         .routes(routes!(topics::create_topic, topics::describe_topic, topics::configure_topic))
+        .routes(routes!(topics::describe_compaction))
         .routes(routes!(search::search))
         .routes(routes!(search::read_newest))
         .routes(routes!(cursors::list_cursors))

@@ -5,12 +5,13 @@ use std::fmt::Display;
 use axum::http::HeaderMap;
 use duramen_api::{Code, Error, ReadFrom, ReadRequest, Result};
 use duramen_node::access::Guard;
-use duramen_node::{ReadOrigin, ReadSession};
+use duramen_node::{ReadOrigin, ReadSession, ViewRequest};
 use duramen_proto::{
-    SEEN_HEADER, SKIPPED_RECORDS_HEADER, STREAM_EPOCH_HEADER, STREAM_ID_HEADER, TIME_HEADER,
+    GAPS_END_HEADER, SEEN_HEADER, SKIPPED_RECORDS_HEADER, STREAM_EPOCH_HEADER, STREAM_ID_HEADER, TIME_HEADER,
+    VIEW_HEADER, VIEW_TIME_HEADER,
 };
 use duramen_telemetry::continue_trace;
-use duramen_types::{HybridTime, StreamId};
+use duramen_types::{Choice as _, HybridTime, ReadView, StreamId};
 use tracing::{Span, field};
 
 /// The page size of a list if the request doesn't set one.
@@ -63,12 +64,32 @@ fn returned_header(headers: &HeaderMap, name: &str, what: &str) -> Result<Option
     })
 }
 
+/// The view that a read asks for. A query `parameter` takes precedence over the header.
+pub(crate) fn read_view(headers: &HeaderMap, parameter: Option<ReadView>) -> Result<ViewRequest> {
+    let invalid = || {
+        Error::new(
+            Code::InvalidArgument,
+            format!("the header {VIEW_HEADER} must be `compacted` or `uncompacted`"),
+        )
+    };
+    let header = headers
+        .get(VIEW_HEADER)
+        .map(|value| value.to_str().ok().and_then(ReadView::parse).ok_or_else(invalid));
+    let view = parameter.or(header.transpose()?).unwrap_or(ReadView::Uncompacted);
+    let time = returned_header(headers, VIEW_TIME_HEADER, "a log time")?;
+    Ok(ViewRequest::new(view, time.map(HybridTime::from_micros)))
+}
+
 /// The response headers of a read.
 pub(crate) fn read_headers(session: &ReadSession) -> Vec<(&'static str, u64)> {
     let mut headers = vec![
         (STREAM_ID_HEADER, session.extent().stream_id().get()),
         (STREAM_EPOCH_HEADER, session.stream_epoch()),
     ];
+    headers.extend(session.view_time().map(|time| (VIEW_TIME_HEADER, time.as_micros())));
+    if session.gaps_end().get() > 0 {
+        headers.push((GAPS_END_HEADER, session.gaps_end().get()));
+    }
     if session.skipped_records() > 0 {
         headers.push((SKIPPED_RECORDS_HEADER, session.skipped_records()));
     }
@@ -80,9 +101,10 @@ pub(crate) async fn open_read(
     guard: &Guard,
     read: ReadRequest,
     previous: Option<ReadOrigin>,
+    view: ViewRequest,
 ) -> Result<ReadSession> {
     let previous = previous.filter(|_| matches!(read.from, ReadFrom::Offset(_)) && read.as_of.is_none());
-    let session = guard.read(read).await?;
+    let session = guard.read_view(read, view).await?;
     previous.map(|previous| session.check_origin(previous)).transpose()?;
     Ok(session)
 }

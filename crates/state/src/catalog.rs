@@ -7,7 +7,7 @@ use duramen_types::{
 
 use crate::{
     Change, ControlResult, Cursor, Event, MAX_CURSORS_PER_STREAM, MAX_RESTORE_POINTS, MAX_STREAMS_PER_SHARD,
-    MAX_TENANTS, Rejection, ShardState, Stream, kafka, restore,
+    MAX_TENANTS, Rejection, ShardState, Stream, compaction, kafka, restore,
 };
 
 type Result = std::result::Result<ControlResult, Rejection>;
@@ -39,6 +39,7 @@ impl ShardState {
                 check_within_tail(stream, *to)?;
                 let from = stream.trimmed;
                 stream.trimmed = from.max(*to);
+                compaction::trim(self, *id, from.max(*to));
                 if *to > from && matches!(op, ControlOp::TrimStream { .. }) {
                     self.record(time, *id, Change::Trimmed { since: time, from });
                 }
@@ -49,6 +50,7 @@ impl ShardState {
                 self.require_data_shard()?;
                 restore::apply(self, StreamId::new(id.index.get()), time, op)
             }
+            ControlOp::Compaction(op) => compaction::apply(self, StreamId::new(id.index.get()), time, op),
             ControlOp::Kafka(op) => {
                 self.require_data_shard()?;
                 kafka::apply(self, id, time, op)
@@ -172,6 +174,7 @@ impl ShardState {
         let stream = self.streams.remove(&id).ok_or(Rejection::UnknownStream(id))?;
         self.kafka.topics.note_deleted(id, &stream, time);
         self.kafka.forget(id);
+        compaction::forget(self, id);
         if self.level < FeatureLevel::TOPIC_RECOVERY {
             self.forget_deleted(id);
         } else {
@@ -229,7 +232,7 @@ impl ShardState {
     fn stream_mut(&mut self, id: StreamId) -> std::result::Result<&mut Stream, Rejection> {
         let missing =
             || self.restores.successor(id).map_or(Rejection::UnknownStream(id), Rejection::Restoring);
-        self.streams.get_mut(&id).filter(|stream| !stream.name.is_restoring()).ok_or_else(missing)
+        self.streams.get_mut(&id).filter(|stream| !stream.name.is_hidden()).ok_or_else(missing)
     }
 
     /// Like [`Self::stream_mut`], for a change that a running restore would undo.

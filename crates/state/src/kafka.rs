@@ -181,7 +181,7 @@ pub(crate) fn restart(state: &mut ShardState, time: HybridTime) {
 }
 
 fn visible_tails(streams: &BTreeMap<StreamId, Stream>) -> impl Iterator<Item = (StreamId, Offset)> {
-    streams.iter().filter(|(_, stream)| !stream.name.is_restoring()).map(|(id, stream)| (*id, stream.next))
+    streams.iter().filter(|(_, stream)| !stream.name.is_hidden()).map(|(id, stream)| (*id, stream.next))
 }
 
 fn stream_id(reader: &mut Reader<'_>) -> Result<StreamId, DecodeError> {

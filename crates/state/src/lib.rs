@@ -9,10 +9,12 @@
 
 mod append;
 mod catalog;
+mod compaction;
 mod disagreement;
 mod downtime;
 mod journal;
 mod kafka;
+mod layout;
 mod limits;
 mod outcome;
 mod rescue;
@@ -22,12 +24,14 @@ mod snapshot;
 mod stream;
 mod window;
 
+pub use compaction::{Compaction, Image};
 pub use disagreement::{Disagreement, DisagreementKind, find_disagreements};
 pub use downtime::Downtime;
 pub use journal::{Change, Event, Journal};
 pub use kafka::{
     CommitMetadata, EpochHistory, Epochs, Groups, KafkaProducers, KafkaState, StoredGroup, Topics,
 };
+pub use layout::{Layout, Piece};
 pub use limits::{
     KAFKA_PRODUCER_GRACE, MAX_COMMIT_METADATA_BYTES_PER_STREAM, MAX_CURSORS_PER_STREAM,
     MAX_EPOCHS_PER_STREAM, MAX_GROUP_BYTES_PER_SHARD, MAX_GROUPS_PER_SHARD, MAX_JOURNAL_EVENTS,

@@ -13,7 +13,9 @@ use duramen_types::{
 };
 
 use crate::catalog::check_limit;
-use crate::{Change, ControlResult, Cursor, MAX_STREAMS_PER_SHARD, Rejection, ShardState, Stream};
+use crate::{
+    Change, ControlResult, Cursor, MAX_STREAMS_PER_SHARD, Rejection, ShardState, Stream, compaction,
+};
 
 /// A restore job.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -266,6 +268,7 @@ fn finish(state: &mut ShardState, copy: StreamId, time: HybridTime) -> Result<()
     }
     if let Some((id, live)) = job.spec.live.and_then(|id| state.streams.remove_entry(&id)) {
         state.restores.note_replaced(id, copy);
+        compaction::forget(state, id);
         stream.fencing_token = live.fencing_token;
         if job.spec.keeps_live_cursors() {
             stream.cursors = live.cursors;
@@ -290,6 +293,9 @@ fn finish(state: &mut ShardState, copy: StreamId, time: HybridTime) -> Result<()
         // The writer that had the source's token may have been deposed since.
         job.new_token = FencingToken::parse(&format!("restored-{}", time.as_micros())).ok();
         stream.fencing_token.clone_from(&job.new_token);
+    }
+    if job.spec.extension.gaps_end > first {
+        state.compaction.copied_gaps.insert(copy, job.spec.extension.gaps_end);
     }
     job.spec.bytes = stream.appended_bytes;
     let evicted = state.journal.record(time, copy, &stream, Change::Restored(Box::new(job)));

@@ -10,7 +10,8 @@ use duramen_types::{
 use crate::journal::Change;
 use crate::kafka::epoch_at;
 use crate::{
-    Applied, ApplyError, BatchOutcome, Downtime, Journal, KafkaState, Rejection, Restores, Stream, Window,
+    Applied, ApplyError, BatchOutcome, Compaction, Downtime, Journal, KafkaState, Rejection, Restores,
+    Stream, Window,
 };
 
 /// A shard's state after a prefix of its log.
@@ -35,6 +36,7 @@ pub struct ShardState {
     pub(crate) journal: Journal,
     pub(crate) kafka: KafkaState,
     pub(crate) downtime: Downtime,
+    pub(crate) compaction: Compaction,
 }
 
 impl ShardState {
@@ -58,6 +60,7 @@ impl ShardState {
             journal: Journal::default(),
             kafka: KafkaState::default(),
             downtime: Downtime::default(),
+            compaction: Compaction::default(),
         }
     }
 
@@ -195,6 +198,17 @@ impl ShardState {
         &self.restores
     }
 
+    pub const fn compaction(&self) -> &Compaction {
+        &self.compaction
+    }
+
+    /// The size of a stream's image and of its later batches, if it has an image. It includes the trimmed part of the image.
+    pub fn compacted_bytes(&self, id: StreamId) -> Option<u64> {
+        let image = self.compaction.image(id)?;
+        let dirty = self.stream(id)?.appended_bytes.saturating_sub(image.summary.source_bytes);
+        Some(self.stream(image.id)?.appended_bytes.saturating_add(dirty))
+    }
+
     pub const fn kafka(&self) -> &KafkaState {
         &self.kafka
     }
@@ -239,10 +253,10 @@ impl ShardState {
 
     /// The number of streams that clients can see.
     pub fn count_visible_streams(&self) -> usize {
-        self.streams.len().saturating_sub(self.restores.jobs.len())
+        self.streams.len().saturating_sub(self.restores.jobs.len() + self.compaction.count_hidden_streams())
     }
 
-    /// Every stream, ordered by id. That includes the hidden copies of restores ([`StreamName::is_restoring`]).
+    /// Every stream, ordered by id. That includes the [hidden](StreamName::is_hidden) ones.
     pub fn streams(&self) -> impl ExactSizeIterator<Item = (StreamId, &Stream)> {
         self.streams.iter().map(|(id, stream)| (*id, stream))
     }

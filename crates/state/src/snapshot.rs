@@ -5,7 +5,7 @@
 //! body = shard u16 | feature level u16 | applied option (index u64, term u64) | time u64 | chain 32 | user end u64
 //!      | terms: count, (term u64, first u64)…  | rescued: count, (stream u64, term u64, index u64)…
 //!      | tenants: count, (text, created u64)… | restore points: count, (text, time u64)…
-//!      | streams: count, stream… | windows: count, window… | restores and journal | Kafka state | downtime | restarts
+//!      | streams: count, stream… | windows: count, window… | restores and journal | Kafka state | downtime | restarts | compaction
 //! window = term u64 | scope | state u8 | ended option u64 | refused u64
 //!        | rescued: count, (stream u64, tenant text, name text, first u64, records u64)…
 //! stream = id u64 | tenant text | name text | config | created u64 | last append u64 | next u64 | trimmed u64
@@ -13,8 +13,8 @@
 //!        | producers: count, (id u64, epoch u16, last seen u64, batches: u8, (sequence u32, records u32, base u64, time u64)…)…
 //! ```
 //!
-//! That is version 6. A shard without downtime and restarts is written as version 5, and one without Kafka state as version 4, which omit
-//! those parts.
+//! That is version 7. A shard without compaction state is written as version 6, one without downtime and restarts as version 5, and one
+//! without Kafka state as version 4, which omit those parts.
 //! A state at the base feature level is written as version 3, which has no level, restores or journal. If it has no
 //! windows, it is written as version 2, which has no window list either. Version 1 has no times for remembered batches. It can still be
 //! read, and each batch then gets the time at which its producer was last seen.
@@ -33,13 +33,14 @@ use duramen_types::{
 };
 
 use crate::{
-    Cursor, Downtime, KafkaState, ProducerState, REMEMBERED_BATCHES, RememberedBatch, Rescued, ShardState,
-    Stream, Window, WindowState,
+    Compaction, Cursor, Downtime, KafkaState, ProducerState, REMEMBERED_BATCHES, RememberedBatch, Rescued,
+    ShardState, Stream, Window, WindowState,
 };
 
 const FORMAT_NAME: &str = "shard state";
 const MAGIC: &[u8; 8] = b"DURSTATE";
-const VERSION: u32 = 6;
+const VERSION: u32 = 7;
+const VERSION_WITHOUT_COMPACTION: u32 = 6;
 const VERSION_WITHOUT_DOWNTIME: u32 = 5;
 const VERSION_WITHOUT_KAFKA: u32 = 4;
 const VERSION_WITHOUT_LEVEL: u32 = 3;
@@ -57,9 +58,10 @@ impl ShardState {
         let version = match self.level {
             FeatureLevel::BASE if self.windows.is_empty() => VERSION_WITHOUT_WINDOWS,
             FeatureLevel::BASE => VERSION_WITHOUT_LEVEL,
+            _ if !self.compaction.is_empty() => VERSION,
             _ if self.kafka.is_empty() => VERSION_WITHOUT_KAFKA,
             _ if !needs_version_6(self) => VERSION_WITHOUT_DOWNTIME,
-            _ => VERSION,
+            _ => VERSION_WITHOUT_COMPACTION,
         };
         out.put(MAGIC).u32(version).u16(self.shard.get());
         if version > VERSION_WITHOUT_LEVEL {
@@ -106,6 +108,9 @@ impl ShardState {
             self.downtime.encode(&mut out);
             self.kafka.epochs.encode_restarts(&mut out);
             self.kafka.groups.encode_activations(&mut out);
+        }
+        if version > VERSION_WITHOUT_COMPACTION {
+            self.compaction.encode(&mut out);
         }
         let mut bytes = out.into_bytes();
         let crc = crc32fast::hash(&bytes);
@@ -167,7 +172,7 @@ fn decode_body(reader: &mut Reader<'_>, version: u32) -> Result<ShardState, Deco
     let streams = decode_sorted(reader, MIN_STREAM_LEN, |reader| {
         Ok((StreamId::new(reader.u64()?), decode_stream(reader, version)?))
     })?;
-    for (id, stream) in streams.iter().filter(|(_, stream)| !stream.name.is_restoring()) {
+    for (id, stream) in streams.iter().filter(|(_, stream)| !stream.name.is_hidden()) {
         let names = state.names.entry(stream.tenant.clone()).or_default();
         if names.insert(stream.name.clone(), *id).is_some() {
             return reader
@@ -193,11 +198,16 @@ fn decode_body(reader: &mut Reader<'_>, version: u32) -> Result<ShardState, Deco
         state.downtime = Downtime::decode(reader)?;
         state.kafka.epochs.decode_restarts(reader)?;
         state.kafka.groups.decode_activations(reader)?;
-        if !needs_version_6(&state) {
+        if version == VERSION_WITHOUT_COMPACTION && !needs_version_6(&state) {
             return reader.invalid("version 6 requires downtime, restarts or activations");
         }
     }
-    if version > VERSION_WITHOUT_KAFKA && state.kafka.is_empty() {
+    if version > VERSION_WITHOUT_COMPACTION {
+        state.compaction = Compaction::decode(reader, &state.streams)?;
+        if state.compaction.is_empty() {
+            return reader.invalid("version 7 requires compaction state");
+        }
+    } else if version > VERSION_WITHOUT_KAFKA && state.kafka.is_empty() {
         return reader.invalid("version 5 requires Kafka state");
     }
     Ok(state)

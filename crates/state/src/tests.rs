@@ -1,5 +1,6 @@
 mod appends;
 mod apply;
+mod compaction;
 mod history;
 mod journal;
 mod kafka;
@@ -37,6 +38,7 @@ fn header(stream: StreamId, records: u32) -> BatchHeader {
         match_offset: None,
         fencing_token: None,
         any_sequence: false,
+        is_image: false,
     }
 }
 

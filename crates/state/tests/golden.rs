@@ -59,6 +59,7 @@ fn header(stream: StreamId, records: u32, producer: Option<(u64, u32)>) -> Batch
         match_offset: None,
         fencing_token: None,
         any_sequence: false,
+        is_image: false,
     }
 }
 

@@ -31,7 +31,7 @@ pub struct TimedBatch {
 
 impl TimedBatch {
     fn offsets(&self) -> Range<Offset> {
-        self.base..self.base.plus(self.batch.count().into())
+        self.base..self.base.plus(self.batch.span().into())
     }
 }
 

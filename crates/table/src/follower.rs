@@ -14,7 +14,7 @@ use crate::attempt::{Attempt, Goal};
 use crate::cursor::CursorCommitter;
 use crate::database::{AsyncDatabase, Database, blocking};
 use crate::generation::Generation;
-use crate::{Counters, Error, Lag, Schema, Source};
+use crate::{Counters, Error, Lag, Schema, Source, StaleReason};
 
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(50);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(2);
@@ -116,7 +116,7 @@ impl Follower {
 
     /// Applies every record that was committed before the call.
     pub async fn catch_up(&self) -> Result<(), Error> {
-        self.run(Goal::CatchUp).await
+        self.run_or_restart_build(Goal::CatchUp).await
     }
 
     /// Like [`catch_up`](Self::catch_up), but never marks the file as stale or stores an error in it. A reader that has connected to the
@@ -134,7 +134,7 @@ impl Follower {
         }
         let committer = CursorCommitter::new(&self.client, &self.source.stream, &self.database);
         let never: Infallible = tokio::select! {
-            result = self.run(Goal::Follow) => return result,
+            result = self.run_or_restart_build(Goal::Follow) => return result,
             never = committer.run(|error| (self.listener)(Event::CursorFailed(error))) => never,
         };
         match never {}
@@ -167,6 +167,18 @@ impl Follower {
 
     fn attempt(&self) -> Attempt<'_> {
         Attempt::new(&self.client, &self.source, &self.database, &*self.listener)
+    }
+
+    /// A first build has served no rows, so it needs no operator if compaction has overtaken it.
+    async fn run_or_restart_build(&self, goal: Goal) -> Result<(), Error> {
+        let result = self.run(goal).await;
+        if matches!(result, Err(Error::Stale(StaleReason::Compacted)))
+            && !self.database.read(Generation::served).await?.is_built
+        {
+            Box::pin(self.rebuild(None)).await?;
+            return self.run(goal).await;
+        }
+        result
     }
 
     async fn run(&self, goal: Goal) -> Result<(), Error> {

@@ -1,5 +1,6 @@
 //! Reads one partition from a table's position, and verifies that it continues the history that the table has applied.
 
+use duramen_client::types::ReadView;
 use duramen_client::{Client, ReadFrom, ReadOptions, Reader};
 use duramen_types::{Clock as _, SystemClock};
 
@@ -17,13 +18,15 @@ pub enum ReadEnd {
     Never,
 }
 
-/// A single call to a node. It never reconnects, because the next node might belong to a restored cluster.
+/// A single read from a node. It never reconnects, because the next node might belong to a restored cluster.
 #[derive(Debug)]
 pub struct PartitionReader {
     reader: Reader,
     position: Position,
     /// The read starts one record early, and returns nothing until that record has been compared.
     is_verified: bool,
+    /// The same read in the compacted view. An interrupted build may have stopped within an image, whose log time only that view has.
+    compacted: Option<Reader>,
 }
 
 impl PartitionReader {
@@ -36,8 +39,14 @@ impl PartitionReader {
             limit_bytes: None,
             as_of: partition.as_of,
         };
-        let reader = client.reader(&partition.name, options);
-        Self { reader, position: partition.position, is_verified: last_offset.is_none() }
+        // A build starts with the image. Afterwards the table must see every tombstone, and so reads the originals.
+        let open = |view| client.reader(&partition.name, options.clone()).with_view(view);
+        Self {
+            reader: open(ReadView::compacted_if(last_offset.is_none())),
+            position: partition.position,
+            is_verified: last_offset.is_none(),
+            compacted: Some(open(ReadView::Compacted)),
+        }
     }
 
     /// Returns the next update, or `None` at the end of the read. An update without batches reports the partition's bounds.
@@ -51,7 +60,12 @@ impl PartitionReader {
             if !self.is_verified {
                 let Some(first) = batches.first() else { continue };
                 if first.time() != before.last_time {
-                    return Err(StaleReason::RolledBack.into());
+                    if before.next > self.reader.gaps_end() {
+                        return Err(StaleReason::RolledBack.into());
+                    }
+                    self.reader = self.compacted.take().ok_or(StaleReason::Compacted)?;
+                    self.position = before;
+                    continue;
                 }
                 self.is_verified = true;
             }

@@ -32,6 +32,10 @@ pub enum StaleReason {
     RolledBack,
     #[error("a restore has brought back trimmed records")]
     Untrimmed,
+    #[error(
+        "its position is in records that were compacted or restored since, so it may have missed deletions"
+    )]
+    Compacted,
 }
 
 impl Position {

@@ -86,6 +86,9 @@ pub struct Metrics {
     disk_available: Gauge,
     disk_full: Gauge,
     checkpoint_failures: Counter,
+    compaction_passes: Counter,
+    compaction_removed: Counter,
+    compaction_written: Counter,
     lag_entries: Gauge,
     lag_bytes: Gauge,
     lag: Gauge,
@@ -145,6 +148,9 @@ impl Metrics {
             disk_available: registry.gauge(names::DISK_AVAILABLE, &[]),
             disk_full: registry.gauge(names::DISK_FULL, &[]),
             checkpoint_failures: registry.counter(names::CHECKPOINT_FAILURES, &[]),
+            compaction_passes: registry.counter(names::COMPACTION_PASSES, &[]),
+            compaction_removed: registry.counter(names::COMPACTION_REMOVED, &[]),
+            compaction_written: registry.counter(names::COMPACTION_WRITTEN, &[]),
             lag_entries: registry.gauge(names::ARCHIVE_LAG_ENTRIES, &[]),
             lag_bytes: registry.gauge(names::ARCHIVE_LAG_BYTES, &[]),
             lag: registry.gauge(names::ARCHIVE_LAG, &[]),
@@ -286,6 +292,15 @@ impl Metrics {
     /// Counts a failure to write a checkpoint or an index file.
     pub fn checkpoint_failed(&self) {
         self.checkpoint_failures.increment(1);
+    }
+
+    pub fn compaction_finished(&self, removed_records: u64) {
+        self.compaction_passes.increment(1);
+        self.compaction_removed.increment(removed_records);
+    }
+
+    pub fn compaction_wrote(&self, bytes: u64) {
+        self.compaction_written.increment(bytes);
     }
 
     /// Sets the committed but unarchived entries and bytes of all shards. `seconds` is the age of the oldest such user entry.

@@ -128,6 +128,14 @@ metrics! {
         "Stream restore jobs in the shards that this node leads.";
     STREAM_RESTORES_STALLED = "duramen_stream_restores_stalled", MetricType::Gauge, "", [],
         "Stream restore jobs in the shards that this node leads that are stopped by an error.";
+    COMPACTION_PASSES = "duramen_compaction_passes_total", MetricType::Counter, "", [],
+        "Compaction passes in which this node has finished an image.";
+    COMPACTION_REMOVED = "duramen_compaction_removed_records_total", MetricType::Counter, "", [],
+        "Overwritten records and expired tombstones that those passes have removed.";
+    COMPACTION_WRITTEN = "duramen_compaction_written_bytes_total", MetricType::Counter, "bytes", [],
+        "Bytes of images that this node has written, including those of abandoned passes.";
+    COMPACTIONS_STALLED = "duramen_compactions_stalled", MetricType::Gauge, "", [],
+        "Streams in the shards that this node leads whose compaction is stopped by an error.";
     BUDGET_USED = "duramen_byte_budget_used_bytes", MetricType::Gauge, "bytes", [],
         "Size of the appends that are received but not yet acknowledged. At `log.byte_budget`, further \
          appends are rejected or wait.";

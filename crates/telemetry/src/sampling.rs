@@ -98,6 +98,7 @@ pub struct Observed {
     single_key: Gauge,
     stream_restores: Gauge,
     stream_restores_stalled: Gauge,
+    compactions_stalled: Gauge,
     cache: [Counter; 2],
     tenants: Mutex<BTreeMap<String, TenantGauges>>,
     all_cursors: Gauge,
@@ -153,6 +154,7 @@ impl Observed {
             single_key: registry.gauge(names::ARCHIVE_SINGLE_KEY, &[]),
             stream_restores: registry.gauge(names::STREAM_RESTORES, &[]),
             stream_restores_stalled: registry.gauge(names::STREAM_RESTORES_STALLED, &[]),
+            compactions_stalled: registry.gauge(names::COMPACTIONS_STALLED, &[]),
             cache: ["hit", "miss"].map(|result| registry.counter(names::ARCHIVE_CACHE, &[result])),
             tenants: Mutex::default(),
             all_cursors: registry.gauge(names::CURSORS, &[]),
@@ -283,6 +285,11 @@ impl Observed {
     pub fn stream_restores(&self, jobs: u64, stalled: u64) {
         self.stream_restores.set(float(jobs));
         self.stream_restores_stalled.set(float(stalled));
+    }
+
+    /// Sets the number of streams in the shards that this node leads whose compaction is stopped by an error.
+    pub fn compactions_stalled(&self, streams: u64) {
+        self.compactions_stalled.set(float(streams));
     }
 
     /// Sets the size of the data directory's file system.

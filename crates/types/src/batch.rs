@@ -7,13 +7,13 @@
 //! 16 magic              i8    2
 //! 17 checksum           u32   CRC-32C of everything from byte 21 to the end
 //! 21 attributes         i16   bits 0-2 codec, bit 3 timestamp type; all others must be 0 here
-//! 23 last offset delta  i32   count - 1
+//! 23 last offset delta  i32   count - 1, or more in a sparse batch
 //! 27 base timestamp     i64   ms since the Unix epoch; records hold deltas from it
 //! 35 max timestamp      i64   ms since the Unix epoch; the largest record timestamp, or the arrival time
 //! 43 producer id        i64   -1: none
 //! 51 producer epoch     i16
 //! 53 base sequence      i32
-//! 57 count              i32   at least 1
+//! 57 count              i32   at least 1, except in a sparse batch
 //! 61 records, compressed together by the codec:
 //!      length varint | attributes i8 = 0 | timestamp delta varlong | offset delta varint = 0, 1, 2 …
 //!      | key length varint, -1 null | key | value length varint, -1 null | value
@@ -23,6 +23,8 @@
 //! Fixed-size integers are big-endian; varints are base 128, least significant group first, zigzag.
 //! A [`Batch`] is always _normalised_: base offset 0 and leader epoch -1, so that equal batches have equal bytes
 //! and one [hash](Batch::hash) wherever they are stored.
+//!
+//! A _sparse_ batch spans more offsets than it has records. It either ends with a record or has none. Only a node's compaction writes one.
 //!
 //! There are three ways to get a batch: [`BatchBuilder`] encodes records, [`validate()`] checks untrusted bytes, and
 //! [`Batch::from_trusted`] takes bytes whose checksum was verified by the storage that held them.
@@ -38,6 +40,8 @@ mod validate;
 mod varint;
 
 use std::fmt;
+use std::num::NonZeroU64;
+use std::ops::Range;
 use std::sync::LazyLock;
 
 use blake3::hazmat::{ContextKey, HasherExt as _, hash_derive_key_context};
@@ -47,7 +51,7 @@ pub use builder::{BatchBuilder, Options};
 pub use compression::{Codec, MAX_UNCOMPRESSED_BYTES};
 pub use error::Error;
 use header::Header;
-pub use header::TimestampType;
+pub use header::{Shape, TimestampType};
 pub use record::{Headers, Iter, Place, Record, RecordRef, Records};
 pub use validate::{Limits, MAX_BATCH_BYTES, normalise, validate, validate_and_repair};
 
@@ -71,7 +75,48 @@ impl Batch {
         Ok(Self { bytes, header })
     }
 
-    /// How many records the batch has; at least 1.
+    /// A sparse batch without records. It spans `offsets`, or as many of them as a batch can.
+    pub fn gap(offsets: NonZeroU64) -> Self {
+        let header = Header::gap(u32::try_from(offsets.get()).unwrap_or(u32::MAX).min(header::MAX_SPAN));
+        let mut bytes = vec![0; header::LEN];
+        header.write(&mut bytes).expect("a bare header is within every limit");
+        Self { bytes: bytes.into(), header }
+    }
+
+    /// How many offsets the batch covers; at least 1. It exceeds [`count`](Self::count) if compaction has removed records.
+    pub const fn span(&self) -> u32 {
+        self.header.span
+    }
+
+    /// Takes at most `limit` records from `offsets`, which must start within this batch. Returns the offset at which a reader continues,
+    /// and the number of records. Only a part of a sparse batch needs decoding.
+    pub fn select(
+        &self,
+        base_offset: Offset,
+        offsets: Range<Offset>,
+        limit: u64,
+    ) -> Result<(Offset, u64), Error> {
+        let whole = base_offset..base_offset.plus(self.span().into());
+        let offsets = offsets.start..offsets.end.min(whole.end).max(offsets.start);
+        if self.count() == self.span() || limit == 0 {
+            let count = offsets.end.since(offsets.start).min(limit);
+            return Ok((offsets.start.plus(count), count));
+        }
+        if offsets == whole && u64::from(self.count()) <= limit {
+            return Ok((whole.end, self.count().into()));
+        }
+        let mut count = 0_u64;
+        for record in &self.records(base_offset)? {
+            let offset = record?.offset;
+            count = count.saturating_add(offsets.contains(&offset).into());
+            if count == limit {
+                return Ok((offset.next(), count));
+            }
+        }
+        Ok((offsets.end, count))
+    }
+
+    /// How many records the batch has. Only a sparse batch may have none.
     pub const fn count(&self) -> u32 {
         self.header.count
     }
@@ -111,7 +156,7 @@ impl Batch {
         self.bytes
     }
 
-    /// The records, the first of which has offset `base_offset`.
+    /// The records of a batch that starts at `base_offset`.
     ///
     /// An uncompressed batch is not copied. A compressed batch is decompressed here, once, into at most [`MAX_UNCOMPRESSED_BYTES`].
     pub fn records(&self, base_offset: Offset) -> Result<Records, Error> {
@@ -159,10 +204,10 @@ pub fn put_served(out: &mut BytesMut, batch: &[u8], base_offset: Offset, leader_
     header::patch(out, start.saturating_add(header::LEADER_EPOCH), &leader_epoch.to_be_bytes());
 }
 
-/// A served batch that covers one offset and has no records, as Kafka's compaction may leave it. It is never stored.
+/// A served batch that covers one offset and has no records, as Kafka's compaction may leave it.
 pub fn served_empty(offset: Offset, leader_epoch: i32) -> Bytes {
     let mut served = BytesMut::new();
-    put_served(&mut served, &header::without_records(), offset, leader_epoch);
+    put_served(&mut served, Batch::gap(NonZeroU64::MIN).bytes(), offset, leader_epoch);
     served.freeze()
 }
 

@@ -11,7 +11,7 @@
 //!   5 tick        -
 //!   6 archived    manifest u64 | end u64
 //! batch header = stream u64 | records u32 | bytes u32 | base timestamp i64 | max timestamp i64 | hash 32
-//!              | flags u8 (1 producer, 2 match_offset, 4 fencing token, 8 any sequence; 16 and 32 are reserved for transactions)
+//!              | flags u8 (1 producer, 2 match_offset, 4 fencing token, 8 any sequence, 64 image; 16 and 32 are reserved for transactions)
 //!              | id u64, epoch u16, sequence u32 | match_offset u64 | fencing token text
 //! ```
 //!
@@ -45,7 +45,7 @@ pub struct Producer {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BatchHeader {
     pub stream: StreamId,
-    /// How many records the batch has; at least 1.
+    /// How many offsets the batch spans; at least 1. Only a sparse batch has fewer records.
     pub records: u32,
     /// The batch's encoded length in bytes.
     pub bytes: u32,
@@ -61,9 +61,16 @@ pub struct BatchHeader {
     pub fencing_token: Option<FencingToken>,
     /// A producer that the stream doesn't know may start at any sequence, as in Kafka. It requires [`FeatureLevel::KAFKA`].
     pub any_sequence: bool,
+    /// The batch belongs to an image. It requires [`FeatureLevel::COMPACTION`].
+    pub is_image: bool,
 }
 
 impl BatchHeader {
+    /// What the batch adds to a count of records. An image only repeats older ones.
+    pub const fn new_records(&self) -> u32 {
+        if self.is_image { 0 } else { self.records }
+    }
+
     /// Returns whether the batch has no producer, offset condition or fencing token.
     pub const fn is_plain(&self) -> bool {
         self.producer.is_none() && self.match_offset.is_none() && self.fencing_token.is_none()
@@ -73,7 +80,7 @@ impl BatchHeader {
     pub fn of(stream: StreamId, batch: &Batch) -> Self {
         Self {
             stream,
-            records: batch.count(),
+            records: batch.span(),
             bytes: u32::try_from(batch.bytes().len()).expect("a batch states its length in 32 bits"),
             base_timestamp: batch.base_timestamp(),
             max_timestamp: batch.max_timestamp(),
@@ -82,6 +89,7 @@ impl BatchHeader {
             match_offset: None,
             fencing_token: None,
             any_sequence: false,
+            is_image: false,
         }
     }
 }
@@ -276,7 +284,8 @@ impl BatchHeader {
         let flags = u8::from(self.producer.is_some())
             | (u8::from(self.match_offset.is_some()) << 1)
             | (u8::from(self.fencing_token.is_some()) << 2)
-            | (u8::from(self.any_sequence) << 3);
+            | (u8::from(self.any_sequence) << 3)
+            | (u8::from(self.is_image) << 6);
         out.u8(flags);
         if let Some(producer) = &self.producer {
             out.u64(producer.id.get()).u16(producer.epoch).u32(producer.sequence);
@@ -297,7 +306,7 @@ impl BatchHeader {
         let max_timestamp = reader.i64()?;
         let hash = Hash::from_bytes(reader.array()?);
         let flags = reader.u8()?;
-        if flags > 15 {
+        if flags & !(15 | 64) != 0 {
             return reader.invalid(format!("unknown batch header flags {flags:#04x}"));
         }
         if records == 0 || bytes == 0 {
@@ -333,6 +342,7 @@ impl BatchHeader {
             match_offset,
             fencing_token,
             any_sequence: flags & 8 != 0,
+            is_image: flags & 64 != 0,
         })
     }
 }

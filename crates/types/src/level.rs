@@ -24,6 +24,8 @@ impl FeatureLevel {
     pub const TOPIC_RECOVERY: Self = Self(3);
     /// The level from which the segments of an archive may be merged.
     pub const MERGING: Self = Self(3);
+    /// The level from which streams may be compacted.
+    pub const COMPACTION: Self = Self(3);
     /// The highest level that this release supports.
     pub const NEWEST: Self = Self(3);
 

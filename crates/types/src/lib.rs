@@ -20,12 +20,14 @@ mod time;
 
 pub mod access;
 pub mod batch;
+pub mod compaction;
 pub mod kafka;
 
 pub use buffer_pool::{BufferPool, READ_BUFFERS};
 pub use chain::{ChainValue, Hash, genesis, leaf};
 pub use choice::Choice;
 pub use codec::{Reader, Writer};
+pub use compaction::ReadView;
 pub use entry::{AppendItem, BatchHeader, BatchLocator, Entry, EntryBody, EntryHead, Producer, RescueOrigin};
 pub use error::DecodeError;
 pub use ids::{

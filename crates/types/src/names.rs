@@ -105,7 +105,8 @@ name!(
     /// A stream name. User streams follow Kafka's rule for topics: 1 to 249 of `[A-Za-z0-9._-]`, not `.` or `..`.
     ///
     /// System streams add a suffix to such a name. `{name}~{n}` is a partition of a topic, where `n` is a decimal number below 2^32. Either
-    /// form may be followed by `~rescued`; see [`StreamName::rescued`]. A final `~restoring` marks the hidden copy of a restore.
+    /// form may be followed by `~rescued`; see [`StreamName::rescued`]. A final `~restoring` marks the hidden copy of a restore, and a
+    /// final `~compacted` marks an image.
     StreamName,
     check_stream
 );
@@ -181,6 +182,7 @@ fn check_text(kind: &'static str, name: &str, max_len: usize) -> Result<(), Name
 
 const RESCUED_SUFFIX: &str = "~rescued";
 const RESTORING_SUFFIX: &str = "~restoring";
+const IMAGE_SUFFIX: &str = "~compacted";
 
 /// Checks for a user stream name, followed by an optional `~` and partition number, and then the optional suffixes.
 fn check_stream(name: &str) -> Result<(), NameError> {
@@ -193,7 +195,8 @@ fn check_stream(name: &str) -> Result<(), NameError> {
 }
 
 fn without_suffixes(name: &str) -> &str {
-    let name = name.strip_suffix(RESTORING_SUFFIX).unwrap_or(name);
+    let name =
+        name.strip_suffix(RESTORING_SUFFIX).or_else(|| name.strip_suffix(IMAGE_SUFFIX)).unwrap_or(name);
     name.strip_suffix(RESCUED_SUFFIX).unwrap_or(name)
 }
 
@@ -231,6 +234,17 @@ impl StreamName {
         self.as_str().ends_with(RESTORING_SUFFIX)
     }
 
+    /// The name of the hidden streams that hold this stream's images.
+    #[must_use]
+    pub fn image(&self) -> Self {
+        Self(format!("{}{IMAGE_SUFFIX}", self.origin()).into())
+    }
+
+    /// Whether this is the copy of a restore or an image. Clients can see neither.
+    pub fn is_hidden(&self) -> bool {
+        self.is_restoring() || self.as_str().ends_with(IMAGE_SUFFIX)
+    }
+
     /// The stream of a partition of this topic, which must not be a system stream.
     #[must_use]
     pub fn partition(&self, index: u32) -> Self {
@@ -257,7 +271,7 @@ impl StreamName {
 
 /// The shard of a stream among `shards` data shards: `1 + u64le(BLAKE3(tenant ‖ 0x00 ‖ name)) mod shards`.
 ///
-/// The suffixes `~rescued` and `~restoring` are ignored, so such a stream is in the same shard as its origin. `shards` is at least 1 and
+/// Suffixes such as `~rescued` are ignored, so such a stream is in the same shard as its origin. `shards` is at least 1 and
 /// is fixed when the cluster is created. Partition `t~n` lies `n` shards after `t`, which spreads a topic evenly.
 pub fn shard_of(tenant: &TenantName, stream: &StreamName, shards: u16) -> ShardId {
     let (name, partition) = split_partition(stream.origin()).unwrap_or((stream.origin(), 0));

@@ -10,6 +10,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::choice::choice;
+use crate::compaction::CompactionOp;
 use crate::kafka::{HistoryId, KafkaOp};
 use crate::{
     ClusterId, CursorName, DecodeError, FeatureLevel, FencingToken, HybridTime, NameError, NodeId, Offset,
@@ -146,6 +147,7 @@ pub enum ControlOp {
     BeginEpoch(HistoryId),
     /// A single node has started. Starts a Kafka leader epoch in every stream, and keeps the group members.
     Restart,
+    Compaction(CompactionOp),
 }
 
 /// A state change of a provisional window: a term in which the leader acknowledges `local` appends before they are committed.
@@ -218,6 +220,7 @@ impl ControlOp {
             Self::Kafka(_) => "kafka",
             Self::BeginEpoch(_) => "begin_epoch",
             Self::Restart => "restart",
+            Self::Compaction(_) => "compaction",
         }
     }
 
@@ -244,6 +247,7 @@ impl ControlOp {
             Self::Kafka(op) => op.feature_level(),
             Self::BeginEpoch(_) => FeatureLevel::KAFKA,
             Self::Restart => FeatureLevel::TOPIC_RECOVERY,
+            Self::Compaction(_) => FeatureLevel::COMPACTION,
         }
     }
 
@@ -312,6 +316,7 @@ impl ControlOp {
             Self::Restart => {
                 out.u8(21);
             }
+            Self::Compaction(op) => op.encode(out.u8(22)),
         }
     }
 
@@ -363,6 +368,7 @@ impl ControlOp {
             19 => Self::Kafka(Box::new(KafkaOp::decode(reader)?)),
             20 => Self::BeginEpoch(HistoryId::decode(reader)?),
             21 => Self::Restart,
+            22 => Self::Compaction(CompactionOp::decode(reader)?),
             other => return reader.invalid(format!("unknown control operation {other}")),
         })
     }

@@ -3,7 +3,7 @@
 use clap::Args;
 use duramen_client::{Client, ErrorCode, ReadOptions};
 use duramen_types::access::{AUDIT_STREAM, RESERVED_TENANT};
-use duramen_types::{Clock as _, SystemClock};
+use duramen_types::{Clock as _, ReadView, SystemClock};
 use serde_json::Value;
 
 use crate::connection::Connection;
@@ -53,7 +53,8 @@ pub async fn audit(client: &Client, to: &Connection, args: &AuditArgs) -> Result
     };
     let client = client.with_tenant(reserved);
     let options = ReadOptions { follow: args.follow, ..ReadOptions::default() };
-    let mut reader = open(&client, &stream, &start, &options).await.map_err(explained)?;
+    let mut reader =
+        open(&client, &stream, &start, &options, ReadView::Uncompacted).await.map_err(explained)?;
     while let Some(read) = reader.next().await.map_err(explained)? {
         let mut entry: Value =
             serde_json::from_slice(&read.record.value.unwrap_or_default()).unwrap_or_default();

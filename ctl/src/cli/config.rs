@@ -3,7 +3,7 @@
 use clap::Args;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use duramen_client::{ConfigChange, NewTopic, TopicChange};
-use duramen_types::kafka::MAX_PARTITIONS;
+use duramen_types::kafka::{MAX_PARTITIONS, TopicConfig};
 use duramen_types::{
     Acknowledgement, Choice, Compression, RescuePolicy, RetentionPolicy, StreamConfig, TimestampPolicy,
 };
@@ -30,6 +30,9 @@ pub struct ConfigArgs {
     /// separate].
     #[arg(long, value_parser = one_of::<RescuePolicy>())]
     rescue: Option<RescuePolicy>,
+    /// Key compaction, which keeps the latest record of each key.
+    #[arg(long)]
+    compact: bool,
     /// Number of partitions. Partition 0 is the stream itself, and partition N is the stream NAME~N [default: 1].
     #[arg(long, value_name = "N", value_parser = partition_count())]
     partitions: Option<u32>,
@@ -44,6 +47,7 @@ impl ConfigArgs {
         let mut topic = NewTopic::default();
         topic.partitions = self.partitions.or(Some(1));
         topic.settings = self.setting.iter().cloned().collect();
+        topic.settings.extend(self.compact.then(|| (TopicConfig::COMPACTION.to_owned(), true.to_string())));
         topic.config = self.config();
         (topic.partitions != Some(1) || !topic.settings.is_empty()).then_some(topic)
     }
@@ -81,6 +85,12 @@ pub struct ChangeArgs {
     /// Destination of rescued records: separate, append or default.
     #[arg(long, value_parser = or_default::<RescuePolicy>)]
     rescue: Option<Change<RescuePolicy>>,
+    /// Key compaction, which keeps the latest record of each key. It adds `compact` to cleanup.policy.
+    #[arg(long)]
+    compact: bool,
+    /// No further key compaction. To bring removed records back, follow it with `stream restore --untrim --as-of TIME`.
+    #[arg(long, conflicts_with = "compact")]
+    no_compact: bool,
     /// New number of partitions, which can only be raised. Kafka producers then send most keys to a different partition.
     #[arg(long, value_name = "N", value_parser = partition_count())]
     partitions: Option<u32>,
@@ -100,6 +110,9 @@ impl ChangeArgs {
             .cloned()
             .map(|(name, value)| (name, (value != "default").then_some(value)))
             .collect();
+        if self.compact || self.no_compact {
+            change.settings.insert(TopicConfig::COMPACTION.to_owned(), Some(self.compact.to_string()));
+        }
         (change != TopicChange::default()).then_some(change)
     }
 

@@ -120,6 +120,9 @@ pub struct ReadArgs {
     /// Decode integer keys, and Avro, Protobuf and JSON with the Schema Registry prefix. The node needs schema_registry.url.
     #[arg(long)]
     pub decode: bool,
+    /// Only the records that compaction has kept, and the newer ones, as a Kafka consumer gets them.
+    #[arg(long)]
+    pub compacted: bool,
     /// Output format [default: table].
     #[arg(long, value_enum)]
     pub format: Option<ReadFormat>,

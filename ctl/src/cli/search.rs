@@ -32,6 +32,9 @@ pub struct SearchArgs {
     /// Find values that lack the Schema Registry prefix, name an unknown schema, or can't be decoded with theirs. It implies --decode.
     #[arg(long)]
     pub undecodable: bool,
+    /// Only the records that compaction has kept, and the newer ones, as a Kafka consumer gets them.
+    #[arg(long)]
+    pub compacted: bool,
     /// Earliest log time: RFC 3339, a relative time such as -15m, or microseconds since 1970.
     #[arg(long, value_name = "TIME", value_parser = point_in_time, allow_hyphen_values = true)]
     pub since: Option<HybridTime>,

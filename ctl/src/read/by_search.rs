@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use duramen_client::{Client, ReadFrom, ReadOptions, SearchOptions};
-use duramen_types::Offset;
+use duramen_types::{Offset, ReadView};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::{Request, SLOW_READ_REASONS, Start, open, partition_note, print_found, warn_of_skipped};
@@ -25,6 +25,7 @@ pub(super) async fn print(
     options.as_of = request.options.as_of;
     options.limit = Some(0);
     options.decode = request.decode;
+    options.compacted = request.view == ReadView::Compacted;
     options.partition = (!request.all_partitions).then(|| topic.as_partition().map_or(0, |(_, index)| index));
     let described = search::page(client, topic, &options, waiter).await?;
     if let Some(note) = partition_note(client, request, waiter).await {
@@ -33,14 +34,11 @@ pub(super) async fn print(
     options.from_offsets = match &request.start {
         Start::At(ReadFrom::Earliest) => Vec::new(),
         Start::At(ReadFrom::Tail) => described.offsets.iter().map(|offsets| offsets.end).collect(),
-        Start::Last(count) => (described.offsets.iter())
-            .map(|offsets| Offset::new(offsets.end.get().saturating_sub(*count)).max(offsets.start))
-            .collect(),
-        Start::At(_) if request.all_partitions => {
+        _ if request.all_partitions => {
             start_offsets(client, request, described.offsets.len(), waiter).await?
         }
         // The node ignores the offsets of the other partitions.
-        Start::At(_) => start_offsets(client, request, 1, waiter).await?.repeat(described.offsets.len()),
+        _ => start_offsets(client, request, 1, waiter).await?.repeat(described.offsets.len()),
     };
     let mut left = request.options.limit_records.unwrap_or(u64::MAX);
     let mut ends = Vec::new();
@@ -89,7 +87,8 @@ async fn start_offsets(
         let what = || format!("the start position in {stream}");
         let awaited =
             AwaitedResponse { what: &what, why: &|| SLOW_READ_REASONS.to_owned(), is_change: false };
-        let mut reader = waiter.wait(awaited, open(client, &stream, &request.start, &options)).await??;
+        let mut reader =
+            waiter.wait(awaited, open(client, &stream, &request.start, &options, request.view)).await??;
         Ok::<_, CommandError>((reader.start().await?, reader.skipped_records()))
     };
     let starts: Vec<_> =

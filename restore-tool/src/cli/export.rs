@@ -9,7 +9,7 @@ use clap::{Args, ValueEnum};
 use duramen_archive::Store;
 use duramen_restore::{Error, ExportFormat, ExportOptions, ParquetOptions, Streams, Target};
 use duramen_text::when;
-use duramen_types::{HybridTime, StreamName, TenantName, counted};
+use duramen_types::{HybridTime, ReadView, StreamName, TenantName, counted};
 
 use self::output_file::OutputFile;
 use super::args::{BranchArg, TargetArgs};
@@ -40,6 +40,9 @@ pub(crate) struct ExportArgs {
     /// Tenant to export from [default: the tenant `default`, or all tenants with --all]
     #[arg(long, value_name = "NAME")]
     tenant: Option<TenantName>,
+    /// Omit the records that compaction had removed at that time
+    #[arg(long)]
+    compacted: bool,
     /// Maximum number of records
     #[arg(long, value_name = "N")]
     limit: Option<u64>,
@@ -83,7 +86,8 @@ pub(super) async fn run(
     now: HybridTime,
     as_json: bool,
 ) -> Result<CommandOutcome, CommandError> {
-    let ExportArgs { on, stream, all: _, tenant, limit, format, text, since, output, target } = args;
+    let ExportArgs { on, stream, all: _, tenant, compacted, limit, format, text, since, output, target } =
+        args;
     let output = output.as_deref();
     let format = format.unwrap_or_else(|| FormatArg::of_file(output));
     if text && format != FormatArg::Parquet {
@@ -116,6 +120,7 @@ pub(super) async fn run(
     let done = if format == FormatArg::Parquet {
         let mut options = ParquetOptions::default();
         options.text = text;
+        options.compacted = compacted;
         options.since = since;
         options.limit = limit;
         options.observer = observer;
@@ -123,7 +128,8 @@ pub(super) async fn run(
     } else {
         let format = if format == FormatArg::JsonlGz { ExportFormat::JsonlGz } else { ExportFormat::Jsonl };
         let options = ExportOptions { format, limit, observer };
-        duramen_restore::export_with(store, &branch, &target, &streams, &options, &mut *out).await
+        let view = ReadView::compacted_if(compacted);
+        duramen_restore::export_view(store, &branch, &target, &streams, view, &options, &mut *out).await
     };
     drop(out);
     let report = match done {

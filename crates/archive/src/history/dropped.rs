@@ -40,7 +40,9 @@ impl History {
             for row in reader.all_stream_rows().await? {
                 let Some(index) = segment.dropped_at(&row).filter(|index| *index < end) else { continue };
                 // If the run continues past the first position, a branch from there would reuse its offsets, and find them dropped.
-                let is_readable = state.stream(row.stream).is_some_and(|stream| row.end > stream.trimmed);
+                let is_readable = state
+                    .stream(row.stream)
+                    .is_some_and(|stream| row.end > state.compaction().first_needed(row.stream, stream));
                 if index >= cut || is_readable {
                     return Err(SegmentError::Dropped { object: segment.key().to_string(), index }.into());
                 }

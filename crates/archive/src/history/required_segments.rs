@@ -52,7 +52,7 @@ impl Needs {
 impl History {
     /// Computes the segments that a restore to `cut` needs.
     ///
-    /// This rebuilds the state at `cut` and runs one search for each trimmed stream. Without a snapshot, both steps are skipped.
+    /// This rebuilds the state at `cut` and runs one search for each trimmed or compacted stream. Without a snapshot, it does neither.
     pub async fn needs(&self, view: &ShardView, cut: Index) -> Result<Needs> {
         let mut view = view.clone();
         loop {
@@ -81,11 +81,16 @@ impl History {
             .filter(|(_, stream)| stream.trimmed < stream.next || stream.trimmed == Offset::ZERO)
             .map(|(id, stream)| {
                 let has_retention = stream.config.retention != RetentionPolicy::default();
-                (id, stream.trimmed, format!("{}/{}", stream.tenant, stream.name), has_retention)
+                (
+                    id,
+                    state.compaction().first_needed(id, stream),
+                    format!("{}/{}", stream.tenant, stream.name),
+                    has_retention,
+                )
             })
             .collect();
-        let searches = stream::iter(streams).map(|(id, trimmed, name, has_retention)| async move {
-            let found = self.search(view, id, trimmed, cut, errors).await?;
+        let searches = stream::iter(streams).map(|(id, first, name, has_retention)| async move {
+            let found = self.search(view, id, first, cut, errors).await?;
             Ok::<_, HistoryError>((
                 Need { name, has_retention, from: found.position, query: id.into() },
                 found.unreadable,

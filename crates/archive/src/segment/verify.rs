@@ -124,7 +124,7 @@ impl SegmentReader {
         for (header, batch) in row.head.body.batches().iter().zip(&row.batches) {
             totals.batches = totals.batches.saturating_add(1);
             if batch.fate.place(header.stream).is_some() {
-                totals.records = totals.records.saturating_add(header.records.into());
+                totals.records = totals.records.saturating_add(header.new_records().into());
                 let (low, high) = timestamps(header);
                 totals.timestamps =
                     Some(totals.timestamps.map_or((low, high), |(min, max)| (min.min(low), max.max(high))));

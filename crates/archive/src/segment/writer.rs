@@ -162,6 +162,7 @@ struct PendingBatch {
     /// The stream that the batch's row in its block records.
     stream: StreamId,
     records: u32,
+    new_records: u32,
     timestamps: (i64, i64),
     hash: Hash,
     fate: Fate,
@@ -262,6 +263,7 @@ impl SegmentWriter {
                 entry: at,
                 stream: fate.block_row_key(header.stream).0,
                 records: header.records,
+                new_records: header.new_records(),
                 timestamps: (header.base_timestamp.min(header.max_timestamp), header.max_timestamp),
                 hash: header.hash,
                 fate,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use duramen_api::{Code, Error, Result, StreamRef};
 use duramen_archive::{BranchView, BytesBefore, History, HistoryError, ShardView, StreamReader};
 use duramen_replication::peers::REPLACE_ADVICE;
-use duramen_state::ShardState;
+use duramen_state::{Layout, ShardState};
 use duramen_types::batch::Batch;
 use duramen_types::{EntryId, HybridTime, Index, Offset, ShardId, StreamId};
 use futures::FutureExt as _;
@@ -16,6 +16,7 @@ use tokio::sync::OnceCell;
 
 use super::ColdShard;
 use super::context::{Context, STORE_TIMEOUT};
+use super::horizon_images::HorizonImages;
 use super::restored::{Readable, open_restored};
 use super::retention_horizon::Horizon;
 
@@ -34,13 +35,26 @@ pub(crate) enum ReadPurpose {
 pub(crate) struct ColdReads {
     context: Arc<Context>,
     horizon: Arc<Horizon>,
+    images: HorizonImages,
     /// The history that a restore put into the data directory.
     restored: OnceCell<Option<Readable>>,
 }
 
 impl ColdReads {
     pub(super) fn new(context: Arc<Context>, horizon: Arc<Horizon>) -> Self {
-        Self { context, horizon, restored: OnceCell::new() }
+        let images = HorizonImages::new(Arc::clone(&context), Arc::clone(&horizon));
+        Self { context, horizon, images, restored: OnceCell::new() }
+    }
+
+    /// The layout that a stream had at the retention horizon, given its `current` one.
+    pub(crate) async fn layout_at_horizon(&self, shard: ShardId, current: &Layout) -> Result<Layout> {
+        self.images.layout(self, shard, current).await
+    }
+
+    /// Whether the archive has a retention window, so that replaced images expire.
+    pub(crate) async fn has_window(&self) -> Result<bool> {
+        self.horizon.require().await?;
+        Ok(self.horizon.expiry().is_some())
     }
 
     /// The shard's state at `time`. `None` if the archive doesn't reach beyond that time, so that the local Raft log must be replayed.

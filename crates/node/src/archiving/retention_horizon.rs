@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_api::{Code, Error, More, Result};
-use duramen_archive::{Branch, Floor, ObjectKey, RunSummary};
+use duramen_archive::{Branch, Floor, Kept, ObjectKey, RunSummary};
 use duramen_replication::time::rfc3339;
-use duramen_types::HybridTime;
+use duramen_types::{HybridTime, Index, ShardId};
 use parking_lot::Mutex;
 
 use super::context::Context;
@@ -55,6 +55,8 @@ pub(super) struct Horizon {
     context: Arc<Context>,
     expiry: Mutex<Option<Expiry>>,
     merging: Mutex<Option<MergingState>>,
+    /// The earliest retained index of each shard. A lapsed copy retains none.
+    kept_ends: Mutex<Option<Kept>>,
     /// The number of the horizon that was read, or 0 if there was none. `None` until a read has succeeded.
     number: Mutex<Option<u64>>,
     read_at: Mutex<Option<HybridTime>>,
@@ -66,6 +68,7 @@ impl Horizon {
             context,
             expiry: Mutex::default(),
             merging: Mutex::default(),
+            kept_ends: Mutex::new(Some(Kept::default())),
             number: Mutex::default(),
             read_at: Mutex::default(),
         }
@@ -129,6 +132,7 @@ impl Horizon {
             return;
         }
         let kept = floor.kept(branch);
+        self.kept_ends.lock().clone_from(&kept);
         let had_lapsed = self.expiry().is_some_and(|known| known.has_lapsed);
         // A deleted branch has an error of its own, which an undelete clears.
         let has_lapsed = had_lapsed || kept.is_none() && branch.lapses();
@@ -159,6 +163,25 @@ impl Horizon {
                 humantime::format_duration(kept)
             )
         })
+    }
+
+    /// The shard's earliest retained index, which is zero without a retention window.
+    pub(super) async fn kept_end(&self, shard: ShardId) -> Result<Index> {
+        self.require().await?;
+        Ok(self.kept_ends.lock().as_ref().map_or(Index::MAX, |kept| kept.end(shard)))
+    }
+
+    /// Fails unless the horizon has been read at least once.
+    pub(super) async fn require(&self) -> Result<()> {
+        self.context.opened().await?;
+        Box::pin(self.refresh(if self.is_known() { MAX_HORIZON_AGE } else { Duration::ZERO })).await;
+        let unknown = || {
+            Error::new(
+                Code::Unavailable,
+                "failed to read the archive's retention horizon; see `duramenctl archive status`",
+            )
+        };
+        self.is_known().then_some(()).ok_or_else(unknown)
     }
 
     /// Rejects a point in time that has expired.

@@ -7,7 +7,7 @@ use super::{Guard, Limit, Right, named};
 use crate::access_control::LIMIT_POLL_INTERVAL;
 use crate::access_control::Throttle;
 use crate::append::PendingAppend;
-use crate::read::ReadSession;
+use crate::read::{ReadSession, ViewRequest};
 
 /// The minimum size for which an append is charged. A smaller one costs the node about as much.
 pub(super) const MIN_CHARGED_BYTES: u64 = 1 << 10;
@@ -67,9 +67,13 @@ impl Guard {
     }
 
     pub async fn read(&self, request: ReadRequest) -> Result<ReadSession> {
+        self.read_view(request, ViewRequest::default()).await
+    }
+
+    pub async fn read_view(&self, request: ReadRequest, view: ViewRequest) -> Result<ReadSession> {
         self.check_read(&[Right::Read], &request.stream, request.as_of)?;
         let throttle = self.node().access().quotas.throttle(&request.stream.tenant, Limit::ReadRate);
-        let mut session = self.node().read(request).await?;
+        let mut session = self.node().read_view(request, view).await?;
         session.throttle = Some(throttle);
         Ok(session)
     }

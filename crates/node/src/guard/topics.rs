@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use duramen_api::{Result, StreamRef, TopicDescription};
+use duramen_api::{PartitionCompaction, Result, StreamRef, TopicDescription};
 use duramen_types::{HybridTime, StreamConfig};
 
 use super::Right::{Admin, Append, Read};
-use super::{Entry, Guard};
+use super::{Entry, Guard, Token};
 use crate::topics::{NewTopic, SettingChange, TopicChange};
 
 impl Guard {
@@ -37,6 +37,24 @@ impl Guard {
     ) -> Result<TopicDescription> {
         self.check_read(&[Read, Append, Admin], topic, as_of)?;
         self.node().describe_topic(topic, as_of).await
+    }
+
+    /// The compaction status of a topic's partitions, or of a single partition.
+    pub async fn describe_compaction(
+        &self,
+        topic: &StreamRef,
+        as_of: Option<HybridTime>,
+    ) -> Result<Vec<PartitionCompaction>> {
+        self.check_read(&[Read, Append, Admin], topic, as_of)?;
+        let partitions = self.node().partitions(topic, as_of).await?;
+        let mut statuses = Vec::from_iter(partitions.into_iter().map(|partition| partition.compaction));
+        if !self.is(Token::is_full_admin) {
+            // An error may name files and objects.
+            for error in statuses.iter_mut().filter_map(|status| status.error.as_mut()) {
+                *error = "the details are in the server log; contact an operator".to_owned();
+            }
+        }
+        Ok(statuses)
     }
 
     /// Raises the partition count or changes Kafka settings. A setting without a value is reset.

@@ -1,5 +1,6 @@
 //! Fetch requests: waiting for records in many partitions, and reading them within the request's limits.
 
+mod gaps;
 mod response;
 mod send_budget;
 mod sessions;
@@ -19,6 +20,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::sync::futures::OwnedNotified;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use self::gaps::Gaps;
 use self::response::{Response, Turns};
 use self::send_budget::SendBudget;
 pub use self::sessions::FetchSession;
@@ -84,6 +86,8 @@ pub struct Fetched {
     has_more: bool,
     /// The next records of a partition are only in the archive.
     is_cold: bool,
+    /// A partition has no records here, because its next batches were empty.
+    has_found_gap: bool,
     /// The part of `bytes` that is from the archive.
     pub cold_bytes: usize,
     local_records: u64,
@@ -95,20 +99,28 @@ pub struct Fetched {
 struct Source<'a> {
     partition: &'a Partition,
     found: Located,
+    /// The requested offset, and the first one after it that may have a record.
+    requested: Offset,
     from: Offset,
     max_bytes: usize,
 }
 
 impl Source<'_> {
+    /// The stream that stores the next batches. A response takes them from only one piece.
     fn key(&self) -> StreamKey {
-        (self.found.shard.id, self.found.id)
+        (self.found.shard.id, self.found.layout.piece_at(self.from).stream)
+    }
+
+    /// The end of that piece.
+    fn end(&self) -> Offset {
+        self.found.layout.piece_at(self.from).end.min(self.found.tail)
     }
 
     fn chunk(&self, from: Offset, deadline: Instant) -> Chunk<'_> {
         Chunk {
             name: &self.partition.stream,
             key: self.key(),
-            offsets: from..self.found.tail,
+            offsets: from..self.end(),
             max_bytes: self.max_bytes,
             at_least_one: true,
             deadline,
@@ -128,6 +140,7 @@ pub(crate) struct FetchState {
     catch_up: CatchUp,
     prefetch: PrefetchClient,
     turns: Mutex<Turns>,
+    gaps: Gaps,
     /// A request takes it out, so a request that fails or is cancelled ends it.
     pub(crate) session: Mutex<Option<Session>>,
 }
@@ -159,6 +172,7 @@ impl Fetching {
             catch_up: self.catch_ups.connect(tenant),
             prefetch: self.prefetches.connect(),
             turns: Mutex::default(),
+            gaps: Gaps::default(),
             session: Mutex::default(),
         }
     }
@@ -198,7 +212,7 @@ impl Fetching {
             let mut lookup = self.directory.lookup(view);
             let mut sources = Vec::with_capacity(items.len());
             for item in &*items {
-                sources.push(locate(&mut lookup, item).await);
+                sources.push(locate(&mut lookup, &state.gaps, item).await);
             }
             let is_due = (sources.is_empty() && !has_quiet)
                 || sources.iter().any(Result::is_err)
@@ -210,6 +224,10 @@ impl Fetching {
                 let response =
                     Response::new(self, state, &sources, limits.max_bytes, cold_reservation.take());
                 let fetched = response.fill(quota_bytes, is_patient).await;
+                if fetched.has_found_gap && fetched.bytes == 0 && Instant::now() < cold_deadline {
+                    tokio::task::yield_now().await;
+                    continue;
+                }
                 awaits_archive = fetched.is_cold
                     && (fetched.bytes == 0 || (is_patient && fetched.cold_bytes == 0))
                     && fetched.partitions.iter().all(Result::is_ok)
@@ -255,6 +273,7 @@ impl Fetching {
 
 async fn locate<'a>(
     lookup: &mut Lookup<'_>,
+    gaps: &Gaps,
     item: &'a KafkaResult<(Partition, (FetchPosition, i32))>,
 ) -> KafkaResult<Source<'a>> {
     let (partition, (position, last_epoch)) = item.as_ref().map_err(Clone::clone)?;
@@ -275,7 +294,8 @@ async fn locate<'a>(
     if !(found.first..=found.tail).contains(&from) {
         return Err(ErrorCode::OffsetOutOfRange.into());
     }
-    Ok(Source { partition, found, from, max_bytes: position.max_bytes })
+    let skipped_to = gaps.skip((found.shard.id, found.id), from);
+    Ok(Source { partition, found, requested: from, from: skipped_to, max_bytes: position.max_bytes })
 }
 
 /// Waits until one of the partitions has changed since it was found.

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use duramen_api::{Code, Error, Result, StreamInfo, StreamRef, TopicDescription};
+use duramen_api::{Code, Error, Result, StreamRef, TopicDescription};
 use duramen_types::HybridTime;
 use futures::future::{BoxFuture, try_join_all};
 
 use super::Node;
-use crate::catalog::DescribePartition;
+use crate::catalog::{DescribePartition, PartitionInfo};
 use crate::errors::{missing_at, unknown_stream};
 use crate::query::topic::TopicSummary;
 use crate::topics::lookup::Partition;
@@ -63,34 +63,18 @@ impl Node {
                     format!("stream {name} is not a topic; use the name before the '~'"),
                 ));
             }
-            let directory = &self.0.topics.directory;
-            let catalog = &self.0.catalog;
-            let local = &self.0.local;
-            let find = |view: &View, stream: &StreamRef| {
-                view.query(&local.shards, stream, DescribePartition(&local.settings))
-            };
-            let view = match as_of {
-                None => catalog.describe_stream(name).await.map(|_| View::Live)?,
-                Some(_) => self.view_of(std::slice::from_ref(name), as_of).await?,
-            };
-            let missing = || as_of.map_or_else(|| unknown_stream(name), |time| missing_at(name, time));
-            let (first, topic) = find(&view, name).ok_or_else(missing)?;
-            let mut streams = vec![first];
-            let Some(TopicSummary { id, partitions, .. }) = topic else {
-                return Ok(TopicDescription { partitions: 1, settings: BTreeMap::new(), streams });
-            };
-            let settings = self.0.topics.describe(&mut directory.lookup(&view), name).await?.settings;
-            let others: Vec<_> = (1..partitions).map(|index| Partition::new(name, index).stream).collect();
-            let view = self.view_of(&others, as_of).await?;
-            for (stream, topic) in others.iter().filter_map(|stream| find(&view, stream)) {
-                // A stream of that name may be the leftover of an earlier topic.
-                if topic.is_some_and(|owner| owner.id == id) {
-                    streams.push(stream);
-                }
+            let (view, first) = self.first_partition(name, as_of).await?;
+            let partitions = first.topic.map_or(1, |topic| topic.partitions);
+            let mut settings = BTreeMap::new();
+            if first.topic.is_some() {
+                let topics = &self.0.topics;
+                let all = topics.describe(&mut topics.directory.lookup(&view), name).await?.settings;
+                let explicit = all.into_iter().filter(|setting| !setting.is_default);
+                settings.extend(explicit.map(|setting| (setting.name.to_owned(), setting.value)));
             }
-            let explicit = settings.into_iter().filter(|setting| !setting.is_default);
-            let settings = explicit.map(|setting| (setting.name.to_owned(), setting.value)).collect();
-            Ok(TopicDescription { partitions, settings, streams })
+            let streams =
+                self.with_other_partitions(first, as_of).await?.into_iter().map(|found| found.stream);
+            Ok(TopicDescription { partitions, settings, streams: streams.collect() })
         })
     }
 
@@ -99,14 +83,50 @@ impl Node {
         &'a self,
         name: &'a StreamRef,
         as_of: Option<HybridTime>,
-    ) -> BoxFuture<'a, Result<Vec<StreamInfo>>> {
+    ) -> BoxFuture<'a, Result<Vec<PartitionInfo>>> {
         Box::pin(async move {
-            Ok(match as_of {
-                _ if !name.name.is_system() => self.describe_topic(name, as_of).await?.streams,
-                Some(time) => vec![self.0.reads.as_of.describe_stream_as_of(name, time).await?],
-                None => vec![self.0.catalog.describe_stream(name).await?],
-            })
+            let (_, first) = self.first_partition(name, as_of).await?;
+            if name.name.is_system() {
+                Ok(vec![first])
+            } else {
+                self.with_other_partitions(first, as_of).await
+            }
         })
+    }
+
+    async fn first_partition(
+        &self,
+        name: &StreamRef,
+        as_of: Option<HybridTime>,
+    ) -> Result<(View, PartitionInfo)> {
+        let view = match as_of {
+            None => self.0.catalog.describe_stream(name).await.map(|_| View::Live)?,
+            Some(_) => self.view_of(std::slice::from_ref(name), as_of).await?,
+        };
+        let missing = || as_of.map_or_else(|| unknown_stream(name), |time| missing_at(name, time));
+        let first = self.find_partition(&view, name).ok_or_else(missing)?;
+        Ok((view, first))
+    }
+
+    async fn with_other_partitions(
+        &self,
+        first: PartitionInfo,
+        as_of: Option<HybridTime>,
+    ) -> Result<Vec<PartitionInfo>> {
+        let Some(TopicSummary { id, partitions, .. }) = first.topic else { return Ok(vec![first]) };
+        let names: Vec<_> =
+            (1..partitions).map(|index| Partition::new(&first.stream.stream, index).stream).collect();
+        let view = self.view_of(&names, as_of).await?;
+        // A stream of that name may be the leftover of an earlier topic.
+        let others = names
+            .iter()
+            .filter_map(|name| self.find_partition(&view, name))
+            .filter(|found| found.topic.is_some_and(|owner| owner.id == id));
+        Ok([first].into_iter().chain(others).collect())
+    }
+
+    fn find_partition(&self, view: &View, name: &StreamRef) -> Option<PartitionInfo> {
+        view.query(&self.0.local.shards, name, DescribePartition(&self.0.local.settings))
     }
 
     /// A view that is valid only for the shards of `streams`.

@@ -1,7 +1,7 @@
 //! The queries with which a request finds a topic and its partitions.
 
 use duramen_api::StreamRef;
-use duramen_state::{EpochHistory, ShardState};
+use duramen_state::{EpochHistory, Layout, ShardState};
 use duramen_types::kafka::{Topic, TopicId};
 use duramen_types::{HybridTime, Offset, StreamConfig, StreamId, StreamName, TenantName};
 
@@ -85,6 +85,7 @@ pub(crate) struct PartitionState {
     pub(crate) tail: Offset,
     pub(crate) appended_bytes: u64,
     pub(crate) epochs: EpochHistory,
+    pub(crate) layout: Layout,
 }
 
 /// The stream as a partition of this topic. A leftover of an earlier topic doesn't count.
@@ -102,8 +103,25 @@ impl StreamQuery for PartitionOf {
                 tail: stream.next,
                 appended_bytes: stream.appended_bytes,
                 epochs: kafka.epochs.of(id),
+                layout: state.compaction().layout(id),
             },
             _ => PartitionState { epochs: kafka.epochs.of(StreamId::ZERO), ..PartitionState::default() },
         }
+    }
+}
+
+/// The topics that ask for compaction, but don't get it until someone opts in.
+pub(crate) struct UncompactedTopics;
+
+impl ShardQuery for UncompactedTopics {
+    type Response = Vec<StreamRef>;
+
+    fn evaluate(&self, state: &ShardState) -> Self::Response {
+        let topics = state.kafka().topics.stored().iter();
+        let waiting =
+            topics.filter(|(_, topic)| topic.config.is_compacted() && !topic.config.has_compaction());
+        let streams =
+            waiting.filter_map(|(id, _)| state.stream(*id)).filter(|stream| !stream.name.is_system());
+        streams.map(|stream| StreamRef { tenant: stream.tenant.clone(), name: stream.name.clone() }).collect()
     }
 }

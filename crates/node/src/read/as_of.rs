@@ -5,7 +5,7 @@ use std::sync::Arc;
 use duramen_api::{Code, Error, More, Result, StreamInfo, StreamPage, StreamRef};
 use duramen_replication::shard::{Checkpoint, Shard};
 use duramen_replication::time::{JUMP_THRESHOLD, rfc3339};
-use duramen_state::{ShardState, Stream};
+use duramen_state::{Layout, ShardState, Stream};
 use duramen_types::{Entry, HybridTime, Index, ShardId, StreamId, StreamName, TenantName};
 use futures::future::{BoxFuture, try_join_all};
 
@@ -27,6 +27,10 @@ pub(crate) struct PastStream {
 }
 
 impl PastStream {
+    pub(crate) fn layout(&self) -> Layout {
+        self.state.compaction().layout(self.id)
+    }
+
     pub(crate) fn stream(&self) -> &Stream {
         self.state.stream(self.id).expect("it was found by its name in this very state")
     }

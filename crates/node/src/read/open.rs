@@ -8,14 +8,15 @@ use duramen_api::{Code, Error, ReadFrom, ReadRequest, Result, StreamRef};
 use duramen_config::Listen;
 use duramen_replication::index::{Kept, Limit};
 use duramen_replication::shard::Shard;
+use duramen_state::Layout;
 use duramen_telemetry::ReadSource;
-use duramen_types::{HybridTime, Offset, StreamId};
+use duramen_types::{HybridTime, Offset, ReadView, StreamId};
 
 use super::as_of::{AsOf, PastStream};
 use super::permits::ReadPermits;
 use super::restore_times::RestoreTimes;
 use super::source::BatchSource;
-use super::{Extent, ReadSession, Scope, below_trim};
+use super::{Extent, ReadSession, Scope, ViewRequest, below_trim};
 use crate::archiving::{ArchiveTask, ColdReader, ReadPurpose};
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
@@ -49,7 +50,11 @@ impl Reads {
         Self { local, cluster, catalog, corruption, as_of, restore_times: RestoreTimes::default(), permits }
     }
 
-    pub(crate) async fn read(self: &Arc<Self>, request: ReadRequest) -> Result<ReadSession> {
+    pub(crate) async fn read(
+        self: &Arc<Self>,
+        request: ReadRequest,
+        view: ViewRequest,
+    ) -> Result<ReadSession> {
         self.cluster.merge_client_time(request.seen).await?;
         self.local.metrics.read_begun();
         let begun = self.now();
@@ -62,8 +67,8 @@ impl Reads {
                     "`follow` cannot be combined with `as_of`; omit one of them",
                 ));
             }
-            Some(time) => self.past(&request.stream, &request.from, time).await?,
-            None => self.live(&request.stream, &request.from).await?,
+            Some(time) => self.past(&request.stream, &request.from, time, view.view).await?,
+            None => self.live(&request.stream, &request.from, view).await?,
         };
         session.follow = follow;
         session.source.use_permits();
@@ -74,7 +79,12 @@ impl Reads {
         Ok(session)
     }
 
-    pub(crate) async fn live(self: &Arc<Self>, name: &StreamRef, from: &ReadFrom) -> Result<ReadSession> {
+    pub(crate) async fn live(
+        self: &Arc<Self>,
+        name: &StreamRef,
+        from: &ReadFrom,
+        view: ViewRequest,
+    ) -> Result<ReadSession> {
         let located = self.catalog.locate(name, |found| {
             let cursor = match from {
                 ReadFrom::Cursor(cursor) => found.cursors.get(cursor).map(|cursor| cursor.offset),
@@ -95,10 +105,40 @@ impl Reads {
             _ => error,
         })?;
         let scope = Scope::Live(shard.view.follow(stream));
-        let mut session =
-            self.session(self.source(Extent { shard, name: name.clone(), stream, scope }, first));
-        session.start(from, first, tail, cursor).await?;
+        let extent = Extent { shard, name: name.clone(), stream, scope };
+        let (layout, time) = self.live_layout(&extent, view).await?;
+        let mut session = self.session(self.source(extent, layout, first));
+        session.view_time = (view.view == ReadView::Compacted).then_some(time);
+        session.start(from, first..tail, cursor, view.view).await?;
         Ok(session)
+    }
+
+    /// The compacted layout of a live read, and the log time at which the stream had it.
+    async fn live_layout(&self, extent: &Extent, view: ViewRequest) -> Result<(Layout, HybridTime)> {
+        let (current, now, finished) = {
+            let state = extent.shard.local_state();
+            let finished = state.compaction().image(extent.stream).map(|image| image.mark().finished);
+            (state.compaction().layout(extent.stream), state.time(), finished)
+        };
+        // A newer image would lack the tombstones that the reader needs, and keys whose latest record is beyond the read's end.
+        let Some(time) = view.time.filter(|time| view.view == ReadView::Compacted && Some(*time) < finished)
+        else {
+            return Ok((current, now));
+        };
+        let earlier = match self.as_of.state_at_log_time(&extent.shard, time).await {
+            Err(error) if error.code == Code::NotCovered => self.uncompacted(&extent.shard, &current).await?,
+            state => state?.compaction().layout(extent.stream),
+        };
+        Ok((current.with_image_of(&earlier), time))
+    }
+
+    /// Turns the compacted view of a stream into the uncompacted one.
+    pub(crate) async fn uncompacted(&self, shard: &Shard, compacted: &Layout) -> Result<Layout> {
+        let oldest = match self.local.archive.as_ref().filter(|_| compacted.first_image().is_some()) {
+            Some(archive) => archive.cold.layout_at_horizon(shard.id, compacted).await?,
+            None => compacted.stream().into(),
+        };
+        Ok(compacted.with_image_of(&oldest))
     }
 
     async fn past(
@@ -106,6 +146,7 @@ impl Reads {
         name: &StreamRef,
         from: &ReadFrom,
         time: HybridTime,
+        view: ReadView,
     ) -> Result<ReadSession> {
         let past_stream = self.as_of.stream_at(name, time).await?;
         let found = past_stream.stream();
@@ -116,18 +157,18 @@ impl Reads {
             _ => None,
         };
         let mut session = self.session_of_past(name, &past_stream, first);
-        session.start(from, first, tail, cursor).await?;
+        session.start(from, first..tail, cursor, view).await?;
         Ok(session)
     }
 
-    /// Opens a read of these offsets of the stream with this id, even if they have been trimmed or deleted.
+    /// Opens a read of these offsets of a stream, even if they have been trimmed or deleted.
     pub(crate) fn range(
         self: &Arc<Self>,
         name: &StreamRef,
-        stream: StreamId,
+        layout: Layout,
         offsets: Range<Offset>,
     ) -> ReadSession {
-        self.session(self.range_source(name, stream, offsets).for_bulk_copy())
+        self.session(self.range_source(name, layout, offsets).for_bulk_copy())
     }
 
     /// Opens a client's read of these offsets. Unlike [`Self::range`], it waits for read permits, caches archived blocks, and returns
@@ -135,16 +176,51 @@ impl Reads {
     pub(crate) fn raw_range(
         self: &Arc<Self>,
         name: &StreamRef,
-        stream: StreamId,
+        layout: Layout,
         offsets: Range<Offset>,
     ) -> ReadSession {
-        let mut source = self.range_source(name, stream, offsets).raw();
+        let mut source = self.range_source(name, layout, offsets).raw();
         source.use_permits();
         self.session(source)
     }
 
     /// The first of `offsets` that was appended after `time`, or else their end.
     pub(crate) async fn first_after(
+        &self,
+        name: &StreamRef,
+        layout: &Layout,
+        offsets: Range<Offset>,
+        time: HybridTime,
+    ) -> Result<Offset> {
+        for (piece, part) in layout.split(offsets.clone()) {
+            let found = match piece.time {
+                Some(own) if own > time => part.start,
+                Some(_) => part.end,
+                None => self.first_stored_after(name, piece.stream, part.clone(), time).await?,
+            };
+            if found < part.end {
+                return Ok(found);
+            }
+        }
+        Ok(offsets.end)
+    }
+
+    /// Like [`Self::first_after`], by the times of the originals that the archive retains.
+    pub(crate) async fn first_original_after(
+        &self,
+        name: &StreamRef,
+        compacted: &Layout,
+        offsets: Range<Offset>,
+        time: HybridTime,
+    ) -> Result<Offset> {
+        let layout = match compacted.piece_at(offsets.start).time > Some(time) {
+            true => &self.uncompacted(self.local.shards.of_stream(name), compacted).await?,
+            false => compacted,
+        };
+        self.first_after(name, layout, offsets, time).await
+    }
+
+    async fn first_stored_after(
         &self,
         name: &StreamRef,
         stream: StreamId,
@@ -174,26 +250,30 @@ impl Reads {
     pub(super) fn range_source(
         self: &Arc<Self>,
         name: &StreamRef,
-        stream: StreamId,
+        layout: Layout,
         offsets: Range<Offset>,
     ) -> BatchSource {
         let scope = Scope::Past { first: offsets.start, tail: offsets.end };
         let shard = Arc::clone(self.local.shards.of_stream(name));
-        self.source(Extent { shard, name: name.clone(), stream, scope }, offsets.start)
+        self.source(
+            Extent { shard, name: name.clone(), stream: layout.stream(), scope },
+            layout,
+            offsets.start,
+        )
     }
 
     /// The offset and timestamp of the first record in `offsets` that has a timestamp of at least `timestamp` (milliseconds).
     pub(crate) async fn find_timestamp(
         self: &Arc<Self>,
         name: &StreamRef,
-        stream: StreamId,
+        layout: Layout,
         offsets: Range<Offset>,
         timestamp: i64,
     ) -> Result<Option<(Offset, i64)>> {
         if offsets.is_empty() {
             return Ok(None);
         }
-        let mut source = self.range_source(name, stream, offsets.clone());
+        let mut source = self.range_source(name, layout, offsets.clone());
         source.use_permits();
         source.seek_timestamp(timestamp, offsets.start, offsets.end).await
     }
@@ -207,11 +287,15 @@ impl Reads {
         let shard = Arc::clone(self.local.shards.of_stream(name));
         let found = past_stream.stream();
         let scope = Scope::Past { first: found.trimmed, tail: found.next };
-        self.session(self.source(Extent { shard, name: name.clone(), stream: past_stream.id, scope }, next))
+        self.session(self.source(
+            Extent { shard, name: name.clone(), stream: past_stream.id, scope },
+            past_stream.layout(),
+            next,
+        ))
     }
 
-    fn source(self: &Arc<Self>, extent: Extent, next: Offset) -> BatchSource {
-        BatchSource::new(Arc::clone(self), extent, next)
+    fn source(self: &Arc<Self>, extent: Extent, layout: Layout, next: Offset) -> BatchSource {
+        BatchSource::new(Arc::clone(self), extent, layout, next)
     }
 
     fn session(self: &Arc<Self>, source: BatchSource) -> ReadSession {
@@ -220,6 +304,7 @@ impl Reads {
             source,
             skipped_records: 0,
             follow: false,
+            view_time: None,
             opening: None,
             throttle: None,
             keep_alive: None,
@@ -237,7 +322,7 @@ impl Reads {
         name: &StreamRef,
         offset: Offset,
     ) -> Result<Option<HybridTime>> {
-        first_time(self.live(name, &ReadFrom::Offset(offset)).await?).await
+        first_time(self.live(name, &ReadFrom::Offset(offset), ViewRequest::default()).await?).await
     }
 
     /// Like [`Self::time_of`], for a past state of the stream.
@@ -247,7 +332,9 @@ impl Reads {
         past_stream: &PastStream,
         offset: Offset,
     ) -> Result<Option<HybridTime>> {
-        first_time(self.session_of_past(name, past_stream, offset)).await
+        let mut session = self.session_of_past(name, past_stream, offset);
+        session.select_view(ReadView::Uncompacted, offset).await?;
+        first_time(session).await
     }
 
     pub(super) fn permits(&self, source: ReadSource) -> &Arc<ReadPermits> {
@@ -306,19 +393,30 @@ async fn first_time(mut session: ReadSession) -> Result<Option<HybridTime>> {
 }
 
 impl ReadSession {
+    /// A session begins with the compacted layout. The views differ only within its image, so a later start needs no archive.
+    async fn select_view(&mut self, view: ReadView, start: Offset) -> Result<()> {
+        if view != ReadView::Compacted && start < self.source.layout().own_start() {
+            let layout = self.reads.uncompacted(&self.source.extent().shard, self.source.layout()).await?;
+            self.source.set_layout(layout);
+        }
+        Ok(())
+    }
+
     /// Positions the read at its start.
     async fn start(
         &mut self,
         from: &ReadFrom,
-        first: Offset,
-        tail: Offset,
+        readable: Range<Offset>,
         cursor: Option<Offset>,
+        view: ReadView,
     ) -> Result<()> {
+        let Range { start: first, end: tail } = readable;
         let offset = match from {
             ReadFrom::Earliest => first,
             ReadFrom::Tail => tail,
             ReadFrom::Offset(offset) => *offset,
             ReadFrom::Timestamp(timestamp) => {
+                self.select_view(view, first).await?;
                 self.source.seek_timestamp(*timestamp, first, tail).await?.map_or(tail, |(offset, _)| offset)
             }
             ReadFrom::Cursor(name) => match cursor {
@@ -356,6 +454,6 @@ impl ReadSession {
             .with_first_readable(first));
         }
         self.source.seek(offset);
-        Ok(())
+        self.select_view(view, offset).await
     }
 }

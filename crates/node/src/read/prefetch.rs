@@ -35,8 +35,9 @@ impl Prefetched {
     /// The prefetched source that starts where `chunk` does, or else a new one.
     pub(super) fn source(&mut self, reads: &Arc<Reads>, chunk: &Chunk<'_>) -> BatchSource {
         let found = self.sources.remove(&chunk.key).filter(|source| source.position() == chunk.offsets.start);
-        let mut source =
-            found.unwrap_or_else(|| reads.range_source(chunk.name, chunk.key.1, chunk.offsets.clone()).raw());
+        let mut source = found.unwrap_or_else(|| {
+            reads.range_source(chunk.name, chunk.key.1.into(), chunk.offsets.clone()).raw()
+        });
         source.set_limits(u64::MAX, chunk.max_bytes as u64);
         source
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use duramen_api::{Code, Error, ReadBatch, Result};
 use duramen_archive::Blocking;
 use duramen_replication::index::Row;
+use duramen_state::{Layout, Piece};
 use duramen_telemetry::ReadSource;
 use duramen_types::batch::Batch;
 use duramen_types::{HybridTime, Index, Offset};
@@ -28,7 +29,12 @@ const COLD_BYTES_PER_PERMIT: u64 = 16 << 20;
 pub(super) struct BatchSource {
     reads: Arc<Reads>,
     extent: Extent,
+    layout: Layout,
+    /// The piece that holds `next`. The read-ahead belongs to it.
+    piece: Piece,
     next: Offset,
+    /// The number of requested records in the last fetched batch.
+    fetched_records: u64,
     records_left: u64,
     bytes_left: u64,
     served: bool,
@@ -48,10 +54,13 @@ pub(super) struct BatchSource {
 }
 
 impl BatchSource {
-    pub(super) const fn new(reads: Arc<Reads>, extent: Extent, next: Offset) -> Self {
+    pub(super) fn new(reads: Arc<Reads>, extent: Extent, layout: Layout, next: Offset) -> Self {
         Self {
             reads,
             extent,
+            piece: layout.piece_at(next),
+            layout,
+            fetched_records: 0,
             next,
             records_left: u64::MAX,
             bytes_left: u64::MAX,
@@ -95,8 +104,25 @@ impl BatchSource {
         self.next
     }
 
-    pub(super) const fn seek(&mut self, offset: Offset) {
+    pub(super) const fn layout(&self) -> &Layout {
+        &self.layout
+    }
+
+    pub(super) fn set_layout(&mut self, layout: Layout) {
+        self.layout = layout;
+        self.seek(self.next);
+    }
+
+    pub(super) fn seek(&mut self, offset: Offset) {
         self.next = offset;
+        let piece = self.layout.piece_at(offset);
+        if piece != self.piece {
+            self.piece = piece;
+            self.rows.clear();
+            self.batches.clear();
+            self.last_entry = None;
+            self.cold = None;
+        }
     }
 
     pub(super) const fn has_served(&self) -> bool {
@@ -127,11 +153,7 @@ impl BatchSource {
 
     /// Moves the position past a fetched batch, and counts the batch as served.
     pub(super) fn deliver(&mut self, batch: &ReadBatch) {
-        self.reads.local.metrics.read_served(
-            self.tier(),
-            batch.end.since(batch.from),
-            batch.batch.len() as u64,
-        );
+        self.reads.local.metrics.read_served(self.tier(), self.fetched_records, batch.batch.len() as u64);
         self.advance(batch);
     }
 
@@ -139,11 +161,14 @@ impl BatchSource {
     pub(super) fn advance(&mut self, batch: &ReadBatch) {
         debug_assert_eq!(batch.from, self.next, "a read of {} skips or repeats records", self.extent.name);
         let bytes = batch.batch.len() as u64;
-        self.records_left = self.records_left.saturating_sub(batch.end.since(batch.from));
-        self.bytes_left = self.bytes_left.saturating_sub(bytes);
+        self.records_left = self.records_left.saturating_sub(self.fetched_records);
+        // A batch without records must not use up the limit that guarantees one batch.
+        if self.fetched_records > 0 {
+            self.bytes_left = self.bytes_left.saturating_sub(bytes);
+            self.served = true;
+        }
         self.bytes_since_permit = self.bytes_since_permit.saturating_add(bytes);
-        self.served = true;
-        self.next = batch.end;
+        self.seek(batch.end);
     }
 
     /// Records how long the client has waited for its first batch.
@@ -173,7 +198,22 @@ impl BatchSource {
     }
 
     /// The offset and timestamp of the first record that has a timestamp of at least `timestamp` (milliseconds).
-    pub(super) fn seek_timestamp(
+    pub(super) async fn seek_timestamp(
+        &mut self,
+        timestamp: i64,
+        first: Offset,
+        tail: Offset,
+    ) -> Result<Option<(Offset, i64)>> {
+        for (_, part) in self.layout.split(first..tail) {
+            self.seek(part.start);
+            if let Some(found) = self.seek_timestamp_in_piece(timestamp, part.start, part.end).await? {
+                return Ok(Some(found));
+            }
+        }
+        Ok(None)
+    }
+
+    fn seek_timestamp_in_piece(
         &mut self,
         timestamp: i64,
         first: Offset,
@@ -181,7 +221,7 @@ impl BatchSource {
     ) -> BoxFuture<'_, Result<Option<(Offset, i64)>>> {
         Box::pin(async move {
             let view = Arc::clone(&self.extent.shard.view);
-            let stream = self.extent.stream;
+            let stream = self.piece.stream;
             let hit = blocking(self.reads.local.blocking, move || {
                 view.index.locate_timestamp(stream, first, timestamp)
             })
@@ -190,10 +230,10 @@ impl BatchSource {
             let local = hit.first.map_or(tail, |row| row.base).max(first);
             let mut candidate = hit.found.map(|row| row.base.max(first));
             if local > first {
-                let Extent { shard, stream, .. } = &self.extent;
+                let shard = &self.extent.shard;
                 loop {
                     let had_gap = shard.has_gap();
-                    match self.reads.cold_timestamp(shard, *stream, first, local, timestamp).await? {
+                    match self.reads.cold_timestamp(shard, stream, first, local, timestamp).await? {
                         Some(cold) => candidate = Some(cold),
                         None if shard.has_gap() => return Err(not_indexed(&self.extent, first)),
                         // The unindexed entries were archived during the search, which may not have seen them.
@@ -306,8 +346,9 @@ impl BatchSource {
 
     /// Fetches the next local batches, and returns the size of their buffers. It blocks, and leaves any error for a later fetch to report.
     pub(super) fn prefetch(&mut self, tail: Offset) -> usize {
-        let Extent { shard, stream, .. } = &self.extent;
-        if self.rows.is_empty() && shard.view.index.locate(*stream, self.next, None, &mut self.rows).is_err()
+        let shard = &self.extent.shard;
+        if self.rows.is_empty()
+            && shard.view.index.locate(self.piece.stream, self.next, None, &mut self.rows).is_err()
         {
             self.rows.clear();
         }
@@ -327,7 +368,7 @@ impl BatchSource {
         while self.batches.pop_front_if(|found| found.row.end() <= self.next).is_some() {}
         let WalBatch { row, batch, .. } = self.batches.front().filter(|found| found.row.base <= self.next)?;
         self.last_entry = Some(row.index);
-        Some(self.serve(batch.clone(), row.base, row.records, row.time, tail))
+        Some(self.serve(batch.clone(), row.base, row.time, tail))
     }
 
     fn fetch_cold(&mut self, tail: Offset) -> BoxFuture<'_, Result<ReadBatch>> {
@@ -339,9 +380,9 @@ impl BatchSource {
                 .cold_reader(
                     &self.extent.shard,
                     &self.extent.name,
-                    self.extent.stream,
+                    self.piece.stream,
                     self.next,
-                    tail,
+                    tail.min(self.piece.end),
                     self.purpose,
                 )
                 .await?;
@@ -358,11 +399,11 @@ impl BatchSource {
     /// Looks up the rows from the next offset onwards. Index files are read on a thread that may block.
     async fn locate(&mut self) -> Result<()> {
         self.rows.clear();
-        if self.extent.shard.view.index.locate_in_memory(self.extent.stream, self.next, &mut self.rows) {
+        if self.extent.shard.view.index.locate_in_memory(self.piece.stream, self.next, &mut self.rows) {
             return Ok(());
         }
         let view = Arc::clone(&self.extent.shard.view);
-        let stream = self.extent.stream;
+        let stream = self.piece.stream;
         let next = self.next;
         let hint = self.last_entry;
         let mut rows = std::mem::take(&mut self.rows);
@@ -381,10 +422,7 @@ impl BatchSource {
             return Ok(None);
         };
         match cold.next().await? {
-            Some((base, batch, time)) => {
-                let records = batch.count();
-                Ok(Some(self.serve(batch, base, records, time, tail)))
-            }
+            Some((base, batch, time)) => Ok(Some(self.serve(batch, base, time, tail))),
             None => {
                 self.cold = None;
                 Ok(None)
@@ -394,7 +432,7 @@ impl BatchSource {
 
     fn plan_read(&self, tail: Offset) -> WalRead {
         let end = tail.min(self.next.plus(self.records_left));
-        WalRead::new(self.extent.shard.id, self.extent.stream, &self.rows, end, self.bytes_left)
+        WalRead::new(self.extent.shard.id, self.piece.stream, &self.rows, end, self.bytes_left)
     }
 
     /// The batches of the first rows. The result is empty if their entries were purged.
@@ -413,9 +451,14 @@ impl BatchSource {
         }
     }
 
-    fn serve(&self, batch: Batch, base: Offset, records: u32, time: HybridTime, tail: Offset) -> ReadBatch {
+    fn serve(&mut self, batch: Batch, base: Offset, time: HybridTime, tail: Offset) -> ReadBatch {
         let from = self.next.max(base);
-        let end = base.plus(u64::from(records)).min(from.plus(self.records_left)).min(tail);
+        let records = batch.span();
+        let time = self.piece.time.unwrap_or(time);
+        // The reader reports an undecodable batch, as it does for one without gaps.
+        let whole = (base.plus(records.into()).min(tail), batch.count().into());
+        let (end, count) = batch.select(base, from..tail, self.records_left).unwrap_or(whole);
+        self.fetched_records = count;
         let batch = if self.is_raw { batch.into_bytes() } else { batch.with_base_offset(base) };
         ReadBatch { batch, base, records, from, end, time, tail }
     }

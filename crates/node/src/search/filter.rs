@@ -54,12 +54,15 @@ impl Filter {
             Matches { records: Vec::new(), bytes: 0, searched: 0, next: start, first_unchecked: None };
         let mut decoder = Decoder::new(self.registry.clone());
         for RawBatch { bytes, base, time, .. } in batches {
-            for record in &Batch::from_trusted(bytes)?.records(base)? {
+            debug_assert!(base <= found.next.offset, "a search skips records");
+            let time = span.layout.piece_at(start.offset).time.unwrap_or(time);
+            let batch = Batch::from_trusted(bytes)?;
+            for record in &batch.records(base)? {
                 let record = record?;
                 if !(start.offset..span.offsets.end).contains(&record.offset) {
                     continue;
                 }
-                debug_assert_eq!(record.offset, found.next.offset, "a search skips or repeats records");
+                debug_assert!(record.offset >= found.next.offset, "a search repeats records");
                 found.next = TopicPosition { time, offset: record.offset.next(), ..start };
                 found.searched += 1;
                 let is_match = match self.decodes {
@@ -83,6 +86,9 @@ impl Filter {
                     return Ok(found);
                 }
             }
+            // The batch may have no record in the span.
+            found.next =
+                TopicPosition { time, offset: base.plus(batch.span().into()).min(span.offsets.end), ..start };
         }
         Ok(found)
     }

@@ -64,7 +64,7 @@ impl Unread {
         }
         let name = &self.span.stream.stream;
         let start = Offset::new(self.end.offset.get().saturating_sub(count)).max(self.span.offsets.start);
-        let mut session = reads.raw_range(name, self.span.stream.id, start..self.end.offset);
+        let mut session = reads.raw_range(name, self.span.layout.clone(), start..self.end.offset);
         let mut bytes = 0;
         self.end.offset = start;
         while let Some(read) = session.next().await.transpose()? {
@@ -106,7 +106,7 @@ pub(super) async fn read(
         let sizes: Vec<u64> = stream::iter(round).buffered(CONCURRENT_PARTITIONS).try_collect().await?;
         throttle.charge(sizes.iter().sum());
         unread.retain(|part| part.is_needed(&selection));
-        count *= GROWTH;
+        count = GROWTH.saturating_mul(count);
     }
     let Selection { records, dropped, .. } = selection.into_inner();
     let mut newest = NewestRecords::default();

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_api::{Code, Error, FoundRecord, Result, StreamRef, TopicPosition};
+use duramen_types::Offset;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
@@ -141,10 +142,11 @@ impl Scan {
         let wanted = Vec::from_iter(
             self.merge.wanted().into_iter().map(|start| (start, &self.sources[&start.partition])),
         );
-        let cold_keys =
-            self.catch_up.follow(wanted.iter().map(|(start, source)| (source.key(), start.offset)));
+        let cold_keys = self
+            .catch_up
+            .follow(wanted.iter().map(|(start, source)| (source.key(start.offset), start.offset)));
         let (cold, local): (Vec<_>, Vec<_>) =
-            wanted.into_iter().partition(|(_, source)| cold_keys.contains(&source.key()));
+            wanted.into_iter().partition(|(start, source)| cold_keys.contains(&source.key(start.offset)));
         let mut round = Round::new();
         let mut bytes = 0;
         for (start, source) in local {
@@ -219,13 +221,18 @@ impl Scan {
 }
 
 impl Source {
-    fn key(&self) -> StreamKey {
-        (self.span.stream.shard, self.span.stream.id)
+    fn key(&self, offset: Offset) -> StreamKey {
+        (self.span.stream.shard, self.span.layout.piece_at(offset).stream)
     }
 
     fn request(&self, start: TopicPosition, max_bytes: usize) -> ColdRequest {
-        let records = self.span.offsets.end.since(start.offset).min(self.max_records.unwrap_or(u64::MAX));
-        ColdRequest { key: self.key(), offsets: start.offset..start.offset.plus(records), max_bytes }
+        let end = self.span.layout.piece_at(start.offset).end.min(self.span.offsets.end);
+        let records = end.since(start.offset).min(self.max_records.unwrap_or(u64::MAX));
+        ColdRequest {
+            key: self.key(start.offset),
+            offsets: start.offset..start.offset.plus(records),
+            max_bytes,
+        }
     }
 
     /// Keeps a chunk's matches below the partition's `share`, because the rest of a chunk that exceeds it must be read again.

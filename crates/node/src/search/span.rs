@@ -7,9 +7,11 @@ use std::time::Duration;
 
 use duramen_api::{Code, Error, Result, SearchQuery, StreamInfo, TopicPosition};
 use duramen_replication::time::rfc3339;
+use duramen_state::Layout;
 use duramen_types::{HybridTime, Offset};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 
+use crate::catalog::PartitionInfo;
 use crate::read::{Reads, RestoreTime};
 
 /// A lookup in the archive takes several round trips, so those of one request overlap.
@@ -19,6 +21,7 @@ pub(super) const CONCURRENT_PARTITIONS: usize = 16;
 #[derive(Debug)]
 pub(super) struct Span {
     pub(super) stream: StreamInfo,
+    pub(super) layout: Layout,
     pub(super) partition: u32,
     pub(super) offsets: Range<Offset>,
     /// When the restore that has made the stream ended, or zero if none is known.
@@ -26,8 +29,16 @@ pub(super) struct Span {
 }
 
 impl Span {
-    /// Rejects an end that would leave out records only because a restore has given them later times.
+    /// Rejects an end that would leave out records only because a restore or compaction has given them later times.
     pub(super) fn check_has_times(&self, before: HybridTime) -> Result<()> {
+        if let Some(time) = self.layout.piece_at(self.offsets.start).time.filter(|time| before <= *time) {
+            let message = format!(
+                "the compacted records of {} all have the log time {}; choose a later `before`",
+                self.stream.stream,
+                rfc3339(time)
+            );
+            return Err(Error::new(Code::InvalidArgument, message));
+        }
         if before > self.restored {
             return Ok(());
         }
@@ -46,6 +57,7 @@ pub(super) struct Bounds<'a> {
     pub(super) end: Option<TopicPosition>,
     pub(super) from_offsets: &'a [Offset],
     pub(super) partition: Option<u32>,
+    pub(super) is_compacted: bool,
 }
 
 impl<'a> Bounds<'a> {
@@ -62,19 +74,20 @@ impl<'a> Bounds<'a> {
             end: query.before.map(start_of),
             from_offsets: &query.from_offsets,
             partition: query.partition,
+            is_compacted: query.compacted,
         })
     }
 
     pub(super) async fn select(
         self,
         reads: &Reads,
-        mut partitions: Vec<StreamInfo>,
+        mut partitions: Vec<PartitionInfo>,
     ) -> Result<Vec<Arc<Span>>> {
-        let StreamInfo { stream: topic, id, created, .. } = partitions[0].clone();
+        let StreamInfo { stream: topic, id, created, .. } = partitions[0].stream.clone();
         let restored =
             reads.restore_times.get(&reads.as_of, reads.local.shards.of_stream(&topic), id, created).await;
         if let Some(index) = self.partition {
-            partitions.retain(|stream| index_of(stream) == index);
+            partitions.retain(|found| index_of(&found.stream) == index);
             if partitions.is_empty() {
                 return Err(Error::new(
                     Code::UnknownStream,
@@ -88,7 +101,16 @@ impl<'a> Bounds<'a> {
     }
 
     /// `topic_restored` is the time of partition 0, which a restore swaps in last.
-    async fn span(self, reads: &Reads, stream: StreamInfo, topic_restored: HybridTime) -> Result<Arc<Span>> {
+    async fn span(
+        self,
+        reads: &Reads,
+        found: PartitionInfo,
+        topic_restored: HybridTime,
+    ) -> Result<Arc<Span>> {
+        let PartitionInfo { stream, mut layout, .. } = found;
+        if !self.is_compacted {
+            layout = reads.uncompacted(reads.local.shards.of_stream(&stream.stream), &layout).await?;
+        }
         let partition = index_of(&stream);
         let from = self.from_offsets.get(partition as usize).copied().unwrap_or(stream.first);
         if !(stream.first..=stream.next).contains(&from) {
@@ -98,9 +120,9 @@ impl<'a> Bounds<'a> {
             );
             return Err(Error::new(Code::OutOfRange, message).with_first_readable(first).with_tail(next));
         }
-        let start = offset_at(reads, &stream, partition, self.start).await?.max(from);
+        let start = offset_at(reads, &stream, &layout, partition, self.start).await?.max(from);
         let end = match self.end {
-            Some(end) => offset_at(reads, &stream, partition, end).await?,
+            Some(end) => offset_at(reads, &stream, &layout, partition, end).await?,
             None => stream.next,
         };
         let state = reads.local.shards.of_stream(&stream.stream).local_state();
@@ -108,7 +130,7 @@ impl<'a> Bounds<'a> {
             RestoreTime::Known(time) => time,
             RestoreTime::AtMost(bound) => bound.min(topic_restored),
         };
-        Ok(Arc::new(Span { stream, partition, offsets: start..end.max(start), restored }))
+        Ok(Arc::new(Span { stream, layout, partition, offsets: start..end.max(start), restored }))
     }
 }
 
@@ -125,6 +147,7 @@ pub(super) fn start_of(time: HybridTime) -> TopicPosition {
 async fn offset_at(
     reads: &Reads,
     stream: &StreamInfo,
+    layout: &Layout,
     partition: u32,
     position: TopicPosition,
 ) -> Result<Offset> {
@@ -135,7 +158,7 @@ async fn offset_at(
             match time {
                 HybridTime::ZERO => Ok(offsets.start),
                 _ if time >= stream.last_append || offsets.is_empty() => Ok(offsets.end),
-                _ => reads.first_after(&stream.stream, stream.id, offsets, time).await,
+                _ => reads.first_after(&stream.stream, layout, offsets, time).await,
             }
         }
     };

@@ -1,8 +1,12 @@
 //! The token that continues a search, on any node.
 
+use std::sync::Arc;
+
 use duramen_api::{Code, Error, Result, SearchQuery, SearchRequest, StreamInfo, TopicPosition};
 use duramen_types::HybridTime;
 
+use super::span::Span;
+use crate::catalog::PartitionInfo;
 use crate::local::LocalNode;
 use crate::positions::stream_epoch;
 
@@ -16,17 +20,19 @@ pub(super) struct PageToken {
     /// The start of the cluster's history, which each restore of the cluster changes.
     pub(super) history: HybridTime,
     pub(super) fingerprint: u32,
+    pub(super) images: u32,
     pub(super) total_records: u64,
 }
 
 impl PageToken {
     /// The checksum covers the conditions, because another search would miss its matches before the position.
     pub(super) fn encode(&self, request: &SearchRequest) -> String {
-        let Self { position, before, as_of, history, fingerprint, total_records } = self;
+        let Self { position, before, as_of, history, fingerprint, images, total_records } = self;
         let times = [before, as_of, history].map(|time| time.as_micros().to_string()).join(".");
-        let fields = format!("{position}.{times}.{fingerprint}.{total_records}");
-        let SearchQuery { key, header, contains, regex, partition, decode, undecodable, .. } = &request.query;
-        let conditions = (key, header, contains, regex, partition, decode, undecodable);
+        let fields = format!("{position}.{times}.{fingerprint}.{images}.{total_records}");
+        let SearchQuery { key, header, contains, regex, partition, decode, undecodable, compacted, .. } =
+            &request.query;
+        let conditions = (key, header, contains, regex, partition, decode, undecodable, compacted);
         let checked = format!("{fields} {} {conditions:?}", request.topic);
         format!("{fields}.{}", crc32fast::hash(checked.as_bytes()))
     }
@@ -40,6 +46,7 @@ impl PageToken {
                 as_of: HybridTime::from_micros(fields.next()?.parse().ok()?),
                 history: HybridTime::from_micros(fields.next()?.parse().ok()?),
                 fingerprint: fields.next()?.parse().ok()?,
+                images: fields.next()?.parse().ok()?,
                 total_records: fields.next()?.parse().ok()?,
             })
         };
@@ -51,9 +58,21 @@ impl PageToken {
     }
 }
 
-/// It changes when a partition is trimmed or replaced.
-pub(super) fn fingerprint(partitions: &[StreamInfo]) -> u32 {
-    let numbers = partitions.iter().flat_map(|partition| [partition.id.get(), partition.first.get()]);
+/// It changes when a partition is trimmed or replaced. In the compacted view, each pass changes it too.
+pub(super) fn fingerprint(partitions: &[PartitionInfo], is_compacted: bool) -> u32 {
+    checksum(partitions.iter().flat_map(|PartitionInfo { stream, layout, .. }| {
+        let id = if is_compacted { layout.piece_at(stream.first).stream } else { stream.id };
+        [id.get(), stream.first.get()]
+    }))
+}
+
+/// Identifies the images that a search reads. Another image gives its records another log time, and so another position.
+pub(super) fn images(spans: &[Arc<Span>]) -> u32 {
+    let times = spans.iter().filter_map(|span| span.layout.piece_at(span.stream.first).time);
+    checksum(times.map(HybridTime::as_micros))
+}
+
+fn checksum(numbers: impl Iterator<Item = u64>) -> u32 {
     crc32fast::hash(&Vec::from_iter(numbers.flat_map(u64::to_le_bytes)))
 }
 

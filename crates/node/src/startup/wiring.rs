@@ -1,5 +1,6 @@
 //! Connects a node's components, and starts their background tasks.
 
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use duramen_replication::peers::{Peers, Port};
 use duramen_replication::shard::{Job, NotProposed, Waiter};
 use duramen_replication::time::Age;
 use duramen_telemetry::ShownCursors;
+use futures::FutureExt as _;
 
 use duramen_types::{ControlOp, Index, TenantName};
 use tokio::sync::{oneshot, watch};
@@ -20,6 +22,7 @@ use crate::activity::ActivityCounter;
 use crate::append::Appends;
 use crate::catalog::Catalog;
 use crate::cluster::{Cluster, RpcHandler, STATUS_OVERDUE_AFTER, StoredRoster, VoterTarget};
+use crate::compaction;
 use crate::corruption::Corruption;
 use crate::cursors::Cursors;
 use crate::decoding::Decoding;
@@ -165,12 +168,20 @@ pub(super) async fn activate(
     }
     if local.is_drill() {
         tracing::warn!(
-            "the data directory belongs to a restore drill, so stream retention and stream restores are off"
+            "the data directory belongs to a restore drill, so stream retention, compaction and stream restores are off"
         );
     } else {
         tasks.spawn("search expiry", node.0.searches.clone().sweep());
         tasks.spawn("topic maintenance", topics::maintenance::run(node.0.topics.directory.clone()));
         tasks.spawn("Kafka maintenance", maintenance::run(node.0.kafka.clone(), age.clone()));
+        let rate = NonZeroU64::new(config.compaction.rate.as_u64());
+        let passes =
+            compaction::run(node.0.topics.directory.clone(), node.0.reads.clone(), rate, age.clone());
+        // Like a restore, a pass ends before the last archive cycle.
+        tasks.spawn_finite(
+            "compaction",
+            node.0.restores.stopping.clone().run_until_cancelled_owned(passes).map(drop),
+        );
         tasks.spawn(
             "stream retention",
             Retention::new(local.clone(), cluster.clone(), catalog.clone(), node.0.reads.clone()).run(age),

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use duramen_api::{CursorChange, RestorePlan, TopicRestorePlan};
 use duramen_replication::time::rfc3339;
 use duramen_state::{Change, Event};
-use duramen_types::{CursorName, HybridTime, RestoreMode, StreamName, counted};
+use duramen_types::{CursorName, HybridTime, Offset, RestoreMode, StreamName, counted};
 
 use super::plan::Plan;
 use super::topic::add_partition;
@@ -91,6 +91,9 @@ impl Effects<'_> {
                 "The stream was {cause} after that time, so all of its current records are replaced. To keep them, \
                  {remedy} to another name first."
 ));
+        }
+        if self.any(|plan| plan.spec.extension.gaps_end > Offset::ZERO) {
+            warnings.push("The records were compacted at that time, so the restored offsets have gaps, and the counts include them.".to_owned());
         }
         let continued = self.plans.iter().filter(|plan| plan.spec.continues_live);
         let trimmed: u64 = continued

@@ -12,11 +12,12 @@ use duramen_types::{AppendItem, BatchHeader, HybridTime, KeepNew, Offset, Stream
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::copier::{Pace, TURN_DURATION, Turn, stored_batch, wait_for_disk_space};
+use super::copier::{JOB, Pace, TURN_DURATION, Turn};
 use super::router::{Output, RouteError, Router};
 use super::topic::PartitionJob;
 use super::{StreamRestores, partitioner};
 use crate::append::appended;
+use crate::bulk_appends::{stored_batch, wait_for_disk_space};
 use crate::errors::corrupt;
 
 /// The bytes that are read ahead for all live partitions together, in addition to one batch for each.
@@ -96,7 +97,7 @@ impl NewRecords {
                     .map_err(|error| self.describe(error))?;
                 tokio::task::consume_budget().await;
             }
-            wait_for_disk_space(&restores.local, routed as u64).await?;
+            wait_for_disk_space(&restores.local, routed as u64, JOB).await?;
             self.commit(restores, pace).await?;
         }
         if !self.router.covers_copies() {
@@ -158,7 +159,8 @@ impl NewRecords {
 impl Input {
     /// Reads about `bytes`. The read is closed again, because an open one for each partition would take too much memory.
     async fn fill(&mut self, restores: &StreamRestores, mut bytes: usize) -> Result<()> {
-        let mut session = restores.reads.range(&self.name, self.stream, self.unread.clone());
+        // The job's hold keeps all originals of the new topic. Its image may lack a tombstone that hides a restored record.
+        let mut session = restores.reads.range(&self.name, self.stream.into(), self.unread.clone());
         while bytes > 0
             && let Some(batch) = session.next().await.transpose()?
         {

@@ -1,10 +1,9 @@
 //! Follows a stream back through the restores that have produced it. The events are those of its name, newest first.
 
 use std::iter::successors;
-use std::ops::Range;
 
-use duramen_state::Event;
-use duramen_types::{Offset, RestoreSpec, StreamId};
+use duramen_state::{Event, Layout};
+use duramen_types::{Offset, RestoreExtension, RestoreSpec, StreamId};
 
 /// The restores from which `stream` has its records, newest first.
 fn restores(events: &[Event], stream: StreamId) -> impl Iterator<Item = &RestoreSpec> {
@@ -37,11 +36,13 @@ pub(super) fn ancestors(
         if Some(oldest) == past {
             break;
         }
+        // A copied image lacks tombstones, so it must not follow the older records of an ancestor.
+        let start = spec.base.max(spec.extension.gaps_end);
         // A stream that starts no earlier than its successor adds nothing.
-        if spec.base >= covered_from && covered_from > first {
+        if start >= covered_from && covered_from > first {
             found.pop();
         }
-        covered_from = covered_from.min(spec.base);
+        covered_from = covered_from.min(start);
         oldest = spec.source;
         if covered_from > first {
             found.push((covered_from, oldest));
@@ -51,9 +52,18 @@ pub(super) fn ancestors(
     past.is_none_or(|past| past == oldest).then_some(found)
 }
 
-/// The stream that has the source's record at `position`, and the offsets to read from it.
-pub(super) fn locate(spec: &RestoreSpec, position: Offset) -> (StreamId, Range<Offset>) {
-    let ancestor = spec.extension.ancestors.iter().find(|(end, _)| position < *end);
-    let (end, stream) = ancestor.copied().unwrap_or((spec.end, spec.source));
-    (stream, position..end)
+/// Makes a restore copy the image and the sparse batches of `past`, in place of any other version of those offsets.
+pub(super) fn start_with_gaps_of(extension: &mut RestoreExtension, past: &Layout, first: Offset) {
+    if past.gaps_end() > first {
+        extension.gaps_end = past.gaps_end();
+        extension.ancestors.retain(|(end, _)| *end > past.gaps_end());
+        let pieces =
+            past.split(first..past.gaps_end()).into_iter().map(|(piece, part)| (part.end, piece.stream));
+        extension.ancestors.splice(..0, pieces);
+    }
+}
+
+/// Where the records that a job copies are stored.
+pub(super) fn layout(spec: &RestoreSpec) -> Layout {
+    Layout::new(spec.source, &spec.extension.ancestors)
 }

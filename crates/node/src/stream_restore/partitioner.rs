@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use duramen_api::{Code, Error, Result, StreamRef};
-use duramen_types::{Offset, Partitioner, StreamId};
+use duramen_state::Layout;
+use duramen_types::{Offset, Partitioner};
 
-use super::StreamRestores;
-use super::copier::stored_batch;
 use super::plan::Plan;
+use super::{StreamRestores, lineage};
+use crate::bulk_appends::stored_batch;
 use crate::errors::corrupt;
 use crate::query::stream::StoredTopic;
 
@@ -51,7 +52,8 @@ pub(super) async fn choose(restores: &StreamRestores, plans: &[Plan]) -> Result<
     if partitions == 1 || has_same_partitions {
         return Ok(Some(Partitioner::Unchanged));
     }
-    let restored = plans.iter().map(|plan| (plan.spec.source, plan.spec.first..plan.spec.end)).collect();
+    let restored =
+        plans.iter().map(|plan| (lineage::layout(&plan.spec), plan.spec.first..plan.spec.end)).collect();
     if let Some(found) = infer(&sample(restores, &topic, restored).await?, partitions) {
         return Ok(Some(found));
     }
@@ -63,7 +65,7 @@ async fn has_new_keys(restores: &StreamRestores, plans: &[Plan]) -> Result<bool>
     for plan in plans {
         let name = StreamRef { tenant: plan.spec.tenant.clone(), name: plan.spec.name.clone() };
         let mut session =
-            restores.reads.range(&name, plan.spec.live.unwrap_or_default(), plan.replaced_offsets());
+            restores.reads.range(&name, plan.spec.live.unwrap_or_default().into(), plan.replaced_offsets());
         while searched < SEARCHED_BYTES
             && let Some(read) = session.next().await.transpose()?
         {
@@ -82,16 +84,16 @@ async fn has_new_keys(restores: &StreamRestores, plans: &[Plan]) -> Result<bool>
 async fn sample(
     restores: &StreamRestores,
     topic: &StreamRef,
-    partitions: Vec<(StreamId, Range<Offset>)>,
+    partitions: Vec<(Layout, Range<Offset>)>,
 ) -> Result<Sample> {
     let mut partitions: Vec<(u32, _)> = (0..).zip(partitions).collect();
     partitions.sort_by_key(|(_, (_, offsets))| std::cmp::Reverse(offsets.end.since(offsets.start)));
     partitions.truncate(SAMPLED_PARTITIONS);
     let mut keys = Sample::new();
-    for (index, (stream, offsets)) in partitions {
+    for (index, (layout, offsets)) in partitions {
         let name = StreamRef { tenant: topic.tenant.clone(), name: topic.name.partition(index) };
         let start = offsets.start.max(Offset::new(offsets.end.get().saturating_sub(SAMPLED_RECORDS)));
-        let mut session = restores.reads.range(&name, stream, start..offsets.end);
+        let mut session = restores.reads.range(&name, layout, start..offsets.end);
         while let Some(read) = session.next().await.transpose()? {
             let records = stored_batch(&name, read.batch)?
                 .records(read.base)

@@ -39,6 +39,8 @@ pub(super) struct Plan {
     pub(super) live: Option<Stream>,
     /// The events of the source's name, newest first.
     pub(super) events: Vec<Event>,
+    /// An untrim brings back records that compaction has removed.
+    pub(super) undoes_compaction: bool,
 }
 
 fn invalid<T>(message: impl Into<String>) -> Result<T> {
@@ -127,19 +129,39 @@ impl Plan {
             RestoreMode::Untrim => live.ok_or_else(|| cannot_untrim(&target, as_of))?,
             _ => (past_id, past),
         };
+        let mut layout = source.map_or_else(|| id.into(), |source| source.compaction().layout(past_id));
+        let mut undoes_compaction = false;
         if mode == RestoreMode::Untrim {
+            first = first.min(latest.trimmed);
             extension.ancestors = lineage::ancestors(&events, id, source.map(|_| past_id), first)
                 .ok_or_else(|| cannot_untrim(&target, as_of))?;
-            // The other partitions of a topic may have something to untrim.
-            if first >= latest.trimmed && topic.jobs == 1 {
-                return invalid(format!(
-                    "stream {target} is readable from offset {}, so there is nothing to untrim as of {}",
-                    latest.trimmed,
-                    rfc3339(as_of)
-                ));
+            let current = now.compaction().layout(id);
+            let has_later_pass =
+                current.gaps_end() > layout.gaps_end().max(first) || (id == past_id && current != layout);
+            undoes_compaction = has_later_pass && first >= readable && !topic.topic.config.has_compaction();
+            if first == latest.trimmed && !undoes_compaction {
+                // The other partitions of a topic may have something to untrim.
+                if topic.jobs == 1 {
+                    return invalid(format!(
+                        "stream {target} is readable from offset {first}, so there is nothing to untrim as of {}{}",
+                        rfc3339(as_of),
+                        compaction_advice(Some(&topic))
+                    ));
+                }
+                extension.ancestors.clear();
+                layout = current;
+            } else if layout.gaps_end() > first
+                && !lineage::has_same_records(&events, id, past_id, layout.gaps_end())
+            {
+                // That image lacks the records that the discarded ones had overwritten.
+                return Err(cannot_untrim(&target, as_of));
             }
-            first = first.min(latest.trimmed);
         }
+        let ancestor_bytes = if extension.ancestors.is_empty() { 0 } else { past.appended_bytes };
+        let compacted_bytes =
+            source.and_then(|source| source.compacted_bytes(past_id)).filter(|_| id == past_id);
+        let removed_bytes = compacted_bytes.map_or(0, |bytes| past.appended_bytes.saturating_sub(bytes));
+        lineage::start_with_gaps_of(&mut extension, &layout, first);
         // A partition may have acknowledged records between its topic's deletion and its own.
         let deletion =
             deletion_of(&events, id).filter(|deletion| topic.until_deletion && deletion.tail > latest.next);
@@ -159,7 +181,6 @@ impl Plan {
             }
         };
         let cursors = cursors.iter().map(|(name, cursor)| (name.clone(), cursor.offset.min(end))).collect();
-        let ancestor_bytes = if extension.ancestors.is_empty() { 0 } else { past.appended_bytes };
         let spec = RestoreSpec {
             topic: target.name.rescued().map(|_| topic),
             tenant: target.tenant,
@@ -173,7 +194,11 @@ impl Plan {
             base: first,
             first,
             end,
-            bytes: if first < end { latest.appended_bytes.saturating_add(ancestor_bytes) } else { 0 },
+            bytes: if first < end {
+                latest.appended_bytes.saturating_add(ancestor_bytes).saturating_sub(removed_bytes)
+            } else {
+                0
+            },
             config: StreamConfig {
                 retention: looser(past.config.retention, latest.config.retention),
                 ..latest.config.clone()
@@ -183,7 +208,7 @@ impl Plan {
             hold: None,
             extension,
         };
-        Ok(Self { spec, cursors, live: live.map(|(_, live)| live.clone()), events })
+        Ok(Self { spec, cursors, live: live.map(|(_, live)| live.clone()), events, undoes_compaction })
     }
 
     /// The plan for a partition that didn't exist at the restored time. `now` is the current state of its shard.
@@ -195,6 +220,9 @@ impl Plan {
     ) -> Self {
         let target = request.target();
         let (id, live) = find(now, &target).unzip();
+        let mut extension = parent.extension.clone();
+        extension.ancestors.clear();
+        extension.gaps_end = Offset::ZERO;
         let spec = RestoreSpec {
             name: target.name,
             live: id,
@@ -207,9 +235,10 @@ impl Plan {
             bytes: 0,
             was_fenced: false,
             topic: None,
+            extension,
             ..parent.clone()
         };
-        Self { spec, cursors: BTreeMap::new(), live: live.cloned(), events }
+        Self { spec, cursors: BTreeMap::new(), live: live.cloned(), events, undoes_compaction: false }
     }
 
     /// Gives the live stream's cursors and these groups an offset, unless the source has one for them. Without one, a consumer could start
@@ -242,7 +271,7 @@ impl Plan {
     /// Starts the copy with the whole batch that holds the first record. If that omits batches, its size gives the estimate.
     pub(super) fn align_with(&mut self, first: &ReadBatch) {
         self.spec.base = first.base;
-        if first.base > Offset::ZERO {
+        if first.base > Offset::ZERO && first.base >= self.spec.extension.gaps_end {
             let record_bytes = (first.batch.len() as u64).div_ceil(first.records.max(1).into());
             self.spec.bytes =
                 self.spec.bytes.min(record_bytes.saturating_mul(self.spec.end.since(first.base)));
@@ -252,6 +281,14 @@ impl Plan {
     pub(super) fn into_op(self) -> RestoreOp {
         let cursors = if self.spec.keeps_live_cursors() { BTreeMap::new() } else { self.cursors };
         RestoreOp::Begin { spec: Box::new(self.spec), cursors }
+    }
+}
+
+/// The end of the message for an untrim without an effect.
+pub(super) fn compaction_advice(restore: Option<&TopicRestore>) -> &'static str {
+    match restore.is_some_and(|restore| restore.topic.config.has_compaction()) {
+        true => "; to undo compaction, first switch it off with `duramenctl stream set --no-compact`",
+        false => "",
     }
 }
 

@@ -13,7 +13,7 @@ use duramen_types::{
 use futures::future::BoxFuture;
 
 use super::effects::{Effects, deletion_after};
-use super::plan::{Plan, Source};
+use super::plan::{Plan, Source, compaction_advice};
 use super::{StreamRestores, lineage, partitioner};
 use crate::query::StreamQuery;
 use crate::query::stream::{BoundsOf, CursorOffsets, TopicOf};
@@ -190,8 +190,10 @@ impl<'a> Planner<'a> {
     /// Makes the plan start with the whole batch that holds its first record.
     async fn align(&self, plan: &mut Plan) -> Result<()> {
         let name = StreamRef { tenant: plan.spec.tenant.clone(), name: plan.spec.source_name.clone() };
-        let (stream, offsets) = lineage::locate(&plan.spec, plan.spec.first);
-        if let Some(batch) = self.restores.reads.range(&name, stream, offsets).next().await {
+        let offsets = plan.spec.first..plan.spec.end;
+        if let Some(batch) =
+            self.restores.reads.range(&name, lineage::layout(&plan.spec), offsets).next().await
+        {
             plan.align_with(&batch?);
         }
         Ok(())
@@ -343,11 +345,14 @@ impl StreamQuery for RejectedRescues {
 /// Rejects an untrim without an effect, and any restore except a rollback that would discard records.
 fn check(plans: &[Plan]) -> Result<()> {
     let spec = &plans[0].spec;
-    if spec.mode == RestoreMode::Untrim && !plans.iter().any(Plan::untrims) {
+    if spec.mode == RestoreMode::Untrim && !plans.iter().any(|plan| plan.untrims() || plan.undoes_compaction)
+    {
         let message = format!(
             "no partition of topic {}/{} was trimmed after that time; for an earlier trim, give the time that \
-             the history shows just before it",
-            spec.tenant, spec.name
+             the history shows just before it{}",
+            spec.tenant,
+            spec.name,
+            compaction_advice(spec.topic.as_ref())
         );
         return Err(Error::new(Code::InvalidArgument, message));
     }

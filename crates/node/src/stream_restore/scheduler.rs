@@ -112,7 +112,7 @@ impl Scheduler {
         let jobs = state.restores().jobs();
         self.jobs.retain(|copy, _| jobs.contains_key(copy));
         let mut order = jobs.range(self.last.next()..).chain(jobs.range(..=self.last)).map(|(copy, _)| *copy);
-        order.find(|copy| self.jobs.get(copy).is_none_or(|job| job.pace.resume_at <= now))
+        order.find(|copy| self.jobs.get(copy).is_none_or(|job| job.pace.rate.resume_at <= now))
     }
 
     async fn take_turn(&mut self, copy: StreamId) -> Result<Turn> {
@@ -162,8 +162,8 @@ impl Scheduler {
             (turn, _) => return Ok(turn),
         };
         // Kept records are still to be paid for. The last batch of a finished copy is not.
-        let earliest = if job.kept.is_some() { job.pace.resume_at } else { Instant::now() };
-        job.pace.resume_at = earliest.max(Instant::now() + pause);
+        let earliest = if job.kept.is_some() { job.pace.rate.resume_at } else { Instant::now() };
+        job.pace.rate.resume_at = earliest.max(Instant::now() + pause);
         job.failing_since = None;
         job.reported = None;
         self.copier.clear_error(copy, &target).await.map(|()| Turn::Paused)
@@ -197,7 +197,7 @@ impl Scheduler {
         let restore = describe_running(&self.shard.local_state(), copy);
         let Some((job, restore)) = self.jobs.get_mut(&copy).zip(restore) else { return };
         let failing_for = job.failing_since.get_or_insert_with(Instant::now).elapsed();
-        job.pace.resume_at = Instant::now() + failing_for.clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
+        job.pace.rate.resume_at = Instant::now() + failing_for.clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
         // An offset mismatch means that batches of an earlier turn or leader were committed late.
         let is_transient = error.code.is_retryable() || error.code == Code::OffsetMismatch;
         if (is_transient && failing_for < STALLED_AFTER)

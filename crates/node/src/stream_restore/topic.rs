@@ -18,9 +18,10 @@ use duramen_types::{ControlOp, Index, Offset, RestoreOp, RestoreSpec, RestoreSta
 use futures::future::{BoxFuture, join_all};
 
 use super::StreamRestores;
-use super::copier::{Pace, Turn, archive_is_lagging};
+use super::copier::{JOB, Pace, Turn};
 use super::keep_new::NewRecords;
 use super::planner::Planner;
+use crate::bulk_appends::archive_is_lagging;
 use crate::query::stream::{RunningJob, RunningRestore};
 use crate::query::{ShardQuery, StreamQuery};
 use crate::stream_history::{describe_job, replaced_offsets};
@@ -196,7 +197,7 @@ impl<'a> Partitions<'a> {
         tokio::time::timeout(ARCHIVE_TIMEOUT, join_all(uploads))
             .await
             .map(drop)
-            .map_err(|_| archive_is_lagging())
+            .map_err(|_| archive_is_lagging(JOB))
     }
 
     /// Unblocks the partitions of a cancelled parent. If this fails, their jobs cancel themselves.

@@ -12,7 +12,7 @@ use uuid::Uuid;
 use super::lookup::{Directory, Lookup, Partition};
 use super::past::View;
 use super::reconciler::{finish_deletion, reconcile};
-use super::settings::{REPLICATION_FACTOR, RETENTION_BYTES, is_size_limit_a_minimum};
+use super::settings::{RETENTION_BYTES, is_size_limit_a_minimum};
 use super::{ErrorCode, KafkaResult, Setting, SettingChange, settings};
 use crate::access_control::Access;
 use crate::catalog::CONFIGURE_ATTEMPTS;
@@ -106,6 +106,8 @@ impl Topics {
         if self.directory.local.shards.query(name, LiveId).is_some() {
             return Err(ErrorCode::TopicAlreadyExists.with(format!("topic {name} already exists")));
         }
+        let is_requested = new.settings.contains_key(TopicConfig::COMPACTION);
+        settings::settle_compaction(&mut topic, &TopicConfig::default(), is_requested, shard.view.level())?;
         if partitions > 1 && !new.dry_run {
             finish_deletion(&self.directory, name).await?;
         }
@@ -113,8 +115,9 @@ impl Topics {
         let mut info = self.info(Uuid::nil(), &topic, &config);
         if !new.dry_run {
             settings::warn_of_ignored(name, &Default::default(), &topic.settings);
-            let factor =
-                new.replication_factor.map(|factor| (REPLICATION_FACTOR.to_owned(), factor.to_string()));
+            let factor = new
+                .replication_factor
+                .map(|factor| (TopicConfig::REPLICATION_FACTOR.to_owned(), factor.to_string()));
             topic.settings.extend(factor);
             let op =
                 KafkaOp::CreateTopic { tenant: name.tenant.clone(), name: name.name.clone(), config, topic };
@@ -155,11 +158,16 @@ impl Topics {
             topic.partitions = partitions;
         }
         if change.resets_others {
-            topic.settings.retain(|name, _| name == REPLICATION_FACTOR);
+            topic.settings.retain(|name, _| TopicConfig::is_internal(name));
         }
         for (setting, change) in &change.settings {
             settings::change(&mut topic.settings, setting, change)?;
         }
+        let is_requested = change
+            .settings
+            .iter()
+            .any(|(setting, change)| setting == TopicConfig::COMPACTION && *change != SettingChange::Delete);
+        settings::settle_compaction(&mut topic, &current, is_requested, shard.view.level())?;
         let _reservation =
             self.access.quotas.reserve_streams(&name.tenant, topic.partitions - current.partitions).await?;
         let config = settings::stream_config(&topic.settings, &expected);

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use duramen_api::StreamRef;
 use duramen_replication::shard::Shard;
-use duramen_state::{EpochHistory, Restore};
+use duramen_state::{EpochHistory, Layout, Restore};
 use duramen_types::kafka::Topic;
 use duramen_types::{FeatureLevel, Offset, RestoreMode, ShardId, StreamId, StreamName, TenantName};
 use futures::future::{BoxFuture, join_all};
@@ -58,6 +58,8 @@ pub(crate) struct Located {
     pub(crate) tail: Offset,
     pub(crate) appended_bytes: u64,
     pub(crate) epochs: EpochHistory,
+    /// The compacted view.
+    pub(crate) layout: Layout,
 }
 
 impl Located {
@@ -257,7 +259,7 @@ impl Lookup<'_> {
         if self.view.is_live() && !is_ready(shard) {
             return Err(ErrorCode::NotLeaderOrFollower.into());
         }
-        let PartitionState { id, first, tail, appended_bytes, epochs } =
+        let PartitionState { id, first, tail, appended_bytes, epochs, layout } =
             self.view.query(&self.directory.local.shards, name, PartitionOf(topic.id));
         // In the past, a partition that had not been created yet is empty.
         if id == StreamId::ZERO && self.view.is_live() && name.name.as_str() != OFFSETS_TOPIC {
@@ -265,7 +267,7 @@ impl Lookup<'_> {
                 ErrorCode::NotLeaderOrFollower.with(format!("partition {name} is being created; try again"))
             );
         }
-        Ok(Located { shard: Arc::clone(shard), id, first, tail, appended_bytes, epochs })
+        Ok(Located { shard: Arc::clone(shard), id, first, tail, appended_bytes, epochs, layout })
     }
 
     /// Finds a partition with everything that was committed to it before the request.

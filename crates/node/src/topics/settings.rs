@@ -1,10 +1,11 @@
 //! Kafka's topic settings. All of them are stored, and those that a stream has too are mapped to its configuration.
 
 use std::collections::BTreeMap;
+use std::str::FromStr;
 
 use duramen_api::StreamRef;
 use duramen_types::kafka::TopicConfig;
-use duramen_types::{StreamConfig, TimestampPolicy};
+use duramen_types::{FeatureLevel, StreamConfig, TimestampPolicy};
 
 use self::Rule::{Boolean, Choice, Choices, Int, List, Long, Ratio, Text};
 use super::{ErrorCode, KafkaResult};
@@ -13,16 +14,27 @@ const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
 const RETENTION_MS: &str = "retention.ms";
 pub(super) const RETENTION_BYTES: &str = "retention.bytes";
 const TIMESTAMP_TYPE: &str = "message.timestamp.type";
-/// The replication factor that the topic's creation has asked for. It is stored like a setting, but clients can't see or change it.
-pub(super) const REPLICATION_FACTOR: &str = "replication.factor";
+const CLEANUP_POLICY: &str = "cleanup.policy";
 const CREATE_TIME: &str = "CreateTime";
 const LOG_APPEND_TIME: &str = "LogAppendTime";
 /// Every partition has a copy of the settings.
 const MAX_VALUE_BYTES: usize = 1024;
 
 /// The settings that change a topic's behaviour. The others are only stored and reported.
-const EFFECTIVE: [&str; 5] =
-    ["cleanup.policy", MAX_MESSAGE_BYTES, TIMESTAMP_TYPE, RETENTION_BYTES, RETENTION_MS];
+const EFFECTIVE: [&str; 12] = [
+    CLEANUP_POLICY,
+    TopicConfig::COMPACTION,
+    "delete.retention.ms",
+    "max.compaction.lag.ms",
+    "min.cleanable.dirty.ratio",
+    "min.compaction.lag.ms",
+    "segment.bytes",
+    "segment.ms",
+    MAX_MESSAGE_BYTES,
+    TIMESTAMP_TYPE,
+    RETENTION_BYTES,
+    RETENTION_MS,
+];
 
 /// Each setting's name, valid values and default. A setting that Kafka 4 has removed has no default, and is reported only if it is set.
 const DEFINITIONS: &[(&str, Rule, Option<&str>)] = &[
@@ -172,8 +184,11 @@ pub(super) fn change(values: &mut Values, name: &str, change: &SettingChange) ->
     let (rule, value) = match (DEFINITIONS.iter().find(|(known, ..)| *known == name), change) {
         // MirrorMaker deletes every setting that its source knows and has not set.
         (_, SettingChange::Delete) => {
-            values.retain(|stored, _| stored != name || stored == REPLICATION_FACTOR);
+            values.retain(|stored, _| stored != name || TopicConfig::is_internal(stored));
             return Ok(());
+        }
+        (None, SettingChange::Set(value)) if name == TopicConfig::COMPACTION => {
+            (&Boolean, value.trim().to_ascii_lowercase())
         }
         (None, _) => return invalid(format!("{name:.100} is not a topic setting of Apache Kafka")),
         (Some((_, rule, _)), SettingChange::Set(value)) => (rule, value.trim().to_owned()),
@@ -199,6 +214,51 @@ pub(super) fn change(values: &mut Values, name: &str, change: &SettingChange) ->
     }
     values.insert(name.to_owned(), value);
     Ok(())
+}
+
+/// Switches compaction on or off after the other changes. Only an explicit request, or a policy that newly includes `compact`, switches it
+/// on. Clients repeat their settings when they start, and that must not compact a topic from before the upgrade.
+pub(super) fn settle_compaction(
+    topic: &mut TopicConfig,
+    before: &TopicConfig,
+    is_requested: bool,
+    level: FeatureLevel,
+) -> KafkaResult<()> {
+    let flag = topic.settings.remove(TopicConfig::COMPACTION).is_some_and(|value| value == "true");
+    let compact = || "compact".to_owned();
+    let is_on = if is_requested && flag {
+        level
+            .require(FeatureLevel::COMPACTION)
+            .map_err(|error| ErrorCode::InvalidConfig.with(error.to_string()))?;
+        change(&mut topic.settings, CLEANUP_POLICY, &SettingChange::Append(compact()))?;
+        true
+    } else if is_requested {
+        // A policy must not be empty, and `delete` must not be added.
+        if topic.is_compacted() && topic.allows_deletion() {
+            change(&mut topic.settings, CLEANUP_POLICY, &SettingChange::Subtract(compact()))?;
+        }
+        false
+    } else {
+        topic.is_compacted() && (flag || (!before.is_compacted() && level >= FeatureLevel::COMPACTION))
+    };
+    topic.settings.extend(is_on.then(|| (TopicConfig::COMPACTION.to_owned(), "true".to_owned())));
+    let [min, max] =
+        ["min.compaction.lag.ms", "max.compaction.lag.ms"].map(|name| number::<u64>(topic, name));
+    if is_on && max < min {
+        return Err(
+            ErrorCode::InvalidConfig.with("max.compaction.lag.ms must be at least min.compaction.lag.ms")
+        );
+    }
+    Ok(())
+}
+
+/// The value of a numeric setting that has a default.
+pub(crate) fn number<T: FromStr + Default>(topic: &TopicConfig, name: &str) -> T {
+    let default = || DEFINITIONS.iter().find(|(known, ..)| *known == name).and_then(|(.., default)| *default);
+    let value =
+        topic.settings.get(name).map(String::as_str).or_else(default).expect("the setting has a default");
+    // Of the valid values, only "-0" doesn't parse as an unsigned number.
+    value.parse().unwrap_or_default()
 }
 
 /// Logs the settings without an effect that a change has set. The Kafka protocol has no way to warn the client.
@@ -273,7 +333,7 @@ pub(super) fn describe(values: &Values, batch_limit: usize) -> Vec<Setting> {
 }
 
 pub(crate) fn replication_factor(topic: &TopicConfig) -> Option<usize> {
-    topic.settings.get(REPLICATION_FACTOR)?.parse().ok()
+    topic.settings.get(TopicConfig::REPLICATION_FACTOR)?.parse().ok()
 }
 
 pub(crate) fn max_message_bytes(topic: &TopicConfig) -> Option<usize> {

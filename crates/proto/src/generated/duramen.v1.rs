@@ -163,7 +163,7 @@ pub struct Record {
 /// A record that was read from a stream.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StoredRecord {
-    /// The record's position in its stream. Offsets have no gaps.
+    /// The record's position in its stream. Only compaction leaves gaps between offsets.
     #[prost(uint64, tag = "1")]
     pub offset: u64,
     /// The record's timestamp, in milliseconds since 1970.
@@ -609,7 +609,7 @@ pub struct ReadResponse {
     /// Batches in offset order, without gaps. Set only with READ_FORMAT_BATCHES, which is the default.
     #[prost(message, repeated, tag = "1")]
     pub batches: ::prost::alloc::vec::Vec<StoredBatch>,
-    /// Records in offset order, without gaps. Set only with READ_FORMAT_RECORDS.
+    /// Records in offset order. Set only with READ_FORMAT_RECORDS.
     #[prost(message, repeated, tag = "2")]
     pub records: ::prost::alloc::vec::Vec<StoredRecord>,
     /// The offset to resume from. Every record between the start offset and this offset has been sent.
@@ -1357,6 +1357,50 @@ pub struct SearchRequest {
     /// Selects the values that lack the Schema Registry prefix, name an unknown schema, or don't match theirs. It implies `decode`.
     #[prost(bool, tag = "15")]
     pub undecodable: bool,
+    /// Searches only the records that compaction has kept, and the newer ones.
+    #[prost(bool, tag = "16")]
+    pub compacted: bool,
+}
+/// The compaction status of a topic.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CompactionInfo {
+    /// In the order of their numbers.
+    #[prost(message, repeated, tag = "1")]
+    pub partitions: ::prost::alloc::vec::Vec<PartitionCompaction>,
+}
+/// The compaction status of one partition. Times are in microseconds since 1970.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PartitionCompaction {
+    /// The partition's number.
+    #[prost(uint32, tag = "1")]
+    pub partition: u32,
+    /// Whether compaction is switched on.
+    #[prost(bool, tag = "2")]
+    pub enabled: bool,
+    /// Whether a pass is writing an image.
+    #[prost(bool, tag = "3")]
+    pub running: bool,
+    /// When the last pass has finished. It is absent if no readable record has been through one.
+    #[prost(uint64, optional, tag = "4")]
+    pub last_pass: ::core::option::Option<u64>,
+    /// The offset before which compaction may have removed records.
+    #[prost(uint64, tag = "5")]
+    pub end: u64,
+    /// The number of records that the last pass has kept.
+    #[prost(uint64, tag = "6")]
+    pub kept_records: u64,
+    /// The number of records that it has removed.
+    #[prost(uint64, tag = "7")]
+    pub removed_records: u64,
+    /// The size of the kept records.
+    #[prost(uint64, tag = "8")]
+    pub kept_bytes: u64,
+    /// If a pass would remove too little: the latest time of the next attempt.
+    #[prost(uint64, optional, tag = "9")]
+    pub postponed_until: ::core::option::Option<u64>,
+    /// The error that has stalled compaction.
+    #[prost(string, optional, tag = "10")]
+    pub error: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// A record that a search has found.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2046,6 +2090,11 @@ pub mod log_client {
         ///
         /// A read from a cursor that a trim has passed starts at the first readable offset. The response header `duramen-skipped-records`
         /// then has the number of records in between.
+        ///
+        /// The offsets of a compacted stream have gaps. To accept batches with fewer records than offsets, send the header
+        /// `duramen-gaps: 1`. Without it, a read of batches fails with `invalid_argument` at the first such batch. The header
+        /// `duramen-view: compacted` omits the records that compaction has removed. To resume such a read with the same records, send
+        /// the response header `duramen-view-time` back.
         pub async fn read(
             &mut self,
             request: impl tonic::IntoRequest<super::ReadRequest>,
@@ -2708,6 +2757,28 @@ pub mod log_client {
                 .insert(GrpcMethod::new("duramen.v1.Log", "DescribeTopic"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns the compaction status of a topic's partitions, or of a single partition.
+        pub async fn describe_compaction(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DescribeStreamRequest>,
+        ) -> std::result::Result<tonic::Response<super::CompactionInfo>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.Log/DescribeCompaction",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.Log", "DescribeCompaction"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Adds partitions to a topic or to an ordinary stream, or changes its Kafka settings.
         pub async fn configure_topic(
             &mut self,
@@ -2904,6 +2975,11 @@ pub mod log_server {
         ///
         /// A read from a cursor that a trim has passed starts at the first readable offset. The response header `duramen-skipped-records`
         /// then has the number of records in between.
+        ///
+        /// The offsets of a compacted stream have gaps. To accept batches with fewer records than offsets, send the header
+        /// `duramen-gaps: 1`. Without it, a read of batches fails with `invalid_argument` at the first such batch. The header
+        /// `duramen-view: compacted` omits the records that compaction has removed. To resume such a read with the same records, send
+        /// the response header `duramen-view-time` back.
         async fn read(
             &self,
             request: tonic::Request<super::ReadRequest>,
@@ -3151,6 +3227,13 @@ pub mod log_server {
             &self,
             request: tonic::Request<super::DescribeStreamRequest>,
         ) -> std::result::Result<tonic::Response<super::TopicInfo>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Returns the compaction status of a topic's partitions, or of a single partition.
+        async fn describe_compaction(
+            &self,
+            request: tonic::Request<super::DescribeStreamRequest>,
+        ) -> std::result::Result<tonic::Response<super::CompactionInfo>, tonic::Status> {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Adds partitions to a topic or to an ordinary stream, or changes its Kafka settings.
@@ -4605,6 +4688,51 @@ pub mod log_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DescribeTopicSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/duramen.v1.Log/DescribeCompaction" => {
+                    #[allow(non_camel_case_types)]
+                    struct DescribeCompactionSvc<T: Log>(pub Arc<T>);
+                    impl<
+                        T: Log,
+                    > tonic::server::UnaryService<super::DescribeStreamRequest>
+                    for DescribeCompactionSvc<T> {
+                        type Response = super::CompactionInfo;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DescribeStreamRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Log>::describe_compaction(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DescribeCompactionSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

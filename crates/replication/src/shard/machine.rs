@@ -211,7 +211,7 @@ impl View {
 /// False for the frequent operations that change nothing that a tailing reader waits for.
 fn concerns_readers(op: &ControlOp) -> bool {
     match op {
-        ControlOp::CommitCursor { .. } => false,
+        ControlOp::CommitCursor { .. } | ControlOp::Compaction(_) => false,
         ControlOp::Kafka(op) => !matches!(**op, KafkaOp::CommitCursors { .. } | KafkaOp::ChangeGroup { .. }),
         _ => true,
     }

@@ -117,6 +117,7 @@ fn kept(op: &ControlOp) -> Keep {
         | ControlOp::Window(_)
         | ControlOp::Restore(_)
         | ControlOp::RetentionTrim { .. }
+        | ControlOp::Compaction(_)
         | ControlOp::SetLevel(_) => Keep::Quarter,
     }
 }

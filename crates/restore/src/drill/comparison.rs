@@ -9,10 +9,11 @@ use std::path::Path;
 
 use duramen_archive::{BranchView, DrillReport, History, HistoryOptions, SegmentCache, ShardView};
 use duramen_client::{Client, ErrorCode, Page, ReadOptions};
-use duramen_state::{ShardState, Stream};
+use duramen_state::{Layout, ShardState, Stream};
 use duramen_types::access::is_reserved;
-use duramen_types::{Offset, ShardId, StreamId, TenantName};
+use duramen_types::{Offset, ReadView, ShardId, TenantName};
 
+use super::images::compare_views;
 use super::{DrillError, Result};
 use crate::{Observer, Plan, Step, plan};
 
@@ -42,17 +43,20 @@ pub(super) async fn compare(
         let streams: Vec<_> = state.streams().filter(|(_, stream)| is_compared(stream)).collect();
         let records: u64 = streams.iter().map(|(_, stream)| stream.next.since(stream.trimmed)).sum();
         let bytes_per_record = planned.reach.unwrap_or_default().bytes / records.max(1);
+        let oldest_images = downloaded.oldest_images(view.branch(), &rows, &state).await?;
         for (id, stream) in streams {
             let client = client.with_tenant(stream.tenant.clone());
             let name = format!("{}/{}", stream.tenant, stream.name);
-            let comparison = StreamComparison { client, name, id, stream };
+            let comparison = StreamComparison { client, name, layout: state.compaction().layout(id), stream };
             comparison.description().await?;
             report.cursors += comparison.cursors().await?;
-            let count = |records: u64| {
+            let count = |offsets: u64, records: u64| {
                 report.records += records;
-                observer.tell(Step::Done { objects: 0, bytes: records * bytes_per_record });
+                observer.tell(Step::Done { objects: 0, bytes: offsets * bytes_per_record });
             };
             comparison.records(&downloaded, &rows, count).await?;
+            let views = [&oldest_images.layout(id), &comparison.layout];
+            compare_views(&downloaded, &rows, &comparison.name, views, stream.trimmed).await?;
             report.streams += 1;
             // A restore to explicit positions may include a stream without its tenant, which can't be listed then.
             expected_names.extend(tenants.contains(&stream.tenant).then_some(comparison.name));
@@ -69,7 +73,7 @@ pub(super) async fn compare(
 
 /// The node writes its own tokens and audit records to the reserved streams, and serves no hidden stream.
 fn is_compared(stream: &Stream) -> bool {
-    !is_reserved(&stream.tenant, &stream.name) && !stream.name.is_restoring()
+    !is_reserved(&stream.tenant, &stream.name) && !stream.name.is_hidden()
 }
 
 /// Compares the tenants and restore points, and returns the tenants.
@@ -97,7 +101,8 @@ struct StreamComparison<'a> {
     client: Client,
     /// `tenant/stream`.
     name: String,
-    id: StreamId,
+    /// The compacted view, which is all that the restore has downloaded.
+    layout: Layout,
     stream: &'a Stream,
 }
 
@@ -132,18 +137,24 @@ impl StreamComparison<'_> {
         Ok(stream.cursors.len() as u64)
     }
 
-    /// Compares batch by batch, and passes each batch's number of records to `count`. An error shows hashes, and never a record.
-    async fn records(&self, history: &History, rows: &ShardView, mut count: impl FnMut(u64)) -> Result<()> {
-        let Self { client, name, id, stream } = self;
-        let mut archived = history.stream(rows, *id, stream.trimmed..stream.next);
-        let mut served = client.reader(&stream.name, ReadOptions::default());
+    /// Compares batch by batch, and passes each batch's numbers of offsets and records to `count`. An error shows only hashes.
+    async fn records(
+        &self,
+        history: &History,
+        rows: &ShardView,
+        mut count: impl FnMut(u64, u64),
+    ) -> Result<()> {
+        let Self { client, name, layout, stream } = self;
+        let mut archived = history.read(rows, layout, stream.trimmed..stream.next);
+        let mut served = client.reader(&stream.name, ReadOptions::default()).with_view(ReadView::Compacted);
         let mut next = stream.trimmed;
         loop {
             let expected = archived
                 .next()
                 .await?
                 .map(|batch| (next..batch.end(), batch.time, blake3::hash(&batch.batch)));
-            let found = served.next_batch().await.map_err(DrillError::read)?.map(|read| {
+            let read = served.next_batch().await.map_err(DrillError::read)?;
+            let found = read.as_ref().map(|read| {
                 // Archived batches have the base offset 0.
                 (
                     read.wanted().clone(),
@@ -152,9 +163,11 @@ impl StreamComparison<'_> {
                 )
             });
             same(format_args!("the records of {name} at offset {next}"), &expected, &found)?;
-            let Some((offsets, ..)) = expected else { break };
-            count(offsets.end.since(next));
-            next = offsets.end;
+            let Some(read) = read else { break };
+            let selected = read.batch().select(read.base(), read.wanted().clone(), u64::MAX);
+            let (end, records) = selected.map_err(|error| DrillError::read(error.into()))?;
+            count(end.since(next), records);
+            next = end;
         }
         same(format_args!("the end of the records of {name}"), &stream.next.get(), &next.get())
     }
@@ -172,7 +185,7 @@ async fn all_pages<T>(
     Ok(all.items)
 }
 
-fn same<T: PartialEq + Debug>(what: impl ToString, expected: &T, found: &T) -> Result<()> {
+pub(super) fn same<T: PartialEq + Debug>(what: impl ToString, expected: &T, found: &T) -> Result<()> {
     if expected == found {
         return Ok(());
     }
@@ -184,7 +197,7 @@ fn same<T: PartialEq + Debug>(what: impl ToString, expected: &T, found: &T) -> R
 }
 
 /// Like [`same`], but the error shows only the first item that each set has and the other lacks.
-fn same_items<T: Ord + Debug>(
+pub(super) fn same_items<T: Ord + Debug>(
     what: impl ToString,
     expected: &BTreeSet<T>,
     found: &BTreeSet<T>,

@@ -37,7 +37,8 @@ impl Topics {
             {
                 let tenant = stream.tenant.clone();
                 let name = stream.name.clone();
-                let TopicConfig { partitions, settings } = topic.config.clone();
+                let TopicConfig { partitions, mut settings } = topic.config.clone();
+                settings.retain(|name, _| !TopicConfig::is_internal(name));
                 let definition =
                     TopicDefinition { partitions, settings, config: Some(stream.config.clone()) };
                 let line =

@@ -83,7 +83,7 @@ impl Gone {
             gone.unknown -= 1;
             match head.body {
                 EntryBody::Append(batches) | EntryBody::Rescue { batches, .. } => {
-                    gone.records += batches.iter().map(|batch| u64::from(batch.records)).sum::<u64>();
+                    gone.records += batches.iter().map(|batch| u64::from(batch.new_records())).sum::<u64>();
                 }
                 EntryBody::Control(_) => gone.changes += 1,
                 EntryBody::Blank

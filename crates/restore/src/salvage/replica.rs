@@ -55,7 +55,7 @@ impl Slot {
             time: body.is_timed().then_some(entry.head().time),
             is_user: body.is_user(),
             is_restart: matches!(body, EntryBody::Control(ControlOp::Restart)),
-            records: body.batches().iter().map(|batch| batch.records).fold(0, u32::saturating_add),
+            records: body.batches().iter().map(|batch| batch.new_records()).fold(0, u32::saturating_add),
             is_committed: false,
             location,
         })

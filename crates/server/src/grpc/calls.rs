@@ -13,7 +13,7 @@ pub(super) use super::restores::{
     list_stream_restores, restore_stream, restore_tenant, restore_topic,
 };
 pub(super) use super::search::search;
-pub(super) use super::topics::{configure_topic, create_topic, describe_topic};
+pub(super) use super::topics::{configure_topic, create_topic, describe_compaction, describe_topic};
 use super::{convert, page};
 
 /// Parses the stream name of a call and records it in the current span.

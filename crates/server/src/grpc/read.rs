@@ -6,8 +6,9 @@ use std::time::Duration;
 use duramen_api::{Code, Error, ReadBatch, Result};
 use duramen_node::access::Guard;
 use duramen_node::{Extent, ReadSession};
+use duramen_proto::GAPS_HEADER;
 use duramen_proto::v1::{self, ReadFormat};
-use duramen_types::batch::RecordRef;
+use duramen_types::batch::{RecordRef, Shape};
 use duramen_types::{HybridTime, Offset};
 use futures::{Stream, TryStreamExt as _};
 use prost::Message as _;
@@ -31,6 +32,7 @@ pub(super) fn messages(
     format: ReadFormat,
     follow: bool,
     wants_notices: bool,
+    accepts_gaps: bool,
 ) -> impl Stream<Item = std::result::Result<v1::ReadResponse, Status>> + Send {
     let edge_for_errors = Arc::clone(&edge);
     let messages = async_stream::try_stream! {
@@ -67,7 +69,14 @@ pub(super) fn messages(
                 }
             };
             let Some(batches) = found else { return };
-            let batches = batches?;
+            let mut batches = batches?;
+            if matches!(format, ReadFormat::Batches) && !accepts_gaps && let Some(sparse) = batches.iter().position(has_gaps) {
+                let offset = batches[sparse].from;
+                batches.truncate(sparse);
+                let here = position(&edge, &extent, offset)?;
+                yield stored(std::mem::take(&mut batches), here);
+                Err(gaps_not_accepted(offset))?;
+            }
             let here = position(&edge, &extent, session.position())?;
             match format {
                 ReadFormat::Batches => yield stored(batches, here),
@@ -85,6 +94,18 @@ pub(super) fn messages(
         }
     };
     messages.map_err(move |error: Error| error_status(&edge_for_errors, &guard, error))
+}
+
+fn has_gaps(read: &ReadBatch) -> bool {
+    Shape::of(&read.batch).is_some_and(|shape| shape.count < shape.span)
+}
+
+fn gaps_not_accepted(offset: Offset) -> Error {
+    let message = format!(
+        "compaction has left gaps in the offsets from {offset} on; upgrade the client to release 0.4.0 or newer, or send the header \
+         `{GAPS_HEADER}: 1` if it can handle them"
+    );
+    Error::new(Code::InvalidArgument, message)
 }
 
 /// A message that has only the read position and the stream's bounds.

@@ -21,6 +21,7 @@ pub(super) async fn search(guard: Guard, message: v1::SearchRequest) -> Result<v
     query.partition = message.partition;
     query.decode = message.decode;
     query.undecodable = message.undecodable;
+    query.compacted = message.compacted;
     let limit = message.limit.map_or(usize::MAX, |limit| limit as usize);
     let page = guard.search(SearchRequest { topic, query, limit, page: message.page_token }).await?;
     Ok(v1::SearchResponse {

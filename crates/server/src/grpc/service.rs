@@ -9,7 +9,7 @@ use std::time::Duration;
 use duramen_api::Result;
 use duramen_node::access::Guard;
 use duramen_proto::v1::log_server::Log;
-use duramen_proto::{LEADS_HEADER, THROTTLE_NOTICES_HEADER, TIME_HEADER, v1};
+use duramen_proto::{GAPS_HEADER, LEADS_HEADER, THROTTLE_NOTICES_HEADER, TIME_HEADER, v1};
 use futures::future::BoxFuture;
 use futures::{Stream, TryFutureExt as _};
 use tonic::metadata::{MetadataMap, MetadataValue};
@@ -19,7 +19,7 @@ use tracing::Instrument as _;
 use super::framing::Incoming;
 use super::{calls, convert, error_status, read, session};
 use crate::edge::{Edge, mutation_with_timeout, query_with_timeout};
-use crate::request::{open_read, read_headers, read_origin, seen, span};
+use crate::request::{open_read, read_headers, read_origin, read_view, seen, span};
 
 type CallResult<T> = std::result::Result<Response<T>, Status>;
 
@@ -144,14 +144,16 @@ impl LogService {
         let seen = seen(request.metadata().as_ref())
             .map_err(|error| error_status(&self.edge, &guard_of(&request), error))?;
         let previous = read_origin(request.metadata().as_ref());
+        let view = read_view(request.metadata().as_ref(), None);
+        let accepts_gaps = request.metadata().get(GAPS_HEADER).is_some_and(|value| value == "1");
         let opened =
             unary(Arc::clone(&self.edge), "Read", Effect::ReadOnly, request, |guard, message| async move {
                 calls::traced_stream(&message.tenant, &message.stream)?;
                 let (read, format) = convert::read(message, seen)?;
-                let session = open_read(&guard, read, previous?).await?;
+                let session = open_read(&guard, read, previous?, view?).await?;
                 Ok((
                     read_headers(&session),
-                    read::messages(edge, guard, session, format, follow, wants_notices),
+                    read::messages(edge, guard, session, format, follow, wants_notices, accepts_gaps),
                 ))
             });
         let (mut metadata, (headers, messages), extensions) = opened.await?.into_parts();
@@ -237,6 +239,7 @@ calls! {
     DeleteGroup: delete_group(v1::GroupRequest) -> v1::DeleteGroupResponse, Mutation;
     CreateTopic: create_topic(v1::CreateTopicRequest) -> v1::TopicInfo, Mutation;
     DescribeTopic: describe_topic(v1::DescribeStreamRequest) -> v1::TopicInfo, ReadOnly;
+    DescribeCompaction: describe_compaction(v1::DescribeStreamRequest) -> v1::CompactionInfo, ReadOnly;
     ConfigureTopic: configure_topic(v1::ConfigureTopicRequest) -> v1::TopicInfo, Mutation;
 }
 

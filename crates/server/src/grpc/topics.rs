@@ -23,6 +23,27 @@ pub(super) async fn describe_topic(
     guard.describe_topic(&topic, message.as_of.map(HybridTime::from_micros)).await.map(info)
 }
 
+pub(super) async fn describe_compaction(
+    guard: Guard,
+    message: v1::DescribeStreamRequest,
+) -> Result<v1::CompactionInfo> {
+    let topic = traced_stream(&message.tenant, &message.stream)?;
+    let statuses = guard.describe_compaction(&topic, message.as_of.map(HybridTime::from_micros)).await?;
+    let partitions = statuses.into_iter().map(|status| v1::PartitionCompaction {
+        partition: status.partition,
+        enabled: status.enabled,
+        running: status.running,
+        last_pass: status.last_pass,
+        end: status.end,
+        kept_records: status.kept_records,
+        removed_records: status.removed_records,
+        kept_bytes: status.kept_bytes,
+        postponed_until: status.postponed_until,
+        error: status.error,
+    });
+    Ok(v1::CompactionInfo { partitions: partitions.collect() })
+}
+
 pub(super) async fn configure_topic(
     guard: Guard,
     message: v1::ConfigureTopicRequest,

@@ -1,7 +1,7 @@
 //! OpenAPI schemas of the enums whose values clients choose by name.
 
 use duramen_types::{
-    Acknowledgement, Choice, Compression, Partitioner, RescuePolicy, RestoreMode, RestoreState,
+    Acknowledgement, Choice, Compression, Partitioner, ReadView, RescuePolicy, RestoreMode, RestoreState,
     StreamEventKind, TimestampPolicy,
 };
 use utoipa::openapi::RefOr;
@@ -34,3 +34,4 @@ schema!(RestoreModeJson: RestoreMode, "The purpose of a stream restore.");
 schema!(PartitionerJson: Partitioner, "The rule that assigns a keyed record to a partition.");
 schema!(RestoreStateJson: RestoreState, "The progress of a stream restore.");
 schema!(EventKindJson: StreamEventKind, "The kind of an event in a stream's history.");
+schema!(ViewJson: ReadView, "The records of a compacted stream that a read returns.");

@@ -17,17 +17,18 @@ use duramen_node::ReadSession;
 use duramen_node::access::Guard;
 
 use duramen_types::batch::RecordRef;
-use duramen_types::{CursorName, HybridTime, Offset};
+use duramen_types::{CursorName, HybridTime, Offset, ReadView};
 use futures::{Stream, StreamExt as _};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
+use super::enum_schemas::ViewJson;
 use super::error::{ErrorBody, HttpError, Path, quote_truncated};
 use super::json::{Encoding, RecordOut, parse_relative, parse_rfc3339};
 use super::query::Query;
 use super::streams::{parse_as_of, stream_ref};
 use crate::edge::{Edge, RecordChunks};
-use crate::request::{open_read, read_headers, read_origin};
+use crate::request::{open_read, read_headers, read_origin, read_view};
 
 /// The number of records in a page if the request doesn't set a limit.
 pub(super) const DEFAULT_PAGE_RECORDS: u64 = 100;
@@ -70,6 +71,9 @@ pub(super) struct ReadQuery {
     /// Adds `decoded_key` and `decoded_value` to the records. Can't be combined with `follow`.
     #[serde(default)]
     decode: bool,
+    /// For a compacted stream, `compacted` omits the records that compaction has removed. The default is `uncompacted`.
+    #[param(inline, value_type = Option<ViewJson>)]
+    view: Option<ReadView>,
 }
 
 /// A page of records.
@@ -77,7 +81,7 @@ pub(super) struct ReadQuery {
 pub(crate) struct RecordsJson {
     /// The encoding of keys, values and header values in this response.
     encoding: Encoding,
-    /// The records in offset order, without gaps.
+    /// The records in offset order. Only compaction leaves gaps.
     records: Vec<RecordOut>,
     /// The value of `from` for the next page.
     next_offset: u64,
@@ -109,6 +113,7 @@ pub(crate) struct PositionOut {
         ("Last-Event-ID" = Option<u64>, Header, description = "The offset at which a read with `follow` resumes. It overrides `from`"),
         ("duramen-stream-id" = Option<u64>, Header, description = "The same header from the response to your last read. If a restore has since made the offset invalid, the request fails with `unknown_stream`"),
         ("duramen-stream-epoch" = Option<u64>, Header, description = "The same header from the response to your last read. With it, a restore of the whole cluster is detected too"),
+        ("duramen-view-time" = Option<u64>, Header, description = "The same header from the response to your last compacted read, so that all pages ignore later compaction passes"),
     ),
     responses(
         (status = 200, description = "A page of records, or server-sent events with `follow`", content(
@@ -118,6 +123,8 @@ pub(crate) struct PositionOut {
             ("duramen-stream-id" = u64, description = "The stream's id, to send with the next read and with cursor commits"),
             ("duramen-stream-epoch" = u64, description = "An opaque number, to send together with the stream's id"),
             ("duramen-skipped-records" = u64, description = "The same number as `skipped_records`, if there is one"),
+            ("duramen-view-time" = u64, description = "For a compacted read, a log time to send with the next page"),
+            ("duramen-gaps-end" = u64, description = "The offset before which compaction may have left gaps, if there is one"),
         )),
         (status = 404, description = "`unknown_stream`, `unknown_tenant` or `unknown_cursor`", body = ErrorBody),
         (status = 416, description = "`out_of_range` with `first_readable` and `tail`, or `not_covered`", body = ErrorBody),
@@ -161,7 +168,7 @@ pub(super) async fn read_records(
     };
     let decoding = query.decode.then(|| (guard.clone(), request.stream.clone()));
     let from = request.from.clone();
-    let session = open_read(&guard, request, read_origin(&headers)?).await;
+    let session = open_read(&guard, request, read_origin(&headers)?, read_view(&headers, query.view)?).await;
     let session = session.map_err(|error| add_timestamp_hint(&from, error))?;
     let headers = AppendHeaders(read_headers(&session));
     if query.follow {

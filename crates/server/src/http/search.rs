@@ -50,6 +50,9 @@ pub(super) struct SearchParameters {
     /// Selects the values that lack the Schema Registry prefix, name an unknown schema, or don't match theirs. It implies `decode`.
     #[serde(default)]
     undecodable: bool,
+    /// Searches only the records that compaction has kept, and the newer ones.
+    #[serde(default)]
+    compacted: bool,
     /// The maximum number of records in the page. The default is 100 and the maximum is 10,000.
     limit: Option<u64>,
     /// The `next_page` of the previous response. Repeat the conditions with it.
@@ -89,6 +92,7 @@ impl SearchParameters {
         query.partition = self.partition;
         query.decode = self.decode;
         query.undecodable = self.undecodable;
+        query.compacted = self.compacted;
         Ok(query)
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
-use duramen_api::TopicDescription;
+use duramen_api::{PartitionCompaction, TopicDescription};
 use duramen_node::access::Guard;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -129,4 +129,33 @@ pub(super) async fn configure_topic(
 ) -> Result<Json<TopicJson>, HttpError> {
     let topic = stream_ref(&tenant, &stream)?;
     Ok(Json(guard.configure_topic(&topic, patch.partitions, patch.settings).await?.into()))
+}
+
+/// The compaction status of a topic.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct CompactionJson {
+    /// In the order of their numbers.
+    partitions: Vec<PartitionCompaction>,
+}
+
+/// Describes the compaction of a topic's partitions.
+///
+/// To switch compaction on or off, set the topic's `duramen.compaction` to `true` or `false`.
+#[utoipa::path(
+    get, path = "/v1/tenants/{tenant}/topics/{stream}/compaction", tag = "topics",
+    params(("tenant" = String, Path), ("stream" = String, Path), WhenQuery),
+    responses(
+        (status = 200, description = "The last pass of each partition", body = CompactionJson),
+        (status = 404, description = "`unknown_stream` or `unknown_tenant`", body = ErrorBody),
+        (status = "default", description = "Any other error", body = ErrorBody),
+    )
+)]
+pub(super) async fn describe_compaction(
+    State(edge): State<Arc<Edge>>,
+    Extension(guard): Extension<Guard>,
+    Path((tenant, stream)): Path<(String, String)>,
+    Query(when): Query<WhenQuery>,
+) -> Result<Json<CompactionJson>, HttpError> {
+    let topic = stream_ref(&tenant, &stream)?;
+    Ok(Json(CompactionJson { partitions: guard.describe_compaction(&topic, when.time(&edge)?).await? }))
 }

@@ -328,6 +328,7 @@ impl Model {
             | ControlOp::RetentionTrim { .. }
             | ControlOp::Kafka(_)
             | ControlOp::BeginEpoch(_)
+            | ControlOp::Compaction(_)
             | ControlOp::Restart => {
                 unreachable!("the histories stay at feature level 1")
             }

@@ -29,7 +29,7 @@ struct RootNeeds {
     cut: Index,
     /// The older of the last two snapshots before `cut`, or zero.
     replayed: Index,
-    /// The first readable offset of each stream that exists at `cut`.
+    /// The first needed offset of each stream that exists at `cut`.
     streams: BTreeMap<StreamId, Offset>,
 }
 
@@ -45,7 +45,7 @@ impl RootNeeds {
             // Restores and salvage read old token tables.
             let is_access =
                 stream.tenant.as_str() == RESERVED_TENANT && stream.name.as_str() == ACCESS_STREAM;
-            (id, if is_access { Offset::ZERO } else { stream.trimmed })
+            (id, if is_access { Offset::ZERO } else { state.compaction().first_needed(id, stream) })
         });
         Ok(Self {
             cut,

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 
 use super::header::{self, Header, TimestampType};
-use super::{Batch, Codec, Error, Limits, Record, compression, varint};
-use crate::Producer;
+use super::{Batch, Codec, Error, Limits, Record, RecordRef, compression, varint};
+use crate::{Offset, Producer};
 
 /// Encodes records into one batch, into one buffer, without an allocation per record.
 #[derive(Debug, Clone)]
@@ -13,6 +13,8 @@ pub struct BatchBuilder {
     /// Space for the header, followed by the records.
     buffer: Vec<u8>,
     count: u32,
+    /// The number of offsets up to and including the last record's.
+    span: u32,
     base_timestamp: i64,
     max_timestamp: i64,
 }
@@ -31,7 +33,14 @@ pub struct Options {
 impl BatchBuilder {
     /// Creates an empty batch that rejects whatever [`validate()`](super::validate()) would reject under the same limits.
     pub fn new(limits: Limits) -> Self {
-        Self { limits, buffer: vec![0; header::LEN], count: 0, base_timestamp: 0, max_timestamp: i64::MIN }
+        Self {
+            limits,
+            buffer: vec![0; header::LEN],
+            count: 0,
+            span: 0,
+            base_timestamp: 0,
+            max_timestamp: i64::MIN,
+        }
     }
 
     /// Appends a record. On an error the batch is unchanged.
@@ -49,7 +58,32 @@ impl BatchBuilder {
         H: IntoIterator<Item = (&'h str, Option<&'h [u8]>)>,
         H::IntoIter: Clone,
     {
-        let headers = headers.into_iter();
+        self.push_at(self.span, timestamp, key, value, headers.into_iter())
+    }
+
+    /// Copies a record into a sparse batch that starts at `base_offset`, and keeps its offset. On an error the batch is unchanged.
+    pub fn push_sparse(&mut self, base_offset: Offset, record: &RecordRef<'_>) -> Result<(), Error> {
+        let offset_delta = record
+            .offset
+            .get()
+            .checked_sub(base_offset.get())
+            .and_then(|delta| u32::try_from(delta).ok())
+            .filter(|delta| (self.span..header::MAX_SPAN).contains(delta))
+            .ok_or(Error::Record {
+                index: self.count,
+                reason: "its offset is out of order, or too far from the batch's base",
+            })?;
+        self.push_at(offset_delta, record.timestamp, record.key, record.value, record.headers())
+    }
+
+    fn push_at<'h>(
+        &mut self,
+        offset_delta: u32,
+        timestamp: i64,
+        key: Option<&[u8]>,
+        value: Option<&[u8]>,
+        headers: impl Iterator<Item = (&'h str, Option<&'h [u8]>)> + Clone,
+    ) -> Result<(), Error> {
         let index = self.count;
         if index >= self.limits.max_records {
             return Err(Error::TooManyRecords {
@@ -61,7 +95,7 @@ impl BatchBuilder {
         let delta = timestamp
             .checked_sub(base_timestamp)
             .ok_or(Error::Record { index, reason: "its timestamp is too far from the first record's" })?;
-        let size = body_len(delta, index, key, value, headers.clone());
+        let size = body_len(delta, offset_delta, key, value, headers.clone());
         if size > self.limits.max_record_bytes {
             return Err(Error::RecordTooLarge { index, size, limit: self.limits.max_record_bytes });
         }
@@ -75,7 +109,7 @@ impl BatchBuilder {
         write_len(out, size);
         out.push(0);
         varint::write(out, delta);
-        varint::write(out, i64::from(index));
+        varint::write(out, i64::from(offset_delta));
         write_sized(out, key);
         write_sized(out, value);
         write_len(out, headers.clone().count());
@@ -84,6 +118,7 @@ impl BatchBuilder {
             write_sized(out, value);
         }
         self.count = index.saturating_add(1);
+        self.span = offset_delta.saturating_add(1);
         self.base_timestamp = base_timestamp;
         self.max_timestamp = self.max_timestamp.max(timestamp);
         Ok(())
@@ -114,7 +149,7 @@ impl BatchBuilder {
         let base_timestamp = if self.count == 0 { record.timestamp } else { self.base_timestamp };
         let headers = record.headers.iter().map(|(key, value)| (key.as_str(), value.as_deref()));
         let delta = record.timestamp.saturating_sub(base_timestamp);
-        let size = body_len(delta, self.count, record.key.as_deref(), record.value.as_deref(), headers);
+        let size = body_len(delta, self.span, record.key.as_deref(), record.value.as_deref(), headers);
         prefixed(size).saturating_add(self.buffer.len())
     }
 
@@ -133,6 +168,7 @@ impl BatchBuilder {
             codec: options.compression,
             timestamp_type,
             count: self.count,
+            span: self.span,
             base_timestamp: self.base_timestamp,
             max_timestamp,
             producer: options.producer,
@@ -159,7 +195,7 @@ impl BatchBuilder {
 /// The length of a record's body, which excludes its length prefix.
 fn body_len<'h>(
     delta: i64,
-    index: u32,
+    offset_delta: u32,
     key: Option<&[u8]>,
     value: Option<&[u8]>,
     headers: impl Iterator<Item = (&'h str, Option<&'h [u8]>)>,
@@ -171,7 +207,7 @@ fn body_len<'h>(
         size = size.saturating_add(sized_len(Some(key.as_bytes()))).saturating_add(sized_len(value));
     }
     size.saturating_add(varint::len(delta))
-        .saturating_add(varint::len(i64::from(index)))
+        .saturating_add(varint::len(i64::from(offset_delta)))
         .saturating_add(sized_len(key))
         .saturating_add(sized_len(value))
         .saturating_add(varint::len(signed(count)))

@@ -8,6 +8,7 @@ pub(super) const LEADER_EPOCH: usize = 12;
 const CHECKSUM: usize = 17;
 /// The checksum covers everything from this position to the end.
 const ATTRIBUTES: usize = 21;
+const LAST_OFFSET_DELTA: usize = 23;
 const MAX_TIMESTAMP: usize = 35;
 const COUNT: usize = 57;
 /// The header's length: where the records begin.
@@ -15,6 +16,8 @@ pub(super) const LEN: usize = 61;
 
 pub(super) const NORMAL_BASE_OFFSET: i64 = 0;
 pub(super) const NORMAL_LEADER_EPOCH: i32 = -1;
+/// The most offsets that one batch can span.
+pub(super) const MAX_SPAN: u32 = i32::MAX.unsigned_abs();
 const MAGIC: i8 = 2;
 const NO_PRODUCER: i64 = -1;
 
@@ -33,7 +36,28 @@ pub enum TimestampType {
     Arrival,
 }
 
-/// Whether [`Header::parse`] computes the checksum.
+/// How many records and offsets an encoded batch has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Shape {
+    pub count: u32,
+    pub span: u32,
+}
+
+impl Shape {
+    /// Reads only these two fields of a stored or served batch. Returns `None` if they are invalid.
+    pub fn of(batch: &[u8]) -> Option<Self> {
+        let field = |at: usize| Some(i32::from_be_bytes(*batch.get(at..)?.first_chunk()?));
+        Self::parse(field(COUNT)?, field(LAST_OFFSET_DELTA)?)
+    }
+
+    fn parse(count: i32, last_offset_delta: i32) -> Option<Self> {
+        let count = u32::try_from(count).ok()?;
+        let span = u32::try_from(last_offset_delta.checked_add(1)?).ok()?;
+        (span >= count.max(1)).then_some(Self { count, span })
+    }
+}
+
+/// Whether [`Header::parse`] computes the checksum. A batch that needs this comes from a client, and so must not be sparse.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Checksum {
     Verify,
@@ -46,12 +70,26 @@ pub(super) struct Header {
     pub(super) codec: Codec,
     pub(super) timestamp_type: TimestampType,
     pub(super) count: u32,
+    /// `count <= span`, and `1 <= span <= MAX_SPAN`.
+    pub(super) span: u32,
     pub(super) base_timestamp: i64,
     pub(super) max_timestamp: i64,
     pub(super) producer: Option<Producer>,
 }
 
 impl Header {
+    pub(super) const fn gap(span: u32) -> Self {
+        Self {
+            codec: Codec::None,
+            timestamp_type: TimestampType::Create,
+            count: 0,
+            span,
+            base_timestamp: -1,
+            max_timestamp: -1,
+            producer: None,
+        }
+    }
+
     /// Reads and checks the header of a normalised batch; `bytes` must be exactly one batch.
     pub(super) fn parse(bytes: &[u8], checksum: Checksum) -> Result<Self, Error> {
         let mut fields = FieldReader { rest: bytes, whole: bytes.len() };
@@ -87,10 +125,16 @@ impl Header {
             }
         }
         let (codec, timestamp_type) = parse_attributes(bits)?;
+        let shape = Shape::parse(count, last_offset_delta)
+            .filter(|shape| shape.count == shape.span || checksum == Checksum::Trust);
+        let Some(Shape { count, span }) = shape else {
+            return Err(if count == 0 { Error::Empty } else { Error::Count { count, last_offset_delta } });
+        };
         Ok(Self {
             codec,
             timestamp_type,
-            count: parse_count(count, last_offset_delta)?,
+            count,
+            span,
             base_timestamp,
             max_timestamp,
             producer: parse_producer(id, epoch, sequence)?,
@@ -122,7 +166,7 @@ impl Header {
         header.extend(MAGIC.to_be_bytes());
         header.extend([0; 4]);
         header.extend(self.attributes().to_be_bytes());
-        header.extend(count.saturating_sub(1).to_be_bytes());
+        header.extend(self.span.saturating_sub(1).to_be_bytes());
         header.extend(self.base_timestamp.to_be_bytes());
         header.extend(self.max_timestamp.to_be_bytes());
         header.extend(id.to_be_bytes());
@@ -177,16 +221,6 @@ fn parse_attributes(bits: u16) -> Result<(Codec, TimestampType), Error> {
     Ok((codec, if bits & ARRIVAL_BIT == 0 { TimestampType::Create } else { TimestampType::Arrival }))
 }
 
-fn parse_count(count: i32, last_offset_delta: i32) -> Result<u32, Error> {
-    if count == 0 {
-        return Err(Error::Empty);
-    }
-    match u32::try_from(count) {
-        Ok(positive) if count.checked_sub(1) == Some(last_offset_delta) => Ok(positive),
-        _ => Err(Error::Count { count, last_offset_delta }),
-    }
-}
-
 /// Without a producer id, epoch and sequence are ignored. They are meaningless then, and clients fill them differently.
 fn parse_producer(id: i64, epoch: i16, sequence: i32) -> Result<Option<Producer>, Error> {
     if id == NO_PRODUCER {
@@ -223,21 +257,4 @@ impl FieldReader<'_> {
         self.rest = rest;
         Ok(*field)
     }
-}
-
-/// What remains of a batch with one record if that record is removed.
-pub(super) fn without_records() -> [u8; LEN] {
-    let header = Header {
-        codec: Codec::None,
-        timestamp_type: TimestampType::Create,
-        base_timestamp: -1,
-        max_timestamp: -1,
-        producer: None,
-        count: 1,
-    };
-    let mut batch = [0; LEN];
-    header.write(&mut batch).expect("a bare header is within every limit");
-    patch(&mut batch, COUNT, &0_i32.to_be_bytes());
-    header.seal(&mut batch);
-    batch
 }

@@ -38,6 +38,11 @@ impl<'a> RecordRef<'a> {
         self.headers
     }
 
+    /// Whether the record deletes its key. An empty value doesn't.
+    pub const fn is_tombstone(&self) -> bool {
+        self.key.is_some() && self.value.is_none()
+    }
+
     /// The record's size in bytes as encoded, uncompressed and without its length prefix.
     pub const fn encoded_len(&self) -> usize {
         self.encoded_len
@@ -92,6 +97,7 @@ impl<'a> Iterator for Headers<'a> {
 pub struct Place {
     byte: usize,
     index: u32,
+    next_delta: u32,
 }
 
 /// A batch's records, decompressed; iterate over a reference to it.
@@ -125,7 +131,7 @@ impl Records {
     /// Iterates over the records after a [`place`](Iter::place) that was taken from the same batch.
     pub fn iter_from(&self, place: Place) -> Iter<'_> {
         let rest = self.data.get(place.byte..).unwrap_or_default();
-        Iter { records: self, rest, index: place.index, ended: false }
+        Iter { records: self, rest, index: place.index, next_delta: place.next_delta, ended: false }
     }
 
     /// The decompressed size of the records in bytes.
@@ -151,6 +157,8 @@ pub struct Iter<'a> {
     records: &'a Records,
     rest: &'a [u8],
     index: u32,
+    /// The lowest offset delta that the next record may have.
+    next_delta: u32,
     ended: bool,
 }
 
@@ -179,7 +187,11 @@ impl std::iter::FusedIterator for Iter<'_> {}
 impl<'a> Iter<'a> {
     /// The position after the last record returned, from which [`Records::iter_from`] can resume.
     pub const fn place(&self) -> Place {
-        Place { byte: self.records.data.len().saturating_sub(self.rest.len()), index: self.index }
+        Place {
+            byte: self.records.data.len().saturating_sub(self.rest.len()),
+            index: self.index,
+            next_delta: self.next_delta,
+        }
     }
 
     fn record(&mut self, index: u32) -> Result<RecordRef<'a>, &'static str> {
@@ -194,9 +206,12 @@ impl<'a> Iter<'a> {
         let delta = varint::read_i64(&mut body).ok_or("its timestamp delta is truncated or too large")?;
         let created = header.base_timestamp.checked_add(delta).ok_or("its timestamp is out of range")?;
         let offset_delta = varint::read_i32(&mut body).ok_or("its offset delta is truncated or too large")?;
-        if u32::try_from(offset_delta) != Ok(index) {
-            return Err("its offset delta does not match its position in the batch");
-        }
+        let highest_delta = index.saturating_add(header.span.saturating_sub(header.count));
+        let offset_delta = u32::try_from(offset_delta)
+            .ok()
+            .filter(|delta| (self.next_delta..=highest_delta).contains(delta))
+            .ok_or("its offset delta does not match its position in the batch")?;
+        self.next_delta = offset_delta.saturating_add(1);
         let key = take_length_prefixed(&mut body).ok_or("its key is truncated")?;
         let value = take_length_prefixed(&mut body).ok_or("its value is truncated")?;
         let count = varint::read_i32(&mut body).ok_or("its header count is truncated or too large")?;
@@ -214,7 +229,7 @@ impl<'a> Iter<'a> {
             TimestampType::Create => created,
             TimestampType::Arrival => header.max_timestamp,
         };
-        let offset = self.records.base_offset.plus(u64::from(index));
+        let offset = self.records.base_offset.plus(u64::from(offset_delta));
         Ok(RecordRef { offset, timestamp, key, value, headers, encoded_len, source: &self.records.data })
     }
 }

@@ -2,6 +2,7 @@ mod corruption;
 mod oracle;
 mod rejections;
 mod round_trip;
+mod sparse;
 
 use bytes::Bytes;
 

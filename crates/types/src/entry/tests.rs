@@ -19,6 +19,7 @@ fn header(stream: u64, bytes: u32) -> BatchHeader {
         match_offset: None,
         fencing_token: None,
         any_sequence: false,
+        is_image: false,
     }
 }
 

@@ -27,6 +27,21 @@ impl Default for TopicConfig {
 }
 
 impl TopicConfig {
+    /// The setting that is present while compaction is switched on. Topics from before feature level 3 lack it, whatever their policy.
+    pub const COMPACTION: &str = "duramen.compaction";
+    /// The replication factor that the topic's creation has asked for. Clients can't change it.
+    pub const REPLICATION_FACTOR: &str = "replication.factor";
+
+    /// Whether this is stored like a setting, but is none of Kafka's. Descriptions and exports omit it.
+    pub fn is_internal(setting: &str) -> bool {
+        [Self::COMPACTION, Self::REPLICATION_FACTOR].contains(&setting)
+    }
+
+    /// Whether the node compacts the topic.
+    pub fn has_compaction(&self) -> bool {
+        self.settings.contains_key(Self::COMPACTION) && self.is_compacted()
+    }
+
     /// Whether `cleanup.policy` includes `compact`.
     pub fn is_compacted(&self) -> bool {
         self.has_cleanup_policy("compact")

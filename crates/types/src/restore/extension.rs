@@ -42,14 +42,19 @@ pub struct RestoreExtension {
     pub keep_new: Option<KeepNew>,
     /// The copy gets the job's cursors, even if it continues the live stream.
     pub restores_cursors: bool,
-    /// The replaced streams that hold the records which the source lacks. Each comes with the offset at which the next one takes over, in
-    /// ascending order.
+    /// The image and the replaced streams from which the first records are copied, instead of the source. Each comes with the offset at
+    /// which the next one takes over, in ascending order.
     pub ancestors: Vec<(Offset, StreamId)>,
+    /// The offset before which the copy may have gaps, or zero.
+    pub gaps_end: Offset,
 }
 
 impl RestoreExtension {
     pub(crate) const fn is_empty(&self) -> bool {
-        self.keep_new.is_none() && !self.restores_cursors && self.ancestors.is_empty()
+        self.keep_new.is_none()
+            && !self.restores_cursors
+            && self.ancestors.is_empty()
+            && self.gaps_end.get() == 0
     }
 
     pub(super) fn encode(&self, out: &mut Writer) {
@@ -63,6 +68,7 @@ impl RestoreExtension {
         });
         out.bool(self.restores_cursors);
         out.list(&self.ancestors, |out, (end, stream)| out.u64(end.get()).u64(stream.get()));
+        out.u64(self.gaps_end.get());
     }
 
     pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -80,6 +86,7 @@ impl RestoreExtension {
                 .sorted(|reader| Ok((Offset::new(reader.u64()?), StreamId::new(reader.u64()?))))?
                 .into_iter()
                 .collect(),
+            gaps_end: Offset::new(reader.u64()?),
         };
         if extension.is_empty() {
             reader.invalid("a stream restore has an empty extension")

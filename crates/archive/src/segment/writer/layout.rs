@@ -271,7 +271,7 @@ impl SegmentWriter {
         streams: Extent,
     ) -> SegmentObject {
         let appended = || self.batches.iter().filter(|batch| batch.fate.place(batch.stream).is_some());
-        let records = appended().map(|batch| u64::from(batch.records)).sum();
+        let records = appended().map(|batch| u64::from(batch.new_records)).sum();
         let timestamps = appended()
             .map(|batch| batch.timestamps)
             .reduce(|(min, max), (low, high)| (min.min(low), max.max(high)));

@@ -2,6 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 use duramen_state::EpochHistory;
+use duramen_types::batch::Shape;
 use duramen_types::{Offset, batch};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
@@ -44,13 +45,13 @@ impl<'a> Response<'a> {
         cold_reservation: Option<OwnedSemaphorePermit>,
     ) -> Self {
         let empty = |source: &KafkaResult<Source<'_>>| {
-            let Source { found, from, .. } = source.as_ref().map_err(Clone::clone)?;
+            let Source { found, requested, .. } = source.as_ref().map_err(Clone::clone)?;
             Ok(FetchedPartition {
                 records: Vec::new(),
                 first: found.first,
                 tail: found.tail,
                 last_stable: found.tail,
-                preceding_epoch: found.epochs.at(Offset::new(from.get().saturating_sub(1))),
+                preceding_epoch: found.epochs.at(Offset::new(requested.get().saturating_sub(1))),
             })
         };
         let partitions = sources.iter().map(empty).collect();
@@ -124,7 +125,7 @@ impl<'a> Response<'a> {
                 Ok(Some(end)) if end == source.from && (room.bytes < source.max_bytes || takes_turns) => {
                     break;
                 }
-                Ok(Some(end)) => unfinished.extend((end < source.found.tail).then_some((*source, end))),
+                Ok(Some(end)) => unfinished.extend((end < source.end()).then_some((*source, end))),
                 Ok(None) => cold.push((*position, *source)),
                 Err(error) => self.fetched.partitions[*position] = Err(error),
             }
@@ -161,11 +162,11 @@ impl<'a> Response<'a> {
         let chunk = Chunk { max_bytes, at_least_one: room.at_least_one, ..source.chunk(*from, deadline) };
         match self.fetching.reads.read_chunk(chunk, prefetched, |batch| records.push(&batch)).await? {
             ChunkEnd::At(end) => {
-                self.add(position, records);
-                self.fetched.local_records += end.since(*from);
+                self.fetched.local_records += end.since(*from).saturating_sub(records.missing);
+                self.add(position, source, records);
                 Ok(Some(end))
             }
-            ChunkEnd::Cold(miss) => Ok(self.state.catch_up.add(miss, *from..found.tail).map(|()| None)?),
+            ChunkEnd::Cold(miss) => Ok(self.state.catch_up.add(miss, *from..source.end()).map(|()| None)?),
         }
     }
 
@@ -191,7 +192,7 @@ impl<'a> Response<'a> {
         let room = Room { bytes: room.bytes.min(bytes), at_least_one: room.at_least_one && bytes > 0 };
         let request = |(_, source): &Behind<'_>| ColdRequest {
             key: source.key(),
-            offsets: source.from..source.found.tail,
+            offsets: source.from..source.end(),
             max_bytes: source.max_bytes,
         };
         let taken = catch_up.take(&Vec::from_iter(cold.iter().map(request)), room);
@@ -203,7 +204,7 @@ impl<'a> Response<'a> {
                     let mut records =
                         Records::new(&source.found.epochs, copied.map(|batch| batch.bytes.len()).sum());
                     batches.iter().for_each(|batch| records.push(batch));
-                    self.add(position, records);
+                    self.add(position, source, records);
                 }
                 Err(error) => self.fetched.partitions[position] = Err(error.into()),
             }
@@ -212,7 +213,12 @@ impl<'a> Response<'a> {
         self.fetched.cold_reservation = reservation.map(|permit| shrunk(permit, self.fetched.cold_bytes));
     }
 
-    fn add(&mut self, position: usize, records: Records<'_>) {
+    fn add(&mut self, position: usize, source: &Source<'_>, records: Records<'_>) {
+        self.fetched.has_more |= source.end() < source.found.tail;
+        if let Some(end) = records.gap_end.filter(|_| records.is_empty()) {
+            self.state.gaps.insert((source.found.shard.id, source.found.id), source.requested..end);
+            self.fetched.has_found_gap = true;
+        }
         if let Ok(partition) = &mut self.fetched.partitions[position] {
             partition.records = records.finish();
             self.fetched.bytes += partition.records.iter().map(Bytes::len).sum::<usize>();
@@ -247,22 +253,36 @@ struct Records<'a> {
     copied: BytesMut,
     /// The expected size of the copied batches.
     estimate: usize,
+    /// The number of offsets without a record, and the end of the last empty batch.
+    missing: u64,
+    gap_end: Option<Offset>,
 }
 
 impl<'a> Records<'a> {
     fn new(epochs: &'a EpochHistory, estimate: usize) -> Self {
-        Self { epochs, parts: Vec::new(), copied: BytesMut::new(), estimate }
+        Self { epochs, parts: Vec::new(), copied: BytesMut::new(), estimate, missing: 0, gap_end: None }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.parts.is_empty() && self.copied.is_empty()
     }
 
     fn push(&mut self, RawBatch { bytes, base, may_be_kept, .. }: &RawBatch) {
-        let epoch = self.epochs.at(*base);
+        let Shape { count, span } = Shape::of(bytes).expect("a stored batch has a valid header");
+        self.missing += u64::from(span - count);
+        if count == 0 {
+            self.gap_end = Some(base.plus(span.into()));
+            return;
+        }
+        // The batch of an image may span several epochs.
+        let epoch = self.epochs.at(base.plus(u64::from(span - 1)));
         if *may_be_kept {
             batch::put_served(&mut self.copied, &bytes[..batch::SERVED_PREFIX_BYTES], *base, epoch);
             return self
                 .parts
                 .extend([self.copied.split().freeze(), bytes.slice(batch::SERVED_PREFIX_BYTES..)]);
         }
-        if self.parts.is_empty() && self.copied.is_empty() {
+        if self.is_empty() {
             self.copied.reserve(bytes.len().max(self.estimate));
         }
         batch::put_served(&mut self.copied, bytes, *base, epoch);

@@ -199,7 +199,7 @@ impl Planner<'_> {
                 let lookups = each.map(|Position { partition, found, .. }| {
                     let record = self.reads.find_timestamp(
                         &partition.stream,
-                        found.id,
+                        found.layout.clone(),
                         found.first..found.tail,
                         millis,
                     );
@@ -238,7 +238,9 @@ impl Planner<'_> {
         let created = positions[0].created(&View::Live).unwrap_or(HybridTime::MAX);
         if before >= self.reads.restore_times.get(&self.reads.as_of, &found.shard, found.id, created).await {
             let lookups = positions.iter().map(|Position { partition, found, .. }| {
-                self.reads.first_after(&partition.stream, found.id, found.first..found.tail, before).boxed()
+                self.reads
+                    .first_original_after(&partition.stream, &found.layout, found.first..found.tail, before)
+                    .boxed()
             });
             return look_up(positions, lookups.collect()).await;
         }

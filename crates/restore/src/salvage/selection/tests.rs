@@ -47,6 +47,7 @@ fn append(id: EntryId, content: u8) -> Entry {
         match_offset: None,
         fencing_token: None,
         any_sequence: false,
+        is_image: false,
     };
     let head = EntryHead { time: time_of(id.index.get()), body: EntryBody::Append(vec![header]) };
     Entry::with_batches(head, &[vec![content].into()])

@@ -44,6 +44,7 @@ fn rescued_batches_are_indexed_in_the_rescue_stream() {
         match_offset: None,
         fencing_token: None,
         any_sequence: false,
+        is_image: false,
     };
     let rescue = |index: u64| {
         let origin = RescueOrigin { term: Term::new(1), index: Index::new(index) };

@@ -1,0 +1,201 @@
+//! A snapshot of a compacted stream, and the check whether it needs a pass. An idle stream costs no I/O.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use duramen_api::{Result, StreamRef};
+use duramen_replication::shard::Shard;
+use duramen_state::{Image, Layout};
+use duramen_types::compaction::{Mark, Setback};
+use duramen_types::{HybridTime, Offset, StreamId};
+
+use super::policy::{Backlog, MAX_POSTPONEMENT, Policy, thin_marks};
+use crate::errors::corrupt;
+use crate::read::{Reads, bytes_before, indexed_bytes_before};
+
+/// The first dirty offset when it was last read, and the log time of its batch. It is a lower bound for the time of any later offset.
+#[derive(Debug, Default)]
+pub(super) struct OldestDirty(Option<(Offset, HybridTime)>);
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct DuePass {
+    pub(super) end: Offset,
+    /// An estimate of the stream's appended bytes at `end`.
+    pub(super) end_bytes: u64,
+    pub(super) backlog: Backlog,
+}
+
+#[derive(Debug)]
+pub(super) struct Candidate {
+    pub(super) id: StreamId,
+    pub(super) name: StreamRef,
+    pub(super) version: HybridTime,
+    pub(super) policy: Policy,
+
+    pub(super) now: HybridTime,
+    pub(super) offsets: Range<Offset>,
+    pub(super) appended_bytes: u64,
+    pub(super) layout: Layout,
+    pub(super) image: Option<Image>,
+    pub(super) has_pending_image: bool,
+    pub(super) setback: Option<Setback>,
+    is_enabled: bool,
+    image_bytes: u64,
+    created: HybridTime,
+    /// The latest log time that a pass may include. The newest entry is never compacted, so every reader reaches the tail with a record.
+    cutoff: HybridTime,
+    /// The tombstones of the marks up to this time have expired.
+    tombstones_expired: HybridTime,
+    /// Neither tombstones nor retention by age distinguish the marks up to this time.
+    marks_expired: HybridTime,
+}
+
+impl Candidate {
+    /// `aged` is the time by the clock of retention, which ignores jumps. Whatever a setting promises to keep ages by that clock.
+    pub(super) fn of(shard: &Shard, id: StreamId, now: HybridTime, aged: HybridTime) -> Option<Self> {
+        let is_just_restored = shard.view.pending_epoch().is_some();
+        let state = shard.local_state();
+        let stream = state.stream(id)?;
+        let topic = state.kafka().topics.get(id)?;
+        let policy = Policy::of(&topic.config);
+        let compaction = state.compaction();
+        let image = compaction.image(id);
+
+        // After a cluster restore, consumers get the whole time again.
+        let mut tombstones_expired = aged.before(policy.delete_retention);
+        if is_just_restored || state.downtime().end() > Some(tombstones_expired) {
+            tombstones_expired = HybridTime::ZERO;
+        }
+        let mut cutoff = now.before(policy.min_age).min(stream.last_append.before(Duration::from_micros(1)));
+        if !policy.min_lag.is_zero() {
+            cutoff = cutoff.min(aged.before(policy.min_lag));
+        }
+        let retention = stream.config.retention.age_seconds.filter(|_| topic.config.allows_deletion());
+        Some(Self {
+            id,
+            name: StreamRef { tenant: stream.tenant.clone(), name: stream.name.clone() },
+            version: topic.version,
+            policy,
+            now,
+            offsets: stream.trimmed..stream.next,
+            appended_bytes: stream.appended_bytes,
+            layout: compaction.layout(id),
+            image: image.cloned(),
+            has_pending_image: compaction.pending(id).is_some(),
+            setback: compaction.setback(id, topic.version).cloned(),
+            is_enabled: topic.config.has_compaction(),
+            image_bytes: image
+                .and_then(|image| state.stream(image.id))
+                .map_or(0, |image| image.appended_bytes),
+            created: stream.created,
+            cutoff,
+            tombstones_expired,
+            marks_expired: tombstones_expired.min(aged.before(Duration::from_secs(retention.unwrap_or(0)))),
+        })
+    }
+
+    /// Whether a pass that this node has planned with this snapshot can still finish.
+    pub(super) fn is_current(&self, shard: &Shard) -> bool {
+        let is_leader = shard.is_leader();
+        let state = shard.local_state();
+        let is_unchanged =
+            state.kafka().topics.get(self.id).is_some_and(|topic| topic.version == self.version);
+        is_leader && is_unchanged && state.restores().of_live(self.id).is_none()
+    }
+
+    pub(super) const fn is_stalled(&self) -> bool {
+        matches!(self.setback, Some(Setback::Stalled(_)))
+    }
+
+    /// Whether a pass must still wait, if the stream has this many appended bytes at its end.
+    fn is_postponed(&self, bytes: u64) -> bool {
+        let Some(Setback::Postponed { time, appended_bytes }) = self.setback else { return false };
+        // An even later time is from a clock that was ahead.
+        (time.before(MAX_POSTPONEMENT * 2)..time).contains(&self.now) && bytes < appended_bytes
+    }
+
+    pub(super) fn dirty_start(&self) -> Offset {
+        self.offsets.start.max(self.layout.own_start())
+    }
+
+    /// The offset before which tombstones have expired.
+    pub(super) fn tombstone_horizon(&self) -> Offset {
+        self.expired_marks().last().map_or(Offset::ZERO, |mark| mark.end)
+    }
+
+    pub(super) fn marks_to_keep(&self) -> Vec<Mark> {
+        let mut marks = self.marks().copied().collect();
+        thin_marks(&mut marks, self.marks_expired);
+        marks
+    }
+
+    fn marks(&self) -> impl Iterator<Item = &Mark> {
+        self.image.iter().flat_map(|image| &image.marks).filter(|mark| mark.end > self.offsets.start)
+    }
+
+    fn expired_marks(&self) -> impl Iterator<Item = &Mark> {
+        self.marks().filter(|mark| mark.finished <= self.tombstones_expired)
+    }
+
+    /// The backlog if the dirty batches have this size, and begin at the time `oldest`.
+    fn backlog(&self, dirty_bytes: u64, oldest: HybridTime) -> Backlog {
+        let oldest = Some(oldest).filter(|oldest| *oldest <= self.cutoff && dirty_bytes > 0);
+        let tombstone = self.expired_marks().find(|mark| mark.tombstone_bytes > 0).map(|mark| mark.finished);
+        Backlog {
+            image_bytes: self.image_bytes,
+            dirty_bytes: oldest.map_or(0, |_| dirty_bytes),
+            expired_tombstone_bytes: self.expired_marks().last().map_or(0, |mark| mark.tombstone_bytes),
+            age: oldest
+                .into_iter()
+                .chain(tombstone)
+                .min()
+                .map_or(Duration::ZERO, |time| self.now.since(time)),
+        }
+    }
+
+    /// The pass that is due, if any. It refines an upper bound of the backlog only while that calls for a pass.
+    pub(super) async fn due_pass(
+        &self,
+        reads: &Arc<Reads>,
+        known: &mut OldestDirty,
+    ) -> Result<Option<DuePass>> {
+        let dirty = self.dirty_start()..self.offsets.end;
+        let summary = self.image.as_ref().map(|image| image.summary);
+        let clean_bytes = summary.map_or(0, |summary| summary.source_bytes);
+        let may_be_due = |oldest| {
+            self.policy.is_due(self.backlog(self.appended_bytes.saturating_sub(clean_bytes), oldest))
+        };
+        let earliest = summary.map_or(self.created, |summary| summary.log_time);
+        if !self.is_enabled
+            || self.is_postponed(self.appended_bytes)
+            || dirty.is_empty()
+            || !may_be_due(earliest)
+        {
+            return Ok(None);
+        }
+
+        if known.0.is_none_or(|(offset, time)| offset != dirty.start && may_be_due(time)) {
+            let first = reads.range(&self.name, self.id.into(), dirty.start..dirty.start.next()).next().await;
+            known.0 = first.transpose()?.map(|batch| (dirty.start, batch.time));
+        }
+        let Some((_, oldest)) = known.0.filter(|(_, oldest)| may_be_due(*oldest)) else { return Ok(None) };
+
+        let end = reads.first_after(&self.name, &self.layout, dirty.clone(), self.cutoff).await?;
+        let shard = Arc::clone(reads.local.shards.of_stream(&self.name));
+        let Self { id, appended_bytes, .. } = *self;
+        let measure = move || {
+            let start = summary
+                .map_or_else(|| bytes_before(&shard, id, dirty.clone(), appended_bytes), |_| clean_bytes);
+            let share = u128::from(appended_bytes.saturating_sub(start)) * u128::from(end.since(dirty.start));
+            let estimate = share.div_ceil(dirty.end.since(dirty.start).into()) as u64;
+            let indexed =
+                indexed_bytes_before(&shard, id, end).filter(|before| *before > start && estimate > 0);
+            start..indexed.unwrap_or(start + estimate)
+        };
+        let bytes = reads.local.blocking.run(measure).await.map_err(|error| corrupt(&self.name, &error))?;
+        let backlog = self.backlog(bytes.end - bytes.start, oldest);
+        let is_due = self.policy.is_due(backlog) && !self.is_postponed(bytes.end);
+        Ok(is_due.then_some(DuePass { end, end_bytes: bytes.end, backlog }))
+    }
+}

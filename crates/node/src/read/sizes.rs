@@ -1,0 +1,31 @@
+//! How many bytes of a stream precede an offset. Both functions may read an index file.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use duramen_replication::shard::Shard;
+use duramen_types::{Offset, StreamId};
+
+/// The size of the batches before the one that holds `offset`, if the hot index has that batch.
+pub(crate) fn indexed_bytes_before(shard: &Shard, id: StreamId, offset: Offset) -> Option<u64> {
+    let mut rows = VecDeque::new();
+    // Reads report a corrupt index file.
+    let _ = shard.view.index.locate(id, offset, None, &mut rows);
+    rows.front().filter(|row| row.base <= offset).map(|row| row.before)
+}
+
+/// The size of the batches before `rest`, which ends at the stream's tail. If they end in the archive, their records are assumed to have
+/// the average size.
+pub(crate) fn bytes_before(shard: &Shard, id: StreamId, rest: Range<Offset>, appended_bytes: u64) -> u64 {
+    if rest.is_empty() {
+        return appended_bytes;
+    }
+    // A restored stream has no bytes before its first copied batch.
+    let origin = shard.local_state().journal().restore_of(id).map_or(Offset::ZERO, |job| job.spec.base);
+    if rest.start <= origin {
+        return 0;
+    }
+    let estimate = u128::from(appended_bytes) * u128::from(rest.start.since(origin))
+        / u128::from(rest.end.since(origin));
+    indexed_bytes_before(shard, id, rest.start).unwrap_or(estimate as u64)
+}

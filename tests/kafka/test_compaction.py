@@ -1,0 +1,234 @@
+"""Key compaction with real clients and tools. Its combinations with faults are in the `compaction` simulation."""
+
+import json
+import random
+import sqlite3
+from contextlib import closing
+from datetime import UTC, datetime
+from urllib.request import Request, urlopen
+
+import pytest
+from batches import batch
+from cluster import Cluster
+from compacted import EAGER, fetch_all, offsets_of, read, status, wait_for_pass, write
+from java_clients import JavaConsumer
+from librdkafka import GroupConsumer
+from node import BINARIES, CLIENT_PORT, Node
+from processes import CommandError, run, wait_for, wait_until_equal
+from python_client import PythonConsumer
+from raw import EARLIEST, RawClient
+from store import Store
+from test_maintenance import maintain
+
+UPDATES = [(f"key{number % 3}", f"value{number}") for number in range(9)]
+# The image has gaps at its start, in its middle and at its end.
+RECORDS = [("a", "1"), ("b", "1"), ("a", "2"), ("c", "1"), ("a", "3"), ("c", None), ("last", "1")]
+SURVIVORS = [1, 4, 6]
+
+
+def now():
+    return datetime.now(UTC).isoformat()
+
+
+def restore_tool(node, *arguments):
+    return run(node.directory, BINARIES / "duramen-restore", "--archive", node.archive, *arguments)
+
+
+def rows(table):
+    with closing(sqlite3.connect(table)) as connection:
+        return dict(connection.execute("SELECT key, value FROM latest"))
+
+
+def test_clients_read_100_partitions_from_the_wal_and_the_archive(tmp_path, topic):
+    partitions = range(100)
+    expected = [[(offset, RECORDS[offset][1]) for offset in SURVIVORS]] * len(partitions)
+    with Store() as store, Cluster(tmp_path, {"archive.url": store.url}) as cluster, RawClient(cluster.kafka) as client:
+        node = cluster.nodes[0]
+        client.create(topic, len(partitions), EAGER)
+        for index, codec in enumerate(["none", "gzip", "zstd"]):
+            write(cluster.kafka, topic, RECORDS, partitions[index::3], codec)
+        wait_for_pass(node, topic, end=6, kept_records=2)
+        for tier in "wal", "archive":
+            with GroupConsumer(cluster.kafka, tier, topic) as first, JavaConsumer(tmp_path, cluster.kafka, topic) as second:
+                wait_until_equal(lambda: [consumer.records(index) for consumer in (first, second) for index in partitions], expected * 2)
+            if tier == "wal":
+                node.ctl("restore-point", "create", "all")
+                cluster.restore("all")
+                cluster.start()
+        assert len(read(node, topic, "--all-partitions")) == 700
+        assert len(read(node, topic, "--all-partitions", "--compacted")) == 300
+
+
+def test_every_reader_skips_gaps_and_keeps_offsets(tmp_path, topic):
+    with Node(tmp_path) as node, RawClient(node.kafka) as client:
+        client.create(topic, 1, EAGER, replicas=1)
+        write(node.kafka, topic, RECORDS)
+        wait_for_pass(node, topic, end=6, kept_records=2)
+        assert node.metric("duramen_compaction_removed_records_total") == [4]
+        assert [stream["stream"] for stream in node.ctl_json("stream", "list")] == [topic]
+        assert fetch_all(client, topic) == SURVIVORS
+        assert client.offset(topic, 0) == 1
+        with PythonConsumer(node.kafka, None, topic) as consumer:
+            wait_until_equal(lambda: [offset for offset, _ in consumer.records()], SURVIVORS)
+
+        assert read(node, topic) == list(range(7))
+        for options, expected in ([], SURVIVORS), (["-n", "2"], [1, 4]), (["--from", "5", "-n", "1"], [6]), (["--from", "-2"], [4, 6]):
+            assert read(node, topic, "--compacted", *options) == expected
+            assert read(node, topic, "--compacted", "--all-partitions", *options) == expected
+        url = f"http://{node.host}:{CLIENT_PORT}/v1/tenants/default/streams/{topic}/records?view=compacted&max_bytes=1&from="
+        pages = [json.load(urlopen(f"{url}{offset}")) for offset in (0, 2, 5)]
+        assert [(page["records"][0]["offset"], page["next_offset"]) for page in pages] == [(1, 2), (4, 5), (6, 7)]
+
+        node.ctl("table", "follow", "table.db", "--stream", topic, "--once")
+        assert rows(tmp_path / "table.db") == {"a": "3", "b": "1", "last": "1"}
+        node.ctl("archive", "flush")
+        assert offsets_of(restore_tool(node, "export", topic)) == list(range(7))
+        export = restore_tool(node, "export", topic, "--compacted")
+        assert offsets_of(export) == SURVIVORS
+        node.ctl("append", "imported", "--import", stdin=export)
+        assert client.values("imported") == ["1", "3", "1"]
+
+        node.ctl("stream", "restore", topic, "--as", "copy", "--as-of", now())
+        assert read(node, "copy") == fetch_all(client, "copy") == SURVIVORS
+        node.ctl("archive", "flush")
+        restore_tool(node, "verify", "--full")
+        restore_tool(node, "drill", "--latest", "--keep-free", "0", "--scratch", tmp_path)
+
+
+def test_resumed_read_keeps_its_image(node, client, topic):
+    client.create(topic, 1, EAGER)
+    write(node.kafka, topic, UPDATES)
+    wait_for_pass(node, topic, end=8)
+    url = f"http://{node.host}:{CLIENT_PORT}/v1/tenants/default/streams/{topic}/records?view=compacted"
+    headers = {"duramen-view-time": urlopen(url).headers["duramen-view-time"]}
+    write(node.kafka, topic, UPDATES[:4])
+    wait_for_pass(node, topic, end=12)
+    assert [record["offset"] for record in json.load(urlopen(Request(url, headers=headers)))["records"]] == list(range(5, 13))
+
+
+def test_lag_and_delete_retention_keep_young_records(node, client, topic):
+    hour = "3600000"
+    client.create(f"{topic}-lag", 1, {"cleanup.policy": "compact", "segment.ms": "1", "min.compaction.lag.ms": hour})
+    client.create(f"{topic}-tombstones", 1, EAGER | {"delete.retention.ms": hour})
+    client.create(topic, 3, EAGER)
+    for name in f"{topic}-lag", f"{topic}-tombstones":
+        write(node.kafka, name, RECORDS)
+    write(node.kafka, topic, RECORDS, range(3))
+    wait_for_pass(node, topic, end=6, kept_records=2)
+    assert fetch_all(client, f"{topic}-lag") == list(range(7))
+    assert fetch_all(client, f"{topic}-tombstones") == [1, 4, 5, 6]
+
+
+def test_retention_counts_the_image_instead_of_its_originals(node, client, topic):
+    values = [("kept", "1"), *[("key", "x" * 1000)] * 50, ("last", "1")]
+    client.create(topic, 1, EAGER)
+    write(node.kafka, topic, values)
+    wait_for_pass(node, topic, end=51)
+    assert sum(client.sizes(topic, [0]).values()) < 2000
+    node.ctl("stream", "set", topic, "--setting", "cleanup.policy=compact,delete", "--retention-bytes", "5000", "--retention-age", "1h")
+    # A check that trims this topic in every shard has seen the other one.
+    client.create(f"{topic}-witness", 3, {"retention.ms": "1"})
+    write(node.kafka, f"{topic}-witness", UPDATES, range(3))
+    wait_until_equal(lambda: {client.offset(f"{topic}-witness", EARLIEST, index) for index in range(3)}, {9})
+    assert fetch_all(client, topic) == [0, 50, 51]
+    client.configure(topic, {"retention.ms": "1000"})
+    wait_until_equal(lambda: client.offset(topic, EARLIEST), 52)
+
+
+def test_pass_that_removes_too_little_is_postponed(node, client, topic):
+    records = [(str(number), "x" * 1000) for number in range(1100)]
+    node.ctl("stream", "create", topic, "--setting", "segment.ms=1")
+    write(node.kafka, topic, records * 2)
+    node.ctl("stream", "set", topic, "--compact")
+    wait_for("the scan", lambda: status(node, topic)[0]["postponed_until"])
+    assert status(node, topic)[0]["last_pass"] is None
+    write(node.kafka, topic, records * 7)
+    wait_for_pass(node, topic, kept_records=1100)
+
+
+def test_upgrade_compacts_nothing_and_a_mistake_can_be_undone(tmp_path, topic):
+    with Node(tmp_path, {"cluster.level": 2}) as node, RawClient(node.kafka) as client:
+        client.create(topic, 2, EAGER)
+        write(node.kafka, topic, RECORDS, range(2))
+        with pytest.raises(CommandError, match="finalize"):
+            node.ctl("stream", "set", topic, "--compact")
+        assert node.ctl_json("cluster", "finalize")[0]["uncompacted_topics"] == [f"default/{topic}"]
+        client.configure(topic, EAGER | {"segment.ms": "1"})
+        assert [found["enabled"] for found in status(node, topic)] == [False, False]
+
+        before = now()
+        node.ctl("stream", "set", topic, "--compact")
+        wait_for_pass(node, topic, end=6, kept_records=2)
+        assert read(node, topic, "--compacted", "--as-of", before) == list(range(7))
+        client.produce(topic, batch(["later"], key=b"later"), 1)
+        with pytest.raises(CommandError, match="--no-compact"):
+            node.ctl("stream", "restore", topic, "--untrim", "--as-of", before)
+        node.ctl("stream", "set", topic, "--no-compact")
+        node.ctl("stream", "restore", topic, "--untrim", "--as-of", before)
+        assert [fetch_all(client, topic, index) for index in range(2)] == [list(range(7)), list(range(8))]
+        assert client.settings(topic)["cleanup.policy"] == "compact"
+
+
+def test_keep_new_applies_tombstones_that_compaction_has_removed(node, client, topic):
+    client.create(topic)
+    write(node.kafka, topic, [("c", "old")])
+    client.delete(topic)
+    client.create(topic, 1, EAGER)
+    write(node.kafka, topic, RECORDS)
+    wait_for_pass(node, topic, end=6, kept_records=2)
+    node.ctl("stream", "restore", topic, "--keep-new")
+    assert {record["key"]: record["value"] for record in node.ctl_json("read", topic)}["c"] is None
+
+
+def test_originals_expire_and_a_table_behind_them_is_stale(tmp_path, topic):
+    with Store() as store, Node(tmp_path, {"archive.url": store.url}) as node, RawClient(node.kafka) as client:
+        client.create(topic, 1, EAGER)
+        write(node.kafka, topic, [("gone", "1")])
+        for table in "early.db", "late.db":
+            node.ctl("table", "follow", table, "--stream", topic, "--once")
+        write(node.kafka, topic, [("gone", random.Random(number).randbytes(50_000).hex()) for number in range(40)])
+        write(node.kafka, topic, [("gone", None), ("kept", "1"), ("kept", "2")])
+        wait_for_pass(node, topic, end=43, kept_records=1)
+        node.ctl("table", "follow", "early.db", "--once")
+        assert rows(tmp_path / "early.db") == {"kept": "2"}
+
+        horizon = now()
+        write(node.kafka, topic, [("kept", "3"), ("kept", "4")])
+        wait_for_pass(node, topic, end=45)
+        node.ctl("restore-point", "create", "all")
+        node.ctl("archive", "flush")
+        node.kill()
+        assert sum(map(len, store.objects.values())) > 2_000_000
+        maintain(store, tmp_path, range(2, 22, 2), "--window", "1d", "--floor", horizon)
+        assert sum(map(len, store.objects.values())) < 200_000
+        assert offsets_of(restore_tool(node, "export", topic)) == [42, 43, 44, 45]
+
+        node.start()
+        assert read(node, topic) == read(node, topic, "--all-partitions") == [42, 43, 44, 45]
+        with pytest.raises(CommandError, match="stale"):
+            node.ctl("table", "follow", "late.db", "--once")
+        node.ctl("table", "rebuild", "late.db")
+        node.ctl("table", "follow", "early.db", "--once")
+        assert rows(tmp_path / "late.db") == rows(tmp_path / "early.db") == {"kept": "4"}
+        restore_tool(node, "drill", "--latest", "--keep-free", "0", "--scratch", tmp_path)
+
+
+def test_unreadable_stream_stalls_alone_and_is_reported(tmp_path, topic):
+    with Node(tmp_path) as node, RawClient(node.kafka) as client:
+        node.ctl("stream", "create", topic, "--setting", "segment.ms=1", "--compression", "none")
+        write(node.kafka, topic, UPDATES)
+        node.ctl("restore-point", "create", "all")
+        node.restore("all", "branch")
+        [segment] = [path for path in node.archive.glob("main/*/segments/*") if b"value0" in path.read_bytes()]
+        intact = segment.read_bytes()
+        segment.write_bytes(intact.replace(b"value0", b"broken"))
+        node.start()
+        node.ctl("stream", "set", topic, "--compact")
+        client.create("other", 3, EAGER)
+        write(node.kafka, "other", UPDATES, range(3))
+        wait_for_pass(node, "other", end=8)
+        wait_until_equal(lambda: node.metric("duramen_compactions_stalled"), [1])
+        assert segment.name in status(node, topic)[0]["error"]
+        segment.write_bytes(intact)
+        wait_for_pass(node, topic, end=8, error=None)
+        wait_until_equal(lambda: node.metric("duramen_compactions_stalled"), [0])
