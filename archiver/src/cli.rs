@@ -80,6 +80,9 @@ pub enum Command {
     /// Run the daily maintenance: expire old segments, merge small ones, and delete replaced objects
     #[command(after_help = help::EXPIRE)]
     Expire(Expire),
+    /// Erase deleted records from the archive now, or check that they are gone
+    #[command(after_help = help::ERASE)]
+    Erase(Erase),
     /// Rebuild the lost bases of a merged archive from its segments
     #[command(after_help = help::REBUILD)]
     Rebuild {
@@ -138,6 +141,12 @@ pub struct Expire {
     /// Enable merging, and let a node start the daily runs from now on; any later run without this option ends that
     #[arg(long)]
     pub hosted: bool,
+    /// Enable merging and erasure for this and all later runs: deleted records are gone at most 46 days after the window
+    #[arg(long, conflicts_with_all = ["pause", "reset_clock"])]
+    pub erase: bool,
+    /// Disable erasure, so that only segments that are half deleted are rewritten
+    #[arg(long, conflicts_with_all = ["erase", "pause", "reset_clock"])]
+    pub no_erase: bool,
     /// Stop the runs that a node starts, including one in progress, and do nothing else
     #[arg(long, conflicts_with_all = ["window", "floor", "lost", "merge", "hosted", "delete"])]
     pub pause: bool,
@@ -149,6 +158,28 @@ pub struct Expire {
     pub delete: bool,
     /// Skip the confirmation for a first or shorter window, for enabling merging, and for --floor and --lost
     #[arg(long, requires = "delete")]
+    pub yes: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct Erase {
+    /// Time of the last deletion to erase: RFC 3339, or relative such as -1h. Without --check, earlier times can't be restored afterwards
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = parse_timestamp)]
+    pub before: Option<HybridTime>,
+    /// Only check that no segment holds a record that was deleted by --before, and exit with 1 otherwise
+    #[arg(long, requires = "before")]
+    pub check: bool,
+    /// Branch whose deletions are checked [default: the one that was written last, except copies]
+    #[arg(long, value_name = "NAME", requires = "check")]
+    pub branch: Option<BranchName>,
+    /// Other branch whose own records may remain; repeatable
+    #[arg(long, value_name = "NAME", requires = "check")]
+    pub ignore_branch: Vec<BranchName>,
+    /// Show what would be rewritten and deleted, and change nothing
+    #[arg(long, conflicts_with = "check")]
+    pub dry_run: bool,
+    /// Skip the confirmation
+    #[arg(long, conflicts_with_all = ["check", "dry_run"])]
     pub yes: bool,
 }
 

@@ -6,7 +6,9 @@ use duramen_archive::{Branch, Floor, Identity, Store};
 use duramen_text::progress::ProgressDisplay;
 use duramen_text::when;
 use duramen_tiering::expiry::{Error, Options};
-use duramen_tiering::maintenance::{self, MaintenanceReport, Progress, Trigger, maintain};
+use duramen_tiering::maintenance::{
+    self, EraseRequest, MaintenanceReport, Progress, Trigger, maintain_and_erase,
+};
 use parking_lot::Mutex;
 
 use crate::cli::Expire;
@@ -29,16 +31,29 @@ pub async fn run(store: &Store, arguments: &Expire, json: bool) -> anyhow::Resul
         delete: arguments.delete,
         lost: &arguments.lost,
     };
-    let trigger = match (arguments.hosted, arguments.merge) {
+    let trigger = match (arguments.hosted, arguments.merge || arguments.erase) {
         (true, _) => Trigger::EnableHosting,
         (false, true) => Trigger::EnableMerging,
         (false, false) => Trigger::Job,
     };
+    let erase = (arguments.erase || arguments.no_erase).then_some(EraseRequest::Continuous(arguments.erase));
     if options.delete && !arguments.yes {
-        confirm(store, &options, trigger).await?;
+        confirm(store, &options, trigger, erase).await?;
     }
+    run_and_print(store, &options, trigger, erase, json).await
+}
+
+pub async fn run_and_print(
+    store: &Store,
+    options: &Options<'_>,
+    trigger: Trigger,
+    erase: Option<EraseRequest>,
+    json: bool,
+) -> anyhow::Result<()> {
     let display = Mutex::new(None);
-    let report = maintain(store, &options, trigger, &|progress| show(&mut display.lock(), progress)).await;
+    let report =
+        maintain_and_erase(store, options, trigger, erase, &|progress| show(&mut display.lock(), progress))
+            .await;
     drop(display);
     let report = report?;
     let versioned = versioning::is_enabled(store).await;
@@ -48,7 +63,14 @@ pub async fn run(store: &Store, arguments: &Expire, json: bool) -> anyhow::Resul
         crate::print_line(&document.to_string())?;
     } else {
         let note = versioning::note(versioned).map(|note| format!("\n{note}")).unwrap_or_default();
-        let end = if options.delete { "" } else { "\nnothing was changed (dry run); add --delete to apply" };
+        let end = match (options.delete, matches!(erase, Some(EraseRequest::Now { .. }))) {
+            (true, false) => "",
+            (true, true) => {
+                "\nreplaced segments stay until a run at least a day later; `duramen-archiver erase --check` shows when they are gone"
+            }
+            (false, true) => "\nnothing was changed (dry run)",
+            (false, false) => "\nnothing was changed (dry run); add --delete to apply",
+        };
         crate::print_line(&format!("{report}{note}{end}"))?;
     }
     anyhow::ensure!(report.problems().is_empty(), "the run is incomplete: {}", report.problems().join("\n"));
@@ -85,7 +107,12 @@ async fn pause(store: &Store, json: bool) -> anyhow::Result<()> {
     })
 }
 
-async fn confirm(store: &Store, options: &Options<'_>, trigger: Trigger) -> anyhow::Result<()> {
+async fn confirm(
+    store: &Store,
+    options: &Options<'_>,
+    trigger: Trigger,
+    erase: Option<EraseRequest>,
+) -> anyhow::Result<()> {
     let is_shorter = |last: &Floor| options.window.is_some_and(|window| window < last.window());
     let last = Floor::newest(store).await.map_err(Error::from)?;
     let enables_merging = trigger != Trigger::Job && last.as_ref().is_none_or(|last| last.merging.is_none());
@@ -107,7 +134,8 @@ async fn confirm(store: &Store, options: &Options<'_>, trigger: Trigger) -> anyh
         _ if enables_merging => None,
         _ => return Ok(()),
     };
-    let report = maintain(store, &Options { delete: false, ..*options }, trigger, &|_| {}).await?;
+    let report =
+        maintain_and_erase(store, &Options { delete: false, ..*options }, trigger, erase, &|_| {}).await?;
     let mut warnings = Vec::from_iter(reason);
     if !warnings.is_empty() && report.expiry.window_seconds > 0 {
         warnings.insert(
@@ -127,7 +155,11 @@ async fn confirm(store: &Store, options: &Options<'_>, trigger: Trigger) -> anyh
     if report.merging.as_ref().is_some_and(|merging| merging.was_hosted && !merging.hosted) {
         warnings.push("The nodes will stop hosting the daily runs, unless you add --hosted".to_owned());
     }
-    let warning = warnings.join(". ");
+    ask(&warnings.join(". "), &report)
+}
+
+/// Fails unless the operator confirms. `report` is that of a dry run.
+pub fn ask(warning: &str, report: &MaintenanceReport) -> anyhow::Result<()> {
     if !stdin().is_terminal() {
         return Err(Error::Usage(format!("{warning}. Nothing was changed; add --yes to confirm")).into());
     }

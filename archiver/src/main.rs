@@ -2,6 +2,7 @@
 
 mod cli;
 mod copy;
+mod erase;
 mod expire;
 mod key;
 mod rebuild;
@@ -101,6 +102,7 @@ async fn dispatch(cli: Cli) -> anyhow::Result<()> {
     match command {
         Command::Run { data, snapshot } => run::run(&store, &data, snapshot, clock, random, json).await,
         Command::Orphans { branch, delete } => orphans(&store, &branch, delete, json).await,
+        Command::Erase(arguments) => erase::run(&store, &arguments, json).await,
         Command::Expire(arguments) => expire::run(&store, &arguments, json).await,
         Command::Rebuild { accept_losses, dry_run } => {
             let mut options = duramen_tiering::maintenance::RebuildOptions::default();

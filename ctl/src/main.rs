@@ -13,6 +13,7 @@ mod confirm;
 mod connection;
 mod context;
 mod diagnostics;
+mod erasure;
 mod error;
 mod finalize;
 mod group;
@@ -155,6 +156,9 @@ async fn run(cli: &Cli, to: &Connection) -> Result<(), CommandError> {
         Command::Health { degraded_ok, wait: None, .. } => health::check(to, *degraded_ok).await,
         Command::Health { degraded_ok, wait: Some(longest), .. } => {
             health::wait(to, *degraded_ok, *longest).await
+        }
+        Command::Cluster { command: ClusterCommand::Erasure { before }, .. } => {
+            erasure::run(to, before, json).await
         }
         Command::Cluster { command: ClusterCommand::Status, .. } => cluster::status(to, json).await,
         Command::Cluster { command: ClusterCommand::WaitHealthy { wait }, .. } => {

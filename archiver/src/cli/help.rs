@@ -128,3 +128,15 @@ Examples:
 pub(super) const VERSION: &str = "\
 Examples:
   duramen-archiver version";
+
+pub(super) const ERASE: &str = "\
+Rewrites every segment that has records which were deleted, trimmed or compacted before the retention horizon. \
+The first run a day later deletes the old segments. Check the nodes too, with `duramenctl cluster erasure`.
+
+Examples:
+  # Give up all restores to times before noon, and erase what was deleted by then
+  duramen-archiver erase --archive s3://bucket/prefix --before 2027-01-04T12:00:00Z
+  # A day later, unless the daily run has done it
+  duramen-archiver erase --archive s3://bucket/prefix --yes
+  # Check the result
+  duramen-archiver erase --archive s3://bucket/prefix --check --before 2027-01-04T12:00:00Z";

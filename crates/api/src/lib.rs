@@ -4,6 +4,7 @@ mod activity;
 mod backups;
 mod compaction;
 mod encoder;
+mod erasure;
 mod error;
 mod requests;
 mod restores;
@@ -15,6 +16,7 @@ pub use activity::Activity;
 pub use backups::{ArchiveBranch, Encryption, Maintenance, Recovery};
 pub use compaction::PartitionCompaction;
 pub use encoder::{Encoder, NO_TIMESTAMP};
+pub use erasure::{ClusterErasure, NodeErasure, OldFile};
 pub use error::{Code, Error, More, Result, invalid_batch};
 pub use requests::{
     AppendPayload, AppendRequest, Appended, CursorInfo, ReadBatch, ReadFrom, ReadRequest, RestorePointInfo,

@@ -55,7 +55,9 @@ pub use owner::Owner;
 pub use paths::ObjectKey;
 pub use random::Random;
 pub use relocation::check_not_moved;
-pub use retention_horizon::{BaseRef, Floor, Kept, MergedBranch, Merging, RunSummary, Usage, Witness};
+pub use retention_horizon::{
+    BaseRef, Erasure, Floor, Kept, MergedBranch, Merging, RunSummary, Usage, Witness,
+};
 pub use rewritten::{Rewritten, RewrittenKind};
 pub use segment_presence::{Present, uncommitted};
 pub use store::{

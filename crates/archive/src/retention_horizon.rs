@@ -12,7 +12,7 @@ use futures::TryStreamExt as _;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-pub use self::merging::{BaseRef, MergedBranch, Merging, RunSummary, Usage};
+pub use self::merging::{BaseRef, Erasure, MergedBranch, Merging, RunSummary, Usage};
 pub(crate) use self::tracker::HorizonTracker;
 use crate::document::Document;
 use crate::{Branch, FormatError, Hold, MAX_PUT_BYTES, ObjectKey, Result, Store, paths};
@@ -99,6 +99,15 @@ impl Floor {
 
     pub fn base(&self, branch: &BranchName, shard: ShardId) -> Option<&BaseRef> {
         self.merging.as_ref()?.branches.get(branch)?.bases.get(&shard)
+    }
+
+    pub fn erasure(&self) -> Erasure {
+        self.merging.as_ref().and_then(|merging| merging.erasure).unwrap_or_default()
+    }
+
+    /// Whether an `erase` command has written this horizon.
+    pub fn is_hurried(&self) -> bool {
+        self.erasure().hurried == self.number
     }
 
     /// See [`Merging::swept`].

@@ -349,7 +349,8 @@ section! {
         /// if the disk is nearly full.
         bytes: ByteSize = ByteSize::gib(4), in ByteSize::b(0) => ByteSize::pib(1);
         /// The maximum age of an archived WAL segment, measured from its newest record. Older segments are deleted even if the total size
-        /// is below `local_retention.bytes`. If unset, only the size limit applies.
+        /// is below `local_retention.bytes`. The open segment is sealed at this age, and files are not reused, so that deleted
+        /// records leave the disk. If unset, only the size limit applies.
         age: Option<Duration> = None;
     }
 }

@@ -11,6 +11,7 @@ mod deleted_branch;
 mod downtime;
 mod errors;
 mod horizon_images;
+mod hydrated;
 mod key_monitor;
 mod lag;
 mod log_throttle;
@@ -57,6 +58,7 @@ use crate::shard_map::ShardMap;
 use cold::ColdReads;
 use context::{Context, STORE_TIMEOUT};
 use cycles::Closing;
+use hydrated::HydratedFiles;
 use key_monitor::KeyMonitor;
 use lag::LagTracker;
 use maintenance::MaintenanceHost;
@@ -181,6 +183,7 @@ pub struct ArchiveTask {
     schedule: Arc<Schedule>,
     horizon: Arc<Horizon>,
     maintenance: Arc<MaintenanceHost>,
+    pub(crate) hydrated: Arc<HydratedFiles>,
     reports: Arc<Reports>,
     key: Arc<KeyMonitor>,
     pub(crate) cold: ColdReads,
@@ -238,6 +241,7 @@ impl ArchiveTask {
                 reports.clone(),
             )),
             cold: ColdReads::new(context.clone(), horizon.clone()),
+            hydrated: Arc::new(HydratedFiles::new(context.clone(), horizon.clone())),
             maintenance: Arc::new(MaintenanceHost::new(context.clone(), horizon.clone())),
             probe: Probe::new(context.clone()),
             backups: backups::BackupCache::default(),
@@ -266,6 +270,7 @@ impl ArchiveTask {
         let reports = self.reports.clone();
         let key = self.key.clone();
         let maintenance = self.maintenance.clone();
+        let hydrated = self.hydrated.clone();
         async move {
             let mut tasks = JoinSet::new();
             // The lag is tracked even if the archive can't be opened.
@@ -287,6 +292,10 @@ impl ArchiveTask {
             let purging = Arc::new(Purging::new(context.clone(), uploads));
             tasks.spawn(watermarks.run(context.clone()));
             tasks.spawn(purging.clone().free_space_on_demand(opened.clone()));
+            if let Some(age) = context.settings.local_retention.age {
+                tasks.spawn(purging.clone().limit_age(opened.clone(), age));
+            }
+            tasks.spawn(hydrated.run());
             tasks.spawn(closing.run(purging, opened.clone()));
             tasks.spawn(read_damage::clear_resolved(context.clone(), opened.clone()));
             tasks.spawn(schedule.run(opened));

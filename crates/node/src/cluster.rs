@@ -18,6 +18,7 @@ mod activation;
 mod archive_requests;
 mod bootstrap;
 mod brokers;
+pub(crate) mod erasure;
 mod exchange;
 mod findings;
 mod leadership;

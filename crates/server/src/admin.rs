@@ -18,7 +18,7 @@ use duramen_api::status::{
     AcceptedTailLoss, ArchiveStatus, ClusterReport, ClusterStatus, Condition, Finalization, Health, Status,
     WindowStatus,
 };
-use duramen_api::{ArchiveBranch, Encryption, Recovery};
+use duramen_api::{ArchiveBranch, ClusterErasure, Encryption, Recovery};
 use duramen_node::access::Guard;
 use serde::Serialize;
 use serde_json::Value;
@@ -124,6 +124,10 @@ async fn accept_tail_loss(Extension(guard): Extension<Guard>) -> Result<Json<Acc
 
 async fn finalize(Extension(guard): Extension<Guard>) -> Result<Json<Finalization>, HttpError> {
     Ok(Json(guard.finalize().await?))
+}
+
+async fn erasure(Extension(guard): Extension<Guard>) -> Result<Json<ClusterErasure>, HttpError> {
+    Ok(Json(guard.erasure().await?))
 }
 
 async fn check_finalize(Extension(guard): Extension<Guard>) -> Result<Json<Finalization>, HttpError> {

@@ -22,7 +22,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 
 pub(crate) use self::horizon::first_without_window;
 pub(crate) use self::inventory::Inventory;
-use self::losses::AcceptedLosses;
+pub(crate) use self::losses::AcceptedLosses;
 pub use self::report::{Amount, Reason, Report, Stays};
 pub(crate) use self::roots::{branch_positions, hold_positions};
 use self::survey::Survey;
@@ -31,6 +31,8 @@ pub(crate) use self::survey::is_first_segment;
 pub(crate) const DAY: Duration = Duration::from_secs(24 * 3600);
 /// The delay between noting a segment as unneeded and deleting it.
 pub(crate) const DELETION_DELAY: Duration = DAY.saturating_mul(7);
+/// The same after an `erase` command. Bucket replicas and nodes first receive the new objects.
+pub(crate) const HURRIED_DELETION_DELAY: Duration = DAY;
 const MAX_CONCURRENT_DELETES: usize = 32;
 /// In a merged archive, a run checks before each batch of deletes that it was not paused.
 pub(crate) const DELETES_PER_BATCH: usize = 1000;
@@ -60,6 +62,16 @@ pub enum Trigger {
     EnableHosting,
     /// A node. The run fails unless hosting is enabled.
     Node,
+}
+
+/// What a run is asked to do about erasure.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum EraseRequest {
+    /// Switch it on or off for this and all later runs.
+    Continuous(bool),
+    /// Erase every dead batch now, after moving the horizon to `before`.
+    Now { before: Option<HybridTime> },
 }
 
 /// The reason why an expiry run stopped. No needed object was deleted.
@@ -105,7 +117,7 @@ impl From<duramen_archive::Error> for Error {
 ///
 /// It neither merges nor sweeps, unlike [`maintain`](crate::maintenance::maintain).
 pub async fn expire(store: &Store, options: &Options<'_>) -> Result<Report> {
-    Ok(run(store, options, Trigger::Job).await?.report)
+    Ok(run(store, options, Trigger::Job, None).await?.report)
 }
 
 /// The result of expiry's steps, from which the rest of a maintenance run continues.
@@ -129,12 +141,17 @@ impl Expiry {
     }
 }
 
-pub(crate) async fn run(store: &Store, options: &Options<'_>, trigger: Trigger) -> Result<Expiry> {
+pub(crate) async fn run(
+    store: &Store,
+    options: &Options<'_>,
+    trigger: Trigger,
+    erase: Option<EraseRequest>,
+) -> Result<Expiry> {
     Identity::open(store).await?;
     let last = Floor::newest(store).await?;
     let lost = AcceptedLosses::new(store, last.as_ref(), options.lost).await?;
     let mut inventory = Inventory::take(store, last.as_ref(), lost).await?;
-    let floor = horizon::next(store, last.as_ref(), &inventory, options, trigger).await?;
+    let floor = horizon::next(store, last.as_ref(), &inventory, options, trigger, erase).await?;
     let mut survey = Survey::of(&inventory, &floor).await?;
     let was_hosted = last.iter().flat_map(|last| &last.merging).any(|merging| merging.hosted);
     // The first run with a window counts as the first run.

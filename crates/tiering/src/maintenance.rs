@@ -11,11 +11,13 @@
 //! | `rewrite` | writing those segments and the base |
 //! | `commit` | the run's chain of horizons |
 //! | `sweep` | deleting the objects that were replaced a week ago |
+//! | `erasure_check` | proving that no dead batch is left |
 //! | `settings`, `rebuild` | the other commands that write a horizon |
 
 mod audit;
 mod clock_jumps;
 mod commit;
+mod erasure_check;
 mod liveness;
 mod plan;
 mod rebuild;
@@ -25,6 +27,7 @@ mod settings;
 mod sweep;
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use duramen_archive::{Floor, ManifestLog, Store, Usage};
 use duramen_text::when;
@@ -33,6 +36,7 @@ use futures::future::BoxFuture;
 
 use self::audit::Audit;
 use self::commit::Commits;
+pub use self::erasure_check::{ErasureCause, ErasureFinding, ErasureReport, check_erasure};
 use self::liveness::{Liveness, Roots};
 use self::plan::{Examination, Planner};
 pub use self::rebuild::{RebuildOptions, RebuiltBase, rebuild};
@@ -40,8 +44,8 @@ pub use self::report::{MaintenanceReport, MergeReport};
 use self::rewrite::Rewrites;
 pub use self::settings::{host_new_archive, pause, reset_clock};
 use self::sweep::Sweep;
-pub use crate::expiry::Trigger;
-use crate::expiry::{self, DAY, DELETION_DELAY, Error, Expiry, Options};
+use crate::expiry::{self, DAY, DELETION_DELAY, Error, Expiry, HURRIED_DELETION_DELAY, Options};
+pub use crate::expiry::{EraseRequest, Trigger};
 
 type Result<T> = std::result::Result<T, Error>;
 
@@ -67,13 +71,28 @@ pub fn maintain<'a>(
     trigger: Trigger,
     observer: Observer<'a>,
 ) -> BoxFuture<'a, Result<MaintenanceReport>> {
+    maintain_and_erase(store, options, trigger, None, observer)
+}
+
+/// Like [`maintain`], with a request about erasure.
+pub fn maintain_and_erase<'a>(
+    store: &'a Store,
+    options: &'a Options<'a>,
+    trigger: Trigger,
+    erase: Option<EraseRequest>,
+    observer: Observer<'a>,
+) -> BoxFuture<'a, Result<MaintenanceReport>> {
     Box::pin(async move {
-        let expiry = Box::pin(expiry::run(store, options, trigger)).await?;
+        let expiry = Box::pin(expiry::run(store, options, trigger, erase)).await?;
         let Some(merging) = &expiry.floor.merging else {
             return Ok(MaintenanceReport { expiry: expiry.report, merging: None });
         };
-        let mut report =
-            MergeReport { hosted: merging.hosted, was_hosted: expiry.was_hosted, ..MergeReport::default() };
+        let mut report = MergeReport {
+            hosted: merging.hosted,
+            was_hosted: expiry.was_hosted,
+            erases: expiry.floor.erasure().continuous,
+            ..MergeReport::default()
+        };
         for (name, manifests) in expiry.inventory.legacy_branches() {
             let has_lapsed = expiry.floor.branches.get(&name) == Some(&None);
             if merging.legacy.get(&name) != Some(&manifests) && !has_lapsed {
@@ -85,15 +104,26 @@ pub fn maintain<'a>(
             report.legacy_branches.push(name);
         }
         if report.problems.is_empty() {
-            let week_old = week_old(store, &expiry.floor).await?;
-            let commits = Commits::new(store, expiry.floor.clone(), week_old.as_ref(), options.delete);
+            let floor = &expiry.floor;
+            let week_old = older_by(store, floor, DELETION_DELAY).await?;
+            let mut commits = Commits::new(store, floor.clone(), week_old.as_ref(), options.delete);
+            let mut confirmed = week_old;
+            let hurried = floor.erasure().hurried;
+            if hurried > confirmed.as_ref().map_or(0, |old| old.number) {
+                let day_old = older_by(store, floor, HURRIED_DELETION_DELAY).await?;
+                commits.hurry_sweep(day_old.map_or(0, |old| old.number.min(hurried)));
+                confirmed = match floor.is_hurried() {
+                    true => Some(floor.clone()),
+                    false => Floor::readable_up_to(store, hurried).await?,
+                };
+            }
             let audit = Audit::new(expiry.floor.swept(), commits.sweep_number());
             let run = Run {
                 store,
                 expiry: &expiry,
                 writes: options.delete,
                 observer,
-                week_old,
+                confirmed,
                 commits,
                 audit,
                 report: &mut report,
@@ -106,9 +136,9 @@ pub fn maintain<'a>(
     })
 }
 
-/// The newest horizon that is a week older than `floor`.
-async fn week_old(store: &Store, floor: &Floor) -> Result<Option<Floor>> {
-    let Some(age) = floor.age_seconds.checked_sub(DELETION_DELAY.as_secs()) else { return Ok(None) };
+/// The newest horizon that is older than `floor` by `delay`.
+async fn older_by(store: &Store, floor: &Floor, delay: Duration) -> Result<Option<Floor>> {
+    let Some(age) = floor.age_seconds.checked_sub(delay.as_secs()) else { return Ok(None) };
     let mut number = floor.number;
     while let Some(older) = Floor::readable_up_to(store, number - 1).await? {
         if older.age_seconds <= age {
@@ -126,7 +156,8 @@ struct Run<'a> {
     /// False in a dry run.
     writes: bool,
     observer: Observer<'a>,
-    week_old: Option<Floor>,
+    /// The horizon that is a week old, or that of a later `erase` command.
+    confirmed: Option<Floor>,
     commits: Commits<'a>,
     audit: Audit,
     report: &'a mut MergeReport,
@@ -143,7 +174,7 @@ impl Run<'_> {
                 when::format(latest)
             ));
         }
-        let examination = Examination::due(floor, self.week_old.as_ref());
+        let examination = Examination::due(floor, self.confirmed.as_ref());
         let mut retained: BTreeSet<_> = expiry::branch_positions(inventory, floor, ShardId::new(0))
             .into_iter()
             .map(|(_, name, _)| name.clone())
@@ -151,7 +182,7 @@ impl Run<'_> {
         // From its first commit on, this run may drop the batches of any other branch.
         self.commits.pending().audited.retain(|name| retained.contains(name));
         for shard in inventory.identity.shard_ids() {
-            let roots = Box::pin(Roots::of(inventory, floor, self.week_old.as_ref(), shard)).await?;
+            let roots = Box::pin(Roots::of(inventory, floor, self.confirmed.as_ref(), shard)).await?;
             roots.unreadable().for_each(|name| _ = retained.remove(name));
             for summary in inventory.branches.values() {
                 let log = summary.view.log(shard).await?;
@@ -194,7 +225,7 @@ impl Run<'_> {
         if self.writes {
             self.audit.check(&inventory.history, log, &liveness, self.report).await?;
         }
-        let Some(end) = plan::base_end(log).await? else { return Ok(()) };
+        let Some(end) = plan::base_end(log, self.expiry.floor.is_hurried()).await? else { return Ok(()) };
         let planner = Planner { expiry: self.expiry, log, liveness: &liveness, examination };
         let (mut jobs, inputs) = planner.jobs(end.index, self.report).await?;
         if !self.writes {
@@ -214,7 +245,7 @@ impl Run<'_> {
                     break;
                 }
             }
-            let base = Box::pin(rewrites.write_base(end)).await?;
+            let base = Box::pin(rewrites.write_base(end, &self.expiry.floor)).await?;
             self.commits
                 .pending()
                 .branches

@@ -74,7 +74,11 @@ impl Writer {
         let worth_it = live.bytes <= shared.options.copy_forward_bytes
             && live.bytes.saturating_mul(16) <= bytes
             && self.space_needed(shared, live.bytes) < bytes;
-        if !worth_it || !self.has_synced_hard_state() {
+        let is_allowed = {
+            let state = shared.state.lock();
+            !state.limits_age || shared.shortage(&state) > 0
+        };
+        if !worth_it || !is_allowed || !self.has_synced_hard_state() {
             return Ok(false);
         }
         // Corrupt entries can't be copied. They keep their segment until they are purged, and the WAL keeps running.
@@ -106,7 +110,7 @@ impl Writer {
             let is_unpinned = std::sync::Arc::strong_count(&removed.file) == 1;
             let fit =
                 removed.bytes >= options.segment_bytes / 2 && removed.bytes <= options.segment_bytes * 2;
-            let is_needed = state.spares.len() < options.max_spares();
+            let is_needed = state.spares.len() < options.max_spares() && !state.limits_age;
             state.next_spare += 1;
             (removed, is_unpinned && fit && is_needed, state.next_spare)
         };

@@ -66,6 +66,10 @@ pub(crate) struct State {
     pub(crate) threads: usize,
     /// A segment may have become deletable.
     pub(crate) reclaim: bool,
+    /// See [`crate::Wal::limit_age`].
+    pub(crate) limits_age: bool,
+    /// The segment that takes no further frame.
+    pub(crate) rotated: Option<u64>,
     pub(crate) spares: Vec<Spare>,
     pub(crate) next_spare: u64,
     pub(crate) unreadable: UnreadableEntries,
@@ -113,6 +117,8 @@ impl State {
             stop_threads: false,
             threads: 0,
             reclaim: true,
+            limits_age: false,
+            rotated: None,
             spares,
             next_spare,
             unreadable: UnreadableEntries::default(),

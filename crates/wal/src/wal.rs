@@ -18,7 +18,7 @@ use crate::shared::{Shared, State, Wake};
 use crate::stats::{Stats, add};
 use crate::sync_mark::{self, SyncMark, SyncMarkFile, SyncMarkPolicy};
 use crate::writer::{Progress, Writer};
-use crate::{Error, Keep, UnreadableEntry, WalOptions, spare, threads};
+use crate::{Error, Keep, UnreadableEntry, WalOptions, durable, spare, threads};
 
 /// Called once with the outcome of a submission. On success it runs after the fsync (see [`Fsync`](crate::Fsync)), on the driving thread, in submission
 /// order. It may submit to the WAL, but must not drive, seal or shut down the WAL.
@@ -355,6 +355,42 @@ impl Wal {
             return Err(cause.clone());
         }
         writer.sync(&self.shared).map(drop).map_err(|error| writer.stop(&self.shared, error))
+    }
+
+    /// Makes entries leave the disk with their segment: files are deleted instead of recycled, and entries are copied to a newer segment
+    /// only on a full disk. Call it before the first write.
+    pub fn limit_age(&self) -> Result<(), Error> {
+        let mut state = self.shared.state.lock();
+        state.limits_age = true;
+        let recycled = Vec::from_iter(state.spares.extract_if(.., |spare| spare.recycled));
+        drop(state);
+        for spare in recycled {
+            durable::remove_file(&*self.shared.disk, &spare.path)
+                .map_err(|source| Error::io("remove", &spare.path, source))?;
+        }
+        self.shared.refresh_space();
+        Ok(())
+    }
+
+    /// Asks the writer to seal this segment if it is open, and to open the next one. It doesn't block.
+    pub fn rotate(&self, sequence: u64) {
+        self.shared.state.lock().rotated = Some(sequence);
+        self.submit(Vec::new(), Box::new(drop));
+    }
+
+    /// The segments and spare files that may hold bytes of a former segment.
+    pub fn recycled_files(&self) -> Vec<PathBuf> {
+        let state = self.shared.state.lock();
+        let segments = state
+            .catalog
+            .segments
+            .values()
+            .filter(|segment| segment.header.recycled)
+            .map(|segment| &segment.path);
+        segments
+            .chain(state.spares.iter().filter(|spare| spare.recycled).map(|spare| &spare.path))
+            .cloned()
+            .collect()
     }
 
     /// Writes the queued records and seals the open segment. The next frame opens a new segment.

@@ -380,7 +380,10 @@ impl Writer {
             }
             let bytes = FrameHeader::size_of(length);
             let is_growing = open.allocated < open.capacity;
-            if open.position + bytes <= open.capacity && !(is_growing && spare::is_preferable(shared, bytes))
+            let is_rotated = shared.state.lock().rotated == Some(open.header.sequence);
+            if open.position + bytes <= open.capacity
+                && !is_rotated
+                && !(is_growing && spare::is_preferable(shared, bytes))
             {
                 return Ok(Vec::new());
             }

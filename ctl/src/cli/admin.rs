@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use super::examples;
 use crate::connection::timeout;
 
-#[derive(Debug, Clone, Copy, Subcommand)]
+#[derive(Debug, Clone, Subcommand)]
 pub enum ClusterCommand {
     /// Show the state, role and lag of every node.
     #[command(alias = "info", after_help = examples![
@@ -74,6 +74,15 @@ pub enum ClusterCommand {
         /// Make the checks and show the result, without changing anything.
         #[arg(long)]
         dry_run: bool,
+    },
+    /// Check that no node has records from before a time on its disk.
+    ///
+    /// It exits with 1 if a node may have such records, or doesn't respond. Check the archive first, with `duramen-archiver erase --check`.
+    #[command(after_help = examples!["duramenctl cluster erasure --before 2027-01-04T12:00:00Z"])]
+    Erasure {
+        /// Time of the last deletion: RFC 3339, or a relative time such as -76d.
+        #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+        before: String,
     },
 }
 

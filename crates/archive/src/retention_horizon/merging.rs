@@ -33,6 +33,22 @@ pub struct Merging {
     pub audited: BTreeSet<BranchName>,
     /// The last run that finished without a problem.
     pub last_run: Option<RunSummary>,
+    /// Absent until erasure is first used.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub erasure: Option<Erasure>,
+}
+
+/// The state of erasure, which removes every dead batch from the archive.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Erasure {
+    /// Whether every run thins each examined segment that has any dead batch.
+    pub continuous: bool,
+    /// The last horizon of an `erase` command, or 0. It needs no week of confirmation, and a sweep may go by it after a day.
+    pub hurried: u64,
+    /// The time before which an operator has given up all restores, even within the retention window.
+    pub before: HybridTime,
 }
 
 /// How the older history of one branch is stored.

@@ -24,6 +24,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(2);
 const REMOVAL_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
+/// How often `local_retention.age` is checked.
+const AGE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The minimum time between two warnings that segments are removed early.
 const WARNING_INTERVAL: Duration = Duration::from_secs(3600);
 
@@ -64,6 +66,25 @@ impl Purging {
                     "the disk is nearly full; deleting archived WAL segments earlier than local_retention \
                  specifies. Their records will be read from the archive"
                 );
+            }
+        }
+    }
+
+    /// Enforces `local_retention.age` even if nothing is appended. It never returns.
+    pub(super) async fn limit_age(self: Arc<Self>, opened: Arc<OpenArchive>, age: Duration) {
+        let wal = &self.context.wal;
+        loop {
+            tokio::time::sleep(AGE_CHECK_INTERVAL).await;
+            let old = self.context.clock.wall().now().before(age);
+            if let Some(last) = wal
+                .segments()
+                .pop()
+                .filter(|last| last.created < old && (last.sealed || !last.ranges.is_empty()))
+            {
+                wal.rotate(last.sequence);
+            }
+            if !self.beyond_retention().is_empty() && !self.uploads.has_competing_writer() {
+                self.retain(&opened).await;
             }
         }
     }
@@ -235,9 +256,8 @@ impl Purging {
         let mut segments = self.context.wal.segments();
         let mut bytes: u64 = segments.iter().map(|segment| segment.bytes).sum();
         let now = self.context.clock.wall().now();
-        segments.retain(|segment| segment.sealed);
         let mut beyond = 0;
-        for (at, segment) in segments.iter().enumerate() {
+        for (at, segment) in segments.iter().enumerate().take_while(|(_, segment)| segment.sealed) {
             // A segment's newest record is about as old as the segment that follows it.
             let closed = segments.get(at + 1).map_or(now, |next| next.created);
             let too_old = retention.age.is_some_and(|age| closed < now.before(age));

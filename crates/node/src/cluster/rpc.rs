@@ -14,7 +14,7 @@ use futures::future::{BoxFuture, join_all};
 use tokio::sync::oneshot;
 
 use super::rejection::Rejection;
-use super::{Cluster, Member};
+use super::{Cluster, Member, erasure};
 use crate::local::LocalNode;
 
 type Response = Result<Bytes, Rejection>;
@@ -103,6 +103,7 @@ impl Handler {
                 Err(Rejection::JustStarted)
             }
             _ if member.peers.status_of(from).is_none() => Err(Rejection::NoHandshake(from)),
+            Message::OldFiles => Ok(serde_json::to_vec(&erasure::of_this_node(&self.local).await)?.into()),
             Message::Groups(json) => Ok((self.groups)(json).await?),
             Message::Heartbeats(heartbeats) => {
                 // One busy shard must not cost the others their responses.

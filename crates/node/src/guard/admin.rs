@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use duramen_api::status::{
     AcceptedTailLoss, ArchiveStatus, ClusterReport, ClusterStatus, Finalization, Health, Status, WindowStatus,
 };
-use duramen_api::{ArchiveBranch, Code, Encryption, Error, Recovery, Result};
+use duramen_api::{ArchiveBranch, ClusterErasure, Code, Encryption, Error, Recovery, Result};
 use duramen_types::{TenantName, TokenName};
 use serde_json::{Value, json};
 
 use super::{Entry, Guard, Limit, Right, named};
 use crate::access_control::{LimitChange, NewToken};
+use crate::cluster::erasure;
 
 impl Guard {
     /// Whether the caller may see more of the node's health than its condition.
@@ -93,6 +94,11 @@ impl Guard {
 
     pub async fn finalize(&self) -> Result<Finalization> {
         self.administer(Entry::of("finalize"), self.node().finalize()).await
+    }
+
+    /// The oldest records that each node may still have on its disk.
+    pub async fn erasure(&self) -> Result<ClusterErasure> {
+        Box::pin(erasure::of_cluster(&self.observe()?.0.cluster)).await
     }
 
     pub async fn check_finalize(&self) -> Result<Finalization> {

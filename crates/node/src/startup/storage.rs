@@ -210,6 +210,9 @@ impl Opener<'_> {
             Arc::clone(self.clock.wall()),
             Box::new(move || SegmentId::from_random(random.bytes16())),
         )?;
+        if self.config.local_retention.age.is_some() {
+            wal.limit_age()?;
+        }
         if let Some(cut) = &report.cut {
             tracing::warn!(
                 file = %cut.file.display(), offset = cut.offset, reason = cut.reason,

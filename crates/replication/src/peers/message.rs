@@ -37,6 +37,8 @@ pub enum Message {
     Shard(ShardMessage),
     /// An operator's request about consumer groups, in JSON. So is the response.
     Groups(Bytes),
+    /// Asks for the oldest records on the node's disk. The response is JSON.
+    OldFiles,
 }
 
 /// A leader's claim that its shard ends with a committed entry of its own term, which every replica has applied.
@@ -145,6 +147,7 @@ impl Message {
                 return (MessageKind::Pin, Bytes::copy_from_slice(&level.get().to_le_bytes()));
             }
             Self::QuietShards(shards) => return (MessageKind::QuietShards, QuietShard::encode_all(shards)),
+            Self::OldFiles => return (MessageKind::OldFiles, Bytes::new()),
             Self::Groups(json) => return (MessageKind::Groups, json.clone()),
             Self::Status(status) => (RequestKind::Greet, status.encode()),
             Self::Enrol => (RequestKind::Enrol, PeerStatus::default().encode()),
@@ -169,6 +172,7 @@ impl Message {
             MessageKind::Base(kind) => Self::decode_base(kind, body),
             MessageKind::Hello => Ok(Self::Hello(Box::new(Hello::decode(&body)?))),
             MessageKind::QuietShards => QuietShard::decode_all(&body).map(Self::QuietShards),
+            MessageKind::OldFiles => Ok(Self::OldFiles),
             MessageKind::Groups => Ok(Self::Groups(body)),
             MessageKind::Pin => {
                 let mut reader = Reader::new("pin request", &body);

@@ -30,6 +30,8 @@ pub enum MessageKind {
     QuietShards,
     /// An operator's request to the coordinator of consumer groups. It is sent only to nodes whose `Hello` supports feature level 3.
     Groups,
+    /// An operator's erasure check. A node of an older release rejects it, which fails the check.
+    OldFiles,
 }
 
 impl From<RequestKind> for MessageKind {
@@ -47,6 +49,7 @@ impl MessageKind {
             Self::Pin => 15,
             Self::QuietShards => 16,
             Self::Groups => 17,
+            Self::OldFiles => 18,
         }
     }
 
@@ -56,6 +59,7 @@ impl MessageKind {
             Self::Pin,
             Self::QuietShards,
             Self::Groups,
+            Self::OldFiles,
         ])
     }
 

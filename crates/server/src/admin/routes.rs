@@ -87,6 +87,14 @@ routes! {
   "warnings":[{"code":"one_copy","node":null,"message":"only one node is a voter, so `quorum` appends are stored on only one disk"}],
   "feature_level":{"active":3,"available":3,"nodes":[{"node":1,"supported":3,"pinned":3}]}}"#,
     }
+    get "/admin/erasure" => super::erasure, {
+        permission: Permission::Observe,
+        summary: "List the oldest records that each node may still have on its disk.",
+        response: "An object whose `nodes` has a [NodeErasure](#nodeerasure) object for every member.",
+        errors: &[(Code::Unavailable, "The meta shard has no leader.")],
+        example_response: r#"{"nodes":[{"node":1,"error":null,"files":[{"kind":"wal","path":"/var/lib/duramen/wal/0000000000000007.wal",
+            "oldest":1795271399000000,"advice":"it is deleted after twice local_retention.age"}]}]}"#,
+    }
     get "/admin/finalize" => super::check_finalize, {
         permission: Permission::Observe,
         summary: "Check whether an upgrade can be finalized, without changing anything.",
@@ -95,7 +103,7 @@ routes! {
             (Code::InvalidArgument, "A node's release doesn't support the level."),
             (Code::Unavailable, "A node doesn't respond, a shard has no leader, or archiving is failing."),
         ],
-        example_response: r#"{"dry_run":true,"previous_level":2,"level":3,"restore_point":"before-level-3"}"#,
+        example_response: r#"{"dry_run":true,"previous_level":2,"level":3,"restore_point":"before-level-3","uncompacted_topics":[]}"#,
     }
     post "/admin/finalize" => super::finalize, {
         summary: "Raise the cluster to the newest feature level of this node's release.",

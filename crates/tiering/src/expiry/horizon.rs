@@ -9,7 +9,7 @@ use duramen_types::{FeatureLevel, HybridTime};
 use uuid::Uuid;
 
 use super::inventory::{BranchSummary, Inventory};
-use super::{DAY, Error, Options, Result, Trigger};
+use super::{DAY, EraseRequest, Error, Options, Result, Trigger};
 
 /// The maximum time that counts as elapsed between two runs. It limits the effect of a clock that jumps forward.
 const MAX_CLOCK_STEP: Duration = DAY.saturating_mul(2);
@@ -20,6 +20,7 @@ pub(super) async fn next(
     inventory: &Inventory,
     options: &Options<'_>,
     trigger: Trigger,
+    erase: Option<EraseRequest>,
 ) -> Result<Floor> {
     let merging = next_merging(store, last, inventory, trigger).await?;
     let expiring = last.filter(|last| last.has_window());
@@ -78,6 +79,9 @@ pub(super) async fn next(
         lost: inventory.lost.keys(),
         merging,
     };
+    if let Some(request) = erase {
+        request_erasure(&mut floor, request)?;
+    }
     let holds = inventory.holds.iter().filter(|hold| floor.honours(hold));
     floor.holds = holds.map(|hold| (hold.id, last.map_or(0, |last| last.of_hold(hold.id)))).collect();
     let from = effective_time(&floor);
@@ -87,6 +91,30 @@ pub(super) async fn next(
         floor.branches.insert(name.clone(), kept);
     }
     Ok(floor)
+}
+
+fn request_erasure(floor: &mut Floor, request: EraseRequest) -> Result<()> {
+    let mut erasure = floor.erasure();
+    match request {
+        EraseRequest::Continuous(is_on) => erasure.continuous = is_on,
+        EraseRequest::Now { before } if before > Some(floor.written) => {
+            return Err(Error::Usage("--before is in the future".to_owned()));
+        }
+        EraseRequest::Now { before } => {
+            erasure.hurried = floor.number;
+            erasure.before = erasure.before.max(before.unwrap_or_default());
+        }
+    }
+    match floor.merging.as_mut().filter(|_| floor.window_seconds > 0) {
+        Some(merging) => merging.erasure = Some(erasure),
+        None if request == EraseRequest::Continuous(false) => {}
+        None => {
+            let message = "erasure needs a retention window and merging; first run `duramen-archiver expire --window 30d --merge --delete`";
+            return Err(Error::Usage(message.to_owned()));
+        }
+    }
+    floor.time = floor.time.max(erasure.before);
+    Ok(())
 }
 
 /// Repeats the bases of the last horizon, or enables merging. `None` if the archive stays at horizon version 1.
@@ -145,7 +173,7 @@ pub(crate) fn first_without_window(store: &Store) -> Floor {
 ///
 /// A horizon that was set explicitly under a wrong clock stays in place, but expires nothing further within the retention window.
 pub(super) fn effective_time(floor: &Floor) -> HybridTime {
-    floor.time.min(floor.written.before(floor.window()))
+    floor.time.min(floor.written.before(floor.window())).max(floor.erasure().before)
 }
 
 fn advance_witness(last: Option<Witness>, observed: HybridTime) -> Witness {

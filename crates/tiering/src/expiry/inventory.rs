@@ -43,7 +43,7 @@ struct Deletion {
 }
 
 impl Inventory {
-    pub(super) async fn take(store: &Store, floor: Option<&Floor>, lost: AcceptedLosses) -> Result<Self> {
+    pub(crate) async fn take(store: &Store, floor: Option<&Floor>, lost: AcceptedLosses) -> Result<Self> {
         // Read the objects that refer to branches before listing the branches, because a restore writes its branch and then releases its
         // hold.
         let mut referenced = branches_in_reports(store, floor, &lost).await?;
@@ -126,6 +126,11 @@ impl Inventory {
 }
 
 impl BranchSummary {
+    /// Whether it is neither a copy nor deleted.
+    pub(crate) fn is_permanent(&self) -> bool {
+        !self.view.branch().lapses() && self.deletion.is_none()
+    }
+
     /// Returns whether the branch retains nothing any more, if active branches are retained from `horizon`.
     pub(super) fn has_lapsed(&self, horizon: HybridTime) -> bool {
         let branch = self.view.branch();

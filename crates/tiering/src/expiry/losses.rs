@@ -13,7 +13,7 @@ pub(crate) struct AcceptedLosses(BTreeSet<String>);
 impl AcceptedLosses {
     /// Combines the losses in the last horizon with `requested`. Drops branches that exist again, because a second loss has not been
     /// accepted.
-    pub(super) async fn new(store: &Store, last: Option<&Floor>, requested: &[String]) -> Result<Self> {
+    pub(crate) async fn new(store: &Store, last: Option<&Floor>, requested: &[String]) -> Result<Self> {
         let is_known = |text: &String| {
             let key = ObjectKey::parse(text);
             text.ends_with("/segments/")

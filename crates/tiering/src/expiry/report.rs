@@ -211,6 +211,9 @@ impl fmt::Display for Amount {
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Stream { stream, .. } if stream.ends_with("~compacted") => {
+                write!(f, "{stream} holds the latest record of each key")
+            }
             Self::Stream { stream, has_retention: false } => {
                 write!(f, "stream {stream} has no retention limit")
             }

@@ -9,7 +9,7 @@ use futures::TryStreamExt as _;
 
 use super::inventory::Inventory;
 use super::roots::RetentionRoot;
-use super::{AcceptedLosses, Amount, DELETION_DELAY, Error, Reason, Result};
+use super::{AcceptedLosses, Amount, DELETION_DELAY, Error, HURRIED_DELETION_DELAY, Reason, Result};
 
 /// The maximum number of missing objects that an error lists.
 const MAX_LISTED_PROBLEMS: usize = 10;
@@ -110,9 +110,12 @@ impl Survey {
                     }
                 }
                 Some(None) => {
-                    due = due.filter(|due| *due != Expired::NEVER_DUE);
+                    let delay = if floor.is_hurried() { HURRIED_DELETION_DELAY } else { DELETION_DELAY };
+                    let latest = floor.age_seconds + delay.as_secs();
+                    due = due
+                        .filter(|due| *due != Expired::NEVER_DUE && (*due <= latest || !floor.is_hurried()));
                     changed |= due.is_none();
-                    due = due.or(Some(floor.age_seconds + DELETION_DELAY.as_secs()));
+                    due = due.or(Some(latest));
                     self.first_due = self.first_due.or(due).min(due);
                     self.waiting.add(row);
                 }

@@ -18,8 +18,8 @@ pub(super) struct Commits<'a> {
     /// The monotonic time of that.
     since: Duration,
     pending: Merging,
-    /// The number of the newest horizon that is a week old, or 0.
-    week_old: u64,
+    /// The number of the newest horizon that is old enough for a sweep, or 0.
+    sweepable: u64,
     /// False in a dry run.
     pub writes: bool,
 }
@@ -33,9 +33,14 @@ impl<'a> Commits<'a> {
             last,
             since: store.clock().monotonic(),
             pending,
-            week_old: week_old.map_or(0, |floor| floor.number),
+            sweepable: week_old.map_or(0, |floor| floor.number),
             writes,
         }
+    }
+
+    /// Lets the sweep go by this horizon, although it is not a week old.
+    pub(super) fn hurry_sweep(&mut self, number: u64) {
+        self.sweepable = self.sweepable.max(number);
     }
 
     pub(super) const fn last(&self) -> &Floor {
@@ -62,12 +67,12 @@ impl<'a> Commits<'a> {
             .values()
             .copied()
             .filter(|_| applies("rule.sweep_holds"))
-            .fold(self.week_old, u64::min)
+            .fold(self.sweepable, u64::min)
     }
 
     /// The holds whose horizons are older than a week.
     pub(super) fn delaying_holds(&self) -> Vec<Uuid> {
-        self.last.holds.iter().filter(|(_, number)| **number < self.week_old).map(|(id, _)| *id).collect()
+        self.last.holds.iter().filter(|(_, number)| **number < self.sweepable).map(|(id, _)| *id).collect()
     }
 
     /// Fails with `Overtaken` if another run or command has written a horizon, which may retain batches that this run has dropped.
@@ -86,6 +91,9 @@ impl<'a> Commits<'a> {
         // The sweep goes by the holds that the commit records.
         self.last.holds.clone_from(&next.holds);
         self.pending.swept = self.pending.swept.max(self.sweep_number());
+        if let Some(erasure) = self.pending.erasure.as_mut().filter(|_| self.last.is_hurried()) {
+            erasure.hurried = next.number;
+        }
         next.merging = Some(self.pending.clone());
         reached_named("merge.committing");
         next.write(self.store).await?;

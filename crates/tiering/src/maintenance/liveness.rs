@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use duramen_archive::{Branch, Floor, History, HistoryError, Kept, ShardView, StreamRow};
+use duramen_state::ShardState;
 use duramen_types::access::{ACCESS_STREAM, RESERVED_TENANT};
 use duramen_types::{BranchName, Index, Offset, ShardId, StreamId};
 
@@ -15,7 +16,7 @@ use super::Result;
 use crate::expiry::{Inventory, branch_positions, hold_positions};
 
 #[derive(Debug)]
-struct Root {
+pub(super) struct Root {
     /// Where the history leaves each branch. It never leaves its own.
     ends: BTreeMap<BranchName, Index>,
     /// The root's branch, if earlier runs may not have retained it: it is new, has come back after lapsing, or has failed its last audit.
@@ -25,7 +26,7 @@ struct Root {
 }
 
 #[derive(Debug, Default)]
-struct RootNeeds {
+pub(super) struct RootNeeds {
     cut: Index,
     /// The older of the last two snapshots before `cut`, or zero.
     replayed: Index,
@@ -41,24 +42,52 @@ impl RootNeeds {
             None => None,
         };
         history.advance(rows, &mut state, cut).await?;
+        Ok(Self { replayed: older.map_or(Index::ZERO, |snapshot| snapshot.row.index), ..Self::of(&state) })
+    }
+
+    pub(super) fn of(state: &ShardState) -> Self {
         let streams = state.streams().map(|(id, stream)| {
             // Restores and salvage read old token tables.
             let is_access =
                 stream.tenant.as_str() == RESERVED_TENANT && stream.name.as_str() == ACCESS_STREAM;
             (id, if is_access { Offset::ZERO } else { state.compaction().first_needed(id, stream) })
         });
-        Ok(Self {
-            cut,
-            replayed: older.map_or(Index::ZERO, |snapshot| snapshot.row.index),
-            streams: streams.collect(),
-        })
+        Self { cut: state.end(), replayed: Index::ZERO, streams: streams.collect() }
     }
 
-    fn reads(&self, index: Index, place: Option<&(StreamId, Range<Offset>)>) -> bool {
+    pub(super) fn reads(&self, index: Index, place: Option<&(StreamId, Range<Offset>)>) -> bool {
         index >= self.cut
             || place.is_some_and(|(stream, offsets)| {
                 self.streams.get(stream).is_some_and(|first| offsets.end > *first)
             })
+    }
+}
+
+impl Root {
+    pub(super) async fn at(
+        inventory: &Inventory,
+        branch: &BranchName,
+        shard: ShardId,
+        cut: Index,
+    ) -> Result<Self> {
+        let rows = inventory.branches[branch].view.shard(shard).await?;
+        let needs = match RootNeeds::at(&inventory.history, &rows, cut).await {
+            Err(error) if error.is_damage() => None,
+            needs => Some(needs?),
+        };
+        let mut ends: BTreeMap<_, _> = rows.parts().map(|(name, part)| (name.clone(), part.end)).collect();
+        ends.insert(branch.clone(), Index::MAX);
+        Ok(Self { ends, revived: None, needs })
+    }
+
+    /// Whether the root's history has the entry that `writer` wrote at `index`.
+    pub(super) fn includes(&self, writer: &BranchName, index: Index) -> bool {
+        self.ends.get(writer).is_some_and(|end| index < *end)
+    }
+
+    /// Whether the root keeps a batch of its history.
+    pub(super) fn keeps(&self, index: Index, place: Option<&(StreamId, Range<Offset>)>) -> bool {
+        self.needs.as_ref().is_none_or(|needs| needs.reads(index, place))
     }
 }
 
@@ -106,15 +135,8 @@ impl Roots {
 
         let mut roots = Vec::new();
         for ((branch, cut), is_revived) in positions {
-            let rows = inventory.branches[branch].view.shard(shard).await?;
-            let needs = match RootNeeds::at(&inventory.history, &rows, cut).await {
-                Err(error) if error.is_damage() => None,
-                needs => Some(needs?),
-            };
-            let mut ends: BTreeMap<_, _> =
-                rows.parts().map(|(name, part)| (name.clone(), part.end)).collect();
-            ends.insert(branch.clone(), Index::MAX);
-            roots.push(Arc::new(Root { ends, revived: is_revived.then(|| branch.clone()), needs }));
+            let root = Root::at(inventory, branch, shard, cut).await?;
+            roots.push(Arc::new(Root { revived: is_revived.then(|| branch.clone()), ..root }));
         }
 
         let mut forks = BTreeMap::<_, BTreeSet<_>>::new();
@@ -164,7 +186,7 @@ impl Liveness {
 
     /// `place` is `None` for a duplicate or a rejected batch.
     pub(super) fn is_dead(&self, index: Index, place: Option<&(StreamId, Range<Offset>)>) -> bool {
-        self.including(index).all(|root| root.needs.as_ref().is_some_and(|needs| !needs.reads(index, place)))
+        self.including(index).all(|root| !root.keeps(index, place))
     }
 
     /// Whether the history of a revived branch includes the entry.

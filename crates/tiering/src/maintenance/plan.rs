@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use duramen_archive::{
-    BaseEnd, Floor, HistoryError, ManifestLog, Merging, SegmentReader, SegmentRow, Usage, ViewRow,
+    BaseEnd, Expired, Floor, HistoryError, ManifestLog, Merging, SegmentReader, SegmentRow, Usage, ViewRow,
 };
 use duramen_types::{HybridTime, Index, ManifestNumber};
 
@@ -21,9 +21,9 @@ const SMALL_SEGMENT_BYTES: u64 = 1 << 20;
 const EXAMINATION_INTERVAL: Duration = DAY.saturating_mul(30);
 
 /// The newest manifest that is old enough, or else the end of the current base. `None` if a base would have no rows.
-pub(super) async fn base_end(log: &ManifestLog) -> Result<Option<BaseEnd>> {
+pub(super) async fn base_end(log: &ManifestLog, is_hurried: bool) -> Result<Option<BaseEnd>> {
     let rows = log.rows();
-    let old = log.store().clock().now().before(MIN_MANIFEST_AGE);
+    let old = if is_hurried { HybridTime::MAX } else { log.store().clock().now().before(MIN_MANIFEST_AGE) };
     let mut end = rows.base().map(BaseEnd::from);
     let mut candidates =
         rows.base().map_or(ManifestNumber::ZERO, |base| base.manifest.next())..log.next_number();
@@ -52,6 +52,8 @@ pub(super) struct Examination {
     until: HybridTime,
     /// The age of this run's horizon, if it examines all segments that start before `until`.
     all: Option<u64>,
+    /// One dead batch is enough to thin a segment.
+    erases: bool,
 }
 
 impl Examination {
@@ -64,7 +66,8 @@ impl Examination {
         let until = week_old.map_or(HybridTime::ZERO, |old| old.time);
         let is_due = until > HybridTime::ZERO
             && last.is_none_or(|last| floor.age_seconds >= last + EXAMINATION_INTERVAL.as_secs());
-        Self { after, until, all: is_due.then_some(floor.age_seconds) }
+        let all = (is_due || floor.is_hurried()).then_some(floor.age_seconds);
+        Self { after, until, all, erases: floor.erasure().continuous || floor.is_hurried() }
     }
 
     fn includes(self, row: &SegmentRow) -> bool {
@@ -122,10 +125,18 @@ impl Planner<'_> {
             let Some(row) = row else { return Ok((jobs, inputs)) };
             let segment = ViewRow::whole(self.log, row);
             let SegmentRow { first, end, bytes, .. } = *segment.row;
-            if note.due(first..end).is_some()
-                || clock_jumps.contains(&first)
+            let due = note.due(first..end);
+            if due.is_some_and(|due| due != Expired::NEVER_DUE)
                 || self.expiry.inventory.lost.has(&segment.key())
             {
+                continue;
+            }
+            if due.is_some() || clock_jumps.contains(&first) {
+                // Only erasure rewrites such a segment. The newest one of an idle shard would otherwise keep its dead batches forever.
+                if self.examination.erases && self.should_rewrite_alone(&segment, report).await? {
+                    jobs.push_back(first..end);
+                    inputs.add(bytes);
+                }
                 continue;
             }
             let group = group.get_or_insert_with(|| Group {
@@ -152,13 +163,39 @@ impl Planner<'_> {
         if !self.examination.includes(&segment.row) {
             return Ok(false);
         }
-        match self.is_half_dead(segment).await {
+        let is_due = match self.examination.erases {
+            true => self.has_dead_batch(segment).await,
+            false => self.is_half_dead(segment).await,
+        };
+        match is_due {
             Err(error) if error.is_damage() => {
                 report.skip_input(segment, &error);
                 Ok(false)
             }
-            is_half_dead => Ok(is_half_dead?),
+            is_due => Ok(is_due?),
         }
+    }
+
+    /// It reads the entry table, because the stream pages lack duplicates and rejected batches.
+    async fn has_dead_batch(&self, segment: &ViewRow) -> std::result::Result<bool, HistoryError> {
+        let reader = self.expiry.inventory.history.open(segment).await?;
+        for page in 0..reader.index().entry_pages() {
+            for entry in reader.entry_page(page).await? {
+                let mut stored = entry
+                    .head
+                    .body
+                    .batches()
+                    .iter()
+                    .zip(&entry.batches)
+                    .filter(|(_, batch)| batch.location.is_some());
+                if stored.any(|(header, batch)| {
+                    self.liveness.is_dead(entry.id.index, batch.fate.offsets(header).as_ref())
+                }) {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
     }
 
     /// The stream pages usually settle this. Only if many blocks are partly dead, the entry table must supply the sizes of their batches.

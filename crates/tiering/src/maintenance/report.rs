@@ -31,6 +31,8 @@ pub struct MergeReport {
     /// Whether a node starts the following runs, and whether that was so before.
     pub hosted: bool,
     pub was_hosted: bool,
+    /// Whether every run erases dead records.
+    pub erases: bool,
     /// The segments that were merged or thinned. They are deleted a week later.
     pub rewritten: Usage,
     /// Their replacements. A dry run knows neither these nor the dropped batches.
@@ -96,6 +98,9 @@ impl fmt::Display for MaintenanceReport {
         line("whole archive:", merging.stored, "object")?;
         for hold in &merging.delaying_holds {
             write!(f, "\nhold {hold} delays the sweep; see `duramen-restore hold list`")?;
+        }
+        if merging.erases {
+            f.write_str("\nerasure is on: every examined segment loses all of its deleted records")?;
         }
         f.write_str(match (self.expiry.dry_run, merging.hosted) {
             (true, false) if merging.was_hosted => {

@@ -3,23 +3,27 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_archive::{
-    BaseEnd, BaseRef, BaseWriter, Blocking, HistoryError, LoadedSegment, ManifestLog, ReadAhead, Rewritten,
-    SegmentError, SegmentRewriter, SegmentRow, Usage, ViewRow,
+    BaseEnd, BaseRef, BaseWriter, Blocking, Floor, HistoryError, LoadedSegment, ManifestLog, ReadAhead,
+    Rewritten, SegmentError, SegmentRewriter, SegmentRow, Usage, ViewRow,
 };
 use duramen_failpoint::reached_named;
-use duramen_types::{Compression, Index, StreamId};
+use duramen_types::{Compression, HybridTime, Index, StreamId};
 use futures::TryStreamExt as _;
 use futures::stream::{self, BoxStream};
 
 use super::liveness::{Liveness, SnapshotUse};
 use super::{Error, MergeReport, Observer, Progress, Result};
-use crate::expiry::Inventory;
+use crate::expiry::{DAY, Inventory};
 
 /// The limit on the [weight](LoadedSegment::weight) of a merged segment's inputs.
 const MAX_MERGED_BYTES: u64 = 64 << 20;
+
+/// How long erasure may take after the retention window. The snapshots of that period stay, so that a check can tell what was dead then.
+const ERASURE_PERIOD: Duration = DAY.saturating_mul(46);
 
 type Download = (ViewRow, duramen_archive::Result<Bytes>);
 
@@ -211,7 +215,9 @@ impl<'a> Rewrites<'a> {
     }
 
     /// Writes a base that lists the outputs in place of their inputs, and only the snapshots that are still useful.
-    pub(super) async fn write_base(mut self, end: BaseEnd) -> Result<BaseRef> {
+    pub(super) async fn write_base(mut self, end: BaseEnd, floor: &Floor) -> Result<BaseRef> {
+        let evidence_from =
+            if floor.erasure().continuous { floor.time.before(ERASURE_PERIOD) } else { HybridTime::MAX };
         let rows = self.log.rows();
         let snapshots = rows.snapshots().await?;
         let newest = snapshots.last().map(|snapshot| snapshot.index);
@@ -227,7 +233,7 @@ impl<'a> Rewrites<'a> {
             (within, later) = later.split_at(later.partition_point(|snapshot| snapshot.index <= row.end));
             let mut kept = within.to_vec();
             kept.retain(|snapshot| match self.liveness.snapshot_use(snapshot.index) {
-                SnapshotUse::None => Some(snapshot.index) == newest,
+                SnapshotUse::None => Some(snapshot.index) == newest || snapshot.time >= evidence_from,
                 SnapshotUse::Shortcut => Rewritten::of(row.id).is_none() || Some(snapshot) == within.last(),
                 SnapshotUse::Required => true,
             });

@@ -80,6 +80,18 @@ pub(super) const ALL: &[(&str, &str, &[Field])] = &[
         ("previous_level", "integer", "The level that was active before. It equals `level` if the cluster was finalized already."),
         ("level", "integer", "The new level."),
         ("restore_point", "string or null", "The restore point from which the previous release can be started. It is `null` if there is no archive, if the limit of restore points is reached, or if the level didn't change."),
+        ("uncompacted_topics", "array of string", "The topics whose `cleanup.policy` includes `compact`, but that keep every record until someone opts in."),
+    ]),
+    ("NodeErasure", "The oldest records on one node's disk.", &[
+        ("node", "integer", "The node's number."),
+        ("error", "string or null", "Why the node's files are unknown."),
+        ("files", "array of [OldFile](#oldfile)", "The oldest file of each kind."),
+    ]),
+    ("OldFile", "A file or directory that may hold records.", &[
+        ("kind", "string", "`wal`, `recycled`, `displaced`, `hydrated` or `leftover`."),
+        ("path", "string", "Its path on the node."),
+        ("oldest", "integer", "It has no record from before this time. It is 0 if the records may have any age."),
+        ("advice", "string", "What removes the file."),
     ]),
     ("Finding", "A problem or warning of a cluster.", &[
         ("code", "string", "A stable code, such as `node_unreachable`."),

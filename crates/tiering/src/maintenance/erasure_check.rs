@@ -1,0 +1,283 @@
+//! Checks that no stored segment holds a batch that was dead at some time. It works from listings, so it also finds the objects that
+//! nothing refers to. It writes nothing.
+
+mod deletions;
+mod report;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use duramen_archive::paths::{self, ShardFolder};
+use duramen_archive::{
+    Branch, EntryRow, Expired, Floor, HistoryError, Identity, ObjectKey, Rewritten, Rows, SegmentError,
+    SegmentIdentity, SegmentReader, Store, StoreSource,
+};
+use duramen_types::compaction::CompactionOp;
+use duramen_types::{BranchName, ControlOp, EntryBody, HybridTime, Index, Offset, ShardId, StreamId};
+use futures::{StreamExt as _, TryStreamExt as _, future};
+
+use self::deletions::Deletions;
+pub use self::report::{ErasureCause, ErasureFinding, ErasureReport};
+use super::liveness::Root;
+use super::{Observer, Progress, Result};
+use crate::expiry::{
+    AcceptedLosses, Error, Inventory, Reason, branch_positions, first_without_window, hold_positions,
+};
+
+const CONCURRENT_SEGMENTS: usize = 16;
+
+/// Checks the deletions of `branch`, or else of the permanent branch that was written last. The records of branches that had
+/// diverged by then count as not erased, unless those branches are `ignored`.
+pub async fn check_erasure(
+    store: &Store,
+    branch: Option<&BranchName>,
+    before: HybridTime,
+    ignored: &[BranchName],
+    observer: Observer<'_>,
+) -> Result<ErasureReport> {
+    Identity::open(store).await?;
+    let last = Floor::newest(store).await?;
+    let inventory =
+        Inventory::take(store, last.as_ref(), AcceptedLosses::new(store, last.as_ref(), &[]).await?).await?;
+    let floor = last.clone().unwrap_or_else(|| first_without_window(store));
+    if let Some(unknown) = ignored.iter().chain(branch).find(|name| !inventory.branches.contains_key(*name)) {
+        return Err(Error::Usage(format!("the archive has no branch {unknown}")));
+    }
+    let candidates = inventory
+        .branches
+        .iter()
+        .filter(|(name, summary)| branch.map_or(summary.is_permanent(), |branch| branch == *name));
+    let (name, summary) = candidates
+        .max_by_key(|(_, summary)| summary.written)
+        .ok_or_else(|| Error::Usage("select a branch with --branch".to_owned()))?;
+    let kept = floor
+        .kept(summary.view.branch())
+        .ok_or_else(|| Error::Usage(format!("branch {name} has lapsed; select another one")))?;
+
+    let own_writer = writer_at(summary.view.branch(), before);
+    let others = inventory.branches.iter().filter(|(name, other)| {
+        writer_at(other.view.branch(), before) != own_writer && !ignored.contains(name)
+    });
+    let diverged = others.map(|(name, _)| name).collect();
+    let mut report = ErasureReport {
+        branch: name.clone(),
+        before,
+        judged_at: before,
+        checked_segments: 0,
+        findings: Vec::new(),
+    };
+    if summary.latest < before {
+        report.add(ErasureCause::NotArchived, None);
+    }
+    for shard in inventory.identity.shard_ids() {
+        let rows = summary.view.shard(shard).await?;
+        let check = ShardCheck {
+            inventory: &inventory,
+            floor: &floor,
+            shard,
+            before,
+            diverged: &diverged,
+            deletions: Box::pin(Deletions::at(&inventory.history, &rows, before, kept.end(shard))).await?,
+            own: Root::at(&inventory, name, shard, kept.end(shard)).await?,
+            others: other_roots(&inventory, &floor, name, shard).await?,
+        };
+        Box::pin(check.run(&mut report, observer)).await?;
+    }
+    // A run could move a batch from a segment that was not listed yet to a folder that was.
+    match Floor::newest(store).await? {
+        newest if newest == last => Ok(report),
+        _ => Err(Error::Usage(
+            "a maintenance run has changed the archive during the check; run the check again".to_owned(),
+        )),
+    }
+}
+
+/// The branch that was writing this branch's history at `time`.
+fn writer_at(branch: &Branch, time: HybridTime) -> &BranchName {
+    branch
+        .ancestry
+        .iter()
+        .find(|ancestor| time <= ancestor.time)
+        .map_or(&branch.name, |ancestor| &ancestor.branch)
+}
+
+async fn other_roots(
+    inventory: &Inventory,
+    floor: &Floor,
+    own: &BranchName,
+    shard: ShardId,
+) -> Result<Vec<(ErasureCause, Root)>> {
+    let branches =
+        branch_positions(inventory, floor, shard).into_iter().filter(|(_, branch, _)| *branch != own);
+    let mut roots = Vec::new();
+    for (reason, branch, cut) in branches.chain(hold_positions(inventory, floor, shard).await?) {
+        let cause = match reason {
+            Some(Reason::Hold { id, .. }) => ErasureCause::Hold { hold: id },
+            _ => ErasureCause::Branch { branch: branch.clone() },
+        };
+        roots.push((cause, Root::at(inventory, branch, shard, cut).await?));
+    }
+    Ok(roots)
+}
+
+struct ShardCheck<'a> {
+    inventory: &'a Inventory,
+    floor: &'a Floor,
+    shard: ShardId,
+    before: HybridTime,
+    /// The branches whose histories left the checked one before that time.
+    diverged: &'a BTreeSet<&'a BranchName>,
+    deletions: Deletions,
+    /// The checked branch at its horizon.
+    own: Root,
+    others: Vec<(ErasureCause, Root)>,
+}
+
+/// What one segment holds.
+#[derive(Default)]
+struct Contents {
+    /// `NotThinned` stands for any batch that nothing retains.
+    causes: BTreeSet<ErasureCause>,
+    /// The images that have batches here, each with whether the horizon still retains it.
+    images: BTreeMap<StreamId, bool>,
+    /// The images that begin here, with their source and end.
+    begun: Vec<(StreamId, (StreamId, Offset))>,
+}
+
+impl ShardCheck<'_> {
+    async fn run(mut self, report: &mut ErasureReport, observer: Observer<'_>) -> Result<()> {
+        let store = self.inventory.history.store();
+        let mut images = BTreeMap::new();
+        let mut begun = Vec::new();
+        for (writer, summary) in &self.inventory.branches {
+            let rows = summary.view.log(self.shard).await?.rows_at(self.floor);
+            let note = Expired::of(store, writer, self.shard).await?;
+            let segments = store
+                .list(&ShardFolder::Segments.prefix(writer, self.shard), None)
+                .chain(store.list(&paths::merged_prefix(writer, self.shard), None))
+                .try_filter_map(|object| {
+                    future::ok(object.key.filter(ObjectKey::is_segment).map(|key| (key, object.bytes)))
+                });
+            let mut results = segments
+                .err_into()
+                .map_ok(|(key, bytes)| self.inspect(key, bytes))
+                .try_buffered(CONCURRENT_SEGMENTS);
+            while let Some((key, contents)) = results.try_next().await? {
+                report.checked_segments += 1;
+                observer(Progress::Read(0));
+                let unretained = self.unretained_cause(&key, &rows, &note).await?;
+                for cause in contents.causes {
+                    report.add(
+                        if cause == ErasureCause::NotThinned { unretained.clone() } else { cause },
+                        Some(key.to_string()),
+                    );
+                }
+                for (image, is_retained) in contents.images {
+                    images.insert(image, (key.clone(), (!is_retained).then(|| unretained.clone())));
+                }
+                begun.extend(contents.begun);
+            }
+        }
+        self.deletions.images.extend(begun);
+        for (image, (key, unretained)) in images {
+            for found in self.deletions.outdated_by(image) {
+                let cause = unretained
+                    .clone()
+                    .unwrap_or_else(|| ErasureCause::Tombstones { stream: found.name.clone() });
+                report.add(cause, Some(key.to_string()));
+            }
+        }
+        report.judged_at = report.judged_at.max(self.deletions.time);
+        Ok(())
+    }
+
+    async fn inspect(&self, key: ObjectKey, bytes: u64) -> Result<(ObjectKey, Contents)> {
+        let mut contents = Contents::default();
+        let ObjectKey::Segment { branch, id, .. } = &key else { return Ok((key, contents)) };
+        let read = async {
+            let identity = SegmentIdentity {
+                archive: self.inventory.identity.archive,
+                branch: branch.clone(),
+                shard: self.shard,
+                segment: *id,
+            };
+            let source = Arc::new(StoreSource::new(self.inventory.history.store(), key.clone()));
+            let reader = SegmentReader::open(source, bytes, &identity).await?;
+            for page in 0..reader.index().entry_pages() {
+                reader
+                    .entry_page(page)
+                    .await?
+                    .iter()
+                    .for_each(|entry| self.inspect_entry(branch, entry, &mut contents));
+            }
+            Ok::<_, SegmentError>(())
+        };
+        match read.await {
+            Err(error) if error.is_damage() => _ = contents.causes.insert(ErasureCause::Unreadable),
+            read => read.map_err(HistoryError::from)?,
+        }
+        Ok((key, contents))
+    }
+
+    fn inspect_entry(&self, writer: &BranchName, entry: &EntryRow, contents: &mut Contents) {
+        let index = entry.id.index;
+        let is_own = self.own.includes(writer, index);
+        if let EntryBody::Control(ControlOp::Compaction(CompactionOp::Begin { stream, end, .. })) =
+            entry.head.body
+            && is_own
+        {
+            contents.begun.push((StreamId::new(index.get()), (stream, end)));
+        }
+        for (header, batch) in
+            entry.head.body.batches().iter().zip(&entry.batches).filter(|(_, batch)| batch.location.is_some())
+        {
+            let place = batch.fate.offsets(header);
+            let is_retained = is_own && self.own.keeps(index, place.as_ref());
+            if is_own && header.is_image && !self.deletions.tombstones.is_empty() {
+                contents.images.insert(header.stream, is_retained);
+            }
+            let tombstones = place.as_ref().and_then(|(stream, offsets)| {
+                self.deletions.tombstones.get(stream).filter(|found| offsets.start < found.end)
+            });
+            // Another branch's later image or restored copy may hold the records that it has inherited.
+            let must_be_gone = match is_own {
+                true => {
+                    entry.time <= self.before
+                        && (tombstones.is_some() || !self.deletions.needs.reads(index, place.as_ref()))
+                }
+                false => self.diverged.contains(writer),
+            };
+            if !must_be_gone {
+                continue;
+            }
+            let own_cause = is_retained.then(|| {
+                tombstones.map_or(ErasureCause::RetentionWindow, |found| ErasureCause::Tombstones {
+                    stream: found.name.clone(),
+                })
+            });
+            let others = self
+                .others
+                .iter()
+                .filter(|(_, root)| root.includes(writer, index) && root.keeps(index, place.as_ref()));
+            let mut causes = own_cause.into_iter().chain(others.map(|(cause, _)| cause.clone()));
+            contents.causes.insert(causes.next().unwrap_or(ErasureCause::NotThinned));
+            contents.causes.extend(causes);
+        }
+    }
+
+    /// Why a segment still has batches that nothing retains.
+    async fn unretained_cause(&self, key: &ObjectKey, rows: &Rows, note: &Expired) -> Result<ErasureCause> {
+        let ObjectKey::Segment { first, end, .. } = *key else { return Ok(ErasureCause::Unreadable) };
+        let is_noted = note.due(first..end).is_some_and(|due| due != Expired::NEVER_DUE);
+        let is_swept =
+            Rewritten::at(key).is_some() || first < rows.base().map_or(Index::ZERO, |base| base.tip.end);
+        let delaying_hold = self.floor.holds.iter().find(|(_, number)| **number <= self.floor.swept());
+        Ok(match rows.lists(key).await? {
+            true if is_noted => ErasureCause::AwaitingDeletion,
+            true => ErasureCause::NotThinned,
+            false if is_swept => delaying_hold
+                .map_or(ErasureCause::AwaitingDeletion, |(hold, _)| ErasureCause::Hold { hold: *hold }),
+            false => ErasureCause::Orphan,
+        })
+    }
+}

@@ -1,0 +1,113 @@
+//! The result of an erasure check.
+
+use std::fmt;
+
+use duramen_text::when;
+use duramen_types::{BranchName, HybridTime, counted};
+use serde::Serialize;
+use uuid::Uuid;
+
+/// Why deleted records are still stored, or may be.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(tag = "cause", rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum ErasureCause {
+    /// The branch's recovery point is before the checked time.
+    NotArchived,
+    /// Values stay until a compaction pass applies their tombstone, and the horizon passes it.
+    Tombstones {
+        stream: String,
+    },
+    RetentionWindow,
+    /// Another branch retains them, or has written older records of its own.
+    Branch {
+        branch: BranchName,
+    },
+    Hold {
+        hold: Uuid,
+    },
+    NotThinned,
+    AwaitingDeletion,
+    Orphan,
+    Unreadable,
+}
+
+#[derive(Debug, Clone, Serialize)]
+#[non_exhaustive]
+pub struct ErasureFinding {
+    #[serde(flatten)]
+    pub cause: ErasureCause,
+    pub segments: u64,
+    /// The key of one of them.
+    pub example: Option<String>,
+}
+
+#[derive(Debug, Clone, Serialize)]
+#[non_exhaustive]
+pub struct ErasureReport {
+    /// The branch whose deletions were checked.
+    pub branch: BranchName,
+    pub before: HybridTime,
+    /// If the state at `before` has expired, a later one decides which of the earlier records are deleted. That can only find more.
+    pub judged_at: HybridTime,
+    pub checked_segments: u64,
+    /// It is empty if everything is erased.
+    pub findings: Vec<ErasureFinding>,
+}
+
+impl ErasureReport {
+    pub(super) fn add(&mut self, cause: ErasureCause, segment: Option<String>) {
+        let segments = u64::from(segment.is_some());
+        match self.findings.binary_search_by(|finding| finding.cause.cmp(&cause)) {
+            Ok(at) => self.findings[at].segments += segments,
+            Err(at) => self.findings.insert(at, ErasureFinding { cause, segments, example: segment }),
+        }
+    }
+}
+
+impl fmt::Display for ErasureCause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NotArchived => f.write_str("the archive ends before that time, and may lack deletions; run `duramenctl archive flush`"),
+            Self::Tombstones { stream } => write!(
+                f,
+                "{stream} has tombstones that no compaction pass had applied by then; wait for a pass (`duramenctl stream describe`), and \
+                 erase before a later time"
+            ),
+            Self::RetentionWindow => f.write_str("the retention window still covers deleted records; wait, or run `duramen-archiver erase --before TIME`"),
+            Self::Branch { branch } => write!(f, "branch {branch} keeps older records; run `duramen-restore branch delete {branch}`, and erase before a later time"),
+            Self::Hold { hold } => write!(f, "hold {hold} keeps deleted records; see `duramen-restore holds`"),
+            Self::NotThinned => f.write_str("deleted records have expired, but share segments with others; run `duramen-archiver erase`"),
+            Self::AwaitingDeletion => f.write_str("replaced or expired segments await their deletion; the first run a day after an `erase` deletes them"),
+            Self::Orphan => f.write_str("segments that no manifest lists have deleted records; run `duramen-archiver orphans --delete`"),
+            Self::Unreadable => f.write_str("segments are unreadable, so their content is unknown; run `duramen-restore verify`"),
+        }
+    }
+}
+
+impl fmt::Display for ErasureReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let verdict = if self.findings.is_empty() { "erased" } else { "not erased" };
+        let before = when::format(self.before);
+        write!(
+            f,
+            "{verdict}: the records that branch {} had deleted by {before} ({} checked)",
+            self.branch,
+            counted(self.checked_segments, "segment")
+        )?;
+        for ErasureFinding { cause, segments, example } in &self.findings {
+            write!(f, "\n- {cause}")?;
+            example
+                .iter()
+                .try_for_each(|key| write!(f, "\n  {}, such as {key}", counted(*segments, "segment")))?;
+        }
+        if self.judged_at > self.before {
+            write!(
+                f,
+                "\nnote: that time has expired, so deletions until {} count too",
+                when::format(self.judged_at)
+            )?;
+        }
+        Ok(())
+    }
+}
