@@ -223,7 +223,7 @@ impl Run<'_> {
     ) -> Result<()> {
         let inventory = &self.expiry.inventory;
         if self.writes {
-            self.audit.check(&inventory.history, log, &liveness, self.report).await?;
+            self.audit.check(inventory, log, &liveness, self.report).await?;
         }
         let Some(end) = plan::base_end(log, self.expiry.floor.is_hurried()).await? else { return Ok(()) };
         let planner = Planner { expiry: self.expiry, log, liveness: &liveness, examination };

@@ -121,6 +121,10 @@ impl Site {
             .try_for_each(|key| std::fs::remove_file(self.path("archive").join(key)))?)
     }
 
+    fn copy(&self, from: &str, to: &str) -> Result<String> {
+        Tool::at(Path::new("cp")).line("-rT").args([self.path(from), self.path(to)]).succeed()
+    }
+
     fn archiver(&self, line: &str) -> Result<Tool> {
         Ok(Tool::archiver(&self.path("archive").display().to_string())?.line(line))
     }
@@ -147,8 +151,14 @@ fn write(node: &NodeProcess, count: usize, bulk_bytes: usize) -> Result<Vec<Stri
 }
 
 fn corrupt_first_block(segment: &Path) -> Result<()> {
+    flip_bit(segment, |_| 30)
+}
+
+/// `position` gets the file's length.
+fn flip_bit(segment: &Path, position: fn(usize) -> usize) -> Result<()> {
     let mut bytes = std::fs::read(segment)?;
-    bytes[30] ^= 1;
+    let at = position(bytes.len());
+    bytes[at] ^= 1;
     Ok(std::fs::write(segment, bytes)?)
 }
 
@@ -463,20 +473,19 @@ fn branch_keeps_the_swept_records_that_were_put_back() -> Result<()> {
     node.terminate()?;
     let maintainer = site.maintainer()?.with_window();
     maintainer.merge_and_sweep()?;
-    let copy =
-        |from, to| Tool::at(Path::new("cp")).line("-rT").args([site.path(from), site.path(to)]).succeed();
-    copy("archive/main", "versions")?;
+
+    site.copy("archive/main", "versions")?;
     (0..5).try_for_each(|_| maintainer.run().map(drop))?;
     let branch = site.restore("branch saved --ignore-floor --target-time")?.args([&times[4]]);
     branch.fail(3, &["expired"])?;
-    copy("versions", "archive/main")?;
+    site.copy("versions", "archive/main")?;
     branch.succeed()?;
     // They are lost again, and stay away for more than a week.
     site.remove("-6d67-8000-")?;
     for _ in 0..7 {
         ensure!(maintainer.run()?.problems.concat().contains("needs expired records"));
     }
-    copy("versions", "archive/main")?;
+    site.copy("versions", "archive/main")?;
     for _ in 0..6 {
         ensure!(maintainer.run()?.problems.is_empty());
     }
@@ -488,10 +497,12 @@ fn branch_keeps_the_swept_records_that_were_put_back() -> Result<()> {
 fn new_branch_keeps_dropped_records_although_a_hold_has_delayed_the_sweep() -> Result<()> {
     let site = Site::new()?;
     let mut node = site.settings("node").start()?;
-    let early = write(&node, 2, 10)?;
-    site.restore("branch side --target-time")?.args([&early[0]]).succeed()?;
+    node.append("ledger", "", "early")?;
+    ctl(&node, "archive flush")?;
+    site.restore("branch side --latest")?.succeed()?;
     let times = write(&node, 5, 5000)?;
-    ctl(&node, "stream trim bulk 7")?;
+    ctl(&node, "stream delete bulk")?;
+    write(&node, 5, 10)?;
     node.terminate()?;
     let mut maintainer = site.maintainer()?;
     maintainer.options.window = Some(DAY * 365);
@@ -502,9 +513,85 @@ fn new_branch_keeps_dropped_records_although_a_hold_has_delayed_the_sweep() -> R
     (0..6).try_for_each(|_| maintainer.run().map(drop))?;
     ensure!(!maintainer.keys("-6d67-8001-")?.is_empty(), "nothing was thinned");
     site.restore("branch saved --branch main --ignore-floor --target-time")?.args([&times[4]]).succeed()?;
+    (0..2).try_for_each(|_| maintainer.run().map(drop))?;
     runtime.block_on(Hold::release(store, hold.id))?;
     (0..6).try_for_each(|_| maintainer.run().map(drop))?;
-    ensure!(site.restore("export bulk --branch saved --latest")?.succeed()?.lines().count() == 7);
+    ensure!(site.restore("export bulk --branch saved --latest")?.succeed()?.lines().count() == 5);
+    Ok(())
+}
+
+#[test]
+fn revived_branch_keeps_its_records_despite_damage() -> Result<()> {
+    for damage in ["state", "base", "rebuilt base"] {
+        let site = Site::new()?;
+        let mut node = site.settings("node").start()?;
+        write(&node, 1, 10)?;
+        let times = write(&node, 4, 5000)?;
+        ctl(&node, "stream trim bulk 5")?;
+        node.terminate()?;
+        let maintainer = site.maintainer()?.with_window();
+        let run = |count| (0..count).try_for_each(|_| maintainer.run().map(drop));
+        run(5)?;
+        site.copy("archive/main", "versions")?;
+        if damage != "state" {
+            run(5)?;
+            site.copy("versions", "archive/main")?;
+        }
+        site.restore("branch saved --ignore-floor --target-time")?.args([&times[3]]).succeed()?;
+        if damage == "state" {
+            let first =
+                site.path("archive").join(maintainer.keys("0001/segments/")?.first().context("a segment")?);
+            flip_bit(&first, |len| len - 20)?;
+            run(5)?;
+            flip_bit(&first, |len| len - 20)?;
+        } else {
+            // The audit fails for two weeks and then succeeds, but the base with that result is lost.
+            site.remove("-6d67-8000-")?;
+            run(7)?;
+            site.copy("versions", "archive/main")?;
+            run(1)?;
+            site.remove(maintainer.keys("-6d67-8002-")?.last().context("a base")?)?;
+            if damage == "rebuilt base" {
+                site.archiver("rebuild")?.succeed()?;
+            }
+            // A new process has not seen the earlier audits.
+            let fresh = Maintainer { options: maintainer.options, ..site.maintainer()? };
+            fresh.clock.advance(DAY * 36);
+            fresh.run()?;
+            ensure!(!fresh.keys("-6d67-8000-")?.is_empty(), "the only copy of the records was swept");
+            if damage == "base" {
+                // The base that lists that copy is gone again.
+                site.copy("versions", "archive/main")?;
+                fresh.run()?;
+            }
+        }
+        ensure!(
+            site.restore("export bulk --branch saved --latest")?.succeed().context(damage)?.lines().count()
+                == 5
+        );
+    }
+    Ok(())
+}
+
+#[test]
+fn rebuild_uses_a_segment_that_was_put_back_after_a_later_merge() -> Result<()> {
+    let site = Site::new()?;
+    let mut node = site.settings("node").start()?;
+    let maintainer = site.maintainer()?;
+    write(&node, 8, 10)?;
+    maintainer.run()?;
+    write(&node, 4, 10)?;
+    node.terminate()?;
+    let merged = maintainer.keys("-6d67-8000-")?.pop_last().context("a merged segment")?;
+    site.copy(&format!("archive/{merged}"), "intact")?;
+    site.remove(&merged)?;
+    site.remove(maintainer.keys("0001/segments/")?.iter().nth(3).context("an input")?)?;
+    site.remove("-6d67-8002-")?;
+    site.archiver("rebuild --accept-losses")?.succeed()?;
+    maintainer.run()?;
+    site.copy("intact", &format!("archive/{merged}"))?;
+    site.archiver("rebuild")?.succeed()?;
+    ensure!(site.restore("export ledger --latest")?.succeed()?.lines().count() == 12);
     Ok(())
 }
 
@@ -540,6 +627,8 @@ fn accepted_loss_of_a_rebuild_can_be_repaired_later() -> Result<()> {
         site.archiver("rebuild")?.succeed()?;
         site.restore("verify --full")?.succeed()?;
         ensure!(site.restore("export ledger --latest")?.succeed()?.lines().count() == 6);
+        let floor = maintainer.runtime.block_on(Floor::newest(&maintainer.store))?.context("a horizon")?;
+        ensure!(is_missing || floor.lost.is_empty(), "a second loss of the segment would be accepted");
         let repaired = maintainer.keys("")?;
         site.archiver("rebuild")?.succeed()?;
         ensure!(maintainer.keys("")? == repaired);

@@ -101,7 +101,7 @@ impl Inventory {
     }
 
     /// Returns whether the unreadable object in `error` has expired or is an accepted loss.
-    pub(super) async fn is_expected_loss(&self, error: &HistoryError) -> Result<bool> {
+    pub(crate) async fn is_expected_loss(&self, error: &HistoryError) -> Result<bool> {
         Ok(error.is_damage() && self.lost.is_named_in(&error.to_string())
             || self.history.has_expired(error).await?)
     }

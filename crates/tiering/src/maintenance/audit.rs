@@ -5,11 +5,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use duramen_archive::{History, HistoryError, ManifestLog, Rewritten, Store, ViewRow};
+use duramen_archive::paths::{self, ShardFolder};
+use duramen_archive::{History, HistoryError, ManifestLog, ObjectKey, Rewritten, Store, ViewRow};
 use duramen_types::{BranchName, Hash, Index, SegmentId, ShardId};
+use futures::TryStreamExt as _;
 
 use super::liveness::Liveness;
 use super::{MergeReport, Result};
+use crate::expiry::Inventory;
 
 const READ_CHUNK_BYTES: u64 = 8 << 20;
 
@@ -29,7 +32,7 @@ impl Audit {
 
     pub(super) async fn check(
         &mut self,
-        history: &History,
+        inventory: &Inventory,
         log: &ManifestLog,
         liveness: &Liveness,
         report: &mut MergeReport,
@@ -37,6 +40,7 @@ impl Audit {
         let rows = log.rows();
         let end = rows.base().map_or(Index::ZERO, |base| base.tip.end);
         let mut position = log.start().end;
+        let mut replaced = None;
         while position < end
             && let Some(row) = rows.containing(position).await?
         {
@@ -45,11 +49,21 @@ impl Audit {
             let segment = ViewRow::whole(log, row);
             let key = segment.key();
             let is_due = self.swept < rewritten.horizon && rewritten.horizon <= self.sweeping;
-            // Older segments count too, because an operator may have put their inputs back.
-            let reader = match reader_of_dropped(history, &segment, liveness).await {
-                Err(error) if error.is_damage() => None,
-                reader => reader?,
-            };
+            let mut reader = None;
+            if segment.row.is_thinned() {
+                let replaced = match &replaced {
+                    Some(replaced) => replaced,
+                    None => &*replaced.insert(ReplacedEntries::list(log).await?),
+                };
+                // Whatever earlier audits have found, the sweep must not delete the last copy of a needed batch. An operator may have put
+                // inputs back, and a rebuilt base may list a segment again.
+                let has_inputs = replaced.overlap(&segment);
+                reader = match reader_of_dropped(&inventory.history, &segment, liveness, has_inputs).await {
+                    Err(error) if inventory.is_expected_loss(&error).await? => None,
+                    Err(error) if error.is_damage() => liveness.revived(segment.row.first),
+                    reader => reader?,
+                };
+            }
             if reader.is_none() && (!is_due || self.is_intact(log.store(), &segment).await?) {
                 continue;
             }
@@ -58,7 +72,8 @@ impl Audit {
                 position = segment.row.first;
             } else if let Some(branch) = reader {
                 report.add_problem(format_args!(
-                    "branch {branch} needs expired records that {key} lacks; put its inputs back, or delete the branch"
+                    "branch {branch} needs expired records that {key} lacks, or damage hides whether it does; put its inputs \
+                     back, or delete the branch"
                 ));
                 self.incomplete.insert((log.branch().clone(), log.shard()));
             }
@@ -94,6 +109,42 @@ impl Audit {
     }
 }
 
+/// The entries of the stored segments that a base has replaced, as disjoint ranges from their first index to their end.
+struct ReplacedEntries(BTreeMap<Index, Index>);
+
+impl ReplacedEntries {
+    async fn list(log: &ManifestLog) -> Result<Self> {
+        let rows = log.rows();
+        let mut ranges = BTreeMap::new();
+        for folder in [
+            ShardFolder::Segments.prefix(log.branch(), log.shard()),
+            paths::merged_prefix(log.branch(), log.shard()),
+        ] {
+            let mut listed = log.store().list(&folder, None);
+            while let Some(object) = listed.try_next().await? {
+                if let Some(key @ ObjectKey::Segment { mut first, mut end, .. }) =
+                    object.key.filter(ObjectKey::is_segment)
+                    && !rows.lists(&key).await?
+                {
+                    while let Some((&start, &stop)) =
+                        ranges.range(..=end).next_back().filter(|(_, stop)| **stop >= first)
+                    {
+                        ranges.remove(&start);
+                        first = first.min(start);
+                        end = end.max(stop);
+                    }
+                    ranges.insert(first, end);
+                }
+            }
+        }
+        Ok(Self(ranges))
+    }
+
+    fn overlap(&self, segment: &ViewRow) -> bool {
+        self.0.range(..segment.row.end).next_back().is_some_and(|(_, end)| *end > segment.row.first)
+    }
+}
+
 async fn hash(store: &Store, segment: &ViewRow) -> duramen_archive::Result<Hash> {
     let mut hasher = blake3::Hasher::new();
     for start in (0..segment.row.bytes).step_by(READ_CHUNK_BYTES as usize) {
@@ -110,10 +161,11 @@ async fn reader_of_dropped<'a>(
     history: &History,
     segment: &ViewRow,
     liveness: &'a Liveness,
+    has_inputs: bool,
 ) -> std::result::Result<Option<&'a BranchName>, HistoryError> {
-    if !segment.row.is_thinned() || !liveness.is_revived(segment.row.first) {
+    if !has_inputs && liveness.revived(segment.row.first).is_none() {
         return Ok(None);
     }
     let rows = history.open(segment).await?.all_stream_rows().await?;
-    Ok(rows.iter().find_map(|row| liveness.reader_of_dropped(segment.dropped_at(row)?, row)))
+    Ok(rows.iter().find_map(|row| liveness.reader_of_dropped(segment.dropped_at(row)?, row, has_inputs)))
 }

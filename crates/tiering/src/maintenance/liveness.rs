@@ -19,8 +19,10 @@ use crate::expiry::{Inventory, branch_positions, hold_positions};
 pub(super) struct Root {
     /// Where the history leaves each branch. It never leaves its own.
     ends: BTreeMap<BranchName, Index>,
-    /// The root's branch, if earlier runs may not have retained it: it is new, has come back after lapsing, or has failed its last audit.
-    revived: Option<BranchName>,
+    /// The branch that today's horizon retains from here. `None` for a hold, and for the week-old horizon.
+    branch: Option<BranchName>,
+    /// Earlier runs may not have retained that branch: it is new, has come back after lapsing, or has failed its last audit.
+    is_revived: bool,
     /// `None` if the state at the root is unreadable. The root then keeps everything.
     needs: Option<RootNeeds>,
 }
@@ -77,7 +79,7 @@ impl Root {
         };
         let mut ends: BTreeMap<_, _> = rows.parts().map(|(name, part)| (name.clone(), part.end)).collect();
         ends.insert(branch.clone(), Index::MAX);
-        Ok(Self { ends, revived: None, needs })
+        Ok(Self { ends, branch: None, is_revived: false, needs })
     }
 
     /// Whether the root's history has the entry that `writer` wrote at `index`.
@@ -111,32 +113,36 @@ impl Roots {
         week_old: Option<&Floor>,
         shard: ShardId,
     ) -> Result<Self> {
-        // Each position, and whether it is that of a revived branch.
+        // Each position. That of a retained branch comes with whether the branch is revived.
         let mut positions: BTreeMap<_, _> = match week_old {
             Some(old) => branch_positions(inventory, old, shard)
                 .into_iter()
-                .map(|(_, branch, cut)| ((branch, cut), false))
+                .map(|(_, branch, cut)| ((branch, cut), None))
                 .collect(),
-            None => inventory.branches.keys().map(|branch| ((branch, Index::ZERO), false)).collect(),
+            None => inventory.branches.keys().map(|branch| ((branch, Index::ZERO), None)).collect(),
         };
         positions.extend(
             hold_positions(inventory, floor, shard)
                 .await?
                 .into_iter()
-                .map(|(_, branch, cut)| ((branch, cut), false)),
+                .map(|(_, branch, cut)| ((branch, cut), None)),
         );
         let swept = Floor::readable_up_to(inventory.history.store(), floor.swept()).await?;
         for (_, name, cut) in branch_positions(inventory, floor, shard) {
             let was_retained =
                 swept.as_ref().is_some_and(|swept| retains(swept, inventory.branches[name].view.branch()));
             let is_audited = floor.merging.as_ref().is_some_and(|merging| merging.audited.contains(name));
-            positions.insert((name, cut), !(was_retained && is_audited));
+            positions.insert((name, cut), Some(!(was_retained && is_audited)));
         }
 
         let mut roots = Vec::new();
         for ((branch, cut), is_revived) in positions {
             let root = Root::at(inventory, branch, shard, cut).await?;
-            roots.push(Arc::new(Root { revived: is_revived.then(|| branch.clone()), ..root }));
+            roots.push(Arc::new(Root {
+                branch: is_revived.map(|_| branch.clone()),
+                is_revived: is_revived == Some(true),
+                ..root
+            }));
         }
 
         let mut forks = BTreeMap::<_, BTreeSet<_>>::new();
@@ -151,7 +157,10 @@ impl Roots {
 
     /// The revived branches whose state is unreadable, so that no audit can tell what they need.
     pub(super) fn unreadable(&self) -> impl Iterator<Item = &BranchName> {
-        self.roots.iter().filter(|root| root.needs.is_none()).filter_map(|root| root.revived.as_ref())
+        self.roots
+            .iter()
+            .filter(|root| root.is_revived && root.needs.is_none())
+            .filter_map(|root| root.branch.as_ref())
     }
 
     pub(super) fn in_branch(&self, branch: &BranchName) -> Liveness {
@@ -189,18 +198,23 @@ impl Liveness {
         self.including(index).all(|root| !root.keeps(index, place))
     }
 
-    /// Whether the history of a revived branch includes the entry.
-    pub(super) fn is_revived(&self, index: Index) -> bool {
-        self.including(index).any(|root| root.revived.is_some())
+    /// A revived branch whose history includes the entry.
+    pub(super) fn revived(&self, index: Index) -> Option<&BranchName> {
+        self.including(index).filter(|root| root.is_revived).find_map(|root| root.branch.as_ref())
     }
 
-    /// A revived branch that can read a run of dropped batches, which begins at `index`.
-    pub(super) fn reader_of_dropped(&self, index: Index, row: &StreamRow) -> Option<&BranchName> {
+    /// A retained branch that can read a run of dropped batches, which begins at `index`. If `is_cautious`, so can any revived branch
+    /// whose state is unreadable.
+    pub(super) fn reader_of_dropped(
+        &self,
+        index: Index,
+        row: &StreamRow,
+        is_cautious: bool,
+    ) -> Option<&BranchName> {
         let place = (row.stream, row.first..row.end);
-        let mut readers = self
-            .including(index)
-            .filter(|root| root.needs.as_ref().is_some_and(|needs| needs.reads(index, Some(&place))));
-        readers.find_map(|root| root.revived.as_ref())
+        let known =
+            self.including(index).filter(|root| root.needs.is_some() || (is_cautious && root.is_revived));
+        known.filter(|root| root.keeps(index, Some(&place))).find_map(|root| root.branch.as_ref())
     }
 
     /// Estimates how many records of a stream row are dead, in a segment that begins at `first`.
@@ -237,11 +251,14 @@ mod tests {
     fn root(end: u64, cut: u64, trimmed: Option<u64>) -> (Index, Arc<Root>) {
         let streams = trimmed.map(|trimmed| (STREAM, Offset::new(trimmed))).into_iter().collect();
         let needs = RootNeeds { cut: Index::new(cut), replayed: Index::new(cut / 2), streams };
-        (Index::new(end), Arc::new(Root { ends: BTreeMap::new(), revived: None, needs: Some(needs) }))
+        (
+            Index::new(end),
+            Arc::new(Root { ends: BTreeMap::new(), branch: None, is_revived: false, needs: Some(needs) }),
+        )
     }
 
     fn unreadable() -> (Index, Arc<Root>) {
-        (Index::MAX, Arc::new(Root { ends: BTreeMap::new(), revived: None, needs: None }))
+        (Index::MAX, Arc::new(Root { ends: BTreeMap::new(), branch: None, is_revived: false, needs: None }))
     }
 
     #[test]

@@ -76,6 +76,13 @@ pub async fn rebuild(store: &Store, options: RebuildOptions) -> Result<Vec<Rebui
                         && !lost.contains(&new.key(log.branch(), shard).to_string())
                 })
             };
+            if !options.accepts_losses
+                && let Some(key) = segments.unused_copy(&rows, &lost).await?
+            {
+                return Err(Error::NotWhole(format!(
+                    "{key} has lost entries, but overlaps a later merge; also put back the segments that follow it, or add --accept-losses"
+                )));
+            }
             if lost_rows.is_some_and(|lost_rows| !lost_rows.iter().any(recovers)) {
                 continue;
             }
@@ -83,6 +90,9 @@ pub async fn rebuild(store: &Store, options: RebuildOptions) -> Result<Vec<Rebui
                 return Err(Error::NotWhole(format!(
                     "no intact segment has the entries of {key}; add --accept-losses to rebuild the base without them"
                 )));
+            }
+            for row in &rows {
+                next.lost.remove(&row.key(log.branch(), shard).to_string());
             }
             next.lost.extend(lost.iter().cloned());
             let snapshots = snapshots(log, archive, tip.end).await?;
@@ -106,6 +116,8 @@ pub async fn rebuild(store: &Store, options: RebuildOptions) -> Result<Vec<Rebui
         }
     }
     if !options.dry_run && !rebuilt.is_empty() {
+        // The new bases may list segments that an audit has rejected.
+        next.merging.get_or_insert_default().audited.clear();
         next.write(store).await?;
         // A new hold refers to the horizon before the newest, which must have these bases too.
         next.successor(store).await?.write(store).await?;
@@ -253,24 +265,55 @@ impl<'a> Segments<'a> {
                 }
             }
         }
-        // A recent thinned segment may be from a run that an undelete has overtaken, so the oldest of them is the last resort.
-        let risk = |id| {
-            Rewritten::of(id)
-                .filter(|found| found.kind == RewrittenKind::Thinned && found.horizon > floor.swept())
-                .map(|found| found.horizon)
-        };
-        for candidates in by_end.values_mut() {
-            candidates.sort_by_key(|(first, id)| {
-                (risk(*id), *first, Reverse(Rewritten::of(*id).map(|found| found.horizon)))
+        let note = Expired::of(log.store(), log.branch(), log.shard()).await?;
+        let mut segments = Self { log, archive, by_end, lost, note };
+        segments.sort_by_cost();
+        Ok(segments)
+    }
+
+    /// Prefers the segments that lead back to the start with the fewest lost entries, and then with the least thinning. A revived branch
+    /// may need any dropped batch, and a later horizon has dropped more.
+    fn sort_by_cost(&mut self) {
+        let mut best = BTreeMap::<Index, (u64, u128)>::new();
+        for (end, mut candidates) in self.by_end.clone() {
+            let cost = |&(first, id): &(Index, SegmentId)| {
+                let thinned = Rewritten::of(id).filter(|found| found.kind == RewrittenKind::Thinned);
+                let thinning =
+                    thinned.map_or(0, |found| u128::from(found.horizon) * u128::from(end.since(first)));
+                let mut position = first;
+                let mut lost = 0;
+                while position > self.log.start().end && !best.contains_key(&position) {
+                    let (start, loss) = self.gap_before(position);
+                    lost += loss.map_or(0, |_| position.since(start));
+                    position = start;
+                }
+                let before = best.get(&position).copied().unwrap_or_default();
+                (before.0 + lost, before.1 + thinning)
+            };
+            candidates.sort_by_cached_key(|candidate| {
+                (cost(candidate), candidate.0, Reverse(Rewritten::of(candidate.1).map(|found| found.horizon)))
             });
+            best.insert(end, cost(&candidates[0]));
+            self.by_end.insert(end, candidates);
         }
-        Ok(Self {
-            log,
-            archive,
-            by_end,
-            lost,
-            note: Expired::of(log.store(), log.branch(), log.shard()).await?,
-        })
+    }
+
+    /// An intact segment that has all entries of a lost row, and more.
+    async fn unused_copy(&self, rows: &[SegmentRow], lost: &[String]) -> Result<Option<ObjectKey>> {
+        for row in rows.iter().filter(|row| lost.contains(&self.key(row.first, row.end, row.id).to_string()))
+        {
+            let later = self.by_end.range(row.end.next()..);
+            for (end, _) in
+                later.filter(|(_, candidates)| candidates.iter().any(|(first, _)| *first <= row.first))
+            {
+                if let Some((copy, true)) = self.ending_at(*end, None).await?
+                    && copy.first <= row.first
+                {
+                    return Ok(Some(self.key(copy.first, copy.end, copy.id)));
+                }
+            }
+        }
+        Ok(None)
     }
 
     /// Also returns the keys of the rows whose segments are missing or corrupt, but have not expired.
