@@ -39,7 +39,11 @@ quick *arguments:
 # Run the full tier's simulations with seeds that the commit hash determines, because fixed seeds find nothing new
 sims-of-commit:
     DURAMEN_TESTS=full DURAMEN_SIM_FIRST=$((0x$(git rev-parse HEAD | cut -c1-7))) \
-        cargo test --workspace --test seeded -- histories clusters topics expiry merging
+        cargo test --workspace --test seeded -- histories clusters topics expiry merging compaction
+
+# Simulate compaction with many seeds
+compaction seeds="3000":
+    DURAMEN_COMPACTION_SEEDS={{ seeds }} cargo test --release -p duramen-simulation --test seeded -- compaction
 
 # Simulate merging with many seeds, and then measure a year of one record a second
 merging seeds="3000":

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 use duramen_archive::{Blocking, Store};
-use duramen_restore_core::{BranchOptions, HydrateOptions, Plan, Target};
+use duramen_restore_core::{BranchOptions, HydrateOptions, Plan, SalvageOptions, Target};
 use duramen_types::{BranchName, NodeId};
 use object_store::path::Path;
 
-use super::{Cluster, End};
+use super::{Cluster, End, Machine};
 use crate::SimClock;
 
 /// How the restored history gets to the new nodes.
@@ -38,6 +38,33 @@ impl Cluster {
         ))
     }
 
+    /// Destroys every node but `survivor`, and salvages its directory and the archive as a new branch. No node runs afterwards.
+    pub fn salvage(&mut self, survivor: usize) -> Result<()> {
+        (0..self.machines.len())
+            .for_each(|at| self.end(at, if at == survivor { End::PowerCut } else { End::Wiped }));
+        (self.invariants, self.levels) = Default::default();
+        let store = self.operator_store();
+        let name = BranchName::parse(&format!("salvaged-{}", self.now.as_millis()))?;
+        let machine = self.machines.get_mut(survivor).context("there is no such machine")?;
+        let options = SalvageOptions::new(
+            hydrate_options(machine, &name),
+            Arc::clone(store.clock()),
+            self.random.clone(),
+        );
+        let from = [machine.config.node.data.clone()];
+        machine.config.node.data.set_file_name(name.as_str());
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build()?;
+        runtime.block_on(duramen_restore_core::salvage(
+            Some(&store),
+            &from,
+            &machine.config.node.data,
+            &options,
+        ))?;
+        self.machines.iter_mut().for_each(|machine| machine.config.archive.branch = Some(name.clone()));
+        Ok(())
+    }
+
     /// Destroys every node and its disk, and restores `target` as a new branch. No node runs afterwards.
     ///
     /// The invariants start over, because the new history reuses indexes and terms.
@@ -58,12 +85,7 @@ impl Cluster {
             }
             RestoreMethod::Hydrate(at) => {
                 let machine = self.machines.get(at).context("there is no such machine")?;
-                let options = HydrateOptions {
-                    branch: Some(name.clone()),
-                    disk: Arc::new(machine.disk.clone()),
-                    blocking: Blocking::Inline,
-                    ..HydrateOptions::new(NodeId::new(machine.config.node.id))
-                };
+                let options = hydrate_options(machine, &name);
                 let data = &machine.config.node.data;
                 runtime.block_on(duramen_restore_core::hydrate(&store, &parent, target, data, &options))?.plan
             }
@@ -72,5 +94,14 @@ impl Cluster {
             machine.config.archive.branch = Some(name.clone());
         }
         Ok(plan)
+    }
+}
+
+fn hydrate_options(machine: &Machine, name: &BranchName) -> HydrateOptions {
+    HydrateOptions {
+        branch: Some(name.clone()),
+        disk: Arc::new(machine.disk.clone()),
+        blocking: Blocking::Inline,
+        ..HydrateOptions::new(NodeId::new(machine.config.node.id))
     }
 }

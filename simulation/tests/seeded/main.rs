@@ -3,6 +3,7 @@
 #![expect(clippy::panic, reason = "a wrong setting ends the test")]
 
 mod clusters;
+mod compaction;
 mod corrupt_copies;
 mod corrupt_disk;
 mod expiry;
@@ -24,11 +25,12 @@ use duramen_types::{Clock as _, SystemClock};
 type Suite = (&'static str, fn() -> Result<()>);
 
 /// The suites that use one core come first, so that none of them runs alone at the end.
-const SUITES: [Suite; 10] = [
+const SUITES: [Suite; 11] = [
     ("corrupt_copies", corrupt_copies::run),
     ("corrupt_disk", corrupt_disk::run),
     ("store_faults", store_faults::run),
     ("topics", topics::run),
+    ("compaction", compaction::run),
     ("full_disk", full_disk::run),
     ("power_cuts", power_cuts::run),
     ("expiry", expiry::run),

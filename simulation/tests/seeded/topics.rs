@@ -8,7 +8,7 @@ mod disk_loss;
 mod epoch_consumer;
 mod group_member;
 mod incidents;
-mod kafka;
+pub mod kafka;
 mod keep_new;
 mod ledger;
 mod native_consumer;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use bytes::{Buf as _, Bytes};
 use duramen_node::Node;
-use duramen_node::access::{Caller, Entrance};
+use duramen_node::access::{Caller, Entrance, Guard};
 use duramen_node::kafka::{
     Client, ErrorCode, FetchLimits, FetchPosition, KafkaError, Listener, OffsetQuery, Session, TopicPartition,
 };
@@ -28,14 +28,18 @@ impl Position {
     pub const START: Self = Self { offset: 0, epoch: NO_EPOCH };
 }
 
-pub async fn connect(node: &Node) -> Result<Session> {
+pub async fn enter(node: &Node) -> Result<Guard> {
     let caller = Caller {
         from: ([127, 0, 0, 1], 1).into(),
         request_id: String::new(),
         entrance: Entrance::Clients,
         lacks_tls: false,
     };
-    let guard = node.enter(caller, None).await?;
+    Ok(node.enter(caller, None).await?)
+}
+
+pub async fn connect(node: &Node) -> Result<Session> {
+    let guard = enter(node).await?;
     Ok(guard.kafka_session(stream_ref(TOPIC).tenant, Listener::default()).await?)
 }
 

@@ -1,0 +1,31 @@
+//! Compaction simulation: three nodes compact a topic, while they fail and an operator trims, restores, salvages, merges and erases.
+
+mod maintenance;
+mod model;
+mod readers;
+mod site;
+mod steps;
+
+use anyhow::{Context as _, Result};
+
+use crate::{seeds, support};
+
+const SEED_VARIABLE: &str = "DURAMEN_COMPACTION_SEED";
+const TOPIC: &str = "state";
+const PARTITIONS: u32 = 2;
+
+pub fn run() -> Result<()> {
+    let Some(seed) = support::setting::<u64>(SEED_VARIABLE) else {
+        return seeds::play(SEED_VARIABLE, support::sample("DURAMEN_COMPACTION_SEEDS", 1, 8));
+    };
+    duramen_failpoint::set("compaction.small");
+    if seed.is_multiple_of(2) {
+        duramen_failpoint::set("merge.small");
+        duramen_failpoint::set("checkpoint.small");
+    }
+    println!(
+        "seed {seed}: {}",
+        support::seeded(seed, || steps::play(seed)).with_context(|| format!("seed {seed}"))?
+    );
+    Ok(())
+}
