@@ -43,6 +43,24 @@ def test_records_are_paged_sought_and_tailed(console, node):
     assert console.first_column() == ["0"]
 
 
+def test_pages_skip_the_gaps_of_a_compacted_stream(console, node):
+    kept = [*range(5, 65), *range(100, 1500, 20), 4998]
+    node.ctl("stream", "create", "keyed", "--compact", "--setting", "segment.ms=1")
+    append(node, "keyed", [{"key": str(offset if offset in kept else kept[-1]), "value": "x"} for offset in range(4999)])
+    append(node, "keyed", [{"key": "last", "value": "x"}])
+    wait_for("a pass", lambda: node.ctl_json("stream", "describe", "keyed")[0]["compaction"][0]["end"])
+    restore_point(node, "compacted")
+    node.ctl("stream", "restore", "keyed", "--as", "copy", "--restore-point", "compacted")
+    expected = [f"{offset:,}" for offset in [*kept, 4999]]
+    console.open(node, "stream?name=copy")
+    for start, step, order in ("Newest", "Older", -1), ("Oldest", "Newer", 1):
+        seen = []
+        for link in start, step, step:
+            console.follow(link)
+            seen += console.first_column()
+        assert seen == expected[::order]
+
+
 def test_consumers_of_a_topic_cover_all_partitions(console, node):
     node.ctl("topic", "create", "events", "--partitions", "3")
     for partition in 1, 2:

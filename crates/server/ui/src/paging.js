@@ -34,18 +34,39 @@ export async function readPage(api, route, tenant, stream) {
       as_of: route.at,
       decode: "true",
     });
-    return { records: page.records, start: page.next_offset - page.records.length, end: page.next_offset };
+    const start = typeof from === "number" ? from : (page.records[0]?.offset ?? page.next_offset);
+    return { records: page.records, start, end: page.next_offset };
   };
   const from = route.number("from");
   if (route.query.from) return read(from === null ? route.query.from : clamp(from), PAGE_RECORDS);
-  const end = clamp(route.number("before") ?? stream.tail);
-  // A node reads only forwards. If large records fill the page before it reaches `end`, it has to start later.
-  for (let start = clamp(end - PAGE_RECORDS); start < end;) {
-    const slice = await read(start, end - start);
-    if (slice.end >= end) return slice;
-    start = end - slice.records.length;
+  return readBackwards(read, stream.first_readable, clamp(route.number("before") ?? stream.tail));
+}
+
+/**
+ * A node reads only forwards, so this searches for the start of the page. It is later if records are large, and earlier if there are gaps.
+ * @param {(from: number, limit: number) => Promise<Slice>} read
+ * @param {number} first
+ * @param {number} end
+ */
+async function readBackwards(read, first, end) {
+  /** @type {Slice} */
+  const page = { records: [], start: end, end };
+  let wanted = PAGE_RECORDS;
+  for (let width = wanted; page.start > first && page.records.length < wanted;) {
+    const start = Math.max(first, page.start - width);
+    const limit = Math.min(page.start - start, PAGE_RECORDS);
+    const slice = await read(start, limit);
+    if (slice.end >= page.start) {
+      page.records.unshift(...slice.records.filter(({ offset }) => offset < page.start));
+      page.start = start;
+      width *= 2;
+    } else {
+      if (slice.records.length < limit) wanted = slice.records.length;
+      width = width <= PAGE_RECORDS ? slice.records.length : Math.ceil((page.start - start) / 4);
+    }
   }
-  return { records: [], start: end, end };
+  const records = page.records.slice(-PAGE_RECORDS);
+  return records[0] && records.length < page.records.length ? { records, start: records[0].offset, end } : page;
 }
 
 /**

@@ -101,10 +101,11 @@ async function restoreNotice(api, route) {
 }
 
 /** @param {Topic} topic */
-function summary({ streams }) {
+function summary({ streams, settings }) {
   const sums = totals(streams);
   const activity = sums.tail ? ["last append ", age(sums.lastAppend)] : ["created ", age(streams[0].created)];
-  return muted([`${counted(sums.records, "record")} · ${size(sums.bytes)} appended · `, activity]);
+  const bound = sums.records && String(settings["cleanup.policy"]).includes("compact") ? "up to " : "";
+  return muted([`${bound}${counted(sums.records, "record")} · ${size(sums.bytes)} appended · `, activity]);
 }
 
 /**
