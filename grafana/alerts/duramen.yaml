@@ -399,3 +399,14 @@ groups:
             A stream restore{{ with $labels.cluster }} in cluster {{ . }}{{ end }} is stopped by an error, and blocks the stream's writers
             (reported by{{ range printf "duramen_stream_restores_stalled{cluster=%q} > 0" $labels.cluster | query | sortByLabel "instance" }} {{ .Labels.instance }}{{ end }})
           runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#stream-restore-stalled
+
+      - alert: DuramenCompactionStalled
+        expr: sum by (cluster) (duramen_compactions_stalled) > 0
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            The compaction of a stream{{ with $labels.cluster }} in cluster {{ . }}{{ end }} is stopped by an error
+            (reported by{{ range printf "duramen_compactions_stalled{cluster=%q} > 0" $labels.cluster | query | sortByLabel "instance" }} {{ .Labels.instance }}{{ end }})
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#compaction-stalled

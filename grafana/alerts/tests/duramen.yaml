@@ -1012,6 +1012,27 @@ tests:
       - eval_time: 5m
         alertname: DuramenStreamRestoreStalled
         exp_alerts: []
+  - name: DuramenCompactionStalled fires
+    interval: 1m
+    input_series:
+      - { series: 'duramen_compactions_stalled{instance="n1"}', values: 1x10 0x25 }
+      - { series: 'duramen_compactions_stalled{instance="n2"}', values: 0x10 1x25 }
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: DuramenCompactionStalled
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: "The compaction of a stream is stopped by an error (reported by n2)"
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#compaction-stalled
+  - name: DuramenCompactionStalled is silent
+    interval: 1m
+    input_series:
+      - { series: 'duramen_compactions_stalled{instance="n1"}', values: 0 1x35 }
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: DuramenCompactionStalled
+        exp_alerts: []
   - name: DuramenArchiveKeyFailing fires
     interval: 1m
     input_series:

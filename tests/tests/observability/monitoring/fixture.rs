@@ -77,9 +77,10 @@ impl Fixture {
             .filter_map(|rule| rule["name"].as_str().map(str::to_owned))
             .collect();
         ensure!(unfired.len() >= 11, "Prometheus has the alerts {unfired:?}");
-        // No clock jumps in this test, and no stream is restored. These rules have unit tests in grafana/alerts/tests.
+        // No clock jumps in this test, and no stream is restored or compacted. These rules have unit tests in grafana/alerts/tests.
         unfired.remove("DuramenLogTimeAhead");
         unfired.remove("DuramenStreamRestoreStalled");
+        unfired.remove("DuramenCompactionStalled");
         if full.is_none() {
             unfired.retain(|name| !name.starts_with("DuramenDisk"));
         }
