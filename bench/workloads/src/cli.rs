@@ -100,7 +100,7 @@ pub struct Cli {
     /// Number of times that the failover workload kills the leader
     #[arg(long, default_value = "50")]
     pub kills: NonZeroUsize,
-    /// Number of keys in the table workloads
+    /// Number of keys in the table and compaction workloads
     #[arg(long, default_value = "10000000")]
     pub table_keys: NonZeroUsize,
     /// Directory for the nodes' files, on the disk to measure [default: the system's temporary directory]

@@ -2,6 +2,7 @@
 
 mod archive;
 mod cluster;
+mod compaction;
 mod floor;
 mod kafka;
 mod load;
@@ -100,6 +101,8 @@ pub enum Workload {
     Table,
     /// Like table, with keys in random order
     TableRandom,
+    /// Time and memory of a compaction pass over --table-keys keys, and the latency of appends meanwhile
+    Compaction,
     /// Append pauses of one producer on three nodes, while the leader is killed and restarted --kills times
     Failover,
     /// Like failover, for the first append after the leader of an idle shard is killed
@@ -280,6 +283,7 @@ impl Workload {
             Self::Archiver => archive::archiver(bench, self).await,
             Self::Soak => soak::run(bench, self).await,
             Self::Table | Self::TableRandom => table::run(bench, self).await,
+            Self::Compaction => compaction::run(bench, self).await,
             Self::Failover => cluster::failover(bench, self).await,
             Self::QuietFailover => replication::quiet_failover(bench, self).await,
             Self::ClusterBatches => replication::batches(bench, self).await,
