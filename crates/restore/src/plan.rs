@@ -356,7 +356,7 @@ fn reach(view: &BranchView, shard: ShardId, end: Index) -> BoxFuture<'_, Result<
         let history = history(view);
         // This comes first, because it makes the view use the inputs of a thinned segment if they are needed and still exist.
         let is_complete = history.check_not_dropped(&rows, end..=end).await;
-        let needs = history.needs(&rows, end).await?;
+        let needs = history.needs_of_both_views(view.branch(), &rows, end).await?;
         let mut reach = segments(store, &rows, needs, end).await?;
         is_complete?;
         let mut nearest = rows.snapshot_at(end).await?;

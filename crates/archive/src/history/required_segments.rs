@@ -5,7 +5,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::search::SegmentErrors;
 use super::{History, HistoryError, Result};
-use crate::{ShardView, StreamQuery, ViewRow};
+use crate::{Branch, ShardView, StreamQuery, ViewRow};
 
 const MAX_CONCURRENT_SEARCHES: usize = 8;
 
@@ -54,9 +54,23 @@ impl History {
     ///
     /// This rebuilds the state at `cut` and runs one search for each trimmed or compacted stream. Without a snapshot, it does neither.
     pub async fn needs(&self, view: &ShardView, cut: Index) -> Result<Needs> {
+        self.needs_avoiding_damage(None, view, cut).await
+    }
+
+    /// Like [`Self::needs`], and also the segments of the uncompacted view, which begins with the images at the branch's horizon.
+    pub async fn needs_of_both_views(&self, branch: &Branch, view: &ShardView, cut: Index) -> Result<Needs> {
+        self.needs_avoiding_damage(Some(branch), view, cut).await
+    }
+
+    async fn needs_avoiding_damage(
+        &self,
+        branch: Option<&Branch>,
+        view: &ShardView,
+        cut: Index,
+    ) -> Result<Needs> {
         let mut view = view.clone();
         loop {
-            let needs = match self.find_needs(&view, cut).await {
+            let needs = match self.find_needs(branch, &view, cut).await {
                 Err(error) if error.is_damage() => Needs { doubt: Some(error), ..Needs::default() },
                 found => found?,
             };
@@ -66,27 +80,34 @@ impl History {
         }
     }
 
-    async fn find_needs(&self, view: &ShardView, cut: Index) -> Result<Needs> {
+    async fn find_needs(&self, branch: Option<&Branch>, view: &ShardView, cut: Index) -> Result<Needs> {
         let mut state = self.nearest_state(view, cut).await?;
         let mut needs = Needs { replayed: state.end(), ..Needs::default() };
         if needs.replayed == Index::ZERO {
             return Ok(needs);
         }
         self.advance(view, &mut state, cut).await?;
+        let oldest_images = match branch {
+            Some(branch) => &Box::pin(self.oldest_images(branch, view, &state)).await?,
+            None => state.compaction(),
+        };
         let errors = &SegmentErrors::default();
         let mut unreadable = None;
         // A stream that never had a record is included, because a read from offset 0 starts at the stream's creation.
         let streams: Vec<_> = state
             .streams()
             .filter(|(_, stream)| stream.trimmed < stream.next || stream.trimmed == Offset::ZERO)
-            .map(|(id, stream)| {
+            .flat_map(|(id, stream)| {
                 let has_retention = stream.config.retention != RetentionPolicy::default();
-                (
-                    id,
-                    state.compaction().first_needed(id, stream),
-                    format!("{}/{}", stream.tenant, stream.name),
-                    has_retention,
-                )
+                let layout = state.compaction().layout(id).with_image_of(&oldest_images.layout(id));
+                // A current image is listed as a stream of its own.
+                let pieces = layout
+                    .split(stream.trimmed..Offset::MAX)
+                    .into_iter()
+                    .filter(|(piece, _)| piece.stream == id || state.stream(piece.stream).is_none());
+                Vec::from_iter(pieces.map(|(piece, part)| {
+                    (piece.stream, part.start, format!("{}/{}", stream.tenant, stream.name), has_retention)
+                }))
             })
             .collect();
         let searches = stream::iter(streams).map(|(id, first, name, has_retention)| async move {

@@ -193,7 +193,7 @@ async fn objects(
     end: Index,
 ) -> Result<BoxStream<'static, Result<NeededObject>>> {
     let rows = view.readable(shard).await?;
-    let needs = plan::history(view).needs(&rows, end).await?;
+    let needs = plan::history(view).needs_of_both_views(view.branch(), &rows, end).await?;
     // Replay starts at this snapshot. Any later snapshot before `end` is corrupt.
     let snapshot =
         rows.snapshot_at(needs.replayed).await?.map(|snapshot| Ok(NeededObject::Snapshot(snapshot)));
