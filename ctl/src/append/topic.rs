@@ -1,8 +1,9 @@
 //! Recreates an exported topic.
 
 use duramen_client::jsonl::TopicDefinition;
-use duramen_client::{Client, ConfigChange, ErrorCode, NewTopic};
+use duramen_client::{Client, ConfigChange, Error, ErrorCode, NewTopic, TopicInfo};
 use duramen_types::StreamName;
+use duramen_types::kafka::TopicConfig;
 
 use crate::error::CommandError;
 
@@ -36,7 +37,7 @@ async fn create(client: &Client, name: &StreamName, wanted: TopicDefinition) -> 
     new.partitions = Some(wanted.partitions);
     new.settings = wanted.settings;
     new.config = wanted.config.clone().unwrap_or_default();
-    let created = client.create_topic(name, &new).await?;
+    let created = create_without_opting_in(client, name, &new).await?;
     // The Kafka settings take precedence in a creation, but a later native change may have overridden them in the exported topic.
     if let Some(config) = wanted.config.filter(|config| *config != created.streams[0].config) {
         let change = ConfigChange {
@@ -48,4 +49,23 @@ async fn create(client: &Client, name: &StreamName, wanted: TopicDefinition) -> 
         client.configure_stream(name, change).await?;
     }
     Ok(())
+}
+
+/// The policy `compact` would switch compaction on, although the exported topic kept every record.
+async fn create_without_opting_in(
+    client: &Client,
+    name: &StreamName,
+    new: &NewTopic,
+) -> Result<TopicInfo, Error> {
+    let topic = TopicConfig { settings: new.settings.clone(), ..TopicConfig::default() };
+    if topic.is_compacted() && !topic.has_compaction() {
+        let mut explicit = new.clone();
+        explicit.settings.insert(TopicConfig::COMPACTION.to_owned(), false.to_string());
+        match client.create_topic(name, &explicit).await {
+            // A node of an earlier release doesn't know that setting, and compacts nothing.
+            Err(error) if error.code() == ErrorCode::InvalidArgument => {}
+            created => return created,
+        }
+    }
+    client.create_topic(name, new).await
 }

@@ -234,7 +234,7 @@ pub(super) fn settle_compaction(
         true
     } else if is_requested {
         // A policy must not be empty, and `delete` must not be added.
-        if topic.is_compacted() && topic.allows_deletion() {
+        if before.is_compacted() && topic.is_compacted() && topic.allows_deletion() {
             change(&mut topic.settings, CLEANUP_POLICY, &SettingChange::Subtract(compact()))?;
         }
         false

@@ -38,7 +38,7 @@ impl Topics {
                 let tenant = stream.tenant.clone();
                 let name = stream.name.clone();
                 let TopicConfig { partitions, mut settings } = topic.config.clone();
-                settings.retain(|name, _| !TopicConfig::is_internal(name));
+                settings.remove(TopicConfig::REPLICATION_FACTOR);
                 let definition =
                     TopicDefinition { partitions, settings, config: Some(stream.config.clone()) };
                 let line =

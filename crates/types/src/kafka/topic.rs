@@ -32,7 +32,7 @@ impl TopicConfig {
     /// The replication factor that the topic's creation has asked for. Clients can't change it.
     pub const REPLICATION_FACTOR: &str = "replication.factor";
 
-    /// Whether this is stored like a setting, but is none of Kafka's. Descriptions and exports omit it.
+    /// Whether this is stored like a setting, but is none of Kafka's. Descriptions omit it.
     pub fn is_internal(setting: &str) -> bool {
         [Self::COMPACTION, Self::REPLICATION_FACTOR].contains(&setting)
     }
