@@ -87,6 +87,7 @@ def test_every_reader_skips_gaps_and_keeps_offsets(tmp_path, topic):
         assert offsets_of(export) == SURVIVORS
         node.ctl("append", "imported", "--import", stdin=export)
         assert client.values("imported") == ["1", "3", "1"]
+        assert status(node, "imported")[0]["enabled"]
 
         node.ctl("stream", "restore", topic, "--as", "copy", "--as-of", now())
         assert read(node, "copy") == fetch_all(client, "copy") == SURVIVORS
@@ -155,6 +156,9 @@ def test_upgrade_compacts_nothing_and_a_mistake_can_be_undone(tmp_path, topic):
         assert node.ctl_json("cluster", "finalize")[0]["uncompacted_topics"] == [f"default/{topic}"]
         client.configure(topic, EAGER | {"segment.ms": "1"})
         assert [found["enabled"] for found in status(node, topic)] == [False, False]
+        node.ctl("archive", "flush")
+        node.ctl("append", "imported", "--import", stdin=restore_tool(node, "export", topic))
+        assert not status(node, "imported")[0]["enabled"]
 
         before = now()
         node.ctl("stream", "set", topic, "--compact")
@@ -169,15 +173,53 @@ def test_upgrade_compacts_nothing_and_a_mistake_can_be_undone(tmp_path, topic):
         assert client.settings(topic)["cleanup.policy"] == "compact"
 
 
-def test_keep_new_applies_tombstones_that_compaction_has_removed(node, client, topic):
+@pytest.mark.parametrize("deletions", [1, 2])
+def test_keep_new_applies_tombstones_that_compaction_has_removed(node, client, topic, deletions):
     client.create(topic)
     write(node.kafka, topic, [("c", "old")])
+    old = now()
     client.delete(topic)
     client.create(topic, 1, EAGER)
+    created = now()
     write(node.kafka, topic, RECORDS)
     wait_for_pass(node, topic, end=6, kept_records=2)
-    node.ctl("stream", "restore", topic, "--keep-new")
+    if deletions == 2:
+        client.delete(topic)
+        node.ctl("stream", "restore", topic)
+        with pytest.raises(CommandError, match="deleted keys could return"):
+            node.ctl("stream", "restore", topic, "--keep-new", "--as-of", old)
+        node.ctl("stream", "set", topic, "--no-compact")
+        node.ctl("stream", "restore", topic, "--untrim", "--as-of", created)
+    node.ctl("stream", "restore", topic, "--keep-new", "--as-of", old)
     assert {record["key"]: record["value"] for record in node.ctl_json("read", topic)}["c"] is None
+
+
+def test_untrim_keeps_the_originals_of_the_other_partitions(node, client, topic):
+    client.create(topic, 2, EAGER | {"cleanup.policy": "compact,delete"})
+    write(node.kafka, topic, UPDATES[:2], range(2))
+    client.trim(topic, 1)
+    write(node.kafka, topic, UPDATES, range(2))
+    wait_for_pass(node, topic, end=10)
+    node.ctl("stream", "restore", topic, "--untrim")
+    assert read(node, topic, "-p", "0") == read(node, topic, "-p", "1") == list(range(11))
+
+
+def test_hydrated_node_serves_both_views_from_its_own_files(tmp_path, topic):
+    with Node(tmp_path) as node, RawClient(node.kafka) as client:
+        client.create(topic)
+        for _ in range(3):
+            write(node.kafka, topic, UPDATES)
+            node.ctl("archive", "flush")
+        client.configure(topic, EAGER)
+        wait_for_pass(node, topic, end=26)
+        node.ctl("archive", "flush")
+        node.ctl("archive", "snapshot")
+        node.ctl("restore-point", "create", "all")
+        node.restore("all")
+        for segment in node.archive.glob("main/*/segments/*"):
+            segment.unlink()
+        node.start()
+        assert (read(node, topic), read(node, topic, "--compacted")) == (list(range(27)), list(range(23, 27)))
 
 
 def test_originals_expire_and_a_table_behind_them_is_stale(tmp_path, topic):

@@ -61,6 +61,11 @@ impl Compaction {
         self.setbacks.get(&stream).filter(|(planned, _)| *planned == version).map(|(_, setback)| setback)
     }
 
+    /// The end of the sparse batches that a restore has copied into the stream itself, or zero.
+    pub fn copied_gaps_end(&self, stream: StreamId) -> Offset {
+        self.copied_gaps.get(&stream).copied().unwrap_or_default()
+    }
+
     /// The compacted view of a stream.
     pub fn layout(&self, stream: StreamId) -> Layout {
         let image = self.image(stream);

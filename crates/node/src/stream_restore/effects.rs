@@ -177,6 +177,7 @@ impl Effects<'_> {
         }
         let mut before_start = BTreeSet::new();
         let mut after_untrimmed = BTreeSet::new();
+        let mut in_gaps = BTreeSet::new();
         for plan in self.plans {
             let live_first = plan
                 .live
@@ -186,6 +187,8 @@ impl Effects<'_> {
             for (name, offset) in &plan.cursors {
                 if *offset < plan.spec.first {
                     before_start.insert(name);
+                } else if (plan.spec.first.next()..plan.spec.extension.gaps_end).contains(offset) {
+                    in_gaps.insert(name);
                 }
                 if plan.spec.keeps_live_cursors() && live_first.is_some_and(|first| *offset >= first) {
                     after_untrimmed.insert(name);
@@ -194,6 +197,9 @@ impl Effects<'_> {
         }
         if let Some(cursors) = list_cursors(before_start) {
             warnings.push(format!("The restored records start after these cursors, so their consumers will skip records: {cursors}."));
+        }
+        if let Some(cursors) = list_cursors(in_gaps) {
+            warnings.push(format!("These cursors are within the compacted records, so their consumers may miss deletions: {cursors}."));
         }
         if let Some(cursors) = list_cursors(after_untrimmed) {
             warnings.push(format!(

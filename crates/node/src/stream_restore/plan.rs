@@ -117,6 +117,7 @@ impl Plan {
         let live_topic = live.map(|(id, live)| now.kafka().topics.of(id, live));
         let mut topic =
             restored_topic(request, &past_state.kafka().topics.of(past_id, past), live_topic.as_deref())?;
+        check_has_originals(request, now)?;
         topic.until_deletion |=
             deletion_of(&events, past_id).is_some_and(|deletion| deletion.time == as_of.next());
         let readable = source.map_or(Offset::ZERO, |_| past.trimmed);
@@ -139,6 +140,9 @@ impl Plan {
             let has_later_pass =
                 current.gaps_end() > layout.gaps_end().max(first) || (id == past_id && current != layout);
             undoes_compaction = has_later_pass && first >= readable && !topic.topic.config.has_compaction();
+            // After a rollback into it, that image lacks the records that the discarded ones had overwritten.
+            let is_past_usable = layout.gaps_end() <= first
+                || lineage::has_same_records(&events, id, past_id, layout.gaps_end());
             if first == latest.trimmed && !undoes_compaction {
                 // The other partitions of a topic may have something to untrim.
                 if topic.jobs == 1 {
@@ -148,12 +152,11 @@ impl Plan {
                         compaction_advice(Some(&topic))
                     ));
                 }
-                extension.ancestors.clear();
-                layout = current;
-            } else if layout.gaps_end() > first
-                && !lineage::has_same_records(&events, id, past_id, layout.gaps_end())
-            {
-                // That image lacks the records that the discarded ones had overwritten.
+                if first < readable || !is_past_usable {
+                    extension.ancestors.clear();
+                    layout = current;
+                }
+            } else if !is_past_usable {
                 return Err(cannot_untrim(&target, as_of));
             }
         }
@@ -217,7 +220,8 @@ impl Plan {
         parent: &RestoreSpec,
         now: &ShardState,
         events: Vec<Event>,
-    ) -> Self {
+    ) -> Result<Self> {
+        check_has_originals(request, now)?;
         let target = request.target();
         let (id, live) = find(now, &target).unzip();
         let mut extension = parent.extension.clone();
@@ -238,7 +242,7 @@ impl Plan {
             extension,
             ..parent.clone()
         };
-        Self { spec, cursors: BTreeMap::new(), live: live.cloned(), events, undoes_compaction: false }
+        Ok(Self { spec, cursors: BTreeMap::new(), live: live.cloned(), events, undoes_compaction: false })
     }
 
     /// Gives the live stream's cursors and these groups an offset, unless the source has one for them. Without one, a consumer could start
@@ -282,6 +286,20 @@ impl Plan {
         let cursors = if self.spec.keeps_live_cursors() { BTreeMap::new() } else { self.cursors };
         RestoreOp::Begin { spec: Box::new(self.spec), cursors }
     }
+}
+
+/// A copied image may lack the tombstones that must hide restored records.
+fn check_has_originals(request: &RestoreRequest, now: &ShardState) -> Result<()> {
+    let target = request.target();
+    if request.keep_new
+        && find(now, &target).is_some_and(|(id, live)| now.compaction().copied_gaps_end(id) > live.trimmed)
+    {
+        return invalid(format!(
+            "stream {target} was restored from compacted records, so deleted keys could return; first run `duramenctl stream set \
+             --no-compact`, and untrim it as of its creation"
+        ));
+    }
+    Ok(())
 }
 
 /// The end of the message for an untrim without an effect.

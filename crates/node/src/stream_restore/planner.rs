@@ -130,7 +130,7 @@ impl<'a> Planner<'a> {
             let source = source.as_ref().map(|source| &*source.state);
             shards.query(&request.target(), NewPlan { request: &request, as_of, source, events: &events })?
         } else {
-            shards.query(&request.target(), EmptyPlan { request: &request, parent, events: &events })
+            shards.query(&request.target(), EmptyPlan { request: &request, parent, events: &events })?
         };
         // Offset 0 always starts a batch, and reading it would cost a request to the archive for each partition.
         if plan.spec.first > Offset::ZERO {
@@ -307,7 +307,7 @@ struct EmptyPlan<'a> {
 }
 
 impl StreamQuery for EmptyPlan<'_> {
-    type Response = Plan;
+    type Response = Result<Plan>;
 
     fn evaluate(&self, state: &ShardState, _: &StreamRef) -> Self::Response {
         Plan::empty(self.request, self.parent, state, self.events.to_vec())
