@@ -143,3 +143,63 @@ def test_old_branch_and_hydrated_files_keep_records_until_deleted(tmp_path):
         wait_for("the node to erase", partial(nodes_are_erased, node, before))
         assert holders(node.data) == holders(node.archive) == set()
         assert fetch_all(client, "trimmed") == [1]
+
+
+def erase_now(node):
+    before = now()
+    node.ctl("archive", "flush")
+    archiver(node, 0, "expire", "--window", "30d", "--erase", "--delete", "--yes")
+    archiver(node, 0, "erase", "--before", before, "--yes")
+
+
+def create_keyed(node, records):
+    node.ctl("stream", "create", "keyed", "--compact", "--compression", "none")
+    for record in records:
+        write(node.kafka, "keyed", [record])
+
+
+@pytest.mark.parametrize("moment", [{"running": True}, {"end": 3}])
+def test_trim_during_or_after_a_pass_needs_another_pass(tmp_path, moment):
+    with Node(tmp_path, {"compaction.rate": "64KiB"}) as node, RawClient(node.kafka) as client:
+        create_keyed(node, [("slow", "x" * 300_000), ("person", PLANTED), ("a", "1"), ("b", "1")])
+        client.configure("keyed", {"segment.ms": "1"})
+        wait_for_pass(node, "keyed", **moment)
+        client.trim("keyed", 2)
+        before = now()
+        wait_for_pass(node, "keyed", end=3)
+        node.ctl("archive", "flush")
+        assert "trimmed_image" in causes(node, before)
+        client.configure("keyed", {"max.compaction.lag.ms": "1"})
+        wait_for_pass(node, "keyed", kept_records=1)
+        erase_now(node)
+        archiver(node, 1, "expire", "--delete")
+        assert causes(node, before) == holders(node.archive) == set()
+
+
+def test_node_check_fails_for_a_later_image_with_a_deleted_value(tmp_path):
+    with Node(tmp_path, {"local_retention.age": "1s"}) as node:
+        create_keyed(node, [("person", PLANTED), ("person", None)])
+        before = now()
+        wait_for("the node to erase", partial(nodes_are_erased, node, before))
+        node.kill()
+        node.start({"local_retention.age": "7d"})
+        node.ctl("stream", "set", "keyed", "--setting", "segment.ms=1")
+        wait_for_pass(node, "keyed", end=1)
+        erase_now(node)
+        assert holders(node.data) and not nodes_are_erased(node, before)
+
+
+def test_check_finds_later_restores_and_interrupted_uploads(tmp_path):
+    with Node(tmp_path) as node, RawClient(node.kafka) as client:
+        create_keyed(node, [("a", "1"), ("person", PLANTED), ("person", None)])
+        node.ctl("archive", "flush")
+        segment = next(node.archive.glob("main/*/segments/*"))
+        upload = segment.with_name(f"{segment.name}#1")
+        upload.write_text(PLANTED)
+        before = now()
+        client.trim("keyed", 1)
+        node.ctl("stream", "restore", "keyed", "--untrim")
+        erase_now(node)
+        assert causes(node, before) >= {"restored", "stray_file"}
+        archiver(node, 1, "expire", "--delete")
+        assert "restored" in causes(node, before) and not upload.exists()

@@ -19,6 +19,7 @@ mod credentials;
 mod directory;
 mod encrypted;
 mod environment;
+mod interrupted_uploads;
 mod key_options;
 pub(crate) mod kms;
 mod location;

@@ -204,6 +204,9 @@ impl Run<'_> {
             let sweep = Sweep::new(inventory, &by, &self.commits, &mut self.audit, self.report);
             Box::pin(sweep.run()).await?;
         }
+        if self.writes && floor.erasure() != Default::default() {
+            self.store.delete_interrupted_uploads(floor.written.before(DAY)).await?;
+        }
         self.report.stored = self.store.usage().await?;
         if self.report.problems.is_empty() {
             let mut freed = self.report.swept;

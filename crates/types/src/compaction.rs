@@ -33,6 +33,8 @@ pub struct Mark {
 /// What a pass has found out about its image. The state machine can't, because it reads no batches.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ImageSummary {
+    /// The offset at which its first batch starts.
+    pub first: Offset,
     /// The log time that readers get for all its records. It is later than that of every original, and at most that of the next batch.
     pub log_time: HybridTime,
     /// The source's appended bytes at the image's end.
@@ -80,11 +82,16 @@ impl Mark {
 
 impl ImageSummary {
     pub fn encode<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
-        out.time(self.log_time).u64(self.source_bytes).u64(self.records).u64(self.removed_records)
+        out.u64(self.first.get())
+            .time(self.log_time)
+            .u64(self.source_bytes)
+            .u64(self.records)
+            .u64(self.removed_records)
     }
 
     pub fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         Ok(Self {
+            first: Offset::new(reader.u64()?),
             log_time: reader.time()?,
             source_bytes: reader.u64()?,
             records: reader.u64()?,

@@ -172,7 +172,7 @@ impl ObjectStore for Directory {
 
 /// Returns whether a file system, file manager or network drive created a file or folder with this name, such as `lost+found`, `.DS_Store`,
 /// `._x`, `.snapshot`, `@eaDir`, `#recycle` or `$RECYCLE.BIN`. No archive object has such a name.
-fn is_system_file(name: &str) -> bool {
+pub(super) fn is_system_file(name: &str) -> bool {
     const NAMES: [&str; 5] =
         ["lost+found", "Thumbs.db", "ehthumbs.db", "desktop.ini", "System Volume Information"];
     name.starts_with(['.', '@', '#', '$'])
@@ -180,7 +180,7 @@ fn is_system_file(name: &str) -> bool {
 }
 
 /// Returns whether this is a temporary file of a current or interrupted write. `object_store` names those `{object}#{number}`.
-fn is_temporary_file(name: &str) -> bool {
+pub(super) fn is_temporary_file(name: &str) -> bool {
     let number = name.split_once('#').map(|(_, number)| number);
     number.is_some_and(|number| !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit()))
 }

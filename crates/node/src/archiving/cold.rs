@@ -53,8 +53,14 @@ impl ColdReads {
 
     /// Whether the archive has a retention window, so that replaced images expire.
     pub(crate) async fn has_window(&self) -> Result<bool> {
+        Ok(self.horizon.expiry().is_some() || self.earliest_time().await?.is_some())
+    }
+
+    /// The earliest retained time according to the newest horizon, if there is a retention window.
+    pub(crate) async fn earliest_time(&self) -> Result<Option<HybridTime>> {
         self.horizon.require().await?;
-        Ok(self.horizon.expiry().is_some())
+        Box::pin(self.horizon.refresh_if_changed()).await;
+        Ok(self.horizon.expiry().map(|expiry| expiry.earliest))
     }
 
     /// The shard's state at `time`. `None` if the archive doesn't reach beyond that time, so that the local Raft log must be replayed.

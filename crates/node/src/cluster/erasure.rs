@@ -38,6 +38,12 @@ pub(super) async fn of_this_node(local: &Arc<LocalNode>) -> NodeErasure {
         let node = Arc::clone(local);
         let mut files = local.blocking.run(move || old_files(&node)).await??;
         if let Some(archive) = &local.archive {
+            // An image repeats older records. Once the archive's check passes, those with deleted ones are before the horizon.
+            let horizon = archive.cold.earliest_time().await.map_err(io::Error::other)?.unwrap_or_default();
+            files
+                .iter_mut()
+                .filter(|file| file.oldest <= horizon.as_micros())
+                .for_each(|file| file.oldest = 0);
             let erased = archive.hydrated.erased().await.map_err(io::Error::other)?;
             let advice = "the node deletes it within a minute if the archive uses erasure";
             files.extend(erased.first().map(|path| OldFile::new("hydrated", path, HybridTime::ZERO, advice)));

@@ -142,13 +142,21 @@ impl Candidate {
     fn backlog(&self, dirty_bytes: u64, oldest: HybridTime) -> Backlog {
         let oldest = Some(oldest).filter(|oldest| *oldest <= self.cutoff && dirty_bytes > 0);
         let tombstone = self.expired_marks().find(|mark| mark.tombstone_bytes > 0).map(|mark| mark.finished);
+        let (first, written) = self
+            .image
+            .as_ref()
+            .map_or((Offset::ZERO, self.created), |image| (image.summary.first, image.mark().finished));
+        let has_trimmed_records = (first.next()..self.layout.gaps_end()).contains(&self.offsets.start)
+            && (self.image.is_some() || oldest.is_some());
         Backlog {
             image_bytes: self.image_bytes,
+            has_trimmed_records,
             dirty_bytes: oldest.map_or(0, |_| dirty_bytes),
             expired_tombstone_bytes: self.expired_marks().last().map_or(0, |mark| mark.tombstone_bytes),
             age: oldest
                 .into_iter()
                 .chain(tombstone)
+                .chain(has_trimmed_records.then_some(written))
                 .min()
                 .map_or(Duration::ZERO, |time| self.now.since(time)),
         }

@@ -192,13 +192,14 @@ impl Passes {
     async fn write(&mut self, stream: &Candidate, plan: Plan) -> Result<()> {
         let Plan { end, removed, log_time, .. } = plan;
         let source_bytes = self.bytes_before(stream, end).await?;
+        let first = stream.offsets.start;
         let summary = ImageSummary {
+            first,
             log_time,
             source_bytes,
             records: plan.records - removed.records,
             removed_records: removed.records,
         };
-        let first = stream.offsets.start;
         let previous = stream.image.as_ref().map(|image| image.id);
         let image = self
             .commit(

@@ -40,7 +40,9 @@ pub(super) struct Backlog {
     /// The batches after the image that are old enough.
     pub(super) dirty_bytes: u64,
     pub(super) expired_tombstone_bytes: u64,
-    /// The age of the oldest of those batches and tombstones.
+    /// An image batch combines many appends, so only a pass lets erasure remove the trimmed ones.
+    pub(super) has_trimmed_records: bool,
+    /// The age of the oldest of those batches, tombstones and records.
     pub(super) age: Duration,
 }
 
@@ -101,7 +103,8 @@ impl Policy {
         let reaches_ratio =
             dirty as f64 >= self.min_dirty_ratio * (backlog.image_bytes + backlog.dirty_bytes) as f64;
         let fills_segment = dirty > self.min_dirty_bytes || backlog.age >= self.segment_age;
-        dirty > 0 && (backlog.age >= self.max_lag || (reaches_ratio && fills_segment))
+        (dirty > 0 || backlog.has_trimmed_records)
+            && (backlog.age >= self.max_lag || (reaches_ratio && fills_segment))
     }
 
     /// How long the pass should be postponed; `None` if it should write. The archive keeps every image for the whole retention window,
@@ -122,7 +125,8 @@ impl Policy {
         if !until_forced.is_zero() {
             return Some(until_forced.min(MAX_POSTPONEMENT));
         }
-        let is_forced = has_window && (savings.removed_bytes > 0 || savings.has_new_tombstones);
+        let is_forced = has_window
+            && (savings.removed_bytes > 0 || savings.has_new_tombstones || backlog.has_trimmed_records);
         (!is_forced).then_some(FORCED_IMAGE_INTERVAL)
     }
 }
@@ -165,6 +169,7 @@ mod tests {
             let backlog = Backlog {
                 image_bytes: image << 20,
                 dirty_bytes: dirty << 20,
+                has_trimmed_records: false,
                 expired_tombstone_bytes: tombstones << 20,
                 age: DAY * days,
             };
@@ -210,6 +215,7 @@ mod tests {
                 let backlog = Backlog {
                     image_bytes: IMAGE,
                     dirty_bytes,
+                    has_trimmed_records: false,
                     expired_tombstone_bytes: 0,
                     age: DAY * days as u32,
                 };

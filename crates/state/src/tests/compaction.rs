@@ -63,8 +63,13 @@ impl Source {
     }
 
     fn finish(&mut self, image: StreamId) -> bool {
-        let summary =
-            ImageSummary { log_time: self.version, source_bytes: 50, records: 3, removed_records: 2 };
+        let summary = ImageSummary {
+            first: Offset::ZERO,
+            log_time: self.version,
+            source_bytes: 50,
+            records: 3,
+            removed_records: 2,
+        };
         let marks = vec![Mark { end: Offset::new(1), finished: self.version, tombstone_bytes: 4 }];
         self.accepts(CompactionOp::Finish { stream: self.stream, image, summary, marks, tombstone_bytes: 7 })
     }

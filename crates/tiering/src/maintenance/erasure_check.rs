@@ -6,12 +6,14 @@ mod report;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use duramen_archive::paths::{self, ShardFolder};
 use duramen_archive::{
     Branch, EntryRow, Expired, Floor, HistoryError, Identity, ObjectKey, Rewritten, Rows, SegmentError,
     SegmentIdentity, SegmentReader, Store, StoreSource,
 };
+use duramen_state::ShardState;
 use duramen_types::compaction::CompactionOp;
 use duramen_types::{BranchName, ControlOp, EntryBody, HybridTime, Index, Offset, ShardId, StreamId};
 use futures::{StreamExt as _, TryStreamExt as _, future};
@@ -25,6 +27,8 @@ use crate::expiry::{
 };
 
 const CONCURRENT_SEGMENTS: usize = 16;
+/// A younger temporary file may belong to a running upload.
+const LONGEST_UPLOAD: Duration = Duration::from_secs(60);
 
 /// Checks the deletions of `branch`, or else of the permanent branch that was written last. The records of branches that had
 /// diverged by then count as not erased, unless those branches are `ignored`.
@@ -78,10 +82,14 @@ pub async fn check_erasure(
             before,
             diverged: &diverged,
             deletions: Box::pin(Deletions::at(&inventory.history, &rows, before, kept.end(shard))).await?,
+            latest: Box::pin(inventory.history.state_at(&rows, rows.tip().end)).await?,
             own: Root::at(&inventory, name, shard, kept.end(shard)).await?,
             others: other_roots(&inventory, &floor, name, shard).await?,
         };
         Box::pin(check.run(&mut report, observer)).await?;
+    }
+    for path in store.interrupted_uploads(before.max(store.clock().now().before(LONGEST_UPLOAD))).await? {
+        report.add(ErasureCause::StrayFile, Some(path.display().to_string()));
     }
     // A run could move a batch from a segment that was not listed yet to a folder that was.
     match Floor::newest(store).await? {
@@ -128,6 +136,7 @@ struct ShardCheck<'a> {
     /// The branches whose histories left the checked one before that time.
     diverged: &'a BTreeSet<&'a BranchName>,
     deletions: Deletions,
+    latest: ShardState,
     /// The checked branch at its horizon.
     own: Root,
     others: Vec<(ErasureCause, Root)>,
@@ -138,8 +147,8 @@ struct ShardCheck<'a> {
 struct Contents {
     /// `NotThinned` stands for any batch that nothing retains.
     causes: BTreeSet<ErasureCause>,
-    /// The images that have batches here, each with whether the horizon still retains it.
-    images: BTreeMap<StreamId, bool>,
+    /// The images that have batches here, each with the offset of the first one, and whether the horizon still retains that.
+    images: BTreeMap<StreamId, (Offset, bool)>,
     /// The images that begin here, with their source and end.
     begun: Vec<(StreamId, (StreamId, Offset))>,
 }
@@ -147,15 +156,17 @@ struct Contents {
 impl ShardCheck<'_> {
     async fn run(mut self, report: &mut ErasureReport, observer: Observer<'_>) -> Result<()> {
         let store = self.inventory.history.store();
-        let mut images = BTreeMap::new();
+        let mut images = Vec::new();
         let mut begun = Vec::new();
         for (writer, summary) in &self.inventory.branches {
             let rows = summary.view.log(self.shard).await?.rows_at(self.floor);
             let note = Expired::of(store, writer, self.shard).await?;
+            let mut strays = Vec::new();
             let segments = store
                 .list(&ShardFolder::Segments.prefix(writer, self.shard), None)
                 .chain(store.list(&paths::merged_prefix(writer, self.shard), None))
                 .try_filter_map(|object| {
+                    strays.extend(object.key.is_none().then_some(object.path));
                     future::ok(object.key.filter(ObjectKey::is_segment).map(|key| (key, object.bytes)))
                 });
             let mut results = segments
@@ -172,21 +183,21 @@ impl ShardCheck<'_> {
                         Some(key.to_string()),
                     );
                 }
-                for (image, is_retained) in contents.images {
-                    images.insert(image, (key.clone(), (!is_retained).then(|| unretained.clone())));
+                for (image, (base, is_retained)) in contents.images {
+                    images.push((image, base, key.clone(), (!is_retained).then(|| unretained.clone())));
                 }
                 begun.extend(contents.begun);
             }
+            drop(results);
+            strays.into_iter().for_each(|path| report.add(ErasureCause::StrayFile, Some(path)));
         }
         self.deletions.images.extend(begun);
-        for (image, (key, unretained)) in images {
-            for found in self.deletions.outdated_by(image) {
-                let cause = unretained
-                    .clone()
-                    .unwrap_or_else(|| ErasureCause::Tombstones { stream: found.name.clone() });
-                report.add(cause, Some(key.to_string()));
+        for (image, base, key, unretained) in images {
+            for cause in self.deletions.in_image(image, base) {
+                report.add(unretained.clone().unwrap_or(cause), Some(key.to_string()));
             }
         }
+        self.deletions.undone_by(&self.latest).into_iter().for_each(|cause| report.add(cause, None));
         report.judged_at = report.judged_at.max(self.deletions.time);
         Ok(())
     }
@@ -233,28 +244,30 @@ impl ShardCheck<'_> {
         {
             let place = batch.fate.offsets(header);
             let is_retained = is_own && self.own.keeps(index, place.as_ref());
-            if is_own && header.is_image && !self.deletions.tombstones.is_empty() {
-                contents.images.insert(header.stream, is_retained);
+            if is_own && header.is_image && self.deletions.await_a_pass() {
+                contents
+                    .images
+                    .entry(header.stream)
+                    .or_insert((header.match_offset.unwrap_or_default(), is_retained));
             }
-            let tombstones = place.as_ref().and_then(|(stream, offsets)| {
-                self.deletions.tombstones.get(stream).filter(|found| offsets.start < found.end)
-            });
+            let awaited =
+                place.as_ref().and_then(|(stream, offsets)| self.deletions.in_batch(*stream, offsets.start));
             // Another branch's later image or restored copy may hold the records that it has inherited.
             let must_be_gone = match is_own {
+                // The records of an image are older than the entry that began it.
+                true if header.is_image => {
+                    !self.deletions.needs.reads(Index::new(header.stream.get()), place.as_ref())
+                }
                 true => {
                     entry.time <= self.before
-                        && (tombstones.is_some() || !self.deletions.needs.reads(index, place.as_ref()))
+                        && (awaited.is_some() || !self.deletions.needs.reads(index, place.as_ref()))
                 }
                 false => self.diverged.contains(writer),
             };
             if !must_be_gone {
                 continue;
             }
-            let own_cause = is_retained.then(|| {
-                tombstones.map_or(ErasureCause::RetentionWindow, |found| ErasureCause::Tombstones {
-                    stream: found.name.clone(),
-                })
-            });
+            let own_cause = is_retained.then(|| awaited.unwrap_or(ErasureCause::RetentionWindow));
             let others = self
                 .others
                 .iter()

@@ -4,26 +4,36 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use duramen_archive::{History, HistoryError, ShardView};
-use duramen_state::ShardState;
+use duramen_state::{Event, Layout, Piece, ShardState};
 use duramen_types::batch::Batch;
-use duramen_types::{HybridTime, Index, Offset, StreamId};
+use duramen_types::{HybridTime, Index, Offset, RestoreMode, RestoreSpec, StreamId};
 
+use super::ErasureCause;
 use crate::maintenance::Result;
 use crate::maintenance::liveness::RootNeeds;
 
 /// A stream that had tombstones which no pass had applied.
-pub(super) struct Tombstones {
+struct Tombstones {
     /// `tenant/stream`.
-    pub name: String,
+    name: String,
     /// The offset after the last of them. Earlier originals, and images that end earlier, may hold the deleted values.
-    pub end: Offset,
+    end: Offset,
+}
+
+struct Trim {
+    name: String,
+    to: Offset,
+    /// The stream's own batches before this offset are a copied image.
+    copied_gaps_end: Offset,
 }
 
 pub(super) struct Deletions {
     pub needs: RootNeeds,
     /// The time of the state that `needs` is from.
     pub time: HybridTime,
-    pub tombstones: BTreeMap<StreamId, Tombstones>,
+    tombstones: BTreeMap<StreamId, Tombstones>,
+    /// The streams that were trimmed, and that have or may get compacted batches.
+    trims: BTreeMap<StreamId, Trim>,
     /// The source and the end of the images that are known so far.
     pub images: BTreeMap<StreamId, (StreamId, Offset)>,
 }
@@ -66,18 +76,97 @@ impl Deletions {
             }
         }
         let images = images_of(&state).chain(images_of(&retained)).collect();
-        Ok(Self { needs: RootNeeds::of(&state), time: state.time(), tombstones, images })
+        Ok(Self {
+            needs: RootNeeds::of(&state),
+            time: state.time(),
+            tombstones,
+            trims: trims_of(&state).collect(),
+            images,
+        })
     }
 
-    /// The streams whose deleted values an image may hold. The source of an image is unknown if its first entry has expired.
-    pub(super) fn outdated_by(&self, image: StreamId) -> impl Iterator<Item = &Tombstones> {
+    /// Whether some deleted records can go only through a compaction pass.
+    pub(super) fn await_a_pass(&self) -> bool {
+        !self.tombstones.is_empty() || !self.trims.is_empty()
+    }
+
+    /// Why a stream's own batch that starts at `base` may hold deleted records, even if it is readable.
+    pub(super) fn in_batch(&self, stream: StreamId, base: Offset) -> Option<ErasureCause> {
+        let tombstones = self.tombstones.get(&stream).filter(|found| base < found.end);
+        let trim = self.trims.get(&stream).filter(|trim| base < trim.to && trim.to < trim.copied_gaps_end);
+        tombstones.map(Tombstones::cause).or(trim.map(Trim::cause))
+    }
+
+    /// The same for a batch of an image, whenever that was written. Its source is unknown if its first entry has expired.
+    pub(super) fn in_image(&self, image: StreamId, base: Offset) -> impl Iterator<Item = ErasureCause> {
         let known = self.images.get(&image);
-        let affected = self
+        let tombstones = self
             .tombstones
             .iter()
             .filter(move |(id, found)| known.is_none_or(|(source, end)| source == *id && *end < found.end));
-        affected.map(|(_, found)| found)
+        let trims = self
+            .trims
+            .iter()
+            .filter(move |(id, trim)| known.is_none_or(|(source, _)| source == *id) && base < trim.to);
+        tombstones.map(|(_, found)| found.cause()).chain(trims.map(|(_, trim)| trim.cause()))
     }
+
+    /// The restores that have since brought deleted records back under their old name.
+    pub(super) fn undone_by(&self, latest: &ShardState) -> Vec<ErasureCause> {
+        let finished =
+            latest.journal().events().filter(|event| event.time > self.time).filter_map(Event::restored);
+        let specs = finished.chain(latest.restores().jobs().values()).map(|job| &job.spec);
+        specs
+            .filter(|spec| spec.mode != RestoreMode::Copy && self.are_copied_by(spec))
+            .map(|spec| ErasureCause::Restored { stream: format!("{}/{}", spec.tenant, spec.name) })
+            .collect()
+    }
+
+    fn are_copied_by(&self, spec: &RestoreSpec) -> bool {
+        Layout::new(spec.source, &spec.extension.ancestors).split(spec.base..spec.end).into_iter().any(
+            |(Piece { stream, .. }, part)| {
+                let first = part.start.max(spec.first);
+                // A stream's id is the index of the entry that created it.
+                !self.needs.reads(Index::new(stream.get()), Some(&(stream, first..first.next())))
+                    || self.in_batch(stream, part.start).is_some()
+                    || (part.start < spec.extension.gaps_end
+                        && self.in_image(stream, part.start).next().is_some())
+            },
+        )
+    }
+}
+
+impl Tombstones {
+    fn cause(&self) -> ErasureCause {
+        ErasureCause::Tombstones { stream: self.name.clone() }
+    }
+}
+
+impl Trim {
+    fn cause(&self) -> ErasureCause {
+        ErasureCause::TrimmedImage { stream: self.name.clone() }
+    }
+}
+
+fn trims_of(state: &ShardState) -> impl Iterator<Item = (StreamId, Trim)> {
+    let compaction = state.compaction();
+    let is_compacted = |id| {
+        state.kafka().topics.get(id).is_some_and(|topic| topic.config.has_compaction())
+            || compaction.pending(id).is_some()
+            || compaction.layout(id).gaps_end() > Offset::ZERO
+    };
+    state.streams().filter(move |(id, stream)| stream.trimmed > Offset::ZERO && is_compacted(*id)).map(
+        |(id, stream)| {
+            (
+                id,
+                Trim {
+                    name: format!("{}/{}", stream.tenant, stream.name),
+                    to: stream.trimmed,
+                    copied_gaps_end: compaction.copied_gaps_end(id),
+                },
+            )
+        },
+    )
 }
 
 fn images_of(state: &ShardState) -> impl Iterator<Item = (StreamId, (StreamId, Offset))> {

@@ -18,6 +18,14 @@ pub enum ErasureCause {
     Tombstones {
         stream: String,
     },
+    /// A compacted batch holds both trimmed and readable records.
+    TrimmedImage {
+        stream: String,
+    },
+    /// A later restore has copied deleted records into the stream.
+    Restored {
+        stream: String,
+    },
     RetentionWindow,
     /// Another branch retains them, or has written older records of its own.
     Branch {
@@ -29,6 +37,8 @@ pub enum ErasureCause {
     NotThinned,
     AwaitingDeletion,
     Orphan,
+    /// A file among the segments that is none, such as that of an interrupted upload.
+    StrayFile,
     Unreadable,
 }
 
@@ -74,6 +84,13 @@ impl fmt::Display for ErasureCause {
                 "{stream} has tombstones that no compaction pass had applied by then; wait for a pass (`duramenctl stream describe`), and \
                  erase before a later time"
             ),
+            Self::TrimmedImage { stream } => write!(
+                f,
+                "{stream} was trimmed within its compacted records; switch compaction on, set max.compaction.lag.ms, wait for a pass, and \
+                 erase before a later time"
+            ),
+            Self::Restored { stream } => write!(f, "a later restore of {stream} has copied deleted records; check a time after it"),
+            Self::StrayFile => f.write_str("unknown files or interrupted uploads may hold any records; delete them"),
             Self::RetentionWindow => f.write_str("the retention window still covers deleted records; wait, or run `duramen-archiver erase --before TIME`"),
             Self::Branch { branch } => write!(f, "branch {branch} keeps older records; run `duramen-restore branch delete {branch}`, and erase before a later time"),
             Self::Hold { hold } => write!(f, "hold {hold} keeps deleted records; see `duramen-restore holds`"),
