@@ -141,7 +141,7 @@ impl Search<'_> {
         // A continued or incomplete search may have had earlier matches.
         let first = self.first.as_ref().filter(|_| self.args.token.is_none() && self.incomplete.is_none());
         if self.to.as_json {
-            let original = first.filter(|first| !first.is_restored);
+            let original = first.filter(|first| !first.is_restored && !self.args.compacted);
             let just_before = original.map(|first| when::format(first.time.before(Duration::from_micros(1))));
             let summary = json!({
                 "matches": matches,
@@ -160,6 +160,9 @@ impl Search<'_> {
             Some(first) if first.is_restored => eprintln!(
                 "note: a restore has copied the first match, so the times and the order are those of the copy. For the original \
                  ones, add --as-of with a time before that restore"
+            ),
+            Some(_) if self.args.compacted => eprintln!(
+                "note: compacted records have lost their log times. To plan a rollback, search without --compacted"
             ),
             // Other partitions may have earlier matches.
             Some(_) if self.args.topic.is_system() => {}

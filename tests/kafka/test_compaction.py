@@ -3,6 +3,7 @@
 import json
 import random
 import sqlite3
+import subprocess
 from contextlib import closing
 from datetime import UTC, datetime
 from urllib.request import Request, urlopen
@@ -14,7 +15,7 @@ from compacted import EAGER, fetch_all, offsets_of, read, status, wait_for_pass,
 from java_clients import JavaConsumer
 from librdkafka import GroupConsumer
 from node import BINARIES, CLIENT_PORT, Node
-from processes import CommandError, run, wait_for, wait_until_equal
+from processes import ENVIRONMENT, CommandError, run, wait_for, wait_until_equal
 from python_client import PythonConsumer
 from raw import EARLIEST, RawClient
 from store import Store
@@ -70,6 +71,10 @@ def test_every_reader_skips_gaps_and_keeps_offsets(tmp_path, topic):
         assert client.offset(topic, 0) == 1
         with PythonConsumer(node.kafka, None, topic) as consumer:
             wait_until_equal(lambda: [offset for offset, _ in consumer.records()], SURVIVORS)
+
+        search = [BINARIES / "duramenctl", "-e", f"{node.host}:{CLIENT_PORT}", "--json", "search", topic, "--contains", "1", "--compacted"]
+        found = subprocess.run(search, env=ENVIRONMENT, capture_output=True, text=True)
+        assert (offsets_of(found.stdout), json.loads(found.stderr)["just_before"]) == ([1, 6], None)
 
         assert read(node, topic) == list(range(7))
         for options, expected in ([], SURVIVORS), (["-n", "2"], [1, 4]), (["--from", "5", "-n", "1"], [6]), (["--from", "-2"], [4, 6]):
