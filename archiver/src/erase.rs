@@ -4,7 +4,7 @@ use duramen_archive::{Floor, Identity, Store};
 use duramen_text::progress::ProgressDisplay;
 use duramen_text::when;
 use duramen_tiering::expiry::{Error, Options};
-use duramen_tiering::maintenance::{EraseRequest, Trigger, check_erasure, maintain_and_erase};
+use duramen_tiering::maintenance::{EraseRequest, ErasureCause, Trigger, check_erasure, maintain_and_erase};
 use duramen_types::HybridTime;
 
 use crate::cli::Erase;
@@ -58,7 +58,15 @@ async fn check(store: &Store, arguments: &Erase, before: HybridTime, json: bool)
                 "\nnote: noncurrent versions were not listed; if this bucket has versioning or soft delete, they keep the records"
             }
         };
-        crate::print_line(&format!("{report}{note}"))?;
+        let awaits_pass =
+            report.findings.iter().any(|finding| matches!(finding.cause, ErasureCause::Tombstones { .. }));
+        let tombstones = match awaits_pass {
+            true => "a pass leaves out the newest append, so append a record to an idle partition",
+            false => {
+                "the keys of tombstones, and overwritten values, count as deleted only once a compaction pass has removed them"
+            }
+        };
+        crate::print_line(&format!("{report}\nnote: {tombstones}{note}"))?;
     }
     anyhow::ensure!(report.findings.is_empty(), "the archive may still hold deleted records");
     Ok(())
