@@ -65,7 +65,7 @@ fn drill_fails_if_an_image_lacks_a_key() -> Result<()> {
     Tool::restore(&directory.path().join("archive").to_string_lossy())?
         .line("drill --latest --keep-free 0 --scratch")
         .args([directory.path()])
-        .fail(1, &["keyed that compaction has kept"])
+        .fail(3, &["keyed that compaction has kept"])
         .map(drop)
 }
 
@@ -85,5 +85,5 @@ fn released_client_reads_the_originals_and_fails_at_a_gap() -> Result<()> {
     };
     assert_eq!(read("keyed").succeed()?, "0\n1\n2\n3\n4\n5\n");
     assert_eq!(read("copy --from 5").succeed()?, "5\n");
-    read("copy").fail(2, &["upgrade"]).map(drop)
+    read("copy").fail(1, &["upgrade"]).map(drop)
 }

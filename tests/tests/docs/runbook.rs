@@ -354,7 +354,14 @@ fn runbook_commands_succeed() -> Result<()> {
         }
     }
     ensure!(
-        without == ["WAL slow", "Wrong clock", "Stream restore stalled", "Tokens and limits for a new node"],
+        without
+            == [
+                "WAL slow",
+                "Wrong clock",
+                "Stream restore stalled",
+                "Compaction stalled",
+                "Tokens and limits for a new node"
+            ],
         "no commands are in {without:?}"
     );
     let output = machine.run("the end", "duramenctl read orders --json | wc -l\nsystemctl stop duramen")?;

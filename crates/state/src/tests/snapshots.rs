@@ -140,9 +140,9 @@ fn corrupt_snapshot_with_valid_checksum_never_panics() {
 #[test]
 fn newer_version_is_reported() {
     let mut bytes = data_shard().encode();
-    bytes[8] = 7;
+    bytes[8] = 8;
     reseal(&mut bytes);
-    let expected = DecodeError::Version { what: "shard state", found: 7, supported: 6 };
+    let expected = DecodeError::Version { what: "shard state", found: 8, supported: 7 };
     assert_eq!(ShardState::decode(&bytes), Err(expected));
 }
 

@@ -63,6 +63,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario::inline("Verification failed"),
     Scenario::inline("Drill failed"),
     Scenario::inline("Stream restore stalled"),
+    Scenario::inline("Compaction stalled"),
     Scenario::linked(
         "Emergency export",
         "export-import.md",

@@ -11,7 +11,7 @@ fn allowed(call: &str) -> Result<&'static str> {
         "append" | "appendrecords" | "appendsession" | "setfencingtoken" => "append",
         "allocateproducer" => "append stranger",
         "read" | "readrecords" | "readnewest" | "search" | "commitcursor" => "read",
-        "describestream" | "describetopic" => "read append admin",
+        "describestream" | "describetopic" | "describecompaction" => "read append admin",
         "gettimeline" | "liststreams" | "getcursor" | "listcursors" => "read admin",
         "listtenants" => "read admin stranger",
         "createstream" => "append admin",
