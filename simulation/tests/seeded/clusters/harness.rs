@@ -113,6 +113,8 @@ impl Harness {
             start_all(cluster);
             Ok(cluster.is_whole() && has_rescued(cluster) && !cluster.wires.is_missing_any())
         })?;
+        // The last provisional appends are readable only once they are committed.
+        cluster.wait(Duration::from_millis(100))?;
         let consumed = kafka.map_or(Ok(0), |mut kafka| kafka.check(&mut cluster))?;
         let restored = restorer.map_or(Ok(0), |mut restorer| restorer.check(&mut cluster))?;
         let mut displaced = [0; 2];
