@@ -16,7 +16,7 @@ pub async fn run(store: &Store, arguments: &Erase, json: bool) -> anyhow::Result
     if let Some(before) = arguments.before.filter(|_| arguments.check) {
         return check(store, arguments, before, json).await;
     }
-    // Whoever starts the daily runs continues to do so.
+    // Keep the current `--hosted` setting.
     let merging = Floor::newest(store).await.map_err(Error::from)?.and_then(|last| last.merging);
     let trigger = if merging.is_some_and(|merging| merging.hosted) { Trigger::Node } else { Trigger::Job };
     let request = Some(EraseRequest::Now { before: arguments.before });
