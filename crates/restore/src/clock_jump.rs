@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use duramen_archive::{BranchView, ClosedTimes, HistoryPoint, ObjectKey, Rewritten, ViewRow};
+use duramen_archive::{BranchView, ClosedTimes, HistoryPoint, ObjectKey, Rewritten, ShardView, ViewRow};
 use duramen_types::{HybridTime, ShardId};
 
 use crate::point::{self, NextEntry};
@@ -81,13 +81,15 @@ pub(crate) async fn find(
 
 /// Whether the store had the entry before the time that it is stamped with. Normally one request.
 async fn was_stored_early(view: &BranchView, entry: &NextEntry) -> Result<bool> {
-    let Some(lead) = lead(view, &entry.segment.key(), entry.time).await?.filter(|lead| *lead > MAX_LEAD)
-    else {
-        return Ok(false);
-    };
-    // A store whose clock is behind makes every object look early. Only a difference from other objects shows a jump.
     let rows = view.readable(entry.segment.shard).await?;
     let stamped = |segment: ViewRow| (segment.key(), segment.row.last_time);
+    let witness = match Rewritten::of(entry.segment.row.id) {
+        None => Some((entry.segment.key(), entry.time)),
+        Some(_) => next_original(&rows, &entry.segment).await?.map(stamped),
+    };
+    let Some((key, time)) = witness else { return Ok(false) };
+    let Some(lead) = lead(view, &key, time).await?.filter(|lead| *lead > MAX_LEAD) else { return Ok(false) };
+    // A store whose clock is behind makes every object look early. Only a difference from other objects shows a jump.
     let root = view.line().next().map(|root| (ObjectKey::Branch(root.name.clone()), root.created));
     let previous = match entry.segment.visible.start.previous() {
         Some(index) => rows.containing(index).await?,
@@ -108,6 +110,18 @@ async fn was_stored_early(view: &BranchView, entry: &NextEntry) -> Result<bool> 
         }
     }
     Ok(false)
+}
+
+/// The next segment of the same branch that a node has uploaded. Merging keeps the predecessor of a jump, so if the clock was ahead for
+/// that segment, it was also ahead for the `rewritten` one.
+async fn next_original(rows: &ShardView, rewritten: &ViewRow) -> Result<Option<ViewRow>> {
+    let mut cursor = rows.cursor(rewritten.visible.end, None);
+    while let Some(segment) = cursor.next().await?.filter(|segment| segment.branch == rewritten.branch) {
+        if Rewritten::of(segment.row.id).is_none() {
+            return Ok(Some(segment));
+        }
+    }
+    Ok(None)
 }
 
 /// How much later `time` is than the moment at which the object was stored. `None` if the object is gone or the store doesn't say.

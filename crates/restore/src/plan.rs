@@ -213,6 +213,7 @@ async fn resolve<'a>(
         Target::Name(name) => restore_point(view, name).await?,
         Target::Latest => {
             check_readable_to_end(view, closed).await?;
+            Box::pin(fallback::check_recovery_point(view, closed)).await?;
             closed.latest()
         }
         Target::LatestPerShard => {

@@ -15,7 +15,8 @@ mod survey;
 use std::time::Duration;
 
 use duramen_archive::{
-    Expired, Floor, HistoryError, Identity, MAX_PUT_BYTES, ManifestLog, ObjectKey, Store, check_not_moved,
+    Branch, Expired, Floor, HistoryError, Identity, MAX_PUT_BYTES, ManifestLog, ObjectKey, Store,
+    check_not_moved, paths,
 };
 use duramen_types::{BranchName, HybridTime, Index, SegmentId, ShardId};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -149,6 +150,9 @@ pub(crate) async fn run(
 ) -> Result<Expiry> {
     Identity::open(store).await?;
     let last = Floor::newest(store).await?;
+    if last.is_none() {
+        check_never_merged(store).await?;
+    }
     let lost = AcceptedLosses::new(store, last.as_ref(), options.lost).await?;
     let mut inventory = Inventory::take(store, last.as_ref(), lost).await?;
     let floor = horizon::next(store, last.as_ref(), &inventory, options, trigger, erase).await?;
@@ -188,6 +192,25 @@ pub(crate) async fn run(
         inventory,
         notes,
     })
+}
+
+/// Without its horizons, a merged archive seems to have lost every swept segment, and an operator might accept that loss.
+async fn check_never_merged(store: &Store) -> Result<()> {
+    let identity = Identity::open(store).await?;
+    for branch in Branch::list(store).await? {
+        for shard in identity.shard_ids() {
+            let folder = paths::merged_prefix(&branch, shard);
+            // A concurrent first run writes its horizon before any such object.
+            if store.list(&folder, None).try_next().await?.is_some() && Floor::newest(store).await?.is_none()
+            {
+                return Err(Error::NotWhole(format!(
+                    "{} is empty, although {folder} has objects (`duramen-archiver rebuild` replaces lost horizons)",
+                    paths::FLOORS
+                )));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Deletes objects for the run whose last horizon is `floor`. In a merged archive, a later horizon stops it.

@@ -26,7 +26,7 @@ mod rewrite;
 mod settings;
 mod sweep;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use duramen_archive::{Floor, ManifestLog, Store, Usage};
@@ -166,10 +166,12 @@ struct Run<'a> {
 impl Run<'_> {
     async fn execute(mut self) -> Result<()> {
         let Expiry { inventory, floor, .. } = self.expiry;
-        let latest = floor.runs.latest.min(floor.writers.latest);
+        // The nodes' timestamps keep the age going after a run whose clock was ahead, but only if they write.
+        let is_idle = self.expiry.report.idle_since.is_some();
+        let latest = if is_idle { floor.runs.latest } else { floor.runs.latest.min(floor.writers.latest) };
         if latest.since(floor.written) > DAY * 2 {
             self.report.add_problem(format_args!(
-                "nothing ages until {}, which both an earlier run and a node have recorded; if this machine's clock is right, run \
+                "nothing ages until {}, which an earlier run has recorded; if this machine's clock is right, run \
                  `duramen-archiver expire --reset-clock`",
                 when::format(latest)
             ));
@@ -181,6 +183,7 @@ impl Run<'_> {
             .collect();
         // From its first commit on, this run may drop the batches of any other branch.
         self.commits.pending().audited.retain(|name| retained.contains(name));
+        let mut all_roots = BTreeMap::new();
         for shard in inventory.identity.shard_ids() {
             let roots = Box::pin(Roots::of(inventory, floor, self.confirmed.as_ref(), shard)).await?;
             roots.unreadable().for_each(|name| _ = retained.remove(name));
@@ -188,6 +191,7 @@ impl Run<'_> {
                 let log = summary.view.log(shard).await?;
                 Box::pin(self.rewrite(log, roots.in_branch(log.branch()), examination)).await?;
             }
+            all_roots.insert(shard, roots);
         }
         self.commits.pending().audited = if self.audit.is_complete() { retained } else { BTreeSet::new() };
         examination.record(self.commits.pending());
@@ -201,7 +205,7 @@ impl Run<'_> {
         self.report.delaying_holds = self.commits.delaying_holds();
         (self.observer)(Progress::Sweeping);
         if let Some(by) = Floor::readable_up_to(self.store, self.commits.sweep_number()).await? {
-            let sweep = Sweep::new(inventory, &by, &self.commits, &mut self.audit, self.report);
+            let sweep = Sweep::new(inventory, &by, &all_roots, &self.commits, &mut self.audit, self.report);
             Box::pin(sweep.run()).await?;
         }
         if self.writes && floor.erasure() != Default::default() {

@@ -2,6 +2,8 @@
 
 #![expect(clippy::disallowed_methods, reason = "a test's own files")]
 
+mod restore_targets;
+
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -13,7 +15,7 @@ use duramen_archive::{
     BranchView, Floor, History, Hold, ObjectKey, Random, SegmentCache, Store, StoreOptions,
 };
 use duramen_archiver::expiry::{Options, expire};
-use duramen_archiver::maintenance::{MergeReport, Trigger, maintain};
+use duramen_archiver::maintenance::{MergeReport, Trigger, maintain, reset_clock};
 use duramen_tests::{Bucket, Deadline, NodeProcess, NodeSettings, Tool, python, workspace};
 use duramen_types::{BranchName, Clock as _, ShardId, SystemClock};
 use futures::TryStreamExt as _;
@@ -359,6 +361,26 @@ fn merging_keeps_the_evidence_of_a_clock_jump() -> Result<()> {
 }
 
 #[test]
+fn run_reports_that_a_wrong_clock_has_stopped_an_idle_archive() -> Result<()> {
+    let site = Site::new()?;
+    let mut node = site.settings("node").start()?;
+    write(&node, 5, 10)?;
+    node.terminate()?;
+    let maintainer = site.maintainer()?;
+    maintainer.run()?;
+    let ahead = site.maintainer()?;
+    ahead.clock.advance(DAY * 400);
+    ahead.run()?;
+    ensure!(maintainer.run()?.problems.concat().contains("--reset-clock"));
+
+    maintainer.runtime.block_on(reset_clock(&maintainer.store))?;
+    let reports = (0..4).map(|_| maintainer.run()).collect::<Result<Vec<_>>>()?;
+    ensure!(reports.iter().all(|report| report.problems.is_empty()), "{reports:?}");
+    ensure!(reports.iter().any(|report| report.swept.objects > 0), "{reports:?}");
+    Ok(())
+}
+
+#[test]
 fn incremental_verification_reads_new_merged_segments() -> Result<()> {
     let site = Site::new()?;
     let mut node = site.settings("node").start()?;
@@ -419,6 +441,7 @@ fn rebuild_recovers_from_lost_bases_and_horizons() -> Result<()> {
     maintainer.merge_and_sweep()?;
     for (lost, hint) in [("-6d67-8002-", "duramen-archiver rebuild"), ("_floors/", "")] {
         site.remove(lost)?;
+        site.archiver("expire --merge")?.fail(1, &["duramen-archiver rebuild"])?;
         site.archiver("rebuild --dry-run")?.succeed()?;
         export.fail(3, &[hint])?;
         site.archiver("rebuild")?.succeed()?;
@@ -516,6 +539,33 @@ fn new_branch_keeps_dropped_records_although_a_hold_has_delayed_the_sweep() -> R
     (0..2).try_for_each(|_| maintainer.run().map(drop))?;
     runtime.block_on(Hold::release(store, hold.id))?;
     (0..6).try_for_each(|_| maintainer.run().map(drop))?;
+    ensure!(site.restore("export bulk --branch saved --latest")?.succeed()?.lines().count() == 5);
+    Ok(())
+}
+
+#[test]
+fn input_with_revived_records_stays_a_week_after_its_next_merge() -> Result<()> {
+    let site = Site::new()?;
+    let mut node = site.settings("node").start()?;
+    write(&node, 1, 10)?;
+    let times = write(&node, 4, 5000)?;
+    ctl(&node, "stream trim bulk 5")?;
+    ctl(&node, "archive flush")?;
+    let maintainer = site.maintainer()?.with_window();
+    let run = |count| (0..count).try_for_each(|_| maintainer.run().map(drop));
+    run(8)?;
+    ensure!(!maintainer.keys("-6d67-8001-")?.is_empty(), "nothing was thinned");
+    let input = maintainer.keys("-6d67-8000-")?.pop_last().context("the input of the thinned segment")?;
+    site.restore("branch saved --ignore-floor --target-time")?.args([&times[3]]).succeed()?;
+    write(&node, 3, 10)?;
+    node.terminate()?;
+
+    // The input is due now. The run lists it again, and merges it with the new segments.
+    ensure!(maintainer.run()?.rewritten.objects > 0);
+    run(3)?;
+    ensure!(maintainer.keys(&input)?.len() == 1, "only a segment of the last week has the revived records");
+    run(1)?;
+    ensure!(maintainer.keys(&input)?.is_empty());
     ensure!(site.restore("export bulk --branch saved --latest")?.succeed()?.lines().count() == 5);
     Ok(())
 }

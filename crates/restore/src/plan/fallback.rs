@@ -4,7 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_archive::{BranchView, ClosedTimes, ObjectKey, Present, SegmentError, ViewRow, uncommitted};
+use duramen_archive::{
+    BranchView, ClosedTimes, Floor, ObjectKey, Present, SegmentError, ViewRow, uncommitted,
+};
+use duramen_text::when;
 use duramen_types::{HybridTime, ShardId};
 
 use super::plan_without_fallback;
@@ -32,6 +35,31 @@ pub(crate) async fn check_readable_to_end(view: &BranchView, closed: &ClosedTime
         }
     }
     Ok(())
+}
+
+/// Fails if the recovery point is earlier than a sweep has found it. The older closed timestamps are gone, so it may be much earlier.
+///
+/// A later horizon proves nothing, because a bucket replica may have received it before the objects.
+pub(super) async fn check_recovery_point(view: &BranchView, closed: &ClosedTimes) -> Result<()> {
+    let store = view.store();
+    let branch = &view.branch().name;
+    let later_point = |floor: &Floor| {
+        let found = floor.merging.as_ref()?.branches.get(branch)?.closed_from;
+        (found > closed.latest()).then_some(found)
+    };
+    let Some(newest) = Floor::newest_readable(store).await?.filter(|floor| later_point(floor).is_some())
+    else {
+        return Ok(());
+    };
+    let Some(time) = Floor::readable_up_to(store, newest.swept()).await?.as_ref().and_then(later_point)
+    else {
+        return Ok(());
+    };
+    let objects = format!(
+        "those under {branch}/closed/ from {} on, which --latest-per-shard doesn't need",
+        when::format(time)
+    );
+    Err(Error::MissingObjects { url: Arc::clone(store.url()), missing: vec![objects] })
 }
 
 /// Wraps a corruption error with `done`, which describes the work done so far, and with the latest point in time that can still be

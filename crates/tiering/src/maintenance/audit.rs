@@ -22,12 +22,20 @@ pub(super) struct Audit {
     sweeping: u64,
     /// Whether each segment that was read has its row's hash.
     hashed: BTreeMap<SegmentId, bool>,
+    /// Whether each replaced segment that was read lacks a needed batch.
+    lacking: BTreeMap<SegmentId, bool>,
     incomplete: BTreeSet<(BranchName, ShardId)>,
 }
 
 impl Audit {
     pub(super) const fn new(swept: u64, sweeping: u64) -> Self {
-        Self { swept, sweeping, hashed: BTreeMap::new(), incomplete: BTreeSet::new() }
+        Self {
+            swept,
+            sweeping,
+            hashed: BTreeMap::new(),
+            lacking: BTreeMap::new(),
+            incomplete: BTreeSet::new(),
+        }
     }
 
     pub(super) async fn check(
@@ -106,6 +114,22 @@ impl Audit {
         };
         self.hashed.insert(segment.row.id, is_intact);
         Ok(is_intact)
+    }
+
+    /// Whether a retained branch can read a batch that this intact segment has dropped. Each segment is read once.
+    pub(super) async fn lacks_needed_batch(
+        &mut self,
+        history: &History,
+        segment: &ViewRow,
+        liveness: &Liveness,
+    ) -> Result<bool> {
+        if let Some(is_lacking) = self.lacking.get(&segment.row.id) {
+            return Ok(*is_lacking);
+        }
+        let is_lacking =
+            segment.row.is_thinned() && reader_of_dropped(history, segment, liveness, true).await?.is_some();
+        self.lacking.insert(segment.row.id, is_lacking);
+        Ok(is_lacking)
     }
 }
 

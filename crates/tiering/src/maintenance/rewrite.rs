@@ -234,7 +234,11 @@ impl<'a> Rewrites<'a> {
             let mut kept = within.to_vec();
             kept.retain(|snapshot| match self.liveness.snapshot_use(snapshot.index) {
                 SnapshotUse::None => Some(snapshot.index) == newest || snapshot.time >= evidence_from,
-                SnapshotUse::Shortcut => Rewritten::of(row.id).is_none() || Some(snapshot) == within.last(),
+                // If the preceding segment is lost, only the first one leads to the times before the last.
+                SnapshotUse::Shortcut => {
+                    Rewritten::of(row.id).is_none()
+                        || [within.first(), within.last()].contains(&Some(snapshot))
+                }
                 SnapshotUse::Required => true,
             });
             base.push(row, &kept).await?;

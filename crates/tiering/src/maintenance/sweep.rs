@@ -3,17 +3,20 @@
 //! It works from listings, so it also removes the uploads of failed runs, and cleans the destination of a move. It never goes by the newest
 //! horizon, which an operator may delete if it is corrupt.
 
+use std::collections::BTreeMap;
+
 use duramen_archive::paths::{self, ShardFolder};
 use duramen_archive::{
     BaseRef, Branch, Expired, Floor, ManifestLog, ObjectKey, Rewritten, Rows, Store, ViewRow,
 };
 use duramen_failpoint::applies;
-use duramen_types::{HybridTime, Index};
+use duramen_types::{HybridTime, Index, ShardId};
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 
 use super::audit::Audit;
 use super::commit::Commits;
+use super::liveness::{Liveness, Roots};
 use super::{Error, MergeReport, Result};
 use crate::expiry::{DELETES_PER_BATCH, Inventory, delete_all};
 
@@ -21,6 +24,7 @@ pub(super) struct Sweep<'a> {
     inventory: &'a Inventory,
     store: &'a Store,
     by: &'a Floor,
+    roots: &'a BTreeMap<ShardId, Roots>,
     commits: &'a Commits<'a>,
     audit: &'a mut Audit,
     report: &'a mut MergeReport,
@@ -32,6 +36,7 @@ struct Bases {
     old: Rows,
     newest: Rows,
     note: Expired,
+    liveness: Liveness,
 }
 
 /// The state of the segments that have taken over another segment's entries.
@@ -40,19 +45,30 @@ enum Replacement {
     Intact,
     /// An operator has accepted the loss of one. Its inputs stay, because they are the only copies.
     Lost,
-    Damaged,
+    /// One is corrupt, or lacks a batch that a revived branch needs. Its inputs stay until a better replacement is a week old.
+    Insufficient,
 }
 
 impl<'a> Sweep<'a> {
     pub(super) fn new(
         inventory: &'a Inventory,
         by: &'a Floor,
+        roots: &'a BTreeMap<ShardId, Roots>,
         commits: &'a Commits<'a>,
         audit: &'a mut Audit,
         report: &'a mut MergeReport,
     ) -> Self {
         assert!(by.number < commits.last().number, "a sweep must not go by the newest horizon");
-        Self { inventory, store: inventory.history.store(), by, commits, audit, report, batch: Vec::new() }
+        Self {
+            inventory,
+            store: inventory.history.store(),
+            by,
+            roots,
+            commits,
+            audit,
+            report,
+            batch: Vec::new(),
+        }
     }
 
     pub(super) async fn run(mut self) -> Result<()> {
@@ -83,7 +99,12 @@ impl<'a> Sweep<'a> {
         let branch = log.branch();
         let shard = log.shard();
         let note = Expired::of(self.store, branch, shard).await?;
-        let bases = Bases { old: log.rows_at(self.by), newest: log.rows_at(self.commits.last()), note };
+        let bases = Bases {
+            old: log.rows_at(self.by),
+            newest: log.rows_at(self.commits.last()),
+            note,
+            liveness: self.roots[&shard].in_branch(branch),
+        };
         let end = bases.old.base().map_or(Index::ZERO, |base| base.tip.end);
         let mut is_whole = true;
         for folder in [
@@ -112,7 +133,7 @@ impl<'a> Sweep<'a> {
                     match self.replacement(&bases, &key, end).await? {
                         Replacement::Intact => self.delete(key, bytes).await?,
                         Replacement::Lost => {}
-                        Replacement::Damaged => is_whole = false,
+                        Replacement::Insufficient => is_whole = false,
                     }
                 } else if is_whole {
                     self.delete(key, bytes).await?;
@@ -128,7 +149,7 @@ impl<'a> Sweep<'a> {
 
     /// Checks the replacement of the segment's entries before `base_end`.
     async fn replacement(&mut self, bases: &Bases, key: &ObjectKey, base_end: Index) -> Result<Replacement> {
-        let ObjectKey::Segment { first, end, .. } = *key else { return Ok(Replacement::Damaged) };
+        let ObjectKey::Segment { first, end, .. } = *key else { return Ok(Replacement::Insufficient) };
         let mut position = first;
         while self.commits.writes
             && position < end.min(base_end)
@@ -145,16 +166,21 @@ impl<'a> Sweep<'a> {
             if self.inventory.lost.has(&key) {
                 return Ok(Replacement::Lost);
             }
-            if self.audit.is_intact(self.store, &replacement).await? {
-                continue;
+            let is_current = bases.newest.lists(&key).await?;
+            if !self.audit.is_intact(self.store, &replacement).await? {
+                if is_current {
+                    self.report.add_problem(format_args!(
+                        "{key} is missing or corrupt, so the objects that it replaces stay; run `duramen-restore verify --full`, and then \
+                         this command again"
+                    ));
+                }
+                return Ok(Replacement::Insufficient);
             }
-            if bases.newest.lists(&key).await? {
-                self.report.add_problem(format_args!(
-                    "{key} is missing or corrupt, so the objects that it replaces stay; run `duramen-restore verify --full`, and then \
-                     this command again"
-                ));
+            // The audit has covered the current segments. It may have rejected this one, whose inputs were then merged again.
+            let history = &self.inventory.history;
+            if !is_current && self.audit.lacks_needed_batch(history, &replacement, &bases.liveness).await? {
+                return Ok(Replacement::Insufficient);
             }
-            return Ok(Replacement::Damaged);
         }
         Ok(Replacement::Intact)
     }
@@ -194,13 +220,15 @@ impl<'a> Sweep<'a> {
     async fn closed_timestamps(&mut self, branch: &Branch) -> Result<()> {
         // The first one after a restore stays, because it shows for how long the cluster was down.
         let mut restored = branch.cut.as_ref().map_or(HybridTime::MAX, |cut| cut.time);
+        // So does each node's last one. Otherwise an idle branch would depend on a single object for all its times.
+        let mut spared = BTreeMap::new();
         let mut objects = self.list(&paths::closed_prefix(&branch.name));
-        while let Some((key @ ObjectKey::Closed { time, .. }, bytes)) = objects.try_next().await?
+        while let Some((key @ ObjectKey::Closed { time, node, .. }, bytes)) = objects.try_next().await?
             && self.by.supersedes(&key)
         {
             if time >= restored {
                 restored = HybridTime::MAX;
-            } else {
+            } else if let Some((key, bytes)) = spared.insert(node, (key, bytes)) {
                 self.delete(key, bytes).await?;
             }
         }
