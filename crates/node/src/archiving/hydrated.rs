@@ -1,15 +1,17 @@
 //! In an archive with erasure, deletes the segments that a restore has downloaded once the archive has deleted its own copies.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_api::{Code, Error, Result};
+use duramen_archive::paths::{self, ShardFolder};
 use duramen_archive::{BranchView, Expired, ObjectKey};
 use duramen_types::{BranchName, ShardId};
 use duramen_wal::Disk;
+use futures::{StreamExt as _, TryStreamExt as _};
 
 use super::context::Context;
 use super::retention_horizon::Horizon;
@@ -59,11 +61,10 @@ impl HydratedFiles {
     }
 
     /// The files whose originals the archive has deleted on purpose. The copy of a lost segment stays, because it may be the last one.
-    pub(crate) async fn erased(&self) -> Result<Vec<PathBuf>> {
+    async fn erased(&self) -> Result<Vec<PathBuf>> {
         let root = &self.context.settings.restored.hydrated;
-        let listed = root.clone();
         let mut erased = Vec::new();
-        for ((branch, shard), keys) in self.on_disk(move |disk| list_segments(disk, &listed)).await? {
+        for ((branch, shard), keys) in self.segments().await? {
             self.context.opened().await?;
             self.horizon.refresh_if_changed().await;
             let deleted = Box::pin(self.deleted(&branch, shard, keys))
@@ -72,6 +73,30 @@ impl HydratedFiles {
             erased.extend(deleted.iter().map(|key| root.join(key.to_string())));
         }
         Ok(erased)
+    }
+
+    /// The files whose originals are erased or lost, so that the archive's erasure check says nothing about their records.
+    pub(crate) async fn without_original(&self) -> Result<Vec<PathBuf>> {
+        let root = &self.context.settings.restored.hydrated;
+        let store = &self.context.store;
+        let mut files = Vec::new();
+        for ((branch, shard), keys) in self.segments().await? {
+            let stored: HashSet<_> = store
+                .list(&ShardFolder::Segments.prefix(&branch, shard), None)
+                .chain(store.list(&paths::merged_prefix(&branch, shard), None))
+                .map_ok(|object| object.path)
+                .try_collect()
+                .await
+                .map_err(|error| self.context.read_error(&error.into()))?;
+            let missing = keys.iter().map(ToString::to_string).filter(|key| !stored.contains(key));
+            files.extend(missing.map(|key| root.join(key)));
+        }
+        Ok(files)
+    }
+
+    async fn segments(&self) -> Result<Segments> {
+        let root = self.context.settings.restored.hydrated.clone();
+        self.on_disk(move |disk| list_segments(disk, &root)).await
     }
 
     async fn deleted(

@@ -44,9 +44,12 @@ pub(super) async fn of_this_node(local: &Arc<LocalNode>) -> NodeErasure {
                 .iter_mut()
                 .filter(|file| file.oldest <= horizon.as_micros())
                 .for_each(|file| file.oldest = 0);
-            let erased = archive.hydrated.erased().await.map_err(io::Error::other)?;
-            let advice = "the node deletes it within a minute if the archive uses erasure";
-            files.extend(erased.first().map(|path| OldFile::new("hydrated", path, HybridTime::ZERO, advice)));
+            let unchecked = archive.hydrated.without_original().await.map_err(io::Error::other)?;
+            let advice = "its original has left the archive. If erasure has removed that, the node deletes this copy within a minute. If it \
+                          was lost, put it back or delete this copy";
+            files.extend(
+                unchecked.first().map(|path| OldFile::new("hydrated", path, HybridTime::ZERO, advice)),
+            );
         }
         Ok(files)
     };
@@ -80,17 +83,25 @@ fn old_files(local: &LocalNode) -> io::Result<Vec<OldFile>> {
         let advice = "displaced records await their rescue; see `duramenctl cluster rescued`";
         files.push(OldFile::new("displaced", &local.log_directory(), HybridTime::ZERO, advice));
     }
-    // A WAL on its own disk may be a symbolic link, which is not listed as a directory.
-    for parent in [local.root.clone(), local.log_directory()] {
-        let names = [local.disk.list_dirs(&parent)?, local.disk.list(&parent)?].concat();
-        let leftovers =
-            names.iter().filter(|name| *name == duramen_wal::datadir::LOST || name.starts_with("wal."));
-        let advice = "a repair or a rejoin has left it; delete it if the cluster is healthy";
+    for parent in [local.root.clone(), local.log_directory(), local.root.join("hydrated")] {
+        let folders = match local.disk.list_dirs(&parent) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            folders => folders?,
+        };
+        // A WAL on its own disk may be a symbolic link, which is not listed as a directory.
+        let names = [folders, local.disk.list(&parent)?].concat();
+        let leftovers = names.iter().filter(|name| is_leftover(name));
+        let advice = "a repair, a rejoin or a recovery has left it; delete it if the cluster is healthy";
         files.extend(
             leftovers.map(|name| OldFile::new("leftover", &parent.join(name), HybridTime::ZERO, advice)),
         );
     }
     Ok(files)
+}
+
+/// The manual's recovery procedures move a node's files to `.old-TIME`.
+fn is_leftover(name: &str) -> bool {
+    name == duramen_wal::datadir::LOST || name.starts_with("wal.") || name.starts_with(".old")
 }
 
 /// A lower bound for the times of a segment's records. A replica that catches up writes entries that are older than their segment.

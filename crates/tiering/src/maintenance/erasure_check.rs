@@ -2,7 +2,9 @@
 //! nothing refers to. It writes nothing.
 
 mod deletions;
+mod past;
 mod report;
+mod restores;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,13 +15,13 @@ use duramen_archive::{
     Branch, EntryRow, Expired, Floor, HistoryError, Identity, ObjectKey, Rewritten, Rows, SegmentError,
     SegmentIdentity, SegmentReader, Store, StoreSource,
 };
-use duramen_state::ShardState;
 use duramen_types::compaction::CompactionOp;
 use duramen_types::{BranchName, ControlOp, EntryBody, HybridTime, Index, Offset, ShardId, StreamId};
 use futures::{StreamExt as _, TryStreamExt as _, future};
 
 use self::deletions::Deletions;
 pub use self::report::{ErasureCause, ErasureFinding, ErasureReport};
+use self::restores::RestoreCheck;
 use super::liveness::Root;
 use super::{Observer, Progress, Result};
 use crate::expiry::{
@@ -31,7 +33,7 @@ const CONCURRENT_SEGMENTS: usize = 16;
 const LONGEST_UPLOAD: Duration = Duration::from_secs(60);
 
 /// Checks the deletions of `branch`, or else of the permanent branch that was written last. The records of branches that had
-/// diverged by then count as not erased, unless those branches are `ignored`.
+/// diverged by then, or that have restored deleted records since, count as not erased unless those branches are `ignored`.
 pub async fn check_erasure(
     store: &Store,
     branch: Option<&BranchName>,
@@ -58,11 +60,26 @@ pub async fn check_erasure(
         .kept(summary.view.branch())
         .ok_or_else(|| Error::Usage(format!("branch {name} has lapsed; select another one")))?;
 
+    let mut deletions = BTreeMap::new();
+    for shard in inventory.identity.shard_ids() {
+        let rows = summary.view.shard(shard).await?;
+        deletions.insert(
+            shard,
+            Box::pin(Deletions::at(&inventory.history, &rows, before, kept.end(shard))).await?,
+        );
+    }
     let own_writer = writer_at(summary.view.branch(), before);
-    let others = inventory.branches.iter().filter(|(name, other)| {
-        writer_at(other.view.branch(), before) != own_writer && !ignored.contains(name)
-    });
-    let diverged = others.map(|(name, _)| name).collect();
+    let restores = RestoreCheck { inventory: &inventory, floor: &floor, before, deletions: &deletions };
+    let mut diverged = BTreeSet::new();
+    for (other, summary) in
+        inventory.branches.iter().filter(|(other, _)| *other != name && !ignored.contains(other))
+    {
+        if writer_at(summary.view.branch(), before) != own_writer
+            || !restores.causes_in(other).await?.is_empty()
+        {
+            diverged.insert(other);
+        }
+    }
     let mut report = ErasureReport {
         branch: name.clone(),
         before,
@@ -73,21 +90,22 @@ pub async fn check_erasure(
     if summary.latest < before {
         report.add(ErasureCause::NotArchived, None);
     }
-    for shard in inventory.identity.shard_ids() {
-        let rows = summary.view.shard(shard).await?;
+    for (&shard, deletions) in &mut deletions {
         let check = ShardCheck {
             inventory: &inventory,
             floor: &floor,
             shard,
             before,
             diverged: &diverged,
-            deletions: Box::pin(Deletions::at(&inventory.history, &rows, before, kept.end(shard))).await?,
-            latest: Box::pin(inventory.history.state_at(&rows, rows.tip().end)).await?,
+            deletions,
             own: Root::at(&inventory, name, shard, kept.end(shard)).await?,
             others: other_roots(&inventory, &floor, name, shard).await?,
         };
         Box::pin(check.run(&mut report, observer)).await?;
     }
+    // The shards' checks have found the images that these restores may have copied.
+    let restores = RestoreCheck { inventory: &inventory, floor: &floor, before, deletions: &deletions };
+    restores.causes_in(name).await?.into_iter().for_each(|cause| report.add(cause, None));
     for path in store.interrupted_uploads(before.max(store.clock().now().before(LONGEST_UPLOAD))).await? {
         report.add(ErasureCause::StrayFile, Some(path.display().to_string()));
     }
@@ -133,10 +151,9 @@ struct ShardCheck<'a> {
     floor: &'a Floor,
     shard: ShardId,
     before: HybridTime,
-    /// The branches whose histories left the checked one before that time.
+    /// The branches whose own batches may hold deleted records.
     diverged: &'a BTreeSet<&'a BranchName>,
-    deletions: Deletions,
-    latest: ShardState,
+    deletions: &'a mut Deletions,
     /// The checked branch at its horizon.
     own: Root,
     others: Vec<(ErasureCause, Root)>,
@@ -154,7 +171,7 @@ struct Contents {
 }
 
 impl ShardCheck<'_> {
-    async fn run(mut self, report: &mut ErasureReport, observer: Observer<'_>) -> Result<()> {
+    async fn run(self, report: &mut ErasureReport, observer: Observer<'_>) -> Result<()> {
         let store = self.inventory.history.store();
         let mut images = Vec::new();
         let mut begun = Vec::new();
@@ -197,7 +214,6 @@ impl ShardCheck<'_> {
                 report.add(unretained.clone().unwrap_or(cause), Some(key.to_string()));
             }
         }
-        self.deletions.undone_by(&self.latest).into_iter().for_each(|cause| report.add(cause, None));
         report.judged_at = report.judged_at.max(self.deletions.time);
         Ok(())
     }
@@ -258,10 +274,8 @@ impl ShardCheck<'_> {
                 true if header.is_image => {
                     !self.deletions.needs.reads(Index::new(header.stream.get()), place.as_ref())
                 }
-                true => {
-                    entry.time <= self.before
-                        && (awaited.is_some() || !self.deletions.needs.reads(index, place.as_ref()))
-                }
+                true if entry.time > self.before => self.deletions.are_repeated_by(header, batch.fate),
+                true => awaited.is_some() || !self.deletions.needs.reads(index, place.as_ref()),
                 false => self.diverged.contains(writer),
             };
             if !must_be_gone {

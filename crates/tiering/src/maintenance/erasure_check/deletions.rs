@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use duramen_archive::{History, HistoryError, ShardView};
-use duramen_state::{Event, Layout, Piece, ShardState};
+use duramen_archive::{Fate, History, HistoryError, ShardView};
+use duramen_state::{Layout, Piece, ShardState};
 use duramen_types::batch::Batch;
-use duramen_types::{HybridTime, Index, Offset, RestoreMode, RestoreSpec, StreamId};
+use duramen_types::{BatchHeader, HybridTime, Index, Offset, RestoreSpec, StreamId};
 
 use super::ErasureCause;
+use super::past::state_from;
 use crate::maintenance::Result;
 use crate::maintenance::liveness::RootNeeds;
 
@@ -47,18 +48,7 @@ impl Deletions {
         kept: Index,
     ) -> Result<Self> {
         let retained = history.state_at(rows, kept).await?;
-        let exact = async { history.state_at(rows, history.cut_at_time(rows, time).await?).await };
-        let state = match exact.await {
-            Err(error) if history.has_expired(&error).await? => {
-                let mut snapshots = rows.snapshots().await?.into_iter();
-                match snapshots.find(|snapshot| snapshot.row.time >= time && snapshot.row.index < kept) {
-                    Some(snapshot) => history.snapshot(&snapshot).await?,
-                    None if retained.time() >= time => retained.clone(),
-                    None => return Err(error.into()),
-                }
-            }
-            state => state?,
-        };
+        let state = Box::pin(state_from(history, rows, time, kept)).await?;
 
         let mut tombstones = BTreeMap::new();
         let topics = state.kafka().topics.stored().iter().filter(|(_, topic)| topic.config.is_compacted());
@@ -111,23 +101,28 @@ impl Deletions {
         tombstones.map(|(_, found)| found.cause()).chain(trims.map(|(_, trim)| trim.cause()))
     }
 
-    /// The restores that have since brought deleted records back under their old name.
-    pub(super) fn undone_by(&self, latest: &ShardState) -> Vec<ErasureCause> {
-        let finished =
-            latest.journal().events().filter(|event| event.time > self.time).filter_map(Event::restored);
-        let specs = finished.chain(latest.restores().jobs().values()).map(|job| &job.spec);
-        specs
-            .filter(|spec| spec.mode != RestoreMode::Copy && self.are_copied_by(spec))
-            .map(|spec| ErasureCause::Restored { stream: format!("{}/{}", spec.tenant, spec.name) })
-            .collect()
+    /// Whether a batch that added no records repeats or carries deleted ones, whenever it was written. That is the late retry of a trimmed
+    /// batch, or the rejected rescue of a deleted stream's records.
+    pub(super) fn are_repeated_by(&self, header: &BatchHeader, fate: Fate) -> bool {
+        let offsets = match fate {
+            Fate::Duplicate { base } => base..base.plus(header.records.into()),
+            Fate::Rejected(_) => Offset::ZERO..Offset::MAX,
+            Fate::Appended { .. } | Fate::Rescued { .. } => return false,
+        };
+        !self.has(header.stream, offsets)
     }
 
-    fn are_copied_by(&self, spec: &RestoreSpec) -> bool {
+    /// Whether the stream still had some of these offsets, or was created later.
+    fn has(&self, stream: StreamId, offsets: Range<Offset>) -> bool {
+        // A stream's id is the index of the entry that created it.
+        self.needs.reads(Index::new(stream.get()), Some(&(stream, offsets)))
+    }
+
+    pub(super) fn are_copied_by(&self, spec: &RestoreSpec) -> bool {
         Layout::new(spec.source, &spec.extension.ancestors).split(spec.base..spec.end).into_iter().any(
             |(Piece { stream, .. }, part)| {
                 let first = part.start.max(spec.first);
-                // A stream's id is the index of the entry that created it.
-                !self.needs.reads(Index::new(stream.get()), Some(&(stream, first..first.next())))
+                !self.has(stream, first..first.next())
                     || self.in_batch(stream, part.start).is_some()
                     || (part.start < spec.extension.gaps_end
                         && self.in_image(stream, part.start).next().is_some())

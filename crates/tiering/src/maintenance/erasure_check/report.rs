@@ -26,6 +26,10 @@ pub enum ErasureCause {
     Restored {
         stream: String,
     },
+    /// The stream events up to this time have expired, and may include such a restore.
+    UnknownRestores {
+        until: HybridTime,
+    },
     RetentionWindow,
     /// Another branch retains them, or has written older records of its own.
     Branch {
@@ -90,10 +94,15 @@ impl fmt::Display for ErasureCause {
                  erase before a later time"
             ),
             Self::Restored { stream } => write!(f, "a later restore of {stream} has copied deleted records; check a time after it"),
+            Self::UnknownRestores { until } => write!(
+                f,
+                "the stream events until {} have expired, and a restore among them may have copied deleted records; check that time instead",
+                when::format(*until)
+            ),
             Self::StrayFile => f.write_str("unknown files or interrupted uploads may hold any records; delete them"),
             Self::RetentionWindow => f.write_str("the retention window still covers deleted records; wait, or run `duramen-archiver erase --before TIME`"),
             Self::Branch { branch } => write!(f, "branch {branch} keeps older records; run `duramen-restore branch delete {branch}`, and erase before a later time"),
-            Self::Hold { hold } => write!(f, "hold {hold} keeps deleted records; see `duramen-restore holds`"),
+            Self::Hold { hold } => write!(f, "hold {hold} keeps deleted records; see `duramen-restore hold list`"),
             Self::NotThinned => f.write_str("deleted records have expired, but share segments with others; run `duramen-archiver erase`"),
             Self::AwaitingDeletion => f.write_str("replaced or expired segments await their deletion; the first run a day after an `erase` deletes them"),
             Self::Orphan => f.write_str("segments that no manifest lists have deleted records; run `duramen-archiver orphans --delete`"),
