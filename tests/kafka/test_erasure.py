@@ -7,9 +7,9 @@ from functools import partial
 import pytest
 from batches import batch
 from cluster import Cluster
-from compacted import fetch_all, wait_for_pass, write
+from compacted import fetch_all, read, wait_for_pass, write
 from node import BINARIES, Node
-from processes import DEADLINE_SECONDS, ENVIRONMENT, CommandError, wait_for
+from processes import DEADLINE_SECONDS, ENVIRONMENT, CommandError, wait_for, wait_until_equal
 from raw import RawClient
 from test_compaction import now, restore_tool
 from test_maintenance import FAKED_CLOCK
@@ -55,12 +55,16 @@ def plant(node, client):
     assert [client.produce("trimmed", records) for records in (repeated, repeated, batch(["kept"]))] == [0, 0, 1]
 
 
+def now_archived(node):
+    time = now()
+    node.ctl("archive", "flush")
+    return time
+
+
 def delete(node, client):
     client.delete("deleted")
     client.trim("trimmed", 1)
-    before = now()
-    node.ctl("archive", "flush")
-    return before
+    return now_archived(node)
 
 
 def test_hurried_erasure_clears_the_archive_and_three_nodes(tmp_path):
@@ -78,8 +82,7 @@ def test_hurried_erasure_clears_the_archive_and_three_nodes(tmp_path):
 
         client.configure("keyed", {"max.compaction.lag.ms": "1"})
         wait_for_pass(node, "keyed", end=2)
-        before = now()
-        node.ctl("archive", "flush")
+        before = now_archived(node)
         archiver(node, 0, "erase", "--before", before, code=2)
         archiver(node, 0, "erase", "--before", before, "--dry-run")
         assert causes(node, before) == {"retention_window"}
@@ -146,8 +149,7 @@ def test_old_branch_and_hydrated_files_keep_records_until_deleted(tmp_path):
 
 
 def erase_now(node):
-    before = now()
-    node.ctl("archive", "flush")
+    before = now_archived(node)
     archiver(node, 0, "expire", "--window", "30d", "--erase", "--delete", "--yes")
     archiver(node, 0, "erase", "--before", before, "--yes")
 
@@ -203,3 +205,16 @@ def test_check_finds_later_restores_and_interrupted_uploads(tmp_path):
         assert causes(node, before) >= {"restored", "stray_file"}
         archiver(node, 1, "expire", "--delete")
         assert "restored" in causes(node, before) and not upload.exists()
+
+
+def test_reads_stop_returning_records_after_an_erase_command(tmp_path):
+    with Node(tmp_path) as node:
+        create_keyed(node, [("person", PLANTED), ("person", "replaced"), ("other", "kept")])
+        earlier = now()
+        node.ctl("stream", "set", "keyed", "--setting", "max.compaction.lag.ms=1")
+        wait_for_pass(node, "keyed", end=2)
+        assert read(node, "keyed") == read(node, "keyed", "--as-of", earlier) == [0, 1, 2]
+        erase_now(node)
+        wait_until_equal(lambda: read(node, "keyed"), [1, 2])
+        with pytest.raises(CommandError, match="expired"):
+            read(node, "keyed", "--as-of", earlier)

@@ -2,7 +2,6 @@
 //! and the node reads the horizon much more often.
 
 use std::sync::Arc;
-
 use std::time::Duration;
 
 use duramen_api::{Code, Error, More, Result};
@@ -16,6 +15,11 @@ use super::context::STORE_TIMEOUT;
 
 /// A point-in-time read uses a horizon that is at most this old.
 const MAX_HORIZON_AGE: Duration = Duration::from_secs(600);
+/// Reads also look for a newer horizon this often, so that they stop returning records just after an `erase` command.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The read may need only the WAL, so a store outage delays it by at most the timeout, once for each backoff.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+const CHECK_BACKOFF: Duration = Duration::from_secs(60);
 const MAX_CLOCK_LEAD: Duration = Duration::from_secs(24 * 3600);
 
 /// The newest retention horizon, as it applies to the node's branch.
@@ -62,6 +66,8 @@ pub(super) struct Horizon {
     /// The number of the horizon that was read, or 0 if there was none. `None` until a read has succeeded.
     number: Mutex<Option<u64>>,
     read_at: Mutex<Option<HybridTime>>,
+    /// The monotonic time from which a read looks for a newer horizon. The lock is held meanwhile, so that reads share the request.
+    next_check: tokio::sync::Mutex<Duration>,
 }
 
 impl Horizon {
@@ -73,6 +79,7 @@ impl Horizon {
             kept_ends: Mutex::new(Some(Kept::default())),
             number: Mutex::default(),
             read_at: Mutex::default(),
+            next_check: tokio::sync::Mutex::default(),
         }
     }
 
@@ -90,13 +97,29 @@ impl Horizon {
 
     /// Reads the newest horizon if there is a new one. Otherwise it costs one request, and no listing.
     pub(super) async fn refresh_if_changed(&self) {
-        let known = *self.number.lock();
-        if let Some(number) = known
-            && self.context.store.size(&ObjectKey::Floor { number: number.saturating_add(1) }).await.is_err()
-        {
+        if !self.is_known() || self.has_successor().await {
+            self.refresh(Duration::ZERO).await;
+        }
+    }
+
+    /// Whether the store has the horizon that follows the known one.
+    async fn has_successor(&self) -> bool {
+        let Some(number) = *self.number.lock() else { return false };
+        self.context.store.size(&ObjectKey::Floor { number: number.saturating_add(1) }).await.is_ok()
+    }
+
+    async fn refresh_for_read(&self) {
+        self.refresh(MAX_HORIZON_AGE).await;
+        let mut next_check = self.next_check.lock().await;
+        let now = self.context.clock.wall().monotonic();
+        if now < *next_check {
             return;
         }
-        self.refresh(Duration::ZERO).await;
+        let has_successor = tokio::time::timeout(CHECK_TIMEOUT, self.has_successor()).await;
+        if has_successor == Ok(true) {
+            self.refresh(Duration::ZERO).await;
+        }
+        *next_check = now + if has_successor.is_ok() { CHECK_INTERVAL } else { CHECK_BACKOFF };
     }
 
     /// Reads the newest horizon, unless that was tried within `fresh`. If the read fails, the previous value stays.
@@ -177,7 +200,11 @@ impl Horizon {
     /// Fails unless the horizon has been read at least once.
     pub(super) async fn require(&self) -> Result<()> {
         self.context.opened().await?;
-        Box::pin(self.refresh(if self.is_known() { MAX_HORIZON_AGE } else { Duration::ZERO })).await;
+        if self.is_known() {
+            Box::pin(self.refresh_for_read()).await;
+        } else {
+            Box::pin(self.refresh(Duration::ZERO)).await;
+        }
         let unknown = || {
             Error::new(
                 Code::Unavailable,
@@ -190,7 +217,7 @@ impl Horizon {
     /// Rejects a point in time that has expired.
     pub(super) async fn check_kept(&self, time: HybridTime) -> Result<()> {
         if !self.context.is_known_to_be_unreachable() {
-            Box::pin(self.refresh(MAX_HORIZON_AGE)).await;
+            Box::pin(self.refresh_for_read()).await;
         }
         match self.expiry() {
             Some(Expiry { earliest, .. }) if time < earliest => {
