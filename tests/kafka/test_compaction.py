@@ -112,6 +112,18 @@ def test_resumed_read_keeps_its_image(node, client, topic):
     assert [record["offset"] for record in json.load(urlopen(Request(url, headers=headers)))["records"]] == list(range(5, 13))
 
 
+def test_group_reset_into_compacted_records_warns(node, client, topic, group):
+    client.create(topic, 1, EAGER)
+    write(node.kafka, topic, RECORDS[:4])
+    client.commit(group, topic, 4)
+    earlier = now()
+    write(node.kafka, topic, RECORDS[4:])
+    client.commit(group, topic, 7)
+    wait_for_pass(node, topic, end=6, kept_records=2)
+    for target, warnings in (["--as-of", earlier], 1), (["--to-start"], 0), (["--to-end"], 0):
+        assert len(node.ctl_json("group", "reset", group, *target, "--dry-run")[0]["warnings"]) == warnings
+
+
 def test_lag_and_delete_retention_keep_young_records(node, client, topic):
     hour = "3600000"
     client.create(f"{topic}-lag", 1, {"cleanup.policy": "compact", "segment.ms": "1", "min.compaction.lag.ms": hour})

@@ -98,7 +98,15 @@ impl Planner<'_> {
                 if !request.partitions.is_empty() && !request.partitions.contains(&partition) {
                     continue;
                 }
-                warning.into_iter().for_each(|warning| *warnings.entry(warning).or_default() += 1);
+                // A consumer that starts at the first record has no earlier values for a tombstone to delete.
+                let is_in_gaps =
+                    (position.found.first.next()..position.found.layout.gaps_end()).contains(&offset);
+                let gaps = is_in_gaps
+                    .then_some("the offset is within the compacted records, so the group may miss deletions");
+                warning
+                    .into_iter()
+                    .chain(gaps)
+                    .for_each(|warning| *warnings.entry(warning).or_default() += 1);
                 // A deleted group had read the records before its past offset.
                 let assumed = if earlier.is_empty() { Offset::ZERO } else { offset };
                 let next = position.offset().unwrap_or(assumed).max(position.found.first);
