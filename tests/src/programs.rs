@@ -94,7 +94,7 @@ fn without_package_variables(command: &mut Command) -> &mut Command {
             command.env_remove(name);
         }
     }
-    // `.ci/timed-test` sets this for the test harness.
+    // `.ci/test-runner` sets this for the test harness.
     command.env_remove("RUSTC_BOOTSTRAP")
 }
 
