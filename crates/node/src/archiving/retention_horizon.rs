@@ -17,7 +17,7 @@ use super::context::STORE_TIMEOUT;
 const MAX_HORIZON_AGE: Duration = Duration::from_secs(600);
 /// Reads also look for a newer horizon this often, so that they stop returning records just after an `erase` command.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The read may need only the WAL, so a store outage delays it by at most the timeout, once for each backoff.
+/// The read may need only the WAL, so it doesn't wait long for a store that is down.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 const CHECK_BACKOFF: Duration = Duration::from_secs(60);
 const MAX_CLOCK_LEAD: Duration = Duration::from_secs(24 * 3600);
@@ -111,15 +111,22 @@ impl Horizon {
     async fn refresh_for_read(&self) {
         self.refresh(MAX_HORIZON_AGE).await;
         let mut next_check = self.next_check.lock().await;
-        let now = self.context.clock.wall().monotonic();
-        if now < *next_check {
+        let clock = self.context.clock.wall();
+        let begun = clock.monotonic();
+        if begun < *next_check {
             return;
         }
-        let has_successor = tokio::time::timeout(CHECK_TIMEOUT, self.has_successor()).await;
-        if has_successor == Ok(true) {
-            self.refresh(Duration::ZERO).await;
-        }
-        *next_check = now + if has_successor.is_ok() { CHECK_INTERVAL } else { CHECK_BACKOFF };
+        let known = *self.number.lock();
+        let has_succeeded = match tokio::time::timeout(CHECK_TIMEOUT, self.has_successor()).await {
+            Ok(true) => {
+                self.refresh(Duration::ZERO).await;
+                *self.number.lock() != known
+            }
+            Ok(false) => true,
+            Err(_) => false,
+        };
+        // Without the backoff, each waiting read would repeat a slow failure in turn.
+        *next_check = if has_succeeded { begun + CHECK_INTERVAL } else { clock.monotonic() + CHECK_BACKOFF };
     }
 
     /// Reads the newest horizon, unless that was tried within `fresh`. If the read fails, the previous value stays.
