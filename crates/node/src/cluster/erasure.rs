@@ -45,8 +45,8 @@ pub(super) async fn of_this_node(local: &Arc<LocalNode>) -> NodeErasure {
                 .filter(|file| file.oldest <= horizon.as_micros())
                 .for_each(|file| file.oldest = 0);
             let unchecked = archive.hydrated.without_original().await.map_err(io::Error::other)?;
-            let advice = "its original has left the archive. If erasure has removed that, the node deletes this copy within a minute. If it \
-                          was lost, put it back or delete this copy";
+            let advice = "its original has left the archive. The node deletes it within a minute if the archive uses erasure, unless the \
+                          original was lost. Otherwise delete it, or put a lost original back";
             files.extend(
                 unchecked.first().map(|path| OldFile::new("hydrated", path, HybridTime::ZERO, advice)),
             );
