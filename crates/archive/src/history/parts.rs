@@ -83,7 +83,10 @@ impl History {
                 break;
             }
         }
-        found.retain(|stream_row| !stream_row.is_dropped() || row.dropped_at(stream_row).is_some());
+        // The rows after a dropped one outside the view are outside too. A search would take the next for the segment's first offset.
+        let is_outside =
+            |stream_row: &StreamRow| stream_row.is_dropped() && row.dropped_at(stream_row).is_none();
+        found.truncate(found.iter().position(is_outside).unwrap_or(found.len()));
         Ok(found)
     }
 

@@ -46,6 +46,8 @@ pub fn run() -> Result<()> {
         return play(seed);
     }
     let first: u64 = support::setting("DURAMEN_SIM_FIRST").unwrap_or(0);
+    // Regression seed: a branch leaves a thinned segment before a dropped run, and then reuses that run's offsets.
+    runner::run_child(SEED_VARIABLE, 1957)?;
     let count: u64 = support::sample("DURAMEN_MERGING_SEEDS", 2, 2 * SCENARIOS);
     runner::for_each(first..first + count, |seed| {
         runner::run_child(SEED_VARIABLE, seed).map(|output| println!("{output}"))
