@@ -7,7 +7,7 @@ use duramen_client::{
     Client, CursorInfo, Error, ErrorCode, Page, PartitionCompaction, RestorePoint, StreamInfo, TenantInfo,
     TopicInfo, when,
 };
-use duramen_types::{HybridTime, StreamConfig, StreamName, counted};
+use duramen_types::{HybridTime, RescuePolicy, StreamConfig, StreamName, counted};
 use serde_json::{Value, json};
 
 use crate::cli::{AsOfArg, CursorCommand, RestorePointCommand, StreamCommand};
@@ -350,6 +350,12 @@ fn show_topic(topic: &TopicInfo, passes: &[PartitionCompaction], as_json: bool) 
     let mark =
         |value: String, is_default: bool| if is_default { format!("{value} (default)") } else { value };
     let level = |level: Option<duramen_types::Acknowledgement>| text_of(&json!(level));
+    let rescue = match set.rescue {
+        Some(RescuePolicy::Append) if passes.iter().any(|pass| pass.is_enabled) => {
+            "separate (append doesn't apply while compaction is on)".to_owned()
+        }
+        _ => mark(text_of(&json!(effective.rescue)), set.rescue.is_none()),
+    };
     let mut fields =
         vec![("stream", output::visible(&stream.name)), ("tenant", output::visible(&stream.tenant))];
     fields.extend(match topic.partitions {
@@ -384,7 +390,7 @@ fn show_topic(topic: &TopicInfo, passes: &[PartitionCompaction], as_json: bool) 
         ),
         ("archive compression", mark(text_of(&json!(effective.compression)), set.compression.is_none())),
         ("timestamps", mark(text_of(&json!(effective.timestamps)), set.timestamps.is_none())),
-        ("rescue", mark(text_of(&json!(effective.rescue)), set.rescue.is_none())),
+        ("rescue", rescue),
     ]);
     fields.extend(compaction::fields(passes));
     fields.extend(

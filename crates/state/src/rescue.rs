@@ -5,16 +5,18 @@
 //!
 //! - If the origin no longer exists, the batches are rejected, because deleting a stream deletes its records.
 //! - If a restore is replacing, undeleting or removing the origin, or has done so, the batches go to `~rescued`, whatever the policy.
+//! - The same applies if the origin has compaction, because an old record at its tail would replace a newer value or tombstone.
 //! - An entry that is in the Raft log or was already rescued is not appended again. Rescues are remembered for as long as the origin
 //!   exists, even if `~rescued` is deleted.
 //! - `~rescued` is created by the first entry that needs it, and that entry's index becomes its id. It copies the origin's current
-//!   retention and compression. [`MAX_STREAMS_PER_SHARD`](crate::MAX_STREAMS_PER_SHARD) doesn't prevent its creation, because a limit must
-//!   never lose acknowledged data. There is at most one such stream for each stream ever created.
+//!   retention and compression, except limits that compaction has suspended. [`MAX_STREAMS_PER_SHARD`](crate::MAX_STREAMS_PER_SHARD)
+//!   doesn't prevent its creation, because a limit must never lose acknowledged data. There is at most one such stream for each stream
+//!   ever created.
 //! - Conditions are not checked and producer state is not changed, because the producers have since moved on or given up.
 
 use duramen_types::{
-    BatchHeader, EntryId, HybridTime, Index, Offset, RescueOrigin, RescuePolicy, StreamConfig, StreamId,
-    StreamName, TenantName, Term,
+    BatchHeader, EntryId, HybridTime, Index, Offset, RescueOrigin, RescuePolicy, RetentionPolicy,
+    StreamConfig, StreamId, StreamName, TenantName, Term,
 };
 
 use crate::restore::undeleted_by;
@@ -87,13 +89,14 @@ impl ShardState {
         }
         let stream = self.streams.get(&id)?;
         let name = self.restores.jobs.get(&id).map_or(&stream.name, |job| &job.spec.name).clone();
-        Some(RescueSource {
-            id,
-            tenant: stream.tenant.clone(),
-            name,
-            config: stream.config.clone(),
-            tail: stream.next,
-        })
+        let mut config = stream.config.clone();
+        if let Some(topic) = self.kafka.topics.get(id).filter(|topic| topic.config.has_compaction()) {
+            config.rescue = Some(RescuePolicy::Separate);
+            if !topic.config.allows_deletion() {
+                config.retention = RetentionPolicy::default();
+            }
+        }
+        Some(RescueSource { id, tenant: stream.tenant.clone(), name, config, tail: stream.next })
     }
 
     /// Returns the stream that receives the rescued batches of `origin`, and creates it if necessary.

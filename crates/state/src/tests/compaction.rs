@@ -1,7 +1,7 @@
 use duramen_golden::{Golden, golden};
-use duramen_types::FeatureLevel;
 use duramen_types::compaction::{CompactionOp, ImageSummary, Mark, Setback};
 use duramen_types::kafka::{KafkaOp, TopicConfig};
+use duramen_types::{FeatureLevel, RescuePolicy, RetentionPolicy};
 
 use super::*;
 
@@ -120,6 +120,24 @@ fn images_follow_the_trims_and_the_deletion_of_their_source() {
     assert_eq!(source.driver.state.stream(image), None);
     source.driver.control(ControlOp::DeleteStream { stream: source.stream }).unwrap();
     assert_eq!(source.driver.state.streams().len(), 0);
+}
+
+#[test]
+fn rescued_records_neither_overwrite_keys_nor_expire() {
+    let Source { mut driver, stream, version, .. } = Source::new();
+    let config = StreamConfig {
+        rescue: Some(RescuePolicy::Append),
+        retention: RetentionPolicy { age_seconds: Some(60), bytes: None },
+        ..StreamConfig::default()
+    };
+    let expected = StreamConfig::default();
+    driver
+        .control(KafkaOp::ConfigureTopic { stream, version, expected, config, topic: topic() }.into())
+        .unwrap();
+    let outcome = restores::rescue(&mut driver, stream, 100);
+    let (id, rescued) = driver.state.find(&tenant("default"), &stream_name("s~rescued")).unwrap();
+    assert_eq!(outcome, BatchOutcome::Rescued { stream: id, base: Offset::ZERO });
+    assert_eq!(rescued.config, StreamConfig::default());
 }
 
 #[test]
