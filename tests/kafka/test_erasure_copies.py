@@ -8,11 +8,14 @@ from urllib.request import Request, urlopen
 import pytest
 from batches import batch
 from cluster import Cluster
+from compacted import read, wait_for_pass, write
 from node import CLIENT_PORT, Node
 from processes import DEADLINE_SECONDS, CommandError, wait_for
 from raw import RawClient
 from test_compaction import restore_tool
-from test_erasure import PLANTED, archiver, causes, delete, holders, nodes_are_erased, now_archived, plant
+from test_erasure import PLANTED, archiver, causes, create_keyed, delete, holders, nodes_are_erased, now_archived, plant
+
+LONG_PROVISIONAL_WINDOW = {"cluster.shards": 1, "cluster.lease": "5s", "cluster.window_age": "30s"}
 
 
 def erase_and_sweep(node, before, day=2):
@@ -93,25 +96,30 @@ def test_check_finds_a_late_retry_of_a_trimmed_batch(tmp_path):
 
 def append_provisionally(node, stream, value):
     url = f"http://{node.host}:{CLIENT_PORT}/v1/tenants/default/streams/{stream}/records?ack=local"
-    request = Request(url, json.dumps({"records": [{"value": value}]}).encode(), {"Content-Type": "application/json"})
+    request = Request(url, json.dumps({"records": [{"key": "person", "value": value}]}).encode(), {"Content-Type": "application/json"})
     return json.load(urlopen(request, timeout=DEADLINE_SECONDS)).get("provisional")
 
 
+def displace_planted_records(cluster, client, streams):
+    """Returns the old leader, which is down and has the only copy of the records, and another node."""
+    [leader] = [node for node in cluster.nodes if node.kafka == client.leader(streams[0])]
+    followers = [node for node in cluster.nodes if node is not leader]
+    wait_for("the provisional window", partial(append_provisionally, leader, streams[0], "first"))
+    for node in followers:
+        node.kill()
+    assert all(append_provisionally(leader, stream, PLANTED) for stream in streams)
+    leader.kill()
+    for node in followers:
+        node.spawn()
+    for node in followers:
+        wait_for("a new leader", node.is_ready)
+    return leader, node
+
+
 def test_check_finds_the_late_rescue_of_a_deleted_stream(tmp_path):
-    settings = {"cluster.shards": 1, "cluster.lease": "5s", "cluster.window_age": "30s"}
-    with Cluster(tmp_path, settings) as cluster, RawClient(cluster.kafka) as client:
+    with Cluster(tmp_path, LONG_PROVISIONAL_WINDOW) as cluster, RawClient(cluster.kafka) as client:
         cluster.nodes[0].ctl("stream", "create", "deleted", "--compression", "none")
-        [leader] = [node for node in cluster.nodes if node.kafka == client.leader("deleted")]
-        followers = [node for node in cluster.nodes if node is not leader]
-        wait_for("the provisional window", partial(append_provisionally, leader, "deleted", "first"))
-        for node in followers:
-            node.kill()
-        assert append_provisionally(leader, "deleted", PLANTED)
-        leader.kill()
-        for node in followers:
-            node.spawn()
-        for node in followers:
-            wait_for("a new leader", node.is_ready)
+        leader, node = displace_planted_records(cluster, client, ["deleted"])
         client.delete("deleted")
         before = now_archived(node)
 
@@ -119,6 +127,47 @@ def test_check_finds_the_late_rescue_of_a_deleted_stream(tmp_path):
         wait_for("the rejected rescue", lambda: "deleted" in node.ctl("cluster", "rescued"))
         erase_and_sweep(node, before)
         assert holders(node.archive) and causes(node, before) == {"retention_window"}
+
+
+def rescued_streams_in_the_way(node, before):
+    findings = json.loads(archiver(node, 0, "erase", "--check", "--before", before, code=None).stdout)["findings"]
+    return {finding["stream"] for finding in findings if finding["cause"] == "rescued"}
+
+
+def test_rescue_keeps_a_key_deleted_and_the_check_finds_the_copy(tmp_path):
+    with Cluster(tmp_path, LONG_PROVISIONAL_WINDOW) as cluster, RawClient(cluster.kafka) as client:
+        for name, *options in ["kept"], ["deleted"], ["keyed", "--compact", "--rescue", "append"]:
+            cluster.nodes[0].ctl("stream", "create", name, "--compression", "none", *options)
+        leader, node = displace_planted_records(cluster, client, ["kept", "deleted", "keyed"])
+        write(node.kafka, "keyed", [("person", None)])
+        tombstoned = now_archived(node)
+
+        leader.start()
+        wait_for("the rescue", lambda: all(name in node.ctl("cluster", "rescued") for name in ("kept", "deleted", "keyed")))
+        assert read(node, "keyed") == read(node, "keyed~rescued") == [0]
+        client.delete("deleted")
+        before = now_archived(node)
+        assert rescued_streams_in_the_way(node, tombstoned) == {"default/keyed~rescued"}
+        assert rescued_streams_in_the_way(node, before) == {"default/keyed~rescued", "default/deleted~rescued"}
+        for name in "keyed~rescued", "deleted~rescued":
+            node.ctl("stream", "delete", name)
+        assert rescued_streams_in_the_way(node, now_archived(node)) == set()
+
+
+def test_check_counts_the_tombstones_from_before_compaction_was_switched_off(tmp_path):
+    with Node(tmp_path) as node:
+        create_keyed(node, [("person", PLANTED), ("other", "kept"), ("person", None)])
+        node.ctl("stream", "set", "keyed", "--setting", "segment.ms=1")
+        wait_for_pass(node, "keyed", end=2)
+        node.ctl("stream", "set", "keyed", "--no-compact")
+        assert "tombstones" in causes(node, now_archived(node))
+
+        node.ctl("stream", "set", "keyed", "--compact", "--setting", "max.compaction.lag.ms=1")
+        write(node.kafka, "keyed", [("other", "kept")])
+        wait_for_pass(node, "keyed", end=3)
+        node.ctl("stream", "set", "keyed", "--no-compact")
+        write(node.kafka, "keyed", [("other", None)])
+        assert "tombstones" not in causes(node, now_archived(node))
 
 
 def test_node_check_finds_old_directories_and_copies_of_lost_segments(tmp_path):

@@ -4,6 +4,7 @@
 mod deletions;
 mod past;
 mod report;
+mod rescues;
 mod restores;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -266,6 +267,8 @@ impl ShardCheck<'_> {
                     .entry(header.stream)
                     .or_insert((header.match_offset.unwrap_or_default(), is_retained));
             }
+            let is_later = entry.time > self.before;
+            let late_rescue = self.deletions.rescues.in_later_batch(header, batch.fate).filter(|_| is_later);
             let awaited =
                 place.as_ref().and_then(|(stream, offsets)| self.deletions.in_batch(*stream, offsets.start));
             // Another branch's later image or restored copy may hold the records that it has inherited.
@@ -274,14 +277,17 @@ impl ShardCheck<'_> {
                 true if header.is_image => {
                     !self.deletions.needs.reads(Index::new(header.stream.get()), place.as_ref())
                 }
-                true if entry.time > self.before => self.deletions.are_repeated_by(header, batch.fate),
+                true if is_later => {
+                    late_rescue.is_some() || self.deletions.are_repeated_by(header, batch.fate)
+                }
                 true => awaited.is_some() || !self.deletions.needs.reads(index, place.as_ref()),
                 false => self.diverged.contains(writer),
             };
             if !must_be_gone {
                 continue;
             }
-            let own_cause = is_retained.then(|| awaited.unwrap_or(ErasureCause::RetentionWindow));
+            let own_cause =
+                is_retained.then(|| late_rescue.or(awaited).unwrap_or(ErasureCause::RetentionWindow));
             let others = self
                 .others
                 .iter()

@@ -10,6 +10,7 @@ use duramen_types::{BatchHeader, HybridTime, Index, Offset, RestoreSpec, StreamI
 
 use super::ErasureCause;
 use super::past::state_from;
+use super::rescues::Rescues;
 use crate::maintenance::Result;
 use crate::maintenance::liveness::RootNeeds;
 
@@ -35,6 +36,7 @@ pub(super) struct Deletions {
     tombstones: BTreeMap<StreamId, Tombstones>,
     /// The streams that were trimmed, and that have or may get compacted batches.
     trims: BTreeMap<StreamId, Trim>,
+    pub rescues: Rescues,
     /// The source and the end of the images that are known so far.
     pub images: BTreeMap<StreamId, (StreamId, Offset)>,
 }
@@ -51,8 +53,15 @@ impl Deletions {
         let state = Box::pin(state_from(history, rows, time, kept)).await?;
 
         let mut tombstones = BTreeMap::new();
-        let topics = state.kafka().topics.stored().iter().filter(|(_, topic)| topic.config.is_compacted());
-        for (id, stream) in topics.filter_map(|(id, _)| Some((*id, state.stream(*id)?))) {
+        for (id, stream) in state.streams() {
+            let until = match state.kafka().topics.get(id) {
+                Some(topic) if topic.config.is_compacted() => time,
+                // Compaction was switched off by the last change of the settings, or earlier.
+                Some(topic) if state.compaction().layout(id).gaps_end() > Offset::ZERO => {
+                    time.min(topic.version)
+                }
+                _ => continue,
+            };
             let dirty = state.compaction().first_needed(id, stream)..stream.next;
             // Records before the horizon's image may have expired, so they count as tombstones.
             let readable = match retained.stream(id) {
@@ -60,7 +69,7 @@ impl Deletions {
                 Some(later) => retained.compaction().first_needed(id, later).min(dirty.end),
                 None => dirty.end,
             };
-            let end = tombstones_end(history, rows, id, readable..dirty.end, time).await?;
+            let end = tombstones_end(history, rows, id, readable..dirty.end, until).await?;
             if end > dirty.start {
                 tombstones.insert(id, Tombstones { name: format!("{}/{}", stream.tenant, stream.name), end });
             }
@@ -71,6 +80,7 @@ impl Deletions {
             time: state.time(),
             tombstones,
             trims: trims_of(&state).collect(),
+            rescues: Rescues::of(&state),
             images,
         })
     }
@@ -84,7 +94,7 @@ impl Deletions {
     pub(super) fn in_batch(&self, stream: StreamId, base: Offset) -> Option<ErasureCause> {
         let tombstones = self.tombstones.get(&stream).filter(|found| base < found.end);
         let trim = self.trims.get(&stream).filter(|trim| base < trim.to && trim.to < trim.copied_gaps_end);
-        tombstones.map(Tombstones::cause).or(trim.map(Trim::cause))
+        tombstones.map(Tombstones::cause).or(trim.map(Trim::cause)).or_else(|| self.rescues.in_stream(stream))
     }
 
     /// The same for a batch of an image, whenever that was written. Its source is unknown if its first entry has expired.

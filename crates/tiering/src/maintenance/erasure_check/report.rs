@@ -26,6 +26,10 @@ pub enum ErasureCause {
     Restored {
         stream: String,
     },
+    /// A `~rescued` stream may have records that its origin has deleted.
+    Rescued {
+        stream: String,
+    },
     /// The stream events up to this time have expired, and may include such a restore.
     UnknownRestores {
         until: HybridTime,
@@ -85,8 +89,8 @@ impl fmt::Display for ErasureCause {
             Self::NotArchived => f.write_str("the archive ends before that time, and may lack deletions; run `duramenctl archive flush`"),
             Self::Tombstones { stream } => write!(
                 f,
-                "{stream} has tombstones that no compaction pass had applied by then; wait for a pass (`duramenctl stream describe`), and \
-                 erase before a later time"
+                "{stream} has tombstones that no compaction pass had applied by then; leave compaction on until a pass has run \
+                 (`duramenctl stream describe`), and erase before a later time"
             ),
             Self::TrimmedImage { stream } => write!(
                 f,
@@ -94,6 +98,11 @@ impl fmt::Display for ErasureCause {
                  erase before a later time"
             ),
             Self::Restored { stream } => write!(f, "a later restore of {stream} has copied deleted records; check a time after it"),
+            Self::Rescued { stream } => write!(
+                f,
+                "{stream} may have records that were deleted from the original stream; export those that you need, delete it, and erase \
+                 before a later time"
+            ),
             Self::UnknownRestores { until } => write!(
                 f,
                 "the stream events until {} have expired, and a restore among them may have copied deleted records; check that time instead",
