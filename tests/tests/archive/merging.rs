@@ -2,6 +2,7 @@
 
 #![expect(clippy::disallowed_methods, reason = "a test's own files")]
 
+mod erasure;
 mod restore_targets;
 
 use std::collections::BTreeSet;
