@@ -41,6 +41,10 @@ sims-of-commit:
     DURAMEN_TESTS=full DURAMEN_SIM_FIRST=$((0x$(git rev-parse HEAD | cut -c1-7))) \
         cargo test --workspace --test seeded -- histories clusters topics expiry merging compaction
 
+# Check the protocol models exhaustively
+models:
+    for model in expiry dormancy recover; do python3 -B specs/$model.py || exit; done
+
 # Simulate compaction with many seeds
 compaction seeds="3000":
     DURAMEN_COMPACTION_SEEDS={{ seeds }} cargo test --release -p duramen-simulation --test seeded -- compaction

@@ -37,6 +37,9 @@ fn python_scripts_pass_ruff_and_mypy() -> Result<()> {
                 "bench/beside/kafka_protocol.py",
                 "bench/beside/kafka_scale.py",
                 "bench/encryption.py",
+                "specs/dormancy.py",
+                "specs/raft.py",
+                "specs/recover.py",
                 "tests/format/decrypt.py",
                 "tests/format/read_archive.py",
             ]))?;
