@@ -367,7 +367,8 @@ impl Peers {
         }
     }
 
-    pub(crate) fn capabilities_of(&self, replica: ReplicaId) -> Capabilities {
+    /// The capabilities in the peer's latest status, or none.
+    pub fn capabilities_of(&self, replica: ReplicaId) -> Capabilities {
         self.known.read().get(&replica).map(|peer| peer.capabilities).unwrap_or_default()
     }
 

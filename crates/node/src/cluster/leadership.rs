@@ -1,4 +1,7 @@
 //! Moves leadership away from a node that is ineligible or stopping, and spreads it evenly over the others.
+//!
+//! A topic's partitions lie in consecutive shards. So while every voter can lead, the voters take the shards in turn, which spreads each
+//! topic too. Otherwise only the numbers are balanced, so that the loss of a node moves no more than that node's shards.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -72,26 +75,54 @@ impl Leadership {
         able.map(|voter| (*voter, self.load(*voter))).collect()
     }
 
+    /// Each data shard with the voter whose turn it is. `None` unless this node and the `others` are all the voters, and all space leaders.
+    fn spaced_leaders(&self, others: &Loads) -> Option<impl Iterator<Item = (&Shard, ReplicaId)> + use<'_>> {
+        let voters = Vec::from_iter(self.local.shards.members().voters);
+        let shards = self.local.shards.every_data_shard();
+        let takes_turns = |voter: &ReplicaId| {
+            *voter == self.peers.id()
+                || (others.contains_key(voter) && self.peers.capabilities_of(*voter).spaced_leaders)
+        };
+        // With no more shards than voters, balanced leaders are all different anyway.
+        let is_possible = (1..shards.len()).contains(&voters.len())
+            && voters.contains(&self.peers.id())
+            && voters.iter().all(takes_turns);
+        is_possible.then(|| shards.iter().map(|shard| &**shard).zip(voters.into_iter().cycle()))
+    }
+
     /// Whether leadership is balanced, so that no shard is about to be handed over.
     pub(super) fn is_spread(&self) -> bool {
         if !self.spreads {
             return true;
         }
         let own = self.self_check.ineligibility().is_none().then(|| self.load(self.peers.id()));
-        let loads: Vec<usize> = self.candidates(Duration::ZERO).into_values().chain(own).collect();
+        let others = self.candidates(Duration::ZERO);
+        if let Some(mut leaders) = own.and_then(|_| self.spaced_leaders(&others)) {
+            return leaders.all(|(shard, leader)| shard.leader_id() == Some(leader));
+        }
+        let loads: Vec<usize> = others.into_values().chain(own).collect();
         loads.iter().all(|one| loads.iter().all(|other| *one <= other + 1))
     }
 
-    /// The shards to hand over, each with its next leader. Only the node that leads the most hands any over, because two nodes would pick
-    /// the same target.
+    /// The shards to hand over, each with its next leader.
     fn surplus(&self) -> Vec<(&Shard, ReplicaId)> {
+        if !self.spreads {
+            return Vec::new();
+        }
         let me = self.peers.id();
-        let mut own = self.load(me);
         let mut others = self.candidates(MIN_UPTIME);
         // The last status of a node that has just exited may still call it eligible. A hand-over to it would stall the shard for a lease.
         let responded = self.self_check.responded();
         others.retain(|node, _| responded.contains(node));
-        if !self.spreads || others.iter().any(|(node, load)| (*load, *node) > (own, me)) {
+        if let Some(leaders) = self.spaced_leaders(&others) {
+            return leaders
+                .filter(|(shard, leader)| shard.is_leader() && *leader != me)
+                .take(MAX_MOVES)
+                .collect();
+        }
+        // Only the node that leads the most hands any over, because two nodes would pick the same target.
+        let mut own = self.load(me);
+        if others.iter().any(|(node, load)| (*load, *node) > (own, me)) {
             return Vec::new();
         }
         let share = self.local.shards.every_data_shard().len() / (others.len() + 1);

@@ -118,12 +118,15 @@ fn heartbeat_bundle_matches_golden_file() {
 fn requests_of_feature_level_2_match_golden_files() {
     let [supported, pinned, active] = [4, 3, 2].map(FeatureLevel::new);
     let hello = Hello::new(member_status(), Levels { supported, pinned, active });
-    let capable = Hello { capabilities: super::Capabilities::ALL, ..hello.clone() };
+    let capabilities = super::Capabilities { pipelining: true, quiet_shards: true, ..Default::default() };
+    let capable = Hello { capabilities, ..hello.clone() };
+    let zonal = Hello { capabilities: super::Capabilities::ALL, ..hello.clone() };
     let last = duramen_types::EntryId { index: Index::new(9), term: duramen_types::Term::new(4) };
     let quiet = vec![super::QuietShard { shard: duramen_types::ShardId::new(3), last }];
     for (name, code, message) in [
         ("peer-hello.bin", 14, Message::Hello(Box::new(hello))),
         ("peer-hello-capabilities.bin", 14, Message::Hello(Box::new(capable))),
+        ("peer-hello-zones.bin", 14, Message::Hello(Box::new(zonal))),
         ("peer-quiet-shards.bin", 16, Message::QuietShards(quiet)),
         ("peer-pin.bin", 15, Message::Pin(active)),
     ] {

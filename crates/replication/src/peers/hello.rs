@@ -58,11 +58,16 @@ pub struct Capabilities {
     pub pipelining: bool,
     /// It accepts `QuietShards` in place of heartbeats.
     pub quiet_shards: bool,
+    /// It serves the Kafka consumers of its zone as a follower.
+    pub follower_fetches: bool,
+    /// It gives consecutive shards different leaders, and doesn't only balance their number.
+    pub spaced_leaders: bool,
 }
 
 impl Capabilities {
     /// The capabilities of this release.
-    pub const ALL: Self = Self { pipelining: true, quiet_shards: true };
+    pub const ALL: Self =
+        Self { pipelining: true, quiet_shards: true, follower_fetches: true, spaced_leaders: true };
 }
 
 /// The `host:port` that a node advertises for each of its Kafka listeners.
@@ -168,6 +173,10 @@ struct WireHello {
     kafka: Option<String>,
     #[prost(string, optional, tag = "29")]
     kafka_external: Option<String>,
+    #[prost(bool, tag = "30")]
+    follower_fetches: bool,
+    #[prost(bool, tag = "31")]
+    spaced_leaders: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -206,7 +215,12 @@ impl Hello {
         Self {
             status,
             levels,
-            capabilities: Capabilities { pipelining: false, quiet_shards: false },
+            capabilities: Capabilities {
+                pipelining: false,
+                quiet_shards: false,
+                follower_fetches: false,
+                spaced_leaders: false,
+            },
             kafka: KafkaAddresses { main: None, external: None },
         }
     }
@@ -253,6 +267,8 @@ impl Hello {
             quiet_shards: capabilities.quiet_shards,
             kafka: kafka.main,
             kafka_external: kafka.external,
+            follower_fetches: capabilities.follower_fetches,
+            spaced_leaders: capabilities.spaced_leaders,
         };
         wire.encode_to_vec().into()
     }
@@ -274,7 +290,12 @@ impl Hello {
             return Err(DecodeError::invalid(WHAT, format!("it has more than {MAX_BYTES} bytes")));
         }
         let wire = WireHello::decode(bytes).map_err(|error| DecodeError::invalid(WHAT, error.to_string()))?;
-        let capabilities = Capabilities { pipelining: wire.pipelining, quiet_shards: wire.quiet_shards };
+        let capabilities = Capabilities {
+            pipelining: wire.pipelining,
+            quiet_shards: wire.quiet_shards,
+            follower_fetches: wire.follower_fetches,
+            spaced_leaders: wire.spaced_leaders,
+        };
         let kafka = KafkaAddresses { main: wire.kafka.clone(), external: wire.kafka_external.clone() };
         match wire.rejection {
             Some(reason) => Ok(Err(reason)),

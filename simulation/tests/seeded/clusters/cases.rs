@@ -545,6 +545,10 @@ fn spread() -> Result<Harness> {
     harness.cluster.start(0);
     harness.work(7 * SECOND)?;
     ensure!(loads(&harness.cluster) == [2, 2, 2], "{:?}", loads(&harness.cluster));
+    for machine in &harness.cluster.machines {
+        let leads: Vec<_> = machine.positions().iter().flatten().skip(1).map(|one| one.leads).collect();
+        ensure!(leads[..3] == leads[3..], "the nodes don't take the shards in turn: {leads:?}");
+    }
     Ok(harness)
 }
 
