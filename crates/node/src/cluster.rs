@@ -10,7 +10,7 @@
 //! | [`leadership`] | handing shards over |
 //! | [`tail_recovery`] | recovery from a cut WAL tail |
 //! | [`windows`] | the rescue of provisionally acknowledged records |
-//! | [`brokers`] | the Kafka addresses of the nodes |
+//! | [`brokers`] | the Kafka addresses and zones of the nodes |
 //! | [`majority_time`] | ordering a commit after earlier acknowledgements |
 //! | [`rpc`] | the requests of peers |
 

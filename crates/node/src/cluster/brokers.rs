@@ -4,8 +4,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use duramen_replication::peers::{KafkaAddresses, ReplicaId, UNREACHABLE_AFTER};
+use duramen_replication::shard::Shard;
 
+use super::exchange::ineligibility;
 use super::{Cluster, Member};
+
+/// The entries that a read replica may lack: the leader's pipeline and its own. One that lags more may fail its read barriers.
+const MAX_READ_REPLICA_LAG: u64 = 16;
 
 impl Cluster {
     /// Sets this node's Kafka addresses, and sends them to the peers without waiting for the next status exchange.
@@ -31,6 +36,27 @@ impl Cluster {
             Some((node, with_host(if is_external { external } else { main }?, &peer_address)?, zone))
         };
         self.local.shards.replica_holders().into_iter().filter_map(describe).collect()
+    }
+
+    /// Whether this node is a member that has this `node.zone`.
+    pub(crate) fn is_in_zone(&self, zone: &str) -> bool {
+        !zone.is_empty() && self.member.as_ref().is_some_and(|member| member.exchange.zone == zone)
+    }
+
+    /// On the shard's leader: a healthy voter in the zone that can serve Kafka consumers. Several such voters share the shards.
+    pub(crate) fn read_replica(&self, shard: &Shard, zone: &str, is_external: bool) -> Option<ReplicaId> {
+        let peers = self.peers()?;
+        let able = &shard.replica_set().voters & &shard.caught_up_replicas();
+        let lag = shard.replication_lag();
+        let can_serve = |node: &ReplicaId| {
+            able.contains(node)
+                && lag.get(node).is_some_and(|entries| *entries <= MAX_READ_REPLICA_LAG)
+                && peers.capabilities_of(*node).follower_fetches
+                && peers.status_of(*node).is_some_and(|status| ineligibility(&status).is_none())
+        };
+        let in_zone = self.kafka_brokers(is_external).into_iter().filter(|(_, _, its_zone)| its_zone == zone);
+        let candidates: Vec<_> = in_zone.map(|(node, ..)| node).filter(can_serve).collect();
+        Some(candidates[usize::from(shard.id.get()).checked_rem(candidates.len())?])
     }
 }
 

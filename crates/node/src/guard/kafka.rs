@@ -47,6 +47,8 @@ pub struct Session {
     fetches: FetchState,
     position_reset: Mutex<PositionReset>,
     needs_epoch_echo: AtomicBool,
+    /// kafka-python would wait five minutes for a read replica that has failed, so only leaders serve it.
+    ignores_rack: AtomicBool,
     commit_epochs: Mutex<CommitEpochs>,
     checked_after_restart: Checked,
     misdirection: Mutex<Misdirection>,
@@ -78,6 +80,7 @@ impl Guard {
             gate: Default::default(),
             position_reset: Mutex::default(),
             needs_epoch_echo: AtomicBool::new(false),
+            ignores_rack: AtomicBool::new(false),
             commit_epochs: Mutex::default(),
             checked_after_restart: Checked::default(),
             misdirection: Mutex::default(),
@@ -93,6 +96,7 @@ impl Session {
         if name == "kafka-python" {
             *self.position_reset.lock() = PositionReset::NotDue;
             self.needs_epoch_echo.store(true, Ordering::Relaxed);
+            self.ignores_rack.store(true, Ordering::Relaxed);
         }
     }
 

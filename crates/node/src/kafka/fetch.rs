@@ -2,6 +2,7 @@
 
 mod gaps;
 mod response;
+mod routing;
 mod send_budget;
 mod sessions;
 mod watchlist;
@@ -22,6 +23,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use self::gaps::Gaps;
 use self::response::{Response, Turns};
+pub(crate) use self::routing::Routing;
 use self::send_budget::SendBudget;
 pub use self::sessions::FetchSession;
 use self::sessions::{Session, Sessions};
@@ -29,7 +31,6 @@ use self::watchlist::{Resolve, Watchlist};
 use super::{ErrorCode, KafkaResult};
 use crate::read::{CatchUp, CatchUps, Chunk, PrefetchClient, Prefetches, Reads, StreamKey};
 use crate::topics::lookup::{Directory, Items, Located, Lookup, Partition};
-use crate::topics::past::View;
 
 const MAX_WAIT: Duration = Duration::from_secs(300);
 /// How long a request waits for records that exist, even if that exceeds its `max_wait`.
@@ -61,6 +62,8 @@ pub struct FetchedPartition {
     pub tail: Offset,
     /// The end of what a `read_committed` consumer may read. Without transactions it is the tail.
     pub last_stable: Offset,
+    /// The broker in the consumer's zone from which it should fetch. There are no records in that case.
+    pub read_replica: Option<i32>,
     /// The leader epoch of the record before the requested offset.
     pub(super) preceding_epoch: i32,
 }
@@ -99,10 +102,11 @@ pub struct Fetched {
 struct Source<'a> {
     partition: &'a Partition,
     found: Located,
-    /// The requested offset, and the first one after it that may have a record.
+    /// The requested offset, and the first one after it that may have a record for this response.
     requested: Offset,
     from: Offset,
     max_bytes: usize,
+    read_replica: Option<i32>,
 }
 
 impl Source<'_> {
@@ -182,17 +186,19 @@ impl Fetching {
         self.budget.is_short()
     }
 
-    /// Responds when there are `min_bytes` of records, when a partition has an error, or after `max_wait`. It holds nothing of the send
-    /// budgets meanwhile. The partitions of the `watchlist` that become active are added to `items`. `quota_bytes` limits the response too.
+    /// Responds when there are `min_bytes` of records, when a partition has an error or a read replica, or after `max_wait`. It holds
+    /// nothing of the send budgets meanwhile. The partitions of the `watchlist` that become active are added to `items`. `quota_bytes`
+    /// limits the response too.
     pub(crate) async fn fetch(
         &self,
         state: &FetchState,
-        view: &View,
+        mut routing: Routing<'_>,
         items: &mut Items<(FetchPosition, i32)>,
         mut watchlist: Option<(&mut Watchlist, &Resolve<'_>)>,
         limits: FetchLimits,
         quota_bytes: usize,
     ) -> Fetched {
+        let view = routing.view();
         let _request = state.catch_up.begin_request();
         let started = Instant::now();
         let deadline = started + limits.max_wait.min(MAX_WAIT);
@@ -209,13 +215,15 @@ impl Fetching {
                 watchlist.select_more(items, resolve);
                 has_quiet = watchlist.has_quiet_partitions();
             }
+            routing.prepare(items).await;
             let mut lookup = self.directory.lookup(view);
             let mut sources = Vec::with_capacity(items.len());
             for item in &*items {
-                sources.push(locate(&mut lookup, &state.gaps, item).await);
+                sources.push(locate(&mut lookup, &mut routing, &state.gaps, item).await);
             }
             let is_due = (sources.is_empty() && !has_quiet)
                 || sources.iter().any(Result::is_err)
+                || sources.iter().flatten().any(|source| source.read_replica.is_some())
                 || Instant::now() >= deadline;
             let appended: u64 = sources.iter().flatten().map(|source| source.found.appended_bytes).sum();
             let is_patient = Instant::now() < patient_until && sources.iter().all(Result::is_ok);
@@ -273,12 +281,13 @@ impl Fetching {
 
 async fn locate<'a>(
     lookup: &mut Lookup<'_>,
+    routing: &mut Routing<'_>,
     gaps: &Gaps,
     item: &'a KafkaResult<(Partition, (FetchPosition, i32))>,
 ) -> KafkaResult<Source<'a>> {
     let (partition, (position, last_epoch)) = item.as_ref().map_err(Clone::clone)?;
     let from = u64::try_from(position.offset).map_or(Offset::MAX, Offset::new);
-    let mut found = lookup.led(partition).await?;
+    let mut found = routing.find(lookup, partition).await?;
     // A deposed leader must not make a consumer reset its position.
     if !(found.first..=found.tail).contains(&from) {
         found = lookup.latest(partition).await?;
@@ -294,8 +303,9 @@ async fn locate<'a>(
     if !(found.first..=found.tail).contains(&from) {
         return Err(ErrorCode::OffsetOutOfRange.into());
     }
-    let skipped_to = gaps.skip((found.shard.id, found.id), from);
-    Ok(Source { partition, found, requested: from, from: skipped_to, max_bytes: position.max_bytes })
+    let read_replica = routing.read_replica(partition, &found.shard);
+    let next = if read_replica.is_some() { found.tail } else { gaps.skip((found.shard.id, found.id), from) };
+    Ok(Source { partition, found, requested: from, from: next, max_bytes: position.max_bytes, read_replica })
 }
 
 /// Waits until one of the partitions has changed since it was found.

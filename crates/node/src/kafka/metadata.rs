@@ -76,7 +76,7 @@ impl PartitionMetadata {
 }
 
 /// The replication factor that a topic has asked for.
-struct ReplicationFactor;
+pub(super) struct ReplicationFactor;
 
 impl StreamQuery for ReplicationFactor {
     type Response = Option<usize>;

@@ -33,6 +33,7 @@ impl FetchEncoder {
     }
 
     pub(super) fn partition(&mut self, index: i32, result: Result<FetchedPartition, i16>) {
+        let read_replica = result.as_ref().ok().and_then(|found| found.read_replica);
         let (code, offsets, records) = match result {
             Ok(found) => (0, [found.tail, found.last_stable, found.first].map(signed), found.records),
             Err(code) => (code, [-1; 3], Vec::new()),
@@ -43,10 +44,10 @@ impl FetchEncoder {
             .into_iter()
             .take(if self.version >= 5 { 3 } else { 2 })
             .for_each(|offset| self.fields.put_i64(offset));
-        // No aborted transactions, and no preferred read replica.
+        // No aborted transactions.
         self.length(0, 4);
         if self.version >= 11 {
-            self.fields.put_i32(-1);
+            self.fields.put_i32(read_replica.unwrap_or(-1));
         }
         self.length(records.iter().map(Bytes::len).sum(), 4);
         if !records.is_empty() {

@@ -131,7 +131,7 @@ pub(super) async fn fetch(
     let limits =
         FetchLimits { max_wait, min_bytes: size(request.min_bytes), max_bytes: size(request.max_bytes) };
     let session = session_of(&request);
-    let mut fetched = client.fetch_in_session(&session, positions, limits).await;
+    let mut fetched = client.fetch_for_rack(&request.rack_id, &session, positions, limits).await;
     if let (FetchSession::Continue { .. }, Err(error)) = (&session, &fetched) {
         // The client then sends a full request, whose partitions get any other error.
         let code = if error.code == ErrorCode::InvalidFetchSessionEpoch {

@@ -8,6 +8,7 @@ use futures::future::BoxFuture;
 
 use super::{Admin, Append, Client, Read, TopicPartition, wait_for};
 use crate::guard::records::MIN_CHARGED_BYTES;
+use crate::kafka::fetch::Routing;
 use crate::kafka::{
     Acks, ErrorCode, FetchLimits, FetchPosition, FetchSession, Fetched, FoundOffset, Kafka, KafkaError,
     KafkaResult, OffsetQuery, Produced, epoch_echo, list_offsets,
@@ -70,10 +71,23 @@ impl Client<'_> {
         positions: Vec<(TopicPartition<'_>, (FetchPosition, i32))>,
         limits: FetchLimits,
     ) -> KafkaResult<Fetched> {
+        self.fetch_for_rack("", request, positions, limits).await
+    }
+
+    /// Like [`Self::fetch_in_session`], for a consumer that names its zone. A follower in that zone may serve it.
+    pub async fn fetch_for_rack(
+        &self,
+        rack: &str,
+        request: &FetchSession<'_>,
+        positions: Vec<(TopicPartition<'_>, (FetchPosition, i32))>,
+        limits: FetchLimits,
+    ) -> KafkaResult<Fetched> {
         let Kafka { fetching, directory, .. } = self.kafka();
         let state = &self.session.fetches;
         let previous = state.session.lock().take();
         let view = self.view().await?;
+        let rack = if self.session.ignores_rack.load(Ordering::Relaxed) { "" } else { rack };
+        let routing = Routing::new(directory, &view, rack, self.session.listener.is_external);
         let needs_epoch_echo = self.session.needs_epoch_echo.load(Ordering::Relaxed);
         let named = positions.iter().map(|(named, position)| (named.topic, named.index, *position));
         let mut session = match request {
@@ -84,12 +98,12 @@ impl Client<'_> {
         let resolve = |topic: &str, index| self.partition(&[Read], TopicPartition { topic, index });
         let mut watchlist = session.as_mut().map(|session| &mut session.watchlist);
         let mut items = match &mut watchlist {
-            Some(watchlist) => watchlist.select(directory, &resolve),
+            Some(watchlist) => watchlist.select(directory, &routing, &resolve),
             None => self.items(&[Read], positions),
         };
-        // This node leads the quiet partitions.
+        // This node serves the quiet partitions.
         let has_quiet = watchlist.as_ref().is_some_and(|watchlist| watchlist.has_quiet_partitions());
-        self.note_destination(!has_quiet && self.have_other_leaders(&items));
+        self.note_destination(!has_quiet && !routing.allows_followers() && self.have_other_leaders(&items));
         if view.is_live() && self.kafka().restart_watch.is_active() {
             Box::pin(self.check_after_restart(&items)).await?;
         }
@@ -98,7 +112,7 @@ impl Client<'_> {
         let rate = self.session.reads.lock().rate().and_then(|rate| usize::try_from(rate).ok());
         let quota_bytes = rate.unwrap_or(usize::MAX);
         let watchlist = watchlist.map(|watchlist| (watchlist, &resolve as _));
-        let mut fetched = fetching.fetch(state, &view, &mut items, watchlist, limits, quota_bytes).await;
+        let mut fetched = fetching.fetch(state, routing, &mut items, watchlist, limits, quota_bytes).await;
         if let Some(mut session) = session {
             session.finish(directory, &items, &mut fetched);
             *state.session.lock() = Some(session);

@@ -45,12 +45,13 @@ impl<'a> Response<'a> {
         cold_reservation: Option<OwnedSemaphorePermit>,
     ) -> Self {
         let empty = |source: &KafkaResult<Source<'_>>| {
-            let Source { found, requested, .. } = source.as_ref().map_err(Clone::clone)?;
+            let Source { found, requested, read_replica, .. } = source.as_ref().map_err(Clone::clone)?;
             Ok(FetchedPartition {
                 records: Vec::new(),
                 first: found.first,
                 tail: found.tail,
                 last_stable: found.tail,
+                read_replica: *read_replica,
                 preceding_epoch: found.epochs.at(Offset::new(requested.get().saturating_sub(1))),
             })
         };

@@ -14,12 +14,14 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use tokio::time::Instant;
 
-use super::{FetchPosition, FetchedPartition};
+use super::routing::is_voting_follower;
+use super::{FetchPosition, FetchedPartition, Routing};
 use crate::kafka::KafkaResult;
 use crate::topics::lookup::{Directory, Items, Partition};
 use crate::topics::past::View;
 
 /// How often all partitions become active, for the changes that wake no reader, such as the deletion of their topic in another shard.
+/// That is also when a follower notices that it receives no entries.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A position with the leader epoch of the record before it.
@@ -54,9 +56,10 @@ struct Leadership {
 }
 
 impl Leadership {
-    fn of(directory: &Directory, shard: &Shard) -> Self {
+    fn of(directory: &Directory, shard: &Shard, allows_followers: bool) -> Self {
+        let has_role = directory.leads(shard) || (allows_followers && is_voting_follower(directory, shard));
         Self {
-            is_serving: directory.leads(shard) && shard.view.pending_epoch().is_none(),
+            is_serving: has_role && shard.view.pending_epoch().is_none(),
             term: shard.term(),
             epoch: shard.local_state().kafka().epochs.newest(),
         }
@@ -74,6 +77,8 @@ pub(crate) struct Watchlist {
     active: Vec<usize>,
     watchers: FuturesUnordered<Watcher>,
     shards: BTreeMap<ShardId, (Arc<Shard>, Leadership)>,
+    /// See [`Routing::allows_followers`].
+    allows_followers: bool,
     rechecked: Instant,
     next_rank: u64,
 }
@@ -87,6 +92,7 @@ impl Watchlist {
             active: Vec::new(),
             watchers: FuturesUnordered::new(),
             shards: BTreeMap::new(),
+            allows_followers: false,
             rechecked: Instant::now(),
             next_rank: 0,
         }
@@ -186,9 +192,16 @@ impl Watchlist {
     }
 
     /// Begins a fetch, and returns the active partitions.
-    pub(crate) fn select(&mut self, directory: &Directory, resolve: &Resolve<'_>) -> Items<Position> {
-        let is_unchanged =
-            |(shard, known): &(Arc<Shard>, Leadership)| *known == Leadership::of(directory, shard);
+    pub(crate) fn select(
+        &mut self,
+        directory: &Directory,
+        routing: &Routing<'_>,
+        resolve: &Resolve<'_>,
+    ) -> Items<Position> {
+        self.allows_followers = routing.allows_followers();
+        let is_unchanged = |(shard, known): &(Arc<Shard>, Leadership)| {
+            *known == Leadership::of(directory, shard, self.allows_followers)
+        };
         if self.rechecked.elapsed() >= RECHECK_INTERVAL || !self.shards.values().all(is_unchanged) {
             self.rechecked = Instant::now();
             self.shards.clear();
@@ -250,9 +263,10 @@ impl Watchlist {
             let reported =
                 result.as_ref().ok().map(|found| FetchedPartition { records: Vec::new(), ..*found });
             let has_records = result.as_ref().is_ok_and(|found| !found.records.is_empty());
+            let is_redirected = result.as_ref().is_ok_and(|found| found.read_replica.is_some());
             let is_quiet = match (item, &reported) {
                 (Ok((partition, (position, _))), Some(found))
-                    if position.offset == found.tail.get().cast_signed() =>
+                    if position.offset == found.tail.get().cast_signed() && !is_redirected =>
                 {
                     self.watch(directory, number, partition, found.tail).is_some()
                 }
@@ -265,6 +279,7 @@ impl Watchlist {
             entry.is_active = !is_quiet;
             self.active.extend((!is_quiet).then_some(number));
             if has_records
+                || is_redirected
                 || result.is_err()
                 || entry.reported.as_ref().map(bounds) != reported.as_ref().map(bounds)
             {
@@ -288,7 +303,7 @@ impl Watchlist {
         let known = self
             .shards
             .entry(shard.id)
-            .or_insert_with(|| (Arc::clone(shard), Leadership::of(directory, shard)));
+            .or_insert_with(|| (Arc::clone(shard), Leadership::of(directory, shard, self.allows_followers)));
         if !known.1.is_serving {
             return None;
         }
