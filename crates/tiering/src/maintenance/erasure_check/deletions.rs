@@ -53,15 +53,7 @@ impl Deletions {
         let state = Box::pin(state_from(history, rows, time, kept)).await?;
 
         let mut tombstones = BTreeMap::new();
-        for (id, stream) in state.streams() {
-            let until = match state.kafka().topics.get(id) {
-                Some(topic) if topic.config.is_compacted() => time,
-                // Compaction was switched off by the last change of the settings, or earlier.
-                Some(topic) if state.compaction().layout(id).gaps_end() > Offset::ZERO => {
-                    time.min(topic.version)
-                }
-                _ => continue,
-            };
+        for (id, stream) in state.streams().filter(|(id, _)| deletes_keys(&state, *id)) {
             let dirty = state.compaction().first_needed(id, stream)..stream.next;
             // Records before the horizon's image may have expired, so they count as tombstones.
             let readable = match retained.stream(id) {
@@ -69,7 +61,7 @@ impl Deletions {
                 Some(later) => retained.compaction().first_needed(id, later).min(dirty.end),
                 None => dirty.end,
             };
-            let end = tombstones_end(history, rows, id, readable..dirty.end, until).await?;
+            let end = tombstones_end(history, rows, id, readable..dirty.end, time).await?;
             if end > dirty.start {
                 tombstones.insert(id, Tombstones { name: format!("{}/{}", stream.tenant, stream.name), end });
             }
@@ -151,6 +143,12 @@ impl Trim {
     fn cause(&self) -> ErasureCause {
         ErasureCause::TrimmedImage { stream: self.name.clone() }
     }
+}
+
+/// Whether a tombstone in this stream counts as a deletion. It still does after compaction was switched off, until it is undone.
+pub(super) fn deletes_keys(state: &ShardState, stream: StreamId) -> bool {
+    state.kafka().topics.get(stream).is_some_and(|topic| topic.config.is_compacted())
+        || state.compaction().layout(stream).gaps_end() > Offset::ZERO
 }
 
 fn trims_of(state: &ShardState) -> impl Iterator<Item = (StreamId, Trim)> {

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 
 use duramen_archive::Fate;
 use duramen_state::ShardState;
-use duramen_types::{BatchHeader, Offset, StreamId};
+use duramen_types::{BatchHeader, StreamId};
 
 use super::ErasureCause;
+use super::deletions::deletes_keys;
 
 /// The values are the names of `~rescued` streams, with their tenant.
 pub(super) struct Rescues {
@@ -27,9 +28,7 @@ impl Rescues {
         let mut compacted_origins = BTreeMap::new();
         for (id, origin) in visible() {
             let Some(name) = origin.name.rescued() else { continue };
-            if state.kafka().topics.get(id).is_some_and(|topic| topic.config.is_compacted())
-                || state.compaction().layout(id).gaps_end() > Offset::ZERO
-            {
+            if deletes_keys(state, id) {
                 compacted_origins.insert(id, format!("{}/{name}", origin.tenant));
             } else if let Some(rescued) =
                 state.stream_id(&origin.tenant, &name).filter(|rescued| *rescued > id)
