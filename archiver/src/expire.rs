@@ -74,6 +74,12 @@ pub async fn run_and_print(
         crate::print_line(&format!("{report}{note}{end}"))?;
     }
     anyhow::ensure!(report.problems().is_empty(), "the run is incomplete: {}", report.problems().join("\n"));
+    let is_blocked = report.merging.is_some_and(|merging| !merging.blocking_holds.is_empty());
+    anyhow::ensure!(
+        !(is_blocked && options.delete),
+        "the erasure is incomplete, because a hold keeps older records. Run this command again once the hold has lapsed, or release it if \
+         its command or stream restore has ended (`duramen-restore hold list`)"
+    );
     Ok(())
 }
 

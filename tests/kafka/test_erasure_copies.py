@@ -154,20 +154,38 @@ def test_rescue_keeps_a_key_deleted_and_the_check_finds_the_copy(tmp_path):
         assert rescued_streams_in_the_way(node, now_archived(node)) == set()
 
 
-def test_check_counts_the_tombstones_from_before_compaction_was_switched_off(tmp_path):
+def test_check_counts_tombstones_after_compaction_was_switched_off(tmp_path):
     with Node(tmp_path) as node:
         create_keyed(node, [("person", PLANTED), ("other", "kept"), ("person", None)])
         node.ctl("stream", "set", "keyed", "--setting", "segment.ms=1")
         wait_for_pass(node, "keyed", end=2)
         node.ctl("stream", "set", "keyed", "--no-compact")
         assert "tombstones" in causes(node, now_archived(node))
+        node.ctl("stream", "delete", "keyed")
+        node.ctl("stream", "restore", "keyed")
+        assert "tombstones" in causes(node, now_archived(node))
 
         node.ctl("stream", "set", "keyed", "--compact", "--setting", "max.compaction.lag.ms=1")
         write(node.kafka, "keyed", [("other", "kept")])
         wait_for_pass(node, "keyed", end=3)
         node.ctl("stream", "set", "keyed", "--no-compact")
-        write(node.kafka, "keyed", [("other", None)])
         assert "tombstones" not in causes(node, now_archived(node))
+        write(node.kafka, "keyed", [("other", None)])
+        assert "tombstones" in causes(node, now_archived(node))
+
+
+def test_erase_fails_while_a_hold_keeps_older_records(tmp_path):
+    with Node(tmp_path) as node, RawClient(node.kafka) as client:
+        plant(node, client)
+        client.delete("kept")
+        node.ctl("stream", "restore", "kept")
+        before = delete(node, client)
+        archiver(node, 0, "expire", "--window", "30d", "--erase", "--delete", "--yes")
+        [hold] = json.loads(archiver(node, 0, "erase", "--before", before, "--yes", code=1).stdout)["merging"]["blocking_holds"]
+        restore_tool(node, "hold", "release", hold)
+        archiver(node, 0, "erase", "--before", before, "--yes")
+        archiver(node, 1, "expire", "--delete")
+        assert causes(node, before) == holders(node.archive) == set()
 
 
 def test_node_check_finds_old_directories_and_copies_of_lost_segments(tmp_path):

@@ -33,6 +33,7 @@ use duramen_archive::{Floor, ManifestLog, Store, Usage};
 use duramen_text::when;
 use duramen_types::ShardId;
 use futures::future::BoxFuture;
+use uuid::Uuid;
 
 use self::audit::Audit;
 use self::commit::Commits;
@@ -44,7 +45,9 @@ pub use self::report::{MaintenanceReport, MergeReport};
 use self::rewrite::Rewrites;
 pub use self::settings::{host_new_archive, pause, reset_clock};
 use self::sweep::Sweep;
-use crate::expiry::{self, DAY, DELETION_DELAY, Error, Expiry, HURRIED_DELETION_DELAY, Options};
+use crate::expiry::{
+    self, DAY, DELETION_DELAY, Error, Expiry, HURRIED_DELETION_DELAY, Inventory, Options, Reason,
+};
 pub use crate::expiry::{EraseRequest, Trigger};
 
 type Result<T> = std::result::Result<T, Error>;
@@ -149,6 +152,20 @@ async fn older_by(store: &Store, floor: &Floor, delay: Duration) -> Result<Optio
     Ok(None)
 }
 
+/// The holds that keep more of a shard than the horizon does.
+async fn holds_before_horizon(inventory: &Inventory, floor: &Floor, shard: ShardId) -> Result<Vec<Uuid>> {
+    let branches = expiry::branch_positions(inventory, floor, shard);
+    let holds = expiry::hold_positions(inventory, floor, shard).await?;
+    let earlier = holds
+        .into_iter()
+        .filter(|(_, held, first)| !branches.iter().any(|(_, branch, kept)| branch == held && kept <= first));
+    let ids = earlier.filter_map(|(reason, ..)| match reason {
+        Some(Reason::Hold { id, .. }) => Some(id),
+        _ => None,
+    });
+    Ok(ids.collect())
+}
+
 /// The steps of a run that follow expiry.
 struct Run<'a> {
     store: &'a Store,
@@ -192,6 +209,11 @@ impl Run<'_> {
                 Box::pin(self.rewrite(log, roots.in_branch(log.branch()), examination)).await?;
             }
             all_roots.insert(shard, roots);
+            if floor.is_hurried() {
+                self.report
+                    .blocking_holds
+                    .extend(Box::pin(holds_before_horizon(inventory, floor, shard)).await?);
+            }
         }
         self.commits.pending().audited = if self.audit.is_complete() { retained } else { BTreeSet::new() };
         examination.record(self.commits.pending());

@@ -42,6 +42,8 @@ pub struct MergeReport {
     pub swept: Usage,
     /// The holds for which replaced objects stay longer than a week.
     pub delaying_holds: Vec<Uuid>,
+    /// After an `erase` command: the holds that have kept it from erasing the records before the horizon.
+    pub blocking_holds: BTreeSet<Uuid>,
     /// The whole archive after the run.
     pub stored: Usage,
     /// The branches below feature level 3, whose manifests stay.
@@ -98,6 +100,9 @@ impl fmt::Display for MaintenanceReport {
         line("whole archive:", merging.stored, "object")?;
         for hold in &merging.delaying_holds {
             write!(f, "\nhold {hold} delays the sweep; see `duramen-restore hold list`")?;
+        }
+        for hold in &merging.blocking_holds {
+            write!(f, "\nhold {hold} keeps records from before the horizon, which can't be erased yet")?;
         }
         if merging.erases {
             f.write_str("\nerasure is on: every examined segment loses all of its deleted records")?;
