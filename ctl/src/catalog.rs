@@ -7,7 +7,8 @@ use duramen_client::{
     Client, CursorInfo, Error, ErrorCode, Page, PartitionCompaction, RestorePoint, StreamInfo, TenantInfo,
     TopicInfo, when,
 };
-use duramen_types::{HybridTime, RescuePolicy, StreamConfig, StreamName, counted};
+use duramen_types::kafka::TopicConfig;
+use duramen_types::{HybridTime, RescuePolicy, RetentionPolicy, StreamConfig, StreamName, counted};
 use serde_json::{Value, json};
 
 use crate::cli::{AsOfArg, CursorCommand, RestorePointCommand, StreamCommand};
@@ -392,6 +393,10 @@ fn show_topic(topic: &TopicInfo, passes: &[PartitionCompaction], as_json: bool) 
         ("timestamps", mark(text_of(&json!(effective.timestamps)), set.timestamps.is_none())),
         ("rescue", rescue),
     ]);
+    let settings = TopicConfig { partitions: topic.partitions, settings: topic.settings.clone() };
+    if !settings.allows_deletion() && effective.retention != RetentionPolicy::default() {
+        fields.push(("retention", "suspended, because cleanup.policy lacks `delete`".to_owned()));
+    }
     fields.extend(compaction::fields(passes));
     fields.extend(
         topic

@@ -68,9 +68,18 @@ pub fn fields(partitions: &[PartitionCompaction]) -> Vec<(&'static str, String)>
             scope(sum(|status| status.last_pass.is_some().into())),
         )
     });
+    let is_waiting = partitions.iter().all(|status| {
+        status.is_enabled && !status.is_running && status.postponed_until.is_none() && status.error.is_none()
+    });
+    let no_pass = match is_waiting {
+        true => {
+            "none was due yet; by default the first pass waits for 16 MiB or 7 days, and max.compaction.lag.ms shortens that"
+        }
+        false => "none",
+    };
     let mut fields = vec![
         ("compaction", state.to_owned()),
-        ("last compaction", last_pass.unwrap_or_else(|| "none".to_owned())),
+        ("last compaction", last_pass.unwrap_or_else(|| no_pass.to_owned())),
     ];
     if partitions.len() == 1 && first.end > Offset::ZERO {
         fields.push(("compacted before offset", first.end.to_string()));
