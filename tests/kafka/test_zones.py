@@ -102,9 +102,34 @@ def test_leader_names_the_follower_in_the_consumers_zone(cluster, client, topic)
         assert (fetched.preferred_read_replica, values(fetched)) == (-1, ["a"])
     for rack in "", zone_of(leader):
         wait_until_equal(partial(fetch, follower, topic, 0, rack), codes.NOT_LEADER_OR_FOLLOWER)
-    others = ",".join(node.kafka for node in cluster.nodes if node is not follower)
-    with paused(follower), RawClient(others) as remaining:
-        wait_until_equal(lambda: values(fetch_from_leader(remaining, topic, zone_of(follower))), ["a"])
+    others = [node for node in cluster.nodes if node is not follower]
+    with paused(follower):
+        wait_for("the leader to serve", lambda: ["a"] in [fetch(node, topic, 0, zone_of(follower)) for node in others])
+
+
+def test_leader_serves_a_consumer_that_returns_without_progress(cluster, client, topic):
+    client.create(topic, 6)
+    client.produce(topic, batch(["a"], producer=client.new_producer(), sequence=0))
+    _, follower = roles(cluster, client, topic)
+    wait_for("a read replica", lambda: fetch_from_leader(client, topic, zone_of(follower)).preferred_read_replica != -1)
+    wait_until_equal(lambda: values(fetch_from_leader(client, topic, zone_of(follower))), ["a"])
+
+
+def test_node_disconnects_a_consumer_that_takes_it_for_its_read_replica(cluster, client, topic):
+    """After a cluster restore, Java keeps its connection for a broker id that has moved."""
+    client.create(topic, 6)
+    leader, follower = roles(cluster, client, topic)
+    with Connection(leader.kafka) as connection:
+
+        def is_closed():
+            try:
+                connection.call(**fetch_request(topic, dict.fromkeys(range(6), 0)), rack_id=zone_of(follower))
+            except codes.Rejected:
+                return False
+            except ConnectionError:
+                return True
+
+        wait_for("the connection to be closed", is_closed)
 
 
 def test_leader_names_no_follower_that_the_metadata_omits(client, topic):

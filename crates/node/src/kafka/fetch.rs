@@ -1,6 +1,7 @@
 //! Fetch requests: waiting for records in many partitions, and reading them within the request's limits.
 
 mod gaps;
+mod redirects;
 mod response;
 mod routing;
 mod send_budget;
@@ -22,6 +23,7 @@ use tokio::sync::futures::OwnedNotified;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use self::gaps::Gaps;
+use self::redirects::Redirects;
 use self::response::{Response, Turns};
 pub(crate) use self::routing::Routing;
 use self::send_budget::SendBudget;
@@ -145,6 +147,7 @@ pub(crate) struct FetchState {
     prefetch: PrefetchClient,
     turns: Mutex<Turns>,
     gaps: Gaps,
+    redirects: Redirects,
     /// A request takes it out, so a request that fails or is cancelled ends it.
     pub(crate) session: Mutex<Option<Session>>,
 }
@@ -177,6 +180,7 @@ impl Fetching {
             prefetch: self.prefetches.connect(),
             turns: Mutex::default(),
             gaps: Gaps::default(),
+            redirects: Redirects::default(),
             session: Mutex::default(),
         }
     }
@@ -219,7 +223,7 @@ impl Fetching {
             let mut lookup = self.directory.lookup(view);
             let mut sources = Vec::with_capacity(items.len());
             for item in &*items {
-                sources.push(locate(&mut lookup, &mut routing, &state.gaps, item).await);
+                sources.push(locate(&mut lookup, &mut routing, state, item).await);
             }
             let is_due = (sources.is_empty() && !has_quiet)
                 || sources.iter().any(Result::is_err)
@@ -242,7 +246,7 @@ impl Fetching {
                     && (is_patient || Instant::now() < cold_deadline);
                 if !awaits_archive {
                     if is_due || fetched.has_more || fetched.bytes >= limits.min_bytes {
-                        self.note_served(state, &fetched);
+                        self.note_served(state, &sources, &fetched);
                         return fetched;
                     }
                     enough = appended + (limits.min_bytes - fetched.bytes) as u64;
@@ -261,7 +265,11 @@ impl Fetching {
     }
 
     /// A request may discard several attempts, which must not count.
-    fn note_served(&self, state: &FetchState, fetched: &Fetched) {
+    fn note_served(&self, state: &FetchState, sources: &[KafkaResult<Source<'_>>], fetched: &Fetched) {
+        let redirected = sources.iter().flatten().filter(|source| source.read_replica.is_some());
+        state.redirects.record(
+            redirected.map(|Source { found, requested, .. }| ((found.shard.id, found.id), *requested)),
+        );
         if fetched.local_records > 0 {
             state.turns.lock().passed_over = fetched.passed_over;
             let bytes = (fetched.bytes - fetched.cold_bytes) as u64;
@@ -282,7 +290,7 @@ impl Fetching {
 async fn locate<'a>(
     lookup: &mut Lookup<'_>,
     routing: &mut Routing<'_>,
-    gaps: &Gaps,
+    state: &FetchState,
     item: &'a KafkaResult<(Partition, (FetchPosition, i32))>,
 ) -> KafkaResult<Source<'a>> {
     let (partition, (position, last_epoch)) = item.as_ref().map_err(Clone::clone)?;
@@ -303,8 +311,10 @@ async fn locate<'a>(
     if !(found.first..=found.tail).contains(&from) {
         return Err(ErrorCode::OffsetOutOfRange.into());
     }
-    let read_replica = routing.read_replica(partition, &found.shard);
-    let next = if read_replica.is_some() { found.tail } else { gaps.skip((found.shard.id, found.id), from) };
+    let key = (found.shard.id, found.id);
+    let read_replica =
+        routing.read_replica(partition, &found.shard).filter(|_| state.redirects.allows(key, from));
+    let next = if read_replica.is_some() { found.tail } else { state.gaps.skip(key, from) };
     Ok(Source { partition, found, requested: from, from: next, max_bytes: position.max_bytes, read_replica })
 }
 

@@ -103,7 +103,8 @@ impl Client<'_> {
         };
         // This node serves the quiet partitions.
         let has_quiet = watchlist.as_ref().is_some_and(|watchlist| watchlist.has_quiet_partitions());
-        self.note_destination(!has_quiet && !routing.allows_followers() && self.have_other_leaders(&items));
+        let is_for_others = !has_quiet && !routing.allows_followers() && self.have_other_leaders(&items);
+        self.note_destination(is_for_others || routing.may_be_misdirected(&items));
         if view.is_live() && self.kafka().restart_watch.is_active() {
             Box::pin(self.check_after_restart(&items)).await?;
         }

@@ -55,6 +55,14 @@ impl<'a> Routing<'a> {
         matches!(self.zone, Zone::Same)
     }
 
+    /// Whether the consumer may take this node for another broker, although this node leads some of its partitions. It would send those
+    /// here too, if that broker is their read replica.
+    pub(crate) fn may_be_misdirected<T>(&self, items: &Items<T>) -> bool {
+        let directory = self.barriers.directory;
+        let mut shards = items.iter().flatten().map(|(partition, _)| directory.shard(&partition.stream));
+        matches!(self.zone, Zone::Other { .. }) && shards.any(|shard| directory.has_other_leader(shard))
+    }
+
     fn serves_as_follower(&self, shard: &Shard) -> bool {
         self.allows_followers() && is_voting_follower(self.barriers.directory, shard)
     }
