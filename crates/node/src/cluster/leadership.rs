@@ -114,14 +114,16 @@ impl Leadership {
         // The last status of a node that has just exited may still call it eligible. A hand-over to it would stall the shard for a lease.
         let responded = self.self_check.responded();
         others.retain(|node, _| responded.contains(node));
+        let mut own = self.load(me);
         if let Some(leaders) = self.spaced_leaders(&others) {
+            // All nodes may hand over at once, so they share the limit.
+            let limit = (MAX_MOVES * own).div_ceil(self.local.shards.every_data_shard().len());
             return leaders
                 .filter(|(shard, leader)| shard.is_leader() && *leader != me)
-                .take(MAX_MOVES)
+                .take(limit)
                 .collect();
         }
         // Only the node that leads the most hands any over, because two nodes would pick the same target.
-        let mut own = self.load(me);
         if others.iter().any(|(node, load)| (*load, *node) > (own, me)) {
             return Vec::new();
         }
