@@ -4,6 +4,8 @@
 The shard moves from A to D. The placement map is not modelled: any replica may become dormant at any time, as if it had an outdated map,
 and may return at any time. So safety doesn't depend on the map being current. Suspect replicas and `local` records are left out.
 
+Becoming dormant is one step here. So the code must store the new membership no later than the archived state, or a crash breaks a rule.
+
 Usage: dormancy.py [LAST_TERM DORMANCIES]
 """
 
