@@ -351,9 +351,10 @@ fn show_topic(topic: &TopicInfo, passes: &[PartitionCompaction], as_json: bool) 
     let mark =
         |value: String, is_default: bool| if is_default { format!("{value} (default)") } else { value };
     let level = |level: Option<duramen_types::Acknowledgement>| text_of(&json!(level));
+    let settings = TopicConfig { partitions: topic.partitions, settings: topic.settings.clone() };
     let rescue = match set.rescue {
-        Some(RescuePolicy::Append) if passes.iter().any(|pass| pass.is_enabled) => {
-            "separate (append doesn't apply while compaction is on)".to_owned()
+        Some(RescuePolicy::Append) if settings.is_compacted() => {
+            "append (from feature level 3, a compacted topic uses separate)".to_owned()
         }
         _ => mark(text_of(&json!(effective.rescue)), set.rescue.is_none()),
     };
@@ -393,7 +394,6 @@ fn show_topic(topic: &TopicInfo, passes: &[PartitionCompaction], as_json: bool) 
         ("timestamps", mark(text_of(&json!(effective.timestamps)), set.timestamps.is_none())),
         ("rescue", rescue),
     ]);
-    let settings = TopicConfig { partitions: topic.partitions, settings: topic.settings.clone() };
     if !settings.allows_deletion() && effective.retention != RetentionPolicy::default() {
         fields.push(("retention", "suspended, because cleanup.policy lacks `delete`".to_owned()));
     }

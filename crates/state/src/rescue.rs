@@ -5,18 +5,18 @@
 //!
 //! - If the origin no longer exists, the batches are rejected, because deleting a stream deletes its records.
 //! - If a restore is replacing, undeleting or removing the origin, or has done so, the batches go to `~rescued`, whatever the policy.
-//! - The same applies if the origin has compaction, because an old record at its tail would replace a newer value or tombstone.
+//! - From feature level 3, the same applies to a compacted topic, because an old record at its tail would replace a newer value.
 //! - An entry that is in the Raft log or was already rescued is not appended again. Rescues are remembered for as long as the origin
 //!   exists, even if `~rescued` is deleted.
 //! - `~rescued` is created by the first entry that needs it, and that entry's index becomes its id. It copies the origin's current
-//!   retention and compression, except limits that compaction has suspended. [`MAX_STREAMS_PER_SHARD`](crate::MAX_STREAMS_PER_SHARD)
+//!   retention and compression, except limits that its cleanup policy suspends. [`MAX_STREAMS_PER_SHARD`](crate::MAX_STREAMS_PER_SHARD)
 //!   doesn't prevent its creation, because a limit must never lose acknowledged data. There is at most one such stream for each stream
 //!   ever created.
 //! - Conditions are not checked and producer state is not changed, because the producers have since moved on or given up.
 
 use duramen_types::{
-    BatchHeader, EntryId, HybridTime, Index, Offset, RescueOrigin, RescuePolicy, RetentionPolicy,
-    StreamConfig, StreamId, StreamName, TenantName, Term,
+    BatchHeader, EntryId, FeatureLevel, HybridTime, Index, Offset, RescueOrigin, RescuePolicy,
+    RetentionPolicy, StreamConfig, StreamId, StreamName, TenantName, Term,
 };
 
 use crate::restore::undeleted_by;
@@ -90,7 +90,9 @@ impl ShardState {
         let stream = self.streams.get(&id)?;
         let name = self.restores.jobs.get(&id).map_or(&stream.name, |job| &job.spec.name).clone();
         let mut config = stream.config.clone();
-        if let Some(topic) = self.kafka.topics.get(id).filter(|topic| topic.config.has_compaction()) {
+        if let Some(topic) = self.kafka.topics.get(id).filter(|topic| topic.config.is_compacted())
+            && self.level >= FeatureLevel::COMPACTION
+        {
             config.rescue = Some(RescuePolicy::Separate);
             if !topic.config.allows_deletion() {
                 config.retention = RetentionPolicy::default();

@@ -131,9 +131,10 @@ fn rescued_records_neither_overwrite_keys_nor_expire() {
         ..StreamConfig::default()
     };
     let expected = StreamConfig::default();
-    driver
-        .control(KafkaOp::ConfigureTopic { stream, version, expected, config, topic: topic() }.into())
-        .unwrap();
+    // The policy decides, even while compaction is switched off.
+    let mut topic = topic();
+    topic.settings.remove(TopicConfig::COMPACTION);
+    driver.control(KafkaOp::ConfigureTopic { stream, version, expected, config, topic }.into()).unwrap();
     let outcome = restores::rescue(&mut driver, stream, 100);
     let (id, rescued) = driver.state.find(&tenant("default"), &stream_name("s~rescued")).unwrap();
     assert_eq!(outcome, BatchOutcome::Rescued { stream: id, base: Offset::ZERO });

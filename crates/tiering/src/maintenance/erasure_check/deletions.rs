@@ -103,13 +103,13 @@ impl Deletions {
         tombstones.map(|(_, found)| found.cause()).chain(trims.map(|(_, trim)| trim.cause()))
     }
 
-    /// Whether a batch that added no records repeats or carries deleted ones, whenever it was written. That is the late retry of a trimmed
-    /// batch, or the rejected rescue of a deleted stream's records.
+    /// Whether a batch repeats or carries deleted records, whenever it was written. That is the late retry of a trimmed batch, or the
+    /// rescue for a stream that was deleted or replaced.
     pub(super) fn are_repeated_by(&self, header: &BatchHeader, fate: Fate) -> bool {
         let offsets = match fate {
             Fate::Duplicate { base } => base..base.plus(header.records.into()),
-            Fate::Rejected(_) => Offset::ZERO..Offset::MAX,
-            Fate::Appended { .. } | Fate::Rescued { .. } => return false,
+            Fate::Rejected(_) | Fate::Rescued { .. } => Offset::ZERO..Offset::MAX,
+            Fate::Appended { .. } => return false,
         };
         !self.has(header.stream, offsets)
     }
