@@ -42,7 +42,11 @@ fn run_until_failpoint(settings: &NodeSettings, point: Point, scenario: Scenario
         check_exited_at(point, &output)?;
         return Ok(Vec::new());
     }
-    let mut node = settings.start()?;
+    let mut node = match settings.start() {
+        // On a busy machine, the node may upload its first segments before the test has seen it ready.
+        Err(error) if check_exited_at(point, &format!("{error:#}")).is_ok() => return Ok(Vec::new()),
+        started => started?,
+    };
     let admin = node.admin_url();
     let load = Load::start(&node.client_url(), &STREAMS, if large { 60_000 } else { 10 });
     let ended = std::thread::scope(|scope| -> Result<_> {
