@@ -44,7 +44,7 @@ sims-of-commit:
 # Check the protocol models exhaustively
 models:
     for model in expiry dormancy recover; do python3 -B specs/$model.py || exit; done
-    python3 -B specs/dormancy.py 3 2
+    python3 -B specs/dormancy.py 3 1
 
 # Simulate compaction with many seeds
 compaction seeds="3000":
