@@ -12,7 +12,7 @@ EAGER = {"cleanup.policy": "compact", "max.compaction.lag.ms": "100", "delete.re
 
 
 def write(addresses, topic, records, partitions=(0,), codec="none"):
-    """Appends the keys and values to each partition. The last record gets its own entry, so that all others can be compacted."""
+    """Appends the keys and values to each partition. The last record gets its own batch, so that all others can be compacted."""
     reports = []
     with new_producer(addresses, {"enable.idempotence": True, "compression.type": codec}) as producer:
         for part in records[:-1], records[-1:]:

@@ -101,6 +101,41 @@ def test_every_reader_skips_gaps_and_keeps_offsets(tmp_path, topic):
         restore_tool(node, "drill", "--latest", "--keep-free", "0", "--scratch", tmp_path)
 
 
+def test_pass_ends_within_the_newest_entry_and_keeps_its_tombstones(node, client, topic):
+    source = f"{topic}-source"
+    client.create(source)
+    for record in RECORDS:
+        write(node.kafka, source, [record])
+    # The batches of a copy share log entries.
+    node.ctl("stream", "restore", source, "--as", topic, "--as-of", now())
+
+    def log_times(*options):
+        return [record["log_time"] for record in node.ctl_json("read", topic, "--all-partitions", *options)]
+
+    [newest] = set(log_times()[-3:])
+    client.configure(topic, EAGER)
+    wait_for_pass(node, topic, end=6)
+    first_pass = status(node, topic)
+    # By the time that this topic has had two passes, the other one could have had its second.
+    client.configure(source, EAGER)
+    wait_for_pass(node, source, end=6, kept_records=2)
+    assert status(node, topic) == first_pass
+    assert fetch_all(client, topic) == [1, 4, 5, 6]
+    assert log_times("--compacted") == [newest] * 4
+
+    write(node.kafka, topic, [("next", "1")])
+    wait_for_pass(node, topic, end=7)
+    assert fetch_all(client, topic) == [*SURVIVORS, 7]
+
+
+def test_describe_explains_a_waiting_pass_and_inactive_settings(node, topic):
+    node.ctl("stream", "create", topic, "--setting", "cleanup.policy=compact", "--retention-age", "1h", "--rescue", "append")
+    explanations = ["max.compaction.lag.ms", "suspended", "uses separate"]
+    assert all(text in node.ctl("stream", "describe", topic) for text in explanations)
+    node.ctl("stream", "set", topic, "--setting", "cleanup.policy=delete")
+    assert not any(text in node.ctl("stream", "describe", topic) for text in explanations)
+
+
 def test_resumed_read_keeps_its_image(node, client, topic):
     client.create(topic, 1, EAGER)
     write(node.kafka, topic, UPDATES)

@@ -26,7 +26,7 @@ impl ReadView {
 pub struct Mark {
     pub end: Offset,
     pub finished: HybridTime,
-    /// The uncompressed size of the tombstones that the current image has before `end`.
+    /// The uncompressed size of the tombstones that the current image has before `end`, and that can expire.
     pub tombstone_bytes: u64,
 }
 
@@ -35,8 +35,12 @@ pub struct Mark {
 pub struct ImageSummary {
     /// The offset at which its first batch starts.
     pub first: Offset,
-    /// The log time that readers get for all its records. It is later than that of every original, and at most that of the next batch.
+    /// The log time that readers get for all its records. It is at most that of the next batch.
     pub log_time: HybridTime,
+    /// The originals before this offset are older than `log_time`. It is the image's end, unless that lies within a log entry.
+    ///
+    /// A reader that resumes from here on can't tell the image from the originals by its time, so no tombstone expires there.
+    pub whole_entries_end: Offset,
     /// The source's appended bytes at the image's end.
     pub source_bytes: u64,
     pub records: u64,
@@ -84,6 +88,7 @@ impl ImageSummary {
     pub fn encode<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
         out.u64(self.first.get())
             .time(self.log_time)
+            .u64(self.whole_entries_end.get())
             .u64(self.source_bytes)
             .u64(self.records)
             .u64(self.removed_records)
@@ -93,6 +98,7 @@ impl ImageSummary {
         Ok(Self {
             first: Offset::new(reader.u64()?),
             log_time: reader.time()?,
+            whole_entries_end: Offset::new(reader.u64()?),
             source_bytes: reader.u64()?,
             records: reader.u64()?,
             removed_records: reader.u64()?,

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_api::{Result, StreamRef};
+use duramen_api::{ReadBatch, Result, StreamRef};
 use duramen_replication::shard::Shard;
 use duramen_state::{Image, Layout};
 use duramen_types::compaction::{Mark, Setback};
@@ -14,13 +14,15 @@ use super::policy::{Backlog, MAX_POSTPONEMENT, Policy, thin_marks};
 use crate::errors::corrupt;
 use crate::read::{Reads, bytes_before, indexed_bytes_before};
 
-/// The first dirty offset when it was last read, and the log time of its batch. It is a lower bound for the time of any later offset.
+/// The offsets and the log time of the first dirty batch when it was last read. That is a lower bound for the time of any later offset.
 #[derive(Debug, Default)]
-pub(super) struct OldestDirty(Option<(Offset, HybridTime)>);
+pub(super) struct OldestDirty(Option<(Range<Offset>, HybridTime)>);
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct DuePass {
     pub(super) end: Offset,
+    /// The start of the log entry within which the pass ends, or else `end`.
+    pub(super) whole_entries_end: Offset,
     /// An estimate of the stream's appended bytes at `end`.
     pub(super) end_bytes: u64,
     pub(super) backlog: Backlog,
@@ -43,7 +45,7 @@ pub(super) struct Candidate {
     is_enabled: bool,
     image_bytes: u64,
     created: HybridTime,
-    /// The latest log time that a pass may include. The newest entry is never compacted, so every reader reaches the tail with a record.
+    /// The latest log time that a pass may include.
     cutoff: HybridTime,
     /// The tombstones of the marks up to this time have expired.
     tombstones_expired: HybridTime,
@@ -67,7 +69,7 @@ impl Candidate {
         if is_just_restored || state.downtime().end() > Some(tombstones_expired) {
             tombstones_expired = HybridTime::ZERO;
         }
-        let mut cutoff = now.before(policy.min_age).min(stream.last_append.before(Duration::from_micros(1)));
+        let mut cutoff = now.before(policy.min_age);
         if !policy.min_lag.is_zero() {
             cutoff = cutoff.min(aged.before(policy.min_lag));
         }
@@ -183,13 +185,18 @@ impl Candidate {
             return Ok(None);
         }
 
-        if known.0.is_none_or(|(offset, time)| offset != dirty.start && may_be_due(time)) {
-            let first = reads.range(&self.name, self.id.into(), dirty.start..dirty.start.next()).next().await;
-            known.0 = first.transpose()?.map(|batch| (dirty.start, batch.time));
+        if known.0.as_ref().is_none_or(|(offsets, time)| offsets.start != dirty.start && may_be_due(*time)) {
+            let first = self.batch_at(reads, dirty.start).await?;
+            known.0 = Some((dirty.start..first.base.plus(first.records.into()), first.time));
         }
-        let Some((_, oldest)) = known.0.filter(|(_, oldest)| may_be_due(*oldest)) else { return Ok(None) };
+        // The newest batch is no backlog, whatever its age.
+        let oldest = known.0.as_ref().filter(|(offsets, _)| offsets.end < dirty.end);
+        let oldest = oldest.map_or(HybridTime::MAX, |(_, time)| *time);
+        if !may_be_due(oldest) {
+            return Ok(None);
+        }
 
-        let end = reads.first_after(&self.name, &self.layout, dirty.clone(), self.cutoff).await?;
+        let (end, whole_entries_end) = self.pass_ends(reads).await?;
         let shard = Arc::clone(reads.local.shards.of_stream(&self.name));
         let Self { id, appended_bytes, .. } = *self;
         let measure = move || {
@@ -204,6 +211,30 @@ impl Candidate {
         let bytes = reads.local.blocking.run(measure).await.map_err(|error| corrupt(&self.name, &error))?;
         let backlog = self.backlog(bytes.end - bytes.start, oldest);
         let is_due = self.policy.is_due(backlog) && !self.is_postponed(bytes.end);
-        Ok(is_due.then_some(DuePass { end, end_bytes: bytes.end, backlog }))
+        Ok(is_due.then_some(DuePass { end, whole_entries_end, end_bytes: bytes.end, backlog }))
+    }
+
+    /// Where a pass would end, and the end of its whole log entries. The newest batch is never compacted, so that every reader reaches
+    /// the tail with a record.
+    async fn pass_ends(&self, reads: &Arc<Reads>) -> Result<(Offset, Offset)> {
+        let dirty = self.dirty_start()..self.offsets.end;
+        let mut end = reads.first_after(&self.name, &self.layout, dirty.clone(), self.cutoff).await?;
+        let mut whole_entries_end = end;
+        if let Some(last) = end.previous().filter(|_| end == dirty.end) {
+            let newest = self.batch_at(reads, last).await?;
+            let just_before = newest.time.before(Duration::from_micros(1));
+            end = newest.base.max(dirty.start);
+            whole_entries_end =
+                reads.first_after(&self.name, &self.layout, dirty.start..end, just_before).await?;
+        }
+        if let Some(image) = self.image.as_ref().filter(|_| end == dirty.start) {
+            whole_entries_end = image.summary.whole_entries_end;
+        }
+        Ok((end, whole_entries_end))
+    }
+
+    async fn batch_at(&self, reads: &Arc<Reads>, offset: Offset) -> Result<ReadBatch> {
+        let found = reads.range(&self.name, self.id.into(), offset..offset.next()).next().await;
+        found.unwrap_or_else(|| Err(corrupt(&self.name, &format_args!("no batch has offset {offset}"))))
     }
 }

@@ -27,6 +27,7 @@ use crate::topics::lookup::Directory;
 /// The result of a scan.
 struct Plan {
     end: Offset,
+    whole_entries_end: Offset,
     records: u64,
     removed: Removed,
     savings: Savings,
@@ -61,6 +62,8 @@ struct Rewriter {
     image: ImageBuilder,
     marks: Vec<Mark>,
     tombstone_bytes: u64,
+    /// Later tombstones can't expire, so they must not make a pass due.
+    whole_entries_end: Offset,
 }
 
 impl Visitor for Rewriter {
@@ -68,7 +71,7 @@ impl Visitor for Rewriter {
         if self.removed.contains(position) {
             return Ok(());
         }
-        if record.is_tombstone() {
+        if record.is_tombstone() && record.offset < self.whole_entries_end {
             self.tombstone_bytes += record.encoded_len() as u64;
             let later = self.marks.iter_mut().rev().take_while(|mark| record.offset < mark.end);
             later.for_each(|mark| mark.tombstone_bytes = self.tombstone_bytes);
@@ -121,13 +124,13 @@ impl Passes {
     }
 
     async fn run(&mut self, stream: &Candidate, due: DuePass, small_images: &mut SmallImages) -> Result<()> {
-        let DuePass { end, end_bytes, backlog } = due;
+        let DuePass { end, end_bytes, backlog, .. } = due;
         self.directory.cluster.check_replicated(&self.shard)?;
         let has_window = match &self.directory.local.archive {
             Some(archive) => archive.cold.has_window().await?,
             None => false,
         };
-        let plan = self.scan(stream, end).await?;
+        let plan = self.scan(stream, due).await?;
         let image_age =
             stream.image.as_ref().map_or(Duration::MAX, |image| stream.now.since(image.mark().finished));
         // A scan that has ended early would find the same records again.
@@ -142,7 +145,8 @@ impl Passes {
         self.write(stream, plan).await
     }
 
-    async fn scan(&self, stream: &Candidate, end: Offset) -> Result<Plan> {
+    async fn scan(&self, stream: &Candidate, due: DuePass) -> Result<Plan> {
+        let DuePass { end, whole_entries_end, .. } = due;
         let local = &self.directory.local;
         // The scratch file may take half of the space that the WAL could still use.
         let available = local.disk.available(&local.root).unwrap_or(0);
@@ -157,7 +161,7 @@ impl Passes {
                 if wants_small_images() { 20 } else { MAX_KEYS },
                 spill,
             ),
-            tombstone_horizon: stream.tombstone_horizon(),
+            tombstone_horizon: stream.tombstone_horizon().min(whole_entries_end),
             dirty_start: stream.dirty_start(),
             savings: Savings::default(),
         };
@@ -175,14 +179,17 @@ impl Passes {
             }
         };
         let previous_time = stream.image.as_ref().map(|image| image.summary.log_time);
+        let end = input.offsets.end;
+        let splits_entry = whole_entries_end < end;
         Ok(Plan {
-            end: input.offsets.end,
+            end,
+            whole_entries_end: whole_entries_end.min(end),
             records: input.records,
             savings: Savings { removed_bytes: removed.bytes, ..scanner.savings },
             removed,
             log_time: input
                 .last_dirty_time
-                .map(HybridTime::next)
+                .map(|time| if splits_entry { time } else { time.next() })
                 .or(previous_time)
                 .expect("a due pass has an input"),
             codec: input.codec,
@@ -190,12 +197,13 @@ impl Passes {
     }
 
     async fn write(&mut self, stream: &Candidate, plan: Plan) -> Result<()> {
-        let Plan { end, removed, log_time, .. } = plan;
+        let Plan { end, whole_entries_end, removed, log_time, .. } = plan;
         let source_bytes = self.bytes_before(stream, end).await?;
         let first = stream.offsets.start;
         let summary = ImageSummary {
             first,
             log_time,
+            whole_entries_end,
             source_bytes,
             records: plan.records - removed.records,
             removed_records: removed.records,
@@ -217,6 +225,7 @@ impl Passes {
                 .map(|mark| Mark { tombstone_bytes: 0, ..mark })
                 .collect(),
             tombstone_bytes: 0,
+            whole_entries_end,
         };
         let mut in_flight = InFlight::new(stream.name.clone(), plan.savings.image_bytes());
         let mut input = Input::open(&self.reads, stream, end);

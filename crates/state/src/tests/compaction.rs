@@ -66,6 +66,7 @@ impl Source {
         let summary = ImageSummary {
             first: Offset::ZERO,
             log_time: self.version,
+            whole_entries_end: Offset::new(4),
             source_bytes: 50,
             records: 3,
             removed_records: 2,

@@ -122,13 +122,26 @@ fn append_random(site: &mut Site, keys: u32) -> Result<()> {
     append(site, index, records)
 }
 
+/// The records may go in several batches at once, which then tend to share a log entry.
 fn append(site: &mut Site, index: u32, records: Vec<Record>) -> Result<()> {
-    let mut request = AppendRequest::new(partition(index), AppendPayload::Records(records.clone()));
-    request.match_offset = Some(Offset::new(site.present.partitions[index as usize].tail()));
+    let mut tail = site.present.partitions[index as usize].tail();
+    let mut requests = Vec::new();
+    for batch in records.chunks(site.random.random_range(1..9)) {
+        let mut request = AppendRequest::new(partition(index), AppendPayload::Records(batch.to_vec()));
+        request.match_offset = Some(Offset::new(tail));
+        requests.push(request);
+        tail += batch.len() as u64;
+    }
     let time = site.retry("an append", &|node| {
-        let request = request.clone();
+        let requests = requests.clone();
         async move {
-            unless(Code::OffsetMismatch, node.append_and_wait(request).await)?;
+            let mut pending = Vec::new();
+            for request in requests {
+                pending.push(node.admit(request).await?);
+            }
+            for append in pending {
+                unless(Code::OffsetMismatch, append.acknowledged().await)?;
+            }
             Ok(node.describe_stream(&partition(index)).await?.last_append)
         }
         .boxed()
