@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 use duramen_text::when;
-use duramen_types::{BranchName, Clock as _, HybridTime, SystemClock};
+use duramen_types::{BranchName, Clock as _, HybridTime, StreamName, SystemClock, TenantName};
 
 /// The exit code for a usage error. clap uses the same code.
 pub const EXIT_USAGE: u8 = 2;
@@ -175,6 +175,9 @@ pub struct Erase {
     /// Other branch whose own records may remain; repeatable
     #[arg(long, value_name = "NAME", requires = "check")]
     pub ignore_branch: Vec<BranchName>,
+    /// Topic whose tombstones don't count as deletions, such as default/orders; repeatable
+    #[arg(long, value_name = "TENANT/TOPIC", requires = "check", value_parser = crate::erase::parse_topic)]
+    pub ignore_tombstones: Vec<(TenantName, StreamName)>,
     /// Show what would be rewritten and deleted, and change nothing
     #[arg(long, conflicts_with = "check")]
     pub dry_run: bool,

@@ -4,8 +4,10 @@ use duramen_archive::{Floor, Identity, Store};
 use duramen_text::progress::ProgressDisplay;
 use duramen_text::when;
 use duramen_tiering::expiry::{Error, Options};
-use duramen_tiering::maintenance::{EraseRequest, ErasureCause, Trigger, check_erasure, maintain_and_erase};
-use duramen_types::HybridTime;
+use duramen_tiering::maintenance::{
+    EraseRequest, ErasureCause, ErasureRequest, Trigger, check_erasure, maintain_and_erase,
+};
+use duramen_types::{HybridTime, StreamName, TenantName};
 
 use crate::cli::Erase;
 use crate::{expire, versioning};
@@ -34,12 +36,20 @@ pub async fn run(store: &Store, arguments: &Erase, json: bool) -> anyhow::Result
     expire::run_and_print(store, &options, trigger, request, json).await
 }
 
+pub fn parse_topic(text: &str) -> Result<(TenantName, StreamName), String> {
+    let (tenant, name) =
+        text.split_once('/').ok_or_else(|| format!("add the tenant, as in default/{text}"))?;
+    let tenant = TenantName::parse(tenant).map_err(|error| error.to_string())?;
+    Ok((tenant, StreamName::parse(name).map_err(|error| error.to_string())?.topic()))
+}
+
 async fn check(store: &Store, arguments: &Erase, before: HybridTime, json: bool) -> anyhow::Result<()> {
     let display = ProgressDisplay::new("checking");
-    let report = check_erasure(store, arguments.branch.as_ref(), before, &arguments.ignore_branch, &|_| {
-        display.advance(1, 0)
-    })
-    .await?;
+    let mut request = ErasureRequest::new(before);
+    request.branch.clone_from(&arguments.branch);
+    request.ignored_branches.clone_from(&arguments.ignore_branch);
+    request.ignored_tombstones.clone_from(&arguments.ignore_tombstones);
+    let report = check_erasure(store, &request, &|_| display.advance(1, 0)).await?;
     drop(display);
     let versioned = versioning::is_enabled(store).await;
     if json {
@@ -61,7 +71,7 @@ async fn check(store: &Store, arguments: &Erase, before: HybridTime, json: bool)
         let awaits_pass =
             report.findings.iter().any(|finding| matches!(finding.cause, ErasureCause::Tombstones { .. }));
         let tombstones = match awaits_pass {
-            true => "a pass leaves out the newest append, so append a record to an idle partition",
+            true => "a pass leaves out the newest batch, so append a record to an idle partition",
             false => {
                 "the keys of tombstones, and overwritten values, count as deleted only once a compaction pass has removed them"
             }

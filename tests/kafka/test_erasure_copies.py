@@ -154,6 +154,21 @@ def test_rescue_keeps_a_key_deleted_and_the_check_finds_the_copy(tmp_path):
         assert rescued_streams_in_the_way(node, now_archived(node)) == set()
 
 
+def test_check_finds_a_late_rescue_into_a_restored_topic(tmp_path):
+    with Cluster(tmp_path, LONG_PROVISIONAL_WINDOW) as cluster, RawClient(cluster.kafka) as client:
+        for name, *options in ["kept"], ["keyed", "--compact"]:
+            cluster.nodes[0].ctl("stream", "create", name, "--compression", "none", *options)
+        leader, node = displace_planted_records(cluster, client, ["kept", "keyed"])
+        client.delete("keyed")
+        node.ctl("stream", "restore", "keyed")
+        before = now_archived(node)
+
+        leader.start()
+        wait_for("the rescue", lambda: "keyed" in node.ctl("cluster", "rescued"))
+        erase_and_sweep(node, before)
+        assert holders(node.archive) and causes(node, before) == {"retention_window"}
+
+
 def test_check_counts_tombstones_after_compaction_was_switched_off(tmp_path):
     with Node(tmp_path) as node:
         create_keyed(node, [("person", PLANTED), ("other", "kept"), ("person", None)])

@@ -37,7 +37,7 @@ use uuid::Uuid;
 
 use self::audit::Audit;
 use self::commit::Commits;
-pub use self::erasure_check::{ErasureCause, ErasureFinding, ErasureReport, check_erasure};
+pub use self::erasure_check::{ErasureCause, ErasureFinding, ErasureReport, ErasureRequest, check_erasure};
 use self::liveness::{Liveness, Roots};
 use self::plan::{Examination, Planner};
 pub use self::rebuild::{RebuildOptions, RebuiltBase, rebuild};

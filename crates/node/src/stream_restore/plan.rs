@@ -338,6 +338,9 @@ fn restored_topic(request: &RestoreRequest, past: &Topic, live: Option<&Topic>) 
         // An untrim must not keep the policy that has caused the trim.
         topic.config.settings.extend(past.config.settings.clone().remove_entry("cleanup.policy"));
     }
+    if live.is_some_and(|live| live.config.has_compaction() || live.config.was_compacted()) {
+        topic.config.remember_compaction();
+    }
     if mode == RestoreMode::Copy && request.stream.name.is_system() {
         topic.config.partitions = 1;
     }

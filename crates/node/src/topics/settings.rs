@@ -21,9 +21,10 @@ const LOG_APPEND_TIME: &str = "LogAppendTime";
 const MAX_VALUE_BYTES: usize = 1024;
 
 /// The settings that change a topic's behaviour. The others are only stored and reported.
-const EFFECTIVE: [&str; 12] = [
+const EFFECTIVE: [&str; 13] = [
     CLEANUP_POLICY,
     TopicConfig::COMPACTION,
+    TopicConfig::WAS_COMPACTED,
     "delete.retention.ms",
     "max.compaction.lag.ms",
     "min.cleanable.dirty.ratio",
@@ -242,6 +243,9 @@ pub(super) fn settle_compaction(
         topic.is_compacted() && (flag || (!before.is_compacted() && level >= FeatureLevel::COMPACTION))
     };
     topic.settings.extend(is_on.then(|| (TopicConfig::COMPACTION.to_owned(), "true".to_owned())));
+    if before.is_compacted() && level >= FeatureLevel::COMPACTION {
+        topic.remember_compaction();
+    }
     let [min, max] =
         ["min.compaction.lag.ms", "max.compaction.lag.ms"].map(|name| number::<u64>(topic, name));
     if is_on && max < min {

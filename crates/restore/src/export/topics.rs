@@ -38,7 +38,8 @@ impl Topics {
                 let tenant = stream.tenant.clone();
                 let name = stream.name.clone();
                 let TopicConfig { partitions, mut settings } = topic.config.clone();
-                settings.remove(TopicConfig::REPLICATION_FACTOR);
+                // An import can set no other internal setting.
+                settings.retain(|name, _| name == TopicConfig::COMPACTION || !TopicConfig::is_internal(name));
                 let definition =
                     TopicDefinition { partitions, settings, config: Some(stream.config.clone()) };
                 let line =

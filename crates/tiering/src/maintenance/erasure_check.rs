@@ -2,7 +2,9 @@
 //! nothing refers to. It writes nothing.
 
 mod deletions;
+mod partitions;
 mod past;
+mod records;
 mod report;
 mod rescues;
 mod restores;
@@ -16,11 +18,15 @@ use duramen_archive::{
     Branch, EntryRow, Expired, Floor, HistoryError, Identity, ObjectKey, Rewritten, Rows, SegmentError,
     SegmentIdentity, SegmentReader, Store, StoreSource,
 };
+use duramen_state::Stream;
 use duramen_types::compaction::CompactionOp;
-use duramen_types::{BranchName, ControlOp, EntryBody, HybridTime, Index, Offset, ShardId, StreamId};
+use duramen_types::{
+    BranchName, ControlOp, EntryBody, HybridTime, Index, Offset, ShardId, StreamId, StreamName, TenantName,
+};
 use futures::{StreamExt as _, TryStreamExt as _, future};
 
 use self::deletions::Deletions;
+use self::partitions::KeyedTopics;
 pub use self::report::{ErasureCause, ErasureFinding, ErasureReport};
 use self::restores::RestoreCheck;
 use super::liveness::Root;
@@ -33,15 +39,40 @@ const CONCURRENT_SEGMENTS: usize = 16;
 /// A younger temporary file may belong to a running upload.
 const LONGEST_UPLOAD: Duration = Duration::from_secs(60);
 
-/// Checks the deletions of `branch`, or else of the permanent branch that was written last. The records of branches that had
-/// diverged by then, or that have restored deleted records since, count as not erased unless those branches are `ignored`.
+/// What an erasure check covers.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct ErasureRequest {
+    /// The time of the last deletion.
+    pub before: HybridTime,
+    /// The branch whose deletions are checked. The default is the permanent branch that was written last.
+    pub branch: Option<BranchName>,
+    /// The other branches whose own records may remain.
+    pub ignored_branches: Vec<BranchName>,
+    /// The topics whose tombstones don't count as deletions.
+    pub ignored_tombstones: Vec<(TenantName, StreamName)>,
+}
+
+impl ErasureRequest {
+    pub const fn new(before: HybridTime) -> Self {
+        Self { before, branch: None, ignored_branches: Vec::new(), ignored_tombstones: Vec::new() }
+    }
+
+    fn ignores(&self, stream: &Stream) -> bool {
+        self.ignored_tombstones.contains(&(stream.tenant.clone(), stream.name.topic()))
+    }
+}
+
+/// Checks the deletions of one branch. The records of branches that had diverged by then, or that have restored deleted records since,
+/// count as not erased.
 pub async fn check_erasure(
     store: &Store,
-    branch: Option<&BranchName>,
-    before: HybridTime,
-    ignored: &[BranchName],
+    request: &ErasureRequest,
     observer: Observer<'_>,
 ) -> Result<ErasureReport> {
+    let before = request.before;
+    let branch = request.branch.as_ref();
+    let ignored = &request.ignored_branches;
     Identity::open(store).await?;
     let last = Floor::newest(store).await?;
     let inventory =
@@ -62,12 +93,14 @@ pub async fn check_erasure(
         .ok_or_else(|| Error::Usage(format!("branch {name} has lapsed; select another one")))?;
 
     let mut deletions = BTreeMap::new();
+    let mut topics = KeyedTopics::default();
     for shard in inventory.identity.shard_ids() {
         let rows = summary.view.shard(shard).await?;
-        deletions.insert(
-            shard,
-            Box::pin(Deletions::at(&inventory.history, &rows, before, kept.end(shard))).await?,
-        );
+        let history = &inventory.history;
+        let retained = history.state_at(&rows, kept.end(shard)).await?;
+        let state = Box::pin(past::state_from(history, &rows, before, kept.end(shard))).await?;
+        deletions.insert(shard, Box::pin(Deletions::at(history, &rows, request, &state, &retained)).await?);
+        topics.add_shard(&rows, if state.end() < retained.end() { &retained } else { &state }, request);
     }
     let own_writer = writer_at(summary.view.branch(), before);
     let restores = RestoreCheck { inventory: &inventory, floor: &floor, before, deletions: &deletions };
@@ -87,7 +120,14 @@ pub async fn check_erasure(
         judged_at: before,
         checked_segments: 0,
         findings: Vec::new(),
+        topics_with_scattered_keys: Vec::new(),
+        ignored_tombstones: request
+            .ignored_tombstones
+            .iter()
+            .map(|(tenant, name)| format!("{tenant}/{name}"))
+            .collect(),
     };
+    Box::pin(topics.check(&inventory.history, &mut report)).await?;
     if summary.latest < before {
         report.add(ErasureCause::NotArchived, None);
     }

@@ -29,12 +29,14 @@ impl Default for TopicConfig {
 impl TopicConfig {
     /// The setting that is present while compaction is switched on. Topics from before feature level 3 lack it, whatever their policy.
     pub const COMPACTION: &str = "duramen.compaction";
+    /// The setting that is present once `compact` was removed from the policy, from feature level 3 on. Clients can't change it.
+    pub const WAS_COMPACTED: &str = "duramen.was.compacted";
     /// The replication factor that the topic's creation has asked for. Clients can't change it.
     pub const REPLICATION_FACTOR: &str = "replication.factor";
 
     /// Whether this is stored like a setting, but is none of Kafka's. Descriptions omit it.
     pub fn is_internal(setting: &str) -> bool {
-        [Self::COMPACTION, Self::REPLICATION_FACTOR].contains(&setting)
+        [Self::COMPACTION, Self::WAS_COMPACTED, Self::REPLICATION_FACTOR].contains(&setting)
     }
 
     /// Whether the node compacts the topic.
@@ -45,6 +47,18 @@ impl TopicConfig {
     /// Whether `cleanup.policy` includes `compact`.
     pub fn is_compacted(&self) -> bool {
         self.has_cleanup_policy("compact")
+    }
+
+    /// Whether an earlier policy included `compact`, so that its users may expect tombstones to have deleted their keys.
+    pub fn was_compacted(&self) -> bool {
+        self.settings.contains_key(Self::WAS_COMPACTED)
+    }
+
+    /// Records that an earlier policy included `compact`, unless the current one does too.
+    pub fn remember_compaction(&mut self) {
+        if !self.is_compacted() {
+            self.settings.insert(Self::WAS_COMPACTED.to_owned(), true.to_string());
+        }
     }
 
     /// Whether `cleanup.policy` includes `delete`. Otherwise retention must not trim the topic.

@@ -8,7 +8,9 @@ use duramen_archive::{Depth, Store};
 use duramen_restore_core::VerifyOptions;
 use duramen_simulation::SimClock;
 use duramen_tiering::expiry::Options;
-use duramen_tiering::maintenance::{EraseRequest, Trigger, check_erasure, maintain_and_erase};
+use duramen_tiering::maintenance::{
+    EraseRequest, ErasureRequest, Trigger, check_erasure, maintain_and_erase,
+};
 use duramen_types::Clock as _;
 use futures::TryStreamExt as _;
 
@@ -70,7 +72,7 @@ impl Maintainer {
     /// Whether the erasure check passes for the horizon. If it does, no object may contain `text`.
     pub fn is_erased(&self, site: &Site, text: &str) -> Result<bool> {
         block_on(async {
-            let report = check_erasure(&self.store, None, site.horizon, &[], &|_| {}).await?;
+            let report = check_erasure(&self.store, &ErasureRequest::new(site.horizon), &|_| {}).await?;
             site.log(&report);
             let objects: Vec<_> = self.store.list("", None).try_collect().await?;
             for key in objects

@@ -3,14 +3,13 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use duramen_archive::{Fate, History, HistoryError, ShardView};
+use duramen_archive::{Fate, History, ShardView};
 use duramen_state::{Layout, Piece, ShardState};
-use duramen_types::batch::Batch;
 use duramen_types::{BatchHeader, HybridTime, Index, Offset, RestoreSpec, StreamId};
 
-use super::ErasureCause;
-use super::past::state_from;
+use super::records::Records;
 use super::rescues::Rescues;
+use super::{ErasureCause, ErasureRequest};
 use crate::maintenance::Result;
 use crate::maintenance::liveness::RootNeeds;
 
@@ -42,18 +41,19 @@ pub(super) struct Deletions {
 }
 
 impl Deletions {
-    /// `kept` is the branch's earliest retained position.
+    /// `state` is the one at the checked time, and `retained` is the one at the branch's retention horizon.
     pub(super) async fn at(
         history: &History,
         rows: &ShardView,
-        time: HybridTime,
-        kept: Index,
+        request: &ErasureRequest,
+        state: &ShardState,
+        retained: &ShardState,
     ) -> Result<Self> {
-        let retained = history.state_at(rows, kept).await?;
-        let state = Box::pin(state_from(history, rows, time, kept)).await?;
-
         let mut tombstones = BTreeMap::new();
-        for (id, stream) in state.streams().filter(|(id, _)| deletes_keys(&state, *id)) {
+        for (id, stream) in state.streams() {
+            if !deletes_keys(state, id) || request.ignores(stream) {
+                continue;
+            }
             let dirty = state.compaction().first_needed(id, stream)..stream.next;
             // Records before the horizon's image may have expired, so they count as tombstones.
             let readable = match retained.stream(id) {
@@ -61,18 +61,18 @@ impl Deletions {
                 Some(later) => retained.compaction().first_needed(id, later).min(dirty.end),
                 None => dirty.end,
             };
-            let end = tombstones_end(history, rows, id, readable..dirty.end, time).await?;
+            let end = tombstones_end(history, rows, id, readable..dirty.end, request.before).await?;
             if end > dirty.start {
                 tombstones.insert(id, Tombstones { name: format!("{}/{}", stream.tenant, stream.name), end });
             }
         }
-        let images = images_of(&state).chain(images_of(&retained)).collect();
+        let images = images_of(state).chain(images_of(retained)).collect();
         Ok(Self {
-            needs: RootNeeds::of(&state),
+            needs: RootNeeds::of(state),
             time: state.time(),
             tombstones,
-            trims: trims_of(&state).collect(),
-            rescues: Rescues::of(&state),
+            trims: trims_of(state).collect(),
+            rescues: Rescues::of(state),
             images,
         })
     }
@@ -145,9 +145,13 @@ impl Trim {
     }
 }
 
-/// Whether a tombstone in this stream counts as a deletion. It still does after compaction was switched off, until it is undone.
+/// Whether a tombstone in this stream counts as a deletion. It still does after compaction was switched off or undone.
 pub(super) fn deletes_keys(state: &ShardState, stream: StreamId) -> bool {
-    state.kafka().topics.get(stream).is_some_and(|topic| topic.config.is_compacted())
+    state
+        .kafka()
+        .topics
+        .get(stream)
+        .is_some_and(|topic| topic.config.is_compacted() || topic.config.was_compacted())
         || state.compaction().layout(stream).gaps_end() > Offset::ZERO
 }
 
@@ -187,22 +191,12 @@ async fn tombstones_end(
     time: HybridTime,
 ) -> Result<Offset> {
     let mut end = offsets.start;
-    let mut reader = history.stream(rows, stream, offsets);
-    while let Some(found) = reader.next().await?.filter(|found| found.time <= time) {
-        let broken = |error: duramen_types::batch::Error| HistoryError::Batch {
-            stream,
-            offset: found.base,
-            reason: error.to_string(),
-        };
-        for record in &Batch::from_trusted(found.batch.clone())
-            .and_then(|batch| batch.records(found.base))
-            .map_err(broken)?
-        {
-            let record = record.map_err(broken)?;
-            if record.is_tombstone() {
-                end = end.max(record.offset.next());
-            }
+    let records = Records { rows: rows.clone(), layout: stream.into(), offsets, until: time };
+    let scan = records.for_each(history, |record| {
+        if record.is_tombstone() {
+            end = record.offset.next();
         }
-    }
+    });
+    scan.await?;
     Ok(end)
 }

@@ -1,9 +1,10 @@
 //! The result of an erasure check.
 
 use std::fmt;
+use std::mem::discriminant;
 
 use duramen_text::when;
-use duramen_types::{BranchName, HybridTime, counted};
+use duramen_types::{BranchName, HybridTime, StreamName, counted};
 use serde::Serialize;
 use uuid::Uuid;
 
@@ -17,6 +18,11 @@ pub enum ErasureCause {
     /// Values stay until a compaction pass applies their tombstone, and the horizon passes it.
     Tombstones {
         stream: String,
+    },
+    /// The value at this offset stays, because the tombstone for its key is in another partition.
+    OtherPartition {
+        stream: String,
+        offset: u64,
     },
     /// A compacted batch holds both trimmed and readable records.
     TrimmedImage {
@@ -71,6 +77,25 @@ pub struct ErasureReport {
     pub checked_segments: u64,
     /// It is empty if everything is erased.
     pub findings: Vec<ErasureFinding>,
+    /// The topics whose keys follow no single known partitioner. A tombstone that has expired may have missed a value there.
+    pub topics_with_scattered_keys: Vec<String>,
+    /// The topics whose tombstones were not checked, on request.
+    pub ignored_tombstones: Vec<String>,
+}
+
+impl ErasureCause {
+    /// The tenant and the topic, if the cause concerns one partition.
+    fn topic(&self) -> Option<(String, StreamName)> {
+        let (Self::Tombstones { stream }
+        | Self::OtherPartition { stream, .. }
+        | Self::TrimmedImage { stream }
+        | Self::Restored { stream }) = self
+        else {
+            return None;
+        };
+        let (tenant, name) = stream.split_once('/')?;
+        Some((tenant.to_owned(), StreamName::parse(name).ok()?.topic()))
+    }
 }
 
 impl ErasureReport {
@@ -89,8 +114,13 @@ impl fmt::Display for ErasureCause {
             Self::NotArchived => f.write_str("the archive ends before that time, and may lack deletions; run `duramenctl archive flush`"),
             Self::Tombstones { stream } => write!(
                 f,
-                "{stream} has tombstones that no compaction pass had applied by then; leave compaction on until a pass has run \
-                 (`duramenctl stream describe`), and erase before a later time"
+                "{stream} has tombstones that no compaction pass had applied by then; have compaction on until a pass has run \
+                 (`duramenctl stream describe`), and erase before a later time. If they are no deletions, use --ignore-tombstones"
+            ),
+            Self::OtherPartition { stream, offset } => write!(
+                f,
+                "{stream} has a value at offset {offset} whose key was deleted only in another partition; send a tombstone to this \
+                 partition too, wait for a pass, and erase before a later time. If the value must stay, use --ignore-tombstones"
             ),
             Self::TrimmedImage { stream } => write!(
                 f,
@@ -130,11 +160,29 @@ impl fmt::Display for ErasureReport {
             self.branch,
             counted(self.checked_segments, "segment")
         )?;
-        for ErasureFinding { cause, segments, example } in &self.findings {
+        // The partitions of a topic share one item.
+        let subject = |finding: &ErasureFinding| Some((discriminant(&finding.cause), finding.cause.topic()?));
+        for group in self.findings.chunk_by(|a, b| subject(a).is_some() && subject(a) == subject(b)) {
+            let ErasureFinding { cause, segments, example } = &group[0];
             write!(f, "\n- {cause}")?;
             example
                 .iter()
                 .try_for_each(|key| write!(f, "\n  {}, such as {key}", counted(*segments, "segment")))?;
+            if group.len() > 1 {
+                let others = counted(group.len() as u64 - 1, "more partition");
+                write!(f, "\n  the same applies to {others} of that topic, which --json lists")?;
+            }
+        }
+        if !self.topics_with_scattered_keys.is_empty() {
+            write!(
+                f,
+                "\nwarning: the keys of {} follow no single known partitioner, so a tombstone that has expired may have missed a value \
+                 in another partition; look for each deleted key with `duramenctl search --compacted --key`",
+                self.topics_with_scattered_keys.join(", ")
+            )?;
+        }
+        if !self.ignored_tombstones.is_empty() {
+            write!(f, "\nnote: the tombstones of {} were ignored", self.ignored_tombstones.join(", "))?;
         }
         if self.judged_at > self.before {
             write!(
