@@ -46,6 +46,8 @@ class ControlPlane:
             f"--token-auth-file={tokens}",
             f"--service-account-issuer={URL}",
             "--service-cluster-ip-range=10.96.0.0/24",
+            # It is the default from Kubernetes 1.35 on.
+            "--feature-gates=PodTopologyLabelsAdmission=true",
             "--disable-admission-plugins=TaintNodesByCondition",
             *(f"--{flag}={identity}" for flag in identity_flags),
         )

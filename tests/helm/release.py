@@ -30,7 +30,7 @@ class Release:
         self.service = f"duramen.{namespace}.svc.cluster.local"
         self.server_tls = tls_secret(self.service, f"*.duramen-nodes.{namespace}.svc.cluster.local", "*.kafka.test")
         self.token = f"duramen_{secrets.token_hex(32)}"
-        self.values = documented_values() | {"settings": SETTINGS}
+        self.values = documented_values() | {"settings": SETTINGS, "zoneLabel": "topology.kubernetes.io/zone"}
         self.values["archive"] |= {"url": store.url(namespace), "caSecret": "store-ca", "keySecret": "duramen-archive-key"}
         self.values["kafka"] = {"enabled": True, "externalDomain": "kafka.test"}
         self.values["drill"] = {"enabled": True, "scratchSize": "2Gi"}

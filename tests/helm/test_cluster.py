@@ -15,6 +15,8 @@ from store import Store
 def test_nodes_form_one_cluster_across_three_zones(cluster: Release) -> None:
     assert sorted(node["address"].split(".")[0] for node in cluster.healthy_nodes()) == ["duramen-1", "duramen-2", "duramen-3"]
     assert {cluster.pod(index).spec["nodeName"][0] for index in (1, 2, 3)} == {"a", "b", "c"}
+    zones = {node["address"].split(".")[0]: node["zone"] for node in cluster.healthy_nodes()}
+    assert zones == {f"duramen-{index}": cluster.pod(index).spec["nodeName"][0] for index in (1, 2, 3)}
 
 
 def test_clients_need_tls_and_a_token(cluster: Release, tmp_path: Path) -> None:

@@ -132,6 +132,8 @@ def test_timeouts_allow_slow_starts_stores_and_stops() -> None:
         ("tls.serverSecret=", "tls.serverSecret"),
         ("tls.peerSecret=", "tls.peerSecret"),
         ("settings.node.data=/tmp", "settings.node.data"),
+        ("zoneLabel=zone,settings.node.zone=a", "settings.node.zone"),
+        ("zoneLabel=a b", "zoneLabel"),
         ("settings.archive.endpoint=https://store.invalid", "archive.url"),
         ("kafka.externalDomain=kafka.test", "kafka.enabled"),
         ("kafka.enabled=true,kafka.externalDomain=kafka.test:9094", "externalDomain"),

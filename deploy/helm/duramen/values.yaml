@@ -62,6 +62,8 @@ resources:
 #   machines: on separate machines, and in separate zones if possible
 #   none:     anywhere, for evaluation only
 spread: zones
+# The pod label from which each node takes its node.zone. Kubernetes 1.35 copies topology.kubernetes.io/zone from a machine to its pods.
+zoneLabel: ""
 # It must exceed twice the setting shutdown.timeout (30 s) by more than 5 s.
 terminationGracePeriodSeconds: 90
 

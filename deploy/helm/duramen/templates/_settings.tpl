@@ -2,6 +2,9 @@
 {{- define "duramen.derivedSettings" -}}
 node.id: $(POD_INDEX)
 node.data: /var/lib/duramen
+{{- if .Values.zoneLabel }}
+node.zone: $(POD_ZONE)
+{{- end }}
 listen.clients: "{{ .Values.listenAddress }}:7700"
 listen.admin: "{{ .Values.listenAddress }}:7702"
 listen.allow_insecure: {{ .Values.allowInsecure }}

@@ -62,6 +62,11 @@ spec:
             - name: POD_INDEX
               valueFrom:
                 fieldRef: { fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']" }
+            {{- with .Values.zoneLabel }}
+            - name: POD_ZONE
+              valueFrom:
+                fieldRef: { fieldPath: "metadata.labels['{{ . }}']" }
+            {{- end }}
             {{- include "duramen.sharedEnv" . | nindent 12 }}
             {{- include "duramen.settingsEnv" . | trim | nindent 12 }}
           ports:
