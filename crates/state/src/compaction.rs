@@ -3,11 +3,12 @@
 //! An image has the offsets of its source. Its end never moves back, and is before the source's tail. It has the source's trim point, and
 //! is deleted when that reaches its end.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use duramen_types::compaction::{CompactionOp, ImageSummary, Mark, Setback};
 use duramen_types::{DecodeError, HybridTime, Offset, Reader, StreamId, Writer};
 
+use crate::excerpt::items_of;
 use crate::{ControlResult, Layout, Piece, Rejection, ShardState, Stream};
 
 /// The latest record of each key before some offset.
@@ -90,6 +91,19 @@ impl Compaction {
 
     pub(crate) fn count_hidden_streams(&self) -> usize {
         self.images.len() + self.pending.len()
+    }
+
+    pub(crate) fn hidden_streams(&self) -> impl Iterator<Item = StreamId> {
+        self.images.values().map(|image| image.id).chain(self.pending.values().map(|pending| pending.id))
+    }
+
+    pub(crate) fn excerpt(&self, sources: &BTreeSet<StreamId>) -> Self {
+        Self {
+            images: items_of(&self.images, sources),
+            pending: items_of(&self.pending, sources),
+            setbacks: items_of(&self.setbacks, sources),
+            copied_gaps: items_of(&self.copied_gaps, sources),
+        }
     }
 
     pub(crate) fn is_empty(&self) -> bool {

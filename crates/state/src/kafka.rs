@@ -6,7 +6,7 @@ mod groups;
 mod producers;
 mod topics;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use duramen_types::kafka::{GroupChange, HistoryId, KafkaOp};
 use duramen_types::{
@@ -19,7 +19,7 @@ pub use self::epochs::{EpochHistory, Epochs};
 pub use self::groups::{Groups, StoredGroup};
 pub use self::producers::KafkaProducers;
 pub use self::topics::Topics;
-use crate::{ControlResult, Rejection, ShardState, Stream};
+use crate::{ControlResult, Rejection, Selection, ShardState, Stream};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -32,6 +32,19 @@ pub struct KafkaState {
 }
 
 impl KafkaState {
+    pub(crate) fn excerpt(&self, selection: &Selection, streams: &BTreeSet<StreamId>) -> Self {
+        Self {
+            topics: self.topics.excerpt(selection, streams),
+            metadata: self.metadata.excerpt(streams),
+            groups: match selection {
+                Selection::Groups(tenant) => self.groups.excerpt(tenant),
+                _ => Groups::default(),
+            },
+            epochs: self.epochs.excerpt(streams),
+            producers: KafkaProducers::default(),
+        }
+    }
+
     /// Forgets a stream that was deleted or replaced, except for its epochs.
     pub(crate) fn forget(&mut self, id: StreamId) {
         self.topics.by_stream.remove(&id);

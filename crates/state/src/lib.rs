@@ -12,6 +12,7 @@ mod catalog;
 mod compaction;
 mod disagreement;
 mod downtime;
+mod excerpt;
 mod journal;
 mod kafka;
 mod layout;
@@ -27,6 +28,7 @@ mod window;
 pub use compaction::{Compaction, Image};
 pub use disagreement::{Disagreement, DisagreementKind, find_disagreements};
 pub use downtime::Downtime;
+pub use excerpt::Selection;
 pub use journal::{Change, Event, Journal};
 pub use kafka::{
     CommitMetadata, EpochHistory, Epochs, Groups, KafkaProducers, KafkaState, StoredGroup, Topics,

@@ -1,6 +1,7 @@
 mod appends;
 mod apply;
 mod compaction;
+mod excerpts;
 mod history;
 mod journal;
 mod kafka;

@@ -1,10 +1,11 @@
 //! The text that Kafka consumers commit together with an offset.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use duramen_types::{CursorName, DecodeError, Reader, StreamId, Writer};
 
 use super::stream_id;
+use crate::excerpt::items_of;
 use crate::{MAX_COMMIT_METADATA_BYTES_PER_STREAM, Rejection};
 
 /// Empty texts are not stored.
@@ -44,6 +45,10 @@ impl CommitMetadata {
         } else {
             self.0.insert(stream, cursors);
         }
+    }
+
+    pub(super) fn excerpt(&self, streams: &BTreeSet<StreamId>) -> Self {
+        Self(items_of(&self.0, streams))
     }
 
     pub(super) fn encode(&self, out: &mut Writer) {

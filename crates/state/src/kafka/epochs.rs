@@ -15,6 +15,7 @@ use duramen_types::{
 
 use super::stream_id;
 use crate::MAX_EPOCHS_PER_STREAM;
+use crate::excerpt::items_of;
 
 /// The epoch before any restore. It is not 0, because some clients send 0 if they don't track epochs.
 const FIRST_EPOCH: i32 = 1;
@@ -99,6 +100,14 @@ impl Epochs {
     /// The last epoch that began in all streams, which new streams get.
     pub fn newest(&self) -> Option<i32> {
         self.latest.map(|(_, epoch)| epoch).max(self.last_restart())
+    }
+
+    pub(super) fn excerpt(&self, streams: &BTreeSet<StreamId>) -> Self {
+        Self {
+            latest: self.latest,
+            restarts: self.restarts.clone(),
+            by_stream: items_of(&self.by_stream, streams),
+        }
     }
 
     fn next(&self, time: HybridTime) -> i32 {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use duramen_types::kafka::{GroupChange, GroupId, Membership};
-use duramen_types::{DecodeError, FeatureLevel, HybridTime, Reader, StreamName, Writer};
+use duramen_types::{DecodeError, FeatureLevel, HybridTime, Reader, StreamName, TenantName, Writer};
 
 use crate::catalog::check_limit;
 use crate::{MAX_GROUP_BYTES_PER_SHARD, MAX_GROUPS_PER_SHARD, Rejection};
@@ -54,6 +54,11 @@ impl Groups {
 
     pub fn iter(&self) -> impl Iterator<Item = (&GroupId, &StoredGroup)> {
         self.groups.iter()
+    }
+
+    pub(super) fn excerpt(&self, tenant: &TenantName) -> Self {
+        let selected = self.iter().filter(|(id, _)| id.tenant == *tenant);
+        Self::new(selected.map(|(id, group)| (id.clone(), group.clone())).collect())
     }
 
     pub(super) fn change(

@@ -3,7 +3,7 @@
 //! Any node may propose the operations on partitions, and they may arrive late. Versions make a late operation harmless.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use duramen_types::kafka::{Topic, TopicConfig};
 use duramen_types::{
@@ -11,7 +11,8 @@ use duramen_types::{
 };
 
 use super::stream_id;
-use crate::{Change, ControlResult, Rejection, ShardState, Stream};
+use crate::excerpt::items_of;
+use crate::{Change, ControlResult, Rejection, Selection, ShardState, Stream};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Topics {
@@ -78,6 +79,14 @@ impl Topics {
         let key = (tenant.clone(), name.clone());
         if self.tombstones.get(&key).is_some_and(|tombstone| tombstone.version <= version) {
             self.tombstones.remove(&key);
+        }
+    }
+
+    pub(super) fn excerpt(&self, selection: &Selection, streams: &BTreeSet<StreamId>) -> Self {
+        let tombstones = self.tombstones.iter().filter(|((tenant, name), _)| selection.covers(tenant, name));
+        Self {
+            by_stream: items_of(&self.by_stream, streams),
+            tombstones: tombstones.map(|(name, topic)| (name.clone(), topic.clone())).collect(),
         }
     }
 
