@@ -107,6 +107,11 @@ encrypted seeds="1000":
     DURAMEN_SIM_COUNT={{ seeds }} DURAMEN_SIM_CLUSTERS={{ seeds }} cargo test --release -p duramen-simulation \
         --test seeded --test scripted -- histories clusters expiry merging salvage power_cuts store_faults
 
+# Run the suites on nodes that send every operation on a data shard to a peer
+remote-shards:
+    FAILPOINTS=shards.remote=return DURAMEN_TESTS=full cargo test --workspace --no-fail-fast --test interfaces --test system --test seeded
+    FAILPOINTS=shards.remote=return tests/kafka/check target/debug -m 'not slow'
+
 # Run all tests of the web console on an optimised build, and save screenshots in target/screenshots
 console *arguments:
     cargo build --release --locked --workspace --bins

@@ -123,6 +123,13 @@ pub const fn wants_small_images() -> bool {
     false
 }
 
+/// Whether a test has requested that a node treats every data shard as one that it lacks.
+#[cfg(not(feature = "enabled"))]
+#[inline(always)]
+pub const fn wants_remote_shards() -> bool {
+    false
+}
+
 /// Whether a safety rule applies, which is always so in this build.
 #[cfg(not(feature = "enabled"))]
 #[inline(always)]
@@ -132,7 +139,8 @@ pub const fn applies(_rule: &str) -> bool {
 
 #[cfg(feature = "enabled")]
 pub use enabled::{
-    applies, reached, reached_named, set, wants_small_images, wants_small_merges, wants_small_pages,
+    applies, reached, reached_named, set, wants_remote_shards, wants_small_images, wants_small_merges,
+    wants_small_pages,
 };
 
 #[cfg(feature = "enabled")]
@@ -175,6 +183,11 @@ mod enabled {
     /// Whether a test has requested that compaction starts quickly, spills after a few keys, and writes tiny batches.
     pub fn wants_small_images() -> bool {
         is_set("compaction.small")
+    }
+
+    /// Whether a test has requested that a node treats every data shard as one that it lacks.
+    pub fn wants_remote_shards() -> bool {
+        is_set("shards.remote")
     }
 
     /// Sets a failpoint for this process, as `FAILPOINTS` would.

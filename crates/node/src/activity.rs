@@ -11,7 +11,7 @@ use std::time::Duration;
 use duramen_api::{Activity, Code, Error, Result};
 use duramen_replication::index::{Kept, Limit};
 use duramen_replication::shard::Shard;
-use duramen_state::{Change, ShardState};
+use duramen_state::{Change, Selection, ShardState};
 use duramen_types::{HybridTime, Offset, StreamId, StreamName, TenantName};
 use futures::future::try_join_all;
 use futures::{FutureExt as _, StreamExt as _, stream};
@@ -20,6 +20,8 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::cluster::Cluster;
 use crate::local::LocalNode;
+use crate::router::{Method, ShardCall, WireOffsets};
+use crate::shard_map::ShardRef;
 
 const MAX_RUNNING: usize = 2;
 const MAX_INTERVALS: u64 = 1000;
@@ -28,7 +30,7 @@ const PAGE_TIME: Duration = Duration::from_secs(2);
 const CONCURRENT_TIMES: usize = 4;
 const CONCURRENT_STREAMS: usize = 8;
 
-type Selection<'a> = dyn Fn(&StreamName) -> bool + Send + Sync + 'a;
+type NameFilter<'a> = dyn Fn(&StreamName) -> bool + Send + Sync + 'a;
 
 /// The records that were appended to one stream.
 #[derive(Debug, Clone)]
@@ -39,10 +41,32 @@ struct Appends {
 }
 
 /// The sum of many streams' tails at one time.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Clone, Copy, prost::Message)]
 struct Tails {
+    #[prost(uint64, tag = "1")]
     sum: u64,
+    #[prost(bool, tag = "2")]
     is_estimated: bool,
+}
+
+#[derive(Clone, prost::Message)]
+struct SumTails {
+    #[prost(uint64, tag = "1")]
+    time: u64,
+    /// By stream id: the offsets among which the tail was.
+    #[prost(btree_map = "uint64, message", tag = "2")]
+    streams: BTreeMap<u64, WireOffsets>,
+}
+
+impl ShardCall for SumTails {
+    const METHOD: Method = Method::SumTails;
+    type Response = Tails;
+}
+
+async fn serve(counter: Arc<ActivityCounter>, shard: Arc<Shard>, call: SumTails) -> Result<Tails> {
+    counter.cluster.read_barrier(&shard).await?;
+    let streams = call.streams.into_iter().map(|(id, offsets)| (StreamId::new(id), offsets.into())).collect();
+    counter.look_up_tails(&shard, streams, HybridTime::from_micros(call.time)).await
 }
 
 #[derive(Debug)]
@@ -57,26 +81,28 @@ impl ActivityCounter {
         Self { local, cluster, running: Semaphore::new(MAX_RUNNING) }
     }
 
+    pub(crate) fn register_calls(self: &Arc<Self>) {
+        self.cluster.router.handlers.register(self, serve);
+    }
+
     /// Works backwards from the end of `range`, and stops early if that is slow or fails.
     pub(crate) async fn count(
         &self,
         tenant: &TenantName,
-        selection: &Selection<'_>,
+        selection: &NameFilter<'_>,
         range: Range<HybridTime>,
         step: Duration,
     ) -> Result<Activity> {
         let bounds = interval_bounds(&range, step)?;
         let since = bounds[bounds.len() - 1];
-        let shards = self.local.shards.every_data_shard();
-        try_join_all(Vec::from_iter(shards.iter().map(|shard| self.cluster.read_barrier(shard)))).await?;
+        let states = self.cluster.states().latest_of_all(Selection::Tenant(tenant.clone())).await?;
         let _permit = self.running.acquire().await;
-        let streams = Vec::from_iter(
-            shards.iter().map(|shard| appends_in(&shard.local_state(), tenant, selection, since)),
-        );
+        let streams =
+            Vec::from_iter(states.iter().map(|state| appends_in(&state.get(), tenant, selection, since)));
         let before = |bound: &HybridTime| {
             let time = bound.before(Duration::from_micros(1));
             try_join_all(Vec::from_iter(
-                shards.iter().zip(&streams).map(|(shard, streams)| self.tails(shard, streams, time)),
+                states.iter().zip(&streams).map(|(state, streams)| self.tails(state.shard(), streams, time)),
             ))
             .boxed()
         };
@@ -97,14 +123,14 @@ impl ActivityCounter {
             activity.estimated |= tails.iter().any(|tails| tails.is_estimated);
         }
         activity.records.reverse();
-        let forgotten = shards.iter().filter_map(|shard| shard.local_state().journal().evicted());
+        let forgotten = states.iter().filter_map(|state| state.get().journal().evicted());
         activity.complete_since = forgotten.max().map(HybridTime::as_micros);
         Ok(activity)
     }
 
     async fn tails(
         &self,
-        shard: &Shard,
+        shard: ShardRef,
         streams: &BTreeMap<StreamId, Appends>,
         time: HybridTime,
     ) -> Result<Tails> {
@@ -120,6 +146,23 @@ impl ActivityCounter {
         if active.is_empty() {
             return Ok(tails);
         }
+        let found = match shard {
+            ShardRef::Local(shard) => self.look_up_tails(&shard, active, time).await?,
+            ShardRef::Remote(id) => {
+                let streams = active.into_iter().map(|(id, offsets)| (id.get(), offsets.into())).collect();
+                self.cluster.call(id, &SumTails { time: time.as_micros(), streams }).await?
+            }
+        };
+        Ok(Tails { sum: tails.sum + found.sum, ..found })
+    }
+
+    async fn look_up_tails(
+        &self,
+        shard: &Shard,
+        mut active: Vec<(StreamId, Range<Offset>)>,
+        time: HybridTime,
+    ) -> Result<Tails> {
+        let mut tails = Tails::default();
         let view = Arc::clone(&shard.view);
         let narrow = move || {
             for (id, offsets) in &mut active {
@@ -178,7 +221,7 @@ fn interval_bounds(range: &Range<HybridTime>, step: Duration) -> Result<Vec<Hybr
 fn appends_in(
     state: &ShardState,
     tenant: &TenantName,
-    selection: &Selection<'_>,
+    selection: &NameFilter<'_>,
     since: HybridTime,
 ) -> BTreeMap<StreamId, Appends> {
     let mut streams = BTreeMap::new();

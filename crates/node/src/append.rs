@@ -1,138 +1,62 @@
 //! The write path: admits appends, and waits for their acknowledgement.
 
+mod pending;
 mod prerequisites;
+mod remote;
 mod resumed_restore;
 
-use std::any::Any;
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_api::{
-    AppendPayload, AppendRequest, Appended, Code, Encoder, Error, More, NO_TIMESTAMP, Result, StreamRef,
-    invalid_batch,
+    AppendPayload, AppendRequest, Code, Encoder, Error, NO_TIMESTAMP, Result, StreamRef, invalid_batch,
 };
-use duramen_replication::shard::{Job, NotProposed, Outcome, Shard, Waiter};
-use duramen_state::{BatchOutcome, Stream};
+use duramen_replication::shard::{Job, NotProposed, Shard, Waiter};
+use duramen_state::Stream;
 use duramen_telemetry::{number, traced};
 use duramen_types::batch::{self, Batch, Limits};
 use duramen_types::{
-    Acknowledgement, AppendItem, BatchHeader, Offset, Producer, ProducerId, StreamConfig, StreamId,
-    TimestampPolicy,
+    Acknowledgement, AppendItem, BatchHeader, ControlOp, FencingToken, Offset, Producer, ProducerId,
+    StreamConfig, StreamId, TimestampPolicy,
 };
 use duramen_wal::{Keep, Reservation};
-use futures::future::{BoxFuture, join};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError, oneshot};
-use tracing::{Instrument as _, Span, field};
+use futures::future::BoxFuture;
+use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, Semaphore, TryAcquireError, oneshot};
+use tracing::field;
 
+pub use self::pending::PendingAppend;
+pub(crate) use self::pending::appended;
+use self::pending::{Proposal, Submission};
 use self::prerequisites::Prerequisites;
+use self::remote::RemoteAppends;
+use self::resumed_restore::ResumedRestores;
 use crate::catalog::{Catalog, producer_id};
 use crate::cluster::Cluster;
 use crate::errors::{not_proposed, reject_system_stream, rejected, restoring, unknown_stream};
 use crate::local::LocalNode;
+use crate::shard_map::ShardRef;
 
 /// The maximum overhead of a batch in the WAL: an entry with its header and its fencing token.
 const HEADER_BYTES: usize = 4 << 10;
 
-/// The target of an append: the shard, the stream, and the stream's configuration.
-type AppendTarget = (Arc<Shard>, StreamId, StreamConfig);
+/// A stream's id and configuration.
+type AppendTarget = (StreamId, StreamConfig);
 
-/// An admitted append. Its position in the stream's order is fixed.
+/// An append whose batch is valid.
 #[derive(Debug)]
-pub struct PendingAppend {
-    appends: Arc<Appends>,
-    shard: Arc<Shard>,
+struct EncodedAppend {
     stream: StreamRef,
-    outcome: oneshot::Receiver<std::result::Result<Outcome, NotProposed>>,
-    records: u32,
-    bytes: u64,
-    admitted: Duration,
-    acknowledgement: Acknowledgement,
-    timeout: Duration,
-    /// The stream was created for this append.
-    created: bool,
-    span: Span,
-    /// Keeps the node running after its last handle was dropped.
-    pub(crate) keep_alive: Option<Arc<dyn Any + Send + Sync>>,
-}
-
-impl PendingAppend {
-    /// Waits for the acknowledgement level that was asked for.
-    ///
-    /// Fails with [`Code::UnknownOutcome`] on a timeout or a loss of leadership. The append may still be committed in that case. Dropping
-    /// the future does not cancel the append.
-    pub async fn acknowledged(self) -> Result<Appended> {
-        let Self {
-            appends,
-            shard,
-            stream,
-            outcome,
-            records,
-            bytes,
-            admitted,
-            acknowledgement,
-            timeout,
-            created,
-            span,
-            keep_alive: _keep_alive,
-        } = self;
-        let mut committed = None;
-        let wait = async {
-            let outcome = outcome
-                .instrument(traced!("commit"))
-                .await
-                .map_err(|_| {
-                    unknown(&stream, "the shard's leader stepped down before the append was committed")
-                })?
-                .map_err(|reason| match not_proposed(&stream, &reason) {
-                    // The node is shutting down.
-                    error if created => Error::new(
-                        Code::UnknownOutcome,
-                        format!("{}; the stream was created, but nothing was appended to it", error.message),
-                    ),
-                    error => error,
-                })?;
-            let appended = appended(&stream, &outcome, records)?;
-            if acknowledgement == Acknowledgement::Archived {
-                committed = Some(appended.first..appended.next);
-                let own = appends.cluster.wait_until_archived(&shard, outcome.id.index.next());
-                join(own, Box::pin(appends.prerequisites.wait_until_archived(&stream)))
-                    .instrument(traced!("archived"))
-                    .await;
-            }
-            Span::current()
-                .record("index", number(outcome.id.index.get()))
-                .record("offset", number(appended.first.get()));
-            Ok(appended)
-        };
-        let done = tokio::time::timeout(timeout, wait).instrument(span).await;
-        match done {
-            Ok(result) => {
-                if result.is_ok() {
-                    let took = appends.local.clock.wall().monotonic().saturating_sub(admitted);
-                    let records = u64::from(records);
-                    appends.local.metrics.append_acknowledged(
-                        acknowledgement,
-                        records,
-                        bytes,
-                        took.as_secs_f64(),
-                    );
-                }
-                result
-            }
-            Err(_) => Err(match committed {
-                Some(offsets) => not_archived(&stream, offsets, &format!("within {timeout:?}")),
-                None => unknown(&stream, &format!("it was not committed within {timeout:?}")),
-            }),
-        }
-    }
+    batch: Batch,
+    acknowledgement: Option<Acknowledgement>,
+    match_offset: Option<Offset>,
+    fencing_token: Option<FencingToken>,
 }
 
 /// The terms and resources with which an append was admitted.
 struct Admission {
-    admitted: Duration,
-    budget: OwnedSemaphorePermit,
+    /// `None` if another node's budget covers the append.
+    budget: Option<OwnedSemaphorePermit>,
     /// Disk space, if the stream was created for this append.
     place: Option<Reservation>,
     acknowledgement: Acknowledgement,
@@ -146,13 +70,26 @@ pub(crate) struct Appends {
     catalog: Arc<Catalog>,
     budget: Arc<Semaphore>,
     prerequisites: Prerequisites,
+    resumed_restores: ResumedRestores,
+    remote: RemoteAppends,
 }
 
 impl Appends {
     pub(crate) fn new(local: Arc<LocalNode>, cluster: Arc<Cluster>, catalog: Arc<Catalog>) -> Self {
         let budget = Arc::new(Semaphore::new(local.settings.byte_budget.min(Semaphore::MAX_PERMITS)));
         let prerequisites = Prerequisites::new(local.clone(), cluster.clone());
-        Self { local, cluster, catalog, budget, prerequisites }
+        let resumed_restores = ResumedRestores::new(local.clone(), cluster.clone());
+        let remote = RemoteAppends::new(&local.shards, local.settings.append_timeout);
+        Self { local, cluster, catalog, budget, prerequisites, resumed_restores, remote }
+    }
+
+    pub(crate) fn register_calls(self: &Arc<Self>) {
+        self.cluster.router.handlers.register(self, remote::serve);
+    }
+
+    /// Sends the appends of remote shards. It never returns.
+    pub(crate) async fn run(self: Arc<Self>) {
+        self.remote.run(&self.cluster).await;
     }
 
     /// The bytes of the budget that appends in flight take.
@@ -160,53 +97,69 @@ impl Appends {
         self.local.settings.byte_budget.saturating_sub(self.budget.available_permits())
     }
 
+    /// `creation_lock` is held until the append has created its stream, if it does.
     pub(crate) async fn append(
         self: &Arc<Self>,
         request: AppendRequest,
         wait: bool,
+        creation_lock: Option<OwnedMutexGuard<()>>,
     ) -> Result<PendingAppend> {
         self.cluster.merge_client_time(request.seen).await?;
         let admitted = self.local.clock.wall().monotonic();
         if request.stream.name.as_partition().is_none() {
             reject_system_stream(&request.stream)?;
         }
-        self.cluster.check_replicated(self.local.shards.of_stream(&request.stream))?;
+        let shard = self.local.shards.route_stream(&request.stream);
+        if let ShardRef::Local(shard) = &shard {
+            self.cluster.check_replicated(shard)?;
+        }
         // Don't await anything before the batch is counted in the budget, because the decoded request may take much more memory.
         let batch = self.encode(&request.stream, request.payload, request.producer)?;
         let budget = self.take_budget(batch.bytes().len(), wait).await?;
-        resumed_restore::check(&self.local, &self.cluster, &request.stream).await?;
-        let ((shard, id, config), place) = match self.stream_for_append(&request.stream).await? {
+        let AppendRequest { stream, acknowledgement, match_offset, fencing_token, .. } = request;
+        self.resumed_restores.check(&stream).await?;
+        let size = (batch.span(), batch.bytes().len());
+        let append =
+            EncodedAppend { stream: stream.clone(), batch, acknowledgement, match_offset, fencing_token };
+        let submission = match &shard {
+            ShardRef::Local(shard) => Submission::Local(self.propose(shard, append, Some(budget)).await?),
+            ShardRef::Remote(id) => {
+                Submission::Remote(self.remote.submit(*id, append, budget, creation_lock))
+            }
+        };
+        Ok(self.pending(stream, shard, submission, size, admitted))
+    }
+
+    /// Finds or creates the stream, and queues the batch at the replica.
+    async fn propose(
+        &self,
+        shard: &Shard,
+        append: EncodedAppend,
+        budget: Option<OwnedSemaphorePermit>,
+    ) -> Result<Proposal> {
+        let EncodedAppend { stream, batch, acknowledgement, match_offset, fencing_token } = append;
+        let ((id, config), place) = match self.stream_for_append(shard, &stream).await? {
             Some(found) => (found, None),
             None => {
                 let header = BatchHeader {
-                    match_offset: request.match_offset,
-                    fencing_token: request.fencing_token.clone(),
+                    match_offset,
+                    fencing_token: fencing_token.clone(),
                     ..BatchHeader::of(StreamId::new(0), &batch)
                 };
                 let (created, place) =
-                    self.create_for_append(&request.stream, &header, request.acknowledgement).await?;
+                    self.create_for_append(shard, &stream, &header, acknowledgement).await?;
                 (created, Some(place))
             }
         };
         let acknowledgement =
-            request.acknowledgement.or(config.acknowledgement).unwrap_or(self.local.settings.acknowledgement);
-        self.check_acknowledgement(&request.stream, acknowledgement)?;
+            acknowledgement.or(config.acknowledgement).unwrap_or(self.local.settings.acknowledgement);
+        self.check_acknowledgement(&stream, acknowledgement)?;
         let batch = self.stamp(batch, config.timestamps.unwrap_or(self.local.settings.timestamps));
         if let Some(producer) = batch.producer() {
-            self.check_producer(&request.stream, producer.id).await?;
+            self.check_producer(&stream, producer.id).await?;
         }
-        let header = BatchHeader {
-            match_offset: request.match_offset,
-            fencing_token: request.fencing_token,
-            ..BatchHeader::of(id, &batch)
-        };
-        Ok(self.submit(
-            request.stream,
-            shard,
-            header,
-            batch,
-            Admission { admitted, budget, place, acknowledgement },
-        ))
+        let header = BatchHeader { match_offset, fencing_token, ..BatchHeader::of(id, &batch) };
+        Ok(submit(shard, header, batch, Admission { budget, place, acknowledgement }))
     }
 
     /// Admits a batch that the caller has validated and stamped, for the stream in `header`. It waits for the byte budget.
@@ -222,56 +175,39 @@ impl Appends {
         self.cluster.check_replicated(&shard)?;
         self.check_acknowledgement(&stream, acknowledgement)?;
         let budget = self.take_budget(batch.bytes().len(), true).await?;
-        resumed_restore::check(&self.local, &self.cluster, &stream).await?;
-        Ok(self.submit(
-            stream,
-            shard,
-            header,
-            batch,
-            Admission { admitted, budget, place: None, acknowledgement },
-        ))
+        self.resumed_restores.check(&stream).await?;
+        let size = (header.records, batch.bytes().len());
+        let proposal =
+            submit(&shard, header, batch, Admission { budget: Some(budget), place: None, acknowledgement });
+        Ok(self.pending(stream, ShardRef::Local(shard), Submission::Local(proposal), size, admitted))
     }
 
-    fn submit(
+    fn pending(
         self: &Arc<Self>,
         stream: StreamRef,
-        shard: Arc<Shard>,
-        header: BatchHeader,
-        batch: Batch,
-        admission: Admission,
+        shard: ShardRef,
+        submission: Submission,
+        (records, bytes): (u32, usize),
+        admitted: Duration,
     ) -> PendingAppend {
-        let Admission { admitted, budget, place, acknowledgement } = admission;
-        let records = header.records;
-        let bytes = u64::from(header.bytes);
+        let bytes = bytes as u64;
         let span = traced!(
             "append",
             tenant = %stream.tenant,
             stream = %stream.name,
-            shard = i64::from(shard.id.get()),
+            shard = i64::from(shard.id().get()),
             records = i64::from(records),
             bytes = number(bytes),
             index = field::Empty,
             offset = field::Empty
         );
-        let (sender, outcome) = oneshot::channel();
-        let item = AppendItem { header, batch: batch.into_bytes() };
-        let created = place.is_some();
-        let is_local = acknowledgement == Acknowledgement::Local && item.header.is_plain();
-        shard.submit(Job::Append(
-            item,
-            Waiter { budget: Some(budget), place, is_local, ..Waiter::for_outcome(sender) },
-        ));
         PendingAppend {
             appends: Arc::clone(self),
             shard,
             stream,
-            outcome,
-            records,
+            submission,
             bytes,
             admitted,
-            acknowledgement,
-            timeout: self.local.settings.append_timeout,
-            created,
             span,
             keep_alive: None,
         }
@@ -310,8 +246,7 @@ impl Appends {
     }
 
     /// The target of an append to the stream, if the stream exists.
-    async fn stream_for_append(&self, stream: &StreamRef) -> Result<Option<AppendTarget>> {
-        let shard = self.local.shards.of_stream(stream);
+    async fn stream_for_append(&self, shard: &Shard, stream: &StreamRef) -> Result<Option<AppendTarget>> {
         let find = || {
             let state = shard.local_state();
             // The state machine would reject the batch too, but only after the WAL and the archive have stored it.
@@ -319,7 +254,7 @@ impl Appends {
                 return Err(restoring(stream));
             }
             let id = state.stream_id(&stream.tenant, &stream.name);
-            Ok(id.and_then(|id| Some((Arc::clone(shard), id, state.stream(id)?.config.clone()))))
+            Ok(id.and_then(|id| Some((id, state.stream(id)?.config.clone()))))
         };
         if let Ok(Some(found)) = find() {
             return Ok(Some(found));
@@ -334,6 +269,7 @@ impl Appends {
     /// A rejected append must have no effect, so everything that could reject it is checked before the stream is created.
     fn create_for_append<'a>(
         &'a self,
+        shard: &'a Shard,
         stream: &'a StreamRef,
         first: &'a BatchHeader,
         level: Option<Acknowledgement>,
@@ -357,14 +293,16 @@ impl Appends {
             let place = self.local.disk_space.reserve(&self.local.wal, size, Keep::All).await;
             let place = place.map_err(|error| not_proposed(stream, &NotProposed::Log(Arc::new(error))))?;
             loop {
-                match self.catalog.commit_creation(stream, StreamConfig::default()).await {
-                    Ok(()) => {}
+                let StreamRef { tenant, name } = stream.clone();
+                let op = ControlOp::CreateStream { tenant, name, config: StreamConfig::default() };
+                match self.catalog.control(shard, op, stream).await {
+                    Ok(_) => {}
                     // Another request created it just now.
                     Err(error) if error.code == Code::StreamExists => {}
                     Err(error) => return Err(error),
                 }
                 // Retry if another request has deleted it again.
-                if let Some(found) = self.stream_for_append(stream).await? {
+                if let Some(found) = self.stream_for_append(shard, stream).await? {
                     return Ok((found, place));
                 }
             }
@@ -445,6 +383,16 @@ impl Appends {
     }
 }
 
+fn submit(shard: &Shard, header: BatchHeader, batch: Batch, admission: Admission) -> Proposal {
+    let Admission { budget, place, acknowledgement } = admission;
+    let (sender, outcome) = oneshot::channel();
+    let proposal = Proposal { outcome, records: header.records, acknowledgement, created: place.is_some() };
+    let is_local = acknowledgement == Acknowledgement::Local && header.is_plain();
+    let item = AppendItem { header, batch: batch.into_bytes() };
+    shard.submit(Job::Append(item, Waiter { budget, place, is_local, ..Waiter::for_outcome(sender) }));
+    proposal
+}
+
 /// Checks that a batch is valid and within the limits. An oversized batch with one record is reported as an oversized record, because
 /// sending fewer records would not help.
 fn validate(bytes: Bytes, limits: &Limits) -> std::result::Result<Batch, batch::Error> {
@@ -455,47 +403,6 @@ fn validate(bytes: Bytes, limits: &Limits) -> std::result::Result<Batch, batch::
         return Err(batch::Error::RecordTooLarge { index: 0, size, limit: limits.max_record_bytes });
     }
     batch::validate(bytes, limits)
-}
-
-fn unknown(stream: &StreamRef, what: &str) -> Error {
-    Error::new(
-        Code::UnknownOutcome,
-        format!(
-            "append to {stream}: {what}; the records may or may not have been appended. Read the end of \
-             the stream before you resend them, or retry as an idempotent producer"
-        ),
-    )
-}
-
-/// The append is committed and readable at these offsets; only the archive doesn't have it yet.
-fn not_archived(stream: &StreamRef, offsets: Range<Offset>, when: &str) -> Error {
-    let message = format!(
-        "append to {stream}: the records were appended at offset {}, but were not archived {when}. The \
-         node keeps trying to archive them; see `duramenctl archive status`. Do not resend them, except as \
-         a retry by the same idempotent producer, which waits for the archive again",
-        offsets.start
-    );
-    Error::new(Code::UnknownOutcome, message).with_more(More { appended: Some(offsets), ..More::default() })
-}
-
-pub(crate) fn appended(stream: &StreamRef, outcome: &Outcome, records: u32) -> Result<Appended> {
-    let ack = |first: Offset, time| Appended {
-        first,
-        next: first.plus(u64::from(records)),
-        time,
-        term: outcome.id.term,
-        provisional: outcome.is_provisional,
-        duplicate: false,
-    };
-    match outcome.applied.batches.get(outcome.item) {
-        Some(BatchOutcome::Appended { base }) => Ok(ack(*base, outcome.applied.time)),
-        Some(BatchOutcome::Duplicate { base, time }) => Ok(Appended { duplicate: true, ..ack(*base, *time) }),
-        Some(BatchOutcome::Rejected(rejection)) => Err(rejected(stream, rejection)),
-        Some(BatchOutcome::Rescued { .. }) | None => Err(Error::new(
-            Code::Internal,
-            format!("append to {stream}: the batch is missing from its log entry"),
-        )),
-    }
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 mod backup_health;
 mod backups;
+mod changes;
 mod cold;
 mod cold_shard;
 mod compat;

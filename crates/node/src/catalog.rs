@@ -2,7 +2,9 @@
 //!
 //! The `Node` methods of the same names document the operations.
 
+mod calls;
 pub(crate) mod producer_id;
+mod recent_streams;
 
 use std::sync::Arc;
 
@@ -12,26 +14,32 @@ use duramen_api::{
 };
 use duramen_archive::Random;
 use duramen_replication::shard::{Job, Outcome, Shard, Waiter};
-use duramen_state::{ControlResult, Layout, MAX_RESTORE_POINTS, Rejection, ShardState, Stream};
+use duramen_state::{
+    BatchOutcome, ControlResult, Layout, MAX_RESTORE_POINTS, Rejection, Selection, ShardState, Stream,
+};
 use duramen_types::{
-    ControlOp, FencingToken, HybridTime, Offset, ProducerId, RestorePointName, ShardId, StreamConfig,
-    StreamId, StreamName, TenantName,
+    AppendItem, ControlOp, EntryBody, FencingToken, HybridTime, Offset, ProducerId, RestorePointName,
+    ShardId, StreamConfig, StreamId, StreamName, TenantName,
 };
 use duramen_wal::Keep;
-use futures::future::try_join_all;
+use futures::future::{BoxFuture, try_join_all};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use self::calls::{Commit, Committed, CountStreams};
 use self::producer_id::Allocation;
-use crate::cluster::Cluster;
+use self::recent_streams::RecentStreams;
+use crate::cluster::{Cluster, StateRef};
 use crate::errors::{
     not_proposed, reject_system_stream, rejected, rejected_in_meta, restoring, unknown_stream,
 };
 use crate::local::{LocalNode, Settings};
 use crate::query::compaction::compaction_status;
 use crate::query::meta::{self, HasRestorePoint, HasTenant, RestorePoints};
-use crate::query::stream::RestoreStart;
+use crate::query::stream::{LiveId, RestoreStart};
 use crate::query::topic::TopicSummary;
 use crate::query::{ShardQuery, StreamQuery};
+use crate::shard_map::ShardRef;
 
 /// The number of attempts for a configuration change that conflicts with concurrent changes.
 pub(crate) const CONFIGURE_ATTEMPTS: usize = 8;
@@ -41,11 +49,17 @@ pub(crate) const CONFIGURE_ATTEMPTS: usize = 8;
 pub(crate) struct Catalog {
     local: Arc<LocalNode>,
     cluster: Arc<Cluster>,
+    recent: Mutex<RecentStreams>,
 }
 
 impl Catalog {
-    pub(crate) const fn new(local: Arc<LocalNode>, cluster: Arc<Cluster>) -> Self {
-        Self { local, cluster }
+    pub(crate) fn new(local: Arc<LocalNode>, cluster: Arc<Cluster>) -> Self {
+        Self { local, cluster, recent: Mutex::default() }
+    }
+
+    pub(crate) fn register_calls(self: &Arc<Self>) {
+        self.cluster.router.handlers.register(self, calls::serve_commit);
+        self.cluster.router.handlers.register(self, calls::serve_count);
     }
 
     pub(crate) async fn create_tenant(&self, tenant: TenantName) -> Result<TenantInfo> {
@@ -81,44 +95,39 @@ impl Catalog {
 
     pub(crate) async fn create_stream(&self, stream: &StreamRef, config: StreamConfig) -> Result<StreamInfo> {
         self.commit_creation(stream, config).await?;
-        self.describe_changed(stream)
+        self.describe_changed(stream).await
     }
 
     pub(crate) async fn commit_creation(&self, stream: &StreamRef, config: StreamConfig) -> Result<()> {
         reject_system_stream(stream)?;
         self.check_tenant(&stream.tenant).await?;
         let op = ControlOp::CreateStream { tenant: stream.tenant.clone(), name: stream.name.clone(), config };
-        self.control(self.local.shards.of_stream(stream), op, stream).await.map(drop)
+        self.change(stream, op).await.map(drop)
     }
 
-    /// Describes a stream after this node has applied a change to it. There is no read barrier, because its failure would claim that the
-    /// change had no effect.
-    fn describe_changed(&self, stream: &StreamRef) -> Result<StreamInfo> {
-        self.describe_local(stream).ok_or_else(|| {
-            let message = format!(
-                "stream {stream}: the change was made, but another request has since deleted the stream"
-            );
-            Error::new(Code::UnknownOutcome, message)
-        })
+    /// Describes a stream after a change to it, so an error must not claim that the change had no effect.
+    async fn describe_changed(&self, stream: &StreamRef) -> Result<StreamInfo> {
+        let reason = match self
+            .cluster
+            .states()
+            .known_of(stream)
+            .await
+            .map(|state| self.describe_in(&state.get(), stream))
+        {
+            Ok(Some(info)) => return Ok(info),
+            Ok(None) => "another request has since deleted the stream",
+            Err(_) => "its shard has since become unavailable",
+        };
+        Err(Error::new(Code::UnknownOutcome, format!("stream {stream}: the change was made, but {reason}")))
     }
 
-    /// Describes a stream as this node's replica has it.
-    fn describe_local(&self, stream: &StreamRef) -> Option<StreamInfo> {
-        let shard = self.local.shards.of_stream(stream);
-        let state = shard.local_state();
-        let id = state.stream_id(&stream.tenant, &stream.name)?;
-        Some(self.info(shard.id, id, state.stream(id)?))
+    fn describe_in(&self, state: &ShardState, stream: &StreamRef) -> Option<StreamInfo> {
+        let (id, found) = state.find(&stream.tenant, &stream.name)?;
+        Some(self.info(state.shard(), id, found))
     }
 
     pub(crate) async fn describe_stream(&self, stream: &StreamRef) -> Result<StreamInfo> {
-        self.cluster.read_barrier(self.local.shards.of_stream(stream)).await?;
-        match self.describe_local(stream) {
-            Some(info) => Ok(info),
-            None => {
-                self.check_tenant(&stream.tenant).await?;
-                Err(self.missing(stream))
-            }
-        }
+        Ok(self.find(stream, |state| self.describe_in(state, stream)).await?.1)
     }
 
     pub(crate) async fn list_streams(
@@ -129,20 +138,9 @@ impl Catalog {
         limit: usize,
     ) -> Result<StreamPage> {
         self.check_tenant(tenant).await?;
-        try_join_all(
-            self.local.shards.every_data_shard().iter().map(|shard| self.cluster.read_barrier(shard)),
-        )
-        .await?;
-        // One extra item shows whether there is a further page.
-        let query = ListStreams {
-            tenant,
-            prefix,
-            after,
-            limit: limit.saturating_add(1),
-            settings: &self.local.settings,
-        };
-        let streams = self.local.shards.query_data_shards(query).flatten().collect();
-        Ok(page(streams, limit))
+        let query = ListStreams { tenant, prefix, after, limit, settings: &self.local.settings };
+        let states = self.cluster.states().latest_of_all(query.selection()).await?;
+        Ok(page(states.iter().flat_map(|state| query.evaluate(&state.get())).collect(), limit))
     }
 
     pub(crate) async fn configure_stream(
@@ -151,27 +149,23 @@ impl Catalog {
         patch: StreamConfigPatch,
     ) -> Result<StreamInfo> {
         for attempt in 1.. {
-            let (shard, id, expected) = self.locate(stream, |found| found.config.clone()).await?;
+            let (_, id, expected) = self.locate(stream, |found| found.config.clone()).await?;
             let config = patched(&expected, &patch);
             let op = ControlOp::ConfigureStream { stream: id, expected, config };
-            match self.control(&shard, op, stream).await {
+            match self.change(stream, op).await {
                 Ok(_) => break,
                 Err(error) if error.code == Code::ConfigChanged && attempt < CONFIGURE_ATTEMPTS => {}
                 Err(error) => return Err(error),
             }
         }
-        self.describe_changed(stream)
+        self.describe_changed(stream).await
     }
 
     pub(crate) async fn trim_stream(&self, stream: &StreamRef, to: Offset) -> Result<(Offset, HybridTime)> {
-        let (shard, id, ()) = self.locate(stream, |_| ()).await?;
-        match self.control(&shard, ControlOp::TrimStream { stream: id, to }, stream).await? {
-            (outcome, ControlResult::Trimmed(first)) => Ok((first, outcome.applied.time)),
-            (_, other) => Err(Error::new(
-                Code::Internal,
-                format!("stream {stream}: unexpected result of a trim: {other:?}"),
-            )),
-        }
+        let (_, id, ()) = self.locate(stream, |_| ()).await?;
+        let committed = self.change(stream, ControlOp::TrimStream { stream: id, to }).await?;
+        let unexpected = || Error::new(Code::Internal, format!("stream {stream}: a trim returned no offset"));
+        Ok((committed.first_readable().ok_or_else(unexpected)?, committed.time()))
     }
 
     pub(crate) async fn set_fencing_token(
@@ -180,9 +174,9 @@ impl Catalog {
         expected: Option<FencingToken>,
         token: Option<FencingToken>,
     ) -> Result<HybridTime> {
-        let (shard, id, ()) = self.locate(stream, |_| ()).await?;
+        let (_, id, ()) = self.locate(stream, |_| ()).await?;
         let op = ControlOp::SetFencingToken { stream: id, expected, token };
-        Ok(self.control(&shard, op, stream).await?.0.applied.time)
+        Ok(self.change(stream, op).await?.time())
     }
 
     pub(crate) async fn allocate_producer(&self) -> Result<ProducerId> {
@@ -235,7 +229,12 @@ impl Catalog {
 
     /// Commits a tick in every shard, and returns the latest of their times. Every earlier write precedes it.
     pub(crate) async fn tick_all(&self) -> Result<HybridTime> {
-        let ticks = self.local.shards.every_shard().iter().map(|shard| self.tick(shard));
+        let ticks = self.local.shards.route_all().into_iter().map(async |shard| match shard {
+            ShardRef::Local(shard) => self.tick(&shard).await,
+            ShardRef::Remote(id) => {
+                Ok(self.cluster.call(id, &Commit::new(EntryBody::Tick, None)).await?.time())
+            }
+        });
         Ok(try_join_all(ticks).await?.into_iter().max().unwrap_or_default())
     }
 
@@ -264,6 +263,70 @@ impl Catalog {
         self.commit(self.local.shards.meta(), op, what, |rejection| rejected_in_meta(what, rejection)).await
     }
 
+    /// Commits an operation in the stream's shard, wherever that is.
+    pub(crate) fn change<'a>(
+        &'a self,
+        stream: &'a StreamRef,
+        op: ControlOp,
+    ) -> BoxFuture<'a, Result<Committed>> {
+        self.change_in(self.local.shards.route_stream(stream), op, stream)
+    }
+
+    /// Like [`Self::change`], in any shard. Errors name `stream`.
+    pub(crate) fn change_in<'a>(
+        &'a self,
+        shard: ShardRef,
+        op: ControlOp,
+        stream: &'a StreamRef,
+    ) -> BoxFuture<'a, Result<Committed>> {
+        Box::pin(async move {
+            match shard {
+                ShardRef::Local(shard) => self.control(&shard, op, stream).await.map(Committed::new),
+                ShardRef::Remote(id) => {
+                    let deletes = matches!(op, ControlOp::DeleteStream { .. });
+                    let committed =
+                        self.cluster.call(id, &Commit::new(EntryBody::Control(op), Some(stream))).await;
+                    if deletes {
+                        self.recent.lock().remove(stream);
+                    }
+                    committed
+                }
+            }
+        })
+    }
+
+    /// Appends batches that the node itself has built to the stream's shard, in order and regardless of the byte budget. After an error,
+    /// the other batches may have been appended.
+    pub(crate) async fn append_own(&self, stream: &StreamRef, items: Vec<AppendItem>) -> Result<()> {
+        match self.local.shards.route_stream(stream) {
+            ShardRef::Local(shard) => self.append_own_here(&shard, items, stream).await,
+            ShardRef::Remote(id) => {
+                for item in items {
+                    self.cluster.call(id, &Commit::of_batch(item, stream)).await?;
+                }
+                Ok(())
+            }
+        }
+    }
+
+    async fn append_own_here(&self, shard: &Shard, items: Vec<AppendItem>, stream: &StreamRef) -> Result<()> {
+        self.cluster.check_replicated(shard)?;
+        let mut outcomes = Vec::new();
+        for item in items {
+            let (sender, outcome) = oneshot::channel();
+            shard.submit(Job::Append(item, Waiter::for_outcome(sender)));
+            outcomes.push(outcome);
+        }
+        for outcome in outcomes {
+            let outcome = self.outcome(&stream.to_string(), outcome).await?;
+            if let BatchOutcome::Rejected(rejection) = &outcome.applied.batches[outcome.item] {
+                return Err(rejected(stream, rejection));
+            }
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::change`], for a job that runs on the shard's replica.
     pub(crate) async fn control(
         &self,
         shard: &Shard,
@@ -325,39 +388,57 @@ impl Catalog {
         }
     }
 
-    /// The stream's shard and id, and the result of `look` on the stream.
+    /// The latest state of the stream's shard, the stream's id, and the result of `look` on the stream.
     pub(crate) async fn locate<T>(
         &self,
         stream: &StreamRef,
         look: impl FnOnce(&Stream) -> T,
-    ) -> Result<(Arc<Shard>, StreamId, T)> {
-        let shard = self.local.shards.of_stream(stream);
-        self.cluster.read_barrier(shard).await?;
-        let found = {
-            let state = shard.local_state();
-            let id = state.stream_id(&stream.tenant, &stream.name);
-            id.and_then(|id| state.stream(id).map(|found| (id, look(found))))
+    ) -> Result<(StateRef, StreamId, T)> {
+        let look = |state: &ShardState| {
+            state.find(&stream.tenant, &stream.name).map(|(id, found)| (id, look(found)))
         };
-        match found {
-            Some((id, seen)) => Ok((Arc::clone(shard), id, seen)),
-            None => {
-                self.check_tenant(&stream.tenant).await?;
-                Err(self.missing(stream))
-            }
-        }
+        let (state, (id, seen)) = self.find(stream, look).await?;
+        Ok((state, id, seen))
     }
 
-    /// The error for a stream that was not found. If a restore is bringing it back, the client should retry.
-    fn missing(&self, stream: &StreamRef) -> Error {
-        match self.local.shards.query(stream, RestoreStart) {
-            Some(_) => restoring(stream),
-            None => unknown_stream(stream),
+    /// Like [`Self::locate`]. `look` returns `None` if the stream is missing.
+    pub(crate) async fn find<T>(
+        &self,
+        stream: &StreamRef,
+        look: impl FnOnce(&ShardState) -> Option<T>,
+    ) -> Result<(StateRef, T)> {
+        let state = self.cluster.states().latest_of(stream).await?;
+        let found = look(&state.get());
+        if let Some(found) = found {
+            return Ok((state, found));
         }
+        self.check_tenant(&stream.tenant).await?;
+        // If a restore is bringing the stream back, the client should retry.
+        Err(state.query(stream, RestoreStart).map_or_else(|| unknown_stream(stream), |_| restoring(stream)))
     }
 
-    /// The number of the tenant's streams, without a read barrier.
-    pub(crate) fn count_streams(&self, tenant: &TenantName) -> u64 {
-        self.local.shards.query_data_shards(StreamCount(tenant)).sum()
+    /// Whether the stream exists, or did a moment ago.
+    pub(crate) async fn has_stream(&self, stream: &StreamRef) -> Result<bool> {
+        if let ShardRef::Local(shard) = self.local.shards.route_stream(stream) {
+            return Ok(LiveId.evaluate(&shard.local_state(), stream).is_some());
+        }
+        if self.recent.lock().contains(stream) {
+            return Ok(true);
+        }
+        let exists = self.cluster.states().query(stream, LiveId).await?.is_some();
+        if exists {
+            self.recent.lock().insert(stream.clone());
+        }
+        Ok(exists)
+    }
+
+    /// The known number of the tenant's streams, including those that running restores will add.
+    pub(crate) async fn count_streams(&self, tenant: &TenantName) -> Result<u64> {
+        let counts = self.local.shards.route_data_shards().into_iter().map(async |shard| match shard {
+            ShardRef::Local(shard) => Ok(shard.local_state().count_streams(tenant) as u64),
+            ShardRef::Remote(id) => self.cluster.call(id, &CountStreams { tenant: tenant.to_string() }).await,
+        });
+        Ok(try_join_all(counts).await?.into_iter().sum())
     }
 
     pub(crate) fn info(&self, shard: ShardId, id: StreamId, stream: &Stream) -> StreamInfo {
@@ -409,20 +490,31 @@ pub(crate) struct PartitionInfo {
     pub(crate) compaction: PartitionCompaction,
 }
 
-/// The first `limit` of a tenant's streams whose names start with `prefix` and sort after `after`.
-struct ListStreams<'a> {
-    tenant: &'a TenantName,
-    prefix: &'a str,
-    after: Option<&'a StreamName>,
-    limit: usize,
-    settings: &'a Settings,
+/// The first `limit` of a tenant's streams whose names start with `prefix` and sort after `after`. One more shows a further page.
+pub(crate) struct ListStreams<'a> {
+    pub(crate) tenant: &'a TenantName,
+    pub(crate) prefix: &'a str,
+    pub(crate) after: Option<&'a StreamName>,
+    pub(crate) limit: usize,
+    pub(crate) settings: &'a Settings,
+}
+
+impl ListStreams<'_> {
+    pub(crate) fn selection(&self) -> Selection {
+        Selection::Page {
+            tenant: self.tenant.clone(),
+            prefix: self.prefix.to_owned(),
+            after: self.after.cloned(),
+            limit: self.limit.saturating_add(1),
+        }
+    }
 }
 
 impl ShardQuery for ListStreams<'_> {
     type Response = Vec<StreamInfo>;
 
     fn evaluate(&self, state: &ShardState) -> Self::Response {
-        let found = state.list(self.tenant, self.prefix, self.after).take(self.limit);
+        let found = state.list(self.tenant, self.prefix, self.after).take(self.limit.saturating_add(1));
         found.map(|(id, stream)| describe(self.settings, state.shard(), id, stream)).collect()
     }
 }
@@ -457,15 +549,4 @@ fn patched(config: &StreamConfig, patch: &StreamConfigPatch) -> StreamConfig {
         config.rescue = rescue;
     }
     config
-}
-
-/// The number of a tenant's streams, including those that running restores will add.
-struct StreamCount<'a>(&'a TenantName);
-
-impl ShardQuery for StreamCount<'_> {
-    type Response = u64;
-
-    fn evaluate(&self, state: &ShardState) -> Self::Response {
-        state.count_streams(self.0) as u64
-    }
 }

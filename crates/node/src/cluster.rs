@@ -12,6 +12,7 @@
 //! | [`windows`] | the rescue of provisionally acknowledged records |
 //! | [`brokers`] | the Kafka addresses and zones of the nodes |
 //! | [`majority_time`] | ordering a commit after earlier acknowledgements |
+//! | [`states`] | reading the state of any shard |
 //! | [`rpc`] | the requests of peers |
 
 mod activation;
@@ -32,6 +33,7 @@ mod removal;
 mod roster;
 mod rpc;
 mod self_check;
+mod states;
 mod status;
 mod tail_recovery;
 mod windows;
@@ -45,7 +47,9 @@ use duramen_api::{Code, Error, More, Result};
 use duramen_config::Config;
 use duramen_replication::peers::{Levels, Peers, ReplicaId};
 use duramen_replication::shard::Shard;
-use duramen_types::{FeatureLevel, HybridTime};
+use duramen_state::Selection;
+use duramen_types::{FeatureLevel, HybridTime, ShardId};
+use parking_lot::Mutex;
 
 use self::activation::Activation;
 pub(crate) use self::bootstrap::{VoterTarget, join_addresses};
@@ -55,12 +59,15 @@ pub(crate) use self::rejection::is_removal;
 pub use self::roster::has_had_peers;
 pub(crate) use self::roster::{StoredRoster, known_peers, store_fence, stored_identity};
 pub(crate) use self::rpc::RpcHandler;
+pub(crate) use self::states::{StateRef, States, TopicStates, select_stream, select_topic};
 pub use self::status::Position;
 use self::tail_recovery::OverrideError;
 use crate::corruption::Corruption;
 use crate::errors::not_proposed;
 use crate::local::LocalNode;
 use crate::pin::LevelPin;
+use crate::router::{Router, ShardCall};
+use crate::shard_map::ShardRef;
 
 /// The pause between two runs of a member's periodic jobs, such as the status exchange.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -77,11 +84,22 @@ pub(crate) struct Cluster {
     corruption: Arc<Corruption>,
     pin: Arc<LevelPin>,
     activation: Activation,
+    pub(crate) router: Arc<Router>,
+    /// A lower bound for the feature level of each remote shard that was asked.
+    remote_levels: Mutex<BTreeMap<ShardId, FeatureLevel>>,
     /// `None` for a single node without a peer port.
     member: Option<Member>,
 }
 
-duramen_types::impl_send_and_sync!(Cluster { local, corruption, pin, activation, member });
+duramen_types::impl_send_and_sync!(Cluster {
+    local,
+    corruption,
+    pin,
+    activation,
+    router,
+    remote_levels,
+    member
+});
 
 impl Cluster {
     /// `peers` is `None` for a single node without a peer port.
@@ -93,12 +111,37 @@ impl Cluster {
         voter_target: VoterTarget,
         config: &Config,
     ) -> Self {
-        let member = peers.map(|(peers, stored)| {
-            Member::new(&local, &corruption, &pin, peers, stored, voter_target, config)
-        });
+        let router = Arc::new(Router::new(
+            local.shards.clone(),
+            peers.as_ref().map(|(peers, _)| peers.clone()),
+            config.node.zone.clone().unwrap_or_default(),
+            config.cluster.lease,
+        ));
+        let member =
+            peers.map(|peers| Member::new(&local, &corruption, &pin, &router, peers, voter_target, config));
         let activation =
             Activation::new(local.clone(), pin.clone(), member.as_ref().map(|member| member.peers.clone()));
-        Self { local, corruption, pin, activation, member }
+        Self { local, corruption, pin, activation, router, remote_levels: Mutex::default(), member }
+    }
+
+    pub(crate) fn register_calls(self: &Arc<Self>) {
+        let handlers = &self.router.handlers;
+        handlers.register(self, states::serve);
+        handlers.register(self, archive_requests::serve_wait);
+        handlers.register(self, archive_requests::serve_leader);
+        handlers.register(self, windows::serve_give_up);
+    }
+
+    /// See [`Router::call`]. A node that may not take part in its cluster makes no calls.
+    pub(crate) async fn call<C: ShardCall>(&self, shard: ShardId, call: &C) -> Result<C::Response> {
+        if let Some(member) = &self.member {
+            member.self_check.check_takes_part(self.local.shards.meta())?;
+        }
+        self.router.call(shard, call).await
+    }
+
+    pub(crate) const fn states(&self) -> States<'_> {
+        States(self)
     }
 
     /// Runs a member's heartbeats and periodic jobs. It never returns on a member.
@@ -200,11 +243,20 @@ impl Cluster {
             // This replica may not have applied the new level yet.
             self.read_barrier(shard).await?;
         }
-        shard
-            .view
-            .level()
-            .require(required)
-            .map_err(|error| Error::new(Code::InvalidArgument, error.to_string()))
+        check_level(shard.view.level(), required)
+    }
+
+    /// Like [`Self::require_level`], for a shard that may be remote.
+    pub(crate) async fn require_level_of(&self, shard: &ShardRef, required: FeatureLevel) -> Result<()> {
+        match shard {
+            ShardRef::Local(shard) => self.require_level(shard, required).await,
+            ShardRef::Remote(id) if self.remote_levels.lock().get(id) >= Some(&required) => Ok(()),
+            ShardRef::Remote(id) => {
+                let level = self.states().known(shard.clone(), Selection::Header).await?.get().level();
+                self.remote_levels.lock().insert(*id, level);
+                check_level(level, required)
+            }
+        }
     }
 
     pub(crate) async fn accept_tail_loss(&self) -> Result<AcceptedTailLoss> {
@@ -285,4 +337,8 @@ impl Cluster {
             member.leadership.hand_over().await;
         }
     }
+}
+
+fn check_level(level: FeatureLevel, required: FeatureLevel) -> Result<()> {
+    level.require(required).map_err(|error| Error::new(Code::InvalidArgument, error.to_string()))
 }

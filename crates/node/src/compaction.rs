@@ -24,7 +24,7 @@ use std::time::Duration;
 use duramen_api::{Code, Error, Result};
 use duramen_replication::shard::Shard;
 use duramen_replication::time::{Age, HybridClock};
-use duramen_state::ShardState;
+use duramen_state::{Selection, ShardState};
 use duramen_types::access::is_reserved;
 use duramen_types::compaction::Setback;
 use duramen_types::{FeatureLevel, HybridTime, StreamId};
@@ -93,11 +93,7 @@ pub(crate) async fn run(
         // The clock needs regular samples, even while this node leads nothing.
         age.now();
         // A pass would make a restored branch that was only inspected look written to (ADR 15).
-        is_in_use = is_in_use
-            || local
-                .shards
-                .query_data_shards(WrittenSince(local.history.id().start))
-                .any(|is_written| is_written);
+        is_in_use = is_in_use || is_written_to(&directory).await;
         for compactor in &mut compactors {
             if is_in_use && !directory.cluster.has_wrong_clock() {
                 Box::pin(compactor.check_streams(&local.clock, &mut age)).await;
@@ -176,6 +172,22 @@ async fn interrupted(shard: &Shard, stream: &Candidate) {
     while stream.is_current(shard) {
         sleep(INTERRUPTION_POLL_INTERVAL).await;
     }
+}
+
+/// It is false while that is unknown, or irrelevant because this node has no topic.
+async fn is_written_to(directory: &Directory) -> bool {
+    let local = &directory.local;
+    if local.shards.data_replicas().iter().all(|shard| shard.local_state().kafka().topics.stored().is_empty())
+    {
+        return false;
+    }
+    for shard in local.shards.route_data_shards() {
+        let state = directory.cluster.states().known(shard, Selection::AllStreams).await;
+        if state.is_ok_and(|state| WrittenSince(local.history.id().start).evaluate(&state.get())) {
+            return true;
+        }
+    }
+    false
 }
 
 /// Whether a client has created, appended to or configured a topic after this time.

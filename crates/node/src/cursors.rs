@@ -8,13 +8,13 @@ use std::time::Duration;
 use duramen_api::{Code, CursorInfo, Error, Result, StreamRef};
 use duramen_replication::time::rfc3339;
 use duramen_state::{Cursor, Stream};
-use duramen_types::{ControlOp, CursorName, HybridTime, Offset};
+use duramen_types::{ControlOp, CursorName, HybridTime, Offset, StreamId};
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use crate::catalog::Catalog;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, StateRef};
 use crate::local::LocalNode;
 use crate::positions::ReadOrigin;
 use crate::query::stream::{BoundsOf, CursorOffsets};
@@ -53,27 +53,29 @@ impl Cursors {
         offset: Offset,
         origin: Option<ReadOrigin>,
     ) -> Result<CursorInfo> {
-        let (shard, id, before) = self.catalog.locate(stream, bounds).await?;
+        let (state, id, before) = self.catalog.locate(stream, bounds).await?;
         // The operation names `id`, so it is rejected if another restore finishes after this check.
         if let Some(origin) = origin {
-            origin.check(&shard.local_state(), self.local.history.id(), stream, id, offset)?;
+            origin.check(&state.get(), self.local.history.id(), stream, id, offset)?;
         }
         self.cluster.learn_majority_time().await?;
         let op = ControlOp::CommitCursor { stream: id, cursor: cursor.clone(), offset };
-        let committed = self.catalog.control(&shard, op, stream).await?.0.applied.time;
+        let committed = self.catalog.change(stream, op).await?.time();
         // The cursor is committed, so nothing may fail the request any more. That rules out a read barrier.
-        let bounds = shard.local_state().stream(id).map_or(before, bounds);
+        let bounds = state.get().stream(id).map_or(before, bounds);
+        let live = LiveStream { name: stream, state, id, bounds };
         let deadline = Instant::now() + COMMIT_LAG_TIMEOUT;
-        Ok(self.cursor_info(stream, cursor.clone(), Cursor { offset, committed }, bounds, deadline).await)
+        Ok(self.cursor_info(&live, cursor.clone(), Cursor { offset, committed }, deadline).await)
     }
 
     pub(crate) async fn cursor(&self, stream: &StreamRef, cursor: &CursorName) -> Result<CursorInfo> {
-        let (_, _, (found, bounds)) =
+        let (state, id, (found, bounds)) =
             self.catalog.locate(stream, |found| (found.cursors.get(cursor).copied(), bounds(found))).await?;
+        let live = LiveStream { name: stream, state, id, bounds };
         match found {
-            Some(position) => Ok(self
-                .cursor_info(stream, cursor.clone(), position, bounds, Instant::now() + LAG_TIMEOUT)
-                .await),
+            Some(position) => {
+                Ok(self.cursor_info(&live, cursor.clone(), position, Instant::now() + LAG_TIMEOUT).await)
+            }
             None => Err(Error::new(
                 Code::UnknownCursor,
                 format!("stream {stream} has no cursor {:?}; commit an offset to create it", cursor.as_str()),
@@ -91,7 +93,7 @@ impl Cursors {
         after: &str,
         limit: usize,
     ) -> Result<Vec<CursorInfo>> {
-        let (_, _, (cursors, bounds)) = self
+        let (state, id, (cursors, bounds)) = self
             .catalog
             .locate(stream, |found| {
                 let rest = found.cursors.iter().filter(|(cursor, _)| cursor.as_str() > after);
@@ -99,25 +101,31 @@ impl Cursors {
                 (page.collect::<Vec<_>>(), bounds(found))
             })
             .await?;
+        let live = LiveStream { name: stream, state, id, bounds };
         // All cursors share one deadline, so that an unreachable archive delays the list only once.
         let deadline = Instant::now() + LAG_TIMEOUT;
-        let infos = cursors
-            .into_iter()
-            .map(|(cursor, position)| self.cursor_info(stream, cursor, position, bounds, deadline));
+        let infos =
+            cursors.into_iter().map(|(cursor, position)| self.cursor_info(&live, cursor, position, deadline));
         Ok(futures::stream::iter(infos).buffered(LAG_CONCURRENCY).collect().await)
     }
 
-    /// The cursors before the stream's first readable offset, in this node's replica.
-    pub(crate) fn passed(&self, stream: &StreamRef) -> Vec<CursorName> {
-        let Some(bounds) = self.local.shards.query(stream, BoundsOf) else { return Vec::new() };
-        let cursors = self.local.shards.query(stream, CursorOffsets);
-        cursors.into_iter().filter(|(_, offset)| *offset < bounds.first).map(|(name, _)| name).collect()
+    /// The cursors before the stream's first readable offset. It follows a trim, so an error must not claim that nothing happened.
+    pub(crate) async fn passed(&self, stream: &StreamRef) -> Result<Vec<CursorName>> {
+        let state = self.cluster.states().known_of(stream).await.map_err(|error| {
+            Error::new(
+                Code::UnknownOutcome,
+                format!("stream {stream}: cannot list the cursors after the trim: {error}"),
+            )
+        })?;
+        let first = state.query(stream, BoundsOf).map_or(Offset::ZERO, |bounds| bounds.first);
+        let cursors = state.query(stream, CursorOffsets).into_iter();
+        Ok(cursors.filter(|(_, offset)| *offset < first).map(|(name, _)| name).collect())
     }
 
     pub(crate) async fn delete_cursor(&self, stream: &StreamRef, cursor: &CursorName) -> Result<HybridTime> {
-        let (shard, id, ()) = self.catalog.locate(stream, |_| ()).await?;
+        let (_, id, ()) = self.catalog.locate(stream, |_| ()).await?;
         let op = ControlOp::DeleteCursor { stream: id, cursor: cursor.clone() };
-        let deleted = self.catalog.control(&shard, op, stream).await.map_err(|mut error| {
+        let deleted = self.catalog.change(stream, op).await.map_err(|mut error| {
             if error.code == Code::UnknownCursor {
                 let name = cursor.as_str();
                 error.message = format!(
@@ -126,21 +134,21 @@ impl Cursors {
             }
             error
         })?;
-        Ok(deleted.0.applied.time)
+        Ok(deleted.time())
     }
 
     /// A cursor with its lag. If the cursor's next record can't be read before `deadline`, the lag is its upper bound: the stream's age.
     fn cursor_info<'a>(
         &'a self,
-        stream: &'a StreamRef,
+        live: &'a LiveStream<'a>,
         cursor: CursorName,
         position: Cursor,
-        bounds: Bounds,
         deadline: Instant,
     ) -> BoxFuture<'a, CursorInfo> {
         Box::pin(async move {
-            let next = self.reads.time_of(stream, position.offset.max(bounds.0));
-            with_lag((cursor, position), bounds, self.local.clock.wall().now(), next, deadline).await
+            let next =
+                self.reads.time_of(live.name, &live.state, live.id, position.offset.max(live.bounds.0));
+            with_lag((cursor, position), live.bounds, self.local.clock.wall().now(), next, deadline).await
         })
     }
 
@@ -191,6 +199,13 @@ impl Cursors {
         let next = self.reads.past_time_of(name, past_stream, position.offset.max(stream.trimmed));
         with_lag((cursor, position), bounds(stream), past_stream.time, next, deadline).await
     }
+}
+
+struct LiveStream<'a> {
+    name: &'a StreamRef,
+    state: StateRef,
+    id: StreamId,
+    bounds: Bounds,
 }
 
 /// A stream's first offset, tail and creation time.

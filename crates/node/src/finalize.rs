@@ -9,14 +9,16 @@ use std::time::Duration;
 use duramen_api::status::{Finalization, NodeLevels};
 use duramen_api::{Code, Error, Result};
 use duramen_replication::peers::ReplicaId;
+use duramen_state::Selection;
 use duramen_types::{FeatureLevel, RestorePointName};
-use futures::future::{BoxFuture, try_join_all};
+use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use crate::catalog::Catalog;
 use crate::cluster::{Cluster, name_nodes};
 use crate::local::LocalNode;
 use crate::pin::LevelPin;
+use crate::query::ShardQuery as _;
 use crate::query::meta::HasRestorePoint;
 use crate::query::topic::UncompactedTopics;
 
@@ -49,9 +51,9 @@ impl Finalizer {
             let not_begun = |error: Error| {
                 Error::new(error.code, format!("cannot finalize feature level {level}: {}", error.message))
             };
-            let barriers =
-                self.local.shards.every_shard().iter().map(|shard| self.cluster.read_barrier(shard));
-            try_join_all(barriers).await.map_err(not_begun)?;
+            self.cluster.read_barrier(self.local.shards.meta()).await.map_err(not_begun)?;
+            let states =
+                self.cluster.states().latest_of_all(Selection::AllStreams).await.map_err(not_begun)?;
             let previous = self.local.shards.meta().view.level();
             let nodes =
                 if previous < level { self.check(level).await.map_err(not_begun)? } else { Vec::new() };
@@ -75,7 +77,7 @@ impl Finalizer {
                 tracing::info!(level = level.get(), "the feature level is finalized");
             }
             let mut result = Finalization::new(dry_run, previous, level, point.map(|name| name.to_string()));
-            let topics = self.local.shards.query_data_shards(UncompactedTopics).flatten();
+            let topics = states.iter().flat_map(|state| UncompactedTopics.evaluate(&state.get()));
             result.uncompacted_topics = topics.map(|topic| topic.to_string()).collect();
             result.uncompacted_topics.sort_unstable();
             Ok(result)
@@ -157,14 +159,18 @@ impl Finalizer {
         if self.cluster.peers().is_none() {
             self.cluster.activate_level().await;
         }
-        while let Some(shard) =
-            self.local.shards.every_shard().iter().find(|shard| shard.view.level() < level)
-        {
+        let mut waiting = self.local.shards.route_all().into_iter().peekable();
+        while let Some(shard) = waiting.peek() {
+            let state = self.cluster.states().known(shard.clone(), Selection::Header).await;
+            if state.is_ok_and(|state| state.get().level() >= level) {
+                waiting.next();
+                continue;
+            }
             if Instant::now() >= deadline {
                 let message = format!(
                     "the nodes are pinned, but shard {} has not reached feature level {level} yet; check \
                      `duramenctl cluster status`, and {RERUN}",
-                    shard.id
+                    shard.id()
                 );
                 return Err(Error::new(Code::UnknownOutcome, message));
             }

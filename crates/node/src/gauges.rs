@@ -120,7 +120,7 @@ impl Gauges {
     /// `None` if the cursor no longer exists.
     fn cursor_lag(&self, id: &CursorId) -> Option<u64> {
         let stream = StreamRef { tenant: id.tenant.clone(), name: id.stream.clone() };
-        let state = self.local.shards.of_stream(&stream).local_state();
+        let state = self.local.shards.get(self.local.shards.id_of_stream(&stream))?.local_state();
         let found = state.stream(state.stream_id(&stream.tenant, &stream.name)?)?;
         found.cursors.get(&id.cursor).map(|cursor| found.next.since(cursor.offset))
     }

@@ -17,6 +17,7 @@
 //! | `access_control` | authentication, quotas and the audit trail |
 //! | `catalog` | tenants, streams and producers |
 //! | `cluster` | membership, leadership, self-checks and peer requests |
+//! | `router` | calls to the shards that this node lacks |
 //! | `corruption`, `pin`, `local`, `history`, `archiving`, `shard_map`, `query`, `tasks` | the resources that all components share |
 
 pub mod access;
@@ -53,6 +54,7 @@ mod query;
 mod read;
 mod reserved_streams;
 mod retention;
+mod router;
 mod search;
 mod shard_map;
 pub mod shell;

@@ -14,7 +14,7 @@ use duramen_config::tls::Certificate;
 use duramen_replication::time::HybridClock;
 use duramen_telemetry::Metrics;
 use duramen_types::{Acknowledgement, HybridTime};
-use tokio::sync::watch;
+use tokio::sync::{OwnedMutexGuard, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::access_control::Access;
@@ -54,7 +54,7 @@ pub(crate) struct Components {
     pub(crate) kafka: Arc<Kafka>,
     pub(crate) searches: Arc<Searches>,
     pub(crate) decoding: Arc<Decoding>,
-    pub(crate) activity: ActivityCounter,
+    pub(crate) activity: Arc<ActivityCounter>,
     pub(crate) monitor: Monitor,
     pub(crate) finalizer: Finalizer,
     pub(crate) tasks: Tasks,
@@ -145,7 +145,8 @@ impl Node {
 
     /// Whether this node leads the stream's shard.
     pub fn leads(&self, stream: &StreamRef) -> bool {
-        self.0.local.shards.of_stream(stream).is_leader()
+        let shards = &self.0.local.shards;
+        shards.get(shards.id_of_stream(stream)).is_some_and(|shard| shard.is_leader())
     }
 
     /// The address at which peers reach this node, if it has a peer port.
@@ -194,7 +195,17 @@ impl Node {
     /// If the node's byte budget is exhausted, it waits if `wait` is set, which gives a session backpressure. Otherwise it fails with
     /// [`Code::ResourceExhausted`](duramen_api::Code::ResourceExhausted).
     pub async fn append(&self, request: AppendRequest, wait: bool) -> Result<PendingAppend> {
-        let mut pending = self.0.appends.append(request, wait).await?;
+        self.append_within_quota(request, wait, None).await
+    }
+
+    /// Like [`Self::append`], with the lock that keeps a tenant within its limit of streams.
+    pub(crate) async fn append_within_quota(
+        &self,
+        request: AppendRequest,
+        wait: bool,
+        creation_lock: Option<OwnedMutexGuard<()>>,
+    ) -> Result<PendingAppend> {
+        let mut pending = self.0.appends.append(request, wait, creation_lock).await?;
         pending.keep_alive = Some(self.0.clone());
         Ok(pending)
     }

@@ -1,11 +1,12 @@
 //! Typed questions about a shard's state, for code that doesn't run on that shard's replica.
 //!
-//! A query is plain data, and its response borrows nothing, so both could be sent to a node that has the shard. [`ShardMap`] evaluates them.
-//! A query sees the applied state without a read barrier. The queries that only one module asks are defined in that module.
+//! A query's response borrows nothing. [`States`] evaluates it on the local replica, or on an excerpt from a node that has the shard. So a
+//! query about a stream may read only what [`Selection::Stream`] covers. The queries that only one module asks are defined in that module.
 //!
 //! An operation that must run on the shard's replica, such as an append or a leader's job, uses [`Shard::local_state`] instead.
 //!
-//! [`ShardMap`]: crate::shard_map::ShardMap
+//! [`States`]: crate::cluster::States
+//! [`Selection::Stream`]: duramen_state::Selection::Stream
 //! [`Shard::local_state`]: duramen_replication::shard::Shard::local_state
 
 pub(crate) mod compaction;

@@ -3,10 +3,12 @@
 mod as_of;
 mod catch_up;
 mod chunks;
+mod extent;
 mod miss;
 mod open;
 mod permits;
 mod prefetch;
+mod remote;
 mod restore_times;
 mod sizes;
 mod source;
@@ -17,19 +19,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_api::{Code, Error, ReadBatch, Result, StreamRef};
-use duramen_replication::shard::Shard;
-use duramen_state::{Change, ShardState};
-use duramen_types::{HybridTime, Offset, ReadView, RestoreMode, StreamId};
-use tokio::sync::Notify;
+use duramen_types::{HybridTime, Offset, ReadView, StreamId};
 
 use crate::access_control::Throttle;
 use crate::call::attended;
-use crate::errors::{not_proposed, restoring};
+use crate::cluster::StateRef;
 use crate::positions::{self, ReadOrigin};
 
 pub(crate) use as_of::PastStream;
 pub(crate) use catch_up::{CatchUp, CatchUps, ColdRequest, Room, StreamKey};
 pub(crate) use chunks::{Chunk, ChunkEnd, RawBatch};
+pub use extent::Extent;
+use extent::Scope;
 pub(crate) use open::Reads;
 pub(crate) use prefetch::{PrefetchClient, Prefetched, Prefetches};
 pub(crate) use restore_times::RestoreTime;
@@ -56,75 +57,13 @@ impl Default for ViewRequest {
     }
 }
 
-/// What a read may see: the live stream, or the stream at a point in time.
-#[derive(Debug, Clone)]
-enum Scope {
-    Live(Arc<Notify>),
-    Past { first: Offset, tail: Offset },
-}
-
-/// What a read may see of its stream.
-#[derive(Debug, Clone)]
-pub struct Extent {
-    shard: Arc<Shard>,
-    name: StreamRef,
-    stream: StreamId,
-    scope: Scope,
-}
-
-impl Extent {
-    /// The stream's first readable offset and its tail, as far as the read may see.
-    pub fn bounds(&self) -> Result<(Offset, Offset)> {
-        match &self.scope {
-            Scope::Past { first, tail } => Ok((*first, *tail)),
-            Scope::Live(_) => {
-                let state = self.shard.local_state();
-                let stream = state.stream(self.stream).ok_or_else(|| self.gone(&state))?;
-                Ok((stream.trimmed, stream.next))
-            }
-        }
-    }
-
-    pub const fn stream_id(&self) -> StreamId {
-        self.stream
-    }
-
-    /// The error for a stream that was deleted or replaced during the read. It is retryable after an untrim.
-    fn gone(&self, state: &ShardState) -> Error {
-        if let Some(successor) = state.restores().successor(self.stream) {
-            let old_tail = state.journal().events().find_map(|event| match &event.change {
-                Change::Restored(job)
-                    if job.spec.live == Some(self.stream) && job.spec.mode == RestoreMode::Untrim =>
-                {
-                    Some(job.live_tail)
-                }
-                _ => None,
-            });
-            return positions::check(
-                state,
-                &self.name,
-                self.stream,
-                successor,
-                old_tail.unwrap_or(Offset::MAX),
-            )
-            .err()
-            .unwrap_or_else(|| restoring(&self.name));
-        }
-        Error::new(
-            Code::UnknownStream,
-            format!(
-                "stream {} was deleted; to read its records, set `as_of` to a time before the deletion",
-                self.name
-            ),
-        )
-    }
-}
-
 /// An open read. It returns batches in order until it reaches its limits or the tail. A tailing read waits at the tail instead.
 #[derive(Debug)]
 pub struct ReadSession {
     reads: Arc<Reads>,
     source: BatchSource,
+    /// The present state of the stream's shard. Only a client's read has it.
+    present: Option<StateRef>,
     skipped_records: u64,
     follow: bool,
     view_time: Option<HybridTime>,
@@ -183,11 +122,8 @@ impl ReadSession {
         }
         loop {
             // Register before reading the state, so that no wake-up is lost in between.
-            let scope = self.extent().scope.clone();
-            let mut woken = match &scope {
-                Scope::Live(notify) => Some(Box::pin(notify.notified())),
-                Scope::Past { .. } => None,
-            };
+            let changes = self.extent().changes();
+            let mut woken = changes.as_ref().map(|changes| Box::pin(changes.notified()));
             if let Some(woken) = &mut woken {
                 woken.as_mut().enable();
             }
@@ -205,14 +141,11 @@ impl ReadSession {
             }
             // The wait at the tail may be long, so release the buffers and the permit.
             self.source.release();
-            match woken {
-                Some(_) if self.follow && self.extent().shard.is_cut_off() => {
-                    let reason = duramen_replication::shard::NotProposed::NoLeader(self.extent().shard.id);
-                    return Some(Err(not_proposed(&self.extent().name, &reason)));
-                }
-                Some(woken) if self.follow => woken.await,
-                _ => return None,
+            let woken = woken.filter(|_| self.follow)?;
+            if let Some(error) = self.extent().outage() {
+                return Some(Err(error));
             }
+            woken.await;
         }
     }
 
@@ -248,17 +181,13 @@ impl ReadSession {
 
     /// Like [`Self::check_resumes`], and also detects a restore of the whole cluster.
     pub fn check_origin(&self, origin: ReadOrigin) -> Result<()> {
-        let Extent { shard, name, stream, .. } = self.source.extent();
-        origin.check(&shard.local_state(), self.reads.local.history.id(), name, *stream, self.position())
+        let Extent { name, stream, .. } = self.source.extent();
+        origin.check(&self.present().get(), self.reads.local.history.id(), name, *stream, self.position())
     }
 
     /// An opaque number for the [`ReadOrigin`] of later reads and commits.
     pub fn stream_epoch(&self) -> u64 {
-        positions::stream_epoch(
-            &self.extent().shard.local_state(),
-            self.reads.local.history.id(),
-            self.extent().stream,
-        )
+        positions::stream_epoch(&self.present().get(), self.reads.local.history.id(), self.extent().stream)
     }
 
     /// For a compacted read of the present: the log time whose image it uses.
@@ -279,6 +208,10 @@ impl ReadSession {
     /// What the read may see of its stream.
     pub const fn extent(&self) -> &Extent {
         self.source.extent()
+    }
+
+    fn present(&self) -> &StateRef {
+        self.present.as_ref().expect("only clients ask for the origin of a read")
     }
 
     /// The end of what may be served now.

@@ -1,23 +1,26 @@
 //! Connects access control to the log and the catalog. The rules and limits for users don't apply to its reserved streams.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_api::{Code, Error, ReadFrom, Result, StreamRef};
-use duramen_replication::shard::{Job, Waiter};
 use duramen_types::batch::{BatchBuilder, Limits, MAX_BATCH_BYTES, Options, Record};
-use duramen_types::{AppendItem, BatchHeader, ControlOp, Offset, StreamConfig, TenantName};
+use duramen_types::{AppendItem, BatchHeader, ControlOp, HybridTime, Offset, StreamConfig, TenantName};
 use futures::future::BoxFuture;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::Notify;
 
 use crate::access_control::{ReservedLog, Tail, Tenants, first_value};
-use crate::append::appended;
 use crate::catalog::Catalog;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, StateRef};
 use crate::errors::corrupt;
 use crate::local::LocalNode;
+use crate::query::StreamQuery as _;
 use crate::query::stream::{BoundsOf, LiveId};
 use crate::read::Reads;
+use crate::shard_map::ShardRef;
+
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Gives access control the shards as a [`ReservedLog`].
 #[derive(Debug)]
@@ -45,12 +48,11 @@ impl ReservedStreams {
         values: &[Bytes],
         match_offset: Option<Offset>,
     ) -> Result<()> {
-        let shard = self.local.shards.of_stream(stream);
-        if self.local_tail(stream).is_none() {
+        if self.applied_tail(stream).await?.is_none() {
             let StreamRef { tenant, name } = stream.clone();
             match self
                 .catalog
-                .control(shard, ControlOp::CreateStream { tenant, name, config: config.clone() }, stream)
+                .change(stream, ControlOp::CreateStream { tenant, name, config: config.clone() })
                 .await
             {
                 Err(error) if error.code != Code::StreamExists => return Err(error),
@@ -59,9 +61,7 @@ impl ReservedStreams {
         }
         let (_, id, expected) = self.catalog.locate(stream, |found| found.config.clone()).await?;
         if expected != config {
-            self.catalog
-                .control(shard, ControlOp::ConfigureStream { stream: id, expected, config }, stream)
-                .await?;
+            self.catalog.change(stream, ControlOp::ConfigureStream { stream: id, expected, config }).await?;
         }
         let limits = Limits {
             max_batch_bytes: MAX_BATCH_BYTES,
@@ -78,33 +78,45 @@ impl ReservedStreams {
             .and_then(|()| builder.finish(Options::default()))
             .map_err(|error| Error::new(Code::Internal, format!("stream {stream}: {error}")))?;
         let header = BatchHeader { match_offset, ..BatchHeader::of(id, &batch) };
-        let records = batch.count();
-        let (sender, outcome) = oneshot::channel();
-        self.cluster.check_replicated(shard)?;
-        shard.submit(Job::Append(
-            AppendItem { header, batch: batch.into_bytes() },
-            Waiter::for_outcome(sender),
-        ));
-        appended(stream, &self.catalog.outcome(&stream.to_string(), outcome).await?, records).map(drop)
+        self.catalog.append_own(stream, vec![AppendItem { header, batch: batch.into_bytes() }]).await
     }
 }
 
+fn tail_in(state: &StateRef, stream: &StreamRef) -> Option<Tail> {
+    state.query(stream, BoundsOf).map(|found| Tail { next: found.tail, time: found.last_append })
+}
+
 impl ReservedLog for ReservedStreams {
-    fn local_tail(&self, stream: &StreamRef) -> Option<Tail> {
-        let found = self.local.shards.query(stream, BoundsOf)?;
-        Some(Tail { next: found.tail, time: found.last_append })
+    fn applied_tail<'a>(&'a self, stream: &'a StreamRef) -> BoxFuture<'a, Result<Option<Tail>>> {
+        Box::pin(async move { Ok(tail_in(&self.cluster.states().applied_of(stream).await?, stream)) })
     }
 
     fn tail<'a>(&'a self, stream: &'a StreamRef) -> BoxFuture<'a, Result<Option<Tail>>> {
-        Box::pin(async move {
-            self.cluster.read_barrier(self.local.shards.of_stream(stream)).await?;
-            Ok(self.local_tail(stream))
-        })
+        Box::pin(async move { Ok(tail_in(&self.cluster.states().latest_of(stream).await?, stream)) })
     }
 
     fn changes_of(&self, stream: &StreamRef) -> Option<Arc<Notify>> {
-        let id = self.local.shards.query(stream, LiveId)?;
-        Some(self.local.shards.of_stream(stream).view.follow(id))
+        let ShardRef::Local(shard) = self.local.shards.route_stream(stream) else { return None };
+        let id = LiveId.evaluate(&shard.local_state(), stream)?;
+        Some(shard.view.follow(id))
+    }
+
+    fn trimmed_value_at<'a>(
+        &'a self,
+        stream: &'a StreamRef,
+        offset: Offset,
+    ) -> BoxFuture<'a, Result<(HybridTime, Bytes)>> {
+        Box::pin(async move {
+            let missing = || corrupt(stream, &format_args!("offset {offset} is missing"));
+            let id = self.cluster.states().query(stream, LiveId).await?.ok_or_else(missing)?;
+            let found = self
+                .reads
+                .range(stream, id.into(), offset..offset.next())
+                .next()
+                .await
+                .ok_or_else(missing)??;
+            Ok((found.time, first_value(stream, found.batch)?))
+        })
     }
 
     fn value_at<'a>(&'a self, stream: &'a StreamRef, offset: Offset) -> BoxFuture<'a, Result<Bytes>> {
@@ -130,8 +142,15 @@ impl ReservedLog for ReservedStreams {
     }
 
     fn wait_until_archived<'a>(&'a self, stream: &'a StreamRef) -> BoxFuture<'a, ()> {
-        let shard = self.local.shards.of_stream(stream);
-        Box::pin(self.cluster.wait_until_archived(shard, shard.view.progress().user_end))
+        Box::pin(async move {
+            loop {
+                if let Ok(state) = self.cluster.states().known_of(stream).await {
+                    let end = state.get().user_end();
+                    return self.cluster.wait_for_archive_of(state.shard(), end).await;
+                }
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+        })
     }
 }
 
@@ -144,7 +163,11 @@ impl Tenants for Catalog {
         Box::pin(self.check_tenant(tenant))
     }
 
-    fn count_streams(&self, tenant: &TenantName) -> u64 {
-        Self::count_streams(self, tenant)
+    fn count_streams<'a>(&'a self, tenant: &'a TenantName) -> BoxFuture<'a, Result<u64>> {
+        Box::pin(Self::count_streams(self, tenant))
+    }
+
+    fn has_stream<'a>(&'a self, stream: &'a StreamRef) -> BoxFuture<'a, Result<bool>> {
+        Box::pin(Self::has_stream(self, stream))
     }
 }

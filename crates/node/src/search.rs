@@ -142,7 +142,7 @@ impl Searches {
         let as_of = request.query.as_of.unwrap_or(now);
         let before = request.query.before.unwrap_or(HybridTime::MAX).min(as_of.next());
         let fingerprint = fingerprint(&partitions, request.query.compacted);
-        page.topic_version = token::topic_version(local, &partitions[0].stream);
+        page.topic_version = token::topic_version(&self.reads, &partitions[0].stream).await?;
         let spans = bounds.select(&self.reads, partitions).await?;
         for span in &spans {
             request.query.before.iter().try_for_each(|before| span.check_has_times(*before))?;

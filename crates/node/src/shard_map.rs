@@ -12,22 +12,79 @@ use duramen_types::{ShardId, shard_of};
 use crate::failure::Failure;
 use crate::query::{ShardQuery, StreamQuery};
 
+/// Where the operations on a shard run.
+#[derive(Debug, Clone)]
+pub(crate) enum ShardRef {
+    Local(Arc<Shard>),
+    /// They go through the [router](crate::router).
+    Remote(ShardId),
+}
+
+impl ShardRef {
+    pub(crate) fn id(&self) -> ShardId {
+        match self {
+            Self::Local(shard) => shard.id,
+            Self::Remote(id) => *id,
+        }
+    }
+}
+
+impl From<&Arc<Shard>> for ShardRef {
+    fn from(shard: &Arc<Shard>) -> Self {
+        Self::Local(Arc::clone(shard))
+    }
+}
+
 /// All lookups of local replicas go through this map, and no other code relies on their positions in it.
 ///
-/// Startup opens a replica of every shard. Only [`Self::every_shard`], [`Self::of_stream`], [`Self::of_group`],
-/// [`Self::replicas_of`] and the [queries](crate::query) rely on that.
+/// Startup opens a replica of every shard. Only [`Self::every_shard`], [`Self::of_stream`], [`Self::of_group`], [`Self::replicas_of`] and
+/// the queries here rely on that, for the Kafka protocol and the cluster's own jobs. Other code uses [`Self::route`].
 #[derive(Debug, Clone)]
 pub(crate) struct ShardMap {
     /// The cluster's number of data shards, which decides the shard of a stream.
     data_shards: u16,
     /// Ordered by shard id.
     local: Vec<Arc<Shard>>,
+    /// The test switch that treats every data shard as remote.
+    routes_all: bool,
 }
 
 impl ShardMap {
     pub(crate) fn new(data_shards: u16, mut local: Vec<Arc<Shard>>) -> Self {
         local.sort_by_key(|shard| shard.id);
-        Self { data_shards, local }
+        Self { data_shards, local, routes_all: duramen_failpoint::wants_remote_shards() }
+    }
+
+    /// Whether the nodes must not rely on having every shard.
+    pub(crate) const fn has_placement(&self) -> bool {
+        self.routes_all
+    }
+
+    pub(crate) fn route(&self, id: ShardId) -> ShardRef {
+        let local = self.get(id).filter(|_| id == ShardId::META || !self.routes_all);
+        local.map_or(ShardRef::Remote(id), ShardRef::from)
+    }
+
+    pub(crate) fn route_stream(&self, stream: &StreamRef) -> ShardRef {
+        self.route(self.id_of_stream(stream))
+    }
+
+    pub(crate) fn route_group(&self, group: &GroupId) -> ShardRef {
+        self.route(group.shard(self.data_shards))
+    }
+
+    /// Every shard of the cluster, in order.
+    pub(crate) fn route_all(&self) -> Vec<ShardRef> {
+        (0..=self.data_shards).map(|id| self.route(ShardId::new(id))).collect()
+    }
+
+    /// Like [`Self::route_all`], without shard 0.
+    pub(crate) fn route_data_shards(&self) -> Vec<ShardRef> {
+        self.data_shard_ids().map(|id| self.route(id)).collect()
+    }
+
+    pub(crate) fn data_shard_ids(&self) -> impl Iterator<Item = ShardId> + use<> {
+        (1..=self.data_shards).map(ShardId::new)
     }
 
     /// This node's replica of a shard, if it has one.
@@ -84,11 +141,6 @@ impl ShardMap {
 
     pub(crate) fn query_meta<Q: ShardQuery>(&self, query: Q) -> Q::Response {
         self.query_shard(ShardId::META, query)
-    }
-
-    /// Asks every data shard of the cluster, in order.
-    pub(crate) fn query_data_shards<Q: ShardQuery>(&self, query: Q) -> impl Iterator<Item = Q::Response> {
-        self.every_data_shard().iter().map(move |shard| query.evaluate(&shard.local_state()))
     }
 
     /// The voters and learners of a shard, as this node knows them.

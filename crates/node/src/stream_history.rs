@@ -12,9 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_api::{Code, Error, Result, StreamEvent, StreamEvents, StreamRef, StreamRestore, Timeline};
-use duramen_replication::shard::Shard;
-use duramen_state::{Change, Event, Journal, Restore, ShardState};
-use duramen_types::kafka::RestoreTotals;
+use duramen_state::{Change, Event, Restore, Selection};
+use duramen_types::kafka::{RestoreTotals, Topic};
 use duramen_types::{
     FeatureLevel, HybridTime, Offset, RestoreSpec, RestoreState, StreamEventKind, StreamId, StreamName,
     TenantName,
@@ -22,12 +21,11 @@ use duramen_types::{
 use futures::future::try_join_all;
 
 use crate::catalog::Catalog;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, select_stream, select_topic};
 use crate::local::LocalNode;
-use crate::query::ShardQuery;
 use crate::query::stream::TopicOf;
 use crate::read::Reads;
-use crate::shard_map::ShardMap;
+use crate::shard_map::ShardRef;
 
 /// The maximum number of past states that one request loads for a shard.
 const MAX_PAST_STATES: usize = 32;
@@ -81,10 +79,12 @@ impl StreamHistory {
             start = event.time;
             ControlFlow::Break(())
         };
-        let shard = self.local.shards.of_stream(stream);
-        let mut since = self.walk(shard, &stream.tenant, HybridTime::ZERO, visit).await?;
-        if may_have_had_partitions(&self.local.shards, stream, &events) {
-            for shard in self.local.shards.every_data_shard() {
+        let shard = self.local.shards.route_stream(stream);
+        let mut since =
+            self.walk(shard, &stream.tenant, select_stream(stream), HybridTime::ZERO, visit).await?;
+        let live = self.cluster.states().query(stream, TopicOf).await?;
+        if may_have_had_partitions(live, stream, &events) {
+            for shard in self.local.shards.route_data_shards() {
                 let (found, complete_since) = self.walk_topic(shard, stream, start).await?;
                 events.extend(found.iter().filter(|event| event.name != stream.name).map(describe_event));
                 since = since.max(complete_since);
@@ -101,7 +101,7 @@ impl StreamHistory {
     /// The events of a topic's partitions in one shard, newest first. Those before `since` may be incomplete.
     pub(crate) async fn topic_events(
         &self,
-        shard: &Arc<Shard>,
+        shard: ShardRef,
         topic: &StreamRef,
         since: HybridTime,
     ) -> Result<Vec<Event>> {
@@ -110,7 +110,7 @@ impl StreamHistory {
 
     async fn walk_topic(
         &self,
-        shard: &Arc<Shard>,
+        shard: ShardRef,
         topic: &StreamRef,
         since: HybridTime,
     ) -> Result<(Vec<Event>, HybridTime)> {
@@ -122,7 +122,7 @@ impl StreamHistory {
             }
             ControlFlow::Continue(())
         };
-        let complete_since = self.walk(shard, &topic.tenant, since, visit).await?;
+        let complete_since = self.walk(shard, &topic.tenant, select_topic(topic), since, visit).await?;
         Ok((events, complete_since))
     }
 
@@ -134,13 +134,12 @@ impl StreamHistory {
         limit: usize,
     ) -> Result<Timeline> {
         self.catalog.check_tenant(tenant).await?;
-        let shards = self.local.shards.every_data_shard();
-        try_join_all(shards.iter().map(|shard| self.cluster.read_barrier(shard))).await?;
+        let states = self.cluster.states().latest_of_all(Selection::Events(tenant.clone())).await?;
         let mut timeline = Timeline::default();
         timeline.now = self.local.clock.cluster_time();
         timeline.earliest = timeline.now.before(self.local.settings.recovery_window);
-        for shard in shards {
-            let journal = self.local.shards.query_shard(shard.id, CurrentJournal);
+        for state in states {
+            let journal = state.get().journal().clone();
             let selected = journal.events().filter(|event| {
                 matches!(event.change, Change::Trimmed { .. } | Change::Deleted | Change::Restored(_))
                     && event.time > timeline.earliest
@@ -173,7 +172,14 @@ impl StreamHistory {
             found = (event.name == stream.name).then(|| describe_event(event)).and_then(&select);
             if found.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         };
-        self.walk(self.local.shards.of_stream(stream), &stream.tenant, HybridTime::ZERO, visit).await?;
+        self.walk(
+            self.local.shards.route_stream(stream),
+            &stream.tenant,
+            select_stream(stream),
+            HybridTime::ZERO,
+            visit,
+        )
+        .await?;
         Ok(found)
     }
 
@@ -185,7 +191,7 @@ impl StreamHistory {
         limit: usize,
     ) -> Result<StreamEvents> {
         let shards = try_join_all(
-            self.local.shards.every_data_shard().iter().map(|shard| self.deleted_in(shard, tenant)),
+            self.local.shards.route_data_shards().into_iter().map(|shard| self.deleted_in(shard, tenant)),
         )
         .await?;
         let since = shards.iter().map(|(_, since)| *since).max().unwrap_or_default();
@@ -200,7 +206,7 @@ impl StreamHistory {
     /// A shard's remaining deletions, and the restores of topics, which may explain the deletion of a partition.
     async fn deleted_in(
         &self,
-        shard: &Arc<Shard>,
+        shard: ShardRef,
         tenant: &TenantName,
     ) -> Result<(Vec<StreamEvent>, HybridTime)> {
         let mut deleted = Vec::new();
@@ -218,25 +224,27 @@ impl StreamHistory {
             }
             ControlFlow::Continue(())
         };
-        let since = self.walk(shard, tenant, HybridTime::ZERO, visit).await?;
+        let since =
+            self.walk(shard, tenant, Selection::Events(tenant.clone()), HybridTime::ZERO, visit).await?;
         Ok((deleted, since))
     }
 
-    /// Visits a tenant's events in a shard, newest first. Unless `visit` breaks, all events after the returned time were visited.
+    /// Visits a tenant's events in a shard, newest first. Unless `visit` breaks, all selected events after the returned time were visited.
     ///
     /// No past state is loaded for the events up to `since`.
     async fn walk(
         &self,
-        shard: &Arc<Shard>,
+        shard: ShardRef,
         tenant: &TenantName,
+        selection: Selection,
         since: HybridTime,
         mut visit: impl FnMut(&Event) -> ControlFlow<()>,
     ) -> Result<HybridTime> {
         self.catalog.check_tenant(tenant).await?;
-        self.cluster.require_level(shard, FeatureLevel::STREAM_RESTORE).await?;
-        self.cluster.read_barrier(shard).await?;
+        self.cluster.require_level_of(&shard, FeatureLevel::STREAM_RESTORE).await?;
+        let state = self.cluster.states().latest(shard.clone(), selection.clone()).await?;
         let window_start = self.local.clock.cluster_time().before(self.local.settings.recovery_window);
-        let mut journal = self.local.shards.query_shard(shard.id, CurrentJournal);
+        let mut journal = state.get().journal().clone();
         let mut past_states = 0;
         loop {
             let is_done = journal
@@ -249,10 +257,11 @@ impl StreamHistory {
                 return Ok(evicted);
             }
             past_states += 1;
-            journal = match self.reads.as_of.state_at_log_time(shard, evicted).await {
-                Err(error) if error.code == Code::NotCovered => return Ok(evicted),
-                state => state?.journal().clone(),
-            };
+            journal =
+                match self.reads.as_of.state_at_log_time(shard.clone(), selection.clone(), evicted).await {
+                    Err(error) if error.code == Code::NotCovered => return Ok(evicted),
+                    state => state?.journal().clone(),
+                };
         }
     }
 }
@@ -263,8 +272,7 @@ pub(crate) fn just_before(time: HybridTime) -> HybridTime {
 }
 
 /// A deletion doesn't record the partition count, so any deleted name may have been a topic.
-fn may_have_had_partitions(shards: &ShardMap, stream: &StreamRef, events: &[StreamEvent]) -> bool {
-    let live = shards.query(stream, TopicOf);
+fn may_have_had_partitions(live: Option<Topic>, stream: &StreamRef, events: &[StreamEvent]) -> bool {
     let is_sign = |event: &StreamEvent| {
         event.kind == StreamEventKind::Deleted
             || event.restore.as_ref().is_some_and(|restore| restore.partitions > 1)
@@ -375,15 +383,4 @@ fn without_partial_totals(restore: StreamRestore) -> StreamRestore {
 /// The totals of a topic's other partitions, once they are copied.
 fn decided(spec: &RestoreSpec) -> RestoreTotals {
     spec.topic.as_ref().and_then(|topic| topic.decided).unwrap_or_default()
-}
-
-/// The shard's latest events.
-struct CurrentJournal;
-
-impl ShardQuery for CurrentJournal {
-    type Response = Journal;
-
-    fn evaluate(&self, state: &ShardState) -> Self::Response {
-        state.journal().clone()
-    }
 }

@@ -23,12 +23,11 @@ use duramen_api::{
     Code, Error, RestorePlan, RestoreRequest, Result, StreamEvent, StreamRef, StreamRestore, TopicRestorePlan,
 };
 use duramen_replication::time::rfc3339;
-use duramen_state::ShardState;
+use duramen_state::{Selection, ShardState};
 use duramen_types::{
     ControlOp, FeatureLevel, HybridTime, RestoreMode, RestoreOp, StreamEventKind, StreamId, StreamName,
     TenantName,
 };
-use futures::future::try_join_all;
 use tokio_util::sync::CancellationToken;
 
 use self::holds::Holds;
@@ -39,7 +38,7 @@ pub(crate) use self::tenant::restore_tenant;
 use self::topic::Partitions;
 use crate::access_control::Access;
 use crate::catalog::Catalog;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, States, select_topic};
 use crate::local::LocalNode;
 use crate::query::ShardQuery;
 use crate::query::stream::{LiveId, RunningJob, RunningRestore, TopicOf};
@@ -91,17 +90,20 @@ impl StreamRestores {
             self.require_topic_recovery().await?;
         }
         if let Some(restore) = self.find_same_restore(request).await? {
-            let rescued = self.running_rescued(&restore);
+            let rescued = self.running_rescued(&restore).await?;
             let warnings = vec!["This restore is already running, and keeps its rate.".to_owned()];
             return Ok(RestorePlan { restore, rescued, cursors: Vec::new(), warnings }.into());
         }
-        let shard = self.local.shards.of_stream(&request.stream);
+        let shard = self.local.shards.route_stream(&request.stream);
         let source = match request.as_of {
-            Some(time) => Source { time, state: self.reads.as_of.state_as_of(shard, time).await? },
+            Some(time) => Source {
+                time,
+                state: self.reads.as_of.state_as_of(shard, select_topic(&request.stream), time).await?,
+            },
             None => self.source_at_log_time(&request.stream, self.default_time(request).await?).await?,
         };
         let source = before_swaps(self, &request.stream, source).await?;
-        let existed = self.exists(&request.stream);
+        let existed = self.exists(&request.stream).await?;
         let mut effects = match self.start(request, &source, Detail::WithWarnings).await {
             // A client has created the topic again while the restore was planned.
             Err(error) if error.code == Code::StreamExists && request.keep_new && !existed => {
@@ -110,9 +112,9 @@ impl StreamRestores {
             started => started?,
         };
         let plan = &mut effects.plan;
-        if let Some(rescued) = self.request_for_rescued(request, &source) {
-            match self.start(&rescued, &source, Detail::TotalsOnly).await {
-                Ok(started) => plan.rescued = Some(started.plan.restore),
+        if let Some(rescued) = request_for_rescued(request, &source) {
+            match self.start_if_missing(&rescued, &source).await {
+                Ok(started) => plan.rescued = started,
                 // The first restore has begun, so the request must not fail any more.
                 Err(error) => plan.warnings.push(format!(
                     "The restore of {} did not start ({}). Restore that stream separately.",
@@ -125,8 +127,8 @@ impl StreamRestores {
 
     /// Fails unless every shard has the feature level for extended jobs. The shards are raised one by one.
     async fn require_topic_recovery(&self) -> Result<()> {
-        for shard in self.local.shards.every_data_shard() {
-            self.cluster.require_level(shard, FeatureLevel::TOPIC_RECOVERY).await?;
+        for shard in self.local.shards.route_data_shards() {
+            self.cluster.require_level_of(&shard, FeatureLevel::TOPIC_RECOVERY).await?;
         }
         Ok(())
     }
@@ -134,14 +136,14 @@ impl StreamRestores {
     /// The running restore that the request repeats. Fails if a different restore has the same target.
     async fn find_same_restore(&self, request: &RestoreRequest) -> Result<Option<StreamRestore>> {
         let target = request.target();
-        let shard = self.local.shards.of_stream(&target);
-        self.cluster.require_level(shard, FeatureLevel::STREAM_RESTORE).await?;
-        self.cluster.read_barrier(shard).await?;
-        let Some(running) = self.running(&target) else { return Ok(None) };
+        let shard = self.local.shards.route_stream(&target);
+        self.cluster.require_level_of(&shard, FeatureLevel::STREAM_RESTORE).await?;
+        self.states().sync(&shard).await?;
+        let Some(running) = self.running(&target).await? else { return Ok(None) };
         let extension = self
-            .local
-            .shards
+            .states()
             .query(&target, RunningRestore)
+            .await?
             .filter(|found| running.id == Some(found.copy))
             .map(|found| found.job.spec.extension)
             .unwrap_or_default();
@@ -155,7 +157,7 @@ impl StreamRestores {
             && request.from_offset.is_none_or(|offset| offset == running.offsets.start)
         {
             if let Some(id) = running.id.filter(|_| !request.dry_run)
-                && let Some(mut partitions) = Partitions::of_job(self, &target, id)
+                && let Some(mut partitions) = Partitions::of_job(self, &target, id).await?
             {
                 self.block_partitions(&mut partitions, &target, id).await?;
             }
@@ -176,16 +178,17 @@ impl StreamRestores {
         let kind =
             if mode == RestoreMode::Untrim { StreamEventKind::Trimmed } else { StreamEventKind::Deleted };
         let select = |event: StreamEvent| (event.kind == kind).then_some(event.just_before);
-        let found = if mode == RestoreMode::Untrim && self.partition_count(stream) > 1 {
+        let found = if mode == RestoreMode::Untrim && self.partition_count(stream).await? > 1 {
             self.history.events(stream, None, usize::MAX).await?.events.into_iter().find_map(select)
         } else {
             self.history.find(stream, select).await?
         };
+        let exists = self.exists(stream).await?;
         found.ok_or_else(|| {
             let message = format!(
                 "give the time to restore, because the history of stream {stream} has no `{kind}` event"
             );
-            match self.exists(stream) {
+            match exists {
                 true if mode == RestoreMode::Undelete && !request.keep_new => plan::name_taken(stream),
                 true => Error::new(Code::InvalidArgument, message),
                 false => Error::new(Code::UnknownStream, format!("check the name, or {message}")),
@@ -194,20 +197,23 @@ impl StreamRestores {
     }
 
     async fn source_at_log_time(&self, stream: &StreamRef, time: HybridTime) -> Result<Source> {
-        let state = self.reads.as_of.state_at_log_time(self.local.shards.of_stream(stream), time).await?;
+        let state = self
+            .reads
+            .as_of
+            .state_at_log_time(self.local.shards.route_stream(stream), select_topic(stream), time)
+            .await?;
         Ok(Source { time, state })
     }
 
-    /// The request that brings back the source's `~rescued` stream, if the target lacks one.
-    fn request_for_rescued(&self, request: &RestoreRequest, source: &Source) -> Option<RestoreRequest> {
-        let tenant = request.stream.tenant.clone();
-        let name = request.stream.name.rescued()?;
-        source.state.stream_id(&tenant, &name)?;
-        let mut rescued = RestoreRequest::new(StreamRef { tenant, name });
-        rescued.new_name = request.new_name.as_ref().and_then(|name| name.rescued());
-        rescued.rate = request.rate;
-        rescued.dry_run = request.dry_run;
-        (!self.exists(&rescued.target())).then_some(rescued)
+    async fn start_if_missing(
+        &self,
+        request: &RestoreRequest,
+        source: &Source,
+    ) -> Result<Option<StreamRestore>> {
+        if self.exists(&request.target()).await? {
+            return Ok(None);
+        }
+        Ok(Some(self.start(request, source, Detail::TotalsOnly).await?.plan.restore))
     }
 
     /// Plans the restore of one stream, and commits the job unless this is a dry run.
@@ -218,14 +224,13 @@ impl StreamRestores {
         detail: Detail,
     ) -> Result<TopicRestorePlan> {
         let target = request.target();
-        let shard = self.local.shards.of_stream(&target);
         // The partitions must match their topic first. That includes the deletion of a deleted topic's partitions.
         reconcile(&self.directory, &request.stream).await?;
         reconcile(&self.directory, &target).await?;
         let mut planner = Planner::new(self, request.stream.clone(), source.time);
         let (mut plan, mut effects) = planner.preview(request, source, detail).await?;
         if plan.spec.mode == RestoreMode::Replace
-            && let Some(group) = subscribed_group(&self.directory, &target)
+            && let Some(group) = subscribed_group(&self.directory, &target).await?
         {
             let reason = format!(
                 "consumer group {:?} has members that subscribe to it; stop them first",
@@ -239,15 +244,14 @@ impl StreamRestores {
             }
             effects.plan.warnings.push(format!("The topic can't be replaced now, because {reason}."));
         }
-        let added = effects.plan.restore.partitions.saturating_sub(self.partition_count(&target));
+        let added = effects.plan.restore.partitions.saturating_sub(self.partition_count(&target).await?);
         let _reservation = self.access.quotas.reserve_streams(&target.tenant, added).await?;
         if request.dry_run {
             return Ok(effects);
         }
         plan.spec.hold = self.holds.protect(source.time).await?;
         let partitions = Partitions::of(self, &plan.spec);
-        let (outcome, _) = self.catalog.control(shard, ControlOp::Restore(plan.into_op()), &target).await?;
-        let id = StreamId::new(outcome.id.index.get());
+        let id = self.catalog.change(&target, ControlOp::Restore(plan.into_op())).await?.created_id();
         if let Some(mut partitions) = partitions {
             // It has the past states already.
             partitions.planner = planner;
@@ -280,22 +284,18 @@ impl StreamRestores {
         })
     }
 
-    async fn sync_all_shards(&self) -> Result<()> {
-        try_join_all(
-            self.local.shards.every_data_shard().iter().map(|shard| self.cluster.read_barrier(shard)),
-        )
-        .await
-        .map(drop)
+    fn states(&self) -> States<'_> {
+        self.cluster.states()
     }
 
-    /// The number of partitions of a topic in this node's replica, or 0 if it doesn't exist.
-    fn partition_count(&self, stream: &StreamRef) -> u32 {
-        self.local.shards.query(stream, TopicOf).map_or(0, |topic| topic.config.partitions)
+    /// The known number of partitions of a topic, or 0 if it doesn't exist.
+    async fn partition_count(&self, stream: &StreamRef) -> Result<u32> {
+        Ok(self.states().query(stream, TopicOf).await?.map_or(0, |topic| topic.config.partitions))
     }
 
     /// Describes a job after a change to it, so an error must not claim that nothing happened.
     async fn describe_changed(&self, stream: &StreamRef, id: StreamId) -> Result<StreamRestore> {
-        match self.running(stream).filter(|running| running.id == Some(id)) {
+        match self.running(stream).await.ok().flatten().filter(|running| running.id == Some(id)) {
             Some(running) => Ok(running),
             None => self.status(stream, Some(id)).await.map_err(|_| {
                 let message = format!(
@@ -308,8 +308,8 @@ impl StreamRestores {
 
     pub(crate) async fn status(&self, stream: &StreamRef, id: Option<StreamId>) -> Result<StreamRestore> {
         let is_wanted = |restore: &StreamRestore| id.is_none() || restore.id == id;
-        self.cluster.read_barrier(self.local.shards.of_stream(stream)).await?;
-        if let Some(running) = self.running(stream).filter(is_wanted) {
+        self.states().sync(&self.local.shards.route_stream(stream)).await?;
+        if let Some(running) = self.running(stream).await?.filter(is_wanted) {
             return Ok(running);
         }
         let ended = self.history.find(stream, |event| event.restore.filter(is_wanted)).await?;
@@ -328,8 +328,7 @@ impl StreamRestores {
                 format!("stream {stream} is a partition; cancel the restore of topic {topic} instead"),
             ));
         }
-        let shard = self.local.shards.of_stream(stream);
-        self.cluster.read_barrier(shard).await?;
+        self.states().sync(&self.local.shards.route_stream(stream)).await?;
         let not_running = || {
             Error::new(
                 Code::UnknownStream,
@@ -338,11 +337,12 @@ impl StreamRestores {
         };
         let running = self
             .running(stream)
+            .await?
             .filter(|running| id.is_none() || running.id == id)
             .ok_or_else(not_running)?;
         let copy = running.id.ok_or_else(not_running)?;
-        let partitions = Partitions::of_job(self, stream, copy);
-        let cancel = |copy| self.catalog.control(shard, ControlOp::Restore(RestoreOp::Cancel(copy)), stream);
+        let partitions = Partitions::of_job(self, stream, copy).await?;
+        let cancel = |copy| self.catalog.change(stream, ControlOp::Restore(RestoreOp::Cancel(copy)));
         cancel(copy)
             .await
             .map_err(|error| if error.code == Code::UnknownStream { not_running() } else { error })?;
@@ -351,7 +351,9 @@ impl StreamRestores {
             // The topic may have grown. If this fails, its leader creates the partitions.
             let _ = reconcile(&self.directory, stream).await;
         }
-        if let Some(rescued) = self.running_rescued(&running).and_then(|rescued| rescued.id) {
+        if let Some(rescued) =
+            self.running_rescued(&running).await.ok().flatten().and_then(|rescued| rescued.id)
+        {
             // If this fails, that restore finishes, which replaces nothing.
             let _ = cancel(rescued).await;
         }
@@ -366,34 +368,55 @@ impl StreamRestores {
         limit: usize,
     ) -> Result<Vec<StreamRestore>> {
         self.catalog.check_tenant(tenant).await?;
-        self.sync_all_shards().await?;
-        let all = self.local.shards.query_data_shards(RestoredNames(tenant)).flatten();
+        let states = self.states().latest_of_all(Selection::Events(tenant.clone())).await?;
+        let all = states.iter().flat_map(|state| RestoredNames(tenant).evaluate(&state.get()));
         let listed = all.filter(|name| name.as_partition().is_none() && names(name));
         let mut targets: Vec<_> = listed.map(|name| StreamRef { tenant: tenant.clone(), name }).collect();
         targets.sort_unstable();
-        Ok(targets.iter().filter_map(|target| self.running(target)).take(limit).collect())
+        let mut running = Vec::new();
+        for target in targets {
+            if running.len() == limit {
+                break;
+            }
+            running.extend(self.running(&target).await?);
+        }
+        Ok(running)
     }
 
-    /// The running restore of a name in this node's replicas, including the other partitions of its topic.
-    fn running(&self, stream: &StreamRef) -> Option<StreamRestore> {
-        let RunningJob { copy, job, tail } = self.local.shards.query(stream, RunningRestore)?;
+    /// The known running restore of a name, including the other partitions of its topic.
+    async fn running(&self, stream: &StreamRef) -> Result<Option<StreamRestore>> {
+        let Some(RunningJob { copy, job, tail }) = self.states().query(stream, RunningRestore).await? else {
+            return Ok(None);
+        };
         let mut restore = describe_job(copy, &job, tail);
         if let Some(partitions) = Partitions::of(self, &job.spec) {
-            partitions.add_progress(copy, &mut restore);
+            partitions.add_progress(copy, &mut restore).await?;
         }
-        Some(restore)
+        Ok(Some(restore))
     }
 
     /// The restore of a `~rescued` stream that was started together with `restore`.
-    fn running_rescued(&self, restore: &StreamRestore) -> Option<StreamRestore> {
-        let stream =
-            StreamRef { tenant: restore.stream.tenant.clone(), name: restore.stream.name.rescued()? };
-        self.running(&stream).filter(|rescued| rescued.as_of == restore.as_of)
+    async fn running_rescued(&self, restore: &StreamRestore) -> Result<Option<StreamRestore>> {
+        let Some(name) = restore.stream.name.rescued() else { return Ok(None) };
+        let stream = StreamRef { tenant: restore.stream.tenant.clone(), name };
+        Ok(self.running(&stream).await?.filter(|rescued| rescued.as_of == restore.as_of))
     }
 
-    fn exists(&self, stream: &StreamRef) -> bool {
-        self.local.shards.query(stream, LiveId).is_some()
+    async fn exists(&self, stream: &StreamRef) -> Result<bool> {
+        Ok(self.states().query(stream, LiveId).await?.is_some())
     }
+}
+
+/// The request that brings back the source's `~rescued` stream, if it has one.
+fn request_for_rescued(request: &RestoreRequest, source: &Source) -> Option<RestoreRequest> {
+    let tenant = request.stream.tenant.clone();
+    let name = request.stream.name.rescued()?;
+    source.state.stream_id(&tenant, &name)?;
+    let mut rescued = RestoreRequest::new(StreamRef { tenant, name });
+    rescued.new_name = request.new_name.as_ref().and_then(|name| name.rescued());
+    rescued.rate = request.rate;
+    rescued.dry_run = request.dry_run;
+    Some(rescued)
 }
 
 /// The names that a tenant's running jobs restore.

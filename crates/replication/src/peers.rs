@@ -6,6 +6,7 @@ mod golden;
 mod heartbeats;
 mod hello;
 mod message;
+mod placement;
 mod replica_id;
 mod status;
 mod tcp;
@@ -33,6 +34,7 @@ pub use fence::{Fence, REPLACE_ADVICE, SALVAGE_ADVICE};
 pub use heartbeats::{bundle, unbundle};
 pub use hello::{Capabilities, Hello, KafkaAddresses, Levels};
 pub use message::{Message, QuietShard, ShardMessage, ShardRpc, decode_number, encode_number};
+pub use placement::{NodePlacement, ReplicaRole};
 pub use replica_id::ReplicaId;
 pub use status::{KnownPeer, PeerStatus, ReplicaReport};
 pub use tcp::Tcp;
@@ -66,6 +68,16 @@ pub trait Transport: fmt::Debug + Send + Sync {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, RpcError>> {
         self.send(address, chunks.concat().into(), timeout)
+    }
+
+    /// Like [`Self::send`], for a shard call. Neither it nor its response, which may be large, should delay replication.
+    fn send_call(
+        &self,
+        address: &str,
+        request: Bytes,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, RpcError>> {
+        self.send(address, request, timeout)
     }
 }
 
@@ -284,7 +296,11 @@ impl Peers {
         timeout: Duration,
     ) -> Result<Bytes, RpcError> {
         let request = self.envelope(to, kind, body)?.encode();
-        self.open_response(address, &self.transport.send(address, request, timeout).await?)
+        let response = match kind {
+            MessageKind::ShardCall => self.transport.send_call(address, request, timeout),
+            _ => self.transport.send(address, request, timeout),
+        };
+        self.open_response(address, &response.await?)
     }
 
     /// Fails if this node is fenced.

@@ -16,17 +16,24 @@ use crate::errors::corrupt;
 
 /// Implemented by the node's shards, and by a list in unit tests.
 pub(crate) trait ReservedLog: Debug + Send + Sync {
-    /// The tail in this node's replica; `None` without such a stream.
-    fn local_tail(&self, stream: &StreamRef) -> Option<Tail>;
+    /// The tail, which may be outdated; `None` without such a stream.
+    fn applied_tail<'a>(&'a self, stream: &'a StreamRef) -> BoxFuture<'a, Result<Option<Tail>>>;
 
     /// The tail after a read barrier.
     fn tail<'a>(&'a self, stream: &'a StreamRef) -> BoxFuture<'a, Result<Option<Tail>>>;
 
-    /// Notified when the stream changes in this node's replica.
+    /// Notified when the stream changes in this node's replica, if there is one.
     fn changes_of(&self, stream: &StreamRef) -> Option<Arc<Notify>>;
 
     /// The value of a record that is a batch by itself.
     fn value_at<'a>(&'a self, stream: &'a StreamRef, offset: Offset) -> BoxFuture<'a, Result<Bytes>>;
+
+    /// Like [`Self::value_at`], with the record's log time, and even if the record is trimmed.
+    fn trimmed_value_at<'a>(
+        &'a self,
+        stream: &'a StreamRef,
+        offset: Offset,
+    ) -> BoxFuture<'a, Result<(HybridTime, Bytes)>>;
 
     /// Commits records, regardless of the byte budget. The stream is first created, or given this configuration.
     fn append<'a>(

@@ -220,11 +220,13 @@ impl Quotas {
 
     /// Rejects a stream that would exceed its tenant's limit. Hold the returned guard until the stream is created.
     pub(crate) async fn reserve_stream(&self, stream: &StreamRef) -> Result<Option<OwnedMutexGuard<()>>> {
-        let max =
-            self.limit(&stream.tenant, Limit::Streams).filter(|_| self.log.local_tail(stream).is_none());
-        let Some(max) = max else { return Ok(None) };
+        let Some(max) = self.limit(&stream.tenant, Limit::Streams) else { return Ok(None) };
+        if self.catalog.has_stream(stream).await? {
+            return Ok(None);
+        }
         let alone = Arc::clone(&self.tenant(&stream.tenant).creating).lock_owned().await;
-        if self.catalog.count_streams(&stream.tenant) >= max && self.log.tail(stream).await?.is_none() {
+        if self.catalog.count_streams(&stream.tenant).await? >= max && self.log.tail(stream).await?.is_none()
+        {
             return Err(self.limit_error(&stream.tenant, Limit::Streams, max, None));
         }
         Ok(Some(alone))
@@ -238,7 +240,7 @@ impl Quotas {
     ) -> Result<Option<OwnedMutexGuard<()>>> {
         let Some(max) = self.limit(tenant, Limit::Streams).filter(|_| count > 0) else { return Ok(None) };
         let alone = Arc::clone(&self.tenant(tenant).creating).lock_owned().await;
-        if self.catalog.count_streams(tenant) + u64::from(count) > max {
+        if self.catalog.count_streams(tenant).await? + u64::from(count) > max {
             return Err(self.limit_error(tenant, Limit::Streams, max, None));
         }
         Ok(Some(alone))

@@ -123,7 +123,7 @@ impl Access {
 
     /// Adds the last table of each other cluster that wrote to this log after `branch_start`. Returns whether there was one.
     async fn inherit_salvaged(&self, table: &mut Table, branch_start: HybridTime) -> Result<bool> {
-        let mut records = TrimmedReader::open(&self.local, &*self.log, reserved(ACCESS_STREAM)).await?;
+        let mut records = TrimmedReader::open(&*self.log, reserved(ACCESS_STREAM)).await?;
         let mut newer_cluster = table.cluster;
         loop {
             let record = match records.previous().await {

@@ -53,14 +53,14 @@ impl TableSync {
         }
     }
 
-    /// Reads each new table as soon as this node's replica has it, until `closing` is cancelled.
+    /// Reads each new table as soon as this node's replica has it, or else within a second, until `closing` is cancelled.
     pub(super) async fn follow(&self, closing: &CancellationToken) {
         let stream = reserved(ACCESS_STREAM);
         while !closing.is_cancelled() {
             let changes = self.log.changes_of(&stream).unwrap_or_default();
             let changed = changes.notified();
             let known = self.store.known.read().stored.tail;
-            if self.log.local_tail(&stream).unwrap_or_default() != known {
+            if self.log.applied_tail(&stream).await.is_ok_and(|tail| tail.unwrap_or_default() != known) {
                 // It logs its own failure.
                 let _ = self.refresh().await;
             }
@@ -96,7 +96,7 @@ impl TableSync {
                         // A newer table has replaced this one.
                         Err(error)
                             if error.code == Code::OutOfRange
-                                && self.log.local_tail(&stream) != Some(tail) =>
+                                && self.log.applied_tail(&stream).await? != Some(tail) =>
                         {
                             continue;
                         }

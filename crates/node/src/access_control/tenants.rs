@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 
-use duramen_api::Result;
+use duramen_api::{Result, StreamRef};
 use duramen_types::TenantName;
 use futures::future::BoxFuture;
 
@@ -14,6 +14,9 @@ pub(crate) trait Tenants: Debug + Send + Sync {
     /// Fails with `UnknownTenant` unless the tenant exists in the cluster.
     fn check_exists<'a>(&'a self, tenant: &'a TenantName) -> BoxFuture<'a, Result<()>>;
 
-    /// The number of the tenant's streams in this node's replicas.
-    fn count_streams(&self, tenant: &TenantName) -> u64;
+    /// The number of the tenant's streams, which may lack those that other nodes have just created.
+    fn count_streams<'a>(&'a self, tenant: &'a TenantName) -> BoxFuture<'a, Result<u64>>;
+
+    /// Whether the stream exists, or did a moment ago. It is cheap enough for every append.
+    fn has_stream<'a>(&'a self, stream: &'a StreamRef) -> BoxFuture<'a, Result<bool>>;
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_api::StreamRef;
-use duramen_replication::shard::Shard;
+use duramen_state::Selection;
 use duramen_types::{HybridTime, ShardId, TenantName};
 use parking_lot::Mutex;
 
@@ -13,6 +13,7 @@ use crate::cluster::Cluster;
 use crate::local::LocalNode;
 use crate::query::meta::TenantCreation;
 use crate::query::stream::TopicOf;
+use crate::shard_map::ShardRef;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
@@ -43,30 +44,43 @@ impl Prerequisites {
         }
         let meta = self.local.shards.meta();
         let created = self.local.shards.query_meta(TenantCreation(tenant));
-        self.archive(meta, created.unwrap_or(HybridTime::MAX)).await;
+        self.archive(meta.into(), created.unwrap_or(HybridTime::MAX)).await;
         self.tenants.lock().insert(tenant.clone());
     }
 
     async fn archive_topic(&self, stream: &StreamRef) {
         let Some((name, _)) = stream.name.as_partition() else { return };
-        let version = self.local.shards.query(stream, TopicOf).map(|topic| topic.version);
+        let found = self.cluster.states().query(stream, TopicOf).await;
+        let version = found.ok().flatten().map(|topic| topic.version);
         let topic = StreamRef { tenant: stream.tenant.clone(), name };
         // If the partition has been deleted meanwhile, an undelete still needs the description.
-        self.archive(self.local.shards.of_stream(&topic), version.unwrap_or(HybridTime::MAX)).await;
+        self.archive(self.local.shards.route_stream(&topic), version.unwrap_or(HybridTime::MAX)).await;
     }
 
     /// Waits until the archive has the shard's committed changes up to `time`.
-    async fn archive(&self, shard: &Shard, time: HybridTime) {
-        if self.archived.lock().get(&shard.id).is_some_and(|archived| *archived >= time) {
+    async fn archive(&self, shard: ShardRef, time: HybridTime) {
+        if self.archived.lock().get(&shard.id()).is_some_and(|archived| *archived >= time) {
             return;
         }
-        while shard.view.progress().time < time && self.cluster.read_barrier(shard).await.is_err() {
-            tokio::time::sleep(RETRY_PAUSE).await;
-        }
-        let applied = shard.view.progress();
-        self.cluster.wait_until_archived(shard, applied.user_end).await;
+        let states = self.cluster.states();
+        let state = loop {
+            let state = match &shard {
+                ShardRef::Local(replica) if replica.view.progress().time >= time => {
+                    states.known(shard.clone(), Selection::Header)
+                }
+                _ => states.latest(shard.clone(), Selection::Header),
+            };
+            match state.await {
+                Ok(state) => break state,
+                Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
+            }
+        };
+        // A replica may advance in between, so the time is read first.
+        let applied_time = state.get().time();
+        let user_end = state.get().user_end();
+        self.cluster.wait_for_archive_of(shard.clone(), user_end).await;
         let mut archived = self.archived.lock();
-        let known = archived.entry(shard.id).or_default();
-        *known = applied.time.max(*known);
+        let known = archived.entry(shard.id()).or_default();
+        *known = applied_time.max(*known);
     }
 }

@@ -1,5 +1,6 @@
 use std::path::PathBuf;
 
+use duramen_api::Appended;
 use duramen_config::Config;
 use duramen_types::batch::Record;
 use duramen_types::{StreamName, TenantName};

@@ -23,11 +23,13 @@ use tokio::sync::oneshot;
 use tracing::Instrument as _;
 
 use super::OpenArchive;
+use super::changes::Changes;
 use super::context::Context;
 use super::errors::Activity;
 use super::open::identify;
 use super::retention::Purging;
 use super::uploads::{Requests, Uploads};
+use crate::shard_map::ShardRef;
 
 /// How long an idle node waits before it retries a failed purge.
 const PURGE_RETRY: Duration = Duration::from_secs(300);
@@ -61,8 +63,9 @@ struct ClosedState {
     last: Option<HybridTime>,
     /// Each shard's position when a cycle of this node last covered it. That includes shards which another node led at the time.
     ends: BTreeMap<ShardId, ShardPosition>,
-    /// Each shard's position at the last scheduled snapshots.
-    ends_at_snapshots: BTreeMap<ShardId, ShardPosition>,
+    changes: Changes,
+    /// Each shard's position, and the peers' newest change, at the last scheduled snapshots.
+    ends_at_snapshots: (BTreeMap<ShardId, ShardPosition>, HybridTime),
     /// The closed timestamps that other nodes report. They are only displayed, because this node doesn't know the matching indexes.
     reported: BTreeMap<ShardId, HybridTime>,
 }
@@ -115,6 +118,16 @@ impl Closing {
     /// The time of the last closed-timestamp object that this node wrote.
     pub(super) fn last(&self) -> Option<HybridTime> {
         self.known.lock().last
+    }
+
+    pub(super) fn last_change(&self) -> HybridTime {
+        self.known.lock().changes.sample(self.context.shards.replicas())
+    }
+
+    pub(super) fn note_remote_change(&self, time: HybridTime) {
+        if self.known.lock().changes.note(time) {
+            self.uploads.activity.notify_one();
+        }
     }
 
     fn wrote(&self, closed: &Closed, further: BTreeMap<ShardId, ShardPosition>) {
@@ -171,7 +184,7 @@ impl Closing {
     /// A snapshot includes its shard's last tick, but the recovery point is the earliest tick of all shards. Until every leader has run
     /// another cycle, a restore therefore ends just before the snapshot, and can't use it.
     pub(super) async fn close_past_snapshots(&self) {
-        let ends = self.user_ends();
+        let ends = (self.user_ends(), self.known.lock().changes.newest());
         let has_changed = self.known.lock().ends_at_snapshots != ends;
         if has_changed && self.run_cycle(self.context.settings.archive.segment_age, CycleScope::Working).await
         {
@@ -183,8 +196,14 @@ impl Closing {
     fn is_cycle_due(&self) -> bool {
         let known = self.known.lock();
         let mut working = self.uploads.each().filter(|(_, requests)| !requests.is_failing());
-        self.uploads.led().next().is_some()
-            && working.any(|(shard, _)| known.ends.get(&shard.id) != Some(&reached(shard)))
+        let is_due = |shard: &Shard| {
+            let has_changed = known.ends.get(&shard.id) != Some(&reached(shard));
+            match shard.is_leader() {
+                true => has_changed || known.changes.are_uncovered_in(shard.id),
+                false => has_changed && matches!(self.context.shards.route(shard.id), ShardRef::Local(_)),
+            }
+        };
+        self.uploads.led().next().is_some() && working.any(|(shard, _)| is_due(shard))
     }
 
     /// Runs one cycle, and returns whether it advanced the closed timestamp of every led shard. A shard that is not archived within
@@ -205,6 +224,8 @@ impl Closing {
             }
             // Read before the ticks, which are later than everything applied here. An entry between two ticks needs another cycle.
             let mut before = self.user_ends();
+            // The clock has adopted this time from the peer's message.
+            let remote_change = self.known.lock().changes.newest();
             let led: Vec<_> = self.uploads.led().collect();
             let ticks = led.iter().map(|(shard, _)| self.tick(shard));
             let ticks = join_all(ticks).await.into_iter().collect::<Option<Vec<_>>>();
@@ -258,6 +279,7 @@ impl Closing {
                 Ok(()) => {
                     self.context.errors.succeeded(Activity::Closing);
                     self.wrote(&closed, before);
+                    self.known.lock().changes.cover(&further, remote_change);
                     is_complete
                 }
                 Err(error) => {
@@ -297,7 +319,9 @@ impl Closing {
             return;
         }
         // A cycle is also needed if a requested upload has archived everything, but no closed timestamp covers it yet.
-        if self.known.lock().ends != self.user_ends() {
+        // With placement, the news of the last entries may not have arrived.
+        let may_lack_news = self.context.shards.has_placement() && self.context.shards.meta().has_peers();
+        if may_lack_news || self.known.lock().ends != self.user_ends() {
             // A running cycle may be waiting for one slow shard, so upload the others concurrently. The last cycle gives up on slow shards
             // early enough to write the closed timestamps of the rest.
             let led: Vec<_> = self.uploads.led().collect();
@@ -322,8 +346,8 @@ impl Closing {
         join_all(uploads).await
     }
 
-    /// The current position of each shard.
+    /// The current position of each local replica.
     fn user_ends(&self) -> BTreeMap<ShardId, ShardPosition> {
-        self.context.shards.every_shard().iter().map(|shard| (shard.id, reached(shard))).collect()
+        self.context.shards.replicas().iter().map(|shard| (shard.id, reached(shard))).collect()
     }
 }

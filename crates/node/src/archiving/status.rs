@@ -59,6 +59,16 @@ impl ArchiveTask {
         self.closing.merge(closed);
     }
 
+    /// A time that no user entry of this node's replicas exceeds.
+    pub(crate) fn last_change(&self) -> HybridTime {
+        self.closing.last_change()
+    }
+
+    /// Takes the [`Self::last_change`] of another node.
+    pub(crate) fn note_remote_change(&self, time: HybridTime) {
+        self.closing.note_remote_change(time);
+    }
+
     /// A description of the problem, if the archive retains less than the node promises.
     pub fn trouble_with_expiry(&self) -> Option<String> {
         self.horizon.expiry_error()

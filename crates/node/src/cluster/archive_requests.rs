@@ -10,9 +10,11 @@ use duramen_replication::peers::{Message, ReplicaId};
 use duramen_replication::shard::Shard;
 use duramen_types::Index;
 use futures::future::{BoxFuture, try_join_all};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::archiving::SnapshotReport;
+use crate::router::{Method, ShardCall};
+use crate::shard_map::ShardRef;
 
 use super::{Cluster, Member, STATUS_TIMEOUT};
 
@@ -22,8 +24,65 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(70);
 const FLUSH_RETRY_PERIOD: Duration = Duration::from_secs(10);
 /// How long a snapshot request waits for the recovery point to advance.
 const SNAPSHOT_FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long one call waits for an upload, and the pause after a failed call.
+const UPLOAD_WAIT: Duration = Duration::from_secs(5);
+const UPLOAD_RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// The response says whether the archive has reached `end`.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct WaitUntilArchived {
+    #[prost(uint64, tag = "1")]
+    end: u64,
+}
+
+impl ShardCall for WaitUntilArchived {
+    const METHOD: Method = Method::WaitUntilArchived;
+    type Response = bool;
+}
+
+pub(super) async fn serve_wait(
+    cluster: Arc<Cluster>,
+    shard: Arc<Shard>,
+    call: WaitUntilArchived,
+) -> Result<bool> {
+    Ok(timeout(UPLOAD_WAIT, cluster.wait_until_archived(&shard, Index::new(call.end))).await.is_ok())
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct FindLeader {}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct Leader {
+    #[prost(uint64, optional, tag = "1")]
+    node: Option<u64>,
+    #[prost(uint64, tag = "2")]
+    term: u64,
+}
+
+impl ShardCall for FindLeader {
+    const METHOD: Method = Method::FindLeader;
+    type Response = Leader;
+}
+
+pub(super) async fn serve_leader(cluster: Arc<Cluster>, shard: Arc<Shard>, _: FindLeader) -> Result<Leader> {
+    cluster.find_leader(ShardRef::Local(shard)).await
+}
 
 impl Cluster {
+    /// Like [`Self::wait_until_archived`], for a shard that may be remote.
+    pub(crate) fn wait_for_archive_of(&self, shard: ShardRef, end: Index) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            match shard {
+                ShardRef::Local(shard) => self.wait_until_archived(&shard, end).await,
+                ShardRef::Remote(id) => {
+                    while !matches!(self.call(id, &WaitUntilArchived { end: end.get() }).await, Ok(true)) {
+                        sleep(UPLOAD_RETRY_PAUSE).await;
+                    }
+                }
+            }
+        })
+    }
+
     /// Waits until everything of `shard` before `end` is in the archive, and requests an upload.
     pub(crate) async fn wait_until_archived(&self, shard: &Shard, end: Index) {
         let mut archived = shard.archived.subscribe();
@@ -54,10 +113,25 @@ impl Cluster {
     }
 
     /// The current leader and term of each shard.
-    async fn leaders(&self) -> Result<Vec<(Option<ReplicaId>, u64)>> {
-        let shards = self.local.shards.every_shard();
-        try_join_all(shards.iter().map(|shard| self.read_barrier(shard))).await?;
-        Ok(shards.iter().map(|shard| (shard.leader_id(), shard.term())).collect())
+    async fn leaders(&self) -> Result<Vec<Leader>> {
+        try_join_all(self.local.shards.route_all().into_iter().map(|shard| self.find_leader(shard))).await
+    }
+
+    async fn find_leader(&self, shard: ShardRef) -> Result<Leader> {
+        let shard = match shard {
+            ShardRef::Local(shard) => shard,
+            ShardRef::Remote(id) => return self.call(id, &FindLeader {}).await,
+        };
+        self.read_barrier(&shard).await?;
+        Ok(Leader { node: shard.leader_id().map(ReplicaId::get), term: shard.term() })
+    }
+
+    fn known_terms(&self) -> Vec<Option<u64>> {
+        let term = |shard| match shard {
+            ShardRef::Local(shard) => Some(shard.term()),
+            ShardRef::Remote(id) => self.router.routes.leader(id).map(|(_, term)| term.get()),
+        };
+        self.local.shards.route_all().into_iter().map(term).collect()
     }
 
     /// Runs an archive operation on every shard's leader: `here` on this node, and `request` on the others. Returns all results.
@@ -68,8 +142,11 @@ impl Cluster {
     ) -> Result<(T, Vec<Bytes>)> {
         let Some(Member { peers, .. }) = &self.member else { return Ok((here.await?, Vec::new())) };
         let before = self.leaders().await?;
-        let others: BTreeSet<ReplicaId> =
-            before.iter().filter_map(|(leader, _)| leader.filter(|leader| *leader != peers.id())).collect();
+        let others: BTreeSet<ReplicaId> = before
+            .iter()
+            .filter_map(|leader| leader.node.map(ReplicaId::new))
+            .filter(|node| *node != peers.id())
+            .collect();
         let done = here.await?;
         let responses =
             try_join_all(others.into_iter().map(|leader| peers.send(leader, &request, FLUSH_TIMEOUT))).await;
@@ -87,15 +164,20 @@ impl Cluster {
 
     /// Archives all shards on their leaders, and advances their closed timestamps.
     pub(crate) async fn flush_everywhere(&self) -> Result<()> {
-        let terms = || self.local.shards.every_shard().iter().map(|shard| shard.term()).collect::<Vec<_>>();
         let started = Instant::now();
         loop {
-            let before = terms();
+            let before = self.known_terms();
             match self.on_all_leaders(Message::FlushLedShards, self.local.archive()?.flush()).await {
                 Ok(_) => break,
-                // Leaders also move in a healthy cluster, for example when they are rebalanced after a restart.
-                Err(_) if terms() != before && started.elapsed() < FLUSH_RETRY_PERIOD => {}
-                Err(error) => return Err(error),
+                Err(error) => {
+                    if let Some(member) = self.member.as_ref().filter(|_| self.local.shards.has_placement()) {
+                        member.exchange.run_once().await;
+                    }
+                    // Leaders also move in a healthy cluster, for example when they are rebalanced after a restart.
+                    if self.known_terms() == before || started.elapsed() >= FLUSH_RETRY_PERIOD {
+                        return Err(error);
+                    }
+                }
             }
         }
         if let Some(member) = &self.member {
@@ -117,7 +199,7 @@ impl Cluster {
             all.snapshots.sort_by_key(|snapshot| snapshot.shard);
             if !all.snapshots.is_empty() {
                 // A restore can use the snapshots only once the recovery point has passed them. If this fails, a later cycle does it.
-                let _ = tokio::time::timeout(SNAPSHOT_FLUSH_TIMEOUT, self.flush_everywhere()).await;
+                let _ = timeout(SNAPSHOT_FLUSH_TIMEOUT, self.flush_everywhere()).await;
             }
             Ok(all)
         })

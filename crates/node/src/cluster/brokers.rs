@@ -27,7 +27,7 @@ impl Cluster {
         let table = peers.table();
         let describe = |node| {
             let (peer_address, zone) = if node == peers.id() {
-                (peers.address(), exchange.zone.clone())
+                (peers.address(), self.router.zone.clone())
             } else {
                 let peer = table.get(&node).filter(|peer| peers.was_heard_within(peer, UNREACHABLE_AFTER))?;
                 (peer.address.clone(), peer.greeting.as_ref()?.zone.clone())
@@ -40,7 +40,7 @@ impl Cluster {
 
     /// Whether this node is a member that has this `node.zone`.
     pub(crate) fn is_in_zone(&self, zone: &str) -> bool {
-        !zone.is_empty() && self.member.as_ref().is_some_and(|member| member.exchange.zone == zone)
+        !zone.is_empty() && self.member.is_some() && self.router.zone == zone
     }
 
     /// On the shard's leader: a healthy voter in the zone that can serve Kafka consumers. Several such voters share the shards.

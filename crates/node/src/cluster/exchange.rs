@@ -1,14 +1,20 @@
 //! The status exchange: about once a second, a node sends its status (a [`PeerStatus`]) to every peer, and receives theirs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_replication::peers::{
-    Capabilities, Hello, KafkaAddresses, Levels, PeerStatus, Peers, ReplicaId, RpcError, UNREACHABLE_AFTER,
+    Capabilities, Hello, KafkaAddresses, Levels, NodePlacement, PeerStatus, Peers, ReplicaId, ReplicaRole,
+    RpcError, UNREACHABLE_AFTER,
 };
+use duramen_replication::shard::Shard;
 use duramen_replication::time::PeerClocks;
+use duramen_types::{ShardId, Term};
+use futures::StreamExt as _;
 use futures::future::{BoxFuture, join_all};
+use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 
 use super::STATUS_TIMEOUT;
@@ -18,6 +24,7 @@ use super::self_check::SelfCheck;
 use crate::corruption::Corruption;
 use crate::local::LocalNode;
 use crate::pin::LevelPin;
+use crate::router::Router;
 
 /// A node that has no replica is forgotten after this much silence.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
@@ -37,6 +44,7 @@ pub(super) fn covered_corruption(status: &PeerStatus) -> Option<&str> {
     status.unfit.as_deref()?.strip_prefix(COVERED_CORRUPTION)
 }
 
+const ROLE_CHECKS_PER_LEASE: u32 = 2;
 /// The shortest time between two exchanges that clients cause.
 const TIME_REFRESH_PAUSE: Duration = Duration::from_millis(50);
 
@@ -48,8 +56,7 @@ pub(super) struct StatusExchange {
     self_check: Arc<SelfCheck>,
     corruption: Arc<Corruption>,
     pin: Arc<LevelPin>,
-    /// `node.zone`, or empty.
-    pub(super) zone: String,
+    router: Arc<Router>,
     /// The Kafka addresses of this node and of its peers.
     pub(super) kafka: Mutex<BTreeMap<ReplicaId, KafkaAddresses>>,
     /// Why the last request was rejected, by address.
@@ -67,7 +74,7 @@ impl StatusExchange {
         self_check: Arc<SelfCheck>,
         corruption: Arc<Corruption>,
         pin: Arc<LevelPin>,
-        zone: String,
+        router: Arc<Router>,
     ) -> Self {
         Self {
             local,
@@ -76,7 +83,7 @@ impl StatusExchange {
             self_check,
             corruption,
             pin,
-            zone,
+            router,
             kafka: Mutex::default(),
             rejections: Mutex::default(),
             clocks: Mutex::default(),
@@ -111,7 +118,7 @@ impl StatusExchange {
             branch: description.branch.clone().unwrap_or_default(),
             cut: self.local.history.start(),
             version: duramen_telemetry::VERSION.to_owned(),
-            zone: self.zone.clone(),
+            zone: self.router.zone.clone(),
             is_new: !self.roster.has_joined(),
             available: self.local.available(),
             unfit: self
@@ -128,7 +135,46 @@ impl StatusExchange {
         let mut hello = Hello::new(status, self.pin.levels());
         hello.capabilities = Capabilities::ALL;
         hello.kafka = self.kafka.lock().get(&me.id()).cloned().unwrap_or_default();
+        if self.local.shards.has_placement() {
+            let mut placement = NodePlacement::default();
+            placement.replicas = self.own_roles();
+            placement.last_change =
+                self.local.archive.as_ref().map(|archive| archive.last_change()).unwrap_or_default();
+            hello.placement = Some(placement);
+            self.router.routes.record(me.id(), hello.placement.clone());
+        }
         hello
+    }
+
+    fn own_roles(&self) -> BTreeMap<ShardId, ReplicaRole> {
+        let role = |shard: &Shard| match shard.is_leader() {
+            true => ReplicaRole::Leader(Term::new(shard.term())),
+            false if shard.replica_set().voters.contains(&self.peers.id()) => ReplicaRole::Follower,
+            false => ReplicaRole::Learner,
+        };
+        self.local.shards.replicas().iter().map(|shard| (shard.id, role(shard))).collect()
+    }
+
+    /// Tells the peers of a new role at once, because those without a replica have no other way to learn of an election.
+    pub(super) async fn announce_roles(&self) {
+        if !self.local.shards.has_placement() {
+            return;
+        }
+        let mut announced = self.own_roles();
+        // An exchange waits for the failed leader, which must not delay the news of the next election.
+        let mut exchanges = FuturesUnordered::new();
+        loop {
+            tokio::select! {
+                biased;
+                Some(_) = exchanges.next() => {}
+                () = tokio::time::sleep(self.roster.lease / ROLE_CHECKS_PER_LEASE) => {}
+            }
+            let roles = self.own_roles();
+            if roles != announced {
+                announced = roles;
+                exchanges.push(self.run_once());
+            }
+        }
     }
 
     /// Exchanges the status with every peer, and waits for their responses. Returns the nodes whose status was accepted.
@@ -136,33 +182,41 @@ impl StatusExchange {
         Box::pin(async move {
             let peers = &self.peers;
             let holders = self.local.shards.replica_holders();
-            let mut addresses: BTreeSet<String> = self.roster.expected.iter().cloned().collect();
+            let mut addresses =
+                BTreeMap::from_iter(self.roster.expected.iter().map(|address| (address.clone(), Vec::new())));
             for (replica, peer) in peers.table() {
                 if !holders.contains(&replica) && peers.is_silent_for(replica, FORGOTTEN_AFTER) {
                     peers.remove(replica);
                     self.kafka.lock().remove(&replica);
+                    self.router.routes.record(replica, None);
                 }
-                addresses.insert(peer.address);
+                // If two nodes have had the address, either may be there now, and must get all of its positions.
+                addresses.entry(peer.address).or_default().push(replica);
             }
-            addresses.retain(|address| !address.is_empty() && *address != peers.address());
+            addresses.retain(|address, _| !address.is_empty() && *address != peers.address());
             let own = self.own_status();
             let responses = Mutex::new(BTreeMap::new());
             let accepted = Mutex::new(Vec::new());
-            let rejections = addresses.into_iter().map(async |address| {
+            let rejections = addresses.into_iter().map(async |(address, receivers)| {
+                let mut own = Cow::Borrowed(&own);
+                if let [receiver] = receivers[..]
+                    && own.placement.is_some()
+                {
+                    self.router.routes.narrow(&mut own.to_mut().status, receiver);
+                }
                 let sent = self.local.wall_time();
                 let sent_at = self.local.uptime();
                 let rejection = match peers.exchange_status(&address, &own, STATUS_TIMEOUT).await {
                     Ok(Hello { status: other, .. }) if other.id() == peers.id() => {
                         self.self_check.check_original(&other, &address).err()
                     }
-                    Ok(Hello { status: other, levels, capabilities, kafka, .. }) => {
+                    Ok(hello) => {
+                        let other = &hello.status;
                         self.self_check.record_clock(other.id(), sent..self.local.wall_time(), other.wall);
                         let node = other.id();
                         let reaches = other.reachable().collect();
                         let round_trip = self.local.uptime().saturating_sub(sent_at);
-                        let result = self
-                            .accept_status(other, levels, capabilities, kafka, Some((&address, round_trip)))
-                            .await;
+                        let result = self.accept_status(hello, Some((&address, round_trip))).await;
                         if !matches!(result, Err(Rejection::OldPeer(_))) {
                             responses.lock().insert(node, reaches);
                         }
@@ -218,20 +272,19 @@ impl StatusExchange {
     }
 
     /// Responds to a peer's status with this node's.
-    pub(super) async fn respond(
-        &self,
-        Hello { status: other, levels, capabilities, kafka, .. }: Hello,
-    ) -> Result<Hello, Rejection> {
+    pub(super) async fn respond(&self, hello: Hello) -> Result<Hello, Rejection> {
+        let other = &hello.status;
+        let levels = hello.levels;
+        let replica = other.id();
         if other.cluster.is_none() && levels.supported < self.pin.pinned() {
             // It could never be added.
             return Err(Rejection::OldSender(self.pin.pinned()));
         }
         if other.cluster.is_some() && other.id() != self.peers.id() {
             let meta = self.local.shards.meta();
-            let replica = other.id();
             let was_removed =
                 !other.is_new && meta.is_leader() && !meta.replica_set().replicas.contains(&replica);
-            match self.accept_status(other, levels, capabilities, kafka, None).await {
+            match self.accept_status(hello, None).await {
                 // A member can only run an older release on a copy of its directory from before the pin. It needs this node's status to
                 // find that out and fence itself. Otherwise a majority of such copies would start a second history.
                 Err(Rejection::OldPeer(_))
@@ -244,6 +297,7 @@ impl StatusExchange {
             }
         }
         let mut own = self.own_status();
+        self.router.routes.narrow(&mut own.status, replica);
         if own.levels.active > levels.supported {
             // Such a copy would discard a status with a level that it doesn't support, before it checks whether it is outdated.
             own.levels = Levels::new(own.levels.supported, levels.pinned, levels.active);
@@ -254,10 +308,7 @@ impl StatusExchange {
     /// Processes a peer's status. If it was a response, `response` has the peer's address and the round-trip time.
     async fn accept_status(
         &self,
-        other: PeerStatus,
-        levels: Levels,
-        capabilities: Capabilities,
-        kafka: KafkaAddresses,
+        Hello { status: other, levels, capabilities, kafka, placement, .. }: Hello,
         response: Option<(&str, Duration)>,
     ) -> Result<(), Rejection> {
         let this = self.peers.id();
@@ -291,6 +342,10 @@ impl StatusExchange {
         self.peers.record_capabilities(other.id(), capabilities);
         self.kafka.lock().insert(other.id(), kafka);
         self.local.archive.iter().for_each(|archive| archive.hear_closed(&other.closed));
+        if let Some((archive, placement)) = self.local.archive.as_ref().zip(placement.as_ref()) {
+            archive.note_remote_change(placement.last_change);
+        }
+        self.router.routes.record(other.id(), placement);
         self.self_check.compare_histories(&other);
         Ok(())
     }

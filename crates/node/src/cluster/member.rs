@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use duramen_config::Config;
 use duramen_replication::peers::Peers;
-use duramen_replication::shard::send_heartbeats;
+use duramen_replication::shard::{Shard, send_heartbeats};
+use duramen_types::ShardId;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -21,6 +22,7 @@ use super::{INTERVAL, STARTUP_INTERVAL};
 use crate::corruption::Corruption;
 use crate::local::LocalNode;
 use crate::pin::LevelPin;
+use crate::router::Router;
 
 #[derive(Debug)]
 pub(super) struct Member {
@@ -44,14 +46,13 @@ impl Member {
         local: &Arc<LocalNode>,
         corruption: &Arc<Corruption>,
         pin: &Arc<LevelPin>,
-        peers: Arc<Peers>,
-        stored: StoredRoster,
+        router: &Arc<Router>,
+        (peers, stored): (Arc<Peers>, StoredRoster),
         voter_target: VoterTarget,
         config: &Config,
     ) -> Self {
         let local = local.clone();
         let lease = config.cluster.lease;
-        let zone = config.node.zone.clone().unwrap_or_default();
         let roster = Arc::new(Roster::new(local.clone(), peers.clone(), stored, voter_target, config));
         let tail = Arc::new(TailRecovery::new(
             peers.clone(),
@@ -68,7 +69,7 @@ impl Member {
             self_check.clone(),
             corruption.clone(),
             pin.clone(),
-            zone,
+            router.clone(),
         ));
         Self {
             leadership: Leadership::new(
@@ -104,6 +105,7 @@ impl Member {
             self.send_heartbeats(),
             self.local.closing.run_until_cancelled(self.tail.run()),
             self.repeat(|| self.exchange.run_once()),
+            self.local.closing.run_until_cancelled(self.exchange.announce_roles()),
             self.repeat(|| self.update_sync_mark()),
             self.repeat(|| self.roster.save()),
             self.repeat(|| self.leadership.rebalance()),
@@ -128,6 +130,16 @@ impl Member {
             }
         };
         send_heartbeats(shards, &self.peers, self.roster.lease, after_beat).await;
+    }
+
+    /// This node's replica, if it may execute the calls of other nodes. One that leaves the shard would never apply what it forwards.
+    pub(super) fn replica_for_calls(&self, id: ShardId) -> Option<Arc<Shard>> {
+        let shard = self.local.shards.get(id)?;
+        let accepts = shard.replica_set().voters.contains(&self.peers.id())
+            && !shard.is_cut_off()
+            && (shard.is_leader() || !self.self_check.is_stopping())
+            && self.self_check.check_takes_part(shard).is_ok();
+        accepts.then(|| Arc::clone(shard))
     }
 
     fn has_failed(&self) -> bool {

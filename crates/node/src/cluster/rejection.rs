@@ -70,6 +70,8 @@ pub(super) enum Rejection {
     AddressConflict(#[from] AddressConflict),
     #[error(transparent)]
     Json(#[from] serde_json::Error),
+    #[error("this node does not accept that call for the shard now")]
+    CallNotAccepted,
     /// The status made this node fence itself, with this message.
     #[error("{0}")]
     Fenced(String),

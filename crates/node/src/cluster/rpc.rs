@@ -104,6 +104,11 @@ impl Handler {
             }
             _ if member.peers.status_of(from).is_none() => Err(Rejection::NoHandshake(from)),
             Message::OldFiles => Ok(serde_json::to_vec(&erasure::of_this_node(&self.local).await)?.into()),
+            Message::ShardCall(call) => {
+                let response =
+                    self.cluster.router.handlers.execute(call, |shard| member.replica_for_calls(shard));
+                response.await.ok_or(Rejection::CallNotAccepted)
+            }
             Message::Groups(json) => Ok((self.groups)(json).await?),
             Message::Heartbeats(heartbeats) => {
                 // One busy shard must not cost the others their responses.

@@ -1,16 +1,19 @@
 //! The outcome of provisional acknowledgements after their leader failed: possibly lost, rescued, or given up.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use duramen_api::status::{RescuedStream, WindowFate, WindowStatus};
 use duramen_api::{Code, Error, Result};
 use duramen_replication::peers::ReplicaId;
-use duramen_state::{ShardState, Window, WindowState};
+use duramen_replication::shard::Shard;
+use duramen_state::{Selection, Window, WindowState};
 use duramen_types::{ShardId, Term, WindowOp};
-use futures::future::{join_all, try_join_all};
+use futures::future::join_all;
 
-use super::{Cluster, Member};
-use crate::query::ShardQuery;
+use super::{Cluster, Member, StateRef};
+use crate::router::{Method, ShardCall};
+use crate::shard_map::ShardRef;
 
 impl Cluster {
     pub(super) async fn rescue_windows(&self, member: &Member) {
@@ -34,19 +37,20 @@ impl Cluster {
     }
 
     pub(crate) async fn rescued(&self) -> Result<Vec<WindowStatus>> {
-        try_join_all(self.local.shards.every_shard().iter().map(|shard| self.read_barrier(shard))).await?;
-        Ok(self.windows(|_| true))
+        self.read_barrier(self.local.shards.meta()).await?;
+        Ok(self.windows(&self.states().latest_of_all(Selection::Header).await?, |_| true))
     }
 
     /// The possibly lost windows that this node's replicas know.
     pub(super) fn possibly_lost(&self) -> Vec<WindowStatus> {
-        self.windows(|fate| fate == WindowFate::PossiblyLost)
+        let states = Vec::from_iter(self.local.shards.data_replicas().iter().cloned().map(StateRef::Replica));
+        self.windows(&states, |fate| fate == WindowFate::PossiblyLost)
     }
 
-    fn windows(&self, is_wanted: impl Fn(WindowFate) -> bool) -> Vec<WindowStatus> {
+    fn windows(&self, states: &[StateRef], is_wanted: impl Fn(WindowFate) -> bool) -> Vec<WindowStatus> {
         let mut all = Vec::new();
-        for shard in self.local.shards.every_shard() {
-            for (term, window) in &self.local.shards.query_shard(shard.id, Windows) {
+        for state in states.iter().map(StateRef::get) {
+            for (term, window) in state.windows() {
                 let fate = match window.state {
                     WindowState::Settled => WindowFate::Rescued,
                     WindowState::Open if window.scope.cluster == self.local.description.cluster => {
@@ -55,7 +59,7 @@ impl Cluster {
                     // A node of the cluster before a restore never returns.
                     WindowState::Open | WindowState::GivenUp => WindowFate::GivenUp,
                 };
-                all.extend(is_wanted(fate).then(|| status(shard.id, *term, window, fate)).flatten());
+                all.extend(is_wanted(fate).then(|| status(state.shard(), *term, window, fate)).flatten());
             }
         }
         all.sort_by_key(|window| window.time);
@@ -71,19 +75,26 @@ impl Cluster {
             return Err(Error::new(Code::InvalidArgument, reason));
         }
         for window in windows.iter().filter(|window| window.fate == WindowFate::PossiblyLost) {
-            let shard = self
-                .local
-                .shards
-                .get(ShardId::new(window.shard))
-                .expect("the window was found in a local replica");
-            let done = shard.conclude_window(WindowOp::GiveUp(Term::new(window.term))).await;
-            done.map_err(|error| {
-                Error::new(Code::UnknownOutcome, format!("shard {}: {error}; try again", shard.id))
-            })?;
+            match self.local.shards.route(ShardId::new(window.shard)) {
+                ShardRef::Local(shard) => give_up(&shard, window.term).await?,
+                ShardRef::Remote(id) => {
+                    self.call(id, &GiveUpWindow { term: window.term }).await.map_err(interrupted)?
+                }
+            }
         }
-        // The change is committed and applied here. A further read barrier could only fail and hide that.
-        Ok(self.windows(|_| true))
+        // The change is committed. A further read barrier could only fail and hide that.
+        Ok(self.windows(&self.states().known_of_all(Selection::Header).await.map_err(interrupted)?, |_| true))
     }
+}
+
+async fn give_up(shard: &Shard, term: u64) -> Result<()> {
+    let done = shard.conclude_window(WindowOp::GiveUp(Term::new(term))).await;
+    done.map_err(|error| Error::new(Code::UnknownOutcome, format!("shard {}: {error}; try again", shard.id)))
+}
+
+/// Other shards may have given up their windows already.
+fn interrupted(error: Error) -> Error {
+    Error::new(Code::UnknownOutcome, error.message)
 }
 
 /// The status of a window, or `None` while its term lasts.
@@ -107,13 +118,17 @@ fn status(shard: ShardId, term: Term, window: &Window, fate: WindowFate) -> Opti
     })
 }
 
-/// The shard's provisional windows.
-struct Windows;
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct GiveUpWindow {
+    #[prost(uint64, tag = "1")]
+    term: u64,
+}
 
-impl ShardQuery for Windows {
-    type Response = BTreeMap<Term, Window>;
+impl ShardCall for GiveUpWindow {
+    const METHOD: Method = Method::GiveUpWindow;
+    type Response = ();
+}
 
-    fn evaluate(&self, state: &ShardState) -> Self::Response {
-        state.windows().clone()
-    }
+pub(super) async fn serve_give_up(_: Arc<Cluster>, shard: Arc<Shard>, call: GiveUpWindow) -> Result<()> {
+    give_up(&shard, call.term).await
 }

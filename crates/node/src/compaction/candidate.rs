@@ -12,7 +12,7 @@ use duramen_types::{HybridTime, Offset, StreamId};
 
 use super::policy::{Backlog, MAX_POSTPONEMENT, Policy, thin_marks};
 use crate::errors::corrupt;
-use crate::read::{Reads, bytes_before, indexed_bytes_before};
+use crate::read::{ReadSession, Reads, bytes_before, indexed_bytes_before};
 
 /// The offsets and the log time of the first dirty batch when it was last read. That is a lower bound for the time of any later offset.
 #[derive(Debug, Default)]
@@ -30,6 +30,7 @@ pub(super) struct DuePass {
 
 #[derive(Debug)]
 pub(super) struct Candidate {
+    shard: Arc<Shard>,
     pub(super) id: StreamId,
     pub(super) name: StreamRef,
     pub(super) version: HybridTime,
@@ -55,7 +56,7 @@ pub(super) struct Candidate {
 
 impl Candidate {
     /// `aged` is the time by the clock of retention, which ignores jumps. Whatever a setting promises to keep ages by that clock.
-    pub(super) fn of(shard: &Shard, id: StreamId, now: HybridTime, aged: HybridTime) -> Option<Self> {
+    pub(super) fn of(shard: &Arc<Shard>, id: StreamId, now: HybridTime, aged: HybridTime) -> Option<Self> {
         let is_just_restored = shard.view.pending_epoch().is_some();
         let state = shard.local_state();
         let stream = state.stream(id)?;
@@ -75,6 +76,7 @@ impl Candidate {
         }
         let retention = stream.config.retention.age_seconds.filter(|_| topic.config.allows_deletion());
         Some(Self {
+            shard: Arc::clone(shard),
             id,
             name: StreamRef { tenant: stream.tenant.clone(), name: stream.name.clone() },
             version: topic.version,
@@ -197,7 +199,7 @@ impl Candidate {
         }
 
         let (end, whole_entries_end) = self.pass_ends(reads).await?;
-        let shard = Arc::clone(reads.local.shards.of_stream(&self.name));
+        let shard = Arc::clone(&self.shard);
         let Self { id, appended_bytes, .. } = *self;
         let measure = move || {
             let start = summary
@@ -218,14 +220,15 @@ impl Candidate {
     /// the tail with a record.
     async fn pass_ends(&self, reads: &Arc<Reads>) -> Result<(Offset, Offset)> {
         let dirty = self.dirty_start()..self.offsets.end;
-        let mut end = reads.first_after(&self.name, &self.layout, dirty.clone(), self.cutoff).await?;
+        let shard = (&self.shard).into();
+        let mut end = reads.first_after(&shard, &self.name, &self.layout, dirty.clone(), self.cutoff).await?;
         let mut whole_entries_end = end;
         if let Some(last) = end.previous().filter(|_| end == dirty.end) {
             let newest = self.batch_at(reads, last).await?;
             let just_before = newest.time.before(Duration::from_micros(1));
             end = newest.base.max(dirty.start);
             whole_entries_end =
-                reads.first_after(&self.name, &self.layout, dirty.start..end, just_before).await?;
+                reads.first_after(&shard, &self.name, &self.layout, dirty.start..end, just_before).await?;
         }
         if let Some(image) = self.image.as_ref().filter(|_| end == dirty.start) {
             whole_entries_end = image.summary.whole_entries_end;
@@ -233,8 +236,12 @@ impl Candidate {
         Ok((end, whole_entries_end))
     }
 
+    pub(super) fn read(&self, reads: &Arc<Reads>, layout: Layout, offsets: Range<Offset>) -> ReadSession {
+        reads.range_in((&self.shard).into(), &self.name, layout, offsets)
+    }
+
     async fn batch_at(&self, reads: &Arc<Reads>, offset: Offset) -> Result<ReadBatch> {
-        let found = reads.range(&self.name, self.id.into(), offset..offset.next()).next().await;
+        let found = self.read(reads, self.id.into(), offset..offset.next()).next().await;
         found.unwrap_or_else(|| Err(corrupt(&self.name, &format_args!("no batch has offset {offset}"))))
     }
 }

@@ -55,7 +55,7 @@ impl Input {
         let offsets = stream.offsets.start..end;
         Self {
             name: stream.name.clone(),
-            session: reads.range(&stream.name, stream.layout.clone(), offsets.clone()),
+            session: stream.read(reads, stream.layout.clone(), offsets.clone()),
             blocking: reads.local.blocking,
             dirty_start: stream.dirty_start(),
             dirty_records: 0,

@@ -114,9 +114,12 @@ impl Guard {
         self.change(entry, &[Admin], stream, self.node().trim_stream(stream, to)).await
     }
 
-    /// The cursors before the stream's first readable offset, in this node's replica. It is empty for a caller who may not trim.
-    pub fn passed_cursors(&self, stream: &StreamRef) -> Vec<CursorName> {
-        self.check_stream(&[Admin], stream).map(|()| self.node().0.cursors.passed(stream)).unwrap_or_default()
+    /// The cursors before the stream's first readable offset, for a caller who has just trimmed it.
+    pub async fn passed_cursors(&self, stream: &StreamRef) -> Result<Vec<CursorName>> {
+        match self.check_stream(&[Admin], stream) {
+            Ok(()) => self.node().0.cursors.passed(stream).await,
+            Err(_) => Ok(Vec::new()),
+        }
     }
 
     pub async fn delete_stream(&self, stream: &StreamRef) -> Result<HybridTime> {

@@ -40,8 +40,7 @@ impl Guard {
         let bytes = cost(&request);
         throttle.take(bytes)?;
         let reservation = self.node().access().quotas.reserve_stream(&request.stream).await?;
-        let pending = self.node().admit_or_refuse(request).await?;
-        drop(reservation);
+        let pending = self.node().append_within_quota(request, false, reservation).await?;
         acknowledged(pending, throttle, bytes).await
     }
 
@@ -123,8 +122,8 @@ impl Session {
             }
         };
         throttle.charge(bytes);
-        let _reservation = node.access().quotas.reserve_stream(&request.stream).await?;
-        Ok(acknowledged(node.admit(request).await?, throttle.clone(), bytes))
+        let reservation = node.access().quotas.reserve_stream(&request.stream).await?;
+        Ok(acknowledged(node.append_within_quota(request, true, reservation).await?, throttle.clone(), bytes))
     }
 }
 

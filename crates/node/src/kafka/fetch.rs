@@ -124,6 +124,7 @@ impl Source<'_> {
 
     fn chunk(&self, from: Offset, deadline: Instant) -> Chunk<'_> {
         Chunk {
+            shard: (&self.found.shard).into(),
             name: &self.partition.stream,
             key: self.key(),
             offsets: from..self.end(),

@@ -72,7 +72,13 @@ async fn find(
         OffsetQuery::Earliest => return Ok(Some(at(found.first, None))),
         OffsetQuery::Latest => return Ok(Some(at(found.tail, None))),
         OffsetQuery::LatestAt(time) => {
-            let tail = reads.first_original_after(name, &found.layout, found.first..found.tail, time);
+            let tail = reads.first_original_after(
+                (&found.shard).into(),
+                name,
+                &found.layout,
+                found.first..found.tail,
+                time,
+            );
             let too_slow =
                 |_| Error::new(Code::Unavailable, "the archive is too slow to find the offset; try again");
             let tail = timeout_at(started + FORMER_TAIL_TIMEOUT, tail).await.map_err(too_slow)??;
@@ -83,7 +89,15 @@ async fn find(
             return Ok((epoch >= 0).then_some(FoundOffset { offset, timestamp: None, leader_epoch }));
         }
         OffsetQuery::Timestamp(timestamp) => {
-            reads.find_timestamp(name, found.layout.clone(), found.first..found.tail, timestamp).await?
+            reads
+                .find_timestamp(
+                    (&found.shard).into(),
+                    name,
+                    found.layout.clone(),
+                    found.first..found.tail,
+                    timestamp,
+                )
+                .await?
         }
         OffsetQuery::MaxTimestamp => max_timestamp(reads, name, found).await?,
     };
@@ -98,7 +112,13 @@ async fn max_timestamp(
     found: &Located,
 ) -> KafkaResult<Option<(Offset, i64)>> {
     let search = |from: Offset, timestamp| {
-        reads.find_timestamp(name, found.layout.clone(), from.max(found.first)..found.tail, timestamp)
+        reads.find_timestamp(
+            (&found.shard).into(),
+            name,
+            found.layout.clone(),
+            from.max(found.first)..found.tail,
+            timestamp,
+        )
     };
     let Some((_, mut highest)) = search(found.tail.previous().unwrap_or_default(), i64::MIN).await? else {
         return Ok(None);

@@ -1,18 +1,20 @@
 //! The operations on whole topics.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
 
 use duramen_api::{Code, Error, Result, StreamRef, TopicDescription};
+use duramen_state::ShardState;
 use duramen_types::HybridTime;
+use futures::TryFutureExt as _;
 use futures::future::{BoxFuture, try_join_all};
 
 use super::Node;
 use crate::catalog::{DescribePartition, PartitionInfo};
+use crate::cluster::{StateRef, TopicStates, select_stream, select_topic};
 use crate::errors::{missing_at, unknown_stream};
-use crate::query::topic::TopicSummary;
+use crate::query::StreamQuery as _;
+use crate::query::topic::{DefinitionOf, TopicSummary};
 use crate::topics::lookup::Partition;
-use crate::topics::past::View;
 use crate::topics::{NewTopic, TopicChange};
 
 impl Node {
@@ -63,12 +65,12 @@ impl Node {
                     format!("stream {name} is not a topic; use the name before the '~'"),
                 ));
             }
-            let (view, first) = self.first_partition(name, as_of).await?;
+            let (state, first) = self.first_partition(name, as_of).await?;
             let partitions = first.topic.map_or(1, |topic| topic.partitions);
             let mut settings = BTreeMap::new();
             if first.topic.is_some() {
-                let topics = &self.0.topics;
-                let all = topics.describe(&mut topics.directory.lookup(&view), name).await?.settings;
+                let definition = state.query(name, DefinitionOf).map_err(|_| unknown_stream(name))?;
+                let all = self.0.topics.describe_definition(name, &definition).settings;
                 let explicit = all.into_iter().filter(|setting| !setting.is_default);
                 settings.extend(explicit.map(|setting| (setting.name.to_owned(), setting.value)));
             }
@@ -98,14 +100,18 @@ impl Node {
         &self,
         name: &StreamRef,
         as_of: Option<HybridTime>,
-    ) -> Result<(View, PartitionInfo)> {
-        let view = match as_of {
-            None => self.0.catalog.describe_stream(name).await.map(|_| View::Live)?,
-            Some(_) => self.view_of(std::slice::from_ref(name), as_of).await?,
-        };
-        let missing = || as_of.map_or_else(|| unknown_stream(name), |time| missing_at(name, time));
-        let first = self.find_partition(&view, name).ok_or_else(missing)?;
-        Ok((view, first))
+    ) -> Result<(StateRef, PartitionInfo)> {
+        let local = &self.0.local;
+        let describe = |state: &ShardState| DescribePartition(&local.settings).evaluate(state, name);
+        let Some(time) = as_of else { return self.0.catalog.find(name, describe).await };
+        let state = self
+            .0
+            .reads
+            .as_of
+            .state_as_of(local.shards.route_stream(name), select_stream(name), time)
+            .await?;
+        let first = describe(&state).ok_or_else(|| missing_at(name, time))?;
+        Ok((StateRef::Excerpt(state), first))
     }
 
     async fn with_other_partitions(
@@ -116,32 +122,34 @@ impl Node {
         let Some(TopicSummary { id, partitions, .. }) = first.topic else { return Ok(vec![first]) };
         let names: Vec<_> =
             (1..partitions).map(|index| Partition::new(&first.stream.stream, index).stream).collect();
-        let view = self.view_of(&names, as_of).await?;
+        let states = self.states_of(&first.stream.stream, &names, as_of).await?;
         // A stream of that name may be the leftover of an earlier topic.
         let others = names
             .iter()
-            .filter_map(|name| self.find_partition(&view, name))
+            .filter_map(|name| states.query(name, DescribePartition(&self.0.local.settings)))
             .filter(|found| found.topic.is_some_and(|owner| owner.id == id));
         Ok([first].into_iter().chain(others).collect())
     }
 
-    fn find_partition(&self, view: &View, name: &StreamRef) -> Option<PartitionInfo> {
-        view.query(&self.0.local.shards, name, DescribePartition(&self.0.local.settings))
-    }
-
-    /// A view that is valid only for the shards of `streams`.
-    async fn view_of(&self, streams: &[StreamRef], as_of: Option<HybridTime>) -> Result<View> {
-        let directory = &self.0.topics.directory;
-        let shards: BTreeMap<_, _> =
-            streams.iter().map(|stream| directory.shard(stream)).map(|shard| (shard.id, shard)).collect();
-        let Some(time) = as_of else {
-            let barriers: Vec<_> =
-                shards.values().map(|shard| directory.cluster.read_barrier(shard)).collect();
-            return try_join_all(barriers).await.map(|_| View::Live);
+    async fn states_of(
+        &self,
+        topic: &StreamRef,
+        partitions: &[StreamRef],
+        as_of: Option<HybridTime>,
+    ) -> Result<TopicStates<'_>> {
+        let shards = &self.0.local.shards;
+        let ids = BTreeSet::from_iter(partitions.iter().map(|partition| shards.id_of_stream(partition)));
+        let load = |id| match as_of {
+            None => self.0.cluster.states().latest(shards.route(id), select_topic(topic)),
+            Some(time) => Box::pin(
+                self.0
+                    .reads
+                    .as_of
+                    .state_as_of(shards.route(id), select_topic(topic), time)
+                    .map_ok(StateRef::Excerpt),
+            ),
         };
-        let replays: Vec<_> =
-            shards.values().map(|shard| self.0.reads.as_of.state_as_of(shard, time)).collect();
-        let states = try_join_all(replays).await?;
-        Ok(View::Past(Arc::new(shards.into_keys().zip(states).collect())))
+        let states = try_join_all(ids.iter().copied().map(load)).await?;
+        Ok(TopicStates { shards, by_shard: ids.into_iter().zip(states).collect() })
     }
 }

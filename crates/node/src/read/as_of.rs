@@ -2,17 +2,23 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use duramen_api::{Code, Error, More, Result, StreamInfo, StreamPage, StreamRef};
 use duramen_replication::shard::{Checkpoint, Shard};
 use duramen_replication::time::{JUMP_THRESHOLD, rfc3339};
-use duramen_state::{Layout, ShardState, Stream};
+use duramen_state::{Layout, Selection, ShardState, Stream};
 use duramen_types::{Entry, HybridTime, Index, ShardId, StreamId, StreamName, TenantName};
 use futures::future::{BoxFuture, try_join_all};
 
-use crate::catalog::{Catalog, page};
+use super::Reads;
+use crate::catalog::{Catalog, ListStreams, page};
+use crate::cluster::{Cluster, select_stream};
 use crate::corruption::Corruption;
 use crate::errors::missing_at;
 use crate::local::LocalNode;
+use crate::query::ShardQuery as _;
+use crate::router::{Method, ShardCall, malformed};
+use crate::shard_map::ShardRef;
 
 /// Bytes of entries that a replay of the local log reads at once.
 const REPLAY_BYTES: u64 = 4 << 20;
@@ -40,6 +46,7 @@ impl PastStream {
 #[derive(Debug, Clone)]
 pub(crate) struct AsOf {
     local: Arc<LocalNode>,
+    cluster: Arc<Cluster>,
     catalog: Arc<Catalog>,
     corruption: Arc<Corruption>,
 }
@@ -47,15 +54,16 @@ pub(crate) struct AsOf {
 impl AsOf {
     pub(super) const fn new(
         local: Arc<LocalNode>,
+        cluster: Arc<Cluster>,
         catalog: Arc<Catalog>,
         corruption: Arc<Corruption>,
     ) -> Self {
-        Self { local, catalog, corruption }
+        Self { local, cluster, catalog, corruption }
     }
 
     /// The stream that had this name at `time`.
     pub(crate) async fn stream_at(&self, name: &StreamRef, time: HybridTime) -> Result<PastStream> {
-        let state = self.state_as_of(self.local.shards.of_stream(name), time).await?;
+        let state = self.state_as_of(self.local.shards.route_stream(name), select_stream(name), time).await?;
         let found = state.stream_id(&name.tenant, &name.name).filter(|id| state.stream(*id).is_some());
         let id = found.ok_or_else(|| missing_at(name, time))?;
         Ok(PastStream { state, id, time })
@@ -67,7 +75,7 @@ impl AsOf {
         time: HybridTime,
     ) -> Result<StreamInfo> {
         let past_stream = self.stream_at(stream, time).await?;
-        Ok(self.catalog.info(self.local.shards.of_stream(stream).id, past_stream.id, past_stream.stream()))
+        Ok(self.catalog.info(self.local.shards.id_of_stream(stream), past_stream.id, past_stream.stream()))
     }
 
     pub(crate) async fn list_streams_as_of(
@@ -79,25 +87,23 @@ impl AsOf {
         time: HybridTime,
     ) -> Result<StreamPage> {
         self.catalog.check_tenant(tenant).await?;
-        let shards = self.local.shards.every_data_shard();
-        let states = try_join_all(shards.iter().map(|shard| self.state_as_of(shard, time))).await?;
-        let found = shards.iter().zip(&states).flat_map(|(shard, state)| {
-            // One extra item shows whether there is a further page.
-            let found = state.list(tenant, prefix, after).take(limit.saturating_add(1));
-            found.map(|(id, stream)| self.catalog.info(shard.id, id, stream))
-        });
-        Ok(page(found.collect(), limit))
+        let query = ListStreams { tenant, prefix, after, limit, settings: &self.local.settings };
+        let shards = self.local.shards.route_data_shards().into_iter();
+        let states =
+            try_join_all(shards.map(|shard| self.state_as_of(shard, query.selection(), time))).await?;
+        Ok(page(states.iter().flat_map(|state| query.evaluate(state)).collect(), limit))
     }
 
-    /// The shard's state after every entry with a time of at most `time`.
+    /// The shard's state after every entry with a time of at most `time`. Only the selected part may be read.
     ///
     /// The time must be in the past and inside the recovery window. The shard first commits an entry later than `time`, so that no entry
     /// can be added before it any more.
-    pub(crate) fn state_as_of<'a>(
-        &'a self,
-        shard: &'a Arc<Shard>,
+    pub(crate) fn state_as_of(
+        &self,
+        shard: ShardRef,
+        selection: Selection,
         time: HybridTime,
-    ) -> BoxFuture<'a, Result<Arc<ShardState>>> {
+    ) -> BoxFuture<'_, Result<Arc<ShardState>>> {
         Box::pin(async move {
             let now = self.local.clock.cluster_time();
             if time > now {
@@ -112,14 +118,30 @@ impl AsOf {
                 )
                 .with_more(More { time: Some(now), ..More::default() }));
             }
-            let state = self.state_at_log_time(shard, time).await?;
+            let state = self.state_at_log_time(shard, selection, time).await?;
             self.check_before_jump(time, state.time()).await?;
             Ok(state)
         })
     }
 
     /// Like [`Self::state_as_of`], for a time that comes from the shard's own log. Such a time is exact even if it is ahead of the clock.
-    pub(crate) fn state_at_log_time<'a>(
+    pub(crate) fn state_at_log_time(
+        &self,
+        shard: ShardRef,
+        selection: Selection,
+        time: HybridTime,
+    ) -> BoxFuture<'_, Result<Arc<ShardState>>> {
+        Box::pin(async move {
+            let id = match shard {
+                ShardRef::Local(shard) => return self.replica_state(&shard, time).await,
+                ShardRef::Remote(id) => id,
+            };
+            let call = ReadPastState { selection: selection.encode(), time: time.as_micros() };
+            ShardState::decode(&self.cluster.call(id, &call).await?).map(Arc::new).map_err(malformed)
+        })
+    }
+
+    fn replica_state<'a>(
         &'a self,
         shard: &'a Arc<Shard>,
         time: HybridTime,
@@ -167,13 +189,14 @@ impl AsOf {
         let Some(ahead) = self.local.clock.jump() else { return Ok(()) };
         let horizon = self.local.clock.cluster_time().after(JUMP_THRESHOLD);
         let mut before_jump = known;
-        for shard in self.local.shards.every_shard() {
+        for shard in self.local.shards.route_all() {
             if before_jump >= time {
                 break;
             }
-            let last = match shard.view.progress().time {
+            let last = self.cluster.states().known(shard.clone(), Selection::Header).await?.get().time();
+            let last = match last {
                 last if last <= horizon => last,
-                _ => self.state_at(shard, horizon).await?.time(),
+                _ => self.state_at_log_time(shard, Selection::Header, horizon).await?.time(),
             };
             before_jump = before_jump.max(last);
         }
@@ -285,4 +308,24 @@ impl AsOf {
             }
         }
     }
+}
+
+/// The response is an encoded excerpt.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct ReadPastState {
+    #[prost(bytes = "vec", tag = "1")]
+    selection: Vec<u8>,
+    #[prost(uint64, tag = "2")]
+    time: u64,
+}
+
+impl ShardCall for ReadPastState {
+    const METHOD: Method = Method::ReadPastState;
+    type Response = Bytes;
+}
+
+pub(super) async fn serve(reads: Arc<Reads>, shard: Arc<Shard>, call: ReadPastState) -> Result<Bytes> {
+    let selection = Selection::decode(&call.selection).map_err(malformed)?;
+    let state = reads.as_of.replica_state(&shard, HybridTime::from_micros(call.time)).await?;
+    Ok(state.excerpt(&selection).encode().into())
 }

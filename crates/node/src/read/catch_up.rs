@@ -209,7 +209,7 @@ impl CatchUp {
         }
         let account = || Account::open(Arc::clone(budget), self.tenant.clone(), Arc::clone(&self.changed));
         let plan = state.plan.get_or_insert_with(|| Plan::new(Window::new(account())));
-        let key = (miss.extent.shard.id, miss.extent.stream);
+        let key = (miss.extent.shard.id(), miss.extent.stream);
         plan.backlogs.entry(key).or_insert_with(|| Backlog::new(miss, offsets));
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Local reads for clients that ask for one chunk of a stream at a time, and keep no read open in between.
+//! Reads for clients that ask for one chunk of a stream at a time, and keep no read open in between.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -11,6 +11,7 @@ use tokio::time::{Instant, timeout_at};
 use super::miss::Miss;
 use super::{Prefetched, Reads, StreamKey};
 use crate::call::attended;
+use crate::shard_map::ShardRef;
 
 /// A batch of this size need not be copied, unless its buffer is more than [`MAX_RETENTION_FACTOR`] times as large.
 const MIN_SHARED_BYTES: usize = 4 << 10;
@@ -44,6 +45,7 @@ impl RawBatch {
 /// The request for one chunk.
 #[derive(Debug)]
 pub(crate) struct Chunk<'a> {
+    pub(crate) shard: ShardRef,
     pub(crate) name: &'a StreamRef,
     pub(crate) key: StreamKey,
     pub(crate) offsets: Range<Offset>,
@@ -62,8 +64,8 @@ pub(crate) enum ChunkEnd {
 }
 
 impl Reads {
-    /// Passes each batch to `sink`, and never waits for the archive. An error is returned only if it comes before the first batch.
-    /// The caller counts the records that it serves.
+    /// Passes each batch to `sink`, and waits for the archive only at a remote shard. An error is returned only if it comes before
+    /// the first batch. The caller counts the records that it serves.
     pub(crate) async fn read_chunk(
         self: &Arc<Self>,
         chunk: Chunk<'_>,

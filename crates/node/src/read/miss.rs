@@ -18,13 +18,13 @@ impl Miss {
         let Some(corruption) = self.corruption.clone() else { return cold };
         let stream = &self.extent.name;
         tracing::error!(%stream, error = %cold.message, "the fallback read from the archive failed too");
-        reads.corruption.unservable(&self.extent.shard, corruption)
+        reads.corruption.unservable(self.extent.replica(), corruption)
     }
 }
 
 /// The error for an offset that neither the WAL nor the archive has.
 pub(super) fn missing_offset(extent: &Extent, offset: Offset) -> Error {
-    if *extent.shard.archived.borrow() < extent.shard.view.progress().user_end {
+    if *extent.replica().archived.borrow() < extent.replica().view.progress().user_end {
         return not_indexed(extent, offset);
     }
     let message = format!(

@@ -10,31 +10,35 @@ use duramen_replication::index::{Kept, Limit};
 use duramen_replication::shard::Shard;
 use duramen_state::Layout;
 use duramen_telemetry::ReadSource;
-use duramen_types::{HybridTime, Offset, ReadView, StreamId};
+use duramen_types::{HybridTime, Offset, ReadView, ShardId, StreamId};
 
-use super::as_of::{AsOf, PastStream};
+use super::as_of::{self, AsOf, PastStream};
 use super::permits::ReadPermits;
+use super::remote::{self, PausedReads, RemoteTail, RemoteTails, Target};
 use super::restore_times::RestoreTimes;
 use super::source::BatchSource;
 use super::{Extent, ReadSession, Scope, ViewRequest, below_trim};
 use crate::archiving::{ArchiveTask, ColdReader, ReadPurpose};
 use crate::catalog::Catalog;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, StateRef, select_stream};
 use crate::corruption::Corruption;
 use crate::errors::corrupt;
 use crate::local::LocalNode;
+use crate::shard_map::ShardRef;
 
 /// Opens reads, and holds what their sessions share.
 #[derive(Debug)]
 pub(crate) struct Reads {
     pub(crate) local: Arc<LocalNode>,
-    cluster: Arc<Cluster>,
+    pub(crate) cluster: Arc<Cluster>,
     catalog: Arc<Catalog>,
     pub(super) corruption: Arc<Corruption>,
     pub(crate) as_of: AsOf,
     pub(crate) restore_times: RestoreTimes,
     /// The permits for reads of the WAL, and for reads of the archive.
     permits: [Arc<ReadPermits>; 2],
+    tails: RemoteTails,
+    pub(super) paused: PausedReads,
 }
 
 impl Reads {
@@ -45,9 +49,34 @@ impl Reads {
         corruption: Arc<Corruption>,
         listen: &Listen,
     ) -> Self {
-        let as_of = AsOf::new(Arc::clone(&local), Arc::clone(&catalog), Arc::clone(&corruption));
+        let as_of = AsOf::new(
+            Arc::clone(&local),
+            Arc::clone(&cluster),
+            Arc::clone(&catalog),
+            Arc::clone(&corruption),
+        );
         let permits = [(); 2].map(|()| ReadPermits::new(listen.readers, listen.header_timeout));
-        Self { local, cluster, catalog, corruption, as_of, restore_times: RestoreTimes::default(), permits }
+        Self {
+            tails: RemoteTails::new(&local.shards),
+            paused: PausedReads::default(),
+            restore_times: RestoreTimes::default(),
+            local,
+            cluster,
+            catalog,
+            corruption,
+            as_of,
+            permits,
+        }
+    }
+
+    pub(crate) fn register_calls(self: &Arc<Self>) {
+        self.cluster.router.handlers.register(self, as_of::serve);
+        remote::register_calls(self, &self.cluster.router.handlers);
+    }
+
+    /// Runs the jobs for reads between nodes. It never returns.
+    pub(crate) async fn run(self: Arc<Self>) {
+        futures::join!(self.tails.run(&self.cluster), self.paused.run());
     }
 
     pub(crate) async fn read(
@@ -71,6 +100,11 @@ impl Reads {
             None => self.live(&request.stream, &request.from, view).await?,
         };
         session.follow = follow;
+        if let Scope::RemoteLive(tail) = &session.extent().scope
+            && follow
+        {
+            self.tails.watch(session.extent().shard.id(), tail);
+        }
         session.source.use_permits();
         session.opening = Some(self.now().saturating_sub(begun));
         session
@@ -93,7 +127,7 @@ impl Reads {
             (found.trimmed, found.next, cursor)
         });
         let located = located.await;
-        let (shard, stream, (first, tail, cursor)) = located.map_err(|error| match error.code {
+        let (state, stream, (first, tail, cursor)) = located.map_err(|error| match error.code {
             Code::UnknownStream => Error::new(
                 Code::UnknownStream,
                 format!(
@@ -104,19 +138,24 @@ impl Reads {
             ),
             _ => error,
         })?;
-        let scope = Scope::Live(shard.view.follow(stream));
-        let extent = Extent { shard, name: name.clone(), stream, scope };
-        let (layout, time) = self.live_layout(&extent, view).await?;
+        let extent = live_extent(&state, name, stream);
+        let (layout, time) = self.live_layout(&state, &extent, view).await?;
         let mut session = self.session(self.source(extent, layout, first));
+        session.present = Some(state);
         session.view_time = (view.view == ReadView::Compacted).then_some(time);
         session.start(from, first..tail, cursor, view.view).await?;
         Ok(session)
     }
 
     /// The compacted layout of a live read, and the log time at which the stream had it.
-    async fn live_layout(&self, extent: &Extent, view: ViewRequest) -> Result<(Layout, HybridTime)> {
+    async fn live_layout(
+        &self,
+        state: &StateRef,
+        extent: &Extent,
+        view: ViewRequest,
+    ) -> Result<(Layout, HybridTime)> {
         let (current, now, finished) = {
-            let state = extent.shard.local_state();
+            let state = state.get();
             let finished = state.compaction().image(extent.stream).map(|image| image.mark().finished);
             (state.compaction().layout(extent.stream), state.time(), finished)
         };
@@ -125,17 +164,21 @@ impl Reads {
         else {
             return Ok((current, now));
         };
-        let earlier = match self.as_of.state_at_log_time(&extent.shard, time).await {
-            Err(error) if error.code == Code::NotCovered => self.uncompacted(&extent.shard, &current).await?,
-            state => state?.compaction().layout(extent.stream),
-        };
+        let earlier =
+            match self.as_of.state_at_log_time(extent.shard.clone(), select_stream(&extent.name), time).await
+            {
+                Err(error) if error.code == Code::NotCovered => {
+                    self.uncompacted(extent.shard.id(), &current).await?
+                }
+                state => state?.compaction().layout(extent.stream),
+            };
         Ok((current.with_image_of(&earlier), time))
     }
 
     /// Turns the compacted view of a stream into the uncompacted one.
-    pub(crate) async fn uncompacted(&self, shard: &Shard, compacted: &Layout) -> Result<Layout> {
+    pub(crate) async fn uncompacted(&self, shard: ShardId, compacted: &Layout) -> Result<Layout> {
         let oldest = match self.local.archive.as_ref().filter(|_| compacted.first_image().is_some()) {
-            Some(archive) => archive.cold.layout_at_horizon(shard.id, compacted).await?,
+            Some(archive) => archive.cold.layout_at_horizon(shard, compacted).await?,
             None => compacted.stream().into(),
         };
         Ok(compacted.with_image_of(&oldest))
@@ -157,6 +200,7 @@ impl Reads {
             _ => None,
         };
         let mut session = self.session_of_past(name, &past_stream, first);
+        session.present = Some(self.cluster.states().known_of(name).await?);
         session.start(from, first..tail, cursor, view).await?;
         Ok(session)
     }
@@ -168,7 +212,18 @@ impl Reads {
         layout: Layout,
         offsets: Range<Offset>,
     ) -> ReadSession {
-        self.session(self.range_source(name, layout, offsets).for_bulk_copy())
+        self.range_in(self.local.shards.route_stream(name), name, layout, offsets)
+    }
+
+    /// Like [`Self::range`], for a job that runs on the shard's replica.
+    pub(crate) fn range_in(
+        self: &Arc<Self>,
+        shard: ShardRef,
+        name: &StreamRef,
+        layout: Layout,
+        offsets: Range<Offset>,
+    ) -> ReadSession {
+        self.session(self.range_source(shard, name, layout, offsets).for_bulk_copy())
     }
 
     /// Opens a client's read of these offsets. Unlike [`Self::range`], it waits for read permits, caches archived blocks, and returns
@@ -179,7 +234,7 @@ impl Reads {
         layout: Layout,
         offsets: Range<Offset>,
     ) -> ReadSession {
-        let mut source = self.range_source(name, layout, offsets).raw();
+        let mut source = self.range_source(self.local.shards.route_stream(name), name, layout, offsets).raw();
         source.use_permits();
         self.session(source)
     }
@@ -187,16 +242,29 @@ impl Reads {
     /// The first of `offsets` that was appended after `time`, or else their end.
     pub(crate) async fn first_after(
         &self,
+        shard: &ShardRef,
         name: &StreamRef,
         layout: &Layout,
         offsets: Range<Offset>,
         time: HybridTime,
     ) -> Result<Offset> {
         for (piece, part) in layout.split(offsets.clone()) {
-            let found = match piece.time {
-                Some(own) if own > time => part.start,
-                Some(_) => part.end,
-                None => self.first_stored_after(name, piece.stream, part.clone(), time).await?,
+            let found = match (piece.time, shard) {
+                (Some(own), _) if own > time => part.start,
+                (Some(_), _) => part.end,
+                (None, ShardRef::Local(shard)) => {
+                    self.first_stored_after(shard, name, piece.stream, part.clone(), time).await?
+                }
+                (None, ShardRef::Remote(_)) => {
+                    let found = remote::find_offset(
+                        self,
+                        name,
+                        piece.stream,
+                        part.clone(),
+                        Target::After(time.as_micros()),
+                    );
+                    found.await?.map_or(part.end, |(offset, _)| offset)
+                }
             };
             if found < part.end {
                 return Ok(found);
@@ -208,26 +276,27 @@ impl Reads {
     /// Like [`Self::first_after`], by the times of the originals that the archive retains.
     pub(crate) async fn first_original_after(
         &self,
+        shard: ShardRef,
         name: &StreamRef,
         compacted: &Layout,
         offsets: Range<Offset>,
         time: HybridTime,
     ) -> Result<Offset> {
         let layout = match compacted.piece_at(offsets.start).time > Some(time) {
-            true => &self.uncompacted(self.local.shards.of_stream(name), compacted).await?,
+            true => &self.uncompacted(shard.id(), compacted).await?,
             false => compacted,
         };
-        self.first_after(name, layout, offsets, time).await
+        self.first_after(&shard, name, layout, offsets, time).await
     }
 
-    async fn first_stored_after(
+    pub(super) async fn first_stored_after(
         &self,
+        shard: &Shard,
         name: &StreamRef,
         stream: StreamId,
         offsets: Range<Offset>,
         time: HybridTime,
     ) -> Result<Offset> {
-        let shard = self.local.shards.of_stream(name);
         let view = Arc::clone(&shard.view);
         let within = |offset: Offset| offset.clamp(offsets.start, offsets.end);
         let kept = self.local.blocking.run(move || view.index.first_kept(stream, Limit::Later(time))).await;
@@ -249,12 +318,12 @@ impl Reads {
 
     pub(super) fn range_source(
         self: &Arc<Self>,
+        shard: ShardRef,
         name: &StreamRef,
         layout: Layout,
         offsets: Range<Offset>,
     ) -> BatchSource {
         let scope = Scope::Past { first: offsets.start, tail: offsets.end };
-        let shard = Arc::clone(self.local.shards.of_stream(name));
         self.source(
             Extent { shard, name: name.clone(), stream: layout.stream(), scope },
             layout,
@@ -265,6 +334,7 @@ impl Reads {
     /// The offset and timestamp of the first record in `offsets` that has a timestamp of at least `timestamp` (milliseconds).
     pub(crate) async fn find_timestamp(
         self: &Arc<Self>,
+        shard: ShardRef,
         name: &StreamRef,
         layout: Layout,
         offsets: Range<Offset>,
@@ -273,7 +343,7 @@ impl Reads {
         if offsets.is_empty() {
             return Ok(None);
         }
-        let mut source = self.range_source(name, layout, offsets.clone());
+        let mut source = self.range_source(shard, name, layout, offsets.clone());
         source.use_permits();
         source.seek_timestamp(timestamp, offsets.start, offsets.end).await
     }
@@ -284,7 +354,7 @@ impl Reads {
         past_stream: &PastStream,
         next: Offset,
     ) -> ReadSession {
-        let shard = Arc::clone(self.local.shards.of_stream(name));
+        let shard = self.local.shards.route_stream(name);
         let found = past_stream.stream();
         let scope = Scope::Past { first: found.trimmed, tail: found.next };
         self.session(self.source(
@@ -302,6 +372,7 @@ impl Reads {
         ReadSession {
             reads: Arc::clone(self),
             source,
+            present: None,
             skipped_records: 0,
             follow: false,
             view_time: None,
@@ -320,9 +391,12 @@ impl Reads {
     pub(crate) async fn time_of(
         self: &Arc<Self>,
         name: &StreamRef,
+        state: &StateRef,
+        stream: StreamId,
         offset: Offset,
     ) -> Result<Option<HybridTime>> {
-        first_time(self.live(name, &ReadFrom::Offset(offset), ViewRequest::default()).await?).await
+        let layout = state.get().compaction().layout(stream);
+        first_time(self.session(self.source(live_extent(state, name, stream), layout, offset))).await
     }
 
     /// Like [`Self::time_of`], for a past state of the stream.
@@ -332,9 +406,7 @@ impl Reads {
         past_stream: &PastStream,
         offset: Offset,
     ) -> Result<Option<HybridTime>> {
-        let mut session = self.session_of_past(name, past_stream, offset);
-        session.select_view(ReadView::Uncompacted, offset).await?;
-        first_time(session).await
+        first_time(self.session_of_past(name, past_stream, offset)).await
     }
 
     pub(super) fn permits(&self, source: ReadSource) -> &Arc<ReadPermits> {
@@ -383,7 +455,19 @@ impl Reads {
     }
 }
 
+fn live_extent(state: &StateRef, name: &StreamRef, stream: StreamId) -> Extent {
+    match state {
+        StateRef::Replica(shard) => Extent::live(shard, name.clone(), stream),
+        StateRef::Excerpt(excerpt) => {
+            let scope = Scope::RemoteLive(RemoteTail::new(excerpt, name, stream));
+            Extent { shard: state.shard(), name: name.clone(), stream, scope }
+        }
+    }
+}
+
 async fn first_time(mut session: ReadSession) -> Result<Option<HybridTime>> {
+    session.select_view(ReadView::Uncompacted, session.position()).await?;
+    session.source.set_limits(1, u64::MAX);
     match session.next().await {
         Some(Ok(batch)) => Ok(Some(batch.time)),
         Some(Err(error)) if matches!(error.code, Code::OutOfRange | Code::UnknownStream) => Ok(None),
@@ -396,7 +480,8 @@ impl ReadSession {
     /// A session begins with the compacted layout. The views differ only within its image, so a later start needs no archive.
     async fn select_view(&mut self, view: ReadView, start: Offset) -> Result<()> {
         if view != ReadView::Compacted && start < self.source.layout().own_start() {
-            let layout = self.reads.uncompacted(&self.source.extent().shard, self.source.layout()).await?;
+            let layout =
+                self.reads.uncompacted(self.source.extent().shard.id(), self.source.layout()).await?;
             self.source.set_layout(layout);
         }
         Ok(())

@@ -36,7 +36,9 @@ impl Prefetched {
     pub(super) fn source(&mut self, reads: &Arc<Reads>, chunk: &Chunk<'_>) -> BatchSource {
         let found = self.sources.remove(&chunk.key).filter(|source| source.position() == chunk.offsets.start);
         let mut source = found.unwrap_or_else(|| {
-            reads.range_source(chunk.name, chunk.key.1.into(), chunk.offsets.clone()).raw()
+            reads
+                .range_source(chunk.shard.clone(), chunk.name, chunk.key.1.into(), chunk.offsets.clone())
+                .raw()
         });
         source.set_limits(u64::MAX, chunk.max_bytes as u64);
         source

@@ -1,17 +1,17 @@
 //! Finds out when a restore made a stream. The records that it copied have log times up to then, instead of their own.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_api::{Code, Result};
-use duramen_replication::shard::Shard;
+use duramen_api::{Code, Result, StreamRef};
 use duramen_state::{Change, ShardState};
 use duramen_types::{HybridTime, ShardId, StreamId};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use super::as_of::AsOf;
+use crate::cluster::{StateRef, select_stream};
+use crate::shard_map::ShardRef;
 
 const MAX_CACHED: usize = 10_000;
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -50,38 +50,42 @@ impl RestoreTimes {
     pub(crate) async fn get(
         &self,
         as_of: &AsOf,
-        shard: &Arc<Shard>,
+        state: &StateRef,
+        name: &StreamRef,
         stream: StreamId,
         created: HybridTime,
     ) -> HybridTime {
-        let bound = match RestoreTime::of(&shard.local_state(), stream, created) {
+        let shard = state.shard();
+        let bound = match RestoreTime::of(&state.get(), stream, created) {
             RestoreTime::Known(time) => return time,
             RestoreTime::AtMost(bound) => bound,
         };
-        if let Some(time) = self.0.lock().get(&(shard.id, stream)) {
+        if let Some(time) = self.0.lock().get(&(shard.id(), stream)) {
             return *time;
         }
-        let Ok(Ok(time)) = timeout(REPLAY_TIMEOUT, replay(as_of, shard, stream, created, bound)).await else {
+        let Ok(Ok(time)) = timeout(REPLAY_TIMEOUT, replay(as_of, &shard, name, stream, created, bound)).await
+        else {
             return bound;
         };
         let mut cache = self.0.lock();
         if cache.len() == MAX_CACHED {
             cache.pop_first();
         }
-        cache.insert((shard.id, stream), time);
+        cache.insert((shard.id(), stream), time);
         time
     }
 }
 
 async fn replay(
     as_of: &AsOf,
-    shard: &Arc<Shard>,
+    shard: &ShardRef,
+    name: &StreamRef,
     stream: StreamId,
     created: HybridTime,
     mut bound: HybridTime,
 ) -> Result<HybridTime> {
     loop {
-        let state = match as_of.state_at_log_time(shard, bound).await {
+        let state = match as_of.state_at_log_time(shard.clone(), select_stream(name), bound).await {
             // Only the start of such an old restore is still known.
             Err(error) if error.code == Code::NotCovered => return Ok(created),
             state => state?,

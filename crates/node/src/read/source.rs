@@ -1,4 +1,4 @@
-//! The batches of one stream, in order, from memory, the WAL or the archive. Native and Kafka reads both use it.
+//! The batches of one stream, in order, from memory, the WAL, the archive or another node. Native and Kafka reads both use it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,11 +15,13 @@ use futures::future::BoxFuture;
 
 use super::miss::{Miss, missing_offset, not_indexed};
 use super::permits::ReadPermit;
+use super::remote::{self, RemoteBatches, Target};
 use super::wal_batches::{ReadError, WalBatch, WalRead};
 use super::{Extent, Reads};
 use crate::archiving::{ColdReader, ReadPurpose};
 use crate::call::{Call, attended};
 use crate::errors::corrupt;
+use crate::shard_map::ShardRef;
 
 /// The bytes that a cold read serves before it offers its permit to other reads.
 const COLD_BYTES_PER_PERMIT: u64 = 16 << 20;
@@ -44,6 +46,7 @@ pub(super) struct BatchSource {
     batches: VecDeque<WalBatch>,
     last_entry: Option<Index>,
     cold: Option<ColdReader>,
+    remote: RemoteBatches,
     purpose: ReadPurpose,
     is_for_client: bool,
     is_raw: bool,
@@ -69,6 +72,7 @@ impl BatchSource {
             batches: VecDeque::new(),
             last_entry: None,
             cold: None,
+            remote: RemoteBatches::default(),
             purpose: ReadPurpose::Ordinary,
             is_for_client: false,
             is_raw: false,
@@ -121,6 +125,7 @@ impl BatchSource {
             self.rows.clear();
             self.batches.clear();
             self.last_entry = None;
+            self.remote.clear();
             self.cold = None;
         }
     }
@@ -180,12 +185,13 @@ impl BatchSource {
     pub(super) fn release(&mut self) {
         self.cold = None;
         self.permit = None;
+        self.remote.clear();
         self.batches.clear();
     }
 
     /// Where the last fetched batch came from.
-    const fn tier(&self) -> ReadSource {
-        if self.cold.is_some() { ReadSource::Archive } else { ReadSource::Local }
+    pub(super) const fn tier(&self) -> ReadSource {
+        if self.cold.is_some() || self.remote.is_archived { ReadSource::Archive } else { ReadSource::Local }
     }
 
     /// The next batch, if it is already fetched and it is within the read's limits.
@@ -206,8 +212,21 @@ impl BatchSource {
     ) -> Result<Option<(Offset, i64)>> {
         for (_, part) in self.layout.split(first..tail) {
             self.seek(part.start);
-            if let Some(found) = self.seek_timestamp_in_piece(timestamp, part.start, part.end).await? {
-                return Ok(Some(found));
+            let found = match self.extent.shard {
+                ShardRef::Local(_) => self.seek_timestamp_in_piece(timestamp, part.start, part.end).await?,
+                ShardRef::Remote(_) => {
+                    remote::find_offset(
+                        &self.reads,
+                        &self.extent.name,
+                        self.piece.stream,
+                        part,
+                        Target::Timestamp(timestamp),
+                    )
+                    .await?
+                }
+            };
+            if found.is_some() {
+                return Ok(found);
             }
         }
         Ok(None)
@@ -220,7 +239,7 @@ impl BatchSource {
         tail: Offset,
     ) -> BoxFuture<'_, Result<Option<(Offset, i64)>>> {
         Box::pin(async move {
-            let view = Arc::clone(&self.extent.shard.view);
+            let view = Arc::clone(&self.extent.replica().view);
             let stream = self.piece.stream;
             let hit = blocking(self.reads.local.blocking, move || {
                 view.index.locate_timestamp(stream, first, timestamp)
@@ -230,7 +249,7 @@ impl BatchSource {
             let local = hit.first.map_or(tail, |row| row.base).max(first);
             let mut candidate = hit.found.map(|row| row.base.max(first));
             if local > first {
-                let shard = &self.extent.shard;
+                let shard = self.extent.replica();
                 loop {
                     let had_gap = shard.has_gap();
                     match self.reads.cold_timestamp(shard, stream, first, local, timestamp).await? {
@@ -310,11 +329,14 @@ impl BatchSource {
         }
     }
 
-    /// Like [`Self::fetch`], without reading the archive.
+    /// Like [`Self::fetch`], without this node reading the archive.
     pub(super) async fn fetch_if_local(
         &mut self,
         tail: Offset,
     ) -> Result<std::result::Result<ReadBatch, Miss>> {
+        if let ShardRef::Remote(_) = self.extent.shard {
+            return self.fetch_remote(tail).await.map(Ok);
+        }
         let corruption = match self.fetch_local(tail).await {
             Ok(Some(batch)) => return Ok(Ok(batch)),
             Ok(None) => None,
@@ -326,6 +348,29 @@ impl BatchSource {
         self.batches.clear();
         corruption.iter().for_each(|corruption| self.reads.corruption.record(corruption));
         Ok(Err(Miss { extent: self.extent.clone(), corruption }))
+    }
+
+    fn fetch_remote(&mut self, tail: Offset) -> BoxFuture<'_, Result<ReadBatch>> {
+        Box::pin(async move {
+            if let Some(batch) = self.next_fetched(tail) {
+                return Ok(batch);
+            }
+            // Only the replica knows where the records are, so a fetch from its archive may have to be repeated with the other permit.
+            loop {
+                self.acquire_permit(self.tier()).await;
+                let wanted = remote::Wanted {
+                    stream: self.piece.stream,
+                    offsets: self.next..tail.min(self.piece.end),
+                    max_records: self.records_left,
+                    max_bytes: self.bytes_left,
+                    is_bulk_copy: matches!(self.purpose, ReadPurpose::BulkCopy),
+                };
+                self.remote.fetch(&self.reads, &self.extent, wanted).await?;
+                if let Some(batch) = self.next_fetched(tail) {
+                    return Ok(batch);
+                }
+            }
+        })
     }
 
     /// The next batch from memory or the WAL, or `None` if neither has it.
@@ -346,7 +391,7 @@ impl BatchSource {
 
     /// Fetches the next local batches, and returns the size of their buffers. It blocks, and leaves any error for a later fetch to report.
     pub(super) fn prefetch(&mut self, tail: Offset) -> usize {
-        let shard = &self.extent.shard;
+        let shard = self.extent.replica();
         if self.rows.is_empty()
             && shard.view.index.locate(self.piece.stream, self.next, None, &mut self.rows).is_err()
         {
@@ -364,6 +409,9 @@ impl BatchSource {
 
     /// Discards what is before the position, and returns the batch at the position if it is fetched.
     fn next_fetched(&mut self, tail: Offset) -> Option<ReadBatch> {
+        if let Some((base, batch, time)) = self.remote.at(self.next) {
+            return Some(self.serve(batch, base, time, tail));
+        }
         while self.rows.pop_front_if(|row| row.end() <= self.next).is_some() {}
         while self.batches.pop_front_if(|found| found.row.end() <= self.next).is_some() {}
         let WalBatch { row, batch, .. } = self.batches.front().filter(|found| found.row.base <= self.next)?;
@@ -378,7 +426,7 @@ impl BatchSource {
             let reader = self
                 .reads
                 .cold_reader(
-                    &self.extent.shard,
+                    self.extent.replica(),
                     &self.extent.name,
                     self.piece.stream,
                     self.next,
@@ -399,10 +447,10 @@ impl BatchSource {
     /// Looks up the rows from the next offset onwards. Index files are read on a thread that may block.
     async fn locate(&mut self) -> Result<()> {
         self.rows.clear();
-        if self.extent.shard.view.index.locate_in_memory(self.piece.stream, self.next, &mut self.rows) {
+        if self.extent.replica().view.index.locate_in_memory(self.piece.stream, self.next, &mut self.rows) {
             return Ok(());
         }
-        let view = Arc::clone(&self.extent.shard.view);
+        let view = Arc::clone(&self.extent.replica().view);
         let stream = self.piece.stream;
         let next = self.next;
         let hint = self.last_entry;
@@ -432,7 +480,7 @@ impl BatchSource {
 
     fn plan_read(&self, tail: Offset) -> WalRead {
         let end = tail.min(self.next.plus(self.records_left));
-        WalRead::new(self.extent.shard.id, self.piece.stream, &self.rows, end, self.bytes_left)
+        WalRead::new(self.extent.replica().id, self.piece.stream, &self.rows, end, self.bytes_left)
     }
 
     /// The batches of the first rows. The result is empty if their entries were purged.

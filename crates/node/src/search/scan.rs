@@ -179,7 +179,9 @@ impl Scan {
     ) -> Result<Vec<RawBatch>> {
         let ColdRequest { key, offsets, max_bytes } = request;
         let name = &source.span.stream.stream;
-        let chunk = Chunk { name, key, offsets: offsets.clone(), max_bytes, at_least_one: true, deadline };
+        let shard = self.reads.local.shards.route_stream(name);
+        let chunk =
+            Chunk { shard, name, key, offsets: offsets.clone(), max_bytes, at_least_one: true, deadline };
         let mut batches = Vec::new();
         let end =
             self.reads.read_chunk(chunk, &mut Prefetched::default(), |batch| batches.push(batch)).await?;

@@ -84,8 +84,8 @@ impl<'a> Bounds<'a> {
         mut partitions: Vec<PartitionInfo>,
     ) -> Result<Vec<Arc<Span>>> {
         let StreamInfo { stream: topic, id, created, .. } = partitions[0].stream.clone();
-        let restored =
-            reads.restore_times.get(&reads.as_of, reads.local.shards.of_stream(&topic), id, created).await;
+        let state = reads.cluster.states().known_of(&topic).await?;
+        let restored = reads.restore_times.get(&reads.as_of, &state, &topic, id, created).await;
         if let Some(index) = self.partition {
             partitions.retain(|found| index_of(&found.stream) == index);
             if partitions.is_empty() {
@@ -109,7 +109,7 @@ impl<'a> Bounds<'a> {
     ) -> Result<Arc<Span>> {
         let PartitionInfo { stream, mut layout, .. } = found;
         if !self.is_compacted {
-            layout = reads.uncompacted(reads.local.shards.of_stream(&stream.stream), &layout).await?;
+            layout = reads.uncompacted(stream.shard, &layout).await?;
         }
         let partition = index_of(&stream);
         let from = self.from_offsets.get(partition as usize).copied().unwrap_or(stream.first);
@@ -125,8 +125,8 @@ impl<'a> Bounds<'a> {
             Some(end) => offset_at(reads, &stream, &layout, partition, end).await?,
             None => stream.next,
         };
-        let state = reads.local.shards.of_stream(&stream.stream).local_state();
-        let restored = match RestoreTime::of(&state, stream.id, stream.created) {
+        let state = reads.cluster.states().known_of(&stream.stream).await?;
+        let restored = match RestoreTime::of(&state.get(), stream.id, stream.created) {
             RestoreTime::Known(time) => time,
             RestoreTime::AtMost(bound) => bound.min(topic_restored),
         };
@@ -158,7 +158,17 @@ async fn offset_at(
             match time {
                 HybridTime::ZERO => Ok(offsets.start),
                 _ if time >= stream.last_append || offsets.is_empty() => Ok(offsets.end),
-                _ => reads.first_after(&stream.stream, layout, offsets, time).await,
+                _ => {
+                    reads
+                        .first_after(
+                            &reads.local.shards.route(stream.shard),
+                            &stream.stream,
+                            layout,
+                            offsets,
+                            time,
+                        )
+                        .await
+                }
             }
         }
     };

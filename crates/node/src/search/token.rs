@@ -7,8 +7,8 @@ use duramen_types::HybridTime;
 
 use super::span::Span;
 use crate::catalog::PartitionInfo;
-use crate::local::LocalNode;
 use crate::positions::stream_epoch;
+use crate::read::Reads;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct PageToken {
@@ -77,7 +77,7 @@ fn checksum(numbers: impl Iterator<Item = u64>) -> u32 {
 }
 
 /// Every restore of a topic replaces its `first` partition.
-pub(super) fn topic_version(local: &LocalNode, first: &StreamInfo) -> u64 {
-    let state = local.shards.of_stream(&first.stream).local_state();
-    stream_epoch(&state, local.history.id(), first.id) ^ first.id.get().rotate_left(32)
+pub(super) async fn topic_version(reads: &Reads, first: &StreamInfo) -> Result<u64> {
+    let state = reads.cluster.states().known_of(&first.stream).await?;
+    Ok(stream_epoch(&state.get(), reads.local.history.id(), first.id) ^ first.id.get().rotate_left(32))
 }

@@ -81,13 +81,19 @@ pub(super) fn assemble(
         Arc::new(Topics::new(directory.clone(), access.clone(), config.kafka.default_partitions.into()));
     let kafka = Arc::new(Kafka::new(topics.clone(), appends.clone(), reads.clone(), config));
     let decoding = Arc::new(Decoding::new(&config.schema_registry, local.blocking));
+    let activity = Arc::new(ActivityCounter::new(local.clone(), cluster.clone()));
+    cluster.register_calls();
+    catalog.register_calls();
+    appends.register_calls();
+    reads.register_calls();
+    activity.register_calls();
     Node(Arc::new(Components {
         cursors: Cursors::new(local.clone(), cluster.clone(), catalog.clone(), reads.clone()),
         monitor: Monitor::new(local.clone(), cluster.clone(), corruption, access.clone(), directory.clone()),
         restores: Arc::new(StreamRestores::new(directory.clone(), reads.clone(), access.clone())),
         searches: Arc::new(Searches::new(reads.clone(), kafka.fetching.catch_ups.clone(), decoding.clone())),
         decoding,
-        activity: ActivityCounter::new(local.clone(), cluster.clone()),
+        activity,
         kafka,
         topics,
         finalizer: Finalizer::new(local.clone(), pin, cluster.clone(), catalog.clone()),
@@ -192,6 +198,10 @@ pub(super) async fn activate(
                 Scheduler::new(node.0.restores.clone(), shard.clone()).run(),
             );
         }
+    }
+    if local.shards.has_placement() {
+        tasks.spawn("remote appends", appends.clone().run());
+        tasks.spawn("remote reads", node.0.reads.clone().run());
     }
     tasks.spawn("access control", access.clone().run());
     let patterns = Patterns::parse(&config.telemetry.cursors).unwrap_or_default();

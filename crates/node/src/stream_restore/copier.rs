@@ -93,7 +93,7 @@ impl Copier {
         restores.cluster.check_replicated(&self.shard)?;
         restores.cluster.read_barrier(&self.shard).await?;
         // The source may be in a shard whose replica on this node is lagging.
-        restores.cluster.read_barrier(restores.local.shards.of_stream(&source)).await?;
+        restores.states().sync(&restores.local.shards.route_stream(&source)).await?;
         let Some(start) = self.position(copy) else { return Ok(Turn::Paused) };
         let mut session = restores.reads.range(&source, lineage::layout(spec), start..spec.end);
         let mut in_flight = InFlight::new(target.clone(), spec.bytes);

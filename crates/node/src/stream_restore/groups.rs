@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use duramen_api::{Code, Result, StreamRef};
-use duramen_state::ShardState;
+use duramen_state::{Selection, ShardState};
 use duramen_types::kafka::{GroupId, KafkaOp};
 use duramen_types::{FeatureLevel, RestoreMode, RestoreSpec, StreamName};
 
@@ -19,25 +19,28 @@ pub(super) async fn register(restores: &StreamRestores, spec: &RestoreSpec) -> R
         return Ok(());
     };
     let shards = &restores.local.shards;
+    let name = StreamRef { tenant: spec.tenant.clone(), name: spec.name.clone() };
+    let partitions = restores.states().known_of_topic(&name, topic.jobs).await?;
     let mut cursors = BTreeSet::new();
     for index in 0..topic.jobs {
         let partition = StreamRef { tenant: spec.tenant.clone(), name: spec.name.partition(index) };
-        let running = shards.query(&partition, RunningRestore);
+        let running = partitions.query(&partition, RunningRestore);
         cursors.extend(running.into_iter().flat_map(|running| running.job.cursors.into_keys()));
     }
     let mut by_shard = BTreeMap::<_, Vec<_>>::new();
     for name in cursors {
         let group = GroupId { tenant: spec.tenant.clone(), name };
-        by_shard.entry(shards.of_group(&group).id).or_default().push(group);
+        by_shard.entry(shards.route_group(&group).id()).or_default().push(group);
     }
-    for mut groups in by_shard.into_values() {
-        let shard = shards.of_group(&groups[0]);
-        restores.cluster.read_barrier(shard).await?;
-        groups.retain(|group| !shards.query_shard(shard.id, HasTopic { group, topic: &spec.name }));
-        if groups.is_empty() || shard.view.level() < FeatureLevel::TOPIC_RECOVERY {
+    for (id, mut groups) in by_shard {
+        let shard = shards.route(id);
+        let selection = Selection::Groups(spec.tenant.clone());
+        let state = restores.states().latest(shard.clone(), selection.clone()).await?;
+        groups.retain(|group| !HasTopic { group, topic: &spec.name }.evaluate(&state.get()));
+        if groups.is_empty() || state.get().level() < FeatureLevel::TOPIC_RECOVERY {
             continue;
         }
-        let past = match restores.reads.as_of.state_at_log_time(shard, spec.as_of).await {
+        let past = match restores.reads.as_of.state_at_log_time(shard.clone(), selection, spec.as_of).await {
             // The time has just left the recovery window. The group's next commit registers it.
             Err(error) if error.code == Code::NotCovered => continue,
             past => past?,
@@ -45,7 +48,7 @@ pub(super) async fn register(restores: &StreamRestores, spec: &RestoreSpec) -> R
         groups.retain(|group| HasTopic { group, topic: &spec.name }.evaluate(&past));
         for group in groups {
             let op = KafkaOp::AddGroupTopic { group, topic: spec.name.clone() };
-            restores.catalog.control_shard(shard, op.into(), "consumer group").await?;
+            restores.catalog.change_in(shard.clone(), op.into(), &name).await?;
         }
     }
     Ok(())

@@ -3,20 +3,18 @@
 //! The parent's leader does this for all partitions, once they are copied and before it decides. The live partitions are blocked by then,
 //! so every leader reads the same records. It merges them by log time, which keeps the order of a key that has changed its partition.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
 use duramen_api::{Code, Error, ReadBatch, Result, StreamRef};
-use duramen_replication::shard::{Job, Waiter};
 use duramen_types::{AppendItem, BatchHeader, HybridTime, KeepNew, Offset, StreamId};
-use tokio::sync::oneshot;
+use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::copier::{JOB, Pace, TURN_DURATION, Turn};
 use super::router::{Output, RouteError, Router};
 use super::topic::PartitionJob;
 use super::{StreamRestores, partitioner};
-use crate::append::appended;
 use crate::bulk_appends::{stored_batch, wait_for_disk_space};
 use crate::errors::corrupt;
 
@@ -127,21 +125,17 @@ impl NewRecords {
     }
 
     async fn commit(&mut self, restores: &StreamRestores, pace: &mut Pace) -> Result<()> {
-        let mut outcomes = Vec::new();
+        let mut by_partition = BTreeMap::<_, Vec<_>>::new();
         for (index, base, batch) in self.router.take_batches().map_err(|error| self.describe(error))? {
-            let name = &self.inputs[index].name;
             let header =
                 BatchHeader { match_offset: Some(base), ..BatchHeader::of(self.copies[index], &batch) };
             pace.charge(header.bytes.into());
-            let (sender, outcome) = oneshot::channel();
-            let item = AppendItem { header, batch: batch.into_bytes() };
-            restores.local.shards.of_stream(name).submit(Job::Append(item, Waiter::for_outcome(sender)));
-            outcomes.push((name, outcome));
+            by_partition.entry(index).or_default().push(AppendItem { header, batch: batch.into_bytes() });
         }
-        for (name, outcome) in outcomes {
-            appended(name, &restores.catalog.outcome(name.name.as_str(), outcome).await?, 0)?;
-        }
-        Ok(())
+        let appends = by_partition
+            .into_iter()
+            .map(|(index, items)| restores.catalog.append_own(&self.inputs[index].name, items));
+        join_all(appends).await.into_iter().collect()
     }
 
     fn describe(&self, error: RouteError) -> Error {

@@ -41,11 +41,10 @@ pub(super) async fn choose(restores: &StreamRestores, plans: &[Plan]) -> Result<
     let spec = &plans[0].spec;
     let topic = StreamRef { tenant: spec.tenant.clone(), name: spec.name.clone() };
     let partitions = spec.topic.as_ref().map_or(1, |restore| restore.topic.config.partitions);
+    let state = restores.states().known_of(&topic).await?;
     let has_same_partitions = spec.live.is_none_or(|live| {
         // A topic that has grown to this count has older records in the wrong partitions.
-        restores
-            .local
-            .shards
+        state
             .query(&topic, StoredTopic(live))
             .is_some_and(|live| live.config.partitions == partitions && live.version == live.id.0)
     });

@@ -15,6 +15,7 @@ use futures::future::BoxFuture;
 use super::effects::{Effects, deletion_after};
 use super::plan::{Plan, Source, compaction_advice};
 use super::{StreamRestores, lineage, partitioner};
+use crate::cluster::TopicStates;
 use crate::query::StreamQuery;
 use crate::query::stream::{BoundsOf, CursorOffsets, TopicOf};
 use crate::stream_history::just_before;
@@ -68,20 +69,20 @@ impl<'a> Planner<'a> {
     ) -> BoxFuture<'b, Result<(Plan, TopicRestorePlan)>> {
         Box::pin(async move {
             let restores = self.restores;
-            let shard = restores.local.shards.of_stream(&self.topic);
-            self.states.insert(shard.id, Arc::clone(&source.state));
+            let shard = restores.local.shards.id_of_stream(&self.topic);
+            self.states.insert(shard, Arc::clone(&source.state));
             let events = match detail {
                 Detail::WithWarnings => self.events_of(&request.stream).await?,
-                Detail::TotalsOnly => restores.local.shards.query(&request.stream, EventsOf(&self.topic)),
+                Detail::TotalsOnly => restores.states().query(&request.stream, EventsOf(&self.topic)).await?,
             };
             let plan = NewPlan { request, as_of: self.as_of, source: Some(&source.state), events: &events };
-            let mut first = restores.local.shards.query(&request.target(), plan)?;
+            let mut first = restores.states().query(&request.target(), plan).await??;
             let jobs = first.spec.topic.as_ref().map_or(1, |topic| topic.jobs);
             if jobs > 1 || request.keep_new || first.spec.mode == RestoreMode::Replace {
-                restores.sync_all_shards().await?;
+                restores.states().sync_all().await?;
             }
             self.align(&mut first).await?;
-            self.add_new_consumers(&mut first);
+            self.add_new_consumers(&mut first).await?;
             self.complete_restored_cursors(&mut first).await?;
             let mut plans = vec![first];
             for index in 1..jobs {
@@ -94,16 +95,17 @@ impl<'a> Planner<'a> {
                 plans[0].spec.extension.keep_new = Some(KeepNew { partitioner });
             }
             let omitted = if detail == Detail::WithWarnings { self.count_omitted(&plans).await? } else { 0 };
+            let sources = restores.states().known_of_topic(&self.topic, jobs).await?;
             let rescued = plans.iter().filter_map(|plan| plan.spec.source_name.rescued());
             let rescued = rescued
                 .filter(|name| {
-                    self.has_later_records(&StreamRef {
-                        tenant: self.topic.tenant.clone(),
-                        name: name.clone(),
-                    })
+                    self.has_later_records(
+                        &sources,
+                        &StreamRef { tenant: self.topic.tenant.clone(), name: name.clone() },
+                    )
                 })
                 .collect();
-            let dropped = self.count_dropped(&plans);
+            let dropped = self.count_dropped(&sources, &plans);
             let effects =
                 Effects { plans: &plans, omitted, dropped, rewound: &self.rewound, rescued }.describe();
             Ok((plans.swap_remove(0), effects))
@@ -124,13 +126,13 @@ impl<'a> Planner<'a> {
         let deletion = deletion_after(&events, self.as_of)
             .filter(|_| topic.until_deletion && index < topic.topic.config.partitions);
         let source = self.source_of(&request.stream, deletion).await?;
-        let shards = &self.restores.local.shards;
+        let present = self.restores.states().known_of(&request.target()).await?;
         let mut plan = if source.is_some() || is_untrim {
             let as_of = source.as_ref().map_or(self.as_of, |source| source.time);
             let source = source.as_ref().map(|source| &*source.state);
-            shards.query(&request.target(), NewPlan { request: &request, as_of, source, events: &events })?
+            present.query(&request.target(), NewPlan { request: &request, as_of, source, events: &events })?
         } else {
-            shards.query(&request.target(), EmptyPlan { request: &request, parent, events: &events })?
+            present.query(&request.target(), EmptyPlan { request: &request, parent, events: &events })?
         };
         // Offset 0 always starts a batch, and reading it would cost a request to the archive for each partition.
         if plan.spec.first > Offset::ZERO {
@@ -142,7 +144,7 @@ impl<'a> Planner<'a> {
         plan.spec = RestoreSpec { mode, config, rate, hold, topic: own, ..plan.spec };
         plan.spec.extension.keep_new = parent.extension.keep_new;
         if index < topic.topic.config.partitions {
-            self.add_new_consumers(&mut plan);
+            self.add_new_consumers(&mut plan).await?;
             self.complete_restored_cursors(&mut plan).await?;
         }
         // The parent must not begin unless every partition can.
@@ -170,7 +172,7 @@ impl<'a> Planner<'a> {
     }
 
     async fn state_of(&mut self, stream: &StreamRef) -> Result<Arc<ShardState>> {
-        let shard = self.restores.local.shards.of_stream(stream).id;
+        let shard = self.restores.local.shards.id_of_stream(stream);
         if let Some(state) = self.states.get(&shard) {
             return Ok(Arc::clone(state));
         }
@@ -179,12 +181,12 @@ impl<'a> Planner<'a> {
     }
 
     async fn events_of(&mut self, stream: &StreamRef) -> Result<Vec<Event>> {
-        let shard = self.restores.local.shards.of_stream(stream);
-        if !self.events.contains_key(&shard.id) {
-            let events = self.restores.history.topic_events(shard, &self.topic, self.as_of).await?;
-            self.events.insert(shard.id, events);
+        let shard = self.restores.local.shards.route_stream(stream);
+        if !self.events.contains_key(&shard.id()) {
+            let events = self.restores.history.topic_events(shard.clone(), &self.topic, self.as_of).await?;
+            self.events.insert(shard.id(), events);
         }
-        Ok(self.events[&shard.id].iter().filter(|event| event.name == stream.name).cloned().collect())
+        Ok(self.events[&shard.id()].iter().filter(|event| event.name == stream.name).cloned().collect())
     }
 
     /// Makes the plan start with the whole batch that holds its first record.
@@ -199,15 +201,18 @@ impl<'a> Planner<'a> {
         Ok(())
     }
 
-    fn add_new_consumers(&mut self, plan: &mut Plan) {
-        if plan.spec.extension.keep_new.is_some() {
-            let added = plan.add_new_consumers(
-                self.groups.get_or_insert_with(|| consuming_groups(&self.restores.directory, &self.topic)),
-            );
-            if plan.spec.first < plan.spec.end {
-                self.rewound.extend(added);
-            }
+    async fn add_new_consumers(&mut self, plan: &mut Plan) -> Result<()> {
+        if plan.spec.extension.keep_new.is_none() {
+            return Ok(());
         }
+        if self.groups.is_none() {
+            self.groups = Some(consuming_groups(&self.restores.directory, &self.topic).await?);
+        }
+        let added = plan.add_new_consumers(self.groups.get_or_insert_default());
+        if plan.spec.first < plan.spec.end {
+            self.rewound.extend(added);
+        }
+        Ok(())
     }
 
     /// Keeps `--restore-cursors` from removing the offset of a consumer that existed at the restored time, but had committed only in other
@@ -267,19 +272,19 @@ impl<'a> Planner<'a> {
     }
 
     /// The dropped records of the terms that ended while a deleted partition existed. A shard doesn't record which stream they belong to.
-    fn count_dropped(&self, plans: &[Plan]) -> u64 {
+    fn count_dropped(&self, sources: &TopicStates<'_>, plans: &[Plan]) -> u64 {
         let mut by_window = BTreeMap::new();
         for Plan { spec, events, .. } in plans {
             let Some(deletion) = deletion_after(events, self.as_of) else { continue };
             let name = StreamRef { tenant: spec.tenant.clone(), name: spec.source_name.clone() };
             let query = RejectedRescues { stream: spec.source, before: deletion.time };
-            by_window.extend(self.restores.local.shards.query(&name, query));
+            by_window.extend(sources.query(&name, query));
         }
         by_window.values().sum()
     }
 
-    fn has_later_records(&self, stream: &StreamRef) -> bool {
-        self.restores.local.shards.query(stream, BoundsOf).is_some_and(|found| found.last_append > self.as_of)
+    fn has_later_records(&self, sources: &TopicStates<'_>, stream: &StreamRef) -> bool {
+        sources.query(stream, BoundsOf).is_some_and(|found| found.last_append > self.as_of)
     }
 }
 
@@ -327,6 +332,7 @@ impl StreamQuery for EventsOf<'_> {
 }
 
 /// The number of rejected rescues of each provisional window that may have had records of `stream`, and ended before `before`.
+/// It needs the selection of a topic.
 struct RejectedRescues {
     stream: StreamId,
     before: HybridTime,
@@ -383,7 +389,7 @@ pub(super) async fn before_swaps(
         return Ok(source);
     };
     let mut time = source.time;
-    for shard in restores.local.shards.every_data_shard() {
+    for shard in restores.local.shards.route_data_shards() {
         let events = restores.history.topic_events(shard, topic, job.started).await?;
         let swaps = events.iter().filter(|event| {
             event.time > job.started && matches!(event.change, Change::Restored(_) | Change::Deleted)

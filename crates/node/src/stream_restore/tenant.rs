@@ -6,12 +6,14 @@ use std::time::Duration;
 use duramen_api::{
     Code, Error, RestoreRequest, Result, StreamRef, StreamRestore, TenantRestorePage, TenantRestoreRequest,
 };
+use duramen_state::Selection;
 use duramen_types::{HybridTime, StreamName};
 use tokio::time::Instant;
 
 use super::StreamRestores;
 use super::plan::{Source, check_tenant, name_taken};
 use super::planner::{Detail, before_swaps};
+use crate::query::stream::LiveId;
 use crate::stream_history::NameFilter;
 
 /// A page ends after this many streams, or after this time.
@@ -72,7 +74,7 @@ async fn restore_one(
         return Ok(running);
     }
     let source = match origin {
-        _ if restores.exists(&request.stream) => return Err(name_taken(&request.stream)),
+        _ if restores.exists(&request.stream).await? => return Err(name_taken(&request.stream)),
         Origin::Loaded(source) => before_swaps(restores, &request.stream, source).await?,
         Origin::Ambiguous => {
             let message = format!(
@@ -114,11 +116,16 @@ async fn find_missing(
     }
     let Some(time) = request.as_of else { return Ok(deleted) };
     let mut missing = BTreeMap::new();
-    for shard in restores.local.shards.every_data_shard() {
-        let source = Source { time, state: restores.reads.as_of.state_as_of(shard, time).await? };
+    for shard in restores.local.shards.route_data_shards() {
+        let selection = Selection::Tenant(tenant.clone());
+        let source = Source {
+            time,
+            state: restores.reads.as_of.state_as_of(shard.clone(), selection.clone(), time).await?,
+        };
+        let present = restores.states().known(shard, selection).await?;
         let is_missing = |name: &StreamName| {
             deleted.contains_key(name)
-                || !restores.exists(&StreamRef { tenant: tenant.clone(), name: name.clone() })
+                || present.query(&StreamRef { tenant: tenant.clone(), name: name.clone() }, LiveId).is_none()
         };
         let past = source
             .state

@@ -7,14 +7,13 @@
 //! Each phase is archived before the next one begins. Wherever the archive's shards end, a cluster that is restored from it therefore
 //! continues the restore, or has none of it (ADR 36).
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
 use duramen_api::{Code, Error, Result, StreamRef, StreamRestore};
 use duramen_state::ShardState;
 use duramen_types::kafka::{RestoreTotals, TopicRestore};
-use duramen_types::{ControlOp, Index, Offset, RestoreOp, RestoreSpec, RestoreState, StreamId};
+use duramen_types::{ControlOp, Offset, RestoreOp, RestoreSpec, RestoreState, StreamId};
 use futures::future::{BoxFuture, join_all};
 
 use super::StreamRestores;
@@ -22,8 +21,9 @@ use super::copier::{JOB, Pace, Turn};
 use super::keep_new::NewRecords;
 use super::planner::Planner;
 use crate::bulk_appends::archive_is_lagging;
+use crate::cluster::{StateRef, TopicStates};
+use crate::query::StreamQuery;
 use crate::query::stream::{RunningJob, RunningRestore};
-use crate::query::{ShardQuery, StreamQuery};
 use crate::stream_history::{describe_job, replaced_offsets};
 
 /// How long a turn waits for the archive before it fails.
@@ -68,21 +68,30 @@ impl<'a> Partitions<'a> {
         })
     }
 
-    /// Like [`Self::of`], for a running job in this node's replica.
-    pub(super) fn of_job(restores: &'a StreamRestores, stream: &StreamRef, id: StreamId) -> Option<Self> {
-        let running =
-            restores.local.shards.query(stream, RunningRestore).filter(|running| running.copy == id)?;
-        Self::of(restores, &running.job.spec)
+    /// Like [`Self::of`], for a job that is known to be running.
+    pub(super) async fn of_job(
+        restores: &'a StreamRestores,
+        stream: &StreamRef,
+        id: StreamId,
+    ) -> Result<Option<Self>> {
+        let running = restores.states().query(stream, RunningRestore).await?;
+        Ok(running
+            .filter(|running| running.copy == id)
+            .and_then(|running| Self::of(restores, &running.job.spec)))
+    }
+
+    /// The states of the first `partitions`. An unavailable shard is an error, or else only a part of the topic would be swapped.
+    async fn states(&self, partitions: u32) -> Result<TopicStates<'a>> {
+        self.restores.states().known_of_topic(&self.target(0), partitions).await
     }
 
     fn target(&self, index: u32) -> StreamRef {
         StreamRef { tenant: self.parent.tenant.clone(), name: self.parent.name.partition(index) }
     }
 
-    /// A partition's running job in this node's replica.
-    fn job(&self, index: u32) -> Option<PartitionJob> {
-        let RunningJob { copy, job, tail } =
-            self.restores.local.shards.query(&self.target(index), RunningRestore)?;
+    /// A partition's running job.
+    fn job(&self, states: &TopicStates<'_>, index: u32) -> Option<PartitionJob> {
+        let RunningJob { copy, job, tail } = states.query(&self.target(index), RunningRestore)?;
         Some(PartitionJob {
             copy,
             parent: job.spec.topic.as_ref()?.parent.unwrap_or(copy),
@@ -95,24 +104,30 @@ impl<'a> Partitions<'a> {
     }
 
     /// The jobs of the other partitions.
-    fn jobs(&self, id: StreamId) -> Vec<PartitionJob> {
-        (1..self.topic.jobs).filter_map(|index| self.job(index)).filter(|job| job.parent == id).collect()
+    async fn jobs(&self, id: StreamId) -> Result<Vec<PartitionJob>> {
+        let states = self.states(self.topic.jobs).await?;
+        Ok((1..self.topic.jobs)
+            .filter_map(|index| self.job(&states, index))
+            .filter(|job| job.parent == id)
+            .collect())
     }
 
     /// Starts the jobs that the parent `id` still lacks. A decided parent lacks none.
     pub(super) fn start(&mut self, id: StreamId) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            self.restores.sync_all_shards().await?;
+            self.restores.states().sync_all().await?;
             let Some(started) = Self::of_job(self.restores, &self.target(0), id)
+                .await?
                 .filter(|started| started.topic.decided.is_none())
             else {
                 return Ok(());
             };
             self.parent = started.parent;
             self.topic = started.topic;
+            let states = self.states(self.topic.jobs).await?;
             let mut begins = Vec::new();
             for index in 1..self.topic.jobs {
-                match self.job(index) {
+                match self.job(&states, index) {
                     Some(job) if job.parent >= id => continue,
                     Some(orphan) => self.end(&[orphan], RestoreOp::Cancel).await?,
                     None => {}
@@ -123,9 +138,10 @@ impl<'a> Partitions<'a> {
                 ));
             }
             // The requesting node and the parent's leader may both be doing this.
-            commit_all(self.restores, begins)
-                .await
-                .or_else(|error| if self.has_all(&self.jobs(id)) { Ok(()) } else { Err(error) })
+            match commit_all(self.restores, begins).await {
+                Err(error) if !self.has_all(&self.jobs(id).await?) => Err(error),
+                _ => Ok(()),
+            }
         })
     }
 
@@ -142,9 +158,9 @@ impl<'a> Partitions<'a> {
         kept: &mut Option<NewRecords>,
         pace: &mut Pace,
     ) -> Result<bool> {
-        self.restores.sync_all_shards().await?;
+        self.restores.states().sync_all().await?;
         if self.topic.decided.is_none() {
-            let jobs = self.jobs(id);
+            let jobs = self.jobs(id).await?;
             if !self.has_all(&jobs) || jobs.iter().any(|job| job.tail < job.source_end) {
                 return Ok(false);
             }
@@ -155,7 +171,9 @@ impl<'a> Partitions<'a> {
                 totals.discarded += discarded.end.since(discarded.start);
             }
             if let Some(keep) = self.parent.extension.keep_new {
-                let Some(own) = self.job(0).filter(|job| job.copy == id) else { return Ok(false) };
+                let Some(own) = self.job(&self.states(1).await?, 0).filter(|job| job.copy == id) else {
+                    return Ok(false);
+                };
                 let all: Vec<_> = [own].into_iter().chain(jobs).collect();
                 // After the loss of all disks, no copy has a record that the live partitions lack.
                 self.archive(self.topic.jobs).await?;
@@ -174,26 +192,18 @@ impl<'a> Partitions<'a> {
         }
         // After the loss of all disks, a swapped partition has the decision, and a swapped partition 0 has all the others.
         self.archive(1).await?;
-        self.end(&self.jobs(id), RestoreOp::Finish).await?;
+        self.end(&self.jobs(id).await?, RestoreOp::Finish).await?;
         self.archive(self.topic.jobs).await.map(|()| true)
     }
 
-    /// Waits until the archive has everything that this node has applied in the shards of the first `partitions`.
+    /// Waits until the archive has everything that this node knows of the shards of the first `partitions`.
     async fn archive(&self, partitions: u32) -> Result<()> {
         let StreamRestores { local, cluster, .. } = self.restores;
         if !local.has_archive() || self.topic.jobs == 1 {
             return Ok(());
         }
-        let shards: BTreeMap<_, _> = (0..partitions)
-            .map(|index| local.shards.of_stream(&self.target(index)))
-            .map(|shard| (shard.id, shard))
-            .collect();
-        let uploads: Vec<_> = shards
-            .values()
-            .map(|shard| {
-                cluster.wait_until_archived(shard, self.restores.local.shards.query_shard(shard.id, UserEnd))
-            })
-            .collect();
+        let upload = |state: &StateRef| cluster.wait_for_archive_of(state.shard(), state.get().user_end());
+        let uploads: Vec<_> = self.states(partitions).await?.by_shard.values().map(upload).collect();
         tokio::time::timeout(ARCHIVE_TIMEOUT, join_all(uploads))
             .await
             .map(drop)
@@ -202,8 +212,10 @@ impl<'a> Partitions<'a> {
 
     /// Unblocks the partitions of a cancelled parent. If this fails, their jobs cancel themselves.
     pub(super) async fn cancel(&self, id: StreamId) {
-        if self.restores.sync_all_shards().await.is_ok() {
-            let _ = self.end(&self.jobs(id), RestoreOp::Cancel).await;
+        if self.restores.states().sync_all().await.is_ok()
+            && let Ok(jobs) = self.jobs(id).await
+        {
+            let _ = self.end(&jobs, RestoreOp::Cancel).await;
         }
     }
 
@@ -213,10 +225,11 @@ impl<'a> Partitions<'a> {
     }
 
     /// Adds the progress of the partitions to that of their parent. A decided parent includes it already.
-    pub(super) fn add_progress(&self, id: StreamId, parent: &mut StreamRestore) {
+    pub(super) async fn add_progress(&self, id: StreamId, parent: &mut StreamRestore) -> Result<()> {
         if self.topic.decided.is_none() {
-            self.jobs(id).iter().for_each(|job| add_partition(parent, &job.restore));
+            self.jobs(id).await?.iter().for_each(|job| add_partition(parent, &job.restore));
         }
+        Ok(())
     }
 }
 
@@ -228,12 +241,12 @@ pub(super) async fn is_orphan(restores: &StreamRestores, spec: &RestoreSpec) -> 
         return Ok(false);
     };
     let topic = StreamRef { tenant: spec.tenant.clone(), name };
-    let shard = restores.local.shards.of_stream(&topic);
-    let is_gone = || !restores.local.shards.query(&topic, HasJob(parent));
+    let state = restores.states().known_of(&topic).await?;
+    let is_gone = || !state.query(&topic, HasJob(parent));
     if !is_gone() {
         return Ok(false);
     }
-    restores.cluster.read_barrier(shard).await?;
+    restores.states().sync(&state.shard()).await?;
     Ok(is_gone())
 }
 
@@ -248,28 +261,11 @@ impl StreamQuery for HasJob {
     }
 }
 
-/// The index after the last entry that users caused.
-struct UserEnd;
-
-impl ShardQuery for UserEnd {
-    type Response = Index;
-
-    fn evaluate(&self, state: &ShardState) -> Self::Response {
-        state.user_end()
-    }
-}
-
 /// Commits the steps concurrently. A step of a job that has ended meanwhile is a transient failure.
 async fn commit_all(restores: &StreamRestores, steps: Vec<(StreamRef, RestoreOp)>) -> Result<()> {
     let commits: Vec<_> = steps
         .iter()
-        .map(|(stream, op)| {
-            restores.catalog.control(
-                restores.local.shards.of_stream(stream),
-                ControlOp::Restore(op.clone()),
-                stream,
-            )
-        })
+        .map(|(stream, op)| restores.catalog.change(stream, ControlOp::Restore(op.clone())))
         .collect();
     match join_all(commits).await.into_iter().find_map(Result::err) {
         Some(error) if error.code == Code::UnknownStream => Err(Error::new(Code::Unavailable, error.message)),

@@ -17,7 +17,7 @@ use super::{ErrorCode, KafkaResult, Setting, SettingChange, settings};
 use crate::access_control::Access;
 use crate::catalog::CONFIGURE_ATTEMPTS;
 use crate::errors::reject_system_stream;
-use crate::query::stream::{LiveId, StoredTopic};
+use crate::query::stream::{LiveId, StoredTopic, TopicOf};
 use crate::query::topic::TopicDefinition;
 
 /// The first bytes of every topic id. They keep it apart from the ids that Kafka reserves.
@@ -58,7 +58,10 @@ pub struct TopicChange {
 
 /// The id of a topic in the Kafka protocol.
 pub(crate) fn uuid(directory: &Directory, name: &StreamRef, id: TopicId) -> Uuid {
-    Uuid::from_u64_pair(TOPIC_ID_PREFIX | u64::from(directory.shard(name).id.get()), id.0.as_micros())
+    Uuid::from_u64_pair(
+        TOPIC_ID_PREFIX | u64::from(directory.local.shards.id_of_stream(name).get()),
+        id.0.as_micros(),
+    )
 }
 
 #[derive(Debug)]
@@ -75,8 +78,11 @@ impl Topics {
 
     pub(crate) async fn describe(&self, lookup: &mut Lookup<'_>, name: &StreamRef) -> KafkaResult<TopicInfo> {
         lookup.require(self.directory.shard(name)).await?;
-        let TopicDefinition { config, topic, .. } = lookup.local_definition(name)?;
-        Ok(self.info(uuid(&self.directory, name, topic.id), &topic.config, &config))
+        Ok(self.describe_definition(name, &lookup.local_definition(name)?))
+    }
+
+    pub(crate) fn describe_definition(&self, name: &StreamRef, found: &TopicDefinition) -> TopicInfo {
+        self.info(uuid(&self.directory, name, found.topic.id), &found.topic.config, &found.config)
     }
 
     fn info(&self, id: Uuid, topic: &TopicConfig, config: &StreamConfig) -> TopicInfo {
@@ -97,17 +103,16 @@ impl Topics {
             settings::change(&mut topic.settings, setting, &SettingChange::Set(value.clone()))?;
         }
         let config = settings::stream_config(&topic.settings, &new.config);
-        let shard = self.directory.shard(name);
         if !new.settings.contains_key(RETENTION_BYTES) {
             topic.settings.remove(RETENTION_BYTES);
         }
         self.directory.catalog.check_tenant(&name.tenant).await?;
-        self.directory.cluster.read_barrier(shard).await?;
-        if self.directory.local.shards.query(name, LiveId).is_some() {
+        let state = self.directory.states().latest_of(name).await?;
+        if state.query(name, LiveId).is_some() {
             return Err(ErrorCode::TopicAlreadyExists.with(format!("topic {name} already exists")));
         }
         let is_requested = new.settings.contains_key(TopicConfig::COMPACTION);
-        settings::settle_compaction(&mut topic, &TopicConfig::default(), is_requested, shard.view.level())?;
+        settings::settle_compaction(&mut topic, &TopicConfig::default(), is_requested, state.get().level())?;
         if partitions > 1 && !new.dry_run {
             finish_deletion(&self.directory, name).await?;
         }
@@ -121,8 +126,8 @@ impl Topics {
             topic.settings.extend(factor);
             let op =
                 KafkaOp::CreateTopic { tenant: name.tenant.clone(), name: name.name.clone(), config, topic };
-            let (outcome, _) = self.directory.catalog.control(shard, op.into(), name).await?;
-            info.id = uuid(&self.directory, name, TopicId(outcome.applied.time));
+            let created = self.directory.catalog.change(name, op.into()).await?;
+            info.id = uuid(&self.directory, name, TopicId(created.time()));
             self.propagate(name).await;
         }
         Ok(info)
@@ -144,10 +149,8 @@ impl Topics {
     }
 
     async fn try_alter(&self, name: &StreamRef, change: &TopicChange) -> KafkaResult<bool> {
-        let shard = self.directory.shard(name);
-        self.directory.cluster.read_barrier(shard).await?;
-        let TopicDefinition { stream, config: expected, topic } =
-            self.directory.lookup(&View::Live).local_definition(name)?;
+        let (TopicDefinition { stream, config: expected, topic }, level) =
+            self.directory.definition(name).await?;
         let Topic { version, config: stored, .. } = topic;
         let has_native_size_limit =
             expected.retention.bytes.is_some() && !is_size_limit_a_minimum(&stored, &expected);
@@ -167,7 +170,7 @@ impl Topics {
             .settings
             .iter()
             .any(|(setting, change)| setting == TopicConfig::COMPACTION && *change != SettingChange::Delete);
-        settings::settle_compaction(&mut topic, &current, is_requested, shard.view.level())?;
+        settings::settle_compaction(&mut topic, &current, is_requested, level)?;
         let _reservation =
             self.access.quotas.reserve_streams(&name.tenant, topic.partitions - current.partitions).await?;
         let config = settings::stream_config(&topic.settings, &expected);
@@ -185,7 +188,7 @@ impl Topics {
         }
         settings::warn_of_ignored(name, &current.settings, &topic.settings);
         let op = KafkaOp::ConfigureTopic { stream, version, config, expected, topic };
-        self.directory.catalog.control(shard, op.into(), name).await?;
+        self.directory.catalog.change(name, op.into()).await?;
         self.propagate(name).await;
         Ok(true)
     }
@@ -203,15 +206,15 @@ impl Topics {
 
     /// Removes a stored `retention.bytes` with this value, which would turn the same native limit into a minimum.
     async fn forget_size_setting(&self, name: &StreamRef, bytes: u64) -> Result<()> {
-        let (shard, stream, config) =
+        let (state, stream, config) =
             self.directory.catalog.locate(name, |found| found.config.clone()).await?;
-        let stored = self.directory.local.shards.query(name, StoredTopic(stream));
+        let stored = state.query(name, StoredTopic(stream));
         if let Some(Topic { version, config: mut topic, .. }) = stored
             && !name.name.is_system()
             && topic.settings.remove(RETENTION_BYTES).is_some_and(|value| value.parse() == Ok(bytes))
         {
             let op = KafkaOp::ConfigureTopic { stream, version, expected: config.clone(), config, topic };
-            self.directory.catalog.control(&shard, op.into(), name).await?;
+            self.directory.catalog.change(name, op.into()).await?;
         }
         Ok(())
     }
@@ -219,21 +222,14 @@ impl Topics {
     /// Deletes a stream with all its partitions. With `id`, another topic of the same name is not deleted.
     pub(crate) async fn delete(&self, name: &StreamRef, id: Option<Uuid>) -> KafkaResult<HybridTime> {
         self.reject_partition(name).await?;
-        let (shard, stream, ()) = self.directory.catalog.locate(name, |_| ()).await?;
-        let found = || {
-            self.directory
-                .lookup(&View::Live)
-                .local_topic(name)
-                .map(|topic| uuid(&self.directory, name, topic.id))
-                .ok()
-        };
+        let (state, stream, ()) = self.directory.catalog.locate(name, |_| ()).await?;
+        let found = || state.query(name, TopicOf).map(|topic| uuid(&self.directory, name, topic.id));
         if id.is_some() && id != found() {
             return Err(ErrorCode::UnknownTopicId.into());
         }
-        let (outcome, _) =
-            self.directory.catalog.control(&shard, ControlOp::DeleteStream { stream }, name).await?;
+        let deleted = self.directory.catalog.change(name, ControlOp::DeleteStream { stream }).await?;
         self.propagate(name).await;
-        Ok(outcome.applied.time)
+        Ok(deleted.time())
     }
 
     /// Trims a partition to an offset, or else to its tail. Returns its first offset before and after that.
@@ -262,18 +258,14 @@ impl Topics {
     async fn reject_partition(&self, stream: &StreamRef) -> Result<()> {
         let Some((name, index)) = stream.name.as_partition() else { return Ok(()) };
         let topic = StreamRef { tenant: stream.tenant.clone(), name };
-        self.directory.cluster.read_barrier(self.directory.shard(&topic)).await?;
-        let shard = self.directory.shard(stream);
-        self.directory.cluster.read_barrier(shard).await?;
-        let shards = &self.directory.local.shards;
-        let owner = shards
+        let state = self.directory.states().latest_of(stream).await?;
+        let owner = state
             .query(stream, LiveId)
-            .and_then(|id| shards.query(stream, StoredTopic(id)))
+            .and_then(|id| state.query(stream, StoredTopic(id)))
             .map(|topic| topic.id);
         let is_member =
             |topic: &Topic| index < topic.config.partitions && owner.is_none_or(|owner| owner == topic.id);
-        match self.directory.lookup(&View::Live).local_definition(&topic).map(|found| is_member(&found.topic))
-        {
+        match self.directory.definition(&topic).await.map(|(found, _)| is_member(&found.topic)) {
             Ok(true) => Err(Error::new(
                 Code::InvalidArgument,
                 format!(
@@ -281,7 +273,7 @@ impl Topics {
                     topic.name
                 ),
             )),
-            Err(error) if error.code.is_transient() => Err(error.cause),
+            Err(error) if error.code != ErrorCode::UnknownTopicOrPartition => Err(error.cause),
             _ => Ok(()),
         }
     }

@@ -3,31 +3,41 @@
 use std::collections::BTreeSet;
 
 use bytes::Buf as _;
-use duramen_api::StreamRef;
-use duramen_state::{ShardState, StoredGroup};
+use duramen_api::{Result, StreamRef};
+use duramen_state::{Selection, ShardState, StoredGroup};
 use duramen_types::kafka::{GroupId, GroupMember, MAX_PARTITIONS, Membership};
 use duramen_types::{CursorName, StreamName};
 
 use super::lookup::{Directory, Partition};
+use crate::cluster::StateRef;
 use crate::query::ShardQuery;
 use crate::query::stream::{CursorOffsets, TopicOf};
 
-/// A stored group whose members subscribe to the topic, according to this node's replicas.
-pub(crate) fn subscribed_group(directory: &Directory, topic: &StreamRef) -> Option<GroupId> {
+/// A stored group whose members subscribe to the topic, as far as this node knows.
+pub(crate) async fn subscribed_group(directory: &Directory, topic: &StreamRef) -> Result<Option<GroupId>> {
+    let states = directory.states().known_of_all(Selection::Groups(topic.tenant.clone())).await?;
+    let history = directory.local.history.id();
     // A restored shard is about to drop its members.
-    let mut shards =
-        directory.local.shards.every_data_shard().iter().filter(|shard| shard.view.pending_epoch().is_none());
-    shards.find_map(|shard| directory.local.shards.query_shard(shard.id, Subscriber(topic)))
+    let mut current = states.iter().map(StateRef::get).filter(|state| !state.kafka().epochs.is_due(history));
+    Ok(current.find_map(|state| Subscriber(topic).evaluate(&state)))
 }
 
 /// The stored groups that subscribe to the topic, or that have an offset in it.
-pub(crate) fn consuming_groups(directory: &Directory, topic: &StreamRef) -> BTreeSet<CursorName> {
-    let shards = &directory.local.shards;
-    let count = shards.query(topic, TopicOf).map_or(0, |found| found.config.partitions);
+pub(crate) async fn consuming_groups(
+    directory: &Directory,
+    topic: &StreamRef,
+) -> Result<BTreeSet<CursorName>> {
+    let states = directory.states();
+    let count = states.query(topic, TopicOf).await?.map_or(0, |found| found.config.partitions);
+    let found = states.known_of_topic(topic, count).await?;
     let partitions = (0..count).map(|index| Partition::new(topic, index).stream);
     let cursors =
-        partitions.flat_map(|partition| shards.query(&partition, CursorOffsets).into_keys()).collect();
-    shards.query_data_shards(Consumers { topic, cursors: &cursors }).flatten().collect()
+        partitions.flat_map(|partition| found.query(&partition, CursorOffsets).into_keys()).collect();
+    let groups = states.known_of_all(Selection::Groups(topic.tenant.clone())).await?;
+    Ok(groups
+        .iter()
+        .flat_map(|state| Consumers { topic, cursors: &cursors }.evaluate(&state.get()))
+        .collect())
 }
 
 /// A group whose members subscribe to the topic.

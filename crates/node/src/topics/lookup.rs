@@ -16,7 +16,7 @@ use futures::future::{BoxFuture, join_all};
 use super::past::View;
 use super::{ErrorCode, KafkaResult};
 use crate::catalog::Catalog;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, States};
 use crate::errors::restoring;
 use crate::local::LocalNode;
 use crate::query::stream::{RunningRestore, StoredTopic};
@@ -135,6 +135,18 @@ impl Directory {
         Lookup { directory: self, view, timeout: Duration::MAX, synced: BTreeMap::new() }
     }
 
+    pub(crate) fn states(&self) -> States<'_> {
+        self.cluster.states()
+    }
+
+    /// A topic's latest description, and the feature level of its shard, which may be remote.
+    pub(crate) async fn definition(&self, topic: &StreamRef) -> KafkaResult<(TopicDefinition, FeatureLevel)> {
+        let state = self.states().latest_of(topic).await?;
+        let found =
+            state.query(topic, DefinitionOf).or_else(|absence| built_in(&View::Live, topic, absence))?;
+        Ok((found, state.get().level()))
+    }
+
     pub(crate) fn shard(&self, stream: &StreamRef) -> &Arc<Shard> {
         self.local.shards.of_stream(stream)
     }
@@ -163,6 +175,19 @@ impl Directory {
             }
             Ok(())
         })
+    }
+}
+
+/// The topic that exists without a stream, or the error for a missing one.
+fn built_in(view: &View, topic: &StreamRef, absence: Absence) -> KafkaResult<TopicDefinition> {
+    match absence {
+        _ if topic.name.as_str() == OFFSETS_TOPIC => Ok(TopicDefinition {
+            stream: StreamId::ZERO,
+            config: Default::default(),
+            topic: Topic::new(Default::default(), Default::default()),
+        }),
+        Absence::Restoring if view.is_live() => Err(restoring(topic).into()),
+        _ => Err(ErrorCode::UnknownTopicOrPartition.with(format!("topic {topic} does not exist"))),
     }
 }
 
@@ -225,26 +250,13 @@ impl Lookup<'_> {
     /// Finds a topic without a read barrier.
     pub(crate) fn local_topic(&self, topic: &StreamRef) -> KafkaResult<TopicSummary> {
         let found = self.view.query(&self.directory.local.shards, topic, SummaryOf);
-        found.or_else(|absence| Ok((&self.built_in(topic, absence)?.topic).into()))
+        found.or_else(|absence| Ok((&built_in(self.view, topic, absence)?.topic).into()))
     }
 
     /// Like [`Self::local_topic`], with the topic's settings.
     pub(crate) fn local_definition(&self, topic: &StreamRef) -> KafkaResult<TopicDefinition> {
         let found = self.view.query(&self.directory.local.shards, topic, DefinitionOf);
-        found.or_else(|absence| self.built_in(topic, absence))
-    }
-
-    /// The topic that exists without a stream, or the error for a missing one.
-    fn built_in(&self, topic: &StreamRef, absence: Absence) -> KafkaResult<TopicDefinition> {
-        match absence {
-            _ if topic.name.as_str() == OFFSETS_TOPIC => Ok(TopicDefinition {
-                stream: StreamId::ZERO,
-                config: Default::default(),
-                topic: Topic::new(Default::default(), Default::default()),
-            }),
-            Absence::Restoring if self.view.is_live() => Err(restoring(topic).into()),
-            _ => Err(ErrorCode::UnknownTopicOrPartition.with(format!("topic {topic} does not exist"))),
-        }
+        found.or_else(|absence| built_in(self.view, topic, absence))
     }
 
     /// Finds a partition in this node's replicas, which may be outdated.

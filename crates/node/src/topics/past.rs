@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use duramen_api::StreamRef;
 use duramen_replication::shard::Shard;
-use duramen_state::ShardState;
+use duramen_state::{Selection, ShardState};
 use duramen_types::{HybridTime, ShardId};
 use futures::future::try_join_all;
 use parking_lot::Mutex;
@@ -134,8 +134,12 @@ impl PastViews {
         let load = async {
             before_loading.await;
             let shards = self.local.shards.every_data_shard();
-            let states =
-                try_join_all(shards.iter().map(|shard| self.reads.as_of.state_as_of(shard, time))).await?;
+            let states = try_join_all(
+                shards
+                    .iter()
+                    .map(|shard| self.reads.as_of.state_as_of(shard.into(), Selection::AllStreams, time)),
+            )
+            .await?;
             KafkaResult::Ok(Arc::new(shards.iter().map(|shard| shard.id).zip(states).collect()))
         };
         let states = cell.get_or_try_init(|| load).await.cloned();

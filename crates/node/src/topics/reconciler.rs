@@ -11,6 +11,7 @@ use futures::future::{BoxFuture, join_all};
 
 use super::KafkaResult;
 use super::lookup::{Directory, Partition};
+use crate::cluster::StateRef;
 use crate::query::{ShardQuery, StreamQuery};
 
 /// The number of partitions that are changed at once, so that a large topic doesn't delay other writers for long.
@@ -44,18 +45,18 @@ impl Target {
         is_due.then_some(Self { topic, tombstone: tombstone.cloned(), version, partitions })
     }
 
-    /// The operations that bring one partition up to date, in order.
-    fn steps(&self, directory: &Directory, partition: &Partition) -> Vec<KafkaOp> {
+    /// The operations that bring one partition up to date, in order. `first` is the state of partition 0, and `own` is the partition's.
+    fn steps(&self, first: &StateRef, own: &StateRef, partition: &Partition) -> Vec<KafkaOp> {
         let StreamRef { tenant, name } = partition.stream.clone();
         let wanted = self.topic.clone().filter(|(topic, _)| partition.index < topic.config.partitions);
-        let existing = directory.local.shards.query(&partition.stream, ExistingPartition);
+        let existing = own.query(&partition.stream, ExistingPartition);
         let mut steps = Vec::new();
         if let Some((stream, found, has_records)) = existing {
             if found.version >= self.version {
                 return steps;
             }
             if wanted.as_ref().is_none_or(|(topic, _)| topic.id != found.id) {
-                if has_records && !self.has_deleted(directory, partition, &found) {
+                if has_records && !self.has_deleted(first, partition, &found) {
                     return Vec::from_iter(wanted.map(|(topic, config)| KafkaOp::AdoptPartition {
                         stream,
                         config,
@@ -70,11 +71,11 @@ impl Target {
     }
 
     /// Whether the topic that a leftover belongs to was deleted. Otherwise a cluster restore has merely lost its description.
-    fn has_deleted(&self, directory: &Directory, partition: &Partition, leftover: &Topic) -> bool {
+    fn has_deleted(&self, first: &StateRef, partition: &Partition, leftover: &Topic) -> bool {
         let has_tombstone = self.tombstone.as_ref().is_some_and(|tombstone| {
             partition.index < tombstone.config.partitions && leftover.version < tombstone.version
         });
-        has_tombstone || directory.local.shards.query(&partition.topic, KnowsVersion(leftover.version))
+        has_tombstone || first.query(&partition.topic, KnowsVersion(leftover.version))
     }
 }
 
@@ -129,7 +130,7 @@ impl StreamQuery for KnowsVersion {
     }
 }
 
-/// Reconciles a topic as this node's replica has it. If nothing differs, nothing is written.
+/// Reconciles a topic as this node knows it. If nothing differs, nothing is written.
 ///
 /// Returns false if the topic has no other partitions, is being restored, or must adopt a partition below feature level 3.
 pub(crate) fn reconcile<'a>(
@@ -137,14 +138,17 @@ pub(crate) fn reconcile<'a>(
     name: &'a StreamRef,
 ) -> BoxFuture<'a, KafkaResult<bool>> {
     Box::pin(async move {
-        let Some(target) = directory.local.shards.query(name, TargetOf) else {
+        let first = directory.states().known_of(name).await?;
+        let Some(target) = first.query(name, TargetOf) else {
             return Ok(false);
         };
         let partitions: Vec<_> = (1..target.partitions).map(|index| Partition::new(name, index)).collect();
         let mut is_complete = true;
         for some in partitions.chunks(CONCURRENCY) {
-            let changes: Vec<_> =
-                some.iter().map(|partition| reconcile_partition(directory, &target, partition)).collect();
+            let changes: Vec<_> = some
+                .iter()
+                .map(|partition| reconcile_partition(directory, &first, &target, partition))
+                .collect();
             for changed in join_all(changes).await {
                 is_complete &= changed?;
             }
@@ -155,7 +159,7 @@ pub(crate) fn reconcile<'a>(
                 name: name.name.clone(),
                 version: target.version,
             };
-            directory.catalog.control(directory.shard(name), op.into(), name).await?;
+            directory.catalog.change(name, op.into()).await?;
         }
         Ok(is_complete)
     })
@@ -165,7 +169,7 @@ pub(crate) fn reconcile<'a>(
 ///
 /// A native client would otherwise take such a partition for one of the new topic, and its appends would be deleted with it.
 pub(super) async fn finish_deletion(directory: &Directory, name: &StreamRef) -> KafkaResult<()> {
-    if directory.local.shards.query(name, TargetOf).is_some_and(|target| target.tombstone.is_some()) {
+    if directory.states().query(name, TargetOf).await?.is_some_and(|target| target.tombstone.is_some()) {
         reconcile(directory, name).await?;
     }
     Ok(())
@@ -173,21 +177,22 @@ pub(super) async fn finish_deletion(directory: &Directory, name: &StreamRef) -> 
 
 async fn reconcile_partition(
     directory: &Directory,
+    first: &StateRef,
     target: &Target,
     partition: &Partition,
 ) -> KafkaResult<bool> {
-    let shard = directory.shard(&partition.stream);
-    let steps = || target.steps(directory, partition);
+    let own = directory.states().known_of(&partition.stream).await?;
+    let steps = || target.steps(first, &own, partition);
     // A lagging replica may lack a partition that must be deleted, but it can't have a version too early.
     if target.tombstone.is_some() || !steps().is_empty() {
-        directory.cluster.read_barrier(shard).await?;
+        directory.states().sync(&own.shard()).await?;
         for op in steps() {
             if matches!(op, KafkaOp::AdoptPartition { .. })
-                && shard.view.level() < FeatureLevel::TOPIC_RECOVERY
+                && own.get().level() < FeatureLevel::TOPIC_RECOVERY
             {
                 return Ok(false);
             }
-            directory.catalog.control(shard, op.into(), &partition.stream).await?;
+            directory.catalog.change(&partition.stream, op.into()).await?;
         }
     }
     Ok(true)
@@ -199,12 +204,15 @@ pub(crate) fn awaiting_adoption(directory: &Directory) -> Vec<StreamRef> {
     if directory.local.history.start().is_none() {
         return found;
     }
-    let shards = directory.local.shards.every_data_shard().iter();
+    // Below that level, every node has every shard.
+    let shards = directory.local.shards.data_replicas().iter();
     for shard in shards.filter(|shard| shard.view.level() < FeatureLevel::TOPIC_RECOVERY) {
+        let first = StateRef::Replica(shard.clone());
         let targets = directory.local.shards.query_shard(shard.id, AllTargets);
         for (name, target) in targets {
             for partition in (1..target.partitions).map(|index| Partition::new(&name, index)) {
-                if matches!(target.steps(directory, &partition)[..], [KafkaOp::AdoptPartition { .. }]) {
+                let own = StateRef::Replica(directory.shard(&partition.stream).clone());
+                if matches!(target.steps(&first, &own, &partition)[..], [KafkaOp::AdoptPartition { .. }]) {
                     found.push(partition.stream);
                 }
             }

@@ -5,14 +5,14 @@
 use std::time::Duration;
 
 use duramen_api::StreamRef;
-use duramen_state::{Disagreement, DisagreementKind, ShardState, find_disagreements};
+use duramen_state::{Disagreement, DisagreementKind, Selection, ShardState, find_disagreements};
 use duramen_types::kafka::{KafkaOp, Topic, TopicConfig};
 use duramen_types::{HybridTime, StreamConfig};
-use futures::future::try_join_all;
 
 use super::KafkaResult;
 use super::lookup::{Directory, Partition};
 use super::reconciler::reconcile;
+use crate::cluster::StateRef;
 use crate::query::StreamQuery;
 use crate::query::stream::LiveId;
 
@@ -58,10 +58,8 @@ async fn repair_all(directory: &Directory) -> KafkaResult<()> {
 }
 
 async fn scan(directory: &Directory) -> KafkaResult<Vec<Disagreement>> {
-    let shards = directory.local.shards.every_data_shard();
-    try_join_all(shards.iter().map(|shard| directory.cluster.read_barrier(shard))).await?;
-    // This is no query, because it compares whole states. It runs only after a restore.
-    let locks: Vec<_> = shards.iter().map(|shard| shard.local_state()).collect();
+    let states = directory.states().latest_of_all(Selection::AllStreams).await?;
+    let locks: Vec<_> = states.iter().map(StateRef::get).collect();
     Ok(find_disagreements(&locks.iter().map(|state| &**state).collect::<Vec<_>>()))
 }
 
@@ -72,9 +70,10 @@ async fn describe(
     lost: Topic,
     config: StreamConfig,
 ) -> KafkaResult<()> {
-    let shard = directory.shard(name);
-    let Some(op) = directory.local.shards.query(name, DescribingOp { lost, config }) else { return Ok(()) };
-    directory.catalog.control(shard, op.into(), name).await?;
+    let Some(op) = directory.states().query(name, DescribingOp { lost, config }).await? else {
+        return Ok(());
+    };
+    directory.catalog.change(name, op.into()).await?;
     tracing::warn!(topic = %name, "recovered the description of a restored topic from its partitions");
     reconcile(directory, name).await.map(drop)
 }
@@ -131,14 +130,10 @@ async fn finish_deletion(
     version: HybridTime,
 ) -> KafkaResult<()> {
     for partition in partitions.iter().map(|index| Partition::new(name, *index).stream).collect::<Vec<_>>() {
-        let shard = directory.shard(&partition);
-        let Some(stream) = directory.local.shards.query(&partition, LiveId) else {
+        let Some(stream) = directory.states().query(&partition, LiveId).await? else {
             continue;
         };
-        directory
-            .catalog
-            .control(shard, KafkaOp::DeletePartition { stream, version }.into(), &partition)
-            .await?;
+        directory.catalog.change(&partition, KafkaOp::DeletePartition { stream, version }.into()).await?;
     }
     tracing::warn!(topic = %name, ?partitions, "finished the deletion of a restored topic");
     Ok(())

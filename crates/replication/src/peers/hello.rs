@@ -9,6 +9,7 @@ use bytes::Bytes;
 use duramen_types::{ArchiveId, ChainValue, ClusterId, DecodeError, FeatureLevel, HybridTime, Index};
 use prost::Message as _;
 
+use super::placement::{NodePlacement, WirePlacement};
 use super::wire::{MessageKind, RequestKind};
 use super::{KnownPeer, PeerStatus, ReplicaReport, RpcError, undecodable_response};
 
@@ -85,6 +86,8 @@ pub struct Hello {
     pub levels: Levels,
     pub capabilities: Capabilities,
     pub kafka: KafkaAddresses,
+    /// `None` if every node has every shard.
+    pub placement: Option<NodePlacement>,
 }
 
 /// Exchanges the status with the node at `address`, in the newest encoding that both nodes know. `send` sends one request to it.
@@ -177,6 +180,8 @@ struct WireHello {
     follower_fetches: bool,
     #[prost(bool, tag = "31")]
     spaced_leaders: bool,
+    #[prost(message, optional, tag = "32")]
+    placement: Option<WirePlacement>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -222,11 +227,12 @@ impl Hello {
                 spaced_leaders: false,
             },
             kafka: KafkaAddresses { main: None, external: None },
+            placement: None,
         }
     }
 
     pub fn encode(&self) -> Bytes {
-        let Self { status, levels, capabilities, kafka } = self.clone();
+        let Self { status, levels, capabilities, kafka, placement } = self.clone();
         let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
         let mark =
             |(end, chain): (Index, ChainValue)| WireMark { end: end.get(), chain: chain.as_bytes().to_vec() };
@@ -269,6 +275,7 @@ impl Hello {
             kafka_external: kafka.external,
             follower_fetches: capabilities.follower_fetches,
             spaced_leaders: capabilities.spaced_leaders,
+            placement: placement.map(NodePlacement::into_wire),
         };
         wire.encode_to_vec().into()
     }
@@ -297,9 +304,16 @@ impl Hello {
             spaced_leaders: wire.spaced_leaders,
         };
         let kafka = KafkaAddresses { main: wire.kafka.clone(), external: wire.kafka_external.clone() };
+        let placement = wire.placement.as_ref().map(NodePlacement::from_wire).transpose()?;
         match wire.rejection {
             Some(reason) => Ok(Err(reason)),
-            None => Ok(Ok(Self { levels: wire.levels()?, status: wire.into_status()?, capabilities, kafka })),
+            None => Ok(Ok(Self {
+                levels: wire.levels()?,
+                status: wire.into_status()?,
+                capabilities,
+                kafka,
+                placement,
+            })),
         }
     }
 }

@@ -39,6 +39,8 @@ pub enum Message {
     Groups(Bytes),
     /// Asks for the oldest records on the node's disk. The response is JSON.
     OldFiles,
+    /// An operation on a shard, which the node's router encodes. So is the response. A rejection means that it had no effect.
+    ShardCall(Bytes),
 }
 
 /// A leader's claim that its shard ends with a committed entry of its own term, which every replica has applied.
@@ -148,6 +150,7 @@ impl Message {
             }
             Self::QuietShards(shards) => return (MessageKind::QuietShards, QuietShard::encode_all(shards)),
             Self::OldFiles => return (MessageKind::OldFiles, Bytes::new()),
+            Self::ShardCall(call) => return (MessageKind::ShardCall, call.clone()),
             Self::Groups(json) => return (MessageKind::Groups, json.clone()),
             Self::Status(status) => (RequestKind::Greet, status.encode()),
             Self::Enrol => (RequestKind::Enrol, PeerStatus::default().encode()),
@@ -173,6 +176,7 @@ impl Message {
             MessageKind::Hello => Ok(Self::Hello(Box::new(Hello::decode(&body)?))),
             MessageKind::QuietShards => QuietShard::decode_all(&body).map(Self::QuietShards),
             MessageKind::OldFiles => Ok(Self::OldFiles),
+            MessageKind::ShardCall => Ok(Self::ShardCall(body)),
             MessageKind::Groups => Ok(Self::Groups(body)),
             MessageKind::Pin => {
                 let mut reader = Reader::new("pin request", &body);

@@ -29,13 +29,22 @@ const MAX_SMALL_REQUEST_BYTES: usize = 64 << 10;
 /// A connection that receives nothing for this long is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The two connections to one peer. Each is opened when it is needed.
+/// Which of the connections to a peer a request takes.
+#[derive(Debug, Clone, Copy)]
+enum Traffic {
+    Small,
+    Large,
+    ShardCalls,
+}
+
+/// The connections to one peer. Each is opened when it is needed.
 #[derive(Debug, Default)]
 struct Link {
     small: Option<mpsc::UnboundedSender<Call>>,
     large: Option<mpsc::UnboundedSender<Call>>,
-    /// Signalled by a connection that is found dead. No heartbeat watches the connection for large requests, so after a partition it
-    /// would otherwise stay in TCP's retransmission backoff until its own requests time out.
+    shard_calls: Option<mpsc::UnboundedSender<Call>>,
+    /// Signalled by a connection that is found dead. No heartbeat watches the last two connections, so after a partition they
+    /// would otherwise stay in TCP's retransmission backoff until their own requests time out.
     dead: watch::Sender<()>,
 }
 
@@ -52,12 +61,16 @@ impl Tcp {
         &self,
         address: &str,
         request: Vec<Bytes>,
-        is_large: bool,
+        traffic: Traffic,
         limit: Duration,
     ) -> BoxFuture<'static, Result<Bytes, RpcError>> {
         let mut links = self.0.lock();
-        let Link { small, large, dead } = links.entry(address.to_owned()).or_default();
-        let connection = if is_large { large } else { small };
+        let Link { small, large, shard_calls, dead } = links.entry(address.to_owned()).or_default();
+        let connection = match traffic {
+            Traffic::Small => small,
+            Traffic::Large => large,
+            Traffic::ShardCalls => shard_calls,
+        };
         let (reply, response) = oneshot::channel();
         let mut call = Call { request, limit, reply };
         let connect = || {
@@ -84,8 +97,8 @@ impl Transport for Tcp {
         request: Bytes,
         limit: Duration,
     ) -> BoxFuture<'static, Result<Bytes, RpcError>> {
-        let is_large = request.len() > MAX_SMALL_REQUEST_BYTES;
-        self.call(address, vec![request], is_large, limit)
+        let traffic = if request.len() > MAX_SMALL_REQUEST_BYTES { Traffic::Large } else { Traffic::Small };
+        self.call(address, vec![request], traffic, limit)
     }
 
     fn send_bulk(
@@ -94,7 +107,16 @@ impl Transport for Tcp {
         chunks: Vec<Bytes>,
         limit: Duration,
     ) -> BoxFuture<'static, Result<Bytes, RpcError>> {
-        self.call(address, chunks, true, limit)
+        self.call(address, chunks, Traffic::Large, limit)
+    }
+
+    fn send_call(
+        &self,
+        address: &str,
+        request: Bytes,
+        limit: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, RpcError>> {
+        self.call(address, vec![request], Traffic::ShardCalls, limit)
     }
 }
 

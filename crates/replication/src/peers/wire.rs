@@ -32,6 +32,8 @@ pub enum MessageKind {
     Groups,
     /// An operator's erasure check. A node of an older release rejects it, which fails the check.
     OldFiles,
+    /// An operation on a shard that the sender lacks. It is sent only to nodes whose `Hello` lists their replicas.
+    ShardCall,
 }
 
 impl From<RequestKind> for MessageKind {
@@ -50,6 +52,7 @@ impl MessageKind {
             Self::QuietShards => 16,
             Self::Groups => 17,
             Self::OldFiles => 18,
+            Self::ShardCall => 19,
         }
     }
 
@@ -60,6 +63,7 @@ impl MessageKind {
             Self::QuietShards,
             Self::Groups,
             Self::OldFiles,
+            Self::ShardCall,
         ])
     }
 

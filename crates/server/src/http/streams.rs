@@ -393,7 +393,7 @@ pub(super) async fn trim_stream(
 ) -> Result<Json<TrimmedJson>, HttpError> {
     let stream = stream_ref(&tenant, &stream)?;
     let (first, time) = guard.trim_stream(&stream, Offset::new(trim.to)).await?;
-    let passed_cursors = guard.passed_cursors(&stream).into_iter().map(Into::into).collect();
+    let passed_cursors = guard.passed_cursors(&stream).await?.into_iter().map(Into::into).collect();
     Ok(Json(TrimmedJson { first_readable: first.get(), time: time.as_micros(), passed_cursors }))
 }
 

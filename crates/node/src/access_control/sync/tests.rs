@@ -29,14 +29,23 @@ struct ListLog {
 }
 
 impl ReservedLog for ListLog {
-    fn local_tail(&self, _: &StreamRef) -> Option<Tail> {
-        Some(Tail { next: Offset::new(self.records.lock().len() as u64), time: HybridTime::ZERO })
+    fn applied_tail<'a>(&'a self, _: &'a StreamRef) -> BoxFuture<'a, Result<Option<Tail>>> {
+        let next = Offset::new(self.records.lock().len() as u64);
+        Box::pin(async move { Ok(Some(Tail { next, time: HybridTime::ZERO })) })
+    }
+
+    fn trimmed_value_at<'a>(
+        &'a self,
+        stream: &'a StreamRef,
+        offset: Offset,
+    ) -> BoxFuture<'a, Result<(HybridTime, Bytes)>> {
+        Box::pin(async move { Ok((HybridTime::ZERO, self.value_at(stream, offset).await?)) })
     }
 
     fn tail<'a>(&'a self, stream: &'a StreamRef) -> BoxFuture<'a, Result<Option<Tail>>> {
         Box::pin(async move {
             self.barriers.fetch_add(1, Ordering::Relaxed);
-            let tail = self.local_tail(stream);
+            let tail = self.applied_tail(stream).await?;
             tokio::task::yield_now().await;
             if self.is_down.load(Ordering::Relaxed) {
                 Err(Error::new(Code::Unavailable, "no majority"))

@@ -11,6 +11,7 @@ use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 
 use super::positions::{JUST_BEFORE, Position, Positions, partitions_before};
 use super::{CheckTopics, GroupReset, OffsetChange, ResetRequest, ResetTarget, unknown_group};
+use crate::cluster::StateRef;
 use crate::errors::restoring;
 use crate::kafka::offsets::{ResetOffset, topic_of};
 use crate::positions::shared_end;
@@ -206,6 +207,7 @@ impl Planner<'_> {
                 let millis = time.as_micros().div_ceil(1000).cast_signed();
                 let lookups = each.map(|Position { partition, found, .. }| {
                     let record = self.reads.find_timestamp(
+                        (&found.shard).into(),
                         &partition.stream,
                         found.layout.clone(),
                         found.first..found.tail,
@@ -244,10 +246,23 @@ impl Planner<'_> {
         let before = time.before(JUST_BEFORE);
         let Some(Position { partition, found, .. }) = positions.first() else { return Ok(Vec::new()) };
         let created = positions[0].created(&View::Live).unwrap_or(HybridTime::MAX);
-        if before >= self.reads.restore_times.get(&self.reads.as_of, &found.shard, found.id, created).await {
+        let state = StateRef::Replica(found.shard.clone());
+        if before
+            >= self
+                .reads
+                .restore_times
+                .get(&self.reads.as_of, &state, &partition.stream, found.id, created)
+                .await
+        {
             let lookups = positions.iter().map(|Position { partition, found, .. }| {
                 self.reads
-                    .first_original_after(&partition.stream, &found.layout, found.first..found.tail, before)
+                    .first_original_after(
+                        (&found.shard).into(),
+                        &partition.stream,
+                        &found.layout,
+                        found.first..found.tail,
+                        before,
+                    )
                     .boxed()
             });
             return look_up(positions, lookups.collect()).await;

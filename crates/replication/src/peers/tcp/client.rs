@@ -45,7 +45,7 @@ pub(super) fn unreachable_error(address: &str) -> RpcError {
 
 /// Sends calls over one connection, and closes their queue when the connection ends.
 ///
-/// `dead` is shared with the other connection to the same peer. A failure is signalled there. A close that the peer announced is
+/// `dead` is shared with the other connections to the same peer. A failure is signalled there. A close that the peer announced is
 /// not, because the peer still sends the responses that it owes.
 pub(super) async fn run(
     address: String,
@@ -140,7 +140,7 @@ async fn watch(open: &Mutex<PendingCalls>) {
     }
 }
 
-/// Returns when the other connection to the peer is found dead while this one is silent too.
+/// Returns when another connection to the peer is found dead while this one is silent too.
 async fn watch_sibling(mut dead: watch::Receiver<()>, open: &Mutex<PendingCalls>) {
     while dead.changed().await.is_ok() {
         if open.lock().heard.is_none_or(|at| at.elapsed() > RECENTLY_HEARD) {

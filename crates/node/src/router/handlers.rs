@@ -1,0 +1,73 @@
+//! The receiving side of calls. Each component registers the calls that it executes.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use duramen_api::{Code, Error, Result};
+use duramen_replication::shard::Shard;
+use duramen_types::ShardId;
+use futures::future::BoxFuture;
+use parking_lot::RwLock;
+use prost::Message as _;
+
+use super::ShardCall;
+use super::wire::{WireRequest, WireResult, malformed};
+
+/// A larger response would end the connection, and all other calls on it.
+const MAX_RESPONSE_BYTES: usize = duramen_wal::MAX_PAYLOAD_BYTES;
+
+/// It returns `None` if its component was dropped.
+type Handler = Box<dyn Fn(Arc<Shard>, Bytes) -> Option<BoxFuture<'static, WireResult>> + Send + Sync>;
+
+#[derive(Default)]
+pub(crate) struct Handlers(RwLock<BTreeMap<u32, Handler>>);
+
+impl fmt::Debug for Handlers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.0.read().keys()).finish()
+    }
+}
+
+impl Handlers {
+    /// It holds `component` only weakly, because the components hold the router.
+    pub(crate) fn register<T, C, F>(&self, component: &Arc<T>, execute: fn(Arc<T>, Arc<Shard>, C) -> F)
+    where
+        T: Send + Sync + 'static,
+        C: ShardCall,
+        F: Future<Output = Result<C::Response>> + Send + 'static,
+    {
+        let component = Arc::downgrade(component);
+        let handler: Handler = Box::new(move |shard, body| {
+            let component = component.upgrade()?;
+            Some(Box::pin(async move {
+                WireResult::new(match C::decode(body) {
+                    Ok(call) => execute(component, shard, call).await,
+                    Err(error) => Err(malformed(error)),
+                })
+            }))
+        });
+        let previous = self.0.write().insert(C::METHOD as u32, handler);
+        assert!(previous.is_none(), "two calls share the method {:?}", C::METHOD);
+    }
+
+    /// Executes an encoded call on the replica that `find` returns. `None` means that nothing was done, so another node may try.
+    pub(crate) async fn execute(
+        &self,
+        request: Bytes,
+        find: impl FnOnce(ShardId) -> Option<Arc<Shard>>,
+    ) -> Option<Bytes> {
+        let WireRequest { method, shard, body } = WireRequest::decode(request).ok()?;
+        let replica = find(ShardId::new(shard.try_into().ok()?))?;
+        let execution = self.0.read().get(&method)?(replica, body)?;
+        let mut result = execution.await;
+        if result.encoded_len() > MAX_RESPONSE_BYTES {
+            let message = format!(
+                "the response of shard {shard} exceeds {MAX_RESPONSE_BYTES} bytes; ask for fewer streams"
+            );
+            result = WireResult::new(Err::<(), _>(Error::new(Code::LimitReached, message)));
+        }
+        Some(result.encode_to_vec().into())
+    }
+}
