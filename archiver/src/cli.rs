@@ -178,6 +178,9 @@ pub struct Erase {
     /// Topic whose tombstones don't count as deletions, such as default/orders; repeatable
     #[arg(long, value_name = "TENANT/TOPIC", requires = "check", value_parser = crate::erase::parse_topic)]
     pub ignore_tombstones: Vec<(TenantName, StreamName)>,
+    /// Topic whose tombstones have reached every partition that had their key; repeatable
+    #[arg(long, value_name = "TENANT/TOPIC", requires = "check", value_parser = crate::erase::parse_topic)]
+    pub ignore_partitioning: Vec<(TenantName, StreamName)>,
     /// Show what would be rewritten and deleted, and change nothing
     #[arg(long, conflicts_with = "check")]
     pub dry_run: bool,

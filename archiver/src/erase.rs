@@ -40,7 +40,11 @@ pub fn parse_topic(text: &str) -> Result<(TenantName, StreamName), String> {
     let (tenant, name) =
         text.split_once('/').ok_or_else(|| format!("add the tenant, as in default/{text}"))?;
     let tenant = TenantName::parse(tenant).map_err(|error| error.to_string())?;
-    Ok((tenant, StreamName::parse(name).map_err(|error| error.to_string())?.topic()))
+    let name = StreamName::parse(name).map_err(|error| error.to_string())?;
+    match name.as_partition() {
+        Some((topic, _)) => Err(format!("this option applies to all partitions, so write {tenant}/{topic}")),
+        None => Ok((tenant, name)),
+    }
 }
 
 async fn check(store: &Store, arguments: &Erase, before: HybridTime, json: bool) -> anyhow::Result<()> {
@@ -49,6 +53,7 @@ async fn check(store: &Store, arguments: &Erase, before: HybridTime, json: bool)
     request.branch.clone_from(&arguments.branch);
     request.ignored_branches.clone_from(&arguments.ignore_branch);
     request.ignored_tombstones.clone_from(&arguments.ignore_tombstones);
+    request.ignored_partitioning.clone_from(&arguments.ignore_partitioning);
     let report = check_erasure(store, &request, &|_| display.advance(1, 0)).await?;
     drop(display);
     let versioned = versioning::is_enabled(store).await;

@@ -104,8 +104,9 @@ def test_every_reader_skips_gaps_and_keeps_offsets(tmp_path, topic):
 def test_pass_ends_within_the_newest_entry_and_keeps_its_tombstones(node, client, topic):
     source = f"{topic}-source"
     client.create(source)
-    for record in RECORDS:
-        write(node.kafka, source, [record])
+    # Only the size of this tombstone makes the last pass due.
+    for key, value in RECORDS:
+        write(node.kafka, source, [(key.replace("c", "c" * 1000), value)])
     # The batches of a copy share log entries.
     node.ctl("stream", "restore", source, "--as", topic, "--as-of", now())
 
@@ -123,6 +124,7 @@ def test_pass_ends_within_the_newest_entry_and_keeps_its_tombstones(node, client
     assert fetch_all(client, topic) == [1, 4, 5, 6]
     assert log_times("--compacted") == [newest] * 4
 
+    client.configure(topic, {"max.compaction.lag.ms": None, "segment.ms": "1"})
     write(node.kafka, topic, [("next", "1")])
     wait_for_pass(node, topic, end=7)
     assert fetch_all(client, topic) == [*SURVIVORS, 7]
@@ -223,6 +225,32 @@ def test_upgrade_compacts_nothing_and_a_mistake_can_be_undone(tmp_path, topic):
         node.ctl("stream", "restore", topic, "--untrim", "--as-of", before)
         assert [fetch_all(client, topic, index) for index in range(2)] == [list(range(7)), list(range(8))]
         assert client.settings(topic)["cleanup.policy"] == "compact"
+
+
+def test_image_batches_respect_the_size_limit_of_the_topic(node, client, topic):
+    client.create(topic, 1, EAGER | {"max.message.bytes": "1000"})
+    for number in range(60):
+        client.produce(topic, batch(["x" * 500], key=b"%d" % (number % 20)))
+    wait_for_pass(node, topic, end=59, kept_records=20)
+    limits = {"message.max.bytes": 1000, "fetch.max.bytes": 2000, "receive.message.max.bytes": 4000}
+    with GroupConsumer(node.kafka, topic, topic, limits) as consumer:
+        wait_until_equal(lambda: [offset for offset, _ in consumer.records(0)], list(range(39, 60)))
+
+
+def test_undo_skips_no_partition_that_was_trimmed_at_that_time(node, client, topic):
+    client.create(topic, 2, EAGER | {"cleanup.policy": "delete"})
+    write(node.kafka, topic, RECORDS, range(2))
+    node.ctl("stream", "trim", f"{topic}~1", "1")
+    trimmed = now()
+    node.ctl("stream", "restore", topic, "--untrim")
+    complete = now()
+    node.ctl("stream", "set", topic, "--compact")
+    wait_for_pass(node, topic, end=6)
+    node.ctl("stream", "set", topic, "--no-compact")
+    with pytest.raises(CommandError, match="was trimmed to offset 1"):
+        node.ctl("stream", "restore", topic, "--untrim", "--as-of", trimmed)
+    node.ctl("stream", "restore", topic, "--untrim", "--as-of", complete)
+    assert [fetch_all(client, topic, index) for index in range(2)] == [list(range(7))] * 2
 
 
 @pytest.mark.parametrize("deletions", [1, 2])

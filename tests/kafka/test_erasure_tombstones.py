@@ -1,11 +1,11 @@
 """The erasure check doesn't pass over a value that its tombstone has failed to delete."""
 
-import json
 import subprocess
 import zlib
 
 import pytest
-from compacted import EAGER, fetch_all, wait_for_pass, write
+from compacted import EAGER, fetch_all, status, wait_for_pass, write
+from kafka.partitioner.default import murmur2
 from node import BINARIES, Node
 from processes import ENVIRONMENT, wait_for
 from raw import RawClient
@@ -16,48 +16,53 @@ from test_erasure_copies import erase_and_sweep
 DELETION = [("person", PLANTED), ("person", None), ("other", "kept")]
 
 
-def report(node):
-    return json.loads(archiver(node, 0, "erase", "--check", "--before", now_archived(node), code=None).stdout)
+def key_in(java, librdkafka):
+    """A key that the two partitioners put into these of four partitions."""
+    return next(key for key in (b"%d" % number for number in range(999)) if (murmur2(key) % 4, zlib.crc32(key) % 4) == (java, librdkafka))
 
 
-@pytest.mark.parametrize("undo", [None, ["--untrim"], ["--replace", "--yes"]])
-def test_check_counts_tombstones_of_a_topic_that_was_compacted(tmp_path, undo):
+@pytest.mark.parametrize(("policy", "undo"), [("compact,delete", None), ("compact,delete", "--untrim"), ("compact", "--replace")])
+def test_check_counts_tombstones_of_a_topic_that_was_compacted(tmp_path, policy, undo):
     with Node(tmp_path) as node, RawClient(node.kafka) as client:
         node.ctl("stream", "create", "keyed", "--partitions", "2", "--compression", "none")
         write(node.kafka, "keyed", DELETION, range(2))
         earlier = now()
-        node.ctl("stream", "set", "keyed", "--compact")
+        client.configure("keyed", {"cleanup.policy": policy})
         if undo:
             client.configure("keyed", {"segment.ms": "1"})
             wait_for_pass(node, "keyed", end=2)
         node.ctl("stream", "set", "keyed", "--no-compact")
         if undo:
-            node.ctl("stream", "restore", "keyed", "--as-of", earlier, *undo)
+            node.ctl("stream", "restore", "keyed", "--as-of", earlier, undo, "--yes")
         before = now_archived(node)
         erase_and_sweep(node, before)
-        assert holders(node.archive) and causes(node, before) == {"tombstones"}
+        assert holders(node.archive) and causes(node, before, "--ignore-partitioning", "default/keyed") == {"tombstones"}
         assert causes(node, before, "--ignore-tombstones", "default/keyed") == set()
+        archiver(node, 0, "erase", "--check", "--before", before, "--ignore-tombstones", "default/keyed~1", code=2)
 
         command = [BINARIES / "duramen-archiver", "--archive", node.archive, "erase", "--check", "--before", before]
-        assert subprocess.run(command, env=ENVIRONMENT, capture_output=True, text=True).stdout.count("\n- ") == 1
+        assert subprocess.run(command, env=ENVIRONMENT, capture_output=True, text=True).stdout.count("\n- ") == 2
         node.ctl("append", "imported", "--import", stdin=restore_tool(node, "export", "keyed"))
 
 
-def test_check_finds_a_value_from_before_its_topic_has_grown(tmp_path):
-    key = next(key for key in map(str, range(99)) if zlib.crc32(key.encode()) % 4 == 3)
+@pytest.mark.parametrize("mistake", [None, "growth", "partitioner"])
+def test_check_remembers_an_expired_tombstone_in_the_wrong_partition(tmp_path, mistake):
+    key = key_in(java=2, librdkafka=1)
+    value_at = 0 if mistake == "growth" else 2
+    tombstone_at = 1 if mistake == "partitioner" else 2
     with Node(tmp_path) as node, RawClient(node.kafka) as client:
-        client.create("keyed", 2, EAGER | {"delete.retention.ms": "3600000"})
-        write(node.kafka, "keyed", [(key, None), (key, PLANTED)], [1])
-        assert report(node)["topics_with_scattered_keys"] == []
-
-        client.grow("keyed", 4)
-        write(node.kafka, "keyed", [(key, None), ("other", "kept")], [3])
-        [missed] = [finding for finding in report(node)["findings"] if finding["cause"] == "other_partition"]
-        assert (missed["stream"], missed["offset"]) == ("default/keyed~1", 1)
-        assert "other_partition" not in causes(node, now_archived(node), "--ignore-tombstones", "default/keyed")
-        write(node.kafka, "keyed", [(key, None)], [1])
-        assert "other_partition" not in causes(node, now_archived(node))
-
+        node.ctl("stream", "create", "keyed", "--partitions", "2" if mistake == "growth" else "4", "--compression", "none")
         client.configure("keyed", EAGER)
-        wait_for("the tombstone to expire", lambda: fetch_all(client, "keyed", 3) == [1])
-        assert report(node)["topics_with_scattered_keys"] == ["default/keyed"]
+        write(node.kafka, "keyed", [(key, PLANTED), (key_in(value_at, 3), "kept")], [value_at])
+        wait_for("a pass", lambda: status(node, "keyed")[value_at]["end"])
+        if mistake == "growth":
+            client.grow("keyed", 4)
+        write(node.kafka, "keyed", [(key, None), (key_in(tombstone_at, 3), "kept")], [tombstone_at])
+        before = now_archived(node)
+        assert ("partitioning" in causes(node, before)) == bool(mistake)
+
+        tombstone = 0 if mistake else 2
+        wait_for("the tombstone to expire", lambda: tombstone not in fetch_all(client, "keyed", tombstone_at))
+        erase_and_sweep(node, now_archived(node))
+        assert (causes(node, before), holders(node.archive)) == (({"partitioning"}, {"main"}) if mistake else (set(), set()))
+        assert causes(node, before, "--ignore-partitioning", "default/keyed") == set()

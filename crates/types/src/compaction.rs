@@ -1,5 +1,8 @@
 //! Key compaction: the control operations of a pass, and the two views of a compacted stream (ADR 46).
 
+mod key_placement;
+
+pub use self::key_placement::KeyPlacement;
 use crate::choice::choice;
 use crate::{DecodeError, HybridTime, Offset, Reader, StreamId, Writer};
 
@@ -41,10 +44,14 @@ pub struct ImageSummary {
     ///
     /// A reader that resumes from here on can't tell the image from the originals by its time, so no tombstone expires there.
     pub whole_entries_end: Offset,
+    /// The uncompressed size of those tombstones. No mark counts them.
+    pub kept_tombstone_bytes: u64,
     /// The source's appended bytes at the image's end.
     pub source_bytes: u64,
     pub records: u64,
     pub removed_records: u64,
+    /// It also covers the records that this pass and the earlier ones have removed.
+    pub keys: KeyPlacement,
 }
 
 /// Why the last pass has written no image.
@@ -89,9 +96,11 @@ impl ImageSummary {
         out.u64(self.first.get())
             .time(self.log_time)
             .u64(self.whole_entries_end.get())
+            .u64(self.kept_tombstone_bytes)
             .u64(self.source_bytes)
             .u64(self.records)
-            .u64(self.removed_records)
+            .u64(self.removed_records);
+        self.keys.encode(out)
     }
 
     pub fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -99,9 +108,11 @@ impl ImageSummary {
             first: Offset::new(reader.u64()?),
             log_time: reader.time()?,
             whole_entries_end: Offset::new(reader.u64()?),
+            kept_tombstone_bytes: reader.u64()?,
             source_bytes: reader.u64()?,
             records: reader.u64()?,
             removed_records: reader.u64()?,
+            keys: KeyPlacement::decode(reader)?,
         })
     }
 }

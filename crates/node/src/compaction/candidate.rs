@@ -10,9 +10,11 @@ use duramen_state::{Image, Layout};
 use duramen_types::compaction::{Mark, Setback};
 use duramen_types::{HybridTime, Offset, StreamId};
 
+use super::image_builder::BATCH_BYTES;
 use super::policy::{Backlog, MAX_POSTPONEMENT, Policy, thin_marks};
 use crate::errors::corrupt;
 use crate::read::{ReadSession, Reads, bytes_before, indexed_bytes_before};
+use crate::topics::settings::max_message_bytes;
 
 /// The offsets and the log time of the first dirty batch when it was last read. That is a lower bound for the time of any later offset.
 #[derive(Debug, Default)]
@@ -34,8 +36,10 @@ pub(super) struct Candidate {
     pub(super) id: StreamId,
     pub(super) name: StreamRef,
     pub(super) version: HybridTime,
+    pub(super) partitions: u32,
     pub(super) policy: Policy,
-
+    /// Consumers may have sized their buffers by the topic's `max.message.bytes`.
+    pub(super) batch_bytes: usize,
     pub(super) now: HybridTime,
     pub(super) offsets: Range<Offset>,
     pub(super) appended_bytes: u64,
@@ -80,7 +84,9 @@ impl Candidate {
             id,
             name: StreamRef { tenant: stream.tenant.clone(), name: stream.name.clone() },
             version: topic.version,
+            partitions: topic.config.partitions,
             policy,
+            batch_bytes: max_message_bytes(&topic.config).map_or(BATCH_BYTES, |limit| limit.min(BATCH_BYTES)),
             now,
             offsets: stream.trimmed..stream.next,
             appended_bytes: stream.appended_bytes,
@@ -152,11 +158,17 @@ impl Candidate {
             .map_or((Offset::ZERO, self.created), |image| (image.summary.first, image.mark().finished));
         let has_trimmed_records = (first.next()..self.layout.gaps_end()).contains(&self.offsets.start)
             && (self.image.is_some() || oldest.is_some());
+        // The tombstones of a split entry can go only with the rest of that entry.
+        let released = self
+            .image
+            .as_ref()
+            .filter(|image| oldest.is_some() && image.mark().finished <= self.tombstones_expired);
         Backlog {
             image_bytes: self.image_bytes,
             has_trimmed_records,
             dirty_bytes: oldest.map_or(0, |_| dirty_bytes),
-            expired_tombstone_bytes: self.expired_marks().last().map_or(0, |mark| mark.tombstone_bytes),
+            expired_tombstone_bytes: self.expired_marks().last().map_or(0, |mark| mark.tombstone_bytes)
+                + released.map_or(0, |image| image.summary.kept_tombstone_bytes),
             age: oldest
                 .into_iter()
                 .chain(tombstone)

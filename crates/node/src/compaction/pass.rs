@@ -10,11 +10,11 @@ use duramen_api::Result;
 use duramen_failpoint::{reached_named, wants_small_images};
 use duramen_replication::shard::Shard;
 use duramen_types::batch::{Codec, RecordRef};
-use duramen_types::compaction::{CompactionOp, ImageSummary, Mark, Setback};
+use duramen_types::compaction::{CompactionOp, ImageSummary, KeyPlacement, Mark, Setback};
 use duramen_types::{AppendItem, BatchHeader, ControlOp, HybridTime, Offset, StreamId};
 
 use super::candidate::{Candidate, DuePass, OldestDirty};
-use super::image_builder::{BATCH_BYTES, ImageBuilder};
+use super::image_builder::ImageBuilder;
 use super::input::{Input, StepError, Visitor, in_background};
 use super::key_map::{KeyMap, MAX_KEYS, Removed};
 use super::policy::{Savings, SmallImages};
@@ -33,12 +33,16 @@ struct Plan {
     savings: Savings,
     log_time: HybridTime,
     codec: Codec,
+    placement: KeyPlacement,
 }
 
 struct Scanner {
     keys: KeyMap,
     tombstone_horizon: Offset,
     dirty_start: Offset,
+    partition: u32,
+    partitions: u32,
+    placement: KeyPlacement,
     savings: Savings,
 }
 
@@ -46,7 +50,10 @@ impl Visitor for Scanner {
     fn visit(&mut self, position: u64, record: &RecordRef<'_>) -> std::result::Result<(), StepError> {
         let bytes = record.encoded_len() as u64;
         self.savings.input_bytes += bytes;
-        self.savings.has_new_tombstones |= record.is_tombstone() && record.offset >= self.dirty_start;
+        if record.offset >= self.dirty_start {
+            self.savings.has_new_tombstones |= record.is_tombstone();
+            self.placement.add(record, self.partition, self.partitions);
+        }
         let Some(key) = record.key else { return Ok(()) };
         Ok(self.keys.add(
             key,
@@ -62,8 +69,9 @@ struct Rewriter {
     image: ImageBuilder,
     marks: Vec<Mark>,
     tombstone_bytes: u64,
-    /// Later tombstones can't expire, so they must not make a pass due.
+    /// Later tombstones can't expire yet, so they are counted separately.
     whole_entries_end: Offset,
+    kept_tombstone_bytes: u64,
 }
 
 impl Visitor for Rewriter {
@@ -71,7 +79,9 @@ impl Visitor for Rewriter {
         if self.removed.contains(position) {
             return Ok(());
         }
-        if record.is_tombstone() && record.offset < self.whole_entries_end {
+        if record.is_tombstone() && record.offset >= self.whole_entries_end {
+            self.kept_tombstone_bytes += record.encoded_len() as u64;
+        } else if record.is_tombstone() {
             self.tombstone_bytes += record.encoded_len() as u64;
             let later = self.marks.iter_mut().rev().take_while(|mark| record.offset < mark.end);
             later.for_each(|mark| mark.tombstone_bytes = self.tombstone_bytes);
@@ -163,6 +173,9 @@ impl Passes {
             ),
             tombstone_horizon: stream.tombstone_horizon().min(whole_entries_end),
             dirty_start: stream.dirty_start(),
+            partition: stream.name.name.as_partition().map_or(0, |(_, index)| index),
+            partitions: stream.partitions,
+            placement: stream.image.as_ref().map(|image| image.summary.keys).unwrap_or_default(),
             savings: Savings::default(),
         };
         let mut input = Input::open(&self.reads, stream, end);
@@ -193,6 +206,7 @@ impl Passes {
                 .or(previous_time)
                 .expect("a due pass has an input"),
             codec: input.codec,
+            placement: scanner.placement,
         })
     }
 
@@ -200,14 +214,6 @@ impl Passes {
         let Plan { end, whole_entries_end, removed, log_time, .. } = plan;
         let source_bytes = self.bytes_before(stream, end).await?;
         let first = stream.offsets.start;
-        let summary = ImageSummary {
-            first,
-            log_time,
-            whole_entries_end,
-            source_bytes,
-            records: plan.records - removed.records,
-            removed_records: removed.records,
-        };
         let previous = stream.image.as_ref().map(|image| image.id);
         let image = self
             .commit(
@@ -218,7 +224,11 @@ impl Passes {
 
         let mut rewriter = Rewriter {
             removed,
-            image: ImageBuilder::new(first, plan.codec, if wants_small_images() { 200 } else { BATCH_BYTES }),
+            image: ImageBuilder::new(
+                first,
+                plan.codec,
+                if wants_small_images() { 200 } else { stream.batch_bytes },
+            ),
             marks: stream
                 .marks_to_keep()
                 .into_iter()
@@ -226,6 +236,7 @@ impl Passes {
                 .collect(),
             tombstone_bytes: 0,
             whole_entries_end,
+            kept_tombstone_bytes: 0,
         };
         let mut in_flight = InFlight::new(stream.name.clone(), plan.savings.image_bytes());
         let mut input = Input::open(&self.reads, stream, end);
@@ -244,7 +255,17 @@ impl Passes {
         self.appends.commit_all(&mut in_flight).await?;
         reached_named("compaction.written");
 
-        let Rewriter { marks, tombstone_bytes, .. } = rewriter;
+        let Rewriter { removed, marks, tombstone_bytes, kept_tombstone_bytes, .. } = rewriter;
+        let summary = ImageSummary {
+            first,
+            log_time,
+            whole_entries_end,
+            kept_tombstone_bytes,
+            source_bytes,
+            records: plan.records - removed.records,
+            removed_records: removed.records,
+            keys: plan.placement,
+        };
         self.commit(
             stream,
             CompactionOp::Finish { stream: stream.id, image, summary, marks, tombstone_bytes },

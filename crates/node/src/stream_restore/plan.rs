@@ -11,8 +11,8 @@ use duramen_state::{Change, Event, ShardState, Stream};
 use duramen_types::access::RESERVED_TENANT;
 use duramen_types::kafka::{Topic, TopicRestore};
 use duramen_types::{
-    CursorName, HybridTime, KeepNew, Offset, RestoreExtension, RestoreMode, RestoreOp, RestoreSpec,
-    RetentionPolicy, StreamConfig, StreamId, TenantName,
+    CursorName, FeatureLevel, HybridTime, KeepNew, Offset, RestoreExtension, RestoreMode, RestoreOp,
+    RestoreSpec, RetentionPolicy, StreamConfig, StreamId, TenantName,
 };
 
 use super::lineage;
@@ -117,6 +117,10 @@ impl Plan {
         let live_topic = live.map(|(id, live)| now.kafka().topics.of(id, live));
         let mut topic =
             restored_topic(request, &past_state.kafka().topics.of(past_id, past), live_topic.as_deref())?;
+        let was_compacted = live_topic.as_ref().is_some_and(|live| live.config.is_or_was_compacted());
+        if was_compacted && now.level() >= FeatureLevel::COMPACTION {
+            topic.topic.config.remember_compaction();
+        }
         check_has_originals(request, now)?;
         topic.until_deletion |=
             deletion_of(&events, past_id).is_some_and(|deletion| deletion.time == as_of.next());
@@ -139,7 +143,10 @@ impl Plan {
             let current = now.compaction().layout(id);
             let has_later_pass =
                 current.gaps_end() > layout.gaps_end().max(first) || (id == past_id && current != layout);
-            undoes_compaction = has_later_pass && first >= readable && !topic.topic.config.has_compaction();
+            undoes_compaction = has_later_pass && !topic.topic.config.has_compaction();
+            if undoes_compaction && first < readable {
+                return Err(cannot_undo_compaction(&target, as_of, readable));
+            }
             // After a rollback into it, that image lacks the records that the discarded ones had overwritten.
             let is_past_usable = layout.gaps_end() <= first
                 || lineage::has_same_records(&events, id, past_id, layout.gaps_end());
@@ -318,6 +325,14 @@ fn cannot_untrim(stream: &StreamRef, time: HybridTime) -> Error {
     Error::new(Code::InvalidArgument, message)
 }
 
+fn cannot_undo_compaction(stream: &StreamRef, time: HybridTime, readable: Offset) -> Error {
+    let message = format!(
+        "stream {stream} was trimmed to offset {readable} at {}, so that time lacks records that are needed to undo its compaction; use a time before the trim or after its untrim, or restore a copy under another name",
+        rfc3339(time)
+    );
+    Error::new(Code::InvalidArgument, message)
+}
+
 fn deletion_of(events: &[Event], stream: StreamId) -> Option<&Event> {
     events.iter().find(|event| event.stream == stream && event.change == Change::Deleted)
 }
@@ -337,9 +352,6 @@ fn restored_topic(request: &RestoreRequest, past: &Topic, live: Option<&Topic>) 
     if !past.config.allows_deletion() {
         // An untrim must not keep the policy that has caused the trim.
         topic.config.settings.extend(past.config.settings.clone().remove_entry("cleanup.policy"));
-    }
-    if live.is_some_and(|live| live.config.has_compaction() || live.config.was_compacted()) {
-        topic.config.remember_compaction();
     }
     if mode == RestoreMode::Copy && request.stream.name.is_system() {
         topic.config.partitions = 1;

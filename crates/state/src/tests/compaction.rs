@@ -67,9 +67,11 @@ impl Source {
             first: Offset::ZERO,
             log_time: self.version,
             whole_entries_end: Offset::new(4),
+            kept_tombstone_bytes: 6,
             source_bytes: 50,
             records: 3,
             removed_records: 2,
+            keys: Default::default(),
         };
         let marks = vec![Mark { end: Offset::new(1), finished: self.version, tombstone_bytes: 4 }];
         self.accepts(CompactionOp::Finish { stream: self.stream, image, summary, marks, tombstone_bytes: 7 })

@@ -109,7 +109,7 @@ fn request_erasure(floor: &mut Floor, request: EraseRequest) -> Result<()> {
         Some(merging) => merging.erasure = Some(erasure),
         None if request == EraseRequest::Continuous(false) => {}
         None => {
-            let message = "erasure needs a retention window and merging; first run `duramen-archiver expire --window 30d --merge --delete`";
+            let message = "erasure needs a retention window and merging; first run `duramen-archiver expire --window 30d --merge --delete`, and add `--hosted` if the nodes should run the maintenance";
             return Err(Error::Usage(message.to_owned()));
         }
     }

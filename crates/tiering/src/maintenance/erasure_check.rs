@@ -51,11 +51,19 @@ pub struct ErasureRequest {
     pub ignored_branches: Vec<BranchName>,
     /// The topics whose tombstones don't count as deletions.
     pub ignored_tombstones: Vec<(TenantName, StreamName)>,
+    /// The topics whose tombstones are known to have reached every partition with their key.
+    pub ignored_partitioning: Vec<(TenantName, StreamName)>,
 }
 
 impl ErasureRequest {
     pub const fn new(before: HybridTime) -> Self {
-        Self { before, branch: None, ignored_branches: Vec::new(), ignored_tombstones: Vec::new() }
+        Self {
+            before,
+            branch: None,
+            ignored_branches: Vec::new(),
+            ignored_tombstones: Vec::new(),
+            ignored_partitioning: Vec::new(),
+        }
     }
 
     fn ignores(&self, stream: &Stream) -> bool {
@@ -100,7 +108,7 @@ pub async fn check_erasure(
         let retained = history.state_at(&rows, kept.end(shard)).await?;
         let state = Box::pin(past::state_from(history, &rows, before, kept.end(shard))).await?;
         deletions.insert(shard, Box::pin(Deletions::at(history, &rows, request, &state, &retained)).await?);
-        topics.add_shard(&rows, if state.end() < retained.end() { &retained } else { &state }, request);
+        Box::pin(topics.add_shard(history, &rows, request, &state, &retained)).await?;
     }
     let own_writer = writer_at(summary.view.branch(), before);
     let restores = RestoreCheck { inventory: &inventory, floor: &floor, before, deletions: &deletions };
@@ -120,14 +128,10 @@ pub async fn check_erasure(
         judged_at: before,
         checked_segments: 0,
         findings: Vec::new(),
-        topics_with_scattered_keys: Vec::new(),
-        ignored_tombstones: request
-            .ignored_tombstones
-            .iter()
-            .map(|(tenant, name)| format!("{tenant}/{name}"))
-            .collect(),
+        ignored_tombstones: names(&request.ignored_tombstones),
+        ignored_partitioning: names(&request.ignored_partitioning),
     };
-    Box::pin(topics.check(&inventory.history, &mut report)).await?;
+    topics.causes().for_each(|cause| report.add(cause, None));
     if summary.latest < before {
         report.add(ErasureCause::NotArchived, None);
     }
@@ -157,6 +161,10 @@ pub async fn check_erasure(
             "a maintenance run has changed the archive during the check; run the check again".to_owned(),
         )),
     }
+}
+
+fn names(topics: &[(TenantName, StreamName)]) -> Vec<String> {
+    topics.iter().map(|(tenant, name)| format!("{tenant}/{name}")).collect()
 }
 
 /// The branch that was writing this branch's history at `time`.

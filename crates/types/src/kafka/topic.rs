@@ -49,9 +49,9 @@ impl TopicConfig {
         self.has_cleanup_policy("compact")
     }
 
-    /// Whether an earlier policy included `compact`, so that its users may expect tombstones to have deleted their keys.
-    pub fn was_compacted(&self) -> bool {
-        self.settings.contains_key(Self::WAS_COMPACTED)
+    /// Whether this policy or an earlier one includes `compact`, so that its users may expect tombstones to have deleted their keys.
+    pub fn is_or_was_compacted(&self) -> bool {
+        self.is_compacted() || self.settings.contains_key(Self::WAS_COMPACTED)
     }
 
     /// Records that an earlier policy included `compact`, unless the current one does too.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use duramen_archive::{Depth, Store};
 use duramen_restore_core::VerifyOptions;
-use duramen_simulation::SimClock;
+use duramen_simulation::{SimClock, stream_ref};
 use duramen_tiering::expiry::Options;
 use duramen_tiering::maintenance::{
     EraseRequest, ErasureRequest, Trigger, check_erasure, maintain_and_erase,
@@ -14,6 +14,7 @@ use duramen_tiering::maintenance::{
 use duramen_types::Clock as _;
 use futures::TryStreamExt as _;
 
+use super::TOPIC;
 use super::site::Site;
 
 const STEP: Duration = Duration::from_secs(2 * 24 * 3600);
@@ -72,7 +73,11 @@ impl Maintainer {
     /// Whether the erasure check passes for the horizon. If it does, no object may contain `text`.
     pub fn is_erased(&self, site: &Site, text: &str) -> Result<bool> {
         block_on(async {
-            let report = check_erasure(&self.store, &ErasureRequest::new(site.horizon), &|_| {}).await?;
+            let mut request = ErasureRequest::new(site.horizon);
+            // The keys go to random partitions, and the erased one gets a tombstone in each.
+            let topic = stream_ref(TOPIC);
+            request.ignored_partitioning.push((topic.tenant, topic.name));
+            let report = check_erasure(&self.store, &request, &|_| {}).await?;
             site.log(&report);
             let objects: Vec<_> = self.store.list("", None).try_collect().await?;
             for key in objects

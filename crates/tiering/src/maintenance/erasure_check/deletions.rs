@@ -147,11 +147,7 @@ impl Trim {
 
 /// Whether a tombstone in this stream counts as a deletion. It still does after compaction was switched off or undone.
 pub(super) fn deletes_keys(state: &ShardState, stream: StreamId) -> bool {
-    state
-        .kafka()
-        .topics
-        .get(stream)
-        .is_some_and(|topic| topic.config.is_compacted() || topic.config.was_compacted())
+    state.kafka().topics.get(stream).is_some_and(|topic| topic.config.is_or_was_compacted())
         || state.compaction().layout(stream).gaps_end() > Offset::ZERO
 }
 
@@ -191,7 +187,7 @@ async fn tombstones_end(
     time: HybridTime,
 ) -> Result<Offset> {
     let mut end = offsets.start;
-    let records = Records { rows: rows.clone(), layout: stream.into(), offsets, until: time };
+    let records = Records { rows: rows.clone(), stream, offsets, until: time };
     let scan = records.for_each(history, |record| {
         if record.is_tombstone() {
             end = record.offset.next();

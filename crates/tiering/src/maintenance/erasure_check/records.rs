@@ -3,14 +3,13 @@
 use std::ops::Range;
 
 use duramen_archive::{History, HistoryError, ShardView};
-use duramen_state::Layout;
 use duramen_types::batch::{self, Batch, RecordRef};
-use duramen_types::{HybridTime, Offset};
+use duramen_types::{HybridTime, Offset, StreamId};
 
 /// Some offsets of one stream.
 pub(super) struct Records {
     pub rows: ShardView,
-    pub layout: Layout,
+    pub stream: StreamId,
     pub offsets: Range<Offset>,
     /// Batches with a later log time are left out.
     pub until: HybridTime,
@@ -22,10 +21,10 @@ impl Records {
         history: &History,
         mut visit: impl FnMut(&RecordRef<'_>),
     ) -> Result<(), HistoryError> {
-        let mut reader = history.read(&self.rows, &self.layout, self.offsets.clone());
+        let mut reader = history.read(&self.rows, &self.stream.into(), self.offsets.clone());
         while let Some(found) = reader.next().await?.filter(|found| found.time <= self.until) {
             let corrupt = |error: batch::Error| HistoryError::Batch {
-                stream: self.layout.stream(),
+                stream: self.stream,
                 offset: found.base,
                 reason: error.to_string(),
             };

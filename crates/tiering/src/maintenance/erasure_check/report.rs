@@ -19,10 +19,9 @@ pub enum ErasureCause {
     Tombstones {
         stream: String,
     },
-    /// The value at this offset stays, because the tombstone for its key is in another partition.
-    OtherPartition {
-        stream: String,
-        offset: u64,
+    /// A tombstone may have missed a value in another partition.
+    Partitioning {
+        topic: String,
     },
     /// A compacted batch holds both trimmed and readable records.
     TrimmedImage {
@@ -77,19 +76,15 @@ pub struct ErasureReport {
     pub checked_segments: u64,
     /// It is empty if everything is erased.
     pub findings: Vec<ErasureFinding>,
-    /// The topics whose keys follow no single known partitioner. A tombstone that has expired may have missed a value there.
-    pub topics_with_scattered_keys: Vec<String>,
-    /// The topics whose tombstones were not checked, on request.
+    /// The topics whose tombstones, or whose partitioning, were not checked on request.
     pub ignored_tombstones: Vec<String>,
+    pub ignored_partitioning: Vec<String>,
 }
 
 impl ErasureCause {
     /// The tenant and the topic, if the cause concerns one partition.
     fn topic(&self) -> Option<(String, StreamName)> {
-        let (Self::Tombstones { stream }
-        | Self::OtherPartition { stream, .. }
-        | Self::TrimmedImage { stream }
-        | Self::Restored { stream }) = self
+        let (Self::Tombstones { stream } | Self::TrimmedImage { stream } | Self::Restored { stream }) = self
         else {
             return None;
         };
@@ -117,10 +112,11 @@ impl fmt::Display for ErasureCause {
                 "{stream} has tombstones that no compaction pass had applied by then; have compaction on until a pass has run \
                  (`duramenctl stream describe`), and erase before a later time. If they are no deletions, use --ignore-tombstones"
             ),
-            Self::OtherPartition { stream, offset } => write!(
+            Self::Partitioning { topic } => write!(
                 f,
-                "{stream} has a value at offset {offset} whose key was deleted only in another partition; send a tombstone to this \
-                 partition too, wait for a pass, and erase before a later time. If the value must stay, use --ignore-tombstones"
+                "the keys of {topic} follow no single known partitioner, so a tombstone may have missed a value in another partition; \
+                 once `duramenctl search --compacted --key KEY` finds no deleted value, erase before a later time, and check that time \
+                 with --ignore-partitioning {topic}"
             ),
             Self::TrimmedImage { stream } => write!(
                 f,
@@ -173,16 +169,12 @@ impl fmt::Display for ErasureReport {
                 write!(f, "\n  the same applies to {others} of that topic, which --json lists")?;
             }
         }
-        if !self.topics_with_scattered_keys.is_empty() {
-            write!(
-                f,
-                "\nwarning: the keys of {} follow no single known partitioner, so a tombstone that has expired may have missed a value \
-                 in another partition; look for each deleted key with `duramenctl search --compacted --key`",
-                self.topics_with_scattered_keys.join(", ")
-            )?;
-        }
-        if !self.ignored_tombstones.is_empty() {
-            write!(f, "\nnote: the tombstones of {} were ignored", self.ignored_tombstones.join(", "))?;
+        for (what, topics) in
+            [("tombstones", &self.ignored_tombstones), ("partitioning", &self.ignored_partitioning)]
+        {
+            if !topics.is_empty() {
+                write!(f, "\nnote: the check has ignored the {what} of {}", topics.join(", "))?;
+            }
         }
         if self.judged_at > self.before {
             write!(
