@@ -86,4 +86,6 @@ def test_idle_leaders_advance_the_recovery_point(tmp_path):
         for _ in range(4):
             before = datetime.now(UTC).timestamp() * 1e6
             node.append("orders", ["record"])
-            wait_for("the recovery point", lambda time=before: (json.loads(node.admin("/archive/status"))["closed_through"] or 0) > time)
+            wait_for(
+                "the recovery point", lambda time=before: (json.loads(node.admin("/admin/archive/status"))["closed_through"] or 0) > time
+            )
