@@ -5,8 +5,9 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use duramen_api::{AppendPayload, AppendRequest, Code, RestoreRequest};
+use duramen_node::Node;
 use duramen_restore_core::Target;
-use duramen_simulation::cluster::RestoreMethod;
+use duramen_simulation::cluster::{Cluster, RestoreMethod};
 use duramen_simulation::stream_ref;
 use duramen_tiering::maintenance::EraseRequest;
 use duramen_types::batch::Record;
@@ -262,8 +263,7 @@ fn undelete(site: &mut Site) -> Result<()> {
 fn restore_cluster(site: &mut Site, moment: usize) -> Result<()> {
     let machine = site.random.random_range(0..NODES);
     if site.random.random() {
-        // The survivor has every append, but perhaps only a part of a pass.
-        site.cluster.wait(Duration::from_millis(50))?;
+        wait_for_appends(site, machine)?;
         site.cluster.salvage(machine)?;
     } else {
         site.flush()?;
@@ -275,6 +275,23 @@ fn restore_cluster(site: &mut Site, moment: usize) -> Result<()> {
     }
     site.cluster.wait(Duration::from_secs(5))?;
     site.start_nodes()
+}
+
+/// Waits until a node has every acknowledged append, but perhaps only a part of a pass. The other two nodes are a majority without it.
+fn wait_for_appends(site: &mut Site, machine: usize) -> Result<()> {
+    let applied = |cluster: &Cluster, at: usize| {
+        let positions = cluster.machines[at].look(Node::positions).unwrap_or_default();
+        Vec::from_iter(positions.iter().map(|position| position.applied))
+    };
+    let targets = Vec::from_iter((0..NODES).map(|at| applied(&site.cluster, at)));
+    site.cluster.wait(Duration::from_millis(50))?;
+    site.log(format_args!("the survivor has applied {:?} of {targets:?}", applied(&site.cluster, machine)));
+    site.cluster.until("the survivor has caught up", Duration::from_secs(5), |cluster| {
+        let own = applied(cluster, machine);
+        Ok(targets.iter().all(|target| own.iter().zip(target).all(|(own, target)| own >= target)))
+    })?;
+    site.log("the survivor has caught up");
+    Ok(())
 }
 
 /// Moves the horizon to a moment. The nodes are down meanwhile, because the weeks don't pass for them.
