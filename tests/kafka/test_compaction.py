@@ -237,6 +237,22 @@ def test_image_batches_respect_the_size_limit_of_the_topic(node, client, topic):
         wait_until_equal(lambda: [offset for offset, _ in consumer.records(0)], list(range(39, 60)))
 
 
+def test_undo_is_rejected_if_the_size_limit_could_trim_a_live_key(node, client, topic):
+    client.create(topic, 100, EAGER | {"cleanup.policy": "compact,delete", "retention.bytes": "10000"})
+    client.produce(topic, batch(["only value"], key=b"once"), 99)
+    before = now()
+    for end in 12, 24:
+        for _ in range(12):
+            client.produce(topic, batch(["x" * 500], key=b"often"), 99)
+        wait_until_equal(lambda: status(node, topic)[99]["end"], end)
+    node.ctl("stream", "set", topic, "--no-compact")
+    with pytest.raises(CommandError, match="size limit"):
+        node.ctl("stream", "restore", topic, "--untrim", "--as-of", before)
+    client.configure(topic, {"retention.bytes": "20000"})
+    node.ctl("stream", "restore", topic, "--untrim", "--as-of", before)
+    assert fetch_all(client, topic, 99) == list(range(25))
+
+
 def test_undo_skips_no_partition_that_was_trimmed_at_that_time(node, client, topic):
     client.create(topic, 2, EAGER | {"cleanup.policy": "delete"})
     write(node.kafka, topic, RECORDS, range(2))

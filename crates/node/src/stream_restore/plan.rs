@@ -41,6 +41,8 @@ pub(super) struct Plan {
     pub(super) events: Vec<Event>,
     /// An untrim brings back records that compaction has removed.
     pub(super) undoes_compaction: bool,
+    /// The most that the stream can grow to, if an untrim replaces its image with the original records.
+    pub(super) expanded_bytes: Option<u64>,
 }
 
 fn invalid<T>(message: impl Into<String>) -> Result<T> {
@@ -136,6 +138,7 @@ impl Plan {
         };
         let mut layout = source.map_or_else(|| id.into(), |source| source.compaction().layout(past_id));
         let mut undoes_compaction = false;
+        let mut expands_image = false;
         if mode == RestoreMode::Untrim {
             first = first.min(latest.trimmed);
             extension.ancestors = lineage::ancestors(&events, id, source.map(|_| past_id), first)
@@ -143,6 +146,7 @@ impl Plan {
             let current = now.compaction().layout(id);
             let has_later_pass =
                 current.gaps_end() > layout.gaps_end().max(first) || (id == past_id && current != layout);
+            expands_image = has_later_pass;
             undoes_compaction = has_later_pass && !topic.topic.config.has_compaction();
             if undoes_compaction && first < readable {
                 return Err(cannot_undo_compaction(&target, as_of, readable));
@@ -162,6 +166,7 @@ impl Plan {
                 if first < readable || !is_past_usable {
                     extension.ancestors.clear();
                     layout = current;
+                    expands_image = false;
                 }
             } else if !is_past_usable {
                 return Err(cannot_untrim(&target, as_of));
@@ -218,7 +223,9 @@ impl Plan {
             hold: None,
             extension,
         };
-        Ok(Self { spec, cursors, live: live.map(|(_, live)| live.clone()), events, undoes_compaction })
+        let expanded_bytes = expands_image.then_some(spec.bytes);
+        let live = live.map(|(_, live)| live.clone());
+        Ok(Self { spec, cursors, live, events, undoes_compaction, expanded_bytes })
     }
 
     /// The plan for a partition that didn't exist at the restored time. `now` is the current state of its shard.
@@ -249,7 +256,14 @@ impl Plan {
             extension,
             ..parent.clone()
         };
-        Ok(Self { spec, cursors: BTreeMap::new(), live: live.cloned(), events, undoes_compaction: false })
+        Ok(Self {
+            spec,
+            cursors: BTreeMap::new(),
+            live: live.cloned(),
+            events,
+            undoes_compaction: false,
+            expanded_bytes: None,
+        })
     }
 
     /// Gives the live stream's cursors and these groups an offset, unless the source has one for them. Without one, a consumer could start

@@ -7,8 +7,8 @@ use duramen_api::{Code, Error, RestoreRequest, Result, StreamRef, TopicRestorePl
 use duramen_state::{Change, Event, ShardState};
 use duramen_types::kafka::TopicRestore;
 use duramen_types::{
-    CursorName, HybridTime, Index, KeepNew, Offset, RestoreMode, RestoreSpec, ShardId, StreamId, Term,
-    counted,
+    CursorName, FeatureLevel, HybridTime, Index, KeepNew, Offset, RestoreMode, RestoreSpec, ShardId,
+    StreamId, Term, counted,
 };
 use futures::future::BoxFuture;
 
@@ -81,6 +81,7 @@ impl<'a> Planner<'a> {
             if jobs > 1 || request.keep_new || first.spec.mode == RestoreMode::Replace {
                 restores.states().sync_all().await?;
             }
+            self.remember_compaction(&mut first).await?;
             self.align(&mut first).await?;
             self.add_new_consumers(&mut first).await?;
             self.complete_restored_cursors(&mut first).await?;
@@ -90,6 +91,7 @@ impl<'a> Planner<'a> {
                 plans.push(plan);
             }
             check(&plans)?;
+            check_size_limit(&plans)?;
             if request.keep_new && request.partitioner.is_none() {
                 let partitioner = partitioner::choose(restores, &plans).await?;
                 plans[0].spec.extension.keep_new = Some(KeepNew { partitioner });
@@ -187,6 +189,25 @@ impl<'a> Planner<'a> {
             self.events.insert(shard.id(), events);
         }
         Ok(self.events[&shard.id()].iter().filter(|event| event.name == stream.name).cloned().collect())
+    }
+
+    /// Records that the topic was compacted when it was deleted, even if the restored time is earlier. The erasure check needs that.
+    async fn remember_compaction(&self, plan: &mut Plan) -> Result<()> {
+        let Some(deleted) = deletion_after(&plan.events, self.as_of) else { return Ok(()) };
+        let is_later_change =
+            |event: &Event| event.time > self.as_of && matches!(event.change, Change::Configured(_));
+        if plan.spec.mode == RestoreMode::Copy || !plan.events.iter().any(is_later_change) {
+            return Ok(());
+        }
+        let state = self.restores.source_at_log_time(&self.topic, just_before(deleted.time)).await?.state;
+        let last = state.kafka().topics.get(deleted.stream);
+        if let Some(restored) = &mut plan.spec.topic
+            && state.level() >= FeatureLevel::COMPACTION
+            && last.is_some_and(|topic| topic.config.is_or_was_compacted())
+        {
+            restored.topic.config.remember_compaction();
+        }
+        Ok(())
     }
 
     /// Makes the plan start with the whole batch that holds its first record.
@@ -373,6 +394,22 @@ fn check(plans: &[Plan]) -> Result<()> {
         }
         _ => Ok(()),
     }
+}
+
+/// Rejects an untrim after which retention by size could trim a key's only value, because the overwritten records count again.
+fn check_size_limit(plans: &[Plan]) -> Result<()> {
+    let spec = &plans[0].spec;
+    let is_enforced = spec.topic.as_ref().is_none_or(|restore| restore.topic.config.allows_deletion());
+    let needed = plans.iter().filter_map(|plan| plan.expanded_bytes).max().unwrap_or(0);
+    let Some(limit) = spec.config.retention.bytes.filter(|limit| is_enforced && *limit < needed) else {
+        return Ok(());
+    };
+    let message = format!(
+        "with the records that compaction has removed, a partition of {}/{} may need {needed} bytes, so its size limit of {limit} bytes \
+         could trim the only value of a key; first raise or remove that limit with `duramenctl stream set`",
+        spec.tenant, spec.name
+    );
+    Err(Error::new(Code::InvalidArgument, message))
 }
 
 /// Moves a time at which a restore was swapping the topic's partitions in to before the first swap. Otherwise the undo of a rollback, whose
