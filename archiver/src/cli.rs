@@ -175,6 +175,9 @@ pub struct Erase {
     /// Other branch whose own records may remain; repeatable
     #[arg(long, value_name = "NAME", requires = "check")]
     pub ignore_branch: Vec<BranchName>,
+    /// Topic whose tombstones count as deletions, although it isn't compacted; repeatable
+    #[arg(long, value_name = "TENANT/TOPIC", requires = "check", value_parser = crate::erase::parse_topic)]
+    pub count_tombstones: Vec<(TenantName, StreamName)>,
     /// Topic whose tombstones don't count as deletions, such as default/orders; repeatable
     #[arg(long, value_name = "TENANT/TOPIC", requires = "check", value_parser = crate::erase::parse_topic)]
     pub ignore_tombstones: Vec<(TenantName, StreamName)>,

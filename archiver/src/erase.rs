@@ -52,6 +52,7 @@ async fn check(store: &Store, arguments: &Erase, before: HybridTime, json: bool)
     let mut request = ErasureRequest::new(before);
     request.branch.clone_from(&arguments.branch);
     request.ignored_branches.clone_from(&arguments.ignore_branch);
+    request.counted_tombstones.clone_from(&arguments.count_tombstones);
     request.ignored_tombstones.clone_from(&arguments.ignore_tombstones);
     request.ignored_partitioning.clone_from(&arguments.ignore_partitioning);
     let report = check_erasure(store, &request, &|_| display.advance(1, 0)).await?;

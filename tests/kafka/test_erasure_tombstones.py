@@ -1,5 +1,6 @@
 """The erasure check doesn't pass over a value that its tombstone has failed to delete."""
 
+import json
 import subprocess
 import zlib
 
@@ -65,4 +66,54 @@ def test_check_remembers_an_expired_tombstone_in_the_wrong_partition(tmp_path, m
         wait_for("the tombstone to expire", lambda: tombstone not in fetch_all(client, "keyed", tombstone_at))
         erase_and_sweep(node, now_archived(node))
         assert (causes(node, before), holders(node.archive)) == (({"partitioning"}, {"main"}) if mistake else (set(), set()))
+        assert causes(node, before, "--ignore-partitioning", "default/keyed") == set()
+
+
+def test_check_counts_tombstones_after_an_undelete_to_before_compaction(tmp_path):
+    with Node(tmp_path) as node, RawClient(node.kafka) as client:
+        node.ctl("stream", "create", "keyed", "--partitions", "100", "--compression", "none")
+        write(node.kafka, "keyed", DELETION, [99])
+        earlier = now()
+        node.ctl("stream", "set", "keyed", "--compact")
+        client.delete("keyed")
+        node.ctl("stream", "restore", "keyed", "--as-of", earlier, "--yes")
+        before = now_archived(node)
+        erase_and_sweep(node, before)
+        assert holders(node.archive) and causes(node, before, "--ignore-partitioning", "default/keyed") == {"tombstones"}
+
+
+def test_check_names_its_topics_and_rejects_unknown_ones(tmp_path):
+    with Node(tmp_path, {"cluster.level": 2}) as node, RawClient(node.kafka) as client:
+        for topic in "keyed", "plain":
+            client.create(topic, 1, {"cleanup.policy": "compact"})
+        write(node.kafka, "plain", DELETION)
+        client.configure("plain", {"cleanup.policy": "delete"})
+        node.ctl("cluster", "finalize")
+        before = now_archived(node)
+        check = ["erase", "--check", "--before", before]
+        for option in "--ignore-tombstones", "--ignore-partitioning", "--count-tombstones":
+            archiver(node, 0, *check, option, "default/misspelled", code=2)
+        assert json.loads(archiver(node, 0, *check).stdout)["counted_tombstones"] == ["default/keyed"]
+        assert causes(node, before, "--count-tombstones", "default/plain") == {"tombstones"}
+
+
+@pytest.mark.parametrize("removal", ["trim", "restore"])
+def test_check_fails_if_a_misplaced_tombstone_has_left_no_trace(tmp_path, removal):
+    key = key_in(java=2, librdkafka=1)
+    with Node(tmp_path) as node, RawClient(node.kafka) as client:
+        node.ctl("stream", "create", "keyed", "--partitions", "4", "--compression", "none")
+        client.configure("keyed", EAGER | {"cleanup.policy": "compact,delete"})
+        write(node.kafka, "keyed", [(key, PLANTED)], [2])
+        write(node.kafka, "keyed", [(key, None), (key_in(1, 3), "kept")], [1])
+        if removal == "trim":
+            node.ctl("stream", "trim", "keyed~1", "1")
+        else:
+            wait_for("the tombstone to expire", lambda: fetch_all(client, "keyed", 1) == [1])
+            client.delete("keyed")
+            node.ctl("stream", "restore", "keyed")
+        write(node.kafka, "keyed", [(key_in(1, 3), "later")], [1])
+        wait_for("a later pass", lambda: status(node, "keyed")[1]["end"] == 2)
+        before = now_archived(node)
+        erase_and_sweep(node, before)
+        assert holders(node.archive) and causes(node, before) == {"unknown_partitioning"}
         assert causes(node, before, "--ignore-partitioning", "default/keyed") == set()

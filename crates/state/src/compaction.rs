@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use duramen_types::compaction::{CompactionOp, ImageSummary, Mark, Setback};
+use duramen_types::compaction::{CompactionOp, ImageSummary, KeyPlacement, Mark, Setback};
 use duramen_types::{DecodeError, HybridTime, Offset, Reader, StreamId, Writer};
 
 use crate::excerpt::items_of;
@@ -87,6 +87,14 @@ impl Compaction {
     /// The first of a stream's own offsets that this state needs. Earlier ones are trimmed, or the image stands for them.
     pub fn first_needed(&self, id: StreamId, stream: &Stream) -> Offset {
         self.image(id).map_or(stream.trimmed, |image| image.mark().end)
+    }
+
+    /// What is known about the keys before [`Self::first_needed`].
+    pub fn key_placement(&self, id: StreamId, stream: &Stream) -> KeyPlacement {
+        match self.image(id) {
+            Some(image) => image.summary.keys,
+            None => KeyPlacement::starting_at(stream.trimmed.max(self.copied_gaps_end(id))),
+        }
     }
 
     pub(crate) fn count_hidden_streams(&self) -> usize {

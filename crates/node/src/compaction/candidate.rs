@@ -7,7 +7,7 @@ use std::time::Duration;
 use duramen_api::{ReadBatch, Result, StreamRef};
 use duramen_replication::shard::Shard;
 use duramen_state::{Image, Layout};
-use duramen_types::compaction::{Mark, Setback};
+use duramen_types::compaction::{KeyPlacement, Mark, Setback};
 use duramen_types::{HybridTime, Offset, StreamId};
 
 use super::image_builder::BATCH_BYTES;
@@ -45,6 +45,7 @@ pub(super) struct Candidate {
     pub(super) appended_bytes: u64,
     pub(super) layout: Layout,
     pub(super) image: Option<Image>,
+    pub(super) key_placement: KeyPlacement,
     pub(super) has_pending_image: bool,
     pub(super) setback: Option<Setback>,
     is_enabled: bool,
@@ -92,6 +93,7 @@ impl Candidate {
             appended_bytes: stream.appended_bytes,
             layout: compaction.layout(id),
             image: image.cloned(),
+            key_placement: compaction.key_placement(id, stream),
             has_pending_image: compaction.pending(id).is_some(),
             setback: compaction.setback(id, topic.version).cloned(),
             is_enabled: topic.config.has_compaction(),

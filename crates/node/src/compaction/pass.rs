@@ -175,7 +175,7 @@ impl Passes {
             dirty_start: stream.dirty_start(),
             partition: stream.name.name.as_partition().map_or(0, |(_, index)| index),
             partitions: stream.partitions,
-            placement: stream.image.as_ref().map(|image| image.summary.keys).unwrap_or_default(),
+            placement: stream.key_placement,
             savings: Savings::default(),
         };
         let mut input = Input::open(&self.reads, stream, end);

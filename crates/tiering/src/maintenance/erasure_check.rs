@@ -18,14 +18,15 @@ use duramen_archive::{
     Branch, EntryRow, Expired, Floor, HistoryError, Identity, ObjectKey, Rewritten, Rows, SegmentError,
     SegmentIdentity, SegmentReader, Store, StoreSource,
 };
-use duramen_state::Stream;
+use duramen_state::{ShardState, Stream};
 use duramen_types::compaction::CompactionOp;
 use duramen_types::{
     BranchName, ControlOp, EntryBody, HybridTime, Index, Offset, ShardId, StreamId, StreamName, TenantName,
+    shard_of,
 };
 use futures::{StreamExt as _, TryStreamExt as _, future};
 
-use self::deletions::Deletions;
+use self::deletions::{Deletions, deletes_keys};
 use self::partitions::KeyedTopics;
 pub use self::report::{ErasureCause, ErasureFinding, ErasureReport};
 use self::restores::RestoreCheck;
@@ -49,6 +50,8 @@ pub struct ErasureRequest {
     pub branch: Option<BranchName>,
     /// The other branches whose own records may remain.
     pub ignored_branches: Vec<BranchName>,
+    /// The topics whose tombstones count as deletions, even if they are not known to have been compacted.
+    pub counted_tombstones: Vec<(TenantName, StreamName)>,
     /// The topics whose tombstones don't count as deletions.
     pub ignored_tombstones: Vec<(TenantName, StreamName)>,
     /// The topics whose tombstones are known to have reached every partition with their key.
@@ -61,14 +64,39 @@ impl ErasureRequest {
             before,
             branch: None,
             ignored_branches: Vec::new(),
+            counted_tombstones: Vec::new(),
             ignored_tombstones: Vec::new(),
             ignored_partitioning: Vec::new(),
         }
     }
 
     fn ignores(&self, stream: &Stream) -> bool {
-        self.ignored_tombstones.contains(&(stream.tenant.clone(), stream.name.topic()))
+        self.ignored_tombstones.contains(&topic_of(stream))
     }
+
+    /// Rejects a topic that belongs to this shard and doesn't exist, because it is probably misspelled.
+    fn check_topics(&self, state: &ShardState, shards: u16) -> Result<()> {
+        if let Some((tenant, name)) =
+            self.counted_tombstones.iter().find(|topic| self.ignored_tombstones.contains(topic))
+        {
+            return Err(Error::Usage(format!(
+                "the tombstones of {tenant}/{name} can't be both counted and ignored"
+            )));
+        }
+        let named =
+            self.counted_tombstones.iter().chain(&self.ignored_tombstones).chain(&self.ignored_partitioning);
+        let mut own = named.filter(|(tenant, name)| shard_of(tenant, name, shards) == state.shard());
+        match own.find(|(tenant, name)| state.find(tenant, name).is_none()) {
+            Some((tenant, name)) => {
+                Err(Error::Usage(format!("the archive has no topic {tenant}/{name} at the checked time")))
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+fn topic_of(stream: &Stream) -> (TenantName, StreamName) {
+    (stream.tenant.clone(), stream.name.topic())
 }
 
 /// Checks the deletions of one branch. The records of branches that had diverged by then, or that have restored deleted records since,
@@ -101,12 +129,18 @@ pub async fn check_erasure(
         .ok_or_else(|| Error::Usage(format!("branch {name} has lapsed; select another one")))?;
 
     let mut deletions = BTreeMap::new();
+    let mut counted_topics = BTreeSet::new();
     let mut topics = KeyedTopics::default();
     for shard in inventory.identity.shard_ids() {
         let rows = summary.view.shard(shard).await?;
         let history = &inventory.history;
         let retained = history.state_at(&rows, kept.end(shard)).await?;
         let state = Box::pin(past::state_from(history, &rows, before, kept.end(shard))).await?;
+        request.check_topics(&state, inventory.identity.shards)?;
+        let counted = state.streams().filter(|(id, stream)| {
+            !stream.name.is_system() && deletes_keys(request, &state, *id) && !request.ignores(stream)
+        });
+        counted_topics.extend(counted.map(|(_, stream)| topic_of(stream)));
         deletions.insert(shard, Box::pin(Deletions::at(history, &rows, request, &state, &retained)).await?);
         Box::pin(topics.add_shard(history, &rows, request, &state, &retained)).await?;
     }
@@ -128,6 +162,7 @@ pub async fn check_erasure(
         judged_at: before,
         checked_segments: 0,
         findings: Vec::new(),
+        counted_tombstones: names(&Vec::from_iter(counted_topics)),
         ignored_tombstones: names(&request.ignored_tombstones),
         ignored_partitioning: names(&request.ignored_partitioning),
     };

@@ -1,7 +1,7 @@
 //! Whether a topic's tombstones have reached the partitions that have their keys. It stores no key, so it can outlive an erasure.
 
 use crate::batch::RecordRef;
-use crate::{DecodeError, Partitioner, Reader, Writer};
+use crate::{DecodeError, Offset, Partitioner, Reader, Writer};
 
 const PARTITIONERS: [Partitioner; 2] = [Partitioner::Java, Partitioner::Librdkafka];
 
@@ -13,9 +13,15 @@ pub struct KeyPlacement {
     /// For each of [`PARTITIONERS`]: it doesn't explain all keys.
     is_ruled_out: [bool; 2],
     has_tombstones: bool,
+    is_incomplete: bool,
 }
 
 impl KeyPlacement {
+    /// What is known about a stream without an image, whose original records begin at `first`.
+    pub fn starting_at(first: Offset) -> Self {
+        Self { is_incomplete: first > Offset::ZERO, ..Self::default() }
+    }
+
     /// Adds a record of the partition `index`.
     pub fn add(&mut self, record: &RecordRef<'_>, index: u32, partitions: u32) {
         let Some(key) = record.key else { return };
@@ -33,6 +39,7 @@ impl KeyPlacement {
         }
         self.partitions = self.partitions.max(other.partitions);
         self.has_tombstones |= other.has_tombstones;
+        self.is_incomplete |= other.is_incomplete;
     }
 
     /// Whether a key may have had a tombstone in one partition, and a value in another.
@@ -40,9 +47,18 @@ impl KeyPlacement {
         self.has_tombstones && self.is_ruled_out == [true; 2]
     }
 
+    /// Whether the topic has keys, and a trim or a restore has removed other records about which nothing is known.
+    pub const fn lacks_records(self) -> bool {
+        self.is_incomplete && self.partitions > 0
+    }
+
     pub(super) fn encode(self, out: &mut Writer) -> &mut Writer {
         let [java, librdkafka] = self.is_ruled_out;
-        out.u32(self.partitions).bool(java).bool(librdkafka).bool(self.has_tombstones)
+        out.u32(self.partitions)
+            .bool(java)
+            .bool(librdkafka)
+            .bool(self.has_tombstones)
+            .bool(self.is_incomplete)
     }
 
     pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -50,6 +66,7 @@ impl KeyPlacement {
             partitions: reader.u32()?,
             is_ruled_out: [reader.bool()?, reader.bool()?],
             has_tombstones: reader.bool()?,
+            is_incomplete: reader.bool()?,
         })
     }
 }

@@ -9,7 +9,7 @@ use duramen_types::{BatchHeader, HybridTime, Index, Offset, RestoreSpec, StreamI
 
 use super::records::Records;
 use super::rescues::Rescues;
-use super::{ErasureCause, ErasureRequest};
+use super::{ErasureCause, ErasureRequest, topic_of};
 use crate::maintenance::Result;
 use crate::maintenance::liveness::RootNeeds;
 
@@ -51,7 +51,7 @@ impl Deletions {
     ) -> Result<Self> {
         let mut tombstones = BTreeMap::new();
         for (id, stream) in state.streams() {
-            if !deletes_keys(state, id) || request.ignores(stream) {
+            if !deletes_keys(request, state, id) || request.ignores(stream) {
                 continue;
             }
             let dirty = state.compaction().first_needed(id, stream)..stream.next;
@@ -72,7 +72,7 @@ impl Deletions {
             time: state.time(),
             tombstones,
             trims: trims_of(state).collect(),
-            rescues: Rescues::of(state),
+            rescues: Rescues::of(request, state),
             images,
         })
     }
@@ -146,9 +146,10 @@ impl Trim {
 }
 
 /// Whether a tombstone in this stream counts as a deletion. It still does after compaction was switched off or undone.
-pub(super) fn deletes_keys(state: &ShardState, stream: StreamId) -> bool {
+pub(super) fn deletes_keys(request: &ErasureRequest, state: &ShardState, stream: StreamId) -> bool {
     state.kafka().topics.get(stream).is_some_and(|topic| topic.config.is_or_was_compacted())
         || state.compaction().layout(stream).gaps_end() > Offset::ZERO
+        || state.stream(stream).is_some_and(|stream| request.counted_tombstones.contains(&topic_of(stream)))
 }
 
 fn trims_of(state: &ShardState) -> impl Iterator<Item = (StreamId, Trim)> {

@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use duramen_archive::{History, ShardView};
 use duramen_state::ShardState;
 use duramen_types::compaction::KeyPlacement;
-use duramen_types::{HybridTime, StreamId, StreamName, TenantName};
+use duramen_types::{HybridTime, StreamName, TenantName};
 
 use super::deletions::deletes_keys;
 use super::records::Records;
-use super::{ErasureCause, ErasureRequest};
+use super::{ErasureCause, ErasureRequest, topic_of};
 use crate::maintenance::Result;
 
 /// The topics that delete keys and have several partitions.
@@ -30,19 +30,20 @@ impl KeyedTopics {
         retained: &ShardState,
     ) -> Result<()> {
         let readable = if state.end() < retained.end() { retained } else { state };
-        for (id, stream) in
-            state.streams().filter(|(id, stream)| !stream.name.is_hidden() && deletes_keys(state, *id))
+        for (id, stream) in state
+            .streams()
+            .filter(|(id, stream)| !stream.name.is_hidden() && deletes_keys(request, state, *id))
         {
             let count = state.kafka().topics.get(id).map_or(1, |topic| topic.config.partitions);
-            let topic = (stream.tenant.clone(), stream.name.topic());
+            let topic = topic_of(stream);
             if count == 1 || request.ignores(stream) || request.ignored_partitioning.contains(&topic) {
                 continue;
             }
             let keys = self.0.entry(topic).or_default();
-            keys.merge(compacted_keys(state, id));
+            keys.merge(state.compaction().key_placement(id, stream));
             // The name also finds the copy that a restore has made since.
             let Some((id, later)) = readable.find(&stream.tenant, &stream.name) else { continue };
-            keys.merge(compacted_keys(readable, id));
+            keys.merge(readable.compaction().key_placement(id, later));
             let dirty = Records {
                 rows: rows.clone(),
                 stream: id,
@@ -56,11 +57,12 @@ impl KeyedTopics {
     }
 
     pub(super) fn causes(&self) -> impl Iterator<Item = ErasureCause> {
-        let doubtful = self.0.iter().filter(|(_, keys)| keys.may_have_missed_values());
-        doubtful.map(|((tenant, name), _)| ErasureCause::Partitioning { topic: format!("{tenant}/{name}") })
+        self.0.iter().filter_map(|((tenant, name), keys)| {
+            let topic = format!("{tenant}/{name}");
+            match keys.may_have_missed_values() {
+                true => Some(ErasureCause::Partitioning { topic }),
+                false => keys.lacks_records().then_some(ErasureCause::UnknownPartitioning { topic }),
+            }
+        })
     }
-}
-
-fn compacted_keys(state: &ShardState, stream: StreamId) -> KeyPlacement {
-    state.compaction().image(stream).map(|image| image.summary.keys).unwrap_or_default()
 }

@@ -8,6 +8,8 @@ use duramen_types::{BranchName, HybridTime, StreamName, counted};
 use serde::Serialize;
 use uuid::Uuid;
 
+const MAX_LISTED_TOPICS: usize = 10;
+
 /// Why deleted records are still stored, or may be.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(tag = "cause", rename_all = "snake_case")]
@@ -21,6 +23,10 @@ pub enum ErasureCause {
     },
     /// A tombstone may have missed a value in another partition.
     Partitioning {
+        topic: String,
+    },
+    /// A trim or a restore may have removed every trace of such a tombstone.
+    UnknownPartitioning {
         topic: String,
     },
     /// A compacted batch holds both trimmed and readable records.
@@ -76,6 +82,8 @@ pub struct ErasureReport {
     pub checked_segments: u64,
     /// It is empty if everything is erased.
     pub findings: Vec<ErasureFinding>,
+    /// The topics whose tombstones count as deletions. In any other stream, a null value is an ordinary record.
+    pub counted_tombstones: Vec<String>,
     /// The topics whose tombstones, or whose partitioning, were not checked on request.
     pub ignored_tombstones: Vec<String>,
     pub ignored_partitioning: Vec<String>,
@@ -117,6 +125,11 @@ impl fmt::Display for ErasureCause {
                 "the keys of {topic} follow no single known partitioner, so a tombstone may have missed a value in another partition; \
                  once `duramenctl search --compacted --key KEY` finds no deleted value, erase before a later time, and check that time \
                  with --ignore-partitioning {topic}"
+            ),
+            Self::UnknownPartitioning { topic } => write!(
+                f,
+                "{topic} was trimmed or restored, so the check can't tell whether each tombstone went to the partition of its key; if \
+                 its producers and its partition count have always agreed, use --ignore-partitioning {topic}"
             ),
             Self::TrimmedImage { stream } => write!(
                 f,
@@ -169,6 +182,15 @@ impl fmt::Display for ErasureReport {
                 write!(f, "\n  the same applies to {others} of that topic, which --json lists")?;
             }
         }
+        let topics = match self.counted_tombstones.as_slice() {
+            [] => "no topic".to_owned(),
+            few if few.len() <= MAX_LISTED_TOPICS => few.join(", "),
+            many => format!("{} topics, which --json lists", many.len()),
+        };
+        write!(
+            f,
+            "\nnote: tombstones count as deletions in {topics}; to add a topic, use --count-tombstones"
+        )?;
         for (what, topics) in
             [("tombstones", &self.ignored_tombstones), ("partitioning", &self.ignored_partitioning)]
         {

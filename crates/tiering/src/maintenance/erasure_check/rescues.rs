@@ -7,8 +7,8 @@ use duramen_archive::Fate;
 use duramen_state::ShardState;
 use duramen_types::{BatchHeader, StreamId};
 
-use super::ErasureCause;
 use super::deletions::deletes_keys;
+use super::{ErasureCause, ErasureRequest};
 
 /// The values are the names of `~rescued` streams, with their tenant.
 pub(super) struct Rescues {
@@ -19,7 +19,7 @@ pub(super) struct Rescues {
 }
 
 impl Rescues {
-    pub(super) fn of(state: &ShardState) -> Self {
+    pub(super) fn of(request: &ErasureRequest, state: &ShardState) -> Self {
         let visible = || state.streams().filter(|(_, stream)| !stream.name.is_hidden());
         let mut streams: BTreeMap<_, _> = visible()
             .filter(|(_, stream)| stream.name.rescued().is_none())
@@ -28,7 +28,7 @@ impl Rescues {
         let mut compacted_origins = BTreeMap::new();
         for (id, origin) in visible() {
             let Some(name) = origin.name.rescued() else { continue };
-            if deletes_keys(state, id) {
+            if deletes_keys(request, state, id) {
                 compacted_origins.insert(id, format!("{}/{name}", origin.tenant));
             } else if let Some(rescued) =
                 state.stream_id(&origin.tenant, &name).filter(|rescued| *rescued > id)
