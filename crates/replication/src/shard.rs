@@ -27,6 +27,7 @@ mod rpc;
 mod runtime;
 mod sequencer;
 mod tail_guard;
+mod takeover;
 mod window;
 
 use std::io;
@@ -58,6 +59,7 @@ pub use replicas::ReplicaSet;
 pub use rpc::is_leadership_transfer;
 pub use sequencer::{Job, blocked, commit_tick_at};
 pub use tail_guard::Probes;
+pub use takeover::Takeover;
 
 #[doc(hidden)]
 pub use crate::compat::shard::*;

@@ -51,6 +51,14 @@ impl ShardState {
                 restore::apply(self, StreamId::new(id.index.get()), time, op)
             }
             ControlOp::Compaction(op) => compaction::apply(self, StreamId::new(id.index.get()), time, op),
+            ControlOp::SetPlacement { placement, .. } => {
+                let current = self.placement.as_ref().map_or(0, |current| current.version);
+                if placement.version.checked_sub(1) != Some(current) {
+                    return Err(Rejection::ConfigChanged(Box::default()));
+                }
+                self.placement = Some(placement.clone());
+                Ok(ControlResult::Done)
+            }
             ControlOp::Kafka(op) => {
                 self.require_data_shard()?;
                 kafka::apply(self, id, time, op)

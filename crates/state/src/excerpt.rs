@@ -19,10 +19,14 @@ pub enum Selection {
     Stream(TenantName, StreamName),
     /// Everything about the names that equal this one before their first `~`: a topic's partitions and their rescued streams.
     Topic(TenantName, StreamName),
+    /// Like [`Self::Topic`], for several names that have no `~`.
+    Topics(TenantName, BTreeSet<StreamName>),
     /// Everything about a tenant's names.
     Tenant(TenantName),
     /// Everything about all names.
     AllStreams,
+    /// The same, and all consumer groups.
+    AllStreamsAndGroups,
     /// The first `limit` streams of [`ShardState::list`].
     Page { tenant: TenantName, prefix: String, after: Option<StreamName>, limit: usize },
     /// A tenant's events and running restores.
@@ -35,6 +39,11 @@ fn stem(name: &StreamName) -> &str {
     name.as_str().split('~').next().unwrap_or_default()
 }
 
+fn streams_of_topic(state: &ShardState, tenant: &TenantName, name: &StreamName) -> Vec<StreamId> {
+    let first = state.names.get(tenant).and_then(|names| names.get(stem(name))).copied();
+    state.list(tenant, &format!("{}~", stem(name)), None).map(|(id, _)| id).chain(first).collect()
+}
+
 impl Selection {
     /// Whether an excerpt has the events, the restore and the tombstone of this name.
     pub fn covers(&self, tenant: &TenantName, name: &StreamName) -> bool {
@@ -42,7 +51,8 @@ impl Selection {
             Self::Stream(own, selected) => own == tenant && selected == name,
             Self::Topic(own, selected) => own == tenant && stem(selected) == stem(name),
             Self::Tenant(own) | Self::Events(own) => own == tenant,
-            Self::AllStreams => true,
+            Self::Topics(own, selected) => own == tenant && selected.contains(stem(name)),
+            Self::AllStreams | Self::AllStreamsAndGroups => true,
             Self::Header | Self::Page { .. } | Self::Groups(_) => false,
         }
     }
@@ -52,12 +62,14 @@ impl Selection {
         let id = |(id, _)| id;
         match self {
             Self::Stream(tenant, name) => Vec::from_iter(state.stream_id(tenant, name)),
-            Self::Topic(tenant, name) => {
-                let first = state.names.get(tenant).and_then(|names| names.get(stem(name))).copied();
-                state.list(tenant, &format!("{}~", stem(name)), None).map(|(id, _)| id).chain(first).collect()
+            Self::Topic(tenant, name) => streams_of_topic(state, tenant, name),
+            Self::Topics(tenant, names) => {
+                names.iter().flat_map(|name| streams_of_topic(state, tenant, name)).collect()
             }
             Self::Tenant(tenant) => state.list(tenant, "", None).map(id).collect(),
-            Self::AllStreams => state.names.values().flat_map(|names| names.values().copied()).collect(),
+            Self::AllStreams | Self::AllStreamsAndGroups => {
+                state.names.values().flat_map(|names| names.values().copied()).collect()
+            }
             Self::Page { tenant, prefix, after, limit } => {
                 state.list(tenant, prefix, after.as_ref()).take(*limit).map(id).collect()
             }
@@ -80,6 +92,10 @@ impl Selection {
             }
             Self::Events(tenant) => out.u8(7).text(tenant.as_str()),
             Self::Groups(tenant) => out.u8(8).text(tenant.as_str()),
+            Self::Topics(tenant, names) => {
+                out.u8(9).text(tenant.as_str()).list(names, |out, name| out.text(name.as_str()))
+            }
+            Self::AllStreamsAndGroups => out.u8(10),
         };
         out.into_bytes()
     }
@@ -100,6 +116,8 @@ impl Selection {
             },
             7 => Self::Events(reader.parsed()?),
             8 => Self::Groups(reader.parsed()?),
+            9 => Self::Topics(reader.parsed()?, reader.set(Reader::parsed)?),
+            10 => Self::AllStreamsAndGroups,
             other => return reader.invalid(format!("unknown kind {other}")),
         };
         reader.finish().map(|()| selection)

@@ -38,6 +38,7 @@ impl KafkaState {
             metadata: self.metadata.excerpt(streams),
             groups: match selection {
                 Selection::Groups(tenant) => self.groups.excerpt(tenant),
+                Selection::AllStreamsAndGroups => self.groups.clone(),
                 _ => Groups::default(),
             },
             epochs: self.epochs.excerpt(streams),

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use duramen_types::placement::StoredPlacement;
 use duramen_types::{
     BatchHeader, ChainValue, EntryBody, EntryHead, EntryId, FeatureLevel, HybridTime, Index,
     RestorePointName, ShardId, StreamId, StreamName, TenantName, Term, genesis, leaf,
@@ -37,6 +38,7 @@ pub struct ShardState {
     pub(crate) kafka: KafkaState,
     pub(crate) downtime: Downtime,
     pub(crate) compaction: Compaction,
+    pub(crate) placement: Option<StoredPlacement>,
 }
 
 impl ShardState {
@@ -61,6 +63,7 @@ impl ShardState {
             kafka: KafkaState::default(),
             downtime: Downtime::default(),
             compaction: Compaction::default(),
+            placement: None,
         }
     }
 
@@ -207,6 +210,11 @@ impl ShardState {
         let image = self.compaction.image(id)?;
         let dirty = self.stream(id)?.appended_bytes.saturating_sub(image.summary.source_bytes);
         Some(self.stream(image.id)?.appended_bytes.saturating_add(dirty))
+    }
+
+    /// The latest placement map. After a restore, it is that of the former cluster.
+    pub const fn placement(&self) -> Option<&StoredPlacement> {
+        self.placement.as_ref()
     }
 
     pub const fn kafka(&self) -> &KafkaState {

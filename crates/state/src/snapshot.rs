@@ -26,6 +26,7 @@ mod restores;
 
 use std::collections::VecDeque;
 
+use duramen_types::placement::StoredPlacement;
 use duramen_types::{
     CursorName, DecodeError, EntryId, FeatureLevel, FencingToken, Hash, HybridTime, Index, NameError, Offset,
     ProducerId, Reader, RestorePointName, ShardId, StreamConfig, StreamId, StreamName, TenantName, Term,
@@ -58,7 +59,7 @@ impl ShardState {
         let version = match self.level {
             FeatureLevel::BASE if self.windows.is_empty() => VERSION_WITHOUT_WINDOWS,
             FeatureLevel::BASE => VERSION_WITHOUT_LEVEL,
-            _ if !self.compaction.is_empty() => VERSION,
+            _ if needs_version_7(self) => VERSION,
             _ if self.kafka.is_empty() => VERSION_WITHOUT_KAFKA,
             _ if !needs_version_6(self) => VERSION_WITHOUT_DOWNTIME,
             _ => VERSION_WITHOUT_COMPACTION,
@@ -111,6 +112,7 @@ impl ShardState {
         }
         if version > VERSION_WITHOUT_COMPACTION {
             self.compaction.encode(&mut out);
+            out.option(self.placement.as_ref(), |out, placement| _ = placement.encode(out));
         }
         let mut bytes = out.into_bytes();
         let crc = crc32fast::hash(&bytes);
@@ -204,13 +206,18 @@ fn decode_body(reader: &mut Reader<'_>, version: u32) -> Result<ShardState, Deco
     }
     if version > VERSION_WITHOUT_COMPACTION {
         state.compaction = Compaction::decode(reader, &state.streams)?;
-        if state.compaction.is_empty() {
-            return reader.invalid("version 7 requires compaction state");
+        state.placement = reader.option(StoredPlacement::decode)?;
+        if !needs_version_7(&state) {
+            return reader.invalid("version 7 requires compaction state or a placement map");
         }
     } else if version > VERSION_WITHOUT_KAFKA && state.kafka.is_empty() {
         return reader.invalid("version 5 requires Kafka state");
     }
     Ok(state)
+}
+
+fn needs_version_7(state: &ShardState) -> bool {
+    !state.compaction.is_empty() || state.placement.is_some()
 }
 
 fn needs_version_6(state: &ShardState) -> bool {

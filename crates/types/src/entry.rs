@@ -137,6 +137,7 @@ impl EntryBody {
         match self {
             // Restarting a restored cluster, or reading it with a Kafka client, must not make its branch look written to (ADR 15).
             Self::Control(ControlOp::BeginEpoch(_) | ControlOp::Restart) => false,
+            Self::Control(ControlOp::SetPlacement { changes_factor, .. }) => *changes_factor,
             Self::Append(_) | Self::Control(_) | Self::Rescue { .. } => true,
             Self::Blank | Self::Membership(_) | Self::Tick | Self::Archived { .. } => false,
         }

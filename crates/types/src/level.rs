@@ -26,6 +26,8 @@ impl FeatureLevel {
     pub const MERGING: Self = Self(3);
     /// The level from which streams may be compacted.
     pub const COMPACTION: Self = Self(3);
+    /// The level from which a cluster may have a replication factor.
+    pub const PLACEMENT: Self = Self(3);
     /// The highest level that this release supports.
     pub const NEWEST: Self = Self(3);
 

@@ -14,6 +14,7 @@ mod ids;
 mod level;
 mod names;
 mod op;
+pub mod placement;
 mod plural;
 mod restore;
 mod time;

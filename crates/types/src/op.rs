@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::choice::choice;
 use crate::compaction::CompactionOp;
 use crate::kafka::{HistoryId, KafkaOp};
+use crate::placement::StoredPlacement;
 use crate::{
     ClusterId, CursorName, DecodeError, FeatureLevel, FencingToken, HybridTime, NameError, NodeId, Offset,
     Reader, RestoreOp, RestorePointName, StreamId, StreamName, TenantName, Term, Writer,
@@ -148,6 +149,11 @@ pub enum ControlOp {
     /// A single node has started. Starts a Kafka leader epoch in every stream, and keeps the group members.
     Restart,
     Compaction(CompactionOp),
+    /// Replaces the placement map of shard 0. It is a user entry only if it changes the replication factor, which a restore keeps.
+    SetPlacement {
+        placement: StoredPlacement,
+        changes_factor: bool,
+    },
 }
 
 /// A state change of a provisional window: a term in which the leader acknowledges `local` appends before they are committed.
@@ -221,6 +227,7 @@ impl ControlOp {
             Self::BeginEpoch(_) => "begin_epoch",
             Self::Restart => "restart",
             Self::Compaction(_) => "compaction",
+            Self::SetPlacement { .. } => "set_placement",
         }
     }
 
@@ -248,6 +255,7 @@ impl ControlOp {
             Self::BeginEpoch(_) => FeatureLevel::KAFKA,
             Self::Restart => FeatureLevel::TOPIC_RECOVERY,
             Self::Compaction(_) => FeatureLevel::COMPACTION,
+            Self::SetPlacement { .. } => FeatureLevel::PLACEMENT,
         }
     }
 
@@ -317,6 +325,9 @@ impl ControlOp {
                 out.u8(21);
             }
             Self::Compaction(op) => op.encode(out.u8(22)),
+            Self::SetPlacement { placement, changes_factor } => {
+                placement.encode(out.u8(23)).bool(*changes_factor);
+            }
         }
     }
 
@@ -369,6 +380,10 @@ impl ControlOp {
             20 => Self::BeginEpoch(HistoryId::decode(reader)?),
             21 => Self::Restart,
             22 => Self::Compaction(CompactionOp::decode(reader)?),
+            23 => Self::SetPlacement {
+                placement: StoredPlacement::decode(reader)?,
+                changes_factor: reader.bool()?,
+            },
             other => return reader.invalid(format!("unknown control operation {other}")),
         })
     }

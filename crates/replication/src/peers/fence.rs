@@ -32,7 +32,7 @@ pub enum Fence {
     Contradicted { shard: ShardId },
     /// A leader would truncate the entries that the others have lost, because this node may not know that they were committed.
     #[error(
-        "the other nodes have continued without it after `accept-tail-loss`. Acknowledged records may \
+        "the other nodes have continued without it after `accept-tail-loss` or `cluster recover`. Acknowledged records may \
          exist only in this data directory. Keep it, and run `duramen-restore salvage --copy` (runbook, \
          \"Committed entries contradicted\")"
     )]

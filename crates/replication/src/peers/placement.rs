@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use duramen_types::{DecodeError, HybridTime, ShardId, Term};
 
 use super::{PeerStatus, ReplicaId, ReplicaReport};
@@ -22,6 +23,8 @@ pub struct NodePlacement {
     pub replicas: BTreeMap<ShardId, ReplicaRole>,
     /// No user entry in those replicas is later. It stays the same while they are idle.
     pub last_change: HybridTime,
+    /// The state of the shards that the node leads, which a higher layer encodes.
+    pub details: Bytes,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -30,6 +33,8 @@ pub(super) struct WirePlacement {
     replicas: Vec<WireReplica>,
     #[prost(uint64, tag = "2")]
     last_change: u64,
+    #[prost(bytes = "bytes", tag = "3")]
+    details: Bytes,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -79,6 +84,7 @@ impl NodePlacement {
         WirePlacement {
             replicas: self.replicas.into_iter().map(replica).collect(),
             last_change: self.last_change.as_micros(),
+            details: self.details,
         }
     }
 
@@ -98,6 +104,7 @@ impl NodePlacement {
         Ok(Self {
             replicas: wire.replicas.iter().map(replica).collect::<Result<_, DecodeError>>()?,
             last_change: HybridTime::from_micros(wire.last_change),
+            details: wire.details.clone(),
         })
     }
 }
@@ -113,6 +120,7 @@ mod tests {
         NodePlacement {
             replicas: roles.map(|(shard, role)| (ShardId::new(shard), role)).into(),
             last_change: HybridTime::from_micros(9),
+            details: Bytes::new(),
         }
     }
 

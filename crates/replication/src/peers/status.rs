@@ -88,6 +88,11 @@ impl KnownPeer {
     pub fn is_excluded(&self) -> bool {
         self.kept.first() == Some(&EXCLUDED)
     }
+
+    /// The item that tells a node of its exclusion.
+    pub fn excluded(replica: ReplicaId) -> Self {
+        Self { replica: replica.get(), address: String::new(), kept: vec![EXCLUDED] }
+    }
 }
 
 impl PeerStatus {

@@ -59,7 +59,8 @@ impl Shard {
             is_repeated
                 && contact.quiet_leader.is_none_or(|leader| silence > self.quiet_election_timeout(leader))
         };
-        let ticks = !leads && contact.heard.is_none_or(|heard| is_overdue(heard.elapsed()));
+        let ticks =
+            !leads && contact.heard.is_none_or(|heard| is_overdue(heard.elapsed())) && self.is_member();
         if contact.ticks.replace(ticks) != Some(ticks) {
             self.raft.runtime_config().tick(ticks);
         }

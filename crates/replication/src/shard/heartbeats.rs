@@ -40,7 +40,7 @@ pub async fn send_heartbeats(shards: &[Arc<Shard>], peers: &Peers, lease: Durati
                             .push((&**shard, QuietShard { shard: shard.id, last }));
                     }
                 }
-                None => may_slow_down &= shard.follows_quiet_leader(),
+                None => may_slow_down &= shard.follows_quiet_leader() || !shard.is_member(),
             }
             shard.check_contact();
         }

@@ -379,6 +379,8 @@ impl RaftStateMachine<ShardRaft> for Machine {
                 }
                 EntryPayload::Membership(membership) => {
                     self.membership = StoredMembership::new(Some(entry.log_id), membership.clone());
+                    // If this replica is leaving, its tailing reads must continue on another node.
+                    self.view.wake_all();
                 }
                 EntryPayload::Blank => {}
             }
@@ -413,6 +415,10 @@ impl RaftStateMachine<ShardRaft> for Machine {
         // There are three durable steps: this WAL record, the checkpoint, and the purge of the Raft log, which the library does next. The
         // record lets recovery distinguish a crash before the purge from a Raft log that has lost its tail.
         self.checkpoints.announce(&state, self.view.progress().end).await?;
+        // Readers must know that the archive has these entries before the hot index forgets them.
+        if let Some(archived) = &self.others {
+            archived.send_modify(|known| *known = state.end().max(*known));
+        }
         self.view.install(*state).map_err(io_error)?;
         self.checkpoints.save_now(&self.view, &self.membership).await?;
         self.snapshot = Some(meta.clone());

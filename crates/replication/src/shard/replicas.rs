@@ -46,7 +46,7 @@ fn raw_ids(ids: BTreeSet<ReplicaId>) -> BTreeSet<u64> {
 }
 
 impl Shard {
-    fn own_id(&self) -> ReplicaId {
+    pub(super) fn own_id(&self) -> ReplicaId {
         ReplicaId::new(*self.raft.node_id())
     }
 
@@ -156,6 +156,34 @@ impl Shard {
         }
     }
 
+    /// Whether the latest membership that this replica knows includes it.
+    pub fn is_member(&self) -> bool {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.membership_config.membership().get_node(&metrics.id).is_some()
+    }
+
+    /// Whether this replica is among the voters, or during a change among the old or the new ones.
+    pub fn is_voter(&self) -> bool {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        metrics
+            .membership_config
+            .membership()
+            .get_joint_config()
+            .iter()
+            .any(|voters| voters.contains(&metrics.id))
+    }
+
+    /// Whether this replica is outside the group, and has nothing left to hand over. Its state is empty or outdated.
+    pub fn is_dormant(&self) -> bool {
+        let has_entries = || {
+            let log = self.wal.log_state(self.id);
+            log.first < log.end
+        };
+        !self.is_member() && self.tail_guard.is_trusted() && !has_entries()
+    }
+
     /// The replicas in the latest committed membership that this replica knows.
     pub fn committed_replica_ids(&self) -> BTreeSet<ReplicaId> {
         let metrics = self.raft.metrics();
@@ -250,10 +278,15 @@ impl Shard {
 
     /// Sends a new replica a snapshot at the archive's end, so that the leader only has to replicate the later entries.
     pub async fn send_initial_snapshot(&self, replica: ReplicaId) -> io::Result<()> {
+        self.send_snapshot(replica).await.map(drop)
+    }
+
+    /// Sends a snapshot at the archive's end, if the archive has any entry. Returns false if the replica knows a later term.
+    pub async fn send_snapshot(&self, replica: ReplicaId) -> io::Result<bool> {
         let end = (*self.archived.borrow()).min(self.view.progress().end);
         let last =
             end.previous().and_then(|index| Some(EntryId { index, term: self.wal.term_of(self.id, index)? }));
-        let Some((peers, last)) = self.peers.as_ref().zip(last) else { return Ok(()) };
+        let Some((peers, last)) = self.peers.as_ref().zip(last) else { return Ok(true) };
         let meta = self.raft.with_state_machine(move |machine: &mut Machine| {
             Box::pin(std::future::ready(machine.reference_to(Some(log_id(last)))))
         });
@@ -266,11 +299,12 @@ impl Shard {
             return Err(io_error(NotProposed::NotLeader(self.id)));
         }
         let request = InstallSnapshot { vote, last, membership: meta.last_membership };
-        if call(peers, replica, self.id, &request, INITIAL_SNAPSHOT_TIMEOUT).await.map_err(io_error)? == vote
-        {
+        let response =
+            call(peers, replica, self.id, &request, INITIAL_SNAPSHOT_TIMEOUT).await.map_err(io_error)?;
+        if response == vote {
             peers.record_committed_end(replica, self.id, end);
         }
-        Ok(())
+        Ok(response == vote)
     }
 
     /// Adds a replica as a learner.
@@ -288,6 +322,17 @@ impl Shard {
             Some(_) => io::Error::other("this node has lost the leadership, or can't reach a majority"),
             None => io_error(error),
         })
+    }
+
+    /// Changes the voters, and keeps the former ones as learners.
+    pub async fn swap_voters(&self, voters: BTreeSet<ReplicaId>) -> io::Result<()> {
+        self.leader_lease.renew().await;
+        self.raft.change_membership(raw_ids(voters), true).await.map(drop).map_err(io_error)
+    }
+
+    /// Commits a tick, and returns the index after it. A follower fails instead, after it has forwarded all of its earlier jobs.
+    pub async fn tick_as_leader(&self) -> io::Result<Index> {
+        Ok(self.applied(|waiter| Job::Own(EntryBody::Tick, waiter)).await?.id.index.next())
     }
 
     /// Removes learners from the group.

@@ -29,9 +29,10 @@ pub fn displace(wal: &Wal, shard: ShardId, from: Index, stays: impl Fn(EntryId) 
 impl Shard {
     /// Rescues this node's displaced entries, and then settles its provisional windows. The next call retries a failed step.
     pub async fn rescue(&self) -> io::Result<()> {
-        let Some(me) = self.window.as_ref().map(|window| (window.scope.cluster, window.scope.node)) else {
+        // A replica outside the group would never apply what it commits. The leader makes it a learner first.
+        if self.window.is_none() || (!self.is_member() && self.needs_rescue()) {
             return Ok(());
-        };
+        }
         // Read the term first. Once a later term is applied, each entry of an earlier term is permanently either in the history or
         // displaced.
         let now = self.view.progress().term;
@@ -44,25 +45,14 @@ impl Shard {
             // If a crash loses this, the next rescue is a duplicate.
             self.wal.note(vec![Record::Released { shard: self.id, id }]).map_err(io_error)?;
         }
-        let own: Vec<(Term, WindowState)> = {
-            let state = self.view.state.read();
-            let unsettled =
-                state.windows().range(..now).filter(|(_, window)| window.state != WindowState::Settled);
-            unsettled
-                .filter(|(_, window)| (window.scope.cluster, window.scope.node) == me)
-                .map(|(term, window)| (*term, window.state))
-                .collect()
-        };
-        for (term, state) in own {
+        for term in self.unconcluded_windows(now) {
             if self.wal.is_incomplete(self.id, term) {
-                if state == WindowState::Open {
-                    self.conclude_window(WindowOp::GiveUp(term)).await?;
-                    tracing::warn!(
-                        shard = %self.id, %term,
-                        "the WAL may have lost `local` records of this term, and the remaining records \
-                         were rescued; see `duramenctl cluster rescued`"
-                    );
-                }
+                self.conclude_window(WindowOp::GiveUp(term)).await?;
+                tracing::warn!(
+                    shard = %self.id, %term,
+                    "the WAL may have lost `local` records of this term, and the remaining records \
+                     were rescued; see `duramenctl cluster rescued`"
+                );
                 continue;
             }
             self.conclude_window(WindowOp::Settle(term)).await?;
@@ -70,6 +60,29 @@ impl Shard {
                 are accounted for; see `duramenctl cluster rescued`");
         }
         Ok(())
+    }
+
+    /// Whether [`Self::rescue`] has something to commit.
+    pub fn needs_rescue(&self) -> bool {
+        let now = self.view.progress().term;
+        !self.unconcluded_windows(now).is_empty()
+            || self.wal.displaced(self.id).into_iter().any(|id| id.term < now && self.may_be_missed(id))
+    }
+
+    /// The terms before `now` whose window this node must still settle or give up.
+    fn unconcluded_windows(&self, now: Term) -> Vec<Term> {
+        let Some(own) = self.window.as_ref().map(|window| window.scope) else { return Vec::new() };
+        let state = self.view.state.read();
+        let unconcluded = state.windows().range(..now).filter(|(term, window)| {
+            let is_own = window.scope.cluster == own.cluster && window.scope.node == own.node;
+            is_own
+                && match window.state {
+                    WindowState::Open => true,
+                    WindowState::GivenUp => !self.wal.is_incomplete(self.id, **term),
+                    WindowState::Settled => false,
+                }
+        });
+        unconcluded.map(|(term, _)| *term).collect()
     }
 
     /// Settles or gives up the provisional window of an earlier term.

@@ -118,6 +118,7 @@ fn kept(op: &ControlOp) -> Keep {
         | ControlOp::Restore(_)
         | ControlOp::RetentionTrim { .. }
         | ControlOp::Compaction(_)
+        | ControlOp::SetPlacement { .. }
         | ControlOp::SetLevel(_) => Keep::Quarter,
     }
 }

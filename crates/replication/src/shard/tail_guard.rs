@@ -24,7 +24,7 @@ use crate::peers::{Peers, ReplicaId};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The candidate of a vote that only records a term. No node has this number.
-const NO_CANDIDATE: u64 = 0;
+pub(super) const NO_CANDIDATE: u64 = 0;
 /// The term of a pre-vote that is only a probe. No candidate asks for this term.
 pub(super) const PROBE_TERM: u64 = 0;
 

@@ -329,6 +329,7 @@ impl Model {
             | ControlOp::Kafka(_)
             | ControlOp::BeginEpoch(_)
             | ControlOp::Compaction(_)
+            | ControlOp::SetPlacement { .. }
             | ControlOp::Restart => {
                 unreachable!("the histories stay at feature level 1")
             }

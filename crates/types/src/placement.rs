@@ -1,0 +1,22 @@
+//! The placement map as shard 0 stores it. Only the node interprets its contents (ADR 48).
+
+use bytes::Bytes;
+
+use crate::{DecodeError, Reader, Writer};
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StoredPlacement {
+    /// The first map has version 1. A map is stored only if its version is the next one.
+    pub version: u64,
+    pub map: Bytes,
+}
+
+impl StoredPlacement {
+    pub fn encode<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
+        out.u64(self.version).long_bytes(&self.map)
+    }
+
+    pub fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(Self { version: reader.u64()?, map: Bytes::copy_from_slice(reader.long_bytes()?) })
+    }
+}
