@@ -6,6 +6,7 @@ mod compaction;
 mod encoder;
 mod erasure;
 mod error;
+pub mod placement;
 mod requests;
 mod restores;
 mod search;

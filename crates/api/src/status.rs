@@ -4,6 +4,8 @@ use duramen_types::FeatureLevel;
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use crate::placement::PlacementStatus;
+
 /// The result of a health check, ordered from best to worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
@@ -93,6 +95,8 @@ pub struct ClusterReport {
     /// Findings that need attention but don't make the cluster unhealthy.
     pub warnings: Vec<Finding>,
     pub feature_level: FeatureLevels,
+    /// The placement of the shards. It is null if every node has every shard.
+    pub placement: Option<PlacementStatus>,
 }
 
 impl ClusterReport {
@@ -104,7 +108,7 @@ impl ClusterReport {
         feature_level: FeatureLevels,
     ) -> Self {
         status.healthy = problems.is_empty();
-        Self { status, problems, warnings, feature_level }
+        Self { status, problems, warnings, feature_level, placement: None }
     }
 }
 

@@ -287,7 +287,7 @@ impl Loader {
         let wanted =
             self.config.settings().into_iter().find(|setting| setting.key == key).map(|s| s.value.kind());
         match wanted {
-            Some(kind) if kind.toml != value.type_str() => {
+            Some(kind) if !kind.toml.split(" or ").any(|name| name == value.type_str()) => {
                 let message = format!(
                     "found {} {}, expected {}",
                     article(value.type_str()),

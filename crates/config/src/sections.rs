@@ -9,7 +9,7 @@ use duramen_types::batch::MAX_BATCH_BYTES;
 use duramen_types::{Acknowledgement, BranchName, FeatureLevel};
 
 use super::section::section;
-use super::value::{Fsync, LogFormat, Tokens};
+use super::value::{Fsync, LogFormat, Replicas, Tokens};
 
 const SECOND: Duration = Duration::from_secs(1);
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -35,20 +35,42 @@ section! {
 
 /// The number of data shards in a new cluster if `cluster.shards` is not set.
 pub const DEFAULT_SHARDS: u16 = 8;
+/// The same with a replication factor. It is enough for 50 nodes.
+const DEFAULT_PLACED_SHARDS: u16 = 48;
+
+impl Cluster {
+    /// The number of data shards in a new cluster if `cluster.shards` is not set.
+    pub fn default_shards(&self) -> u16 {
+        if self.replicas.and_then(Replicas::factor).is_some() {
+            DEFAULT_PLACED_SHARDS
+        } else {
+            DEFAULT_SHARDS
+        }
+    }
+}
 
 section! {
     /// Sharding and replication.
     Cluster ["cluster"] {
         /// The number of data shards. Each stream is assigned to a shard by the hash of its name. Each shard is a separate Raft log, so
         /// more shards allow more parallelism but create more objects in the archive. The number can't be changed later, and a node does
-        /// not start with a different one. If unset, it is taken from the data directory or the archive, and is 8 if both are new.
+        /// not start with a different one. If unset, it is taken from the data directory or the archive, and is 8 if both are new,
+        /// or 48 with a replication factor.
         shards: Option<u16> = None, in Some(1) => Some(256);
         /// The comma-separated peer addresses of all nodes in the cluster, including this node, such as
         /// `10.0.0.1:7701,10.0.0.2:7701,10.0.0.3:7701`. Use the same list on every node, and leave it unset on a single node. Write each
         /// address once, as `host:port` with an IP address or a DNS name, and not as a URL. A new node joins the cluster that it finds at
         /// these addresses. If there is no cluster yet, one of the nodes bootstraps it. The new cluster accepts appends once a majority of
-        /// the listed nodes is ready.
+        /// the listed nodes is ready. With a replication factor, the list needs only about three nodes, through which the others join.
         join: Option<String> = None;
+        /// The replication factor of a new or restored cluster: the number of nodes that have each shard. With 3 or 5,
+        /// [more nodes add capacity](../operations/scaling.md), and the cluster needs an archive. If unset, a restored cluster keeps its
+        /// factor, and a new one uses `all`. It has no effect without `cluster.join`, or on a running cluster, whose factor only
+        /// `duramenctl cluster set-replicas` changes.
+        replicas: Option<Replicas> = None;
+        /// With a replication factor: how long a node may be unreachable before other nodes take its shards. Use the same value on every
+        /// node.
+        replace_after: Duration = 300 * SECOND, in 10 * SECOND => 7 * 24 * 3600 * SECOND;
         /// The leader lease: how long a shard's leader may be silent before the other nodes start an election. The election takes about the
         /// same time again. A shorter lease gives faster failover, and a longer lease tolerates slow disks, slow networks and busy
         /// machines. Use the same value on every node.

@@ -3,12 +3,13 @@
 use std::net::SocketAddr;
 
 use duramen_archive::StoreOptions;
+use duramen_types::FeatureLevel;
 use duramen_types::access::redacted_endpoint;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 use url::{Host, Url};
 
-use super::{Config, Fsync, Tokens, address};
+use super::{Config, Fsync, Replicas, Tokens, address};
 use crate::{Cron, Patterns};
 
 /// Returns the key and an error message for every rule that the configuration breaks.
@@ -163,6 +164,17 @@ fn listeners(config: &Config, found: &mut Vec<(&'static str, String)>) {
             failure could help to elect two leaders"
             .to_owned();
         found.push(("wal.fsync", message));
+    }
+    if config.cluster.replicas.and_then(Replicas::factor).is_some() {
+        if config.archive.url.is_none() {
+            found.push((
+                "cluster.replicas",
+                "requires archive.url, because shards move through the archive".to_owned(),
+            ));
+        }
+        if config.cluster.level.is_some_and(|level| level < FeatureLevel::PLACEMENT.get()) {
+            found.push(("cluster.replicas", "requires feature level 3, so remove cluster.level".to_owned()));
+        }
     }
 }
 

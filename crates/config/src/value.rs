@@ -11,7 +11,7 @@ use duramen_types::{Acknowledgement, BranchName, Choice as _};
 /// A value's TOML type, and its description for error messages and the reference page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ValueType {
-    /// The name of the TOML type.
+    /// The name of the TOML type, or several names with " or " between them.
     pub(super) toml: &'static str,
     /// A noun phrase with an example.
     pub(super) description: &'static str,
@@ -185,9 +185,12 @@ impl<T: Value + Default> Value for Option<T> {
 /// Implements [`Value`] for an enum from a single list of its spellings.
 macro_rules! choice {
     ($type:ty, $description:literal, $($text:literal => $value:path),+) => {
+        choice!($type: "string", $description, $($text => $value),+);
+    };
+    ($type:ty: $toml:literal, $description:literal, $($text:literal => $value:path),+) => {
         impl Value for $type {
             fn kind(&self) -> ValueType {
-                ValueType { toml: "string", description: $description }
+                ValueType { toml: $toml, description: $description }
             }
 
             fn set(&mut self, text: &str) -> Result<(), String> {
@@ -204,6 +207,28 @@ macro_rules! choice {
         }
     };
 }
+
+/// The number of nodes that have each shard.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Replicas {
+    #[default]
+    All,
+    Three,
+    Five,
+}
+
+impl Replicas {
+    pub const fn factor(self) -> Option<u8> {
+        match self {
+            Self::All => None,
+            Self::Three => Some(3),
+            Self::Five => Some(5),
+        }
+    }
+}
+
+choice!(Replicas: "string or integer", "\"all\", 3 or 5", "all" => Self::All, "3" => Self::Three, "5" => Self::Five);
 
 /// When the WAL calls fsync.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -89,7 +89,7 @@ impl Appends {
 
     /// Sends the appends of remote shards. It never returns.
     pub(crate) async fn run(self: Arc<Self>) {
-        self.remote.run(&self.cluster).await;
+        self.remote.run(&self.cluster, &self.local.shards).await;
     }
 
     /// The bytes of the budget that appends in flight take.
@@ -109,10 +109,6 @@ impl Appends {
         if request.stream.name.as_partition().is_none() {
             reject_system_stream(&request.stream)?;
         }
-        let shard = self.local.shards.route_stream(&request.stream);
-        if let ShardRef::Local(shard) = &shard {
-            self.cluster.check_replicated(shard)?;
-        }
         // Don't await anything before the batch is counted in the budget, because the decoded request may take much more memory.
         let batch = self.encode(&request.stream, request.payload, request.producer)?;
         let budget = self.take_budget(batch.bytes().len(), wait).await?;
@@ -121,8 +117,15 @@ impl Appends {
         let size = (batch.span(), batch.bytes().len());
         let append =
             EncodedAppend { stream: stream.clone(), batch, acknowledgement, match_offset, fencing_token };
+        let shard = self.local.shards.route_stream(&stream);
         let submission = match &shard {
-            ShardRef::Local(shard) => Submission::Local(self.propose(shard, append, Some(budget)).await?),
+            ShardRef::Local(shard) => {
+                self.cluster.check_replicated(shard)?;
+                self.remote.wait_for_earlier_calls(shard.id).await;
+                let proposal = self.propose(shard, append, Some(budget)).await?;
+                self.remote.note_local_append(shard.id);
+                Submission::Local(proposal)
+            }
             ShardRef::Remote(id) => {
                 Submission::Remote(self.remote.submit(*id, append, budget, creation_lock))
             }

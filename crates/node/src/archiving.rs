@@ -207,6 +207,7 @@ impl ArchiveTask {
         metrics: Arc<Metrics>,
     ) -> Self {
         let data_shards = shards.iter().map(|shard| shard.id.get()).max().unwrap_or(0);
+        let shards = ShardMap::new(settings.cluster, settings.node.into(), data_shards, shards);
         let key = Arc::new(KeyMonitor::new(&store, &settings));
         let watermarks = Arc::new(WatermarkCache::load(
             Arc::clone(&settings.disk),
@@ -219,7 +220,7 @@ impl ArchiveTask {
             store,
             settings,
             wal,
-            shards: ShardMap::new(data_shards, shards),
+            shards,
             errors: errors::Errors::new(Arc::clone(&clock)),
             clock,
             metrics,
@@ -340,6 +341,30 @@ impl ArchiveTask {
     /// Requests an upload of `shard` as soon as possible.
     pub fn request_cut(&self, shard: ShardId) {
         self.uploads.request(shard);
+    }
+
+    /// On the leader: archives the shard's entries before `end`, even if no user has caused them.
+    pub(crate) async fn upload_through(&self, shard: &Shard, end: Index) -> Result<()> {
+        let opened = self.context.opened().await?;
+        // The upload records its own errors.
+        let _ = self.uploads.cut(&opened, shard, end, uploads::UploadTrigger::AnyEntry).await;
+        if archived(shard) >= end {
+            return Ok(());
+        }
+        let why = self.context.errors.summary().unwrap_or_else(|| "its leader has changed".to_owned());
+        Err(Error::new(Code::Unavailable, format!("failed to archive shard {}: {why}", shard.id)))
+    }
+
+    /// Archives the uncommitted log of a replica that takes its shard over. It fails unless that log continues the archive.
+    pub(crate) async fn upload_fence(&self, shard: &Shard, end: Index) -> Result<()> {
+        let opened = self.context.opened().await?;
+        let upload = async {
+            let mut archiver =
+                open::open_shard(&self.context, shard, None, &opened.view, &opened.history, &opened.tiering)
+                    .await?;
+            Ok::<_, open::OpenError>(archiver.cut(&self.context.wal, end, |_| {}).await?)
+        };
+        upload.await.map(drop).map_err(|error| Error::new(Code::Unavailable, error.to_string()))
     }
 
     /// Triggers the removal of archived WAL segments if disk space is low.

@@ -6,6 +6,9 @@
 //! | [`exchange`] | the regular exchange of status with every peer |
 //! | [`self_check`] | whether this node may take part, and whether it should lead |
 //! | [`membership`], [`removal`] | adding, promoting and removing replicas |
+//! | [`controller`], [`scaling`] | changing the placement map, automatically or for an operator |
+//! | [`moves`] | moving shards as that map says |
+//! | [`recover`] | continuing shards that have lost their majority |
 //! | [`levels`], [`activation`] | the feature levels of the nodes, and raising those of the shards |
 //! | [`leadership`] | handing shards over |
 //! | [`tail_recovery`] | recovery from a cut WAL tail |
@@ -16,9 +19,11 @@
 //! | [`rpc`] | the requests of peers |
 
 mod activation;
+mod announcer;
 mod archive_requests;
 mod bootstrap;
 mod brokers;
+mod controller;
 pub(crate) mod erasure;
 mod exchange;
 mod findings;
@@ -27,18 +32,23 @@ mod levels;
 mod majority_time;
 mod member;
 mod membership;
+mod moves;
+mod placement_status;
 mod reachability;
+mod recover;
 mod rejection;
 mod removal;
+mod replica_progress;
 mod roster;
 mod rpc;
+mod scaling;
 mod self_check;
 mod states;
 mod status;
 mod tail_recovery;
 mod windows;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -55,10 +65,13 @@ use self::activation::Activation;
 pub(crate) use self::bootstrap::{VoterTarget, join_addresses};
 pub(crate) use self::levels::name_nodes;
 use self::member::Member;
+pub(crate) use self::recover::Recovery;
 pub(crate) use self::rejection::is_removal;
 pub use self::roster::has_had_peers;
 pub(crate) use self::roster::{StoredRoster, known_peers, store_fence, stored_identity};
 pub(crate) use self::rpc::RpcHandler;
+pub use self::scaling::PlacementChange;
+use self::scaling::Scaling;
 pub(crate) use self::states::{StateRef, States, TopicStates, select_stream, select_topic};
 pub use self::status::Position;
 use self::tail_recovery::OverrideError;
@@ -66,6 +79,7 @@ use crate::corruption::Corruption;
 use crate::errors::not_proposed;
 use crate::local::LocalNode;
 use crate::pin::LevelPin;
+use crate::placement::PlacementMap;
 use crate::router::{Router, ShardCall};
 use crate::shard_map::ShardRef;
 
@@ -87,6 +101,8 @@ pub(crate) struct Cluster {
     pub(crate) router: Arc<Router>,
     /// A lower bound for the feature level of each remote shard that was asked.
     remote_levels: Mutex<BTreeMap<ShardId, FeatureLevel>>,
+    /// When the last successful round of [`majority_time`] began. It is held during a round.
+    last_time_round: tokio::sync::Mutex<Option<tokio::time::Instant>>,
     /// `None` for a single node without a peer port.
     member: Option<Member>,
 }
@@ -98,6 +114,7 @@ duramen_types::impl_send_and_sync!(Cluster {
     activation,
     router,
     remote_levels,
+    last_time_round,
     member
 });
 
@@ -121,7 +138,16 @@ impl Cluster {
             peers.map(|peers| Member::new(&local, &corruption, &pin, &router, peers, voter_target, config));
         let activation =
             Activation::new(local.clone(), pin.clone(), member.as_ref().map(|member| member.peers.clone()));
-        Self { local, corruption, pin, activation, router, remote_levels: Mutex::default(), member }
+        Self {
+            local,
+            corruption,
+            pin,
+            activation,
+            router,
+            remote_levels: Mutex::default(),
+            last_time_round: Default::default(),
+            member,
+        }
     }
 
     pub(crate) fn register_calls(self: &Arc<Self>) {
@@ -130,6 +156,15 @@ impl Cluster {
         handlers.register(self, archive_requests::serve_wait);
         handlers.register(self, archive_requests::serve_leader);
         handlers.register(self, windows::serve_give_up);
+        handlers.register(self, recover::serve_inspection);
+        handlers.register(self, recover::serve_takeover);
+    }
+
+    pub(crate) fn scaling(&self) -> Result<Scaling<'_>> {
+        let member = self.member.as_ref().ok_or_else(|| {
+            scaling::invalid("this is a single node; form a cluster with cluster.join first")
+        })?;
+        Ok(Scaling { cluster: self, member })
     }
 
     /// See [`Router::call`]. A node that may not take part in its cluster makes no calls.
@@ -155,9 +190,24 @@ impl Cluster {
         self.member.as_ref().map(|member| &member.peers)
     }
 
-    /// The node that leads the shard with a majority, as far as this node can tell.
+    /// The node that leads the shard with a majority, as far as this node can tell. Its replica may be dormant.
     pub(crate) fn leader_of(&self, shard: &Shard) -> Option<ReplicaId> {
+        if self.local.shards.serving(shard.id).is_none() {
+            return self.router.leader_of(shard.id).filter(|leader| *leader != self.local.id());
+        }
         self.member.as_ref().map_or_else(|| shard.leader_id(), |member| member.roster.leader_of(shard))
+    }
+
+    /// The shard's voters, as far as this node can tell. Its replica may be dormant.
+    pub(crate) fn voters_of(&self, shard: &Shard) -> BTreeSet<ReplicaId> {
+        let shards = &self.local.shards;
+        match shards.placement().filter(|_| shards.serving(shard.id).is_none()) {
+            None => shard.replica_set().voters,
+            Some(map) => match self.router.report_of(shard.id) {
+                Some(report) => report.replica_set().voters,
+                None => map.shards[&shard.id].voters.clone(),
+            },
+        }
     }
 
     /// Why this node should lead no shard, and what to do about it.
@@ -201,6 +251,10 @@ impl Cluster {
         member.self_check.check_agreed(shard)?;
         member.self_check.check_takes_part(shard)?;
         let voters = shard.voters();
+        if let Some(map) = self.local.shards.placement().filter(|_| !member.roster.voter_target.is_growing())
+        {
+            return check_placed(&map, shard.id, voters);
+        }
         if voters >= member.roster.voter_target.required(0) {
             return Ok(());
         }
@@ -267,8 +321,7 @@ impl Cluster {
                     None => BTreeMap::new(),
                 };
                 let begin_history = async {
-                    let applied =
-                        self.local.shards.every_shard().iter().map(|shard| shard.view.progress().time);
+                    let applied = self.local.shards.replicas().iter().map(|shard| shard.view.progress().time);
                     let start = applied.fold(self.local.history.id().start.next(), Ord::max);
                     self.local.begin_history(start).await?;
                     Ok(member.exchange.run_once().await)
@@ -337,6 +390,16 @@ impl Cluster {
             member.leadership.hand_over().await;
         }
     }
+}
+
+fn check_placed(map: &PlacementMap, shard: ShardId, voters: usize) -> Result<()> {
+    let needed = if shard == ShardId::META { 2 } else { usize::from(map.factor / 2 + 1) };
+    let problem = match map.recoveries.contains_key(&shard) {
+        true => "is being recovered".to_owned(),
+        false if voters < needed => format!("has {voters} of the {needed} voters that appends require"),
+        false => return Ok(()),
+    };
+    Err(Error::new(Code::Unavailable, format!("shard {shard} {problem}; see `duramenctl cluster status`")))
 }
 
 fn check_level(level: FeatureLevel, required: FeatureLevel) -> Result<()> {

@@ -54,8 +54,7 @@ impl Gauges {
         let streams: usize = self
             .local
             .shards
-            .replicas()
-            .iter()
+            .serving_replicas()
             .map(|shard| shard.local_state().count_visible_streams())
             .sum();
         metrics.streams(u64::try_from(streams).unwrap_or(u64::MAX));
@@ -102,13 +101,17 @@ impl Gauges {
     async fn observe_usage(&self, cursors: &mut ShownCursors) {
         let mut tenants = BTreeMap::new();
         let mut look = cursors.look();
-        for shard in self.local.shards.replicas() {
-            let mut next = Some(StreamId::ZERO);
-            while let Some(from) = next {
-                next = sample_streams(shard, from, &mut tenants, &mut look);
-                tokio::task::yield_now().await;
+        let (led, followed): (Vec<_>, Vec<_>) =
+            self.local.shards.serving_replicas().partition(|shard| shard.is_leader());
+        sample_shards(led, &mut tenants, &mut look).await;
+        if self.local.shards.placement().is_some() {
+            let mut all = tenants.clone();
+            for (tenant, _) in self.local.shards.meta().local_state().tenants() {
+                all.entry(tenant.to_string()).or_default();
             }
+            self.local.metrics.observed().placement.led_usage(&all);
         }
+        sample_shards(followed, &mut tenants, &mut look).await;
         let found = look.found();
         let observed = self.local.metrics.observed();
         observed.tenants(&tenants);
@@ -120,9 +123,23 @@ impl Gauges {
     /// `None` if the cursor no longer exists.
     fn cursor_lag(&self, id: &CursorId) -> Option<u64> {
         let stream = StreamRef { tenant: id.tenant.clone(), name: id.stream.clone() };
-        let state = self.local.shards.get(self.local.shards.id_of_stream(&stream))?.local_state();
+        let state = self.local.shards.serving(self.local.shards.id_of_stream(&stream))?.local_state();
         let found = state.stream(state.stream_id(&stream.tenant, &stream.name)?)?;
         found.cursors.get(&id.cursor).map(|cursor| found.next.since(cursor.offset))
+    }
+}
+
+async fn sample_shards(
+    shards: Vec<&Arc<Shard>>,
+    tenants: &mut BTreeMap<String, TenantUse>,
+    look: &mut Look<'_>,
+) {
+    for shard in shards {
+        let mut next = Some(StreamId::ZERO);
+        while let Some(from) = next {
+            next = sample_streams(shard, from, tenants, look);
+            tokio::task::yield_now().await;
+        }
     }
 }
 

@@ -92,6 +92,17 @@ impl Monitor {
                             self.local.shards.replicas().len()
                         ),
                     )
+                } else if self.local.shards.placement().is_some()
+                    && followers.len() < self.local.shards.replicas().len()
+                {
+                    // Every node reports this, and load balancers must keep them for the other shards.
+                    (
+                        Condition::Degraded,
+                        format!(
+                            "no leader for shard {}: a majority of its replicas must be up",
+                            followers.join(", ")
+                        ),
+                    )
                 } else if self.cluster.peers().is_some() {
                     (
                         Condition::Unhealthy,
@@ -192,8 +203,7 @@ impl Monitor {
         let shards = self
             .local
             .shards
-            .replicas()
-            .iter()
+            .serving_replicas()
             .map(|shard| {
                 let progress = shard.view.progress();
                 let log = self.local.wal.log_state(shard.id);

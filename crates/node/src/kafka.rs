@@ -113,4 +113,9 @@ impl Kafka {
             directory,
         }
     }
+
+    pub(crate) fn register_calls(&self) {
+        crate::topics::excerpts::register_calls(&self.directory);
+        offsets::register_calls(&self.directory);
+    }
 }

@@ -49,6 +49,7 @@ pub mod kafka;
 mod local;
 mod node;
 mod pin;
+mod placement;
 mod positions;
 mod query;
 mod read;
@@ -73,6 +74,7 @@ pub use duramen_api::{self as api, Encoder, NO_TIMESTAMP, status};
 pub use {duramen_config as config, duramen_telemetry as telemetry};
 
 pub use self::append::PendingAppend;
+pub use self::cluster::PlacementChange;
 pub use self::cluster::{Position, has_had_peers};
 pub use self::environment::{Environment, LogDriver};
 pub use self::failure::Failure;

@@ -121,6 +121,9 @@ impl ReadSession {
             return None;
         }
         loop {
+            if self.follow {
+                self.source.follow_moved_shard();
+            }
             // Register before reading the state, so that no wake-up is lost in between.
             let changes = self.extent().changes();
             let mut woken = changes.as_ref().map(|changes| Box::pin(changes.notified()));

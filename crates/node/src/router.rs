@@ -2,12 +2,14 @@
 //!
 //! Each call is defined beside the component that executes it. An unavailable shard is always an error, and never an empty result.
 
+mod announcement;
 mod handlers;
 mod routes;
 #[cfg(test)]
 mod tests;
 mod wire;
 
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,10 +21,11 @@ use futures::future::BoxFuture;
 use prost::Message as _;
 use tokio::time::{Instant, sleep};
 
+pub(crate) use self::announcement::{Announcement, ArchiveProgress, LedShard, OpenWindow, ReplicaProgress};
 pub(crate) use self::handlers::Handlers;
 use self::routes::Routes;
 use self::wire::WireRequest;
-pub(crate) use self::wire::{Method, WireEntryId, WireName, WireOffsets, WireResult, malformed};
+pub(crate) use self::wire::{Executor, Method, WireEntryId, WireName, WireOffsets, WireResult, malformed};
 use crate::shard_map::ShardMap;
 
 /// The last resort, for a node that is reachable but never responds.
@@ -60,28 +63,67 @@ impl Router {
     ///
     /// It fails with [`Code::Unavailable`] if none accepts it, and with [`Code::UnknownOutcome`] if the response to a write is lost.
     pub(crate) async fn call<C: ShardCall>(&self, shard: ShardId, call: &C) -> Result<C::Response> {
-        let request = WireRequest {
-            method: C::METHOD as u32,
-            shard: shard.get().into(),
-            body: call.encode_to_vec().into(),
-        }
-        .encode_to_vec();
-        let response = self.send(shard, C::METHOD, request.into()).await?;
+        let response = self.send(shard, C::METHOD, encode(shard, call)).await?;
         WireResult::decode(response).map_err(malformed)?.open()
+    }
+
+    /// Executes a repeatable call on the replica of one node, which may be this one.
+    pub(crate) async fn call_node<C: ShardCall>(
+        &self,
+        node: ReplicaId,
+        shard: ShardId,
+        call: &C,
+    ) -> Result<C::Response> {
+        let failed = |reason: &dyn Display| {
+            Error::new(Code::Unavailable, format!("the request to node {node} failed: {reason}"))
+        };
+        let request = encode(shard, call);
+        let response = match self.peers.as_ref().filter(|peers| peers.id() != node) {
+            Some(peers) => {
+                let message = Message::ShardCall(request);
+                tokio::select! {
+                    biased;
+                    response = peers.send(node, &message, CALL_TIMEOUT) => response.map_err(|error| failed(&error))?,
+                    reason = self.abandonment(peers, shard, node, ReplicaRole::Learner) => return Err(failed(&reason)),
+                }
+            }
+            None => {
+                let response = self.handlers.execute(request, |shard, _| self.shards.get(shard).cloned());
+                response.await.ok_or_else(|| failed(&"it is shutting down"))?
+            }
+        };
+        WireResult::decode(response).map_err(malformed)?.open()
+    }
+
+    pub(crate) fn is_reachable(&self, node: ReplicaId) -> bool {
+        self.peers
+            .as_ref()
+            .is_none_or(|peers| node == peers.id() || !peers.is_silent_for(node, SILENCE_TIMEOUT))
+    }
+
+    /// The reachable node that has announced itself as the shard's leader.
+    pub(crate) fn leader_of(&self, shard: ShardId) -> Option<ReplicaId> {
+        self.routes.leader(shard).map(|(node, _)| node).filter(|node| self.is_reachable(*node))
+    }
+
+    /// What that node has announced about the shard.
+    pub(crate) fn report_of(&self, shard: ShardId) -> Option<LedShard> {
+        self.routes.report_of(self.leader_of(shard)?, shard)
     }
 
     fn send(&self, shard: ShardId, method: Method, request: Bytes) -> BoxFuture<'_, Result<Bytes>> {
         Box::pin(async move {
             let deadline = Instant::now() + MIN_ROUTING_TIMEOUT.max(4 * self.lease);
             loop {
-                // Only a test routes the calls of a local replica. A leader or a single node then still exercises their encoding.
+                // The shard may have moved here since the caller chose its route.
                 let leads = self.shards.get(shard).is_some_and(|shard| shard.is_leader());
                 if let Some(peers) = self.peers.as_ref().filter(|_| !leads)
                     && let Some(response) = self.try_voters(peers, shard, method, &request).await?
                 {
                     return Ok(response);
                 }
-                let local = self.handlers.execute(request.clone(), |shard| self.shards.get(shard).cloned());
+                let local =
+                    self.handlers.execute(request.clone(), |shard, _| self.shards.serving(shard).cloned());
                 if let Some(response) = local.await {
                     return Ok(response);
                 }
@@ -160,6 +202,15 @@ impl Router {
             }
         }
     }
+}
+
+fn encode<C: ShardCall>(shard: ShardId, call: &C) -> Bytes {
+    let request = WireRequest {
+        method: C::METHOD as u32,
+        shard: shard.get().into(),
+        body: call.encode_to_vec().into(),
+    };
+    request.encode_to_vec().into()
 }
 
 fn lost(shard: ShardId, node: ReplicaId, reason: &str) -> Error {

@@ -3,13 +3,15 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use arc_swap::ArcSwapOption;
 use duramen_api::StreamRef;
 use duramen_replication::peers::ReplicaId;
 use duramen_replication::shard::{ReplicaSet, Shard};
 use duramen_types::kafka::GroupId;
-use duramen_types::{ShardId, shard_of};
+use duramen_types::{ClusterId, ShardId, shard_of};
 
 use crate::failure::Failure;
+use crate::placement::PlacementMap;
 use crate::query::{ShardQuery, StreamQuery};
 
 /// Where the operations on a shard run.
@@ -37,31 +39,93 @@ impl From<&Arc<Shard>> for ShardRef {
 
 /// All lookups of local replicas go through this map, and no other code relies on their positions in it.
 ///
-/// Startup opens a replica of every shard. Only [`Self::every_shard`], [`Self::of_stream`], [`Self::of_group`], [`Self::replicas_of`] and
-/// the queries here rely on that, for the Kafka protocol and the cluster's own jobs. Other code uses [`Self::route`].
+/// Every node runs a replica of every shard. With a replication factor, most of them are *dormant*: they are outside their Raft group, and
+/// their state is empty or outdated (ADR 48). So read a state only through [`Self::route`] or [`Self::serving`], or as its leader.
 #[derive(Debug, Clone)]
 pub(crate) struct ShardMap {
     /// The cluster's number of data shards, which decides the shard of a stream.
     data_shards: u16,
     /// Ordered by shard id.
     local: Vec<Arc<Shard>>,
+    cluster: ClusterId,
+    node: ReplicaId,
+    /// The placement map that was decoded last.
+    decoded: Arc<ArcSwapOption<PlacementMap>>,
     /// The test switch that treats every data shard as remote.
     routes_all: bool,
 }
 
 impl ShardMap {
-    pub(crate) fn new(data_shards: u16, mut local: Vec<Arc<Shard>>) -> Self {
+    pub(crate) fn new(
+        cluster: ClusterId,
+        node: ReplicaId,
+        data_shards: u16,
+        mut local: Vec<Arc<Shard>>,
+    ) -> Self {
         local.sort_by_key(|shard| shard.id);
-        Self { data_shards, local, routes_all: duramen_failpoint::wants_remote_shards() }
+        Self {
+            data_shards,
+            local,
+            cluster,
+            node,
+            decoded: Arc::default(),
+            routes_all: duramen_failpoint::wants_remote_shards(),
+        }
+    }
+
+    /// The map in this node's replica of shard 0, even if a restore has inherited it from another cluster.
+    pub(crate) fn stored_placement(&self) -> Option<Arc<PlacementMap>> {
+        #[expect(clippy::disallowed_fields, reason = "the caller may hold this lock already")]
+        let state = self.get(ShardId::META)?.view.state.read_recursive();
+        let stored = state.placement()?;
+        self.decoded.load_full().filter(|map| map.version == stored.version).or_else(|| {
+            let map = Arc::new(
+                PlacementMap::decode(stored).expect("a node has encoded it, and checksums have protected it"),
+            );
+            self.decoded.store(Some(map.clone()));
+            Some(map)
+        })
+    }
+
+    /// The placement map, unless every node has every shard.
+    pub(crate) fn placement(&self) -> Option<Arc<PlacementMap>> {
+        self.stored_placement().filter(|map| map.cluster == self.cluster)
     }
 
     /// Whether the nodes must not rely on having every shard.
-    pub(crate) const fn has_placement(&self) -> bool {
+    pub(crate) fn has_placement(&self) -> bool {
+        self.routes_all || self.placement().is_some()
+    }
+
+    pub(crate) const fn routes_all(&self) -> bool {
         self.routes_all
     }
 
+    /// Returns once [`Self::has_placement`] is true, which is permanent.
+    pub(crate) async fn wait_for_placement(&self) {
+        let mut applied = self.meta().view.watch();
+        while !self.has_placement() && applied.changed().await.is_ok() {}
+    }
+
+    /// Whether the placement map expects this node to have the shard.
+    pub(crate) fn is_assigned(&self, id: ShardId) -> bool {
+        self.placement().is_none_or(|map| map.shards.get(&id).is_none_or(|shard| shard.names(self.node)))
+    }
+
+    /// This node's replica, unless it is dormant, arriving or leaving.
+    pub(crate) fn serving(&self, id: ShardId) -> Option<&Arc<Shard>> {
+        let shard = self.get(id)?;
+        let Some(map) = self.placement().filter(|_| id != ShardId::META) else { return Some(shard) };
+        // Only the map tells a replica that it was removed while its node was down.
+        (shard.is_leader() || (map.shards.get(&id)?.names(self.node) && shard.is_voter())).then_some(shard)
+    }
+
+    pub(crate) fn serving_replicas(&self) -> impl Iterator<Item = &Arc<Shard>> {
+        self.local.iter().filter_map(|shard| self.serving(shard.id))
+    }
+
     pub(crate) fn route(&self, id: ShardId) -> ShardRef {
-        let local = self.get(id).filter(|_| id == ShardId::META || !self.routes_all);
+        let local = self.serving(id).filter(|_| id == ShardId::META || !self.routes_all);
         local.map_or(ShardRef::Remote(id), ShardRef::from)
     }
 
@@ -87,12 +151,12 @@ impl ShardMap {
         (1..=self.data_shards).map(ShardId::new)
     }
 
-    /// This node's replica of a shard, if it has one.
+    /// This node's replica of a shard, which may be dormant.
     pub(crate) fn get(&self, id: ShardId) -> Option<&Arc<Shard>> {
         self.local.get(self.local.binary_search_by_key(&id, |shard| shard.id).ok()?)
     }
 
-    /// The replicas on this node, by shard id.
+    /// The replicas on this node by shard id, including the dormant ones.
     pub(crate) fn replicas(&self) -> &[Arc<Shard>] {
         &self.local
     }
@@ -100,17 +164,6 @@ impl ShardMap {
     /// The replicas on this node, except that of shard 0.
     pub(crate) fn data_replicas(&self) -> &[Arc<Shard>] {
         &self.local[self.local.partition_point(|shard| shard.id == ShardId::META)..]
-    }
-
-    /// Every shard of the cluster, for work whose result would be wrong without one of them. It is never a shorter list.
-    pub(crate) fn every_shard(&self) -> &[Arc<Shard>] {
-        assert_eq!(self.local.len(), usize::from(self.data_shards) + 1, "this node lacks a shard");
-        &self.local
-    }
-
-    /// Like [`Self::every_shard`], without shard 0.
-    pub(crate) fn every_data_shard(&self) -> &[Arc<Shard>] {
-        &self.every_shard()[1..]
     }
 
     /// Shard 0, which holds the tenants, the restore points and the cluster's membership.
@@ -122,35 +175,34 @@ impl ShardMap {
         shard_of(&stream.tenant, &stream.name, self.data_shards)
     }
 
+    /// The replica of a stream's shard, which may be dormant.
     pub(crate) fn of_stream(&self, stream: &StreamRef) -> &Arc<Shard> {
-        self.get(self.id_of_stream(stream)).expect("every node has every data shard")
+        self.get(self.id_of_stream(stream)).expect("every node runs a replica of every shard")
     }
 
+    /// The replica of a group's shard, which may be dormant.
     pub(crate) fn of_group(&self, group: &GroupId) -> &Arc<Shard> {
-        self.get(group.shard(self.data_shards)).expect("every node has every data shard")
+        self.get(group.shard(self.data_shards)).expect("every node runs a replica of every shard")
     }
 
-    /// Asks the shard of a stream.
-    pub(crate) fn query<Q: StreamQuery>(&self, stream: &StreamRef, query: Q) -> Q::Response {
-        query.evaluate(&self.of_stream(stream).local_state(), stream)
-    }
-
-    pub(crate) fn query_shard<Q: ShardQuery>(&self, id: ShardId, query: Q) -> Q::Response {
-        query.evaluate(&self.get(id).expect("every node has every shard").local_state())
+    /// Asks the shard of a stream, if this node serves it. A single node serves every shard.
+    pub(crate) fn query<Q: StreamQuery>(&self, stream: &StreamRef, query: Q) -> Option<Q::Response> {
+        Some(query.evaluate(&self.serving(self.id_of_stream(stream))?.local_state(), stream))
     }
 
     pub(crate) fn query_meta<Q: ShardQuery>(&self, query: Q) -> Q::Response {
-        self.query_shard(ShardId::META, query)
-    }
-
-    /// The voters and learners of a shard, as this node knows them.
-    pub(crate) fn replicas_of(&self, id: ShardId) -> ReplicaSet {
-        self.get(id).expect("every node has every shard").replica_set()
+        query.evaluate(&self.meta().local_state())
     }
 
     /// The cluster's members, which are the replicas of shard 0.
     pub(crate) fn members(&self) -> ReplicaSet {
-        self.replicas_of(ShardId::META)
+        self.meta().replica_set()
+    }
+
+    /// The members that may vote in some shard.
+    pub(crate) fn voting_members(&self) -> BTreeSet<ReplicaId> {
+        let members = self.members();
+        if self.placement().is_some() { members.replicas } else { members.voters }
     }
 
     /// Pairs each local replica with its item of a peer's list, which is indexed by shard id.
@@ -163,7 +215,7 @@ impl ShardMap {
 
     /// The nodes that have a replica of any shard, or had one until a change that is not committed yet.
     pub(crate) fn replica_holders(&self) -> BTreeSet<ReplicaId> {
-        self.local.iter().flat_map(|shard| shard.holders()).collect()
+        self.serving_replicas().flat_map(|shard| shard.holders()).collect()
     }
 
     /// The first local replica that has stopped permanently.

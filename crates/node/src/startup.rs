@@ -244,7 +244,7 @@ fn start<'a>(
             )
         });
         let pinned = directory.pinned_level()?;
-        let shards = ShardMap::new(description.shards, shards);
+        let shards = ShardMap::new(description.cluster, description.node.into(), description.shards, shards);
         let local = Arc::new(LocalNode {
             settings: settings(config, is_member),
             history: CurrentHistory::new(&description, shards.data_replicas()),

@@ -12,6 +12,8 @@
 pub(crate) mod admin;
 pub(crate) mod consumers;
 mod error;
+pub(crate) mod excerpts;
+mod located;
 pub(crate) mod lookup;
 pub(crate) mod maintenance;
 pub(crate) mod past;

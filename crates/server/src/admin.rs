@@ -1,6 +1,7 @@
 //! The HTTP API of the admin port: health, metrics, status, tokens and archive operations.
 
 mod access;
+mod placement;
 mod recovery_file;
 #[cfg(test)]
 mod reference;

@@ -123,7 +123,7 @@ metrics! {
     PROCESS_MEMORY = "duramen_process_resident_memory_bytes", MetricType::Gauge, "bytes", [],
         "Resident memory of the process.";
     STREAMS = "duramen_streams", MetricType::Gauge, "", [],
-        "Streams in all shards. Every node of a cluster counts all of them.";
+        "Streams in this node's shards, which are all shards unless the cluster has a replication factor.";
     STREAM_RESTORES = "duramen_stream_restores", MetricType::Gauge, "", [],
         "Stream restore jobs in the shards that this node leads.";
     STREAM_RESTORES_STALLED = "duramen_stream_restores_stalled", MetricType::Gauge, "", [],
@@ -141,9 +141,9 @@ metrics! {
          appends are rejected or wait.";
 
     TENANT_STREAMS = "duramen_tenant_streams", MetricType::Gauge, "", [TENANT],
-        "Streams in the tenant.";
+        "The tenant's streams in this node's shards.";
     TENANT_RECORDS = "duramen_tenant_records", MetricType::Gauge, "", [TENANT],
-        "Readable records in the tenant's streams.";
+        "The tenant's readable records in this node's shards.";
     TENANT_CURSOR_LAG = "duramen_tenant_cursor_lag_records", MetricType::Gauge, "", [TENANT],
         "Consumer lag of the tenant's slowest cursor, in records.";
 
@@ -296,12 +296,21 @@ metrics! {
     CLUSTER_BEHIND = "duramen_cluster_peer_behind_entries", MetricType::Gauge, "", [PEER],
         "The peer's replication lag in entries, for the shards that this node leads.";
     CLUSTER_EXPECTED = "duramen_cluster_nodes_expected", MetricType::Gauge, "", [],
-        "Number of nodes listed in `cluster.join`.";
+        "Number of nodes listed in `cluster.join`, or the replication factor if there is one.";
     CLUSTER_POSSIBLY_LOST = "duramen_cluster_possibly_lost_windows", MetricType::Gauge, "", [],
         "Provisional windows whose leader failed and has not returned, so that acknowledged `local` \
          appends may be lost. `duramenctl cluster rescued` lists them.";
     CLUSTER_VOTERS = "duramen_cluster_voters", MetricType::Gauge, "", [],
         "Number of voting nodes in the shard that has the fewest voters.";
+    PLACEMENT_SHARDS = "duramen_placement_shards", MetricType::Gauge, "", [("role", "`leader` or `follower`")],
+        "With a replication factor: the data shards that this node serves.";
+    PLACEMENT_MOVES = "duramen_placement_moves", MetricType::Gauge, "",
+        [("state", "`running`, `queued`, `warming_up`, `paused`, `no_target`, `no_majority` or `failing`")],
+        "With a replication factor: the shards that are moving or should move. Every node counts all of them.";
+    LED_STREAMS = "duramen_placement_led_streams", MetricType::Gauge, "", [TENANT],
+        "With a replication factor: the tenant's streams in the shards that this node leads. Sum it over the nodes.";
+    LED_RECORDS = "duramen_placement_led_records", MetricType::Gauge, "", [TENANT],
+        "With a replication factor: the tenant's readable records in the shards that this node leads. Sum it over the nodes.";
 
     CERTIFICATE_EXPIRES = "duramen_certificate_expires_seconds", MetricType::Gauge, "seconds", [TLS_PORT],
         "Time until the port's TLS certificate expires. It is negative after expiry, and absent without TLS.";

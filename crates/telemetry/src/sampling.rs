@@ -10,12 +10,12 @@ use parking_lot::Mutex;
 
 use super::cursors::CursorId;
 use super::metrics::{Registry, float};
-use super::{exposition, names, process};
+use super::{PlacementMetrics, exposition, names, process};
 
 /// The most tenants that get their own series. The others share one, so that users can't make a scrape arbitrarily large.
-const MAX_TENANT_SERIES: usize = 50;
+pub(crate) const MAX_TENANT_SERIES: usize = 50;
 /// The label value that the remaining tenants share.
-const OTHER_TENANTS_LABEL: &str = "other";
+pub(crate) const OTHER_TENANTS_LABEL: &str = "other";
 
 /// The usage of one tenant.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -106,6 +106,7 @@ pub struct Observed {
     /// The latest view of the cluster, and the first nonzero sum of terms, from which elections are counted.
     cluster: Mutex<Option<(ClusterUse, u64)>>,
     peer_addresses: Mutex<BTreeMap<u64, String>>,
+    pub placement: PlacementMetrics,
 }
 
 struct TenantGauges {
@@ -161,6 +162,7 @@ impl Observed {
             cursors: Mutex::default(),
             cluster: Mutex::default(),
             peer_addresses: Mutex::default(),
+            placement: PlacementMetrics::default(),
             registry,
         }
     }
@@ -201,6 +203,7 @@ impl Observed {
         exposition::write(text, names::CURSOR_LAG, series);
         self.write_cluster(text);
         self.write_peer_addresses(text);
+        self.placement.write(text);
     }
 
     /// Sets this node's view of its cluster. A single node never calls it, and so has no cluster series.

@@ -6,6 +6,7 @@ mod wire;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use duramen_api::{Code, Error, Result};
@@ -13,7 +14,7 @@ use duramen_replication::shard::Shard;
 use duramen_types::ShardId;
 use futures::future::join_all;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, OwnedMutexGuard, OwnedSemaphorePermit, oneshot};
+use tokio::sync::{Notify, OwnedMutexGuard, OwnedSemaphorePermit, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 
 use self::wire::{AppendCall, AppendResults, WireAppend, WireCommitted};
@@ -34,6 +35,7 @@ struct Queued {
     deadline: Instant,
     /// An earlier call with this append has an unknown outcome, so no error may claim that it had no effect.
     may_be_appended: bool,
+    _unfinished: watch::Receiver<()>,
     _budget: OwnedSemaphorePermit,
     _creation_lock: Option<OwnedMutexGuard<()>>,
 }
@@ -53,6 +55,10 @@ impl Queued {
 struct ShardQueue {
     appends: Mutex<VecDeque<Queued>>,
     added: Notify,
+    /// Each append has a receiver until it has a result.
+    unfinished: watch::Sender<()>,
+    /// The local replica has taken an append since the last call.
+    follows_local_append: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -83,6 +89,7 @@ impl RemoteAppends {
             result,
             deadline,
             may_be_appended: false,
+            _unfinished: queue.unfinished.subscribe(),
             _budget: budget,
             _creation_lock: creation_lock,
         });
@@ -90,22 +97,39 @@ impl RemoteAppends {
         receiver
     }
 
-    pub(super) async fn run(&self, cluster: &Cluster) {
-        join_all(self.queues.iter().map(|(shard, queue)| queue.run(cluster, *shard))).await;
+    /// Keeps the order of appends after the shard has moved to this node.
+    pub(super) async fn wait_for_earlier_calls(&self, shard: ShardId) {
+        let unfinished = &self.queues[&shard].unfinished;
+        if !unfinished.is_closed() {
+            Box::pin(unfinished.closed()).await;
+        }
+    }
+
+    /// Keeps the order of appends if the shard moves away from this node.
+    pub(super) fn note_local_append(&self, shard: ShardId) {
+        self.queues[&shard].follows_local_append.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) async fn run(&self, cluster: &Cluster, shards: &ShardMap) {
+        join_all(shards.data_replicas().iter().map(|shard| self.queues[&shard.id].run(cluster, shard))).await;
     }
 }
 
 impl ShardQueue {
-    async fn run(&self, cluster: &Cluster, shard: ShardId) {
+    async fn run(&self, cluster: &Cluster, shard: &Shard) {
         loop {
             let sent = self.take();
             if sent.is_empty() {
                 self.added.notified().await;
                 continue;
             }
+            if self.follows_local_append.swap(false, Ordering::Relaxed) && !shard.is_dormant() {
+                // It fails on a follower, but only after the earlier appends.
+                let _ = shard.tick_as_leader().await;
+            }
             let call =
                 AppendCall { appends: sent.iter().map(|queued| WireAppend::new(&queued.append)).collect() };
-            match cluster.call(shard, &call).await {
+            match cluster.call(shard.id, &call).await {
                 Ok(AppendResults { results }) => {
                     for (queued, result) in sent.into_iter().zip(results) {
                         queued.finish(result.open().and_then(WireCommitted::parse));

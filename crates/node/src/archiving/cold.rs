@@ -127,15 +127,20 @@ impl ColdReads {
         let opened = self.context.opened().await?;
         let mut entries = BTreeMap::new();
         for shard in opened.view.shard_ids() {
-            let read = async {
-                let log = opened.view.log(shard).await?;
-                log.refresh().await?;
-                Ok(log.tip())
-            };
-            let tip = self.context.bounded(read).await?;
-            entries.extend(tip.end.previous().map(|index| (shard, EntryId { index, term: tip.term })));
+            entries.extend(self.last_entry(shard).await?.map(|last| (shard, last)));
         }
         Ok(entries)
+    }
+
+    pub(crate) async fn last_entry(&self, shard: ShardId) -> Result<Option<EntryId>> {
+        let opened = self.context.opened().await?;
+        let read = async {
+            let log = opened.view.log(shard).await?;
+            log.refresh().await?;
+            Ok(log.tip())
+        };
+        let tip = self.context.bounded(read).await?;
+        Ok(tip.end.previous().map(|index| EntryId { index, term: tip.term }))
     }
 
     /// The state at the end of the shard's archived history, where a replay of the local log begins.

@@ -83,7 +83,7 @@ impl LagTracker {
 
     /// The lag of all local replicas.
     pub(super) fn total(&self) -> Lag {
-        self.context.shards.replicas().iter().map(|shard| self.lag(shard)).fold(Lag::default(), Lag::and)
+        self.context.shards.serving_replicas().map(|shard| self.lag(shard)).fold(Lag::default(), Lag::and)
     }
 
     fn backlog(&self, shard: ShardId) -> &Mutex<Option<Backlog>> {
@@ -141,7 +141,7 @@ impl LagTracker {
     }
 
     /// The shard's current lag.
-    fn lag(&self, shard: &Shard) -> Lag {
+    pub(super) fn lag(&self, shard: &Shard) -> Lag {
         let progress = shard.view.progress();
         let entries = progress.user_end.since(self.archived_end(shard));
         let backlog = *self.backlog(shard.id).lock();

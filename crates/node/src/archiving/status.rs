@@ -3,19 +3,21 @@
 use std::time::Duration;
 
 use duramen_api::status::{ArchiveStatus, ArchivedShard};
+use duramen_replication::shard::Shard;
 use duramen_telemetry::{ArchiveUse, Observed};
 use duramen_tiering::ShardArchiver;
 use duramen_types::HybridTime;
 
 use super::{ArchiveTask, archived};
+use crate::router::ArchiveProgress;
 
 impl ArchiveTask {
-    /// The current status. It sends no request.
+    /// The current status of the shards that this node serves. It sends no request.
     pub fn status(&self) -> ArchiveStatus {
         let opened = self.context.opening.opened();
         let lag = self.lag.total();
         let mut shards = Vec::with_capacity(self.context.shards.replicas().len());
-        for shard in self.context.shards.replicas() {
+        for shard in self.context.shards.serving_replicas() {
             let progress = shard.view.progress();
 
             // The archiver is locked during an upload, so these numbers are missing until that ends.
@@ -41,6 +43,18 @@ impl ArchiveTask {
             lag_seconds: lag.age.as_secs_f64(),
             closed_through: self.closing.through().map(|time| time.as_micros()),
             shards,
+        }
+    }
+
+    /// What a shard's leader announces about its archive.
+    pub(crate) fn progress_of(&self, shard: &Shard) -> ArchiveProgress {
+        let lag = self.lag.lag(shard);
+        ArchiveProgress {
+            archived: archived(shard).get(),
+            committed: shard.view.progress().end.get(),
+            lag_entries: lag.entries,
+            lag_bytes: lag.bytes,
+            lag_seconds: lag.age.as_secs_f64(),
         }
     }
 

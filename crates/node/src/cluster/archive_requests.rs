@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use duramen_api::status::{ArchiveStatus, ArchiveTrouble, ArchivedShard};
 use duramen_api::{Code, Error, Result};
 use duramen_replication::peers::{Message, ReplicaId};
 use duramen_replication::shard::Shard;
@@ -13,7 +14,7 @@ use futures::future::{BoxFuture, try_join_all};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::archiving::SnapshotReport;
-use crate::router::{Method, ShardCall};
+use crate::router::{LedShard, Method, ShardCall};
 use crate::shard_map::ShardRef;
 
 use super::{Cluster, Member, STATUS_TIMEOUT};
@@ -160,6 +161,39 @@ impl Cluster {
             ));
         }
         Ok((done, responses))
+    }
+
+    /// The archive's status, with the progress that the leaders of remote shards report now.
+    pub(crate) async fn archive_status(&self) -> Result<ArchiveStatus> {
+        if let Some(member) = self.member.as_ref().filter(|_| self.local.shards.placement().is_some()) {
+            member.exchange.run_once().await;
+        }
+        let mut status = self.local.archive()?.status();
+        for id in self.local.shards.data_shard_ids() {
+            let Err(position) = status.shards.binary_search_by_key(&id.get(), |shard| shard.shard) else {
+                continue;
+            };
+            let mut row = ArchivedShard {
+                shard: id.get(),
+                archived: None,
+                committed: 0,
+                manifest: None,
+                snapshot: None,
+            };
+            if let Some(LedShard { archive, .. }) = self.router.report_of(id) {
+                row.archived = Some(archive.archived);
+                row.committed = archive.committed;
+                status.lag_entries += archive.lag_entries;
+                status.lag_bytes += archive.lag_bytes;
+                status.lag_seconds = status.lag_seconds.max(archive.lag_seconds);
+            } else {
+                let message = "it has no leader, so its lag is unknown".to_owned();
+                let since = self.local.wall_time().as_micros();
+                status.troubles.push(ArchiveTrouble { part: format!("shard {id}"), message, since });
+            }
+            status.shards.insert(position, row);
+        }
+        Ok(status)
     }
 
     /// Archives all shards on their leaders, and advances their closed timestamps.

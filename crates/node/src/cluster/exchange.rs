@@ -6,18 +6,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_replication::peers::{
-    Capabilities, Hello, KafkaAddresses, Levels, NodePlacement, PeerStatus, Peers, ReplicaId, ReplicaRole,
-    RpcError, UNREACHABLE_AFTER,
+    Capabilities, Hello, KafkaAddresses, KnownPeer, Levels, PeerStatus, Peers, ReplicaId, RpcError,
+    UNREACHABLE_AFTER,
 };
-use duramen_replication::shard::Shard;
 use duramen_replication::time::PeerClocks;
-use duramen_types::{ShardId, Term};
 use futures::StreamExt as _;
 use futures::future::{BoxFuture, join_all};
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 
 use super::STATUS_TIMEOUT;
+use super::announcer::Announcer;
 use super::rejection::{Rejection, is_removal};
 use super::roster::Roster;
 use super::self_check::SelfCheck;
@@ -57,6 +56,7 @@ pub(super) struct StatusExchange {
     corruption: Arc<Corruption>,
     pin: Arc<LevelPin>,
     router: Arc<Router>,
+    announcer: Announcer,
     /// The Kafka addresses of this node and of its peers.
     pub(super) kafka: Mutex<BTreeMap<ReplicaId, KafkaAddresses>>,
     /// Why the last request was rejected, by address.
@@ -68,18 +68,17 @@ pub(super) struct StatusExchange {
 
 impl StatusExchange {
     pub(super) fn new(
-        local: Arc<LocalNode>,
-        peers: Arc<Peers>,
-        roster: Arc<Roster>,
+        announcer: Announcer,
         self_check: Arc<SelfCheck>,
         corruption: Arc<Corruption>,
         pin: Arc<LevelPin>,
         router: Arc<Router>,
     ) -> Self {
         Self {
-            local,
-            peers,
-            roster,
+            local: announcer.local.clone(),
+            peers: announcer.peers.clone(),
+            roster: announcer.roster.clone(),
+            announcer,
             self_check,
             corruption,
             pin,
@@ -136,31 +135,16 @@ impl StatusExchange {
         hello.capabilities = Capabilities::ALL;
         hello.kafka = self.kafka.lock().get(&me.id()).cloned().unwrap_or_default();
         if self.local.shards.has_placement() {
-            let mut placement = NodePlacement::default();
-            placement.replicas = self.own_roles();
-            placement.last_change =
-                self.local.archive.as_ref().map(|archive| archive.last_change()).unwrap_or_default();
-            hello.placement = Some(placement);
+            hello.placement = Some(self.announcer.placement());
             self.router.routes.record(me.id(), hello.placement.clone());
         }
         hello
     }
 
-    fn own_roles(&self) -> BTreeMap<ShardId, ReplicaRole> {
-        let role = |shard: &Shard| match shard.is_leader() {
-            true => ReplicaRole::Leader(Term::new(shard.term())),
-            false if shard.replica_set().voters.contains(&self.peers.id()) => ReplicaRole::Follower,
-            false => ReplicaRole::Learner,
-        };
-        self.local.shards.replicas().iter().map(|shard| (shard.id, role(shard))).collect()
-    }
-
     /// Tells the peers of a new role at once, because those without a replica have no other way to learn of an election.
     pub(super) async fn announce_roles(&self) {
-        if !self.local.shards.has_placement() {
-            return;
-        }
-        let mut announced = self.own_roles();
+        self.local.shards.wait_for_placement().await;
+        let mut announced = Default::default();
         // An exchange waits for the failed leader, which must not delay the news of the next election.
         let mut exchanges = FuturesUnordered::new();
         loop {
@@ -169,7 +153,7 @@ impl StatusExchange {
                 Some(_) = exchanges.next() => {}
                 () = tokio::time::sleep(self.roster.lease / ROLE_CHECKS_PER_LEASE) => {}
             }
-            let roles = self.own_roles();
+            let roles = self.announcer.urgent_part();
             if roles != announced {
                 announced = roles;
                 exchanges.push(self.run_once());
@@ -265,7 +249,7 @@ impl StatusExchange {
 
     fn update_clock_bounds(&self) {
         let clock = &self.local.clock;
-        let voters = self.local.shards.members().voters;
+        let voters = self.local.shards.voting_members();
         let mut clocks = self.clocks.lock();
         clocks.drop_silent_outliers(clock.cluster_time(), clock.wall().monotonic());
         clock.set_bounds(clocks.bounds(self.peers.id(), &voters, clock.local_clocks()));
@@ -279,6 +263,12 @@ impl StatusExchange {
         if other.cluster.is_none() && levels.supported < self.pin.pinned() {
             // It could never be added.
             return Err(Rejection::OldSender(self.pin.pinned()));
+        }
+        if other.cluster.is_some() && self.roster.is_lost(replica) {
+            // This makes the sender exit.
+            let mut own = self.own_status();
+            own.status.known.push(KnownPeer::excluded(replica));
+            return Ok(own);
         }
         if other.cluster.is_some() && other.id() != self.peers.id() {
             let meta = self.local.shards.meta();
@@ -313,6 +303,9 @@ impl StatusExchange {
     ) -> Result<(), Rejection> {
         let this = self.peers.id();
         let (at, round_trip) = response.unzip();
+        if self.roster.is_lost(other.id()) {
+            return Err(Rejection::Removed(other.id()));
+        }
         if let Some((ours, theirs)) =
             self.local.description.archive.zip(other.archive).filter(|(ours, theirs)| ours != theirs)
         {

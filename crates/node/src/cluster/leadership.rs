@@ -2,12 +2,14 @@
 //!
 //! A topic's partitions lie in consecutive shards. So while every voter can lead, the voters take the shards in turn, which spreads each
 //! topic too. Otherwise only the numbers are balanced, so that the loss of a node moves no more than that node's shards.
+//! With a replication factor, the placement map names each shard's preferred leader instead.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use duramen_api::status::GroupStatus;
 use duramen_replication::peers::{PeerStatus, Peers, ReplicaId};
 use duramen_replication::shard::Shard;
 use futures::future::join_all;
@@ -56,13 +58,13 @@ impl Leadership {
     }
 
     fn load(&self, node: ReplicaId) -> usize {
-        self.local.shards.every_data_shard().iter().filter(|shard| shard.leader_id() == Some(node)).count()
+        self.local.shards.data_replicas().iter().filter(|shard| shard.leader_id() == Some(node)).count()
     }
 
     /// The other voters that are eligible, could win an election, and have at least this uptime.
     fn candidates(&self, uptime: Duration) -> Loads {
         let peers = &self.peers;
-        let voters = self.local.shards.members().voters;
+        let voters = self.local.shards.voting_members();
         let is_able = |status: Arc<PeerStatus>| {
             // A node that has just started has not reached any peer yet.
             let is_heard = status.uptime < MIN_UPTIME || status.reaches.len() >= voters.len() / 2;
@@ -78,7 +80,7 @@ impl Leadership {
     /// Each data shard with the voter whose turn it is. `None` unless this node and the `others` are all the voters, and all space leaders.
     fn spaced_leaders(&self, others: &Loads) -> Option<impl Iterator<Item = (&Shard, ReplicaId)> + use<'_>> {
         let voters = Vec::from_iter(self.local.shards.members().voters);
-        let shards = self.local.shards.every_data_shard();
+        let shards = self.local.shards.data_replicas();
         let takes_turns = |voter: &ReplicaId| {
             *voter == self.peers.id()
                 || (others.contains_key(voter) && self.peers.capabilities_of(*voter).spaced_leaders)
@@ -91,9 +93,15 @@ impl Leadership {
     }
 
     /// Whether leadership is balanced, so that no shard is about to be handed over.
-    pub(super) fn is_spread(&self) -> bool {
+    pub(super) fn is_spread(&self, shards: &[GroupStatus]) -> bool {
         if !self.spreads {
             return true;
+        }
+        if let Some(map) = self.local.shards.placement() {
+            let mut data_shards = map.shards.values().zip(&shards[1..]);
+            return data_shards.all(|(shard, actual)| {
+                shard.leader.zip(actual.leader).is_none_or(|(preferred, leader)| preferred.number() == leader)
+            });
         }
         let own = self.self_check.ineligibility().is_none().then(|| self.load(self.peers.id()));
         let others = self.candidates(Duration::ZERO);
@@ -114,10 +122,18 @@ impl Leadership {
         // The last status of a node that has just exited may still call it eligible. A hand-over to it would stall the shard for a lease.
         let responded = self.self_check.responded();
         others.retain(|node, _| responded.contains(node));
+        if let Some(map) = self.local.shards.placement() {
+            let led = self.local.shards.data_replicas().iter().filter(|shard| shard.is_leader());
+            let preferred = led.filter_map(|shard| Some((&**shard, map.shards.get(&shard.id)?.leader?)));
+            let possible = preferred.filter(|(shard, next)| {
+                others.contains_key(next) && shard.replica_set().voters.contains(next)
+            });
+            return possible.take(MAX_MOVES / 2).collect();
+        }
         let mut own = self.load(me);
         if let Some(leaders) = self.spaced_leaders(&others) {
             // All nodes may hand over at once, so they share the limit.
-            let limit = (MAX_MOVES * own).div_ceil(self.local.shards.every_data_shard().len());
+            let limit = (MAX_MOVES * own).div_ceil(self.local.shards.data_replicas().len());
             return leaders
                 .filter(|(shard, leader)| shard.is_leader() && *leader != me)
                 .take(limit)
@@ -127,7 +143,7 @@ impl Leadership {
         if others.iter().any(|(node, load)| (*load, *node) > (own, me)) {
             return Vec::new();
         }
-        let share = self.local.shards.every_data_shard().len() / (others.len() + 1);
+        let share = self.local.shards.data_replicas().len() / (others.len() + 1);
         let moves =
             self.local.shards.data_replicas().iter().filter(|shard| shard.is_leader()).map_while(|shard| {
                 own = own.checked_sub(1).filter(|left| *left >= share)?;
@@ -184,9 +200,9 @@ impl Leadership {
     pub(super) async fn hand_over(&self) {
         let mut others = self.candidates(Duration::ZERO);
         // Shard 0 comes last, because it doesn't count towards a node's load.
-        join_all(self.local.shards.replicas().iter().rev().map(|shard| {
-            shard.resign(shard.is_leader().then(|| take_one(&mut others, usize::MAX)).flatten())
-        }))
+        join_all(self.local.shards.replicas().iter().rev().filter(|shard| !shard.is_dormant()).map(
+            |shard| shard.resign(shard.is_leader().then(|| take_one(&mut others, usize::MAX)).flatten()),
+        ))
         .await;
     }
 }

@@ -11,10 +11,13 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::activation::Activation;
+use super::announcer::Announcer;
 use super::bootstrap::VoterTarget;
+use super::controller::Controller;
 use super::exchange::StatusExchange;
 use super::leadership::Leadership;
 use super::membership::Membership;
+use super::moves::Moves;
 use super::roster::{Roster, StoredRoster};
 use super::self_check::SelfCheck;
 use super::tail_recovery::TailRecovery;
@@ -22,7 +25,7 @@ use super::{INTERVAL, STARTUP_INTERVAL};
 use crate::corruption::Corruption;
 use crate::local::LocalNode;
 use crate::pin::LevelPin;
-use crate::router::Router;
+use crate::router::{Executor, Router};
 
 #[derive(Debug)]
 pub(super) struct Member {
@@ -33,7 +36,11 @@ pub(super) struct Member {
     pub(super) self_check: Arc<SelfCheck>,
     pub(super) exchange: Arc<StatusExchange>,
     pub(super) leadership: Leadership,
-    membership: Membership,
+    pub(super) membership: Membership,
+    pub(super) controller: Arc<Controller>,
+    pub(super) moves: Arc<Moves>,
+    /// By shard: held while this node takes it over, because an operator may repeat a recovery that is still running.
+    pub(super) takeovers: Vec<tokio::sync::Mutex<()>>,
     /// The warnings about provisional windows that were logged and still apply.
     pub(super) window_warnings: Mutex<BTreeSet<String>>,
     /// Wakes the periodic jobs when the disk begins to stall, which can't wait for their next run.
@@ -57,15 +64,26 @@ impl Member {
         let tail = Arc::new(TailRecovery::new(
             peers.clone(),
             local.wal.clone(),
-            local.shards.replicas().to_vec(),
+            local.shards.clone(),
             local.blocking,
             lease,
         ));
         let self_check = Arc::new(SelfCheck::new(local.clone(), peers.clone(), tail.clone()));
+        let moves = Arc::new(Moves::new(local.clone(), router.clone()));
+        let controller = Arc::new(Controller {
+            local: local.clone(),
+            peers: peers.clone(),
+            router: router.clone(),
+            self_check: self_check.clone(),
+            replace_after: config.cluster.replace_after,
+        });
         let exchange = Arc::new(StatusExchange::new(
-            local.clone(),
-            peers.clone(),
-            roster.clone(),
+            Announcer {
+                local: local.clone(),
+                peers: peers.clone(),
+                roster: roster.clone(),
+                moves: moves.clone(),
+            },
             self_check.clone(),
             corruption.clone(),
             pin.clone(),
@@ -85,7 +103,12 @@ impl Member {
                 roster.clone(),
                 self_check.clone(),
                 pin.clone(),
+                controller.clone(),
+                moves.clone(),
             ),
+            controller,
+            moves,
+            takeovers: local.shards.replicas().iter().map(|_| Default::default()).collect(),
             local,
             peers,
             roster,
@@ -106,6 +129,8 @@ impl Member {
             self.local.closing.run_until_cancelled(self.tail.run()),
             self.repeat(|| self.exchange.run_once()),
             self.local.closing.run_until_cancelled(self.exchange.announce_roles()),
+            self.local.closing.run_until_cancelled(Box::pin(self.controller.run())),
+            self.local.closing.run_until_cancelled(Box::pin(self.moves.run())),
             self.repeat(|| self.update_sync_mark()),
             self.repeat(|| self.roster.save()),
             self.repeat(|| self.leadership.rebalance()),
@@ -133,10 +158,13 @@ impl Member {
     }
 
     /// This node's replica, if it may execute the calls of other nodes. One that leaves the shard would never apply what it forwards.
-    pub(super) fn replica_for_calls(&self, id: ShardId) -> Option<Arc<Shard>> {
-        let shard = self.local.shards.get(id)?;
+    pub(super) fn replica_for_calls(&self, id: ShardId, executor: Executor) -> Option<Arc<Shard>> {
+        if executor == Executor::AnyReplica {
+            return self.local.shards.get(id).cloned();
+        }
+        let shard = self.local.shards.serving(id)?;
         let accepts = shard.replica_set().voters.contains(&self.peers.id())
-            && !shard.is_cut_off()
+            && (executor == Executor::AnyVoter || !shard.is_cut_off())
             && (shard.is_leader() || !self.self_check.is_stopping())
             && self.self_check.check_takes_part(shard).is_ok();
         accepts.then(|| Arc::clone(shard))
@@ -156,8 +184,11 @@ impl Member {
     async fn repeat<F: Future>(&self, job: impl Fn() -> F) {
         while !self.local.closing.is_cancelled() {
             job().await;
-            let is_complete =
-                self.local.shards.replicas().iter().all(|shard| shard.voters() >= self.roster.expected.len());
+            let shards = &self.local.shards;
+            let is_complete = match shards.placement() {
+                Some(_) => shards.meta().voters() > 1,
+                None => shards.replicas().iter().all(|shard| shard.voters() >= self.roster.expected.len()),
+            };
             let pause =
                 if is_complete && self.local.uptime() > INTERVAL { INTERVAL } else { STARTUP_INTERVAL };
             let _ = tokio::time::timeout(pause, self.stalls.notified()).await;

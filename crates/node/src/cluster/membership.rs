@@ -1,4 +1,4 @@
-//! Membership changes. Shard 0's list of replicas is authoritative, and the leader of each other shard follows it.
+//! Membership changes. Shard 0's list of replicas is authoritative. Without a replication factor, each other shard's leader follows it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,13 +9,16 @@ use duramen_replication::shard::{ReplicaSet, Shard};
 use duramen_types::ShardId;
 use futures::future::join_all;
 
+use super::controller::Controller;
+use super::moves::Moves;
 use super::roster::Roster;
 use super::self_check::SelfCheck;
 use crate::local::LocalNode;
 use crate::pin::LevelPin;
+use crate::placement::{PlacementMap, meta_voters};
 
 /// A new node at the address of a member replaces that member once it has been unreachable for this long.
-const REPLACED_AFTER: Duration = Duration::from_secs(15);
+pub(super) const REPLACED_AFTER: Duration = Duration::from_secs(15);
 
 /// Adds, promotes and replaces the replicas of the shards that this node leads.
 #[derive(Debug)]
@@ -25,6 +28,8 @@ pub(super) struct Membership {
     roster: Arc<Roster>,
     self_check: Arc<SelfCheck>,
     pin: Arc<LevelPin>,
+    controller: Arc<Controller>,
+    moves: Arc<Moves>,
 }
 
 impl Membership {
@@ -34,8 +39,10 @@ impl Membership {
         roster: Arc<Roster>,
         self_check: Arc<SelfCheck>,
         pin: Arc<LevelPin>,
+        controller: Arc<Controller>,
+        moves: Arc<Moves>,
     ) -> Self {
-        Self { local, peers, roster, self_check, pin }
+        Self { local, peers, roster, self_check, pin, controller, moves }
     }
 
     /// Updates the membership of the shards that this node leads. Shard 0 follows the nodes that are present, and the others follow shard
@@ -43,6 +50,14 @@ impl Membership {
     pub(super) async fn reconcile(&self) {
         let meta = self.local.shards.meta();
         self.update_single_node_flag().await;
+        if let Some(map) = self.local.shards.placement() {
+            if meta.is_leader()
+                && let Err(error) = Box::pin(self.reconcile_placed_meta(&map)).await
+            {
+                tracing::warn!(shard = %meta.id, %error, "failed to change the shard's replicas; retrying");
+            }
+            return;
+        }
         if meta.is_leader()
             && let Some(target) = self.wanted(&meta.replica_set(), &meta.caught_up_replicas())
             && let Err(error) = self.change(meta, &target).await
@@ -56,7 +71,7 @@ impl Membership {
             .data_replicas()
             .iter()
             .any(|shard| shard.is_leader() && shard.replica_set() != meta.replica_set());
-        if !is_due || meta.read_barrier().await.is_err() {
+        if !is_due || meta.read_barrier().await.is_err() || self.local.shards.placement().is_some() {
             return;
         }
         let target = meta.replica_set();
@@ -74,12 +89,38 @@ impl Membership {
         .await;
     }
 
+    /// With a replication factor, every node is a learner of shard 0, and a few of them vote.
+    async fn reconcile_placed_meta(&self, map: &PlacementMap) -> std::io::Result<()> {
+        let meta = self.local.shards.meta();
+        let mut target = meta.replica_set();
+        if !target.is_changing {
+            let gone = &self.controller.gone_nodes(map) - &target.voters;
+            target.replicas.retain(|node| !gone.contains(node) || map.count_shards_of(*node) > 0);
+            target.replicas.extend(&self.new_nodes() - &map.lost);
+            self.change(meta, &target).await?;
+        }
+        let wanted = meta_voters(map, &self.controller.observe(map), &target.voters);
+        self.moves.change_voters(map, meta, &wanted).await
+    }
+
+    pub(super) fn is_meta_outdated(&self, map: &PlacementMap) -> bool {
+        let voters = self.local.shards.members().voters;
+        !self.new_nodes().is_empty() || meta_voters(map, &self.controller.observe(map), &voters) != voters
+    }
+
+    /// The reachable nodes that ask to join.
+    fn new_nodes(&self) -> BTreeSet<ReplicaId> {
+        let mut peers = self.peers.table();
+        peers.retain(|_, peer| is_new(peer) && self.peers.was_heard_within(peer, UNREACHABLE_AFTER));
+        peers.into_keys().collect()
+    }
+
     /// Gives the last node of a shrunk cluster the right to accept appends alone while it grows again. Ends that right once a node
     /// has other voters, or turns out to be a wiped member.
     async fn update_single_node_flag(&self) {
         let target = &self.roster.voter_target;
         let settled_voters = |members: ReplicaSet| if members.is_changing { 0 } else { members.voters.len() };
-        let voters = || self.local.shards.replicas().iter().map(|shard| settled_voters(shard.replica_set()));
+        let voters = || self.local.shards.serving_replicas().map(|shard| settled_voters(shard.replica_set()));
         let is_single = self.self_check.check_not_missed().is_ok()
             && if target.is_growing() {
                 !target.is_reached_with(voters().min().unwrap_or_default())
@@ -109,11 +150,7 @@ impl Membership {
             return Some(target);
         }
         let peers = self.peers.table();
-        let is_new = |peer: &Peer| peer.greeting.as_ref().is_some_and(|status| status.is_new);
-        let is_here = |peer: &Peer| self.peers.was_heard_within(peer, UNREACHABLE_AFTER);
-        target
-            .replicas
-            .extend(peers.iter().filter(|(_, peer)| is_here(peer) && is_new(peer)).map(|(id, _)| *id));
+        target.replicas.extend(self.new_nodes());
         let ready: BTreeSet<ReplicaId> = now
             .replicas
             .difference(&now.voters)
@@ -202,4 +239,8 @@ impl Membership {
             None => Ok(()),
         }
     }
+}
+
+fn is_new(peer: &Peer) -> bool {
+    peer.greeting.as_ref().is_some_and(|status| status.is_new)
 }

@@ -72,6 +72,8 @@ pub(super) enum Rejection {
     Json(#[from] serde_json::Error),
     #[error("this node does not accept that call for the shard now")]
     CallNotAccepted,
+    #[error("shard {0} is being recovered")]
+    Frozen(ShardId),
     /// The status made this node fence itself, with this message.
     #[error("{0}")]
     Fenced(String),

@@ -5,14 +5,27 @@ use std::time::Duration;
 use duramen_api::status::{ClusterStatus, WindowFate};
 use duramen_api::{Code, Error, Result};
 use duramen_replication::peers::{Message, ReplicaId, RpcError};
+use duramen_replication::shard::ReplicaSet;
 use futures::future::BoxFuture;
 
+use super::scaling::{PlacementChange, find_node};
 use super::{Cluster, STARTUP_INTERVAL};
 
 /// How long the leader of shard 0 waits for a removal to complete.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Cluster {
+    /// Waits until the node has no data shard, and no vote in shard 0.
+    async fn wait_until_drained(&self, node: ReplicaId) {
+        let shards = &self.local.shards;
+        let has_vote = |members: ReplicaSet| members.is_changing || members.voters.contains(&node);
+        while has_vote(shards.members())
+            || shards.placement().is_some_and(|map| map.count_shards_of(node) > 0)
+        {
+            tokio::time::sleep(STARTUP_INTERVAL).await;
+        }
+    }
+
     pub(crate) fn remove_node(&self, number: u64) -> BoxFuture<'_, Result<ClusterStatus>> {
         Box::pin(async move {
             let meta = self.local.shards.meta();
@@ -32,16 +45,19 @@ impl Cluster {
             };
             // A follower makes every check itself, because the leader's rejections look like its failures on the wire.
             self.read_barrier(meta).await?;
+            let replica = find_node(&meta.replica_set().replicas, number)?;
+            if self.local.shards.placement().is_some() {
+                self.scaling()?.change(PlacementChange::Drain(number), false).await?;
+                let drained = tokio::time::timeout(REMOVAL_TIMEOUT, self.wait_until_drained(replica)).await;
+                drained.map_err(|_| {
+                    let message = format!(
+                        "node {number} is still being drained; leave it running, and repeat the request"
+                    );
+                    Error::new(Code::UnknownOutcome, message)
+                })?;
+            }
             let members = meta.replica_set();
             let is_leader = meta.is_leader();
-            let Some(replica) = members.replicas.iter().copied().find(|replica| replica.number() == number)
-            else {
-                let all: Vec<_> = members.replicas.iter().map(|replica| replica.to_string()).collect();
-                return Err(rejected(format!(
-                    "there is no node {number}; the cluster's nodes are {}",
-                    all.join(", ")
-                )));
-            };
             let mut voters = members.voters.clone();
             voters.remove(&replica);
             if voters.is_empty() {

@@ -210,6 +210,11 @@ impl Roster {
         leads.then_some(leader)
     }
 
+    /// Whether `cluster recover` has excluded the node.
+    pub(super) fn is_lost(&self, node: ReplicaId) -> bool {
+        self.local.shards.placement().is_some_and(|map| map.lost.contains(&node))
+    }
+
     pub(super) fn has_joined(&self) -> bool {
         let is_in = self.local.shards.meta().committed_replica_ids().contains(&self.peers.id());
         self.stored.joined.fetch_or(is_in, Ordering::Relaxed) || is_in

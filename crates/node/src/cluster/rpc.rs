@@ -8,7 +8,7 @@ use duramen_replication::peers::{
     ShardMessage, ShardRpc, bundle, encode_number, encode_response,
 };
 use duramen_replication::shard::{Job, StateLoader, Waiter, heartbeat_timeout, is_leadership_transfer};
-use duramen_types::FeatureLevel;
+use duramen_types::{FeatureLevel, ShardId};
 use duramen_wal::Keep;
 use futures::future::{BoxFuture, join_all};
 use tokio::sync::oneshot;
@@ -105,8 +105,11 @@ impl Handler {
             _ if member.peers.status_of(from).is_none() => Err(Rejection::NoHandshake(from)),
             Message::OldFiles => Ok(serde_json::to_vec(&erasure::of_this_node(&self.local).await)?.into()),
             Message::ShardCall(call) => {
-                let response =
-                    self.cluster.router.handlers.execute(call, |shard| member.replica_for_calls(shard));
+                let response = self
+                    .cluster
+                    .router
+                    .handlers
+                    .execute(call, |shard, executor| member.replica_for_calls(shard, executor));
                 response.await.ok_or(Rejection::CallNotAccepted)
             }
             Message::Groups(json) => Ok((self.groups)(json).await?),
@@ -114,7 +117,7 @@ impl Handler {
                 // One busy shard must not cost the others their responses.
                 let limit = heartbeat_timeout(member.roster.lease) * 3 / 4;
                 let responses = heartbeats.into_iter().map(async |heartbeat| {
-                    let response = tokio::time::timeout(limit, self.handle_for_shard(heartbeat)).await;
+                    let response = tokio::time::timeout(limit, self.handle_for_shard(from, heartbeat)).await;
                     response.ok().and_then(Result::ok).unwrap_or_default()
                 });
                 Ok(bundle(&join_all(responses).await))
@@ -132,7 +135,7 @@ impl Handler {
                 if matches!(message.rpc, ShardRpc::Propose | ShardRpc::ReadIndex) {
                     member.peers.note_commit_interest(from);
                 }
-                self.handle_for_shard(message).await
+                self.handle_for_shard(from, message).await
             }
             _ => Err(Rejection::UnknownRequest),
         }
@@ -153,6 +156,9 @@ impl Handler {
         }
         if cluster.is_none() && !kind.is_status() && kind != RequestKind::Enrol.into() {
             return Err(Rejection::NotAMember);
+        }
+        if cluster.is_some() && !kind.is_status() && member.roster.is_lost(request.sender()) {
+            return Err(Rejection::Removed(request.sender()));
         }
         match request.recipient() {
             Some(addressed) if addressed != me.id() && !kind.is_status() => {
@@ -186,9 +192,23 @@ impl Handler {
         }
     }
 
-    async fn handle_for_shard(&self, message: ShardMessage) -> Response {
+    /// Whether a recovery forbids the request. Only the chosen replica may change the others, by making them dormant.
+    async fn is_frozen(&self, shard: ShardId, from: ReplicaId, rpc: ShardRpc) -> bool {
+        let recovery = || self.local.shards.placement()?.recoveries.get(&shard).copied();
+        let is_snapshot = rpc == ShardRpc::InstallSnapshot;
+        if is_snapshot && recovery().is_some() {
+            // The choice may be newer than this node's map. If this fails, the request is rejected.
+            let _ = Box::pin(self.local.shards.meta().read_barrier()).await;
+        }
+        recovery().is_some_and(|chosen| !is_snapshot || chosen.is_none_or(|chosen| chosen.node != from))
+    }
+
+    async fn handle_for_shard(&self, from: ReplicaId, message: ShardMessage) -> Response {
         let ShardMessage { rpc, shard: id, body, .. } = message;
         let shard = self.local.shards.get(id).ok_or(Rejection::NoReplica(id))?;
+        if self.is_frozen(id, from, rpc).await {
+            return Err(Rejection::Frozen(id));
+        }
         let load_state: &StateLoader<'_> =
             &|end| Box::pin(async move { Ok(self.local.archive()?.cold.state_before(id, end).await?) });
         Ok(shard.handle(rpc, body, load_state).await?)

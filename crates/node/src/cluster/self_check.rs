@@ -5,7 +5,7 @@
 
 mod rules;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -69,7 +69,11 @@ impl SelfCheck {
 
     /// Records a status exchange. `responses` has each node that responded, with the nodes that it reaches.
     pub(super) fn record_responses(&self, responses: &BTreeMap<ReplicaId, Vec<ReplicaId>>) {
-        let others = &self.local.shards.members().voters - &[self.peers.id()].into();
+        // A link matters only between nodes that share a shard.
+        let mut others = BTreeSet::from_iter(
+            self.local.shards.serving_replicas().flat_map(|shard| shard.replica_set().voters),
+        );
+        others.remove(&self.peers.id());
         self.reach.lock().record_exchange(responses, &others, self.local.uptime());
     }
 
@@ -189,7 +193,7 @@ impl SelfCheck {
 
     /// Seconds by which this node's clock is ahead of those of a majority, or behind if negative, if that exceeds the limit.
     pub(super) fn clock_error(&self) -> Option<f64> {
-        let voters = self.local.shards.members().voters;
+        let voters = self.local.shards.voting_members();
         let clocks = self.state.lock().clocks.clone();
         // An unreachable voter counts as agreeing, and so does this node.
         let lead = |voter: &ReplicaId| {
@@ -200,7 +204,7 @@ impl SelfCheck {
 
     /// Describes a voter's clock that differs from this node's, while another voter is unreachable and can't tell which is right.
     pub(super) fn clock_disagreement(&self) -> Option<String> {
-        let mut others = self.local.shards.members().voters;
+        let mut others = self.local.shards.voting_members();
         others.remove(&self.peers.id());
         let (silent, responding): (Vec<ReplicaId>, Vec<ReplicaId>) =
             others.iter().partition(|voter| self.peers.is_silent_for(**voter, UNREACHABLE_AFTER));
@@ -235,7 +239,7 @@ impl SelfCheck {
             return Some(problem);
         }
         if let Some(corruption) =
-            self.local.shards.replicas().iter().find_map(|shard| self.unarchived_corruption(shard))
+            self.local.shards.serving_replicas().find_map(|shard| self.unarchived_corruption(shard))
         {
             let remedy = if self.local.has_archive() {
                 "It can lead again once another node has archived the entry"

@@ -4,17 +4,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_api::status::{
-    ClusterReport, ClusterStatus, Condition, GroupStatus, MemberStatus, ReplicaStatus,
-};
+use duramen_api::status::{ClusterReport, ClusterStatus, Condition, GroupStatus, MemberStatus};
 use duramen_replication::peers::{Peer, ReplicaId, UNREACHABLE_AFTER};
 use duramen_replication::shard::Shard;
 use duramen_telemetry::{ClusterUse, PeerUse};
-use duramen_types::{ChainValue, Entry, EntryId, Index, ShardId};
+use duramen_types::{ChainValue, EntryId, Index, ShardId};
 
 use super::exchange::{covered_corruption, ineligibility};
 use super::findings::{self, Facts};
-use super::{Cluster, Member, STATUS_OVERDUE_AFTER, levels};
+use super::{Cluster, Member, STATUS_OVERDUE_AFTER, levels, placement_status, replica_progress};
+use crate::router::ReplicaProgress;
 
 /// A replica's position and history. Replicas that have applied the same entry have the same chain value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,9 +59,19 @@ impl Cluster {
     pub(crate) fn report(&self) -> ClusterReport {
         let status = self.status_without_health();
         let members = self.local.shards.members();
+        let map = self.local.shards.placement();
         let mut facts = Facts {
             is_changing: members.is_changing
-                || self.local.shards.replicas().iter().any(|shard| shard.replica_set() != members),
+                || match &map {
+                    Some(map) => {
+                        placement_status::is_outdated(map, &status)
+                            || self
+                                .member
+                                .as_ref()
+                                .is_some_and(|member| member.membership.is_meta_outdated(map))
+                    }
+                    None => self.local.shards.replicas().iter().any(|shard| shard.replica_set() != members),
+                },
             clock_jump: self.local.clock.jump(),
             clock_disagreement: self.clock_disagreement(),
             covered_corruption: self
@@ -76,28 +85,41 @@ impl Cluster {
         if let Some(member) = &self.member {
             facts.expected = member.roster.expected.len();
             facts.departed = member.roster.departed().len();
-            facts.rejection = self.append_rejection(member).map(|reason| (self.local.number(), reason));
+            facts.rejection = self.append_rejection().map(|reason| (self.local.number(), reason));
             let statuses = members.replicas.iter().filter_map(|node| member.peers.status_of(*node));
             let corruption = statuses
                 .filter_map(|status| Some((status.id().number(), covered_corruption(&status)?.to_owned())));
             facts.covered_corruption.extend(corruption);
         }
-        let problems = findings::problems(&status, &facts);
+        let mut problems = findings::problems(&status, &facts);
         let mut warnings = findings::warnings(&status, &facts);
         let feature_levels = self.feature_levels();
         warnings.extend(levels::warning(&feature_levels));
-        ClusterReport::new(status, problems, warnings, feature_levels)
+        let placement = map
+            .as_ref()
+            .map(|map| placement_status::describe(map, &self.router, self.local.clock.cluster_time()));
+        if let Some((map, placement)) = map.zip(placement.as_ref()) {
+            problems.extend(placement_status::problems(&map, placement));
+            warnings.extend(placement_status::warnings(&map, placement));
+        }
+        let mut report = ClusterReport::new(status, problems, warnings, feature_levels);
+        report.placement = placement;
+        report
     }
 
     /// Why this node rejects appends to some shard, other than for lack of a leader.
-    fn append_rejection(&self, member: &Member) -> Option<String> {
-        if let Some(error) =
-            self.local.shards.replicas().iter().find_map(|shard| self.check_replicated(shard).err())
-        {
+    fn append_rejection(&self) -> Option<String> {
+        let shards = &self.local.shards;
+        // With a replication factor, a data shard's state says nothing about this node.
+        let required = if shards.placement().is_some() {
+            std::slice::from_ref(shards.meta())
+        } else {
+            shards.replicas()
+        };
+        if let Some(error) = required.iter().find_map(|shard| self.check_replicated(shard).err()) {
             return Some(error.message);
         }
-        let is_member = |shard: &Arc<Shard>| shard.replica_set().replicas.contains(&member.peers.id());
-        (!self.local.shards.replicas().iter().all(is_member))
+        (!required.iter().all(|shard| shard.is_member()))
             .then(|| "it is not a member of every shard: it is still joining, or was removed".to_owned())
     }
 
@@ -107,11 +129,10 @@ impl Cluster {
     }
 
     fn condition_of(&self, member: &Member) -> (Condition, String) {
-        if let Some(reason) = self.append_rejection(member) {
+        if let Some(reason) = self.append_rejection() {
             return (Condition::Unhealthy, reason);
         }
-        let voters =
-            self.local.shards.every_shard().iter().map(|shard| shard.voters()).min().unwrap_or_default();
+        let voters = self.fewest_voters();
         if voters > 1 {
             return (Condition::Ok, format!("every shard has at least {voters} voters"));
         }
@@ -126,8 +147,9 @@ impl Cluster {
         let me = self.local.id();
         let peers = self.member.as_ref().map(|member| member.peers.table()).unwrap_or_default();
         let shards: Vec<GroupStatus> =
-            self.local.shards.every_shard().iter().map(|shard| self.group(shard, me, &peers)).collect();
+            self.local.shards.replicas().iter().map(|shard| self.group(shard, &peers)).collect();
         let members = self.local.shards.members();
+        let voting = self.local.shards.voting_members();
         let now = self.local.clock.wall().monotonic();
         let responded = self.member.as_ref().map(|member| member.self_check.responded());
         let nodes = members.replicas.iter().map(|replica| {
@@ -172,7 +194,7 @@ impl Cluster {
                     _ => "down",
                 },
                 silent_seconds: silent.map(|silent| silent.as_secs_f64()),
-                voter: members.voters.contains(replica),
+                voter: voting.contains(replica),
                 version,
                 available_bytes,
                 trouble,
@@ -185,64 +207,33 @@ impl Cluster {
         ClusterStatus {
             cluster: self.local.description.cluster.to_string(),
             healthy: false,
-            spreading: self.member.as_ref().is_some_and(|member| !member.leadership.is_spread()),
+            spreading: self.member.as_ref().is_some_and(|member| !member.leadership.is_spread(&shards)),
             possibly_lost: self.possibly_lost(),
             nodes,
             shards,
         }
     }
 
-    fn group(&self, shard: &Shard, me: ReplicaId, peers: &BTreeMap<ReplicaId, Peer>) -> GroupStatus {
-        let members = shard.replica_set();
-        let acknowledged = shard.acknowledged_ends();
-        let ends = |replica: &ReplicaId| {
-            if *replica == me {
-                let log = self.local.wal.log_state(shard.id);
-                return (log.end.get(), log.flushed.get());
-            }
-            let status = peers.get(replica).and_then(|peer| peer.greeting.as_ref());
-            let report = status.and_then(|status| status.reports.get(usize::from(shard.id.get())));
-            // A leader's replication progress is fresher than a status, which is up to a second old.
-            let least = acknowledged.get(replica).map_or(0, |end| end.get());
-            report.map_or((least, least), |report| (report.received.max(least), report.synced.max(least)))
+    fn group(&self, shard: &Shard, peers: &BTreeMap<ReplicaId, Peer>) -> GroupStatus {
+        let replicas = if self.local.shards.serving(shard.id).is_some() {
+            replica_progress::of(&self.local, shard, &shard.replica_set(), peers)
+        } else if let Some(report) = self.router.report_of(shard.id) {
+            report.replicas
+        } else {
+            let unknown =
+                |node: ReplicaId| ReplicaProgress { node: node.get(), is_voter: true, ..Default::default() };
+            self.voters_of(shard).into_iter().map(unknown).collect()
         };
-        let ends: Vec<(u64, u64)> = members.replicas.iter().map(ends).collect();
-        let end = ends.iter().map(|(_, synced)| *synced).max().unwrap_or_default();
-        let replicas = members.replicas.iter().zip(ends).map(|(replica, (received, synced))| {
-            let (behind_bytes, behind_seconds) = self.lag(shard, synced, end).unwrap_or_default();
-            ReplicaStatus {
-                node: replica.number(),
-                voter: members.voters.contains(replica),
-                received,
-                synced,
-                behind: end - synced,
-                behind_bytes,
-                behind_seconds,
-            }
-        });
         GroupStatus {
             shard: shard.id.get(),
-            term: shard.term(),
+            term: shard.term().max(self.router.routes.highest_term(shard.id).get()),
             leader: self.leader_of(shard).map(ReplicaId::number),
-            replicas: replicas.collect(),
+            replicas: replica_progress::to_status(&replicas),
         }
     }
 
-    /// The size of the entries in `from..end` and the age of the first one, as far as the local Raft log has them.
-    fn lag(&self, shard: &Shard, from: u64, end: u64) -> Option<(u64, f64)> {
-        let range = Index::new(from).max(self.local.wal.log_state(shard.id).first)..Index::new(end);
-        if range.is_empty() {
-            return None;
-        }
-        // A term begins with an entry that has no time.
-        let time = |index| {
-            let (_, payload) =
-                self.local.wal.entries(shard.id, Index::new(index)..range.end, 0).ok()?.pop()?;
-            Entry::decode(payload).ok().filter(|entry| entry.body().is_timed()).map(|entry| entry.head().time)
-        };
-        let oldest = (range.start.get()..end).take(8).find_map(time);
-        let age = oldest.map_or(0.0, |oldest| self.local.clock.cluster_time().since(oldest).as_secs_f64());
-        Some((self.local.wal.payload_bytes(shard.id, range).ok()?, age))
+    fn fewest_voters(&self) -> usize {
+        self.local.shards.replicas().iter().map(|shard| self.voters_of(shard).len()).min().unwrap_or_default()
     }
 
     /// The known addresses of the other members, by node number.
@@ -253,15 +244,21 @@ impl Cluster {
         peers.into_iter().map(|(id, peer)| (id.number(), peer.address)).collect()
     }
 
-    /// The cluster metrics; `None` on a single node.
+    /// Sets the placement metrics, and returns the other cluster metrics. `None` on a single node.
     pub(crate) fn metrics(&self) -> Option<ClusterUse> {
         let member = self.member.as_ref()?;
-        let status = self.status();
+        let ClusterReport { status, placement, .. } = self.report();
+        if let Some(placement) = placement {
+            let serving = self.local.shards.serving_replicas().filter(|shard| shard.id != ShardId::META);
+            let (led, followed): (Vec<_>, Vec<_>) = serving.partition(|shard| shard.is_leader());
+            let states = placement.moves.iter().map(|one| one.state);
+            self.local.metrics.observed().placement.shards(led.len() as u64, followed.len() as u64, states);
+        }
         // Both sources overestimate, so take the smaller. Raft counts everything for a replica that has not responded to this leader yet,
         // and a status is up to a second old.
         let mut behind: BTreeMap<u64, u64> = BTreeMap::new();
         for (shard, group) in
-            self.local.shards.every_shard().iter().zip(&status.shards).filter(|(shard, _)| shard.is_leader())
+            self.local.shards.replicas().iter().zip(&status.shards).filter(|(shard, _)| shard.is_leader())
         {
             for (replica, lacks) in shard.replication_lag() {
                 let reported = group.replicas.iter().find(|one| one.node == replica.number());
@@ -281,15 +278,12 @@ impl Cluster {
             terms: if terms().any(|term| term == 0) { 0 } else { terms().sum() },
             possibly_lost: count(status.possibly_lost.len()),
             peers: peers.collect(),
-            expected: count(member.roster.expected.len()),
-            voters: self
+            expected: self
                 .local
                 .shards
-                .every_shard()
-                .iter()
-                .map(|shard| count(shard.voters()))
-                .min()
-                .unwrap_or_default(),
+                .placement()
+                .map_or(count(member.roster.expected.len()), |map| map.factor.into()),
+            voters: count(self.fewest_voters()),
         })
     }
 }

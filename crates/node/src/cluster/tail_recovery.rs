@@ -15,6 +15,8 @@ use duramen_wal::Wal;
 use futures::future::join_all;
 use parking_lot::Mutex;
 
+use crate::shard_map::ShardMap;
+
 /// The pause between two rounds of probes.
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a leader may take to commit a tick, in addition to a lease.
@@ -46,7 +48,7 @@ pub(super) enum OverrideError {
 pub(super) struct TailRecovery {
     peers: Arc<Peers>,
     wal: Wal,
-    shards: Vec<Arc<Shard>>,
+    shards: ShardMap,
     blocking: Blocking,
     lease: Duration,
     /// The nodes whose responses were missing in the last round of probes.
@@ -62,7 +64,7 @@ impl TailRecovery {
     pub(super) fn new(
         peers: Arc<Peers>,
         wal: Wal,
-        shards: Vec<Arc<Shard>>,
+        shards: ShardMap,
         blocking: Blocking,
         lease: Duration,
     ) -> Self {
@@ -97,7 +99,8 @@ impl TailRecovery {
                 // A term that this process leads began after the cut.
                 let last_term =
                     |shard: &Shard| Term::new(shard.term().saturating_sub(shard.is_leader().into()));
-                let terms: Vec<_> = self.shards.iter().map(|shard| (shard.id, last_term(shard))).collect();
+                let terms: Vec<_> =
+                    self.shards.replicas().iter().map(|shard| (shard.id, last_term(shard))).collect();
                 let clear = move || wal.record_incomplete(&terms).and_then(|()| wal.clear_suspect());
                 match self.blocking.run(clear).await {
                     Ok(Ok(())) => {
@@ -114,7 +117,7 @@ impl TailRecovery {
 
     /// Why this node takes no part in elections, if it doesn't.
     pub(super) fn problem(&self) -> Option<String> {
-        self.untrusted().next()?;
+        self.untrusted_and_assigned().next()?;
         let awaited: Vec<String> = self.awaited.lock().iter().map(|node| node.to_string()).collect();
         if awaited.is_empty() {
             return Some(
@@ -138,7 +141,8 @@ impl TailRecovery {
         begin_history: impl Future<Output = duramen_api::Result<Vec<ReplicaId>>>,
         announce: impl Future<Output = ()>,
     ) -> Result<BTreeSet<ReplicaId>, OverrideError> {
-        let probed = join_all(self.untrusted().map(async |shard| (shard, self.probe(shard).await))).await;
+        let probed =
+            join_all(self.untrusted_and_assigned().map(async |shard| (shard, self.probe(shard).await))).await;
         if probed.is_empty() {
             return Err(OverrideError::NotSuspect);
         }
@@ -198,7 +202,7 @@ impl TailRecovery {
             let mut responded = self.responded.lock();
             responded.extend(responded_now.iter().map(|node| (*node, uptime)));
             let others: BTreeSet<ReplicaId> =
-                self.shards.iter().flat_map(|shard| self.witnesses(shard)).collect();
+                self.shards.serving_replicas().flat_map(|shard| self.witnesses(shard)).collect();
             responded.retain(|node, _| others.contains(node) || responded_now.contains(node));
             let silence =
                 |node: &ReplicaId| uptime.saturating_sub(responded.get(node).copied().unwrap_or_default());
@@ -218,7 +222,12 @@ impl TailRecovery {
     }
 
     fn untrusted(&self) -> impl Iterator<Item = &Arc<Shard>> {
-        self.shards.iter().filter(|shard| !shard.tail_guard.is_trusted())
+        self.shards.replicas().iter().filter(|shard| !shard.tail_guard.is_trusted())
+    }
+
+    /// The other untrusted replicas only wait for their leader to make them dormant.
+    fn untrusted_and_assigned(&self) -> impl Iterator<Item = &Arc<Shard>> {
+        self.untrusted().filter(|shard| self.shards.is_assigned(shard.id))
     }
 
     /// One round for one shard; returns the nodes that it still waits for.
@@ -250,6 +259,10 @@ impl TailRecovery {
     /// The cut tail may have held a membership change. So learners count too, and so do replicas that only the peers know.
     fn witnesses(&self, shard: &Shard) -> BTreeSet<ReplicaId> {
         let mut nodes = shard.replica_set().replicas;
+        if self.shards.placement().is_some() {
+            // The shard may have moved to any member, and every member responds to probes.
+            nodes.extend(self.shards.members().replicas);
+        }
         if self.wal.is_suspect() {
             let peers = self.peers.table();
             if nodes.is_empty() {

@@ -12,7 +12,8 @@ use duramen_types::{ShardId, Term, WindowOp};
 use futures::future::join_all;
 
 use super::{Cluster, Member, StateRef};
-use crate::router::{Method, ShardCall};
+use crate::local::LocalNode;
+use crate::router::{Method, OpenWindow, ShardCall};
 use crate::shard_map::ShardRef;
 
 impl Cluster {
@@ -38,28 +39,17 @@ impl Cluster {
 
     pub(crate) async fn rescued(&self) -> Result<Vec<WindowStatus>> {
         self.read_barrier(self.local.shards.meta()).await?;
-        Ok(self.windows(&self.states().latest_of_all(Selection::Header).await?, |_| true))
+        Ok(windows_in(&self.local, &self.states().latest_of_all(Selection::Header).await?, |_| true))
     }
 
-    /// The possibly lost windows that this node's replicas know.
+    /// The possibly lost windows that this node's replicas know, or that the leaders of the other shards have announced.
     pub(super) fn possibly_lost(&self) -> Vec<WindowStatus> {
-        let states = Vec::from_iter(self.local.shards.data_replicas().iter().cloned().map(StateRef::Replica));
-        self.windows(&states, |fate| fate == WindowFate::PossiblyLost)
-    }
-
-    fn windows(&self, states: &[StateRef], is_wanted: impl Fn(WindowFate) -> bool) -> Vec<WindowStatus> {
         let mut all = Vec::new();
-        for state in states.iter().map(StateRef::get) {
-            for (term, window) in state.windows() {
-                let fate = match window.state {
-                    WindowState::Settled => WindowFate::Rescued,
-                    WindowState::Open if window.scope.cluster == self.local.description.cluster => {
-                        WindowFate::PossiblyLost
-                    }
-                    // A node of the cluster before a restore never returns.
-                    WindowState::Open | WindowState::GivenUp => WindowFate::GivenUp,
-                };
-                all.extend(is_wanted(fate).then(|| status(state.shard(), *term, window, fate)).flatten());
+        for id in self.local.shards.data_shard_ids() {
+            if let Some(shard) = self.local.shards.serving(id) {
+                all.extend(possibly_lost_in(&self.local, shard));
+            } else if let Some(report) = self.router.report_of(id) {
+                all.extend(report.possibly_lost.iter().map(|window| status_of_announced(id, window)));
             }
         }
         all.sort_by_key(|window| window.time);
@@ -83,7 +73,65 @@ impl Cluster {
             }
         }
         // The change is committed. A further read barrier could only fail and hide that.
-        Ok(self.windows(&self.states().known_of_all(Selection::Header).await.map_err(interrupted)?, |_| true))
+        Ok(windows_in(
+            &self.local,
+            &self.states().known_of_all(Selection::Header).await.map_err(interrupted)?,
+            |_| true,
+        ))
+    }
+}
+
+fn windows_in(
+    local: &LocalNode,
+    states: &[StateRef],
+    is_wanted: impl Fn(WindowFate) -> bool,
+) -> Vec<WindowStatus> {
+    let mut all = Vec::new();
+    for state in states.iter().map(StateRef::get) {
+        for (term, window) in state.windows() {
+            let fate = match window.state {
+                WindowState::Settled => WindowFate::Rescued,
+                WindowState::Open if window.scope.cluster == local.description.cluster => {
+                    WindowFate::PossiblyLost
+                }
+                // A node of the cluster before a restore never returns.
+                WindowState::Open | WindowState::GivenUp => WindowFate::GivenUp,
+            };
+            all.extend(is_wanted(fate).then(|| status(state.shard(), *term, window, fate)).flatten());
+        }
+    }
+    all.sort_by_key(|window| window.time);
+    all
+}
+
+fn possibly_lost_in(local: &LocalNode, shard: &Arc<Shard>) -> Vec<WindowStatus> {
+    windows_in(local, &[StateRef::Replica(shard.clone())], |fate| fate == WindowFate::PossiblyLost)
+}
+
+pub(super) fn announced(local: &LocalNode, shard: &Arc<Shard>) -> Vec<OpenWindow> {
+    let convert = |WindowStatus { term, node, time, most_bytes, most_seconds, .. }| OpenWindow {
+        term,
+        node,
+        time,
+        most_bytes,
+        most_seconds,
+    };
+    possibly_lost_in(local, shard).into_iter().map(convert).collect()
+}
+
+fn status_of_announced(shard: ShardId, window: &OpenWindow) -> WindowStatus {
+    let OpenWindow { term, node, time, most_bytes, most_seconds } = *window;
+    let fate = WindowFate::PossiblyLost;
+    WindowStatus {
+        shard: shard.get(),
+        term,
+        node,
+        fate,
+        time,
+        most_bytes,
+        most_seconds,
+        streams: Vec::new(),
+        records_of_deleted_streams: 0,
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use duramen_api::placement::{ClusterRecovery, PlacementStatus};
 use duramen_api::status::{
     AcceptedTailLoss, ArchiveStatus, ClusterReport, ClusterStatus, Finalization, Health, Status, WindowStatus,
 };
@@ -11,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::{Entry, Guard, Limit, Right, named};
 use crate::access_control::{LimitChange, NewToken};
-use crate::cluster::erasure;
+use crate::cluster::{PlacementChange, erasure};
 
 impl Guard {
     /// Whether the caller may see more of the node's health than its condition.
@@ -90,6 +91,25 @@ impl Guard {
             self.node().remove_node(number),
         )
         .await
+    }
+
+    pub async fn change_placement(&self, change: PlacementChange, dry_run: bool) -> Result<PlacementStatus> {
+        let (action, to) = match change {
+            PlacementChange::SetReplicas(factor) => ("set_replicas", Some(factor.into())),
+            PlacementChange::Drain(node) => ("drain_node", Some(node)),
+            PlacementChange::CancelDrain(node) => ("cancel_drain", Some(node)),
+            PlacementChange::PauseMoves(time) => ("pause_moves", Some(time.as_secs())),
+            PlacementChange::RebalanceByLoad => ("rebalance", None),
+        };
+        let entry = Entry { to, detail: dry_run.then(|| "dry_run=true".to_owned()), ..Entry::of(action) };
+        self.administer(entry, self.node().change_placement(change, dry_run)).await
+    }
+
+    pub async fn recover_shards(&self, lost: &[u64], dry_run: bool) -> Result<ClusterRecovery> {
+        let nodes = Vec::from_iter(lost.iter().take(100).map(u64::to_string)).join(",");
+        let entry =
+            Entry { detail: Some(format!("lost={nodes} dry_run={dry_run}")), ..Entry::of("recover_shards") };
+        self.administer(entry, self.node().recover_shards(lost, dry_run)).await
     }
 
     pub async fn finalize(&self) -> Result<Finalization> {

@@ -133,7 +133,7 @@ impl Session {
     /// Whether the connection must be closed: it has too many failed producers, or this node is cut off and clients must ask another.
     pub fn is_unusable(&self) -> bool {
         self.gate.try_lock().is_ok_and(|gate| gate.is_full())
-            || self.guard.node().0.local.shards.replicas().iter().all(|shard| shard.is_cut_off())
+            || self.guard.node().0.local.shards.serving_replicas().all(|shard| shard.is_cut_off())
     }
 }
 

@@ -20,7 +20,7 @@ use super::{
     SyncRequest,
 };
 use crate::topics::consumers::subscribed_topics;
-use crate::topics::lookup::Directory;
+use crate::topics::lookup::{Directory, Lookup};
 use crate::topics::past::View;
 
 /// The maximum size of a group's members, unless `log.batch_limit` is lower. A generation is stored in one entry.
@@ -183,7 +183,7 @@ impl Drop for OpenGroup<'_> {
 impl OpenGroup<'_> {
     pub(crate) async fn join(&self, request: JoinRequest) -> KafkaResult<JoinOutcome> {
         if self.key.as_of.is_none() {
-            check_may_join(&self.coordinator.directory, &self.key.id, &request)?;
+            check_may_join(&self.coordinator.directory, &self.key.id, &request).await?;
         }
         let loaded =
             self.coordinator.loaded_bytes.fetch_add(SLOT_BYTES + request.member.size(), Ordering::Relaxed);
@@ -225,17 +225,27 @@ impl OpenGroup<'_> {
         &self,
         call: impl FnOnce(&mut Group<Waiter>, Duration) -> T,
     ) -> KafkaResult<T> {
-        self.step_locked(self.lock().await?, call).await
+        let mut loaded = self.lock().await?;
+        let topics = loaded.subscriptions.look_up(&self.coordinator.directory).await;
+        self.step_locked(loaded, &topics, call).await
+    }
+
+    /// Fails unless the member may commit to the topics as the lookup has found them.
+    pub(super) async fn check_commit(&self, member: MemberRef<'_>, topics: &Lookup<'_>) -> KafkaResult<()> {
+        Ok(self
+            .step_locked(self.lock().await?, topics, |group, now| group.check_commit(member, now))
+            .await??)
     }
 
     /// A loaded group needs no lease for this, so that idle groups let their shard stay quiet. A deposed coordinator stops within two leases
     /// or a second, and the member's commits still need the lease.
     pub(crate) async fn heartbeat(&self, member: MemberRef<'_>) -> KafkaResult<()> {
-        let loaded = match self.try_lock_without_lease() {
+        let mut loaded = match self.try_lock_without_lease() {
             Some(loaded) => loaded,
             None => self.lock().await?,
         };
-        Ok(self.step_locked(loaded, |group, now| group.heartbeat(member, now)).await??)
+        let topics = loaded.subscriptions.look_up(&self.coordinator.directory).await;
+        Ok(self.step_locked(loaded, &topics, |group, now| group.heartbeat(member, now)).await??)
     }
 
     /// `None` if the group is busy or not loaded, or if this node may have lost its shard.
@@ -248,11 +258,12 @@ impl OpenGroup<'_> {
     async fn step_locked<T>(
         &self,
         mut loaded: MutexGuard<'_, Loaded>,
+        topics: &Lookup<'_>,
         call: impl FnOnce(&mut Group<Waiter>, Duration) -> T,
     ) -> KafkaResult<T> {
         let directory = &self.coordinator.directory;
         let GroupId { tenant, name } = &self.key.id;
-        if let Some(topic) = loaded.subscriptions.take_replaced(directory) {
+        if let Some(topic) = loaded.subscriptions.take_replaced(topics) {
             tracing::info!(
                 %tenant, group = name.as_str(), %topic,
                 "a topic was restored or created again, so the group's members must rejoin"
@@ -261,7 +272,7 @@ impl OpenGroup<'_> {
         }
         let result = call(&mut loaded.group, directory.local.uptime());
         if let Some(membership) = loaded.group.unsaved().filter(|_| self.key.as_of.is_none()).cloned() {
-            loaded.subscriptions.follow(directory, tenant, &membership);
+            Box::pin(loaded.subscriptions.follow(directory, tenant, &membership)).await;
             let generation = membership.generation;
             let members = membership.members.len();
             let is_new = self.stored(&View::Live, |stored| stored.membership.generation) != Some(generation);
@@ -354,7 +365,7 @@ impl OpenGroup<'_> {
                     .await
                     .map_err(|error| error.retried_as(ErrorCode::NotCoordinator))?;
                 if let Some(stored) = self.stored(&View::Live, StoredGroup::clone) {
-                    subscriptions = Subscriptions::load(directory, &self.key.id.tenant, &stored);
+                    subscriptions = Subscriptions::load(&self.key.id.tenant, &stored);
                     membership = stored.membership;
                 }
             }

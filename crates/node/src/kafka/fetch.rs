@@ -298,8 +298,9 @@ async fn locate<'a>(
     let from = u64::try_from(position.offset).map_or(Offset::MAX, Offset::new);
     let mut found = routing.find(lookup, partition).await?;
     // A deposed leader must not make a consumer reset its position.
-    if !(found.first..=found.tail).contains(&from) {
-        found = lookup.latest(partition).await?;
+    if !(found.first..=found.tail).contains(&from) && lookup.view.is_live() {
+        lookup.sync_replicas(&[lookup.directory.shard(&partition.stream)]).await;
+        found = lookup.latest(partition).await?.in_replica()?;
     }
     let found = found.in_epoch(position.leader_epoch)?;
     // The client has learned the new epoch, but has not checked its position. This error makes it do so.

@@ -52,15 +52,15 @@ impl GroupAdmin {
         query: &GroupQuery,
         check: &CheckTopics<'_>,
     ) -> Result<GroupList> {
-        self.sync(tenant).await?;
-        let positions = Positions::new(&self.directory, &View::Live);
+        let present = self.sync(tenant).await?;
+        let positions = Positions::new(&self.directory, &present);
         let topic = query.topic.clone().map(|name| StreamRef { tenant: tenant.clone(), name });
         if let Some(topic) = &topic {
             positions.require_topic(topic)?;
         }
         let consumption = match (&topic, query.since) {
             (Some(topic), Some(since)) => {
-                Some(Consumption::since(&self.directory, &self.past, topic, since).await?)
+                Some(Consumption::since(&self.directory, &self.past, &present, topic, since).await?)
             }
             (None, Some(_)) => return Err(Error::new(Code::InvalidArgument, "`since` requires `topic`")),
             (_, None) => None,
@@ -94,8 +94,9 @@ impl GroupAdmin {
     }
 
     pub(crate) async fn describe(&self, id: &GroupId, check: &CheckTopics<'_>) -> Result<GroupDescription> {
-        let group = self.find(id, check).await?.ok_or_else(|| unknown_group(id))?;
-        let found = Positions::new(&self.directory, &View::Live).of_group(id, &group.topics)?;
+        let (group, present) = self.find(id, check).await?;
+        let group = group.ok_or_else(|| unknown_group(id))?;
+        let found = Positions::new(&self.directory, &present).of_group(id, &group.topics)?;
         let mut owners = BTreeMap::new();
         for member in &group.members {
             for (topic, partitions) in &member.assignment {
@@ -130,13 +131,14 @@ impl GroupAdmin {
         request: &ResetRequest,
         check: &CheckTopics<'_>,
     ) -> Result<GroupReset> {
-        let group = self.find(id, check).await?;
+        let (group, present) = self.find(id, check).await?;
         let members = group.as_ref().map_or(0, |group| group.member_count);
         if members > 0 && !request.dry_run {
             return Err(has_members(id));
         }
         let undo_as_of = self.directory.local.latest_time().as_micros();
-        let planner = Planner { directory: &self.directory, reads: &self.reads, past: &self.past };
+        let planner =
+            Planner { directory: &self.directory, reads: &self.reads, past: &self.past, present: &present };
         let (mut report, commits) = planner.plan(id, group.map(|group| group.topics), request, check).await?;
         report.member_count = members;
         if !request.dry_run {
@@ -148,26 +150,24 @@ impl GroupAdmin {
 
     /// Returns a time at which the group still had its offsets, in microseconds.
     pub(crate) async fn delete(&self, id: &GroupId, check: &CheckTopics<'_>) -> Result<u64> {
-        self.find(id, check).await?.ok_or_else(|| unknown_group(id))?;
+        self.find(id, check).await?.0.ok_or_else(|| unknown_group(id))?;
         let undo_as_of = self.directory.local.latest_time().as_micros();
         self.coordinators.delete(id).await.map(|()| undo_as_of)
     }
 
-    /// Afterwards, this node's replicas have all commits of the members that have left.
-    async fn find(&self, id: &GroupId, check: &CheckTopics<'_>) -> Result<Option<LiveGroup>> {
+    /// The view has all commits of the members that have left.
+    async fn find(&self, id: &GroupId, check: &CheckTopics<'_>) -> Result<(Option<LiveGroup>, View)> {
         self.sync(&id.tenant).await?;
         let group = self.coordinators.describe(id).await?;
         group.iter().try_for_each(|group| check(&group.topics))?;
-        self.sync(&id.tenant).await.map(|()| group)
+        self.sync(&id.tenant).await.map(|present| (group, present))
     }
 
-    async fn sync(&self, tenant: &TenantName) -> Result<()> {
+    async fn sync(&self, tenant: &TenantName) -> Result<View> {
         let Directory { local, cluster, catalog } = &*self.directory;
         catalog.check_tenant(tenant).await?;
         cluster.require_level(local.shards.meta(), FeatureLevel::KAFKA).await?;
-        let waits =
-            Vec::from_iter(local.shards.every_data_shard().iter().map(|shard| self.directory.sync(shard)));
-        Ok(futures::future::try_join_all(waits).await.map(drop)?)
+        Ok(self.directory.tenant_view(tenant, None).await?)
     }
 }
 

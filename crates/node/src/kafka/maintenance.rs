@@ -8,6 +8,8 @@ use duramen_telemetry::GroupSample;
 use tokio::time::sleep;
 
 use super::Kafka;
+use super::metadata::SYNC_TIMEOUT;
+use super::offsets::{lag, topic_of};
 use crate::topics::past::View;
 
 /// How often the sessions of members are checked, while a group is active and while none is.
@@ -59,11 +61,13 @@ async fn sample(kafka: &Kafka) {
         kafka.restart_watch.sweep().await;
         kafka.fetching.prefetches.sweep();
         let mut samples = Vec::new();
+        let mut lookup = kafka.directory.lookup(&View::Live).with_timeout(SYNC_TIMEOUT);
         for group in kafka.coordinator.list(&View::Live, None) {
-            let lags = group
-                .topics
+            let topics = Vec::from_iter(group.topics.iter().map(|name| topic_of(&group.id, name)));
+            lookup.load_whole_topics(&topics).await;
+            let lags = topics
                 .iter()
-                .filter_map(|topic| Some((topic.clone(), kafka.offsets.lag(&group.id, topic)?)))
+                .filter_map(|topic| Some((topic.name.clone(), lag(&lookup, &group.id.name, topic)?)))
                 .collect();
             samples.push(GroupSample {
                 id: group.id,
@@ -73,6 +77,7 @@ async fn sample(kafka: &Kafka) {
             });
             tokio::task::yield_now().await;
         }
+        drop(lookup);
         let evictions = local
             .shards
             .data_replicas()

@@ -118,7 +118,7 @@ impl ClusterMetadata {
         let is_listed = |id: &i32| brokers.iter().any(|broker| broker.id == *id);
         let leader = |shard: &Shard| cluster.leader_of(shard).map(broker_id).filter(is_listed);
         let describe = |shard: &Shard| {
-            let mut replicas: Vec<_> = shard.replica_set().voters.into_iter().map(broker_id).collect();
+            let mut replicas: Vec<_> = cluster.voters_of(shard).into_iter().map(broker_id).collect();
             let leader = leader(shard);
             // Monitoring tools warn if the leader is not the first replica.
             replicas.sort_by_key(|id| Some(*id) != leader);
@@ -129,8 +129,7 @@ impl ClusterMetadata {
                 replicas,
             }
         };
-        let shards =
-            local.shards.every_data_shard().iter().map(|shard| (shard.id, describe(shard))).collect();
+        let shards = local.shards.data_replicas().iter().map(|shard| (shard.id, describe(shard))).collect();
         Self {
             id: local.description.cluster,
             controller: leader(local.shards.meta()).unwrap_or(own),
@@ -156,12 +155,13 @@ impl ClusterMetadata {
         name: &StreamRef,
     ) -> KafkaResult<TopicMetadata> {
         let directory = lookup.directory;
-        let synced = lookup.require(directory.shard(name)).await;
+        let synced = lookup.require(name).await;
+        lookup.load_whole_topics(std::slice::from_ref(name)).await;
         let found = lookup.local_topic(name).map(|topic| (topic.id, topic.partitions));
         let (id, count) =
             found.map_err(|error| synced.err().unwrap_or(error).retried_as(ErrorCode::LeaderNotAvailable))?;
         // Blocked producers refresh their metadata, and should then partition their next records for the restored topic.
-        let restored = lookup.running_restore(name).and_then(|job| {
+        let restored = lookup.running_restore(name)?.and_then(|job| {
             let topic = job.spec.extension.keep_new.and(job.spec.topic.as_ref())?;
             Some(topic.topic.config.partitions)
         });
@@ -170,10 +170,10 @@ impl ClusterMetadata {
         let missing: Vec<_> = partitions
             .iter()
             .filter(|partition| lookup.local(partition).is_err())
-            .map(|partition| directory.shard(&partition.stream).clone())
+            .map(|partition| &partition.stream)
             .collect();
-        lookup.sync(&missing).await;
-        let factor = lookup.view.query(&directory.local.shards, name, ReplicationFactor);
+        lookup.load_latest(missing).await;
+        let factor = lookup.query(name, ReplicationFactor)?;
         let describe = |partition: &Partition| {
             let mut shard =
                 self.shards.get(&directory.shard(&partition.stream).id).cloned().unwrap_or_default();

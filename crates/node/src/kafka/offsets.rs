@@ -1,5 +1,6 @@
 //! The committed offsets of groups. Each is a cursor with the group's name, in the shard of its partition.
 
+mod entry;
 mod past;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,20 +9,21 @@ use std::time::Duration;
 
 use duramen_api::{Code, Error, StreamRef};
 use duramen_replication::shard::Shard;
-use duramen_state::{ControlResult, Cursor, ShardState};
+use duramen_state::Cursor;
 use duramen_types::kafka::{CommittedOffset, GroupChange, GroupId, KafkaOp};
 use duramen_types::{CursorName, HybridTime, Offset, ShardId, StreamId, StreamName};
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+pub(super) use self::entry::register_calls;
 use self::past::PastOffsets;
 use super::commit_epochs::CommitEpochs;
 use super::coordinator::{Coordinator, GroupKey, OpenGroup};
 use super::subscriptions::{overlooks, was_added_under};
 use super::{ErrorCode, GroupState, KafkaError, KafkaResult, MemberRef};
-use crate::errors::{rejected, restoring};
-use crate::query::ShardQuery;
+use crate::errors::restoring;
+use crate::topics::excerpts::Freshness;
 use crate::topics::lookup::{Directory, Items, Located, Lookup, Partition};
 use crate::topics::past::View;
 
@@ -118,16 +120,14 @@ impl GroupOffsets {
         epochs: CommitEpochs,
     ) -> KafkaResult<Vec<KafkaResult<()>>> {
         let _in_flight = group.slot.commits.read().await;
-        group.step(|group, now| group.check_commit(member, now)).await??;
-        let writes = self.prepare(view, items, epochs).await;
-        let lookup = self.directory.lookup(view);
-        let is_overlooked = |write: &Write| {
-            lookup
-                .running_restore(&write.partition.topic)
-                .is_some_and(|job| overlooks(&job, &group.key.id.name))
-        };
-        if writes.iter().flatten().any(is_overlooked) {
-            return Err(ErrorCode::CoordinatorLoadInProgress.into());
+        let mut lookup = self.directory.lookup(view);
+        group.check_commit(member, &lookup).await?;
+        let writes = prepare(&mut lookup, items, epochs).await;
+        for write in writes.iter().flatten() {
+            let restore = lookup.running_restore(&write.partition.topic).map_err(retried)?;
+            if restore.is_some_and(|job| overlooks(&job, &group.key.id.name)) {
+                return Err(ErrorCode::CoordinatorLoadInProgress.into());
+            }
         }
         if !view.is_live() {
             let mut past = self.past.lock();
@@ -139,7 +139,7 @@ impl GroupOffsets {
                 .collect());
         }
         // The lookups may have found a restored topic that this node didn't know at the first check.
-        group.step(|group, now| group.check_commit(member, now)).await??;
+        group.check_commit(member, &lookup).await?;
         // The topics are stored first, so that a crash leaves no cursor that the group's deletion would miss.
         self.add_topics(
             group,
@@ -149,38 +149,25 @@ impl GroupOffsets {
         Ok(self.write(&group.key.id.name, &writes).await)
     }
 
-    async fn prepare(
-        &self,
-        view: &View,
-        items: Items<OffsetCommit>,
-        epochs: CommitEpochs,
-    ) -> Vec<KafkaResult<Write>> {
-        let mut lookup = self.directory.lookup(view);
-        let mut writes = Vec::new();
-        let shards: Vec<_> = items
-            .iter()
-            .flatten()
-            .map(|(partition, _)| self.directory.shard(&partition.stream).clone())
-            .collect();
-        lookup.sync(&shards).await;
-        for item in items {
-            writes.push(prepare_write(&mut lookup, item, epochs).await.map_err(retried));
-        }
-        writes
-    }
-
     async fn add_topics(&self, group: &OpenGroup<'_>, mut topics: BTreeSet<StreamName>) -> KafkaResult<()> {
         if topics.is_empty()
             || group.stored(&View::Live, |stored| topics.is_subset(&stored.topics)) == Some(true)
         {
             return Ok(());
         }
+        let mut lookup = self.directory.lookup(&View::Live);
+        topics.extend(stored_topics(&View::Live, group));
+        if topics.len() > MAX_TOPICS_PER_GROUP {
+            let all = Vec::from_iter(topics.iter().map(|name| topic_of(&group.key.id, name)));
+            lookup.load_latest(&all).await;
+        }
         let decide = |_| {
             topics.extend(stored_topics(&View::Live, group));
             // Deleted topics stay in the list while there is space, because a restore may bring back their offsets.
             if topics.len() > MAX_TOPICS_PER_GROUP {
-                let lookup = self.directory.lookup(&View::Live);
-                topics.retain(|name| lookup.local_topic(&topic_of(&group.key.id, name)).is_ok());
+                topics.retain(|name| {
+                    !matches!(unless_unknown(lookup.local_topic(&topic_of(&group.key.id, name))), Ok(None))
+                });
             }
             if topics.len() > MAX_TOPICS_PER_GROUP {
                 return Err(ErrorCode::PolicyViolation
@@ -189,15 +176,6 @@ impl GroupOffsets {
             Ok(Some(GroupChange::SetTopics(topics)))
         };
         group.change_stored(decide).await
-    }
-
-    fn read_cursor(
-        &self,
-        view: &View,
-        found: &Located,
-        cursor: &CursorName,
-    ) -> Option<(CommittedOffset, HybridTime)> {
-        view.query_shard(&self.directory.local.shards, found.shard.id, CommitOf(found.id, cursor))
     }
 
     /// Commits the writes that change something, with one entry for many cursors of a shard.
@@ -209,7 +187,7 @@ impl GroupOffsets {
         let mut by_shard = BTreeMap::<ShardId, Vec<_>>::new();
         for (position, write) in writes.iter().enumerate() {
             let Ok(write) = write else { continue };
-            let (stored, time) = self.read_cursor(&View::Live, &write.found, cursor).unzip();
+            let (stored, time) = read_cursor(&write.found, cursor).unzip();
             if stored != write.offset || time.is_some_and(|time| time < recent) {
                 by_shard.entry(write.found.shard.id).or_default().push((position, write));
             }
@@ -236,20 +214,14 @@ impl GroupOffsets {
             cursor: cursor.clone(),
             offsets: writes.iter().map(|(_, write)| (write.found.id, write.offset.clone())).collect(),
         };
-        match self.directory.catalog.control_shard(&writes[0].1.found.shard, op.into(), "offset commit").await
-        {
-            Ok(ControlResult::Each(results)) => writes
-                .iter()
-                .zip(results)
-                .filter_map(|((position, write), result)| {
-                    Some((*position, rejected(&write.partition.stream, &result.err()?).into()))
-                })
-                .collect(),
-            other => {
-                let error = other.err().map_or(ErrorCode::UnknownServerError.into(), KafkaError::from);
-                writes.iter().map(|(position, _)| (*position, error.clone())).collect()
-            }
-        }
+        let streams = Vec::from_iter(writes.iter().map(|(_, write)| write.partition.stream.clone()));
+        let results = entry::commit(&self.directory, writes[0].1.found.shard.id, op.into(), &streams).await;
+        let results = results.unwrap_or_else(|error| vec![Err(error); writes.len()]);
+        writes
+            .iter()
+            .zip(results)
+            .filter_map(|((position, _), result)| Some((*position, result.err()?.into())))
+            .collect()
     }
 
     /// The group's offsets in `partitions`, or else in all of its topics. A partition without an offset is omitted.
@@ -260,10 +232,10 @@ impl GroupOffsets {
         partitions: Option<Vec<Partition>>,
     ) -> KafkaResult<Vec<(Partition, FetchedOffset)>> {
         // Any node serves stored offsets. librdkafka would retry at the former coordinator, and then stop consuming the partitions.
-        if view.is_live() {
-            self.directory.sync(self.coordinator.shard(&group.key.id)).await.map_err(retried)?;
-        } else {
-            group.step(|_, _| ()).await?;
+        match self.directory.local.shards.serving(self.coordinator.shard(&group.key.id).id) {
+            Some(shard) if view.is_live() => self.directory.sync(shard).await.map_err(retried)?,
+            None if view.is_live() && partitions.is_some() => {}
+            _ => group.step(|_, _| ()).await?,
         }
         drop(group.slot.commits.write().await);
         let mut lookup = self.directory.lookup(view);
@@ -280,21 +252,20 @@ impl GroupOffsets {
                 partitions_of(&mut lookup, &group.key.id, &topics).await?
             }
         };
-        let offset = |(partition, found): (Partition, Located)| {
-            let name = &group.key.id.name;
-            let start = || {
-                (view.is_live() && was_added_under(&self.directory, name, &partition, &found))
-                    .then(|| CommittedOffset { offset: found.first, metadata: String::new() })
-            };
-            let stored = || self.read_cursor(view, &found, name).map(|(offset, _)| offset).or_else(start);
-            overlay
-                .get(&partition.stream.name)
-                .cloned()
-                .unwrap_or_else(stored)
-                .map(|offset| (partition, FetchedOffset::new(offset, &found)))
-        };
         let found = find_existing(&mut lookup, partitions).await?;
-        let offsets = found.iter().cloned().filter_map(offset).collect();
+        let name = &group.key.id.name;
+        let mut offsets = Vec::new();
+        for (partition, found) in &found {
+            let stored = || read_cursor(found, name).map(|(offset, _)| offset);
+            let mut offset = overlay.get(&partition.stream.name).cloned().unwrap_or_else(stored);
+            if offset.is_none()
+                && view.is_live()
+                && was_added_under(&lookup, name, partition, found).map_err(retried)?
+            {
+                offset = Some(CommittedOffset { offset: found.first, metadata: String::new() });
+            }
+            offsets.extend(offset.map(|offset| (partition.clone(), FetchedOffset::new(offset, found))));
+        }
         // A restore may have replaced a partition in between, and the consumer must not take that for a missing offset.
         if view.is_live() && found.iter().any(|(_, found)| found.current_tail().is_none()) {
             return Err(ErrorCode::CoordinatorLoadInProgress.into());
@@ -318,13 +289,12 @@ impl GroupOffsets {
             true => Err(ErrorCode::GroupSubscribedToTopic.into()),
             false => Ok((partition, OffsetCommit { offset: -1, ..OffsetCommit::default() })),
         };
-        let writes = self
-            .prepare(
-                &View::Live,
-                items.into_iter().map(|item| item.and_then(deletion)).collect(),
-                CommitEpochs::default(),
-            )
-            .await;
+        let writes = prepare(
+            &mut self.directory.lookup(&View::Live),
+            items.into_iter().map(|item| item.and_then(deletion)).collect(),
+            CommitEpochs::default(),
+        )
+        .await;
         Ok(self.write(&group.key.id.name, &writes).await)
     }
 
@@ -342,7 +312,8 @@ impl GroupOffsets {
         for ResetOffset { topic, partition, stream, offset, metadata } in offsets {
             let partition = Partition::new(&topic_of(id, &topic), partition);
             let found = lookup.latest(&partition).await?;
-            if found.id != stream || lookup.running_restore(&partition.topic).is_some() {
+            lookup.load_known([&partition.topic]).await;
+            if found.id != stream || lookup.running_restore(&partition.topic)?.is_some() {
                 return Err(restoring(&partition.topic).into());
             }
             writes.push(Ok(Write { partition, found, offset: Some(CommittedOffset { offset, metadata }) }));
@@ -367,8 +338,7 @@ impl GroupOffsets {
         if group.describe(&View::Live).await?.ok_or(ErrorCode::GroupIdNotFound)?.0 != GroupState::Empty {
             return Err(ErrorCode::NonEmptyGroup.into());
         }
-        let commits =
-            found.iter().filter_map(|(_, found)| Some(self.read_cursor(&View::Live, found, &id.name)?.1));
+        let commits = found.iter().filter_map(|(_, found)| Some(read_cursor(found, &id.name)?.1));
         if commits.chain(group.stored(&View::Live, |stored| stored.updated)).any(|time| time > cutoff) {
             return Ok(false);
         }
@@ -416,18 +386,46 @@ impl GroupOffsets {
     pub(super) fn sweep(&self) {
         self.past.lock().sweep();
     }
+}
 
-    /// The group's total lag in a topic according to this node's replicas, or `None` if it has no offset there.
-    pub(super) fn lag(&self, id: &GroupId, topic: &StreamName) -> Option<u64> {
-        let lookup = self.directory.lookup(&View::Live);
-        let topic = topic_of(id, topic);
-        let count = lookup.local_topic(&topic).ok()?.partitions;
-        let lag = |index| {
-            let found = lookup.local(&Partition::new(&topic, index)).ok()?;
-            Some(found.tail.since(self.read_cursor(&View::Live, &found, &id.name)?.0.offset.max(found.first)))
-        };
-        (0..count).filter_map(lag).reduce(u64::saturating_add)
+/// The group's total lag in a topic that the lookup has loaded. `None` if it has no offset there, or if a partition is unavailable.
+pub(super) fn lag(lookup: &Lookup<'_>, group: &CursorName, topic: &StreamRef) -> Option<u64> {
+    let mut total = None;
+    for index in 0..lookup.local_topic(topic).ok()?.partitions {
+        let partition = Partition::new(topic, index);
+        lookup.state(&partition.stream).ok()?;
+        if let Ok(found) = lookup.local(&partition)
+            && let Some((commit, _)) = read_cursor(&found, group)
+        {
+            total = Some(found.tail.since(commit.offset.max(found.first)).saturating_add(total.unwrap_or(0)));
+        }
     }
+    total
+}
+
+/// Loads the latest state of the partitions, and the known state of their topics.
+fn load<'a, 'p>(
+    lookup: &'a mut Lookup<'_>,
+    partitions: impl Iterator<Item = &'p Partition>,
+) -> BoxFuture<'a, ()> {
+    lookup.load(
+        partitions.flat_map(|partition| {
+            [(&partition.stream, Freshness::Latest), (&partition.topic, Freshness::Known)]
+        }),
+    )
+}
+
+async fn prepare(
+    lookup: &mut Lookup<'_>,
+    items: Items<OffsetCommit>,
+    epochs: CommitEpochs,
+) -> Vec<KafkaResult<Write>> {
+    load(lookup, items.iter().flatten().map(|(partition, _)| partition)).await;
+    let mut writes = Vec::new();
+    for item in items {
+        writes.push(prepare_write(lookup, item, epochs).await.map_err(retried));
+    }
+    writes
 }
 
 async fn prepare_write(
@@ -451,17 +449,12 @@ async fn prepare_write(
     }
 }
 
-/// The position of a stream's cursor, and the time of its commit.
-pub(super) struct CommitOf<'a>(pub(super) StreamId, pub(super) &'a CursorName);
-
-impl ShardQuery for CommitOf<'_> {
-    type Response = Option<(CommittedOffset, HybridTime)>;
-
-    fn evaluate(&self, state: &ShardState) -> Self::Response {
-        let Cursor { offset, committed } = *state.stream(self.0)?.cursors.get(self.1)?;
-        let metadata = state.kafka().metadata.get(self.0, self.1).to_owned();
-        Some((CommittedOffset { offset, metadata }, committed))
-    }
+/// The position of a partition's cursor, and the time of its commit.
+pub(super) fn read_cursor(found: &Located, cursor: &CursorName) -> Option<(CommittedOffset, HybridTime)> {
+    let state = found.state.get();
+    let Cursor { offset, committed } = *state.stream(found.id)?.cursors.get(cursor)?;
+    let metadata = state.kafka().metadata.get(found.id, cursor).to_owned();
+    Some((CommittedOffset { offset, metadata }, committed))
 }
 
 pub(super) fn stored_topics(view: &View, group: &OpenGroup<'_>) -> BTreeSet<StreamName> {
@@ -480,7 +473,7 @@ async fn partitions_of(
     let mut partitions = Vec::new();
     for name in topics {
         let topic = topic_of(group, name);
-        lookup.require(lookup.directory.shard(&topic)).await.map_err(retried)?;
+        lookup.require(&topic).await.map_err(retried)?;
         let count = unless_unknown(lookup.local_topic(&topic).map(|topic| topic.partitions))?;
         partitions.extend((0..count.unwrap_or_default()).map(|index| Partition::new(&topic, index)));
     }
@@ -492,9 +485,7 @@ async fn find_existing(
     lookup: &mut Lookup<'_>,
     partitions: Vec<Partition>,
 ) -> KafkaResult<Vec<(Partition, Located)>> {
-    let shards: Vec<_> =
-        partitions.iter().map(|partition| lookup.directory.shard(&partition.stream).clone()).collect();
-    lookup.sync(&shards).await;
+    load(lookup, partitions.iter()).await;
     let mut existing = Vec::new();
     for partition in partitions {
         existing.extend(unless_unknown(lookup.latest(&partition).await)?.map(|found| (partition, found)));

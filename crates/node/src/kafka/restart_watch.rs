@@ -221,7 +221,7 @@ impl RestartWatch {
         }
         for (partition, offset, owners) in suspicious {
             // A member that gets its partition back from another one continues at that member's commit.
-            let commits = self.local.shards.query(partition, CursorOffsets);
+            let commits = self.local.shards.query(partition, CursorOffsets).unwrap_or_default();
             let may_skip = |(group, _): &&Member| {
                 commits.get(&group.name).is_none_or(|commit| commit.get().cast_signed() < offset)
             };

@@ -5,63 +5,119 @@
 
 use std::collections::BTreeMap;
 use std::iter::successors;
+use std::time::Duration;
 
 use duramen_api::StreamRef;
 use duramen_replication::time::LARGEST_SKEW;
 use duramen_state::{Change, Event, Restore, ShardState, StoredGroup};
 use duramen_types::kafka::{GroupId, Membership};
-use duramen_types::{CursorName, HybridTime, RestoreMode, StreamId, StreamName, TenantName};
+use duramen_types::{CursorName, HybridTime, Index, RestoreMode, StreamId, StreamName, TenantName};
+use tokio::time::Instant;
 
+use super::metadata::SYNC_TIMEOUT;
+use super::offsets::topic_of;
 use super::{ErrorCode, JoinRequest, KafkaResult};
 use crate::query::StreamQuery;
-use crate::query::stream::RunningRestore;
 use crate::topics::consumers::{subscribed_topics, topics_of};
-use crate::topics::lookup::{Directory, Located, Partition};
+use crate::topics::lookup::{Directory, Located, Lookup, Partition};
+use crate::topics::past::View;
+
+/// After a remote shard has failed to respond, the group's requests don't wait for it again for this long.
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// The topics of one group's members.
 #[derive(Debug, Default)]
-pub(super) struct Subscriptions(BTreeMap<StreamRef, LastSeen>);
+pub(super) struct Subscriptions {
+    topics: BTreeMap<StreamRef, Tracked>,
+    /// The topics that could not be loaded, each with the time of the next attempt.
+    unavailable: BTreeMap<StreamRef, Instant>,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Tracked {
+    /// The coordinator may have missed anything from this time on.
+    Unseen(HybridTime),
+    Seen(LastSeen),
+}
 
 #[derive(Debug, Clone, Copy, Default)]
 struct LastSeen {
     /// The id of partition 0.
     stream: Option<StreamId>,
-    /// The time of its shard.
+    /// The time and the end of its shard.
     time: HybridTime,
+    end: Index,
+}
+
+fn subscribed(tenant: &TenantName, membership: &Membership) -> Vec<StreamRef> {
+    topics_of(membership).into_iter().map(|name| StreamRef { tenant: tenant.clone(), name }).collect()
+}
+
+fn new_lookup(directory: &Directory) -> Lookup<'_> {
+    directory.lookup(&View::Live).with_timeout(SYNC_TIMEOUT)
 }
 
 impl Subscriptions {
-    /// Continues a stored generation. Its coordinator may have missed anything that has happened since it was stored.
-    pub(super) fn load(directory: &Directory, tenant: &TenantName, stored: &StoredGroup) -> Self {
-        let mut subscriptions = Self::default();
-        subscriptions.follow(directory, tenant, &stored.membership);
-        let since = stored.updated.before(LARGEST_SKEW);
-        for (topic, seen) in &mut subscriptions.0 {
-            if directory.local.shards.query(topic, EndedPositions { since }) {
-                seen.stream = Some(StreamId::ZERO);
-            }
-            seen.time = since;
-        }
-        subscriptions
+    /// Continues a stored generation.
+    pub(super) fn load(tenant: &TenantName, stored: &StoredGroup) -> Self {
+        let unseen = Tracked::Unseen(stored.updated.before(LARGEST_SKEW));
+        let topics = subscribed(tenant, &stored.membership).into_iter().map(|topic| (topic, unseen));
+        Self { topics: topics.collect(), ..Self::default() }
     }
 
     /// Tracks the topics of a new generation.
-    pub(super) fn follow(&mut self, directory: &Directory, tenant: &TenantName, membership: &Membership) {
-        let known = std::mem::take(&mut self.0);
-        for name in topics_of(membership) {
-            let topic = StreamRef { tenant: tenant.clone(), name };
-            let current = || directory.local.shards.query(&topic, Follow(LastSeen::default())).0;
-            let seen = known.get(&topic).copied().unwrap_or_else(current);
-            self.0.insert(topic, seen);
+    pub(super) async fn follow(
+        &mut self,
+        directory: &Directory,
+        tenant: &TenantName,
+        membership: &Membership,
+    ) {
+        let topics = subscribed(tenant, membership);
+        let unseen = Tracked::Unseen(directory.local.latest_time().before(LARGEST_SKEW));
+        let mut lookup = new_lookup(directory);
+        lookup.load_known(topics.iter().filter(|topic| !self.topics.contains_key(topic))).await;
+        let known = std::mem::take(&mut self.topics);
+        for topic in topics {
+            let current = || {
+                lookup
+                    .query(&topic, Follow(LastSeen::default()))
+                    .map_or(unseen, |(seen, _)| Tracked::Seen(seen))
+            };
+            let tracked = known.get(&topic).copied().unwrap_or_else(current);
+            self.topics.insert(topic, tracked);
         }
     }
 
-    /// A topic whose offsets have changed their meaning since the last call, according to this node's replicas.
-    pub(super) fn take_replaced(&mut self, directory: &Directory) -> Option<StreamName> {
+    /// Loads the topics, as far as their shards respond.
+    pub(super) async fn look_up<'a>(&mut self, directory: &'a Directory) -> Lookup<'a> {
+        let mut lookup = new_lookup(directory);
+        if directory.local.shards.has_placement() {
+            self.unavailable.retain(|_, retry| Instant::now() < *retry);
+            lookup.load_known(self.topics.keys().filter(|topic| !self.unavailable.contains_key(topic))).await;
+            for topic in self.topics.keys().filter(|topic| lookup.state(topic).is_err()) {
+                self.unavailable.entry(topic.clone()).or_insert_with(|| Instant::now() + RETRY_PAUSE);
+            }
+        }
+        lookup
+    }
+
+    /// A topic whose offsets have changed their meaning since the last call, among those that the lookup has.
+    pub(super) fn take_replaced(&mut self, lookup: &Lookup<'_>) -> Option<StreamName> {
         let mut replaced = None;
-        for (topic, seen) in &mut self.0 {
-            let is_replaced;
-            (*seen, is_replaced) = directory.local.shards.query(topic, Follow(*seen));
+        for (topic, tracked) in &mut self.topics {
+            let Ok(state) = lookup.state(topic) else { continue };
+            let state = state.get();
+            let previous = match *tracked {
+                // Two calls may reach different replicas.
+                Tracked::Seen(seen) if state.end() < seen.end => continue,
+                Tracked::Seen(seen) => seen,
+                Tracked::Unseen(since) => {
+                    let has_ended = EndedPositions { since }.evaluate(&state, topic);
+                    LastSeen { stream: has_ended.then_some(StreamId::ZERO), time: since, end: Index::ZERO }
+                }
+            };
+            let (seen, is_replaced) = Follow(previous).evaluate(&state, topic);
+            *tracked = Tracked::Seen(seen);
             if is_replaced {
                 replaced = Some(topic.name.clone());
             }
@@ -98,7 +154,7 @@ impl StreamQuery for Follow {
         // A member may be waiting for an added partition, and would start at its tail.
         let later = state.journal().events().take_while(|event| event.time > self.0.time);
         let has_grown = later.filter_map(Event::cancelled_keep_new).any(|job| job.spec.live == current);
-        (LastSeen { stream: current, time: state.time() }, is_replaced || has_grown)
+        (LastSeen { stream: current, time: state.time(), end: state.end() }, is_replaced || has_grown)
     }
 }
 
@@ -116,17 +172,22 @@ fn is_untrim_of(state: &ShardState, current: StreamId, previous: StreamId) -> bo
 }
 
 /// Makes a client wait for the restore of one of its topics, unless the restore can handle its group.
-pub(super) fn check_may_join(
+pub(super) async fn check_may_join(
     directory: &Directory,
     group: &GroupId,
     request: &JoinRequest,
 ) -> KafkaResult<()> {
     // During a rollback, the member would read records that are about to be discarded.
     let must_wait = |job: &Restore| job.spec.mode == RestoreMode::Replace || overlooks(job, &group.name);
-    for name in subscribed_topics(&request.protocol_type, [&request.member]) {
-        let topic = StreamRef { tenant: group.tenant.clone(), name };
-        if directory.local.shards.query(&topic, RunningRestore).is_some_and(|running| must_wait(&running.job))
-        {
+    let names = subscribed_topics(&request.protocol_type, [&request.member]);
+    let topics = Vec::from_iter(names.iter().map(|name| topic_of(group, name)));
+    let mut lookup = new_lookup(directory);
+    lookup.load_known(&topics).await;
+    for topic in topics {
+        let restore = lookup
+            .running_restore(&topic)
+            .map_err(|error| error.retried_as(ErrorCode::CoordinatorLoadInProgress))?;
+        if restore.as_ref().is_some_and(must_wait) {
             return Err(ErrorCode::CoordinatorLoadInProgress.with(format!("topic {topic} is being restored")));
         }
     }
@@ -140,15 +201,13 @@ pub(super) fn overlooks(job: &Restore, group: &CursorName) -> bool {
 
 /// Whether the group must read the partition from its start if it has no offset, because a cancelled `--keep-new` has added it.
 pub(super) fn was_added_under(
-    directory: &Directory,
+    lookup: &Lookup<'_>,
     group: &CursorName,
     partition: &Partition,
     found: &Located,
-) -> bool {
-    let created = found.shard.local_state().stream(found.id).map(|stream| stream.created);
-    created.is_some_and(|created| {
-        directory.local.shards.query(&partition.topic, CancelledUnder { group, created })
-    })
+) -> KafkaResult<bool> {
+    let created = found.state.get().stream(found.id).map(|stream| stream.created);
+    created.map_or(Ok(false), |created| lookup.query(&partition.topic, CancelledUnder { group, created }))
 }
 
 /// Whether a `--keep-new` of the live topic that covered the group began before `created`, and was cancelled.

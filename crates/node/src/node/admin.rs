@@ -1,14 +1,16 @@
 //! The administrative operations: status, membership changes and archive operations.
 
 use duramen_api::Result;
+use duramen_api::placement::{ClusterRecovery, PlacementStatus};
 use duramen_api::status::{
     AcceptedTailLoss, ArchiveStatus, ClusterReport, ClusterStatus, Finalization, Health, Status, WindowStatus,
 };
 use duramen_replication::peers::Levels;
+use futures::future::BoxFuture;
 use serde_json::Value;
 
 use super::Node;
-use crate::cluster::Position;
+use crate::cluster::{PlacementChange, Position, Recovery};
 
 impl Node {
     /// Removes a node from the cluster permanently. Its number is never used again.
@@ -16,6 +18,25 @@ impl Node {
     /// Once the removal may have begun, a failure is [`Code::UnknownOutcome`](duramen_api::Code::UnknownOutcome): the cluster may still complete it.
     pub async fn remove_node(&self, number: u64) -> Result<ClusterStatus> {
         self.0.cluster.remove_node(number).await
+    }
+
+    /// Changes the placement of the shards, and returns the planned moves. It doesn't wait for them.
+    pub fn change_placement(
+        &self,
+        change: PlacementChange,
+        dry_run: bool,
+    ) -> BoxFuture<'_, Result<PlacementStatus>> {
+        Box::pin(async move { self.0.cluster.scaling()?.change(change, dry_run).await })
+    }
+
+    /// Excludes the nodes with these numbers forever, and continues the shards whose majority they were. This may lose the last
+    /// acknowledged writes of those shards. After [`Code::UnknownOutcome`](duramen_api::Code::UnknownOutcome), call it again.
+    pub fn recover_shards<'a>(
+        &'a self,
+        lost: &'a [u64],
+        dry_run: bool,
+    ) -> BoxFuture<'a, Result<ClusterRecovery>> {
+        Box::pin(async move { Recovery::run(self.0.cluster.scaling()?, lost, dry_run).await })
     }
 
     /// Raises the cluster to the newest feature level of this release. Earlier releases can't run it afterwards.
@@ -82,14 +103,14 @@ impl Node {
     /// point. Returns the archive's status afterwards.
     pub async fn archive_flush(&self) -> Result<ArchiveStatus> {
         self.0.cluster.flush_everywhere().await?;
-        Ok(self.0.local.archive()?.status())
+        self.0.cluster.archive_status().await
     }
 
     /// The archive's progress, and whether its store responds.
     pub async fn archive_status(&self) -> Result<ArchiveStatus> {
         let archive = self.0.local.archive()?;
         archive.probe().await;
-        Ok(archive.status())
+        self.0.cluster.archive_status().await
     }
 
     /// Checks which operations the store supports. The report has one item per probe.

@@ -37,7 +37,7 @@ pub(crate) struct Reads {
     pub(crate) restore_times: RestoreTimes,
     /// The permits for reads of the WAL, and for reads of the archive.
     permits: [Arc<ReadPermits>; 2],
-    tails: RemoteTails,
+    pub(super) tails: RemoteTails,
     pub(super) paused: PausedReads,
 }
 

@@ -13,9 +13,10 @@ use duramen_types::batch::Batch;
 use duramen_types::{HybridTime, Index, Offset};
 use futures::future::BoxFuture;
 
+use super::extent::Scope;
 use super::miss::{Miss, missing_offset, not_indexed};
 use super::permits::ReadPermit;
-use super::remote::{self, RemoteBatches, Target};
+use super::remote::{self, RemoteBatches, RemoteTail, Target};
 use super::wal_batches::{ReadError, WalBatch, WalRead};
 use super::{Extent, Reads};
 use crate::archiving::{ColdReader, ReadPurpose};
@@ -128,6 +129,20 @@ impl BatchSource {
             self.remote.clear();
             self.cold = None;
         }
+    }
+
+    /// Continues a tailing read on another node if the local replica is leaving its shard, and will get no further records.
+    pub(super) fn follow_moved_shard(&mut self) {
+        let Scope::Live(shard, _) = &self.extent.scope else { return };
+        if self.reads.local.shards.serving(shard.id).is_some() || self.extent.bounds().is_err() {
+            return;
+        }
+        let tail = RemoteTail::new(&shard.local_state(), &self.extent.name, self.extent.stream);
+        self.reads.tails.watch(shard.id, &tail);
+        self.extent.shard = ShardRef::Remote(shard.id);
+        self.extent.scope = Scope::RemoteLive(tail);
+        self.rows.clear();
+        self.release();
     }
 
     pub(super) const fn has_served(&self) -> bool {

@@ -13,7 +13,7 @@ use parking_lot::RwLock;
 use prost::Message as _;
 
 use super::ShardCall;
-use super::wire::{WireRequest, WireResult, malformed};
+use super::wire::{Executor, WireRequest, WireResult, malformed};
 
 /// A larger response would end the connection, and all other calls on it.
 const MAX_RESPONSE_BYTES: usize = duramen_wal::MAX_PAYLOAD_BYTES;
@@ -22,7 +22,7 @@ const MAX_RESPONSE_BYTES: usize = duramen_wal::MAX_PAYLOAD_BYTES;
 type Handler = Box<dyn Fn(Arc<Shard>, Bytes) -> Option<BoxFuture<'static, WireResult>> + Send + Sync>;
 
 #[derive(Default)]
-pub(crate) struct Handlers(RwLock<BTreeMap<u32, Handler>>);
+pub(crate) struct Handlers(RwLock<BTreeMap<u32, (Executor, Handler)>>);
 
 impl fmt::Debug for Handlers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -48,7 +48,7 @@ impl Handlers {
                 })
             }))
         });
-        let previous = self.0.write().insert(C::METHOD as u32, handler);
+        let previous = self.0.write().insert(C::METHOD as u32, (C::METHOD.executor(), handler));
         assert!(previous.is_none(), "two calls share the method {:?}", C::METHOD);
     }
 
@@ -56,11 +56,14 @@ impl Handlers {
     pub(crate) async fn execute(
         &self,
         request: Bytes,
-        find: impl FnOnce(ShardId) -> Option<Arc<Shard>>,
+        find: impl FnOnce(ShardId, Executor) -> Option<Arc<Shard>>,
     ) -> Option<Bytes> {
         let WireRequest { method, shard, body } = WireRequest::decode(request).ok()?;
-        let replica = find(ShardId::new(shard.try_into().ok()?))?;
-        let execution = self.0.read().get(&method)?(replica, body)?;
+        let execution = {
+            let handlers = self.0.read();
+            let (executor, handler) = handlers.get(&method)?;
+            handler(find(ShardId::new(shard.try_into().ok()?), *executor)?, body)?
+        };
         let mut result = execution.await;
         if result.encoded_len() > MAX_RESPONSE_BYTES {
             let message = format!(

@@ -65,7 +65,12 @@ fn router(replicas: &[(&str, ReplicaRole)]) -> (Router, Arc<Nodes>) {
     };
     let clock = HybridClock::new(Arc::new(RuntimeClock(Instant::now())));
     let peers = Arc::new(Peers::new(me, nodes.clone(), Arc::new(clock)));
-    let router = Router::new(ShardMap::new(1, Vec::new()), Some(peers.clone()), "near".to_owned(), LEASE);
+    let router = Router::new(
+        ShardMap::new(peers.me.cluster, peers.id(), 1, Vec::new()),
+        Some(peers.clone()),
+        "near".to_owned(),
+        LEASE,
+    );
     for (replica, (address, role)) in (2..).zip(replicas) {
         let status = PeerStatus { replica, zone: address.to_string(), ..PeerStatus::default() };
         peers.record_status(Arc::new(status), Default::default(), Some(address)).unwrap();

@@ -23,12 +23,35 @@ pub(crate) enum Method {
     FindOffset = 10,
     WatchTails = 11,
     SumTails = 12,
+    ReadLatestTopics = 13,
+    ReadKnownTopics = 14,
+    InspectReplicas = 15,
+    TakeOver = 16,
+    CommitOffsets = 17,
+}
+
+/// The replicas that may execute a call.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Executor {
+    /// A voter that has a leader, or is electing one.
+    ConnectedVoter,
+    AnyVoter,
+    /// Even a dormant one.
+    AnyReplica,
 }
 
 impl Method {
+    pub(super) const fn executor(self) -> Executor {
+        match self {
+            Self::ReadKnownTopics => Executor::AnyVoter,
+            Self::InspectReplicas | Self::TakeOver => Executor::AnyReplica,
+            _ => Executor::ConnectedVoter,
+        }
+    }
+
     /// Whether a call may be sent again after its response was lost.
     pub(super) const fn is_repeatable(self) -> bool {
-        !matches!(self, Self::Commit | Self::Append | Self::GiveUpWindow)
+        !matches!(self, Self::Commit | Self::CommitOffsets | Self::Append | Self::GiveUpWindow)
     }
 }
 

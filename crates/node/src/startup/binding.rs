@@ -56,7 +56,7 @@ pub(super) async fn bind(
         cluster: ClusterId::from_random(random.bytes16()),
         archive: None,
         branch: None,
-        shards: config.cluster.shards.unwrap_or(config::DEFAULT_SHARDS),
+        shards: config.cluster.shards.unwrap_or_else(|| config.cluster.default_shards()),
         created: clock.now(),
         cut: None,
     };

@@ -3,6 +3,7 @@
 //! All machines start with the same command. The node that creates the branch's `owner.json` bootstraps the cluster. Each other node finds
 //! a member and gets an id from it. Without an archive nothing prevents two bootstraps, so one node is started alone first.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -83,7 +84,13 @@ pub(super) async fn join(opener: &Opener<'_>, transport: &dyn Transport) -> Resu
             ),
             Some(store) => match Owner::read(store, &config.archive.branch.clone().unwrap_or_default()).await
             {
-                Ok(None) => return Ok(()),
+                Ok(None) => match unlisted_address(opener, &addresses) {
+                    Some(own) => Some(format!(
+                        "only a node in cluster.join may bootstrap the cluster, and this node's address is {own}. Start the listed \
+                         nodes. If this is one of them, set listen.advertise_peers to its listed address"
+                    )),
+                    None => return Ok(()),
+                },
                 Ok(Some(owner)) => Some(format!(
                     "the archive branch belongs to cluster {}, but none of its nodes responds at these \
                      addresses; start them, or check cluster.join. If they are lost, see the runbook, \
@@ -108,6 +115,14 @@ pub(super) async fn join(opener: &Opener<'_>, transport: &dyn Transport) -> Resu
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(LONGEST_RETRY);
     }
+}
+
+/// This node's address, if `cluster.join` lists only seeds and lacks it. No seed would find a cluster that this node had begun.
+fn unlisted_address<'a>(opener: &'a Opener<'_>, seeds: &[String]) -> Option<&'a String> {
+    opener.config.cluster.replicas?.factor()?;
+    let own = &opener.peer_port.as_ref()?.address;
+    let is_unknown = own.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified());
+    (!is_unknown && !seeds.contains(own)).then_some(own)
 }
 
 /// Whether another node has won the race to bootstrap, and this directory can be reset because it has no data yet.

@@ -4,7 +4,7 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_config::{Config, Patterns};
+use duramen_config::{Config, Patterns, Replicas};
 use duramen_replication::peers::{Peers, Port};
 use duramen_replication::shard::{Job, NotProposed, Waiter};
 use duramen_replication::time::Age;
@@ -21,7 +21,7 @@ use crate::access_control::{Access, TokenStore};
 use crate::activity::ActivityCounter;
 use crate::append::Appends;
 use crate::catalog::Catalog;
-use crate::cluster::{Cluster, RpcHandler, STATUS_OVERDUE_AFTER, StoredRoster, VoterTarget};
+use crate::cluster::{Cluster, RpcHandler, STATUS_OVERDUE_AFTER, StoredRoster, VoterTarget, join_addresses};
 use crate::compaction;
 use crate::corruption::Corruption;
 use crate::cursors::Cursors;
@@ -83,6 +83,7 @@ pub(super) fn assemble(
     let decoding = Arc::new(Decoding::new(&config.schema_registry, local.blocking));
     let activity = Arc::new(ActivityCounter::new(local.clone(), cluster.clone()));
     cluster.register_calls();
+    kafka.register_calls();
     catalog.register_calls();
     appends.register_calls();
     reads.register_calls();
@@ -122,6 +123,12 @@ pub(super) async fn activate(
     if !is_member {
         // Before the first request, so that a new cluster never rejects a feature.
         cluster.activate_level().await;
+        if let Some(factor) = initial_factor(local, config) {
+            let bootstrap = async { cluster.scaling()?.bootstrap(factor).await };
+            Box::pin(bootstrap).await.map_err(|error| {
+                StartError::Other(format!("cannot apply cluster.replicas: {}", error.message))
+            })?;
+        }
     }
     let restarts_alone = is_restart && !is_member;
     let is_restored = local.shards.data_replicas().iter().any(|shard| shard.view.pending_epoch().is_some());
@@ -199,7 +206,7 @@ pub(super) async fn activate(
             );
         }
     }
-    if local.shards.has_placement() {
+    if local.shards.has_placement() || cluster.peers().is_some() {
         tasks.spawn("remote appends", appends.clone().run());
         tasks.spawn("remote reads", node.0.reads.clone().run());
     }
@@ -208,6 +215,17 @@ pub(super) async fn activate(
     let cursors = ShownCursors::new(config.telemetry.cursor_series, patterns);
     tasks.spawn("gauges", Gauges::new(local.clone(), cluster.clone(), appends.clone()).run(cursors));
     Ok(())
+}
+
+/// The replication factor of a cluster that this node begins. A restored cluster keeps its former one, unless the setting says otherwise.
+fn initial_factor(local: &LocalNode, config: &Config) -> Option<u8> {
+    if join_addresses(config).is_empty() || local.shards.placement().is_some() {
+        return None;
+    }
+    config
+        .cluster
+        .replicas
+        .map_or_else(|| local.shards.stored_placement().map(|map| map.factor), Replicas::factor)
 }
 
 async fn create_default_tenant(local: &LocalNode) -> Result<(), StartError> {

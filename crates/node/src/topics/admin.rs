@@ -77,7 +77,7 @@ impl Topics {
     }
 
     pub(crate) async fn describe(&self, lookup: &mut Lookup<'_>, name: &StreamRef) -> KafkaResult<TopicInfo> {
-        lookup.require(self.directory.shard(name)).await?;
+        lookup.require(name).await?;
         Ok(self.describe_definition(name, &lookup.local_definition(name)?))
     }
 
@@ -240,6 +240,7 @@ impl Topics {
     ) -> KafkaResult<(Offset, Offset)> {
         let mut lookup = self.directory.lookup(&View::Live);
         let found = lookup.latest_led(partition).await?;
+        lookup.load_known([&partition.topic]).await;
         if !lookup.local_definition(&partition.topic)?.topic.config.allows_deletion() {
             return Err(ErrorCode::PolicyViolation
                 .with(format!("the cleanup.policy of topic {} doesn't include `delete`", partition.topic)));

@@ -1,31 +1,40 @@
 //! Finds topics and partitions.
 //!
-//! A topic spans shards. A [`Lookup`] reads each of them from this node's replica, after at most one read barrier per request.
+//! A topic spans shards. A [`Lookup`] reads each of them from this node's replica, after at most one read barrier per request. For
+//! a remote shard, it fetches an excerpt with the request's topics instead.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::iter::repeat;
 use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_api::StreamRef;
 use duramen_replication::shard::Shard;
-use duramen_state::{EpochHistory, Layout, Restore};
+use duramen_state::{Restore, Selection};
 use duramen_types::kafka::Topic;
-use duramen_types::{FeatureLevel, Offset, RestoreMode, ShardId, StreamId, StreamName, TenantName};
-use futures::future::{BoxFuture, join_all};
+use duramen_types::{FeatureLevel, ShardId, StreamId, StreamName, TenantName};
+use futures::future::{BoxFuture, join, join_all, try_join_all};
 
+use super::excerpts::{self, Excerpts, Freshness};
+pub(crate) use super::located::Located;
 use super::past::View;
 use super::{ErrorCode, KafkaResult};
 use crate::catalog::Catalog;
-use crate::cluster::{Cluster, States};
+use crate::cluster::{Cluster, StateRef, States};
 use crate::errors::restoring;
 use crate::local::LocalNode;
+use crate::query::StreamQuery;
 use crate::query::stream::{RunningRestore, StoredTopic};
 use crate::query::topic::{
-    Absence, DefinitionOf, PartitionOf, PartitionState, SummaryOf, TopicDefinition, TopicNames, TopicSummary,
+    Absence, DefinitionOf, PartitionOf, PartitionState, SummaryOf, TopicDefinition, TopicSummary,
 };
+use crate::shard_map::ShardRef;
 
 /// The internal topic in which Kafka stores offsets. Some clients and tools expect it, so it appears as an empty, read-only topic.
 pub(crate) const OFFSETS_TOPIC: &str = "__consumer_offsets";
+
+/// A remote shard's known state needs no leader, so it gets at least this time.
+const MIN_KNOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A partition, which need not exist.
 #[derive(Debug, Clone)]
@@ -48,80 +57,6 @@ impl Partition {
 /// The partitions of a request, each with its arguments, or with the reason why it was rejected.
 pub(crate) type Items<T> = Vec<KafkaResult<(Partition, T)>>;
 
-/// A partition at the moment when it was found.
-#[derive(Debug, Clone)]
-pub(crate) struct Located {
-    pub(crate) shard: Arc<Shard>,
-    /// Zero for an empty partition that has no stream.
-    pub(crate) id: StreamId,
-    pub(crate) first: Offset,
-    pub(crate) tail: Offset,
-    pub(crate) appended_bytes: u64,
-    pub(crate) epochs: EpochHistory,
-    /// The compacted view.
-    pub(crate) layout: Layout,
-}
-
-impl Located {
-    /// The partition's tail now, or `None` if its stream was deleted or replaced since it was found.
-    pub(crate) fn current_tail(&self) -> Option<Offset> {
-        if self.id == StreamId::ZERO {
-            return Some(self.tail);
-        }
-        Some(self.shard.local_state().stream(self.id)?.next)
-    }
-
-    /// The latest epoch that is not after a client's `epoch`, and the offset up to which that client's records are the partition's.
-    pub(crate) fn end_of_epoch(&self, epoch: i32) -> (i32, Offset) {
-        let (known, end) = self.epochs.end_of(epoch, self.tail);
-        (known, if self.is_discarded(epoch) { end.min(self.first) } else { end })
-    }
-
-    /// A discarded epoch may have begun at any offset, for example with a new topic of the same name.
-    fn is_discarded(&self, epoch: i32) -> bool {
-        self.epochs.end_of(epoch, self.tail).0 != epoch
-            && epoch < self.epochs.current()
-            && !self.shard.local_state().has_begun_epoch(self.id, epoch)
-    }
-
-    /// The end of the epoch, as if restarts began none.
-    pub(crate) fn end_of_epoch_across_restarts(&self, epoch: i32) -> Offset {
-        if self.is_discarded(epoch) {
-            return self.end_of_epoch(epoch).1;
-        }
-        let state = self.shard.local_state();
-        let mut later = self.epochs.after(epoch);
-        later
-            .find(|(later, _)| !state.kafka().epochs.is_restart(*later))
-            .map_or(self.tail, |(_, start)| start)
-    }
-
-    /// Like [`Self::end_of_epoch`], but never before the first offset that a restore has brought back. A client that went back further
-    /// would be out of range, and `auto.offset.reset=latest` would then skip all records. A later trim must still be reported that way.
-    pub(crate) fn restored_end_of_epoch(&self, epoch: i32) -> (i32, Offset) {
-        // The client comes from a later history, which may differ from any offset on. Kafka's -1 would make librdkafka keep its position.
-        if epoch > self.epochs.current() {
-            return (self.epochs.current(), self.first);
-        }
-        let (known, end) = self.end_of_epoch(epoch);
-        if end >= self.first {
-            return (known, end);
-        }
-        let state = self.shard.local_state();
-        let restore = state.journal().restore_of(self.id).filter(|job| job.spec.mode != RestoreMode::Untrim);
-        (known, restore.map_or(end, |job| end.max(job.spec.first)))
-    }
-
-    /// Rejects a client that assumes another leader epoch, which makes it check its position. Below 1, it assumes none.
-    pub(crate) fn in_epoch(self, assumed: i32) -> KafkaResult<Self> {
-        match self.epochs.current() {
-            current if assumed < 1 || assumed == current => Ok(self),
-            current if assumed < current => Err(ErrorCode::FencedLeaderEpoch.into()),
-            _ => Err(ErrorCode::UnknownLeaderEpoch.into()),
-        }
-    }
-}
-
 /// The access of the Kafka components to the shards.
 #[derive(Debug)]
 pub(crate) struct Directory {
@@ -131,8 +66,63 @@ pub(crate) struct Directory {
 }
 
 impl Directory {
-    pub(crate) const fn lookup<'a>(&'a self, view: &'a View) -> Lookup<'a> {
-        Lookup { directory: self, view, timeout: Duration::MAX, synced: BTreeMap::new() }
+    pub(crate) fn lookup<'a>(&'a self, view: &'a View) -> Lookup<'a> {
+        Lookup {
+            directory: self,
+            view,
+            timeout: Duration::MAX,
+            synced: BTreeMap::new(),
+            excerpts: Excerpts::default(),
+        }
+    }
+
+    /// The present of all of a tenant's topics. A shard that has no leader within `patience` may be outdated, and fails it without one.
+    pub(crate) async fn tenant_view(
+        &self,
+        tenant: &TenantName,
+        patience: Option<Duration>,
+    ) -> KafkaResult<View> {
+        let selection = Selection::Tenant(tenant.clone());
+        let shards = self.local.shards.route_data_shards();
+        let states = try_join_all(Vec::from_iter(
+            shards.iter().map(|shard| self.present_of(shard, &selection, patience)),
+        ))
+        .await?;
+        Ok(View::Present(Arc::new(shards.iter().map(ShardRef::id).zip(states).collect())))
+    }
+
+    async fn present_of(
+        &self,
+        shard: &ShardRef,
+        selection: &Selection,
+        patience: Option<Duration>,
+    ) -> KafkaResult<StateRef> {
+        match within(patience.unwrap_or(Duration::MAX), self.read(shard, selection, Freshness::Latest)).await
+        {
+            Err(_) if patience.is_some() => self.read(shard, selection, Freshness::Known).await,
+            latest => latest,
+        }
+    }
+
+    pub(crate) fn read<'a>(
+        &'a self,
+        shard: &'a ShardRef,
+        selection: &'a Selection,
+        freshness: Freshness,
+    ) -> BoxFuture<'a, KafkaResult<StateRef>> {
+        Box::pin(async move {
+            match shard {
+                ShardRef::Local(replica) if freshness == Freshness::Known => {
+                    Ok(StateRef::Replica(replica.clone()))
+                }
+                ShardRef::Local(replica) => {
+                    self.sync(replica).await.map(|()| StateRef::Replica(replica.clone()))
+                }
+                ShardRef::Remote(id) => {
+                    excerpts::fetch(self, *id, selection, freshness).await.map(StateRef::Excerpt)
+                }
+            }
+        })
     }
 
     pub(crate) fn states(&self) -> States<'_> {
@@ -147,6 +137,7 @@ impl Directory {
         Ok((found, state.get().level()))
     }
 
+    /// The local replica of a stream's shard, which may be dormant.
     pub(crate) fn shard(&self, stream: &StreamRef) -> &Arc<Shard> {
         self.local.shards.of_stream(stream)
     }
@@ -191,7 +182,11 @@ fn built_in(view: &View, topic: &StreamRef, absence: Absence) -> KafkaResult<Top
     }
 }
 
-fn is_ready(shard: &Shard) -> bool {
+async fn within<T>(limit: Duration, work: impl Future<Output = KafkaResult<T>>) -> KafkaResult<T> {
+    tokio::time::timeout(limit, work).await.unwrap_or_else(|_| Err(ErrorCode::NotLeaderOrFollower.into()))
+}
+
+pub(super) fn is_ready(shard: &Shard) -> bool {
     shard.view.level() >= FeatureLevel::KAFKA && shard.view.pending_epoch().is_none()
 }
 
@@ -202,118 +197,237 @@ pub(crate) struct Lookup<'a> {
     pub(crate) view: &'a View,
     timeout: Duration,
     synced: BTreeMap<ShardId, KafkaResult<()>>,
+    excerpts: Excerpts,
 }
 
-impl Lookup<'_> {
+/// What a lookup must read of one remote shard.
+struct Wanted {
+    tenant: TenantName,
+    topics: BTreeSet<StreamName>,
+    freshness: Freshness,
+}
+
+impl<'a> Lookup<'a> {
     /// Limits the wait for a shard that has no leader.
     pub(crate) fn with_timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
     }
 
-    /// Brings the shards up to date concurrently. A failure is reported by the lookups that it affects.
-    pub(crate) async fn sync(&mut self, shards: &[Arc<Shard>]) {
-        let due: BTreeMap<_, _> = shards
-            .iter()
-            .filter(|shard| self.view.is_live() && !self.synced.contains_key(&shard.id))
-            .map(|shard| (shard.id, shard))
-            .collect();
-        let waits: Vec<_> = due
-            .values()
-            .map(|shard| tokio::time::timeout(self.timeout, self.directory.sync(shard)))
-            .collect();
-        let results = join_all(waits)
-            .await
-            .into_iter()
-            .map(|result| result.unwrap_or_else(|_| Err(ErrorCode::NotLeaderOrFollower.into())));
-        self.synced.extend(due.into_keys().zip(results));
+    fn replica(&self, id: ShardId) -> Option<&'a Arc<Shard>> {
+        let shards = &self.directory.local.shards;
+        // With the test switch, only the replicas that must serve records count.
+        let counts =
+            |shard: &&Arc<Shard>| !shards.routes_all() || shard.is_leader() || self.synced.contains_key(&id);
+        shards.serving(id).filter(counts)
     }
 
-    /// Brings one shard up to date, or fails.
-    pub(crate) async fn require(&mut self, shard: &Arc<Shard>) -> KafkaResult<()> {
-        if !self.synced.contains_key(&shard.id) {
-            Box::pin(self.sync(std::slice::from_ref(shard))).await;
+    /// Brings local replicas up to date concurrently. A failure is reported by the lookups that it affects.
+    pub(crate) async fn sync_replicas(&mut self, replicas: &[&'a Arc<Shard>]) {
+        let due = replicas.iter().filter(|shard| !self.synced.contains_key(&shard.id));
+        let due = BTreeMap::from_iter(due.map(|shard| (shard.id, *shard)));
+        self.run(due, BTreeMap::new()).await;
+    }
+
+    /// Like [`Self::sync_replicas`], for the shards of one tenant's streams, which may be remote.
+    pub(crate) fn load<'s>(
+        &mut self,
+        streams: impl IntoIterator<Item = (&'s StreamRef, Freshness)>,
+    ) -> BoxFuture<'_, ()> {
+        let mut local = BTreeMap::new();
+        let mut remote = BTreeMap::new();
+        for (stream, freshness) in streams.into_iter().take_while(|_| matches!(self.view, View::Live)) {
+            let id = self.directory.local.shards.id_of_stream(stream);
+            match self.replica(id) {
+                Some(shard) if freshness == Freshness::Latest && !self.synced.contains_key(&id) => {
+                    _ = local.insert(id, shard)
+                }
+                None if self.excerpts.is_due(id, stream, freshness) => {
+                    let new = || Wanted { tenant: stream.tenant.clone(), topics: BTreeSet::new(), freshness };
+                    let wanted = remote.entry(id).or_insert_with(new);
+                    wanted.topics.insert(stream.name.topic());
+                    wanted.freshness = wanted.freshness.max(freshness);
+                }
+                _ => {}
+            }
         }
-        self.synced.get(&shard.id).cloned().unwrap_or(Ok(()))
+        Box::pin(self.run(local, remote))
     }
 
-    /// The names of a tenant's topics in this node's replicas, in order.
-    pub(crate) fn topic_names(&self, tenant: &TenantName) -> Vec<StreamName> {
-        let mut names = Vec::from_iter(StreamName::parse(OFFSETS_TOPIC));
-        for shard in self.directory.local.shards.every_data_shard() {
-            names.extend(self.view.query_shard(&self.directory.local.shards, shard.id, TopicNames(tenant)));
+    pub(crate) fn load_latest<'s>(
+        &mut self,
+        streams: impl IntoIterator<Item = &'s StreamRef>,
+    ) -> BoxFuture<'_, ()> {
+        self.load(streams.into_iter().zip(repeat(Freshness::Latest)))
+    }
+
+    pub(crate) fn load_known<'s>(
+        &mut self,
+        streams: impl IntoIterator<Item = &'s StreamRef>,
+    ) -> BoxFuture<'_, ()> {
+        self.load(streams.into_iter().zip(repeat(Freshness::Known)))
+    }
+
+    /// Loads the known state of the topics and of all their partitions, in two rounds of calls.
+    pub(crate) async fn load_whole_topics(&mut self, topics: &[StreamRef]) {
+        if !self.directory.local.shards.has_placement() {
+            return;
         }
-        names.sort_unstable();
-        names.dedup();
-        names
+        self.load_known(topics).await;
+        let mut partitions = Vec::new();
+        for topic in topics {
+            let count = self.local_topic(topic).map_or(0, |found| found.partitions);
+            partitions.extend((1..count).map(|index| Partition::new(topic, index).stream));
+        }
+        self.load_known(&partitions).await;
     }
 
-    /// Finds a topic without a read barrier.
+    async fn run(&mut self, local: BTreeMap<ShardId, &'a Arc<Shard>>, remote: BTreeMap<ShardId, Wanted>) {
+        let directory = self.directory;
+        let barriers =
+            Vec::from_iter(local.values().map(|shard| within(self.timeout, directory.sync(shard))));
+        let mut calls = Vec::new();
+        for (id, Wanted { tenant, topics, freshness }) in remote {
+            let limit = if freshness == Freshness::Known {
+                self.timeout.max(MIN_KNOWN_TIMEOUT)
+            } else {
+                self.timeout
+            };
+            let selection = Selection::Topics(tenant, topics);
+            calls.push(async move {
+                let result = within(limit, excerpts::fetch(directory, id, &selection, freshness)).await;
+                (id, selection, freshness, result)
+            });
+        }
+        let (barriers, calls) = join(join_all(barriers), join_all(calls)).await;
+        for (id, result) in local.into_keys().zip(barriers) {
+            // The shard may have moved here during the request.
+            self.excerpts.forget(id);
+            self.synced.insert(id, result);
+        }
+        for (id, selection, freshness, result) in calls {
+            self.synced.remove(&id);
+            self.excerpts.record(id, selection, freshness, result);
+        }
+    }
+
+    /// Makes later lookups see what this request has changed in remote shards.
+    pub(crate) fn forget_excerpts(&mut self) {
+        self.excerpts = Excerpts::default();
+    }
+
+    /// Brings the shard of a stream up to date, or fails.
+    pub(crate) async fn require(&mut self, stream: &StreamRef) -> KafkaResult<()> {
+        let id = self.directory.local.shards.id_of_stream(stream);
+        if !self.synced.contains_key(&id) {
+            self.load_latest([stream]).await;
+        }
+        match self.synced.get(&id) {
+            Some(result) => result.clone(),
+            None if !matches!(self.view, View::Live)
+                || self.excerpts.get(id, stream, Freshness::Latest).is_some() =>
+            {
+                Ok(())
+            }
+            None => Err(self.excerpts.error(id, Freshness::Latest)),
+        }
+    }
+
+    /// The state that has the stream's topic. For a remote shard, it must have been loaded.
+    pub(crate) fn state(&self, stream: &StreamRef) -> KafkaResult<StateRef> {
+        let id = self.directory.local.shards.id_of_stream(stream);
+        let excerpt = || self.excerpts.get(id, stream, Freshness::Known).cloned().map(StateRef::Excerpt);
+        let replica = || self.replica(id).cloned().map(StateRef::Replica);
+        self.view
+            .state(id)
+            .cloned()
+            .or_else(excerpt)
+            .or_else(replica)
+            .ok_or_else(|| self.excerpts.error(id, Freshness::Known))
+    }
+
+    pub(crate) fn query<Q: StreamQuery>(&self, stream: &StreamRef, query: Q) -> KafkaResult<Q::Response> {
+        Ok(self.state(stream)?.query(stream, query))
+    }
+
+    /// Finds a topic without a read barrier or a call.
     pub(crate) fn local_topic(&self, topic: &StreamRef) -> KafkaResult<TopicSummary> {
-        let found = self.view.query(&self.directory.local.shards, topic, SummaryOf);
-        found.or_else(|absence| Ok((&built_in(self.view, topic, absence)?.topic).into()))
+        self.query(topic, SummaryOf)?
+            .or_else(|absence| Ok((&built_in(self.view, topic, absence)?.topic).into()))
     }
 
     /// Like [`Self::local_topic`], with the topic's settings.
     pub(crate) fn local_definition(&self, topic: &StreamRef) -> KafkaResult<TopicDefinition> {
-        let found = self.view.query(&self.directory.local.shards, topic, DefinitionOf);
-        found.or_else(|absence| built_in(self.view, topic, absence))
+        self.query(topic, DefinitionOf)?.or_else(|absence| built_in(self.view, topic, absence))
     }
 
-    /// Finds a partition in this node's replicas, which may be outdated.
+    /// Finds a partition without a read barrier or a call, so it may be outdated.
     pub(crate) fn local(&self, partition: &Partition) -> KafkaResult<Located> {
-        let topic = self.local_topic(&partition.topic)?;
+        let name = &partition.stream;
+        let topic = match self.local_topic(&partition.topic) {
+            // Each partition has a copy of its topic's description, so appends and fetches need no call.
+            Err(error) if self.state(&partition.topic).is_err() => {
+                self.query(name, SummaryOf)?.map_err(|_| error)?
+            }
+            topic => topic?,
+        };
         if partition.index >= topic.partitions {
             return Err(ErrorCode::UnknownTopicOrPartition
                 .with(format!("topic {} has no partition {}", partition.topic, partition.index)));
         }
-        let shard = self.directory.shard(&partition.stream);
-        let name = &partition.stream;
-        if self.view.is_live() && !is_ready(shard) {
+        let state = self.state(name)?;
+        if matches!(&state, StateRef::Replica(shard) if !is_ready(shard)) {
             return Err(ErrorCode::NotLeaderOrFollower.into());
         }
         let PartitionState { id, first, tail, appended_bytes, epochs, layout } =
-            self.view.query(&self.directory.local.shards, name, PartitionOf(topic.id));
+            state.query(name, PartitionOf(topic.id));
         // In the past, a partition that had not been created yet is empty.
         if id == StreamId::ZERO && self.view.is_live() && name.name.as_str() != OFFSETS_TOPIC {
             return Err(
                 ErrorCode::NotLeaderOrFollower.with(format!("partition {name} is being created; try again"))
             );
         }
-        Ok(Located { shard: Arc::clone(shard), id, first, tail, appended_bytes, epochs, layout })
+        Ok(Located {
+            shard: self.directory.shard(name).clone(),
+            state,
+            id,
+            first,
+            tail,
+            appended_bytes,
+            epochs,
+            layout,
+        })
     }
 
     /// Finds a partition with everything that was committed to it before the request.
     pub(crate) async fn latest(&mut self, partition: &Partition) -> KafkaResult<Located> {
-        self.require(self.directory.shard(&partition.stream)).await?;
+        self.require(&partition.stream).await?;
         if let Ok(found) = self.local(partition) {
             return Ok(found);
         }
-        self.require(self.directory.shard(&partition.topic)).await?;
+        self.require(&partition.topic).await?;
         self.local(partition)
     }
 
-    /// Fails while a restore has swapped the partition in, but not partition 0 yet. Otherwise this node has applied both swaps or neither.
+    /// Fails while a restore has swapped the partition in, but not partition 0 yet. Otherwise this lookup has both swaps or neither.
     pub(crate) async fn require_whole_topic(
         &mut self,
         partition: &Partition,
         found: &Located,
     ) -> KafkaResult<()> {
-        let stored = self.view.query(&self.directory.local.shards, &partition.stream, StoredTopic(found.id));
-        let version = stored.map(|topic| topic.version);
+        let version = found.state.query(&partition.stream, StoredTopic(found.id)).map(|topic| topic.version);
         if version <= self.local_topic(&partition.topic).ok().map(|topic| topic.version) {
             return Ok(());
         }
-        self.require(self.directory.shard(&partition.topic)).await?;
-        match self.running_restore(&partition.topic).map(|job| job.started) == version {
+        self.require(&partition.topic).await?;
+        match self.running_restore(&partition.topic)?.map(|job| job.started) == version {
             true => Err(restoring(&partition.topic).into()),
             false => Ok(()),
         }
     }
 
     /// The job that is restoring a topic of the present.
-    pub(crate) fn running_restore(&self, topic: &StreamRef) -> Option<Restore> {
-        let running = self.directory.local.shards.query(topic, RunningRestore);
-        running.filter(|_| self.view.is_live()).map(|running| running.job)
+    pub(crate) fn running_restore(&self, topic: &StreamRef) -> KafkaResult<Option<Restore>> {
+        Ok(self.query(topic, RunningRestore)?.filter(|_| self.view.is_live()).map(|running| running.job))
     }
 
     /// Finds a partition that this node leads. It needs a read barrier only if the partition seems to be missing.
@@ -322,15 +436,20 @@ impl Lookup<'_> {
             Ok(found) => found,
             Err(_) => self.latest(partition).await?,
         };
-        if self.view.is_live() && !self.directory.leads(&found.shard) {
-            return Err(ErrorCode::NotLeaderOrFollower.into());
-        }
-        Ok(found)
+        let may_serve = match &found.state {
+            StateRef::Replica(shard) => self.directory.leads(shard),
+            // Any replica serves the past, once it has those entries.
+            StateRef::Excerpt(past) => {
+                let replica = self.directory.local.shards.serving(found.shard.id);
+                !self.view.is_live() && replica.is_some_and(|shard| shard.view.progress().end >= past.end())
+            }
+        };
+        if may_serve { Ok(found) } else { Err(ErrorCode::NotLeaderOrFollower.into()) }
     }
 
     /// Like [`Self::latest`], for a partition that this node leads.
     pub(crate) async fn latest_led(&mut self, partition: &Partition) -> KafkaResult<Located> {
-        self.led(partition).await?;
-        self.latest(partition).await
+        let found = self.led(partition).await?;
+        if self.view.is_live() { self.latest(partition).await?.in_replica() } else { Ok(found) }
     }
 }

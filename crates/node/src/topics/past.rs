@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use duramen_api::StreamRef;
 use duramen_replication::shard::Shard;
 use duramen_state::{Selection, ShardState};
 use duramen_types::{HybridTime, ShardId};
@@ -14,61 +13,56 @@ use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 use super::{ErrorCode, KafkaResult};
+use crate::cluster::StateRef;
 use crate::local::LocalNode;
-use crate::query::{ShardQuery, StreamQuery};
 use crate::read::Reads;
-use crate::shard_map::ShardMap;
 
 const MARKER: &str = "as-of-";
 /// The number of points in time whose states are cached. Loading one replays every shard.
 const CACHED_TIMES: usize = 8;
 const CACHE_IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 
-type States = Arc<BTreeMap<ShardId, Arc<ShardState>>>;
+/// The state of every data shard.
+type States = Arc<BTreeMap<ShardId, StateRef>>;
 
 /// The version of the cluster that a request sees.
 #[derive(Debug, Clone)]
 pub(crate) enum View {
+    /// The present, of which a lookup loads what it needs.
     Live,
+    /// The present of one tenant's topics, which is loaded already.
+    Present(States),
     Past(States),
 }
 
 impl View {
-    /// Asks the shard of a stream.
-    pub(crate) fn query<Q: StreamQuery>(
-        &self,
-        shards: &ShardMap,
-        stream: &StreamRef,
-        query: Q,
-    ) -> Q::Response {
+    /// The loaded states. [`Self::Live`] has none.
+    pub(crate) fn states(&self) -> impl Iterator<Item = &StateRef> {
+        self.loaded().into_iter().flat_map(|states| states.values())
+    }
+
+    pub(crate) fn state(&self, shard: ShardId) -> Option<&StateRef> {
+        self.loaded()?.get(&shard)
+    }
+
+    const fn loaded(&self) -> Option<&States> {
         match self {
-            Self::Live => shards.query(stream, query),
-            Self::Past(states) => query.evaluate(state_of(states, shards.id_of_stream(stream)), stream),
+            Self::Live => None,
+            Self::Present(states) | Self::Past(states) => Some(states),
         }
     }
 
-    pub(crate) fn query_shard<Q: ShardQuery>(&self, shards: &ShardMap, id: ShardId, query: Q) -> Q::Response {
-        match self {
-            Self::Live => shards.query_shard(id, query),
-            Self::Past(states) => query.evaluate(state_of(states, id)),
-        }
-    }
-
-    /// For an operation that runs on the shard's replica.
+    /// In the live view, this node must serve the shard.
     pub(crate) fn read_replica<T>(&self, shard: &Shard, look: impl FnOnce(&ShardState) -> T) -> T {
-        match self {
-            Self::Live => look(&shard.local_state()),
-            Self::Past(states) => look(state_of(states, shard.id)),
+        match self.state(shard.id) {
+            Some(state) => look(&state.get()),
+            None => look(&shard.local_state()),
         }
     }
 
     pub(crate) const fn is_live(&self) -> bool {
-        matches!(self, Self::Live)
+        !matches!(self, Self::Past(_))
     }
-}
-
-fn state_of(states: &States, shard: ShardId) -> &ShardState {
-    states.get(&shard).expect("a view has every data shard")
 }
 
 /// The time that a client id selects. A malformed time is an error, because the client must never get the present instead.
@@ -133,14 +127,18 @@ impl PastViews {
         };
         let load = async {
             before_loading.await;
-            let shards = self.local.shards.every_data_shard();
-            let states = try_join_all(
+            let shards = self.local.shards.route_data_shards();
+            let states = try_join_all(shards.iter().map(|shard| {
+                self.reads.as_of.state_as_of(shard.clone(), Selection::AllStreamsAndGroups, time)
+            }))
+            .await?;
+            KafkaResult::Ok(Arc::new(
                 shards
                     .iter()
-                    .map(|shard| self.reads.as_of.state_as_of(shard.into(), Selection::AllStreams, time)),
-            )
-            .await?;
-            KafkaResult::Ok(Arc::new(shards.iter().map(|shard| shard.id).zip(states).collect()))
+                    .map(|shard| shard.id())
+                    .zip(states.into_iter().map(StateRef::Excerpt))
+                    .collect(),
+            ))
         };
         let states = cell.get_or_try_init(|| load).await.cloned();
         let mut cache = self.cache.lock();

@@ -201,14 +201,14 @@ async fn reconcile_partition(
 /// The partitions that Kafka clients can't use until the cluster has feature level 3, according to this node's replicas.
 pub(crate) fn awaiting_adoption(directory: &Directory) -> Vec<StreamRef> {
     let mut found = Vec::new();
-    if directory.local.history.start().is_none() {
+    if directory.local.history.start().is_none() || directory.local.shards.placement().is_some() {
         return found;
     }
     // Below that level, every node has every shard.
     let shards = directory.local.shards.data_replicas().iter();
     for shard in shards.filter(|shard| shard.view.level() < FeatureLevel::TOPIC_RECOVERY) {
         let first = StateRef::Replica(shard.clone());
-        let targets = directory.local.shards.query_shard(shard.id, AllTargets);
+        let targets = AllTargets.evaluate(&first.get());
         for (name, target) in targets {
             for partition in (1..target.partitions).map(|index| Partition::new(&name, index)) {
                 let own = StateRef::Replica(directory.shard(&partition.stream).clone());

@@ -8,7 +8,7 @@ use duramen_api::Code;
 
 #[cfg(test)]
 use super::reference::{Permission, Route};
-use super::{access, recovery_file};
+use super::{access, placement, recovery_file};
 use crate::edge::Edge;
 
 /// Declares each route as `method "path" => handler, { fields of its description }`. The descriptions are only compiled for tests.
@@ -23,6 +23,12 @@ macro_rules! routes {
             &[$(Route { method: stringify!($method), path: $path, $($field: $value,)+ ..Route::DEFAULT }),+];
     };
 }
+
+#[cfg(test)]
+const DRY_RUN: (&str, &str, &str) =
+    ("dry_run", "boolean, optional", "Return the result without changing anything.");
+#[cfg(test)]
+const PLACEMENT: &str = "A [PlacementStatus](#placementstatus) object. The moves continue in the background.";
 
 routes! {
     get "/live" => super::live, {
@@ -118,12 +124,60 @@ routes! {
     }
     post "/admin/nodes/{node}/leave" => super::leave, {
         summary: "Remove a node from the cluster permanently.",
-        details: "The node's number is never used again.",
+        details: "The node's number is never used again. With a replication factor, the request drains the node first, and waits 20 \
+            seconds for that. If the drain takes longer, repeat the request.",
         parameters: &[("node", "The node's number, as shown by `/cluster`.", "3")],
-        response: "A [ClusterStatus](#clusterstatus) object without `problems`, `warnings` and `feature_level`.",
+        response: "A [ClusterStatus](#clusterstatus) object without `problems`, `warnings`, `feature_level` and `placement`.",
         errors: &[
             (Code::InvalidArgument, "The node doesn't exist, is the last node, is needed for a majority, or may have the only copy of some records."),
             (Code::UnknownOutcome, "The removal has not completed, but may still complete. Leave the node running, and check `/cluster`."),
+        ],
+    }
+    post "/admin/placement/replicas" => placement::set_replicas, {
+        summary: "Set the replication factor.",
+        details: "It also derives the zone limit from the running nodes. A cluster can't return to `all`. See [Scaling](../operations/scaling.md).",
+        request: &[("replicas", "integer", "3 or 5."), DRY_RUN],
+        example_request: r#"{"replicas":3}"#,
+        response: PLACEMENT,
+        errors: &[
+            (Code::InvalidArgument, "The cluster has too few nodes, no archive or a feature level below 3, or only some nodes have a zone."),
+            (Code::Unavailable, "A node is unreachable."),
+        ],
+    }
+    post "/admin/nodes/{node}/drain" => placement::drain, {
+        summary: "Move all shards away from a node, which stays a member.",
+        parameters: &[("node", "The node's number, as shown by `/cluster`.", "3")],
+        request: &[("cancel", "boolean, optional", "Let the node have shards again."), DRY_RUN],
+        example_request: "{}",
+        response: PLACEMENT,
+        errors: &[(Code::InvalidArgument, "The node doesn't exist, the others can't take its shards, or there is no replication factor.")],
+    }
+    post "/admin/placement/pause" => placement::pause, {
+        summary: "Start no moves for some time.",
+        details: "Running moves finish, and shards with too few voters still get more.",
+        request: &[("seconds", "integer", "The length of the pause, up to 7 days. 0 ends a pause.")],
+        example_request: r#"{"seconds":3600}"#,
+        response: PLACEMENT,
+        errors: &[(Code::InvalidArgument, "The pause is too long, or there is no replication factor.")],
+    }
+    post "/admin/placement/rebalance" => placement::rebalance, {
+        summary: "Swap busy shards with idle ones.",
+        details: "It measures the bytes that each shard commits for ten seconds, and then starts up to 16 swaps.",
+        request: &[DRY_RUN],
+        example_request: "{}",
+        response: PLACEMENT,
+        errors: &[(Code::Unavailable, "A node is unhealthy, a leader has changed, or moves are running or paused.")],
+    }
+    post "/admin/placement/recover" => placement::recover, {
+        summary: "Continue the shards that have lost their majority.",
+        details: "The last acknowledged writes of those shards may be lost. Read the [runbook](../operations/RUNBOOK.md#shard-majority-lost) first.",
+        request: &[("lost", "array of integers", "The nodes that are powered off, and can never return."), DRY_RUN],
+        example_request: r#"{"lost":[7,12],"dry_run":true}"#,
+        response: "A [ClusterRecovery](#clusterrecovery) object.",
+        errors: &[
+            (Code::InvalidArgument, "One of those nodes is running, no shard has lost its majority, or a remaining log is corrupt."),
+            (Code::Unavailable, "Another node or the archive is unreachable, or shard 0 has no leader."),
+            (Code::UnknownOutcome, "The recovery has not finished. Repeat the request."),
         ],
     }
     get "/rescued" => super::rescued, {

@@ -26,6 +26,7 @@ const TRANSACTION_KEY_TYPE: i8 = 1;
 const BROKER_ENDPOINT_TYPE: i8 = 1;
 /// A listing has no error code of its own. So that a failed listing doesn't look empty, it has one topic with this name and the error.
 const UNREADABLE_TIME_TOPIC: &str = "cannot-read-the-time-in-the-client-id";
+const UNAVAILABLE_SHARD_TOPIC: &str = "cannot-list-topics-while-a-shard-is-unavailable";
 
 pub(super) async fn metadata(
     cx: &Context,
@@ -39,8 +40,16 @@ pub(super) async fn metadata(
     let listed =
         if wanted.is_none() || !ids.is_empty() { client.list_topics().await } else { Ok(Default::default()) };
     let mut topics = Vec::new();
-    let listed =
-        listed.map_err(|error| topics.push(topic(cx, UNREADABLE_TIME_TOPIC, Err(error)))).unwrap_or_default();
+    let mut unknown_id = ErrorCode::UnknownTopicId;
+    let listed = listed.unwrap_or_else(|error| {
+        let is_outage = error.code.is_transient();
+        if is_outage {
+            unknown_id = ErrorCode::LeaderNotAvailable;
+        }
+        let name = if is_outage { UNAVAILABLE_SHARD_TOPIC } else { UNREADABLE_TIME_TOPIC };
+        topics.push(topic(cx, name, Err(error.retried_as(ErrorCode::LeaderNotAvailable))));
+        Default::default()
+    });
     let mut names: Vec<&str> = listed
         .iter()
         .filter(|(id, _)| wanted.is_none() || ids.contains(id))
@@ -64,11 +73,13 @@ pub(super) async fn metadata(
         names
             .iter()
             .zip(results)
-            .filter(|(_, result)| wanted.is_some() || result.is_ok())
+            .filter(|(_, result)| {
+                wanted.is_some() || result.as_ref().err().is_none_or(|error| error.code.is_transient())
+            })
             .map(|(name, result)| topic(cx, name, result)),
     );
     for id in ids.into_iter().filter(|id| !listed.contains_key(id)) {
-        let unknown = topic(cx, "", Err(ErrorCode::UnknownTopicId.into())).with_topic_id(id);
+        let unknown = topic(cx, "", Err(unknown_id.into())).with_topic_id(id);
         topics.push(if cx.version >= 12 { unknown.with_name(None) } else { unknown });
     }
     let brokers = cluster.brokers.iter().cloned().map(|broker| {

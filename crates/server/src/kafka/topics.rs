@@ -108,15 +108,20 @@ pub(super) async fn delete(
         request.topic_names.into_iter().map(|name| DeleteTopicState::default().with_name(Some(name))),
     );
     let has_ids = request.topics.iter().any(|topic| topic.name.is_none());
-    let by_id = if has_ids { client.list_topics().await.unwrap_or_default() } else { Default::default() };
+    let by_id = if has_ids { client.list_topics().await } else { Ok(Default::default()) };
     let mut responses = Vec::new();
     for DeleteTopicState { name, topic_id, .. } in request.topics {
-        let name = name.or_else(|| Some(StrBytes::from(by_id.get(&topic_id)?.to_string()).into()));
+        let name =
+            name.or_else(|| Some(StrBytes::from(by_id.as_ref().ok()?.get(&topic_id)?.to_string()).into()));
         let result = match &name {
             Some(name) => {
                 for_controller(client.delete_topic(name, (!topic_id.is_nil()).then_some(topic_id)).await)
             }
-            None => Err(ErrorCode::UnknownTopicId.into()),
+            None => for_controller(Err(by_id
+                .as_ref()
+                .err()
+                .cloned()
+                .unwrap_or_else(|| ErrorCode::UnknownTopicId.into()))),
         };
         responses.push(
             DeletableTopicResult::default()

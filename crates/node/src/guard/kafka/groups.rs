@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use duramen_state::Selection;
 use duramen_types::kafka::{CommittedOffset, GroupId, Membership};
 use duramen_types::{CursorName, HybridTime, StreamName};
 
@@ -14,6 +15,7 @@ use crate::kafka::{
     KafkaError, KafkaResult, MemberRef, OffsetCommit, SyncRequest,
 };
 use crate::topics::consumers::subscribed_topics;
+use crate::topics::excerpts::Freshness;
 use crate::topics::past::View;
 
 /// A group's offsets by topic and partition.
@@ -211,9 +213,8 @@ impl Client<'_> {
         self.session.guard.check_tenant(&[Read, Admin], &self.session.tenant).map_err(of_group)?;
         let view = self.view().await.map_err(of_group)?;
         let directory = &self.kafka().directory;
-        let mut lookup = directory.lookup(&view);
-        for shard in directory.local.shards.data_replicas() {
-            lookup.require(shard).await.map_err(of_group)?;
+        for shard in if view.is_live() { directory.local.shards.route_data_shards() } else { Vec::new() } {
+            directory.read(&shard, &Selection::Header, Freshness::Latest).await.map_err(of_group)?;
         }
         let mut groups = self.kafka().coordinator.list(&view, self.as_of.clone()?);
         groups.retain(|group| {

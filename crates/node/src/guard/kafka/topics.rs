@@ -12,8 +12,10 @@ use crate::kafka::{
     ClusterMetadata, ErrorCode, KafkaResult, LogDirectory, NewTopic, SettingChange, TopicChange, TopicInfo,
     TopicMetadata, sizes,
 };
+use crate::query::ShardQuery as _;
+use crate::query::topic::TopicNames;
 use crate::topics::admin;
-use crate::topics::lookup::Partition;
+use crate::topics::lookup::{OFFSETS_TOPIC, Partition};
 use crate::topics::past::View;
 
 /// The most topics that one metadata request creates. The client asks again for the others.
@@ -29,24 +31,28 @@ impl Client<'_> {
         ClusterMetadata::new(&self.kafka().directory, &self.session.listener)
     }
 
-    /// The topics that the client may see, by id.
+    /// The client's view, with all of its tenant's topics loaded.
+    async fn whole_view(&self) -> KafkaResult<View> {
+        match self.view().await? {
+            View::Live => self.kafka().directory.tenant_view(&self.session.tenant, Some(SYNC_TIMEOUT)).await,
+            loaded => Ok(loaded),
+        }
+    }
+
+    /// The topics that the client may see, by id. It fails if no replica of some shard responds.
     pub async fn list_topics(&self) -> KafkaResult<BTreeMap<Uuid, StreamName>> {
-        let view = self.view().await?;
+        let view = self.whole_view().await?;
         let directory = &self.kafka().directory;
         let tenant = &self.session.tenant;
-        let mut lookup = directory.lookup(&view).with_timeout(SYNC_TIMEOUT);
-        lookup.sync(directory.local.shards.every_data_shard()).await;
+        let lookup = directory.lookup(&view);
         let with_id = |name| {
             let topic = StreamRef { tenant: tenant.clone(), name };
             let id = lookup.local_topic(&topic).ok()?.id;
             Some((admin::uuid(directory, &topic, id), topic.name))
         };
-        Ok(lookup
-            .topic_names(tenant)
-            .into_iter()
-            .filter(|name| self.session.guard.may_list(tenant, name))
-            .filter_map(with_id)
-            .collect())
+        let stored = view.states().flat_map(|state| TopicNames(tenant).evaluate(&state.get()));
+        let names = stored.chain(StreamName::parse(OFFSETS_TOPIC));
+        Ok(names.filter(|name| self.session.guard.may_list(tenant, name)).filter_map(with_id).collect())
     }
 
     /// Describes the cluster and the topics. With `may_create`, missing topics are created if the node and the token allow that.
@@ -61,8 +67,9 @@ impl Client<'_> {
         let topics: Vec<_> =
             names.iter().map(|name| is_usable().and_then(|_| self.topic(ANY_RIGHT, name))).collect();
         let mut lookup = directory.lookup(view.as_ref().unwrap_or(&View::Live)).with_timeout(SYNC_TIMEOUT);
-        let shards: Vec<_> = topics.iter().flatten().map(|topic| directory.shard(topic).clone()).collect();
-        lookup.sync(&shards).await;
+        let allowed = Vec::from_iter(topics.iter().flatten().cloned());
+        lookup.load_latest(&allowed).await;
+        lookup.load_whole_topics(&allowed).await;
         let may_create = may_create
             && lookup.view.is_live()
             && directory.local.settings.auto_create_streams
@@ -79,6 +86,7 @@ impl Client<'_> {
                     }
                     result => return result,
                 }
+                lookup.forget_excerpts();
                 match self.create(&[Append, Admin], topic.name.as_str(), &NewTopic::default()).await {
                     Err(error) if error.code != ErrorCode::TopicAlreadyExists => Err(error),
                     _ => cluster.topic(&mut lookup, &topic).await,
@@ -109,14 +117,13 @@ impl Client<'_> {
         wanted: Option<BTreeSet<TopicPartition<'_>>>,
     ) -> KafkaResult<LogDirectory> {
         self.count_operation().await;
-        let view = self.view().await?;
+        let view = self.whole_view().await?;
         let directory = &self.kafka().directory;
         let names: BTreeSet<String> = match &wanted {
             Some(wanted) => wanted.iter().map(|partition| partition.topic.to_owned()).collect(),
             None => self.list_topics().await?.into_values().map(String::from).collect(),
         };
-        let mut lookup = directory.lookup(&view).with_timeout(SYNC_TIMEOUT);
-        lookup.sync(directory.local.shards.every_data_shard()).await;
+        let mut lookup = directory.lookup(&view);
         let cluster = self.cluster();
         let own = broker_id(directory.local.id());
         let mut found = Vec::new();
@@ -128,6 +135,7 @@ impl Client<'_> {
                 if partition.replicas.contains(&own)
                     && wanted.as_ref().is_none_or(|wanted| wanted.contains(&named))
                     && let Ok(located) = lookup.local(&Partition::new(&topic, index.cast_unsigned()))
+                    && directory.local.shards.serving(located.shard.id).is_some()
                 {
                     found.push((name.clone(), index, located));
                 }

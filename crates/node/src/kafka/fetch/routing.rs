@@ -11,6 +11,7 @@ use duramen_types::ShardId;
 
 use crate::kafka::KafkaResult;
 use crate::kafka::metadata::{ReplicationFactor, broker_id};
+use crate::query::StreamQuery as _;
 use crate::topics::lookup::{Directory, Items, Located, Lookup, Partition};
 use crate::topics::past::View;
 
@@ -76,8 +77,8 @@ impl<'a> Routing<'a> {
         let shards = items.iter().flatten().map(|(partition, _)| directory.shard(&partition.stream));
         let distinct = BTreeMap::from_iter(shards.map(|shard| (shard.id, shard)));
         let followed: Vec<_> =
-            distinct.into_values().filter(|shard| self.serves_as_follower(shard)).cloned().collect();
-        Box::pin(self.barriers.sync(&followed)).await;
+            distinct.into_values().filter(|shard| self.serves_as_follower(shard)).collect();
+        Box::pin(self.barriers.sync_replicas(&followed)).await;
     }
 
     /// Finds a partition that this node may serve to the consumer.
@@ -87,7 +88,7 @@ impl<'a> Routing<'a> {
         partition: &Partition,
     ) -> KafkaResult<Located> {
         if self.allows_followers() && self.serves_as_follower(lookup.directory.shard(&partition.stream)) {
-            return self.barriers.latest(partition).await;
+            return self.barriers.latest(partition).await?.in_replica();
         }
         lookup.led(partition).await
     }
@@ -95,11 +96,11 @@ impl<'a> Routing<'a> {
     /// The broker to which the leader should send the consumer, instead of returning records.
     pub(super) fn read_replica(&mut self, partition: &Partition, shard: &Shard) -> Option<i32> {
         let Zone::Other { name, is_external } = self.zone else { return None };
-        let Directory { local, cluster, .. } = self.barriers.directory;
+        let Directory { cluster, .. } = self.barriers.directory;
         let choose = || cluster.read_replica(shard, name, is_external);
         let replica = (*self.read_replicas.entry(shard.id).or_insert_with(choose))?;
         // Clients ignore a broker that the topic's metadata doesn't list as a replica, and would ask the leader again forever.
-        let listed = self.view().query(&local.shards, &partition.topic, ReplicationFactor);
+        let listed = ReplicationFactor.evaluate(&shard.local_state(), &partition.stream);
         listed.is_none_or(|listed| listed >= shard.voters()).then(|| broker_id(replica))
     }
 }
@@ -107,6 +108,7 @@ impl<'a> Routing<'a> {
 /// Whether this node votes in a shard that it doesn't lead, and has not lost contact with the leader.
 pub(super) fn is_voting_follower(directory: &Directory, shard: &Shard) -> bool {
     !directory.leads(shard)
+        && directory.local.shards.serving(shard.id).is_some()
         && !shard.is_cut_off()
         && shard.replica_set().voters.contains(&directory.local.id())
 }

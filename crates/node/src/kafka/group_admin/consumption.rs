@@ -39,12 +39,13 @@ impl<'a> Consumption<'a> {
     pub(super) async fn since(
         directory: &'a Directory,
         past: &PastViews,
+        present: &View,
         topic: &StreamRef,
         time: HybridTime,
     ) -> Result<Self> {
         let earlier = partitions_before(directory, past, topic, time).await?;
         let mut versions = Vec::new();
-        let mut view = View::Live;
+        let mut view = present.clone();
         for _ in 0..MAX_VIEWS {
             let previous = view.read_replica(directory.shard(topic), |state| previous_moment(state, topic));
             let partitions = Positions::new(directory, &view).partitions(topic)?;
@@ -99,7 +100,7 @@ fn appended(versions: &[(View, Vec<Position>)], earlier: &[Position]) -> Option<
     let (view, partitions) = versions.last()?;
     let then = |index: usize| earlier.get(index).filter(|then| then.found.id == partitions[index].found.id);
     let may_be_restored = partitions.first().is_some_and(|first| {
-        let created = first.created(view).unwrap_or_default();
+        let created = first.created().unwrap_or_default();
         let restored =
             view.read_replica(&first.found.shard, |state| RestoreTime::of(state, first.found.id, created));
         then(0).is_none() && !matches!(restored, RestoreTime::Known(HybridTime::ZERO))

@@ -74,7 +74,7 @@ impl Coordinators {
     /// All groups of the tenant, sorted by name.
     pub(super) async fn list(&self, tenant: &TenantName) -> Result<Vec<LiveGroup>> {
         let mut by_leader = BTreeMap::<_, Vec<_>>::new();
-        for shard in self.directory.local.shards.every_data_shard() {
+        for shard in self.directory.local.shards.data_replicas() {
             by_leader.entry(self.leader_of(shard)?).or_default().push(shard.id);
         }
         let list = |(leader, shards)| self.ask(leader, Request::List { tenant: tenant.clone(), shards });

@@ -11,7 +11,6 @@ use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 
 use super::positions::{JUST_BEFORE, Position, Positions, partitions_before};
 use super::{CheckTopics, GroupReset, OffsetChange, ResetRequest, ResetTarget, unknown_group};
-use crate::cluster::StateRef;
 use crate::errors::restoring;
 use crate::kafka::offsets::{ResetOffset, topic_of};
 use crate::positions::shared_end;
@@ -42,7 +41,7 @@ impl Choice {
         CommittedOffset { offset, metadata }: CommittedOffset,
     ) -> Self {
         let first = now.found.first;
-        let shared = shared_end(&now.found.shard.local_state(), then.found.id, now.found.id);
+        let shared = shared_end(&now.found.state.get(), then.found.id, now.found.id);
         let (offset, warning) = match shared {
             None => (
                 first,
@@ -63,6 +62,7 @@ impl Choice {
 
 pub(super) struct Planner<'a> {
     pub(super) directory: &'a Directory,
+    pub(super) present: &'a View,
     pub(super) reads: &'a Arc<Reads>,
     pub(super) past: &'a PastViews,
 }
@@ -86,7 +86,7 @@ impl Planner<'_> {
             report.warnings.push("the timestamp is in the future; check its time zone".to_owned());
         }
         let mut commits = Vec::new();
-        let live = Positions::new(self.directory, &View::Live);
+        let live = Positions::new(self.directory, self.present);
         for name in self.select_topics(id, topics, request, &earlier, &mut report.warnings)? {
             let positions = live.of_group(id, &[name.clone()].into())?;
             if let Some(index) = request.partitions.last().filter(|last| **last as usize >= positions.len()) {
@@ -162,7 +162,7 @@ impl Planner<'_> {
         earlier: &[Position],
         warnings: &mut Vec<String>,
     ) -> Result<BTreeSet<StreamName>> {
-        let live = Positions::new(self.directory, &View::Live);
+        let live = Positions::new(self.directory, self.present);
         let is_new = known.is_none();
         let mut topics = request.topics.clone();
         topics.iter().try_for_each(|name| live.require_topic(&topic_of(id, name)))?;
@@ -172,7 +172,7 @@ impl Planner<'_> {
         }
         for name in topics.clone() {
             let topic = topic_of(id, &name);
-            if self.directory.lookup(&View::Live).running_restore(&topic).is_some() {
+            if self.directory.lookup(self.present).running_restore(&topic)?.is_some() {
                 return Err(restoring(&topic));
             }
             if live.require_topic(&topic).is_err() {
@@ -207,7 +207,7 @@ impl Planner<'_> {
                 let millis = time.as_micros().div_ceil(1000).cast_signed();
                 let lookups = each.map(|Position { partition, found, .. }| {
                     let record = self.reads.find_timestamp(
-                        (&found.shard).into(),
+                        found.state.shard(),
                         &partition.stream,
                         found.layout.clone(),
                         found.first..found.tail,
@@ -245,19 +245,18 @@ impl Planner<'_> {
         }
         let before = time.before(JUST_BEFORE);
         let Some(Position { partition, found, .. }) = positions.first() else { return Ok(Vec::new()) };
-        let created = positions[0].created(&View::Live).unwrap_or(HybridTime::MAX);
-        let state = StateRef::Replica(found.shard.clone());
+        let created = positions[0].created().unwrap_or(HybridTime::MAX);
         if before
             >= self
                 .reads
                 .restore_times
-                .get(&self.reads.as_of, &state, &partition.stream, found.id, created)
+                .get(&self.reads.as_of, &found.state, &partition.stream, found.id, created)
                 .await
         {
             let lookups = positions.iter().map(|Position { partition, found, .. }| {
                 self.reads
                     .first_original_after(
-                        (&found.shard).into(),
+                        found.state.shard(),
                         &partition.stream,
                         &found.layout,
                         found.first..found.tail,

@@ -1,4 +1,4 @@
-//! Reads a group's offsets in all partitions of its topics, without read barriers.
+//! Reads a group's offsets in all partitions of its topics, in a view that is loaded.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use duramen_api::{Code, Error, Result, StreamRef};
 use duramen_types::kafka::{CommittedOffset, GroupId};
 use duramen_types::{HybridTime, Offset, StreamName};
 
-use crate::kafka::offsets::{CommitOf, topic_of};
+use crate::kafka::offsets::{read_cursor, topic_of};
 use crate::query::stream::RestoreStart;
 use crate::topics::lookup::{Directory, Located, Lookup, Partition};
 use crate::topics::past::{PastViews, View};
@@ -27,8 +27,8 @@ impl Position {
     }
 
     /// When the partition's stream was created, or its restore began.
-    pub(super) fn created(&self, view: &View) -> Option<HybridTime> {
-        view.read_replica(&self.found.shard, |state| Some(state.stream(self.found.id)?.created))
+    pub(super) fn created(&self) -> Option<HybridTime> {
+        Some(self.found.state.get().stream(self.found.id)?.created)
     }
 
     pub(super) fn lag(&self) -> Option<u64> {
@@ -39,7 +39,7 @@ impl Position {
 pub(super) struct Positions<'a>(Lookup<'a>);
 
 impl<'a> Positions<'a> {
-    pub(super) const fn new(directory: &'a Directory, view: &'a View) -> Self {
+    pub(super) fn new(directory: &'a Directory, view: &'a View) -> Self {
         Self(directory.lookup(view))
     }
 
@@ -66,11 +66,7 @@ impl<'a> Positions<'a> {
             positions.extend(self.partitions(&topic_of(id, name))?);
         }
         for Position { found, commit, .. } in &mut positions {
-            *commit = self.0.view.query_shard(
-                &self.0.directory.local.shards,
-                found.shard.id,
-                CommitOf(found.id, &id.name),
-            );
+            *commit = read_cursor(found, &id.name);
         }
         Ok(positions)
     }
@@ -93,7 +89,7 @@ pub(super) async fn partitions_before(
     time: HybridTime,
 ) -> Result<Vec<Position>> {
     let view = past.at(time.before(JUST_BEFORE), async {}).await?;
-    if view.query(&directory.local.shards, topic, RestoreStart).is_some() {
+    if directory.lookup(&view).query(topic, RestoreStart)?.is_some() {
         let message = format!(
             "a restore was copying the records of {topic} at that time; for a record's original time, search the topic \
              as it was before that restore"

@@ -36,7 +36,7 @@ pub(super) fn resume_time(shards: &ShardMap, id: &GroupId, group: &StoredGroup) 
         group.membership.members.values().flat_map(|member| assigned_partitions(&member.assignment));
     let partitions =
         assigned.map(|(name, index)| Partition::new(&StreamRef { tenant: id.tenant.clone(), name }, index));
-    let last_appends = partitions.filter_map(|partition| shards.query(&partition.stream, LastAppend));
+    let last_appends = partitions.filter_map(|partition| shards.query(&partition.stream, LastAppend)?);
     last_appends.map(|time| time.before(MAX_UNCOMMITTED_REPLAY)).fold(group.active_since(), HybridTime::max)
 }
 

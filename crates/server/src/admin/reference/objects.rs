@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use duramen_api::status;
+use duramen_api::{placement, status};
 use utoipa::ToSchema;
 
 use super::Field;
@@ -64,6 +64,37 @@ pub(super) const ALL: &[(&str, &str, &[Field])] = &[
         ("problems", "array of [Finding](#finding)", "The reasons why the cluster is not healthy."),
         ("warnings", "array of [Finding](#finding)", "Conditions that need attention, but don't make the cluster unhealthy."),
         ("feature_level", "[FeatureLevels](#featurelevels)", "The progress of an upgrade."),
+        ("placement", "[PlacementStatus](#placementstatus) or null", "It is `null` if every node has every shard."),
+    ]),
+    ("PlacementStatus", "The placement of the shards, and their moves.", &[
+        ("replicas", "integer", "The replication factor."),
+        ("zone_limit", "integer or null", "The most voters of one shard that a zone may have. It is null if zones are ignored."),
+        ("paused_until", "integer or null", "The time until which no move starts, in microseconds since 1970. It is null unless moves are paused."),
+        ("nodes", "array of [NodeShards](#nodeshards)", "The nodes."),
+        ("moves", "array of [ShardMove](#shardmove)", "The moves that are running or waiting."),
+    ]),
+    ("NodeShards", "The data shards of one node.", &[
+        ("node", "integer", "The node's number."),
+        ("shards", "array of integers", "The shards that it has or is receiving."),
+        ("draining", "boolean", "Whether it is giving up all of its shards."),
+    ]),
+    ("ShardMove", "A change of one shard's voters.", &[
+        ("shard", "integer", "The shard's number."),
+        ("from", "array of integers", "The voters before the move."),
+        ("to", "array of integers", "The voters after the move. They are the same if the move has no target or is being cancelled."),
+        ("state", "string", "`running`, `queued`, `warming_up`, `paused`, `no_target`, `no_majority` or `failing`."),
+        ("reason", "string or null", "Why the move waits, and what to do. It is null for a running move."),
+    ]),
+    ("ClusterRecovery", "The result of `duramenctl cluster recover`.", &[
+        ("dry_run", "boolean", "Whether nothing was changed."),
+        ("lost_nodes", "array of integers", "The nodes that can never return."),
+        ("shards", "array of [RecoveredShard](#recoveredshard)", "The shards that had lost their majority."),
+        ("complete_through", "integer or null", "The earliest `complete_through` of those shards. A restore to this time is consistent across all shards."),
+    ]),
+    ("RecoveredShard", "A shard that continues from its best remaining copy.", &[
+        ("shard", "integer", "The shard's number."),
+        ("node", "integer", "The node that continues it, from its own log or from the archive."),
+        ("complete_through", "integer", "Acknowledged writes after this time may be lost. It is in microseconds since 1970."),
     ]),
     ("FeatureLevels", "The [feature levels](../operations/upgrade.md#feature-levels) of a cluster.", &[
         ("active", "integer", "The level whose formats and operations the cluster uses."),
@@ -104,7 +135,7 @@ pub(super) const ALL: &[(&str, &str, &[Field])] = &[
         ("zone", "string or null", "The node's `node.zone`."),
         ("state", "string", "`up`, `away` after 2 to 5 seconds without a response, or `down` after 15 seconds."),
         ("silent_seconds", "number or null", "The time since the responding node last heard from this node."),
-        ("voter", "boolean", "Whether the node counts towards a majority. A new node is a learner until it has caught up."),
+        ("voter", "boolean", "Whether the node counts towards a majority. A new node is a learner until it has caught up. With a replication factor, it is true for every member."),
         ("version", "string or null", "The node's release."),
         ("leads", "integer", "The number of shards that the node leads."),
         ("behind", "integer", "The node's replication lag in entries, summed over all shards."),
@@ -274,7 +305,12 @@ fn assert_fields<T: ToSchema>(added: &[&str]) {
 #[test]
 fn documented_fields_match_the_status_types() {
     assert_fields::<status::Health>(&["status", "version", "uptime_seconds"]);
-    assert_fields::<status::ClusterStatus>(&["problems", "warnings", "feature_level"]);
+    assert_fields::<status::ClusterStatus>(&["problems", "warnings", "feature_level", "placement"]);
+    assert_fields::<placement::PlacementStatus>(&[]);
+    assert_fields::<placement::NodeShards>(&[]);
+    assert_fields::<placement::ShardMove>(&[]);
+    assert_fields::<placement::ClusterRecovery>(&[]);
+    assert_fields::<placement::RecoveredShard>(&[]);
     assert_fields::<status::FeatureLevels>(&[]);
     assert_fields::<status::NodeLevels>(&[]);
     assert_fields::<status::Finalization>(&[]);

@@ -1,0 +1,260 @@
+//! `duramenctl cluster recover`: continues the shards that have lost their majority, while the others keep serving (ADR 48).
+//!
+//! 1. The map excludes the lost nodes, and freezes the affected shards.
+//! 2. Every other node applies that, and reports its logs, which can no longer change.
+//! 3. The map records the best log of each shard, and a much higher term.
+//! 4. That replica archives an entry of this term, becomes the only voter, and makes the other replicas dormant.
+//! 5. The map ends the freeze, and the planner adds voters.
+//!
+//! Each step is stored before the next one begins, so a repeated command resumes. `specs/recover.py` has the model.
+
+mod survivor;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use duramen_api::placement::{ClusterRecovery, RecoveredShard};
+use duramen_api::status::WindowFate;
+use duramen_api::{Code, Error, Result};
+use duramen_replication::peers::ReplicaId;
+use duramen_types::{EntryId, HybridTime, ShardId, Term};
+use futures::future::{join_all, try_join_all};
+use tokio::time::{sleep, timeout};
+
+use self::survivor::{InspectReplicas, InspectedReplica, TakeOver};
+pub(super) use self::survivor::{serve_inspection, serve_takeover};
+use super::STARTUP_INTERVAL;
+use super::placement_status::numbers;
+use super::scaling::{Scaling, find_node, invalid};
+use crate::placement::{Assignment, Nodes, PlacementMap, Survivor};
+
+/// Lost nodes that are only partitioned never hold this many elections.
+const TERM_STEP: u64 = 1_000_000;
+/// How long the command waits for the recovered shards to accept appends.
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Each remaining node's replica of each data shard.
+type Replicas = BTreeMap<ShardId, Vec<(ReplicaId, InspectedReplica)>>;
+
+pub(crate) struct Recovery<'a> {
+    scaling: Scaling<'a>,
+    lost: Nodes,
+    /// The last archived entry of each shard when the command began.
+    archived: BTreeMap<ShardId, EntryId>,
+}
+
+impl<'a> Recovery<'a> {
+    pub(crate) async fn run(scaling: Scaling<'a>, lost: &[u64], dry_run: bool) -> Result<ClusterRecovery> {
+        let mut map = scaling.latest_map(None).await.map_err(|mut error| {
+            error.message += ". If shard 0 has lost its majority, use `duramen-restore salvage` (runbook, \"Cluster majority lost\")";
+            error
+        })?;
+        let known = &scaling.cluster.local.shards.members().replicas | &map.lost;
+        let named = lost.iter().map(|number| find_node(&known, *number)).collect::<Result<Nodes>>()?;
+        let archived = scaling.cluster.local.archive()?.cold.last_entries().await?;
+        let recovery = Self { scaling, lost: &named | &map.lost, archived };
+        recovery.check_nodes(&map).await?;
+        let replicas = recovery.inspect(None).await?;
+        let affected = recovery.affected_shards(&map, &replicas)?;
+        if affected.is_empty() && (named.is_empty() || !named.is_subset(&map.lost)) {
+            return Err(invalid(
+                "no shard has lost its majority with these nodes; remove them with `duramenctl cluster remove`, which loses nothing",
+            ));
+        }
+        if dry_run {
+            recovery.freeze(&mut map, &affected);
+            recovery.choose_survivors(&mut map, &affected, &replicas);
+        } else {
+            map = recovery.carry_out(&affected).await.map_err(|error| {
+                Error::new(
+                    Code::UnknownOutcome,
+                    format!("the recovery has not finished: {}. Run the same command again", error.message),
+                )
+            })?;
+        }
+        Ok(report(&map, &named, dry_run))
+    }
+
+    fn remaining(&self) -> Nodes {
+        &self.scaling.cluster.local.shards.members().replicas - &self.lost
+    }
+
+    /// Fails unless exactly the lost nodes are unreachable. Any other node could have the best log, or later vote with an old one.
+    async fn check_nodes(&self, map: &PlacementMap) -> Result<()> {
+        let peers = &self.scaling.member.peers;
+        let mut responding = Nodes::from_iter(self.scaling.member.exchange.run_once().await);
+        responding.insert(peers.id());
+        let mut reached = responding.clone();
+        responding
+            .iter()
+            .filter_map(|node| peers.status_of(*node))
+            .for_each(|status| reached.extend(status.reachable()));
+        if let Some(node) = reached.intersection(&self.lost).find(|node| !map.lost.contains(node)) {
+            return Err(invalid(format!(
+                "node {node} is still running; power it off and wait five seconds, or remove it from the list"
+            )));
+        }
+        match self.remaining().difference(&responding).next() {
+            Some(node) => Err(Error::new(
+                Code::Unavailable,
+                format!("node {node} is unreachable too; start it, or add it to the lost nodes"),
+            )),
+            None => Ok(()),
+        }
+    }
+
+    async fn inspect(&self, history: Option<HybridTime>) -> Result<Replicas> {
+        let call = InspectReplicas {
+            lost: self.lost.iter().map(|node| node.get()).collect(),
+            history: history.map(HybridTime::as_micros),
+        };
+        let nodes = self.remaining();
+        let calls = Vec::from_iter(
+            nodes.iter().map(|node| self.scaling.cluster.router.call_node(*node, ShardId::META, &call)),
+        );
+        let mut replicas = Replicas::new();
+        for (node, inspection) in nodes.into_iter().zip(try_join_all(calls).await?) {
+            for (shard, replica) in
+                self.scaling.cluster.local.shards.data_shard_ids().zip(inspection.replicas)
+            {
+                replicas.entry(shard).or_default().push((node, replica));
+            }
+        }
+        Ok(replicas)
+    }
+
+    fn affected_shards(&self, map: &PlacementMap, replicas: &Replicas) -> Result<BTreeSet<ShardId>> {
+        let mut affected = BTreeSet::from_iter(map.recoveries.keys().copied());
+        for (id, replicas) in
+            replicas.iter().filter(|(_, replicas)| !replicas.iter().any(|(_, replica)| replica.leads))
+        {
+            let has_majority = map.shards[id].has_majority(|node| !self.lost.contains(node));
+            if has_majority && !replicas.iter().any(|(_, replica)| replica.needs_lost_nodes) {
+                continue;
+            }
+            if let Some((node, _)) = replicas.iter().find(|(_, replica)| replica.is_corrupt) {
+                return Err(invalid(format!(
+                    "the log of shard {id} on node {node} is corrupt; use `duramen-restore salvage`, which keeps its readable part"
+                )));
+            }
+            affected.insert(*id);
+        }
+        Ok(affected)
+    }
+
+    fn freeze(&self, map: &mut PlacementMap, affected: &BTreeSet<ShardId>) {
+        map.lost.extend(&self.lost);
+        for shard in affected {
+            map.recoveries.entry(*shard).or_default();
+        }
+    }
+
+    /// An earlier choice stands, unless that node is lost too.
+    fn choose_survivors(&self, map: &mut PlacementMap, affected: &BTreeSet<ShardId>, replicas: &Replicas) {
+        let closed =
+            self.scaling.cluster.local.archive.as_ref().map(|archive| archive.closed()).unwrap_or_default();
+        for (id, chosen) in map.recoveries.iter_mut().filter(|(id, _)| affected.contains(id)) {
+            if chosen.is_some_and(|chosen| !self.lost.contains(&chosen.node)) {
+                continue;
+            }
+            let replicas = &replicas[id];
+            let last = |replica: &InspectedReplica| {
+                replica.last.map(EntryId::from).map(|last| (last.term, last.index))
+            };
+            // If only the archive has the shards, the nodes take them in turn.
+            let rotated = replicas.iter().cycle().skip(id.get().into()).take(replicas.len());
+            let (node, _) = rotated.max_by_key(|(_, replica)| last(replica)).expect("this node remains");
+            let terms = replicas
+                .iter()
+                .map(|(_, replica)| replica.term)
+                .chain(chosen.map(|earlier| earlier.term.get()));
+            let applied = replicas.iter().map(|(_, replica)| HybridTime::from_micros(replica.applied_time));
+            let complete_through =
+                applied.chain(closed.get(usize::from(id.get())).copied()).max().unwrap_or_default();
+            let term =
+                terms.fold(self.archived.get(id).map_or(0, |last| last.term.get()), u64::max) + TERM_STEP;
+            *chosen = Some(Survivor {
+                node: *node,
+                term: Term::new(term),
+                complete_through: chosen
+                    .map_or(complete_through, |earlier| earlier.complete_through.min(complete_through)),
+            });
+        }
+    }
+
+    /// Returns the map that has the survivors.
+    async fn carry_out(&self, affected: &BTreeSet<ShardId>) -> Result<PlacementMap> {
+        let cluster = self.scaling.cluster;
+        self.scaling.update(|map| self.freeze(map, affected)).await?;
+        let history = (!affected.is_empty())
+            .then(|| cluster.local.latest_time().max(cluster.local.history.id().start.next()));
+        let replicas = self.inspect(history).await?;
+        let decided = self.scaling.update(|map| self.choose_survivors(map, affected, &replicas)).await?;
+        let chosen = decided.recoveries.iter().filter_map(|(id, survivor)| Some((*id, (*survivor)?)));
+        let chosen = Vec::from_iter(chosen);
+        let takeovers =
+            Vec::from_iter(chosen.iter().map(|(id, survivor)| self.take_over(*id, survivor.node, &replicas)));
+        join_all(takeovers).await.into_iter().collect::<Result<()>>()?;
+        let finish = |map: &mut PlacementMap| {
+            for (id, survivor) in &chosen {
+                if map.recoveries.get(id) == Some(&Some(*survivor)) {
+                    map.recoveries.remove(id);
+                    map.shards.insert(*id, Assignment::on([survivor.node].into()));
+                }
+            }
+        };
+        self.scaling.update(finish).await?;
+        for (shard, survivor) in &chosen {
+            let complete_through = duramen_replication::time::rfc3339(survivor.complete_through);
+            tracing::warn!(%shard, node = survivor.node.number(), complete_through, "recovered a shard that had lost its majority; later writes may be lost");
+        }
+        timeout(REPLICATION_TIMEOUT, self.wait_for_majorities()).await.map_err(|_| {
+            Error::new(
+                Code::Unavailable,
+                "some shards have too few voters to accept appends; see `duramenctl cluster status`",
+            )
+        })?;
+        self.give_up_windows().await.map(|()| decided)
+    }
+
+    async fn take_over(&self, shard: ShardId, survivor: ReplicaId, replicas: &Replicas) -> Result<()> {
+        let others =
+            replicas[&shard].iter().filter(|(node, replica)| *node != survivor && replica.last.is_some());
+        let call = TakeOver { others: others.map(|(node, _)| node.get()).collect() };
+        self.scaling.cluster.router.call_node(survivor, shard, &call).await
+    }
+
+    async fn wait_for_majorities(&self) {
+        let is_writable =
+            |map: &PlacementMap| map.shards.values().all(|shard| 2 * shard.voters.len() > map.factor.into());
+        while !self.scaling.cluster.local.shards.placement().is_some_and(|map| is_writable(&map)) {
+            sleep(STARTUP_INTERVAL).await;
+        }
+    }
+
+    async fn give_up_windows(&self) -> Result<()> {
+        let windows = self.scaling.cluster.rescued().await?;
+        for node in numbers(&self.lost) {
+            if windows.iter().any(|window| window.node == node && window.fate == WindowFate::PossiblyLost) {
+                self.scaling.cluster.give_up_on(node).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn report(map: &PlacementMap, lost: &Nodes, dry_run: bool) -> ClusterRecovery {
+    let mut report = ClusterRecovery::default();
+    report.dry_run = dry_run;
+    report.lost_nodes = numbers(lost);
+    for (id, survivor) in &map.recoveries {
+        let Some(survivor) = survivor else { continue };
+        let mut shard = RecoveredShard::default();
+        shard.shard = id.get();
+        shard.node = survivor.node.number();
+        shard.complete_through = survivor.complete_through.as_micros();
+        report.shards.push(shard);
+    }
+    report.complete_through = report.shards.iter().map(|shard| shard.complete_through).min();
+    report
+}

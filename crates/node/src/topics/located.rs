@@ -1,0 +1,95 @@
+//! A partition that was found, and what its leader epochs say about a client's position.
+
+use std::sync::Arc;
+
+use duramen_replication::shard::Shard;
+use duramen_state::{EpochHistory, Layout};
+use duramen_types::{Offset, RestoreMode, StreamId};
+
+use super::{ErrorCode, KafkaResult};
+use crate::cluster::StateRef;
+
+/// A partition at the moment when it was found.
+#[derive(Debug, Clone)]
+pub(crate) struct Located {
+    /// The local replica. It may be dormant, unless this node was found to serve the partition.
+    pub(crate) shard: Arc<Shard>,
+    /// The state in which the partition was found.
+    pub(crate) state: StateRef,
+    /// Zero for an empty partition that has no stream.
+    pub(crate) id: StreamId,
+    pub(crate) first: Offset,
+    pub(crate) tail: Offset,
+    pub(crate) appended_bytes: u64,
+    pub(crate) epochs: EpochHistory,
+    /// The compacted view.
+    pub(crate) layout: Layout,
+}
+
+impl Located {
+    /// The partition's tail now, or `None` if its stream was deleted or replaced since it was found.
+    pub(crate) fn current_tail(&self) -> Option<Offset> {
+        if self.id == StreamId::ZERO {
+            return Some(self.tail);
+        }
+        Some(self.state.get().stream(self.id)?.next)
+    }
+
+    /// The latest epoch that is not after a client's `epoch`, and the offset up to which that client's records are the partition's.
+    pub(crate) fn end_of_epoch(&self, epoch: i32) -> (i32, Offset) {
+        let (known, end) = self.epochs.end_of(epoch, self.tail);
+        (known, if self.is_discarded(epoch) { end.min(self.first) } else { end })
+    }
+
+    /// A discarded epoch may have begun at any offset, for example with a new topic of the same name.
+    fn is_discarded(&self, epoch: i32) -> bool {
+        self.epochs.end_of(epoch, self.tail).0 != epoch
+            && epoch < self.epochs.current()
+            && !self.state.get().has_begun_epoch(self.id, epoch)
+    }
+
+    /// The end of the epoch, as if restarts began none.
+    pub(crate) fn end_of_epoch_across_restarts(&self, epoch: i32) -> Offset {
+        if self.is_discarded(epoch) {
+            return self.end_of_epoch(epoch).1;
+        }
+        let state = self.state.get();
+        let mut later = self.epochs.after(epoch);
+        later
+            .find(|(later, _)| !state.kafka().epochs.is_restart(*later))
+            .map_or(self.tail, |(_, start)| start)
+    }
+
+    /// Like [`Self::end_of_epoch`], but never before the first offset that a restore has brought back. A client that went back further
+    /// would be out of range, and `auto.offset.reset=latest` would then skip all records. A later trim must still be reported that way.
+    pub(crate) fn restored_end_of_epoch(&self, epoch: i32) -> (i32, Offset) {
+        // The client comes from a later history, which may differ from any offset on. Kafka's -1 would make librdkafka keep its position.
+        if epoch > self.epochs.current() {
+            return (self.epochs.current(), self.first);
+        }
+        let (known, end) = self.end_of_epoch(epoch);
+        if end >= self.first {
+            return (known, end);
+        }
+        let state = self.state.get();
+        let restore = state.journal().restore_of(self.id).filter(|job| job.spec.mode != RestoreMode::Untrim);
+        (known, restore.map_or(end, |job| end.max(job.spec.first)))
+    }
+
+    /// Fails if the shard has left this node during the request, so that its replica may lack the records.
+    pub(crate) fn in_replica(self) -> KafkaResult<Self> {
+        match self.state {
+            StateRef::Replica(_) => Ok(self),
+            StateRef::Excerpt(_) => Err(ErrorCode::NotLeaderOrFollower.into()),
+        }
+    }
+
+    /// Rejects a client that assumes another leader epoch, which makes it check its position. Below 1, it assumes none.
+    pub(crate) fn in_epoch(self, assumed: i32) -> KafkaResult<Self> {
+        match self.epochs.current() {
+            current if assumed < 1 || assumed == current => Ok(self),
+            current if assumed < current => Err(ErrorCode::FencedLeaderEpoch.into()),
+            _ => Err(ErrorCode::UnknownLeaderEpoch.into()),
+        }
+    }
+}
