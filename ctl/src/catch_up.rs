@@ -59,6 +59,11 @@ async fn check(to: &Connection, longest: Duration) -> Result<Value, CommandError
 /// The leader's position is up to a second old, so a follower that keeps up passes even under load.
 fn obstacle(cluster: &Value, shard: &Value, node: &Value) -> Option<Obstacle> {
     let replica = |node: &Value| items(&shard["replicas"]).find(|replica| replica["node"] == *node);
+    // With a replication factor, a node needs only the shards that list it, and shard 0, in which it may be a learner.
+    let has_placement = cluster["placement"].is_object();
+    if has_placement && shard["shard"] != 0 && replica(node).is_none_or(|own| own["voter"] != true) {
+        return None;
+    }
     // A peer's version arrives with its first status. Until then, its position is reported as 0.
     let has_reported = items(&cluster["nodes"]).any(|member| {
         member["node"] == shard["leader"] && member["state"] == "up" && member["version"].is_string()
@@ -66,7 +71,7 @@ fn obstacle(cluster: &Value, shard: &Value, node: &Value) -> Option<Obstacle> {
     let Some(leader) = replica(&shard["leader"]).filter(|_| has_reported) else {
         return Some(Obstacle::NoLeader);
     };
-    let Some(own) = replica(node).filter(|own| own["voter"] == true) else {
+    let Some(own) = replica(node).filter(|own| has_placement || own["voter"] == true) else {
         return Some(Obstacle::NotVoting);
     };
     let synced = |replica: &Value| replica["synced"].as_u64().unwrap_or_default();

@@ -5,6 +5,7 @@ mod catalog;
 mod config;
 mod context;
 mod group;
+mod placement;
 mod records;
 mod restore;
 mod search;
@@ -23,6 +24,7 @@ pub use self::catalog::{
 };
 pub use self::context::{AddContextArgs, ContextCommand};
 pub use self::group::{GroupCommand, ResetArgs};
+pub use self::placement::PlacementCommand;
 pub use self::records::{AppendArgs, ReadArgs, ReadFormat};
 pub use self::restore::{RestoreArgs, StreamRestoreArgs, TenantRestoreArgs};
 pub use self::search::SearchArgs;

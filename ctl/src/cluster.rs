@@ -10,6 +10,7 @@ use crate::admin::{self, Action};
 use crate::connection::Connection;
 use crate::error::CommandError;
 use crate::output::{self, items, size, text};
+use crate::placement;
 
 const PATH: &str = "/cluster";
 /// How often `cluster wait-healthy` polls the node.
@@ -25,6 +26,16 @@ pub async fn status(to: &Connection, as_json: bool) -> Result<(), CommandError> 
 
 /// Prints a table of a cluster's nodes.
 pub fn show_nodes(nodes: &Value) -> Result<(), CommandError> {
+    show_placed_nodes(nodes, &Value::Null)
+}
+
+fn show_placed_nodes(nodes: &Value, placement: &Value) -> Result<(), CommandError> {
+    let role = |node: &Value| match placement::shards_of(placement, &node["node"]) {
+        _ if placement.is_null() => if node["voter"] == true { "voter" } else { "learner" }.to_owned(),
+        (0, true) => "drained".to_owned(),
+        (count, true) => format!("{count}, draining"),
+        (count, false) => count.to_string(),
+    };
     let row = |node: &Value| {
         let state = if node["state"] == "away" { "unreachable".to_owned() } else { text(&node["state"]) };
         let silent = node["silent_seconds"].as_f64().filter(|_| state != "up");
@@ -33,7 +44,7 @@ pub fn show_nodes(nodes: &Value) -> Result<(), CommandError> {
             text(&node["address"]),
             text(&node["zone"]),
             silent.map(|silent| format!("{state} for {silent:.0} s")).unwrap_or(state),
-            if node["voter"].as_bool() == Some(true) { "voter" } else { "learner" }.to_owned(),
+            role(node),
             text(&node["leads"]),
             text(&node["behind"]),
             size(&node["available_bytes"]),
@@ -45,7 +56,7 @@ pub fn show_nodes(nodes: &Value) -> Result<(), CommandError> {
         "address",
         "zone",
         "state",
-        "role",
+        if placement.is_null() { "role" } else { "shards" },
         "leads shards",
         "entries behind",
         "disk free",
@@ -58,7 +69,10 @@ fn show(cluster: &Value, as_json: bool) -> Result<(), CommandError> {
     if as_json {
         return output::json(cluster);
     }
-    show_nodes(&cluster["nodes"])?;
+    show_placed_nodes(&cluster["nodes"], &cluster["placement"])?;
+    if cluster["placement"].is_object() {
+        placement::show(&cluster["placement"])?;
+    }
     for line in feature_levels(&cluster["feature_level"]).into_iter().chain(explanation(cluster)) {
         output::line(&line)?;
     }
@@ -205,6 +219,9 @@ fn advice(cluster: &Value) -> &'static str {
     if shards(cluster).all(|shard| shard["leader"].is_null()) {
         return "start the unreachable nodes; see \"Cluster majority lost\" in the runbook";
     }
+    if unreachable.is_empty() && items(&cluster["placement"]["moves"]).next().is_some() {
+        return "wait longer if shards are moving; otherwise fix what the moves wait for";
+    }
     match (unreachable.is_empty(), reachable.iter().all(|node| node["voter"] == true)) {
         (true, true) => {
             "wait longer; if cluster.join lists nodes that are missing here, start them, or remove them from it and restart every node"
@@ -222,8 +239,16 @@ fn advice(cluster: &Value) -> &'static str {
 }
 
 pub async fn remove(to: &Connection, number: u64, as_json: bool) -> Result<(), CommandError> {
+    // The removal itself reports any error.
+    let has_placement = fetch_status(to).await.is_ok_and(|cluster| cluster["placement"].is_object());
+    if has_placement {
+        placement::drain(to, number).await?;
+    }
     let path = format!("/admin/nodes/{number}/leave");
     let cluster = admin::run_action(to, Action::MembershipChange, &path).await?;
+    if has_placement && !as_json {
+        return output::line(&format!("node {number} has left the cluster, so you can stop it"));
+    }
     show(&cluster, as_json)?;
     if !as_json && cluster["healthy"] != true {
         output::line("`duramenctl cluster status` shows the reasons")?;

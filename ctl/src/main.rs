@@ -22,6 +22,7 @@ mod history;
 mod input;
 mod local_node;
 mod output;
+mod placement;
 mod read;
 #[cfg(test)]
 mod released_client_api;
@@ -176,6 +177,9 @@ async fn run(cli: &Cli, to: &Connection) -> Result<(), CommandError> {
         Command::Cluster { command: ClusterCommand::Remove(node), .. }
         | Command::Node { command: NodeCommand::Leave(node), .. } => {
             cluster::remove(to, node.number, json).await
+        }
+        Command::Cluster { command: ClusterCommand::Placement(command), .. } => {
+            placement::run(to, command).await
         }
         Command::Cluster { command: ClusterCommand::Finalize { dry_run }, .. } => {
             finalize::run(to, *dry_run, json).await

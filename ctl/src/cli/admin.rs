@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use super::examples;
+use super::{PlacementCommand, examples};
 use crate::connection::timeout;
 
 #[derive(Debug, Clone, Subcommand)]
@@ -18,8 +18,8 @@ pub enum ClusterCommand {
     Status,
     /// Wait until the cluster is healthy.
     ///
-    /// A cluster is healthy when every node is up, is a voter, and lags by less than 5 seconds. The exit code is 1 if that doesn't happen
-    /// in time.
+    /// A cluster is healthy when every node is up, is a voter, and lags by less than 5 seconds, and no shard is moving. The exit code
+    /// is 1 if that doesn't happen in time.
     #[command(after_help = examples![
         "# Wait between two steps of a rolling restart",
         "duramenctl cluster wait-healthy --wait 5m",
@@ -31,7 +31,7 @@ pub enum ClusterCommand {
     },
     /// Wait until one node has caught up.
     ///
-    /// The node that the command contacts must be a voter of every shard, and have the entries that each shard's leader last reported.
+    /// The node that the command contacts must be a voter of its shards, and have the entries that each shard's leader last reported.
     /// Unlike `wait-healthy`, this succeeds while a minority of the nodes is down, so it suits a startup probe. The exit code is 1 if the
     /// node doesn't catch up in time.
     #[command(after_help = examples!["duramenctl cluster wait-caught-up --wait 5m"])]
@@ -55,9 +55,12 @@ pub enum ClusterCommand {
     Rescued(RescuedArgs),
     /// Remove a node from the cluster permanently.
     ///
-    /// The node can't rejoin, and its number is never reused.
+    /// The node can't rejoin, and its number is never reused. With a replication factor, the command first moves the node's shards to the
+    /// other nodes, so leave the node running until it has finished.
     #[command(visible_alias = "rm", after_help = examples!["duramenctl cluster remove 3"])]
     Remove(NodeArg),
+    #[command(flatten)]
+    Placement(PlacementCommand),
     /// Finish an upgrade by activating the newest feature level.
     ///
     /// Until then, the cluster keeps the formats of its previous release, and you can roll back one node at a time. Finalizing can't be
