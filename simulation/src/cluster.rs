@@ -50,6 +50,8 @@ pub struct Cluster {
     levels: LevelInvariants,
     /// A machine that a test has deliberately broken. Its node may fail, and its history may diverge.
     pub spoiled: Option<usize>,
+    /// The machines that `cluster recover` has given up. They are exempt like a spoiled one.
+    pub lost: BTreeSet<usize>,
     /// How far the log's time may be ahead of the true time. Set it only while a majority of the clocks is right.
     pub max_time_ahead: Option<Duration>,
 }
@@ -72,6 +74,7 @@ impl Cluster {
             invariants: Invariants::default(),
             levels: LevelInvariants::default(),
             spoiled: None,
+            lost: BTreeSet::new(),
             max_time_ahead: None,
         }
     }
@@ -137,7 +140,7 @@ impl Cluster {
             match machine.failure() {
                 _ if machine.disk.is_off() => ended.push((at, End::PowerCut)),
                 Some(_) if machine.disk.failed_sync().is_some() => ended.push((at, End::Killed)),
-                Some(reason) if self.spoiled != Some(at) => {
+                Some(reason) if self.spoiled != Some(at) && !self.lost.contains(&at) => {
                     let failure =
                         format!("at {:?} the node at {} failed: {reason}", self.now, machine.address);
                     match &mut machine.failures_since_corruption {
@@ -156,11 +159,9 @@ impl Cluster {
         restarted.into_iter().for_each(|at| self.start(at));
         self.check_time()?;
         self.levels.check(&self.machines, self.spoiled)?;
-        let positions = self
-            .machines
-            .iter()
-            .enumerate()
-            .map(|(at, machine)| machine.positions().filter(|_| self.spoiled != Some(at)));
+        let positions = self.machines.iter().enumerate().map(|(at, machine)| {
+            machine.positions().filter(|_| self.spoiled != Some(at) && !self.lost.contains(&at))
+        });
         self.invariants.check(positions.collect())
     }
 

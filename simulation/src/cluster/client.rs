@@ -123,6 +123,13 @@ impl Client {
         Ok(())
     }
 
+    /// Makes the outcome of the records unknown that were acknowledged after `time`.
+    pub fn doubt_after(&mut self, time: HybridTime) {
+        for (value, _) in self.times.iter().filter(|(_, acknowledged)| **acknowledged > time) {
+            self.told.insert(value.clone(), Told::Nothing);
+        }
+    }
+
     /// Whether the client has no request outstanding.
     pub const fn is_idle(&self) -> bool {
         self.pending.is_none()

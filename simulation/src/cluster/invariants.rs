@@ -22,12 +22,22 @@ pub struct Invariants {
     /// The highest index that each machine has ever synced.
     synced: BTreeMap<(usize, ShardId), Index>,
     archived: BTreeMap<ShardId, Index>,
+    /// Machines that are no longer observed may have committed and archived entries.
+    has_lost_machines: bool,
 }
 
 impl Invariants {
     /// Forgets everything except how far the shards are archived, because all disks are about to be rolled back.
     pub fn forget_disks(&mut self) {
         *self = Self { archived: std::mem::take(&mut self.archived), ..Self::default() };
+    }
+
+    /// Forgets the applied entries, because a recovery may replace those that only lost machines had.
+    pub fn accept_loss(&mut self) {
+        self.applied.clear();
+        self.last.clear();
+        self.has_lost_machines = true;
+        self.majority = 0;
     }
 
     /// Forgets the machine's last positions, because its next process applies the Raft log again.
@@ -86,7 +96,10 @@ impl Invariants {
         let (shard, Some(last)) = (position.shard, position.applied) else { return Ok(()) };
         ensure!(Some(&position.first) <= self.archived.get(&shard), "purged, and not archived: {position:?}");
         let beyond = (shard, position.archived.previous().unwrap_or_default())..=(shard, Index::MAX);
-        ensure!(self.applied.range(beyond).next().is_some(), "archived, and not committed: {position:?}");
+        ensure!(
+            self.has_lost_machines || self.applied.range(beyond).next().is_some(),
+            "archived, and not committed: {position:?}"
+        );
         let may_have =
             |at: &usize| self.last[*at].is_none() || self.synced.get(&(*at, shard)) > Some(&last.index);
         ensure!(

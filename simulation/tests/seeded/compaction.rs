@@ -8,6 +8,7 @@ mod steps;
 
 use anyhow::{Context as _, Result};
 
+pub use self::readers::decode;
 use crate::{seeds, support};
 
 const SEED_VARIABLE: &str = "DURAMEN_COMPACTION_SEED";

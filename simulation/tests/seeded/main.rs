@@ -10,6 +10,7 @@ mod expiry;
 mod full_disk;
 mod harness;
 mod histories;
+mod placement;
 mod power_cuts;
 mod runner;
 mod seeds;
@@ -25,12 +26,13 @@ use duramen_types::{Clock as _, SystemClock};
 type Suite = (&'static str, fn() -> Result<()>);
 
 /// The suites that use one core come first, so that none of them runs alone at the end.
-const SUITES: [Suite; 11] = [
+const SUITES: [Suite; 12] = [
     ("corrupt_copies", corrupt_copies::run),
     ("corrupt_disk", corrupt_disk::run),
     ("store_faults", store_faults::run),
     ("topics", topics::run),
     ("compaction", compaction::run),
+    ("placement", placement::run),
     ("full_disk", full_disk::run),
     ("power_cuts", power_cuts::run),
     ("expiry", expiry::run),

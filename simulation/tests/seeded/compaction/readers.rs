@@ -20,7 +20,7 @@ pub fn partition(index: u32) -> StreamRef {
     StreamRef { name: topic.name.partition(index), ..topic }
 }
 
-fn decode(served: Bytes) -> Result<Records> {
+pub fn decode(served: Bytes) -> Result<Records> {
     let (base, bytes) = batch::normalise(served)?;
     let records = Batch::from_trusted(bytes)?.records(base)?;
     records.iter().map(|record| Ok(record.map(|record| (record.offset.get(), record.to_record()))?)).collect()

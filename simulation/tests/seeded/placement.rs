@@ -1,0 +1,35 @@
+//! Placement simulation: four to nine nodes join, drain, fail and are lost, while clients append to every shard through any node.
+
+mod cases;
+mod site;
+mod steps;
+mod workload;
+
+use anyhow::{Context as _, Result};
+
+use crate::{runner, seeds, support};
+
+const SEED_VARIABLE: &str = "DURAMEN_PLACEMENT_SEED";
+const CASE_VARIABLE: &str = "DURAMEN_PLACEMENT_CASE";
+
+pub fn run() -> Result<()> {
+    if let Some(seed) = support::setting::<u64>(SEED_VARIABLE) {
+        println!(
+            "seed {seed}: {}",
+            support::seeded(seed, || steps::play(seed)).with_context(|| format!("seed {seed}"))?
+        );
+        return Ok(());
+    }
+    if let Some(number) = support::setting::<usize>(CASE_VARIABLE) {
+        let (name, case) = cases::ALL.get(number).context("there is no such case")?;
+        println!("{name}: {}", support::seeded(1, case).context(*name)?);
+        return Ok(());
+    }
+    // The last case has 50 nodes.
+    let count =
+        support::sample("DURAMEN_PLACEMENT_CASES", cases::ALL.len() as u64 - 1, cases::ALL.len() as u64);
+    runner::for_each(0..count, |number| {
+        runner::run_child(CASE_VARIABLE, number).map(|report| println!("{report}"))
+    })?;
+    seeds::play(SEED_VARIABLE, support::sample("DURAMEN_PLACEMENT_SEEDS", 1, 8))
+}
