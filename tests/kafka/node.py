@@ -35,6 +35,7 @@ class Node:
             "cluster.shards": 3,
             "wal.segment_size": "32MiB",
         } | (settings or {})
+        self.binary = BINARIES / "duramen"
         self.ca: Path | None = None
         self.process: subprocess.Popen[str] | None = None
 
@@ -47,7 +48,7 @@ class Node:
 
     def spawn(self, overrides: dict[str, object] | None = None) -> None:
         options = [f"--set={key}={value}" for key, value in (self.settings | (overrides or {})).items() if value is not None]
-        self.process = start(self.log, BINARIES / "duramen", "serve", *options)
+        self.process = start(self.log, self.binary, "serve", *options)
 
     def start(self, overrides: dict[str, object] | None = None) -> None:
         self.spawn(overrides)

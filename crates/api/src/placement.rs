@@ -13,6 +13,8 @@ pub struct PlacementStatus {
     pub zone_limit: Option<u8>,
     /// The time until which no move starts, in microseconds since 1970. It is null unless moves are paused.
     pub paused_until: Option<u64>,
+    /// The streams and partitions in all shards. It is null while a shard has no leader.
+    pub streams: Option<u64>,
     /// The nodes.
     pub nodes: Vec<NodeShards>,
     /// The moves that are running or waiting.

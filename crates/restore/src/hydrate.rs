@@ -422,7 +422,7 @@ fn finish<'a>(
 ) -> BoxFuture<'a, Result<HydrateReport>> {
     Box::pin(async move {
         let Downloaded { node, level, fetched, note } =
-            download(store, parent, dir, &mut details, resumed, options).await?;
+            download(store, parent, dir, &mut details, resumed, true, options).await?;
         dir.bind_at(&node, level)?;
         duramen_failpoint::reached(Point::HydrateBound);
         dir.activate(store.clock().now())?;
@@ -448,6 +448,7 @@ pub(crate) fn download<'a>(
     dir: &'a DataDir,
     details: &'a mut Details,
     resumed: bool,
+    fetches_history: bool,
     options: &'a HydrateOptions,
 ) -> BoxFuture<'a, Result<Downloaded>> {
     Box::pin(async move {
@@ -465,14 +466,17 @@ pub(crate) fn download<'a>(
         if !std::mem::replace(&mut details.looked, true) {
             note(dir, store, details, "nothing is downloaded yet".to_owned())?;
         }
-        let fetched = loop {
-            match fetch::fetch(&view, dir, details, options).await {
-                Err(error) if error.suspect_in(store) => {}
-                fetched => break fetched?,
-            }
-        };
-        fetch::outline(&view, dir, options).await?;
-        note(dir, store, details, "everything is downloaded and verified".to_owned())?;
+        let mut fetched = fetch::FetchTotals::default();
+        if fetches_history {
+            fetched = loop {
+                match fetch::fetch(&view, dir, details, options).await {
+                    Err(error) if error.suspect_in(store) => {}
+                    fetched => break fetched?,
+                }
+            };
+            fetch::outline(&view, dir, options).await?;
+            note(dir, store, details, "everything is downloaded and verified".to_owned())?;
+        }
         let node = NodeDescription {
             format_version: FORMAT_VERSION,
             node: details.node,

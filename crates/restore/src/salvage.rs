@@ -51,11 +51,13 @@ pub struct SalvageOptions {
     pub restore: HydrateOptions,
     pub clock: Arc<dyn Clock>,
     pub random: Random,
+    /// Otherwise the new node reads the archived records from the store, so they need not fit on its disk.
+    pub downloads_history: bool,
 }
 
 impl SalvageOptions {
     pub fn new(restore: HydrateOptions, clock: Arc<dyn Clock>, random: Random) -> Self {
-        Self { restore, clock, random }
+        Self { restore, clock, random, downloads_history: true }
     }
 }
 
@@ -173,9 +175,16 @@ impl Salvage<'_> {
                 Some(dir) => dir.clone(),
                 None => hydrate::begin(&archive.view, &mut details, self.to, options).await?,
             };
-            let downloaded =
-                hydrate::download(store, Some(&archive.view), &dir, &mut details, report.resumed, options)
-                    .await?;
+            let downloaded = hydrate::download(
+                store,
+                Some(&archive.view),
+                &dir,
+                &mut details,
+                report.resumed,
+                self.options.downloads_history,
+                options,
+            )
+            .await?;
             report.notes.extend(downloaded.note);
             let prefix = Some((&archive.view, &details.plan));
             let level = copy::write(&dir, details.node, prefix, &tails, &survivors, self.options).await?;
@@ -200,7 +209,7 @@ impl Salvage<'_> {
 
     /// Without an archive, the survivors hold the whole log, which is copied from index 0.
     async fn without_archive(&self, survivors: Survivors) -> Result<SalvageReport> {
-        let SalvageOptions { restore: options, clock, random } = self.options;
+        let SalvageOptions { restore: options, clock, random, .. } = self.options;
         if options.branch.is_some() {
             return Err(SalvageError::BranchWithoutArchive);
         }

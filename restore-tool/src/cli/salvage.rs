@@ -36,6 +36,9 @@ pub(crate) struct SalvageArgs {
     /// Number of concurrent downloads, 1 to 16
     #[arg(long, value_name = "N", value_parser = parallelism())]
     parallelism: Option<usize>,
+    /// Leave the archived records in the store, if they don't fit on one disk
+    #[arg(long)]
+    no_download: bool,
     /// Print the report without writing anything
     #[arg(long)]
     dry_run: bool,
@@ -57,7 +60,8 @@ pub(crate) async fn run(
         observer: progress.observer.clone(),
         ..defaults
     };
-    let options = SalvageOptions::new(restore, clock, Random::from_system());
+    let mut options = SalvageOptions::new(restore, clock, Random::from_system());
+    options.downloads_history = !args.no_download;
     let salvaged = duramen_restore::salvage(store, &args.from, &args.to, &options).await;
     drop(progress);
     let report = salvaged.map_err(|error| match error {

@@ -29,7 +29,9 @@ impl Announcer {
         let table = self.peers.table();
         let describe = |shard: &Arc<Shard>| {
             let members = shard.replica_set();
+            let streams = shard.local_state().count_visible_streams() as u64;
             LedShard {
+                streams,
                 replicas: replica_progress::of(&self.local, shard, &members, &table),
                 is_changing: members.is_changing,
                 archive: archive.map(|archive| archive.progress_of(shard)).unwrap_or_default(),

@@ -34,6 +34,7 @@ pub(super) fn describe(map: &PlacementMap, router: &Router, now: HybridTime) -> 
     status.replicas = map.factor;
     status.zone_limit = (map.zone_limit < map.factor).then_some(map.zone_limit);
     status.paused_until = (now < map.paused_until).then(|| map.paused_until.as_micros());
+    status.streams = map.shards.keys().map(|id| Some(router.report_of(*id)?.streams)).sum();
     for (id, node) in &map.nodes {
         let mut described = NodeShards::default();
         described.node = id.number();

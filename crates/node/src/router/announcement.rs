@@ -33,6 +33,8 @@ pub(crate) struct LedShard {
     pub move_error: Option<String>,
     #[prost(message, repeated, tag = "6")]
     pub possibly_lost: Vec<OpenWindow>,
+    #[prost(uint64, tag = "7")]
+    pub streams: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

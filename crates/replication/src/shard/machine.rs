@@ -166,6 +166,7 @@ impl View {
             *progress = Progress { bytes: progress.bytes, ..Progress::of(&state) };
         });
         *self.state.write() = state;
+        self.outcomes.abandon();
         self.restores.notify_one();
         self.wake_all();
         Ok(())

@@ -43,6 +43,11 @@ impl Outcomes {
         }
     }
 
+    /// Drops the waiters, which they take as an unknown outcome. A snapshot skips their entries, and may be the last thing that a replica gets.
+    pub(super) fn abandon(&self) {
+        self.0.lock().waiting.clear();
+    }
+
     /// Sends the outcome of a committed entry to `share`, now or when the entry is applied.
     pub fn expect(&self, id: EntryId, share: Share) {
         let mut inner = self.0.lock();

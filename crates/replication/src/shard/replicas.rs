@@ -12,7 +12,7 @@ use openraft::{Instant as _, ReadPolicy};
 use tokio::sync::{SemaphorePermit, oneshot};
 use tokio::time::Instant;
 
-use super::raft::{io_error, log_id};
+use super::raft::{ShardRaft, io_error, log_id};
 use super::rpc::{InstallSnapshot, ReadIndex, call};
 use super::sequencer::hold_time;
 use super::{Job, Machine, NotProposed, Shard, Waiter};
@@ -39,6 +39,10 @@ pub struct ReplicaSet {
     pub replicas: BTreeSet<ReplicaId>,
     /// A change of voters is in progress (joint consensus).
     pub is_changing: bool,
+}
+
+pub(super) fn is_member(raft: &openraft::Raft<ShardRaft, Machine>) -> bool {
+    raft.metrics().borrow_watched().membership_config.membership().get_node(raft.node_id()).is_some()
 }
 
 fn raw_ids(ids: BTreeSet<ReplicaId>) -> BTreeSet<u64> {
@@ -158,9 +162,7 @@ impl Shard {
 
     /// Whether the latest membership that this replica knows includes it.
     pub fn is_member(&self) -> bool {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        metrics.membership_config.membership().get_node(&metrics.id).is_some()
+        is_member(&self.raft)
     }
 
     /// Whether this replica is among the voters, or during a change among the old or the new ones.

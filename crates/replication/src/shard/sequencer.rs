@@ -26,6 +26,7 @@ use super::in_flight::{InFlight, Permit};
 use super::lease::LeaderLease;
 use super::proposal::{NotProposed, Proposal, Share, Waiter, parts};
 use super::raft::ShardRaft;
+use super::replicas::is_member;
 use super::window::Window;
 use super::{Machine, View};
 use crate::peers::{Peers, ReplicaId};
@@ -318,6 +319,8 @@ impl Sequencer {
                 // A leader without a lease holds its jobs.
                 Ok(_) => {}
                 Err(_) if self.peers.is_none() => return Role::NoLeader,
+                // A replica outside the group would never apply what it forwards.
+                Err(_) if !is_member(&self.raft) => {}
                 Err(_) => {
                     let leader = self.raft.metrics().borrow_watched().current_leader;
                     if let Some(leader) = leader.filter(|leader| leader != self.raft.node_id()) {

@@ -13,7 +13,7 @@ use duramen_types::Acknowledgement;
 use futures::FutureExt as _;
 use parking_lot::Mutex;
 
-use super::site::{REPLACE_AFTER, Shape, Site};
+use super::site::{REPLACE_AFTER, Shape, Site, shards_by_node};
 use super::steps::recover;
 use super::workload::{append_request, partition, read_all, read_request, values_of};
 
@@ -163,10 +163,7 @@ fn fifty_nodes() -> Result<String> {
         site.settle()?;
     }
     let growth = site.cluster.now() - begun;
-    let shards_by_node = |site: &mut Site| {
-        site.report().map(|report| format!("{:?}", report.placement.map(|placement| placement.nodes)))
-    };
-    let before = shards_by_node(site)?;
+    let before = shards_by_node(&site.report()?);
     (0..50).step_by(3).for_each(|at| site.cluster.end(at, End::PowerCut));
     site.run(Duration::from_secs(2))?;
     for stream in (0..48).map(partition) {
@@ -177,6 +174,6 @@ fn fifty_nodes() -> Result<String> {
         })??;
     }
     site.run(2 * REPLACE_AFTER)?;
-    ensure!(shards_by_node(site)? == before, "shards have moved into the other zones");
+    ensure!(shards_by_node(&site.report()?) == before, "shards have moved into the other zones");
     Ok(format!("grew in {growth:?}, {}", finish(site)?))
 }

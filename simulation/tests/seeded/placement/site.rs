@@ -90,10 +90,12 @@ impl Site {
         if self.members.iter().all(|at| self.cluster.machines[*at].is_up()) {
             return;
         }
+        let count =
+            if self.shape.replicas == Replicas::All && self.cluster.now().is_zero() { usize::MAX } else { 3 };
         let mut by_age = Vec::from_iter(&self.members);
         by_age.sort_by_cached_key(|at| self.cluster.machines[**at].node_file().is_none());
         let seeds =
-            Vec::from_iter(by_age.iter().take(3).map(|at| self.cluster.machines[**at].address.clone()));
+            Vec::from_iter(by_age.iter().take(count).map(|at| self.cluster.machines[**at].address.clone()));
         for &at in &self.members {
             self.cluster.machines[at].config.cluster.join = Some(seeds.join(","));
             self.cluster.start(at);
@@ -236,15 +238,13 @@ impl Site {
 
     /// Checks the balance, the records and the recovery point, and that the planner stays idle meanwhile.
     pub fn check_end(&mut self) -> Result<usize> {
+        self.until("no message is missing", |site| Ok(!site.cluster.wires.is_missing_any()))?;
         self.settle()?;
         let before = self.report()?;
         check_balance(&before)?;
         let records = super::workload::check(self)?;
         let after = self.report()?;
-        ensure!(
-            format!("{:?}", before.placement) == format!("{:?}", after.placement),
-            "shards have moved without a reason"
-        );
+        ensure!(shards_by_node(&before) == shards_by_node(&after), "shards have moved without a reason");
         ensure!(
             self.workload.has_lost_disks || after.status.possibly_lost.is_empty(),
             "unrescued: {:?}",
@@ -263,6 +263,10 @@ fn is_settled(node: &Node, numbers: &BTreeSet<Option<u64>>) -> bool {
             let is_dormant = own.first >= own.synced && own.archived >= own.first;
             is_dormant || shard.replicas.iter().any(|replica| replica.node == node.number())
         })
+}
+
+pub fn shards_by_node(report: &ClusterReport) -> Vec<Vec<u16>> {
+    report.placement.iter().flat_map(|placement| &placement.nodes).map(|node| node.shards.clone()).collect()
 }
 
 fn zone_of(report: &ClusterReport, number: u64) -> Option<&String> {

@@ -12,6 +12,7 @@ use super::super::proposal::{NotProposed, Share, parts};
 use super::super::rpc::{Propose, ProposeResponse, call};
 use super::{Draft, LEADER_POLL_INTERVAL, Role, Sequencer};
 use crate::peers::{Peers, ReplicaId, RpcError};
+use crate::shard::replicas::is_member;
 
 /// The timeout of a forwarded proposal. The client's own timeout expires earlier.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(60);
@@ -53,6 +54,8 @@ impl Sequencer {
                     return parts(shares, &bases)
                         .for_each(|(share, bases)| share.waiting.tell_ahead(id, time, bases));
                 }
+                // The replica has become dormant meanwhile, so the outcome stays unknown.
+                ProposeResponse::Committed { .. } if !is_member(&self.raft) => return,
                 ProposeResponse::Committed { id, item } => {
                     for share in shares {
                         self.view.outcomes.expect(id, Share { first: item as usize + share.first, ..share });

@@ -70,6 +70,7 @@ pub(super) const ALL: &[(&str, &str, &[Field])] = &[
         ("replicas", "integer", "The replication factor."),
         ("zone_limit", "integer or null", "The most voters of one shard that a zone may have. It is null if zones are ignored."),
         ("paused_until", "integer or null", "The time until which no move starts, in microseconds since 1970. It is null unless moves are paused."),
+        ("streams", "integer or null", "The streams and partitions in all shards. It is null while a shard has no leader."),
         ("nodes", "array of [NodeShards](#nodeshards)", "The nodes."),
         ("moves", "array of [ShardMove](#shardmove)", "The moves that are running or waiting."),
     ]),

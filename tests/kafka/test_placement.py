@@ -1,0 +1,198 @@
+"""Six nodes with a replication factor of 3, and a topic with 100 partitions."""
+
+import json
+import shutil
+import subprocess
+from collections import Counter
+from pathlib import Path
+
+import codes
+import pytest
+from batches import batch
+from compacted import wait_for_pass, write
+from librdkafka import GroupConsumer
+from node import BINARIES
+from placed import PARTITIONS, PlacedCluster, Traffic, number_of
+from processes import CommandError, wait_for, wait_until_equal
+from raw import RawClient
+from store import Store
+from test_compaction import now, restore_tool
+from wire import Connection
+
+
+def values(node, topic, *options):
+    return sorted(node.ctl("read", topic, "--all-partitions", "--format", "value", *options).split())
+
+
+def retry(node, *arguments):
+    """An election on a busy machine leaves an outcome unknown, and the manual says to repeat the command."""
+    return wait_for(" ".join(arguments), lambda: node.ctl_json(*arguments))[0]
+
+
+def remove(cluster, node):
+    number = number_of(node)
+    other = next(other for other in reversed(cluster.running()) if other is not node)
+
+    def is_gone():
+        members = [str(member["node"]) for member in json.loads(other.admin("/cluster"))["nodes"]]
+        return number not in members or other.ctl("cluster", "remove", number)
+
+    wait_for("the removal", is_gone)
+    node.kill()
+
+
+def test_clients_keep_running_while_the_cluster_grows_and_shrinks(tmp_path, topic):
+    with Store() as store, PlacedCluster(tmp_path, {"archive.url": store.url}) as cluster, RawClient(cluster.kafka) as client:
+        nodes = cluster.nodes
+        cluster.start(nodes[:3])
+        client.create(topic, PARTITIONS)
+        with pytest.raises(CommandError, match="can't take the shards"):
+            nodes[0].ctl("cluster", "remove", number_of(nodes[1]))
+        with Traffic(cluster.kafka, topic) as traffic:
+            retry(nodes[0], "cluster", "pause-moves")
+            cluster.start(nodes[3:])
+            assert cluster.shard_counts() == [0, 0, 0, 8, 8, 8]
+            wait_for("the metric", lambda: nodes[5].metric("duramen_placement_moves", state="paused"))
+            nodes[5].ctl("cluster", "wait-caught-up")
+            retry(nodes[5], "cluster", "resume-moves")
+            cluster.settle()
+            assert cluster.shard_counts() == [4] * 6
+            wait_until_equal(lambda: len(Counter(partition.leader_id for partition in client.describe(topic).partitions)), 6)
+            wait_until_equal(lambda: sum(sum(node.metric("duramen_placement_led_streams", tenant="default")) for node in nodes), PARTITIONS)
+            nodes[4].kill()
+            traffic.wait_for_progress()
+            cluster.start([nodes[4]])
+            remove(cluster, nodes[0])
+            cluster.settle()
+            assert cluster.shard_counts() == [4, 4, 4, 4, 8]
+        for node in nodes[1], nodes[4]:
+            assert values(node, topic) == sorted(value for *_, value in traffic.acknowledged)
+            assert retry(node, "group", "describe", topic)["uncommitted_partitions"] == 0
+
+
+@pytest.mark.slow
+def test_node_without_shards_restores_searches_and_resets(tmp_path, topic):
+    with PlacedCluster(tmp_path) as cluster, RawClient(cluster.kafka) as client:
+        cluster.start(cluster.nodes)
+        gateway = cluster.nodes[5]
+        gateway.ctl("stream", "create", topic, "--partitions", str(PARTITIONS), "--setting", "max.compaction.lag.ms=100")
+        write(cluster.kafka, topic, [("key", "old"), ("key", "good"), ("other", "commit")], range(PARTITIONS))
+        gateway.ctl("cluster", "drain", number_of(gateway))
+        with GroupConsumer(cluster.kafka, topic, topic) as consumer:
+            wait_until_equal(lambda: [offset for offset, _ in client.committed(topic).values()], [3] * PARTITIONS)
+            good = now()
+            write(cluster.kafka, topic, [("key", "bad")], range(PARTITIONS))
+            assert len(gateway.ctl_json("search", topic, "--key", "other", "-n", "1000")) >= PARTITIONS
+            with RawClient(cluster.kafka, f"as-of-{good.replace('-', '').replace(':', '').replace('+0000', 'Z')}") as past:
+                assert past.values(topic, 99) == ["old", "good", "commit"]
+            gateway.ctl("stream", "restore", topic, "--replace", "--as-of", good, "--yes")
+            write(cluster.kafka, topic, [("new", "after")], range(PARTITIONS))
+            wait_for("the group to continue", lambda: all((3, "after") in consumer.records(index) for index in range(PARTITIONS)))
+        gateway.ctl("group", "reset", topic, "--as-of", good, "--yes")
+        assert retry(gateway, "group", "describe", topic)["lag_records"] == PARTITIONS
+        gateway.ctl("stream", "set", topic, "--compact")
+        wait_for_pass(gateway, topic, end=3)
+        assert Counter(values(gateway, topic, "--compacted")) == dict.fromkeys(["good", "commit", "after"], PARTITIONS)
+        assert len(retry(gateway, "archive", "status")["shards"]) == 9
+
+
+def test_shard_without_a_majority_gives_errors_until_it_is_recovered(tmp_path, topic):
+    with PlacedCluster(tmp_path) as cluster, RawClient(cluster.kafka) as client:
+        cluster.start(cluster.nodes)
+        client.create(topic, PARTITIONS)
+        write(cluster.kafka, topic, [("key", "before")], range(PARTITIONS))
+        first_shard = retry(cluster.nodes[0], "stream", "describe", topic)["shard"]
+        *lost, survivor = cluster.holders(first_shard)
+        outsider = next(node for node in cluster.nodes if node not in [*lost, survivor])
+        recover = ["cluster", "recover", "--lost", ",".join(map(number_of, lost))]
+        with pytest.raises(CommandError, match="still running"):
+            outsider.ctl(*recover, "--yes")
+        with GroupConsumer(cluster.kafka, topic, topic) as consumer:
+            retry(outsider, "archive", "flush")
+            for node in *lost, survivor:
+                node.kill()
+            with pytest.raises(codes.Rejected), Connection(outsider.kafka) as connection:
+                connection.call("Metadata", 12, topics=None)
+            survivor.start()
+            with pytest.raises(CommandError, match="shard"):
+                outsider.ctl("stream", "list", "--timeout", "20s")
+            affected = [shard["shard"] for shard in retry(outsider, *recover, "--dry-run")["shards"]]
+            assert 0 < len(affected) < 8
+            served = next(index for index in range(8) if (first_shard - 1 + index) % 8 + 1 not in affected)
+            client.produce(topic, batch(["meanwhile"]), served)
+            retry(outsider, *recover, "--yes")
+            write(cluster.kafka, topic, [("key", "after")], range(PARTITIONS))
+            wait_for("the group to continue", lambda: all("after" in dict(consumer.records(index)).values() for index in range(PARTITIONS)))
+        lost[0].spawn()
+        assert wait_for("the lost node to exit", lost[0].process.poll) == 1
+        lost[0].kill()
+        cluster.settle()
+        assert Counter(values(outsider, topic)) == {"before": PARTITIONS, "meanwhile": 1, "after": PARTITIONS}
+        retry(outsider, "archive", "flush")
+        restore_tool(outsider, "verify", "--full")
+
+
+@pytest.mark.slow
+def test_salvage_combines_survivors_that_have_different_shards(tmp_path, topic):
+    with PlacedCluster(tmp_path, {"archive.segment_age": "10m"}) as cluster, RawClient(cluster.kafka) as client:
+        nodes = cluster.nodes
+        cluster.start(nodes[:3])
+        client.create(topic, PARTITIONS)
+        write(cluster.kafka, topic, [("key", "archived")], range(PARTITIONS))
+        nodes[0].ctl("archive", "flush")
+        cluster.start(nodes[3:])
+        write(cluster.kafka, topic, [("key", "unarchived")], range(PARTITIONS))
+        for node in nodes[0], nodes[3]:
+            values(node, topic)
+        cluster.kill()
+        old = [node.data.rename(f"{node.data}.old") for node in nodes]
+        restore_tool(nodes[0], "salvage", "--no-download", "--to", nodes[0].data, "--from", old[0], old[3])
+        assert not list(nodes[0].data.glob("**/segments/*"))
+        cluster.start(nodes)
+        assert Counter(values(nodes[4], topic)) == {"archived": PARTITIONS, "unarchived": PARTITIONS}
+
+
+@pytest.mark.slow
+def test_last_release_is_upgraded_scaled_and_restored_to_a_move(tmp_path, topic):
+    release = Path(subprocess.check_output([Path(__file__).parents[1] / "released/build"], text=True).strip())
+    with PlacedCluster(tmp_path, {"cluster.replicas": None, "cluster.replace_after": None}) as cluster:
+        nodes = cluster.nodes
+        for node in nodes[:3]:
+            node.binary = release / "duramen"
+        cluster.start(nodes[:3])
+        with RawClient(cluster.kafka) as client:
+            client.create(topic, PARTITIONS)
+        with Traffic(cluster.kafka, topic) as traffic:
+            traffic.wait_for_progress()
+            for node in nodes[:3]:
+                node.process.terminate()
+                node.process.wait()
+                node.binary = BINARIES / "duramen"
+                cluster.start([node])
+            with pytest.raises(CommandError, match="finalize"):
+                nodes[0].ctl("cluster", "set-replicas", "3")
+            nodes[0].ctl("cluster", "finalize")
+            nodes[1].ctl("cluster", "set-replicas", "3")
+            for node in nodes[3:]:
+                node.spawn()
+            wait_for("a move", lambda: any(len(shard["replicas"]) > 3 for shard in cluster.status()["shards"][1:]))
+            earlier = {value for *_, value in traffic.acknowledged}
+            middle = now()
+            assert cluster.status()["placement"]["moves"]
+            cluster.settle()
+            assert cluster.shard_counts() == [4] * 6
+            for node in nodes[:3]:
+                remove(cluster, node)
+            cluster.settle()
+            traffic.wait_for_progress()
+        expected = values(nodes[3], topic, "--as-of", middle)
+        assert earlier <= set(expected) and len(expected) < len(traffic.acknowledged)
+        nodes[3].ctl("archive", "flush")
+        cluster.kill()
+        restore_tool(nodes[0], "branch", "middle", "--target-time", middle)
+        for node in nodes:
+            shutil.rmtree(node.data)
+            node.settings["archive.branch"] = "middle"
+        cluster.start(nodes[:3])
+        cluster.start(nodes[3:])
+        assert (cluster.shard_counts(), values(nodes[5], topic)) == ([4] * 6, expected)
