@@ -1,8 +1,8 @@
 """Six nodes with a replication factor of 3, and a topic with 100 partitions."""
 
 import json
+import os
 import shutil
-import subprocess
 from collections import Counter
 from pathlib import Path
 
@@ -64,7 +64,7 @@ def test_clients_keep_running_while_the_cluster_grows_and_shrinks(tmp_path, topi
             cluster.start([nodes[4]])
             remove(cluster, nodes[0])
             cluster.settle()
-            assert cluster.shard_counts() == [4, 4, 4, 4, 8]
+            wait_until_equal(cluster.shard_counts, [4, 4, 4, 4, 8])
         for node in nodes[1], nodes[4]:
             assert values(node, topic) == sorted(value for *_, value in traffic.acknowledged)
             assert retry(node, "group", "describe", topic)["uncommitted_partitions"] == 0
@@ -78,14 +78,18 @@ def test_node_without_shards_restores_searches_and_resets(tmp_path, topic):
         gateway.ctl("stream", "create", topic, "--partitions", str(PARTITIONS), "--setting", "max.compaction.lag.ms=100")
         write(cluster.kafka, topic, [("key", "old"), ("key", "good"), ("other", "commit")], range(PARTITIONS))
         gateway.ctl("cluster", "drain", number_of(gateway))
-        with GroupConsumer(cluster.kafka, topic, topic) as consumer:
+        with GroupConsumer(cluster.kafka, topic, topic):
             wait_until_equal(lambda: [offset for offset, _ in client.committed(topic).values()], [3] * PARTITIONS)
             good = now()
             write(cluster.kafka, topic, [("key", "bad")], range(PARTITIONS))
             assert len(gateway.ctl_json("search", topic, "--key", "other", "-n", "1000")) >= PARTITIONS
             with RawClient(cluster.kafka, f"as-of-{good.replace('-', '').replace(':', '').replace('+0000', 'Z')}") as past:
                 assert past.values(topic, 99) == ["old", "good", "commit"]
-            gateway.ctl("stream", "restore", topic, "--replace", "--as-of", good, "--yes")
+            restore = ["stream", "restore", topic, "--replace", "--as-of", good, "--yes"]
+            with pytest.raises(CommandError, match="has members"):
+                gateway.ctl(*restore)
+        gateway.ctl(*restore)
+        with GroupConsumer(cluster.kafka, topic, topic) as consumer:
             write(cluster.kafka, topic, [("new", "after")], range(PARTITIONS))
             wait_for("the group to continue", lambda: all((3, "after") in consumer.records(index) for index in range(PARTITIONS)))
         gateway.ctl("group", "reset", topic, "--as-of", good, "--yes")
@@ -154,7 +158,7 @@ def test_salvage_combines_survivors_that_have_different_shards(tmp_path, topic):
 
 @pytest.mark.slow
 def test_last_release_is_upgraded_scaled_and_restored_to_a_move(tmp_path, topic):
-    release = Path(subprocess.check_output([Path(__file__).parents[1] / "released/build"], text=True).strip())
+    release = Path(os.environ["LAST_RELEASE"])
     with PlacedCluster(tmp_path, {"cluster.replicas": None, "cluster.replace_after": None}) as cluster:
         nodes = cluster.nodes
         for node in nodes[:3]:

@@ -19,7 +19,7 @@ use duramen_types::{HybridTime, Index, ShardId, Term};
 use duramen_wal::Keep;
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 use tracing::Instrument as _;
 
 use super::OpenArchive;
@@ -139,16 +139,33 @@ impl Closing {
 
     /// Runs a cycle whenever one is due, and purges the WAL after it.
     pub(super) async fn run(self: Arc<Self>, purging: Arc<Purging>, opened: Arc<OpenArchive>) {
+        let purge_wanted = Notify::new();
+        // A purge waits for the entries in flight to an unreachable follower, which must not delay the recovery point.
+        let purges = async {
+            let mut retained = true;
+            loop {
+                tokio::select! {
+                    () = purge_wanted.notified() => {}
+                    () = tokio::time::sleep(PURGE_RETRY), if !retained => {}
+                }
+                if self.uploads.has_competing_writer() {
+                    return;
+                }
+                retained = purging.retain(&opened).await;
+            }
+        };
+        tokio::join!(self.run_cycles(&purge_wanted), purges);
+    }
+
+    async fn run_cycles(&self, purge_wanted: &Notify) {
         let age = self.context.settings.archive.segment_age;
         // Entries that were archived before the last stop may lack a closed timestamp, so the first cycle is unconditional.
         self.uploads.activity.notify_one();
-        let mut retained = true;
         let has_peers = self.context.shards.replicas().iter().any(|shard| shard.has_peers());
         loop {
             tokio::select! {
                 () = self.uploads.activity.notified() => {}
                 () = tokio::time::sleep(MEMBER_PURGE_INTERVAL), if has_peers => {}
-                () = tokio::time::sleep(PURGE_RETRY), if !retained => {}
             }
             tokio::time::sleep(age).await;
             if self.is_cycle_due() {
@@ -158,11 +175,11 @@ impl Closing {
                 }
             }
             self.clear_errors_of_unled_shards();
+            purge_wanted.notify_one();
             if self.uploads.has_competing_writer() {
                 // This is permanent: an operator has to decide which of the two writers continues.
                 return;
             }
-            retained = purging.retain(&opened).await;
         }
     }
 
