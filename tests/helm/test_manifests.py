@@ -69,6 +69,13 @@ def test_optional_values_reach_the_manifests() -> None:
     assert [name for index, name in enumerate(MARKED_VALUES) if f"marker-{index}-x" not in manifests] == []
 
 
+def test_scaling_with_a_replication_factor_changes_no_pod() -> None:
+    three, twelve = (node_pod(render("replicationFactor=3", "zoneLabel=zone", f"replicas={count}")) for count in (3, 12))
+    assert three == twelve
+    assert {"name": "DURAMEN_CLUSTER__REPLICAS", "value": "3"} in three["containers"][0]["env"]
+    assert render("replicationFactor=null") == render()
+
+
 def test_kafka_is_off_by_default_and_its_values_may_be_missing() -> None:
     manifests = render()
     assert "kafka" not in json.dumps(manifests).lower()
@@ -120,6 +127,10 @@ def test_timeouts_allow_slow_starts_stores_and_stops() -> None:
     ("assignment", "named_value"),
     [
         ("replicas=2", "replicas"),
+        ("replicas=6", "replicationFactor"),
+        ("replicationFactor=5", "at least"),
+        ("replicationFactor=3", "zoneLabel"),
+        ("settings.cluster.replicas=3", "replicationFactor"),
         ("replicaCount=3", "replicaCount"),
         ("image.repository=", "image.repository"),
         ("archive.url=", "archive.url"),

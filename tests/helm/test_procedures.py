@@ -18,6 +18,18 @@ def restore(release: Release, arguments: str, *assignments: str) -> None:
     release.wait_until_ready(release.values.get("replicas", 3))
 
 
+def remove_last_two_of_five(release: Release) -> None:
+    def remove_listed_nodes() -> bool:
+        nodes = json.loads(release.ctl("cluster status --json"))["nodes"]
+        leaving = [node["node"] for node in nodes if node["address"].startswith(("duramen-4.", "duramen-5."))]
+        for number in leaving:
+            release.ctl(f"cluster remove {number}")
+        return not leaving
+
+    # An election leaves a removal's outcome unknown. The manual says to repeat the command while the node is listed.
+    wait_for("the removal of two nodes", remove_listed_nodes)
+
+
 def test_single_node_is_rebuilt_from_the_archive(release: Release) -> None:
     release.values |= {"replicas": 1, "allowInsecure": True, "tls": {}, "bootstrapTokenSecret": "", "kafka": {"enabled": True}}
     release.apply()
@@ -87,22 +99,33 @@ def test_release_grows_to_five_nodes_and_shrinks(release: Release) -> None:
     with pytest.raises(CommandError, match="confirmScaleDown"):
         release.apply("replicas=3")
     assert len(release.healthy_nodes()) == 5
-
-    def remove_listed_nodes() -> bool:
-        nodes = json.loads(release.ctl("cluster status --json"))["nodes"]
-        leaving = [node["node"] for node in nodes if node["address"].startswith(("duramen-4.", "duramen-5."))]
-        for number in leaving:
-            release.ctl(f"cluster remove {number}")
-        return not leaving
-
-    # An election leaves a removal's outcome unknown. The manual says to repeat the command while the node is listed.
-    wait_for("the removal of two nodes", remove_listed_nodes)
+    remove_last_two_of_five(release)
     assert len(release.healthy_nodes()) == 3
     release.apply("replicas=3", "confirmScaleDown=true")
     release.kubectl("delete pvc data-duramen-4 data-duramen-5")
     release.wait_until_ready(3)
     assert len(release.healthy_nodes()) == 3
     assert release.records("orders", index=3) == ["one"]
+
+
+@pytest.mark.slow
+def test_release_with_a_replication_factor_scales_without_restarts(release: Release) -> None:
+    release.values["replicationFactor"] = 3
+    release.apply()
+    release.wait_until_ready(3)
+    first_pods = release.pods()
+    release.ctl("append orders", stdin="one\n")
+    release.apply("replicas=5")
+    release.wait_until_ready(5)
+    assert len(release.healthy_nodes()) == 5
+    placement = json.loads(release.ctl("cluster status --json"))["placement"]
+    assert (placement["zone_limit"], sorted(len(node["shards"]) for node in placement["nodes"])) == (1, [1, 1, 1, 1, 2])
+    remove_last_two_of_five(release)
+    release.apply("confirmScaleDown=true")
+    release.kubectl("delete pvc data-duramen-4 data-duramen-5")
+    assert len(release.healthy_nodes()) == 3
+    assert release.records("orders", index=3) == ["one"]
+    assert all(pod.exit_code is None and not pod.deleted.is_set() for pod in first_pods)
 
 
 @pytest.mark.slow

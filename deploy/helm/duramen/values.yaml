@@ -1,8 +1,11 @@
 # See docs/operations/kubernetes.md. Every value whose name ends in "Secret" names an existing Secret in the release's namespace.
 
-# The number of nodes: 1, 3 or 5.
+# The number of nodes: 1, 3 or 5, or up to 50 with a replication factor.
 replicas: 3
-# Confirms that you have removed two of five nodes with `duramenctl cluster remove`. Set it only for the upgrade that lowers `replicas`.
+# The number of nodes that have each shard: all, 3 or 5. With 3 or 5, more nodes add capacity. See docs/operations/scaling.md.
+# A cluster that already runs also needs `duramenctl cluster set-replicas`.
+replicationFactor: all
+# Confirms that you have removed the last pods' nodes with `duramenctl cluster remove`. Set it only for the upgrade that lowers `replicas`.
 confirmScaleDown: false
 
 image:

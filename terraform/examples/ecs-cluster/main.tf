@@ -11,6 +11,7 @@ module "node" {
 
   name               = var.name
   nodes              = { for index, subnet_id in var.subnet_ids : index + 1 => { subnet_id = subnet_id } }
+  replication_factor = var.replication_factor
   image              = var.image
   archive_url        = module.archive.url
   policy_arns        = { archive = module.archive.node_policy_arn }

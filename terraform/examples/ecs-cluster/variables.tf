@@ -35,8 +35,19 @@ variable "bucket_name" {
   }
 }
 
+variable "replication_factor" {
+  description = "Number of nodes that have each shard: 3 or 5, or null for all of them. With a factor, more nodes add capacity (docs/operations/scaling.md). A cluster that already runs also needs `duramenctl cluster set-replicas`."
+  type        = number
+  default     = null
+
+  validation {
+    condition     = contains([3, 5], coalesce(var.replication_factor, 3))
+    error_message = "The value must be 3, 5 or null."
+  }
+}
+
 variable "subnet_ids" {
-  description = "IDs of the nodes' private subnets, one entry for each of three or five nodes. Never reorder the list, because a node's number is its position."
+  description = "IDs of the nodes' private subnets, one entry for each of three or five nodes, or of up to 50 with `replication_factor`. Never reorder the list, because a node's number is its position."
   type        = list(string)
 
   validation {

@@ -8,11 +8,18 @@ locals {
   clustered = length(var.nodes) > 1
   members   = local.clustered ? var.nodes : {}
 
+  # With a replication factor, only the three lowest numbers are listed, so that scaling changes no other node.
+  seeds = [
+    for number in keys(local.members) : number
+    if var.replication_factor == null || length([for other in keys(local.members) : other if tonumber(other) < tonumber(number)]) < 3
+  ]
+  factor_settings = var.replication_factor == null ? {} : { "cluster.replicas" = tostring(var.replication_factor) }
+
   # A task gets a new IP address at every start, so peers use the Cloud Map names, and resolve them for each connection. The Cloud Map
   # services must have no health check, because a node becomes healthy only after its peers have found it.
   hosts = { for number, _ in local.members : number => "node-${number}.${var.namespace}" }
   member_settings = { for number, host in local.hosts : number => {
-    "cluster.join"           = join(",", formatlist("%s:7701", values(local.hosts)))
+    "cluster.join"           = join(",", [for seed in local.seeds : "${local.hosts[seed]}:7701"])
     "listen.peers"           = "0.0.0.0:7701"
     "listen.advertise_peers" = "${host}:7701"
     "node.zone"              = data.aws_subnet.node[number].availability_zone

@@ -131,7 +131,7 @@ locals {
     command     = ["serve"]
     stopTimeout = local.stop_seconds
     environment = concat(
-      [for key, value in merge(lookup(local.member_settings, number, {}), lookup(local.kafka_settings, number, {}), local.settings, { "node.id" = number }) : { name = "DURAMEN_${upper(replace(key, ".", "__"))}", value = value }],
+      [for key, value in merge(lookup(local.member_settings, number, {}), local.factor_settings, lookup(local.kafka_settings, number, {}), local.settings, { "node.id" = number }) : { name = "DURAMEN_${upper(replace(key, ".", "__"))}", value = value }],
       [{ name = "DURAMEN_ARCHIVE", value = var.archive_url }],
     )
     mountPoints  = concat(local.with_data.mountPoints, local.access_mounts)

@@ -14,13 +14,29 @@ variable "name" {
   }
 }
 
+variable "replication_factor" {
+  description = "Number of nodes that have each shard: 3 or 5, or null for all of them. With a factor, more nodes add capacity (docs/operations/scaling.md). A cluster that already runs also needs `duramenctl cluster set-replicas`."
+  type        = number
+  default     = null
+
+  validation {
+    condition     = contains([3, 5], coalesce(var.replication_factor, 3))
+    error_message = "The value must be 3, 5 or null."
+  }
+}
+
 variable "nodes" {
-  description = "Subnets of one, three or five nodes, by node number (`node.id`). A node's volume stays in the availability zone of its subnet. A cluster must be in one VPC, with fewer than half of its nodes in any one zone."
+  description = "Subnets of one, three or five nodes, or up to 50 with `replication_factor`, by node number (`node.id`). A node's volume stays in the availability zone of its subnet. A cluster must be in one VPC, with fewer than half of its nodes in any one zone."
   type        = map(object({ subnet_id = string }))
 
   validation {
-    condition     = contains([1, 3, 5], length(var.nodes))
-    error_message = "This module runs one node, or a cluster of three or five. An even number tolerates no more failures than one node fewer."
+    condition     = var.replication_factor != null || contains([1, 3, 5], length(var.nodes))
+    error_message = "This module runs one node, or a cluster of three or five. An even number tolerates no more failures than one node fewer. To add capacity, set replication_factor."
+  }
+
+  validation {
+    condition     = length(var.nodes) >= coalesce(var.replication_factor, 0) && length(var.nodes) <= 50
+    error_message = "List at least as many nodes as replication_factor, and at most 50."
   }
 
   validation {

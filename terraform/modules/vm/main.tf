@@ -29,11 +29,17 @@ locals {
   members = length(var.nodes) > 1 ? var.nodes : {}
   peers   = { for number, _ in local.members : number => "${aws_network_interface.node[number].private_ip}:7701" }
   cluster = { for number, _ in var.nodes : number => length(var.nodes) > 1 ? {
-    "cluster.join"           = join(",", values(local.peers))
+    "cluster.join"           = join(",", [for seed in local.seeds : local.peers[seed]])
     "listen.peers"           = "0.0.0.0:7701"
     "listen.advertise_peers" = local.peers[number]
     "node.zone"              = data.aws_subnet.node[number].availability_zone
   } : {} }
+  # With a replication factor, only the three lowest numbers are listed, so that scaling changes no other node.
+  seeds = [
+    for number in keys(local.members) : number
+    if var.replication_factor == null || length([for other in keys(local.members) : other if tonumber(other) < tonumber(number)]) < 3
+  ]
+  factor_settings = var.replication_factor == null ? {} : { "cluster.replicas" = tostring(var.replication_factor) }
   # The nodes share one archive, so only one of them verifies it.
   verifier = keys(var.nodes)[0]
   # The same node runs the restore drills. They use its root volume, so that they can't fill the data volume.
@@ -89,7 +95,7 @@ locals {
   # The other settings are environment variables, because `settings` may hold secrets and doesn't say which TOML type a value has.
   variables = { for number, _ in var.nodes : number => merge(
     {
-      for key, value in merge(local.cluster[number], local.kafka_settings[number], local.settings, { "node.id" = number }) : "DURAMEN_${upper(replace(key, ".", "__"))}" => value
+      for key, value in merge(local.cluster[number], local.factor_settings, local.kafka_settings[number], local.settings, { "node.id" = number }) : "DURAMEN_${upper(replace(key, ".", "__"))}" => value
       if key != "archive.url" && !contains(keys(local.file_settings), key)
     },
     # The node and duramen-restore both read DURAMEN_ARCHIVE, so they can't disagree. The node ignores DURAMEN_BRANCH.

@@ -1,3 +1,8 @@
+{{/* The replication factor, or nothing for `all`. The value is missing after `helm upgrade --reuse-values` from an older chart. */}}
+{{- define "duramen.factor" -}}
+{{- .Values.replicationFactor | default "all" | toString | trimPrefix "all" }}
+{{- end }}
+
 {{/* The node settings that follow from the chart's values. Kubernetes expands the $(…) references. */}}
 {{- define "duramen.derivedSettings" -}}
 node.id: $(POD_INDEX)
@@ -10,7 +15,13 @@ listen.admin: "{{ .Values.listenAddress }}:7702"
 listen.allow_insecure: {{ .Values.allowInsecure }}
 {{- if gt (int .Values.replicas) 1 }}
 {{- $peers := list }}
-{{- range until (int .Values.replicas) }}
+{{- $listed := int .Values.replicas }}
+{{- with include "duramen.factor" . }}
+cluster.replicas: {{ . }}
+{{- /* Only the seeds are listed, so that scaling changes no other pod. */}}
+{{- $listed = 3 }}
+{{- end }}
+{{- range until $listed }}
 {{- $peers = append $peers (printf "%s-%d.%s:7701" (include "duramen.name" $) (add1 .) (include "duramen.podDomain" $)) }}
 {{- end }}
 cluster.join: {{ join "," $peers }}
@@ -56,6 +67,9 @@ archive.recovery_window: {{ int .Values.expiry.windowDays }}d
 {{- $name := print $section "." $key }}
 {{- if or (hasKey $all $name) (has $name (list "cluster.join" "listen.peers")) }}
 {{- fail (printf "settings.%s can't be set, because the chart derives it from other values" $name) }}
+{{- end }}
+{{- if eq $name "cluster.replicas" }}
+{{- fail "settings.cluster.replicas can't be set; use replicationFactor" }}
 {{- end }}
 {{- if has $name (list "archive.url" "archive.endpoint" "archive.region" "archive.path_style" "archive.allow_http") }}
 {{- fail (printf "settings.%s would not reach the jobs; put it in archive.url, as in s3://bucket/prefix?region=eu-west-1" $name) }}

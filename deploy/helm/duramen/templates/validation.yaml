@@ -1,7 +1,17 @@
 {{- /* Rejects the mistakes that values.schema.json can't explain, all at once. It renders nothing. */}}
 {{- $errors := list }}
 {{- $replicas := int .Values.replicas }}
+{{- $factor := include "duramen.factor" . | int }}
 
+{{- if not (or $factor (has $replicas (list 1 3 5))) }}
+{{- $errors = append $errors "replicas must be 1, 3 or 5, unless you set replicationFactor to 3 or 5" }}
+{{- end }}
+{{- if lt $replicas $factor }}
+{{- $errors = append $errors "replicas must be at least replicationFactor" }}
+{{- end }}
+{{- if and $factor (eq .Values.spread "zones") (not .Values.zoneLabel) }}
+{{- $errors = append $errors "replicationFactor requires zoneLabel, or one zone could get all replicas of a shard; to accept that, set spread to machines" }}
+{{- end }}
 {{- if not .Values.image.repository }}
 {{- $errors = append $errors "image.repository is required: build deploy/docker/Dockerfile, and push the image to your registry" }}
 {{- end }}
@@ -47,14 +57,14 @@
 {{- if eq $replicas 1 }}
 {{- $errors = append $errors "replicas can't be lowered to 1, because the remaining node would have no majority; restore into a single node instead" }}
 {{- else if not $.Values.confirmScaleDown }}
-{{- $errors = append $errors "before you lower replicas, remove the last two pods' nodes with `duramenctl cluster remove`, and set confirmScaleDown" }}
+{{- $errors = append $errors "before you lower replicas, remove the last pods' nodes with `duramenctl cluster remove`, and set confirmScaleDown" }}
 {{- end }}
 {{- end }}
 {{- end }}
 
 {{- /* Nodes on old volumes would continue the old cluster beside the restored one. duramen-restore itself checks the first volume. */}}
 {{- if .Values.restore.args }}
-{{- range $index := list 1 2 3 4 5 }}
+{{- range $index := untilStep 1 (max 5 $replicas | add1 | int) 1 }}
 {{- $claim := printf "%s-%s-%d" $.Values.storage.name (include "duramen.name" $) $index }}
 {{- if or (has $claim $.Values.restore.oldClaims) (and (gt $index 1) (lookup "v1" "PersistentVolumeClaim" $.Release.Namespace $claim)) }}
 {{- $errors = append $errors (printf "a restore needs new volumes, but the claim %s exists; set another storage.name" $claim) }}

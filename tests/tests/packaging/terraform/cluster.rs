@@ -118,6 +118,48 @@ fn single_vm_grows_into_a_cluster_without_destroying_resources() -> Result<()> {
     Ok(())
 }
 
+/// The new nodes have numbers that sort before 2 as text.
+#[test]
+fn scaling_with_a_replication_factor_changes_no_other_node() -> Result<()> {
+    for (example, kind) in [("three-vms", "aws_launch_template"), ("ecs-cluster", "aws_ecs_task_definition")]
+    {
+        let Some(terraform) = Terraform::find()? else { return Ok(()) };
+        let file = terraform.example(example).join("main.tf");
+        std::fs::write(
+            &file,
+            std::fs::read_to_string(&file)?.replace("replication_factor = var.replication_factor", ""),
+        )?;
+        terraform.set_node_arguments(example, "replication_factor = 3")?;
+        let deploy = || terraform.deploy(example, "acme-duramen");
+        let before = deploy()?;
+        let three = std::fs::read_to_string(&file)?;
+        let six = "in concat(var.subnet_ids, var.subnet_ids) : index + (index < 3 ? 1 : 7)";
+        std::fs::write(&file, three.replace("in var.subnet_ids : index + 1", six))?;
+        let grown = deploy()?;
+        let added = match indexed(&grown, kind, "node", "12")?["container_definitions"].as_str() {
+            Some(containers) => containers.to_owned(),
+            None => user_data_files(&node_resources(&grown, "12"), "node")?.into_values().collect(),
+        };
+        ensure!(added.contains("DURAMEN_CLUSTER__REPLICAS"), "{added}");
+        for number in 10..=12 {
+            terraform
+                .run(example, &["state", "rm", &format!("module.node.aws_ebs_volume.data[\"{number}\"]")])?;
+        }
+        std::fs::write(&file, three)?;
+        for after in [grown, deploy()?] {
+            for number in NODE_IDS {
+                let old = indexed(&before, kind, "node", number)?;
+                let new = indexed(&after, kind, "node", number)?;
+                ensure!(
+                    ["user_data", "container_definitions"].iter().all(|key| old[key] == new[key]),
+                    "{old:#}\n{new:#}"
+                );
+            }
+        }
+    }
+    Ok(())
+}
+
 #[test]
 fn replacement_vm_attaches_the_nodes_network_interface() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
