@@ -39,7 +39,7 @@ quick *arguments:
 # Run the full tier's simulations with seeds that the commit hash determines, because fixed seeds find nothing new
 sims-of-commit:
     DURAMEN_TESTS=full DURAMEN_SIM_FIRST=$((0x$(git rev-parse HEAD | cut -c1-7))) \
-        cargo test --workspace --test seeded -- histories clusters topics expiry merging compaction
+        cargo test --workspace --test seeded -- histories clusters topics expiry merging compaction placement
 
 # Check the protocol models exhaustively
 models:
@@ -49,6 +49,10 @@ models:
 # Simulate compaction with many seeds
 compaction seeds="3000":
     DURAMEN_COMPACTION_SEEDS={{ seeds }} cargo test --release -p duramen-simulation --test seeded -- compaction
+
+# Simulate placement with many seeds, and with 50 nodes
+placement seeds="5000":
+    DURAMEN_PLACEMENT_CASES=5 DURAMEN_PLACEMENT_SEEDS={{ seeds }} cargo test --release -p duramen-simulation --test seeded -- placement
 
 # Simulate merging with many seeds, and then measure a year of one record a second
 merging seeds="3000":
