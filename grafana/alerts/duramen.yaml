@@ -163,8 +163,20 @@ groups:
           severity: warning
         annotations:
           summary: "Voters missing{{ with $labels.cluster }} in cluster {{ . }}{{ end }}: {{ $value }}"
-          description: "The cluster has fewer voters than cluster.join lists, so it tolerates fewer failures than intended."
+          description: "A shard has fewer voters than the replication factor or cluster.join requires, so it tolerates fewer failures than intended."
           runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#cluster-node-replaced
+
+      - alert: DuramenShardMovesBlocked
+        expr: >-
+          max by (cluster, state)
+          (duramen_placement_moves{state=~"no_target|failing"} unless on (cluster, instance) duramen:node_isolated) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Shards that can't move{{ with $labels.cluster }} in cluster {{ . }}{{ end }}: {{ $value }} ({{ $labels.state }})"
+          description: "A repair, a drain or a rebalance is not making progress. `duramenctl cluster status` shows the reason."
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#shard-moves-blocked
 
   - name: duramen-disk
     rules:

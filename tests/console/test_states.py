@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from cluster import Cluster
 from node import BINARIES, Node
+from placed import PlacedCluster
 from playwright.sync_api import expect
 from processes import CommandError, run, start
 
@@ -57,6 +58,20 @@ def test_lost_majority_is_announced_on_every_page_until_it_returns(console, tmp_
         second.spawn()
         expect(console.link("orders")).to_be_visible()
         expect(console.page.locator("#alerts")).to_be_empty()
+
+
+def test_node_without_shards_shows_the_placement_and_every_stream(console, tmp_path):
+    with PlacedCluster(tmp_path, {"cluster.lease": "2s"}) as cluster:
+        first, joining = cluster.nodes[0], cluster.nodes[3]
+        cluster.start(cluster.nodes[:3])
+        first.append("orders", ["stored elsewhere"])
+        first.ctl("cluster", "pause-moves")
+        cluster.start([joining])
+        console.open(joining)
+        console.shows("4 of 4 nodes up", "at most 1 per zone", "Shard moves", "resume-moves")
+        console.review("placement")
+        console.follow("Streams", "orders")
+        console.shows("stored elsewhere")
 
 
 def test_backups_show_branches_checks_and_corruption(console, node):

@@ -12,11 +12,12 @@ from batches import batch
 from compacted import wait_for_pass, write
 from librdkafka import GroupConsumer
 from node import BINARIES
-from placed import PARTITIONS, PlacedCluster, Traffic, number_of
+from placed import PlacedCluster, number_of
 from processes import CommandError, wait_for, wait_until_equal
 from raw import RawClient
 from store import Store
 from test_compaction import now, restore_tool
+from traffic import PARTITIONS, Traffic
 from wire import Connection
 
 

@@ -830,7 +830,7 @@ tests:
               cluster: prod
             exp_annotations:
               summary: 'Voters missing in cluster prod: 1'
-              description: 'The cluster has fewer voters than cluster.join lists, so it tolerates fewer failures than intended.'
+              description: 'A shard has fewer voters than the replication factor or cluster.join requires, so it tolerates fewer failures than intended.'
               runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#cluster-node-replaced
   - name: DuramenVotersMissing is silent
     interval: 30s
@@ -853,6 +853,39 @@ tests:
         exp_alerts: []
       - eval_time: 15m
         alertname: DuramenVotersMissing
+        exp_alerts: []
+  - name: DuramenShardMovesBlocked fires
+    interval: 30s
+    input_series:
+      - series: 'duramen_placement_moves{cluster="prod", instance="n1", state="no_target"}'
+        values: '24x40'
+      - series: 'duramen_placement_moves{cluster="prod", instance="n2", state="no_target"}'
+        values: '24x40'
+    alert_rule_test:
+      - eval_time: 9m54s
+        alertname: DuramenShardMovesBlocked
+        exp_alerts: []
+      - eval_time: 10m
+        alertname: DuramenShardMovesBlocked
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              cluster: prod
+              state: no_target
+            exp_annotations:
+              summary: "Shards that can't move in cluster prod: 24 (no_target)"
+              description: 'A repair, a drain or a rebalance is not making progress. `duramenctl cluster status` shows the reason.'
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#shard-moves-blocked
+  - name: DuramenShardMovesBlocked is silent
+    interval: 30s
+    input_series:
+      - series: 'duramen_placement_moves{cluster="prod", instance="n1", state="paused"}'
+        values: '24x40'
+      - series: 'duramen_placement_moves{cluster="prod", instance="n1", state="failing"}'
+        values: '1x10 stale'
+    alert_rule_test:
+      - eval_time: 15m
+        alertname: DuramenShardMovesBlocked
         exp_alerts: []
   - name: DuramenRecordsPossiblyLost fires
     interval: 30s

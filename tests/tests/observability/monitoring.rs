@@ -59,6 +59,11 @@ fn is_cluster_query(query: &str) -> bool {
     query.split_once("duramen_").is_some_and(|(_, rest)| rest.starts_with("cluster_"))
 }
 
+/// Whether the query only has data in a cluster with a replication factor.
+fn is_placement_query(query: &str) -> bool {
+    query.contains("duramen_placement_shards") || query.contains("duramen_placement_moves")
+}
+
 /// Whether the query only has data on nodes with a Kafka port.
 fn is_kafka_query(query: &str) -> bool {
     query.contains("duramen_kafka_") || query.contains("port=\"kafka\"")

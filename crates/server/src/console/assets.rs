@@ -39,6 +39,7 @@ const FILES: &[(&str, &str)] = files![
     "pages/group_reset.js",
     "pages/groups.js",
     "pages/overview.js",
+    "pages/placement.js",
     "pages/record_details.js",
     "pages/records.js",
     "pages/search.js",

@@ -121,8 +121,10 @@ export class Shell {
 }
 
 /** @param {Cluster} cluster */
-export function hasMajority({ nodes }) {
-  const voters = nodes.filter((node) => node.voter);
+export function hasMajority({ nodes, shards, placement }) {
+  // With a replication factor, only some nodes vote in shard 0.
+  const metaVoters = shards[0]?.replicas.filter(({ voter }) => voter).map(({ node }) => node);
+  const voters = nodes.filter(({ node, voter }) => (placement ? metaVoters?.includes(node) : voter));
   return voters.filter((node) => node.state === "up").length * 2 > voters.length;
 }
 

@@ -209,10 +209,20 @@ export interface Member {
 export interface Cluster {
   healthy: boolean;
   nodes: Member[];
-  shards: { shard: number; leader: number | null }[];
+  shards: { shard: number; leader: number | null; replicas: { node: number; voter: boolean }[] }[];
+  placement?: Placement | null;
   problems: { message: string }[];
   warnings: { message: string }[];
 }
+
+export interface Placement {
+  replicas: number;
+  zone_limit: number | null;
+  streams: number | null;
+  nodes: { node: number; shards: number[]; draining: boolean }[];
+  moves: { shard: number; from: number[]; to: number[]; state: string; reason: string | null }[];
+}
+
 export interface Maintenance {
   merging: boolean | null;
   hosted: boolean;

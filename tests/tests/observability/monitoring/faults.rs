@@ -12,7 +12,10 @@ use object_store::{ObjectStore as _, ObjectStoreExt as _, path::Path};
 
 use super::fixture::{Fixture, append, records};
 use super::load::{Load, agent};
-use super::{dashboards, expand_variables, is_cluster_query, is_kafka_query, is_optional, panels, workspace};
+use super::{
+    dashboards, expand_variables, is_cluster_query, is_kafka_query, is_optional, is_placement_query, panels,
+    workspace,
+};
 
 /// How long a node is paused each time. It exceeds the alert thresholds for append and fsync latency.
 const STALL_DURATION: Duration = Duration::from_millis(110);
@@ -205,6 +208,7 @@ fn check_every_panel_was_nonzero(fixture: &mut Fixture) -> Result<()> {
                 if is_cluster_query(&query)
                     || is_kafka_query(&query)
                     || is_optional(&query)
+                    || is_placement_query(&query)
                     || fixture.full.is_none() && query.contains("duramen_disk_full")
                 {
                     continue;

@@ -77,10 +77,11 @@ impl Fixture {
             .filter_map(|rule| rule["name"].as_str().map(str::to_owned))
             .collect();
         ensure!(unfired.len() >= 11, "Prometheus has the alerts {unfired:?}");
-        // No clock jumps in this test, and no stream is restored or compacted. These rules have unit tests in grafana/alerts/tests.
+        // No clock jumps here, no shard moves, and no stream is restored or compacted. These rules have tests in grafana/alerts/tests.
         unfired.remove("DuramenLogTimeAhead");
         unfired.remove("DuramenStreamRestoreStalled");
         unfired.remove("DuramenCompactionStalled");
+        unfired.remove("DuramenShardMovesBlocked");
         if full.is_none() {
             unfired.retain(|name| !name.starts_with("DuramenDisk"));
         }

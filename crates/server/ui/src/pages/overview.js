@@ -7,6 +7,7 @@ import { h } from "../dom.js";
 import { counted, number, sentence, size } from "../format.js";
 import { hasMajority } from "../shell.js";
 import { SlowRequest, backupState } from "./backup_state.js";
+import { placementCards } from "./placement.js";
 import { Throughput } from "./throughput.js";
 
 const BACKUP_CHECKS = ["archive_key", "verification", "drill"];
@@ -42,6 +43,7 @@ export async function overview(api, route) {
   const [tone, title] = !hasMajority(cluster) ? ["danger", "No majority"] : isDegraded ? ["warning", "Degraded"] : ["ok", "Healthy"];
   const up = cluster.nodes.filter((node) => node.state === "up");
   const led = cluster.shards.filter(({ leader }) => hasMajority(cluster) && up.some(({ node }) => node === leader));
+  const streams = cluster.placement ? cluster.placement.streams : status.shards.reduce((sum, shard) => sum + shard.streams, 0);
   const body = [
     heading("Overview", muted(`Node ${status.node} · ${status.version}`)),
     h(
@@ -50,7 +52,7 @@ export async function overview(api, route) {
       stat("Cluster", [h(`i.dot.${tone}`), title], `${up.length} of ${counted(cluster.nodes.length, "node")} up`),
       stat("Backup", [h(`i.dot.${backup.tone}`), backup.title], backup.summary),
       stat("Leaders", `${led.length} of ${cluster.shards.length}`, "shards have a leader"),
-      stat("Streams and partitions", number(status.shards.reduce((sum, { streams }) => sum + streams, 0)), "including system streams"),
+      stat("Streams and partitions", streams === null ? "Unknown" : number(streams), "including system streams"),
     ),
     problems.length > 0 &&
       notice(
@@ -69,6 +71,7 @@ export async function overview(api, route) {
       nodes(cluster, led, status.node),
       cluster.warnings.map(({ message }) => h("p.footnote", {}, sentence(message))),
     ),
+    cluster.placement && placementCards(cluster.placement),
   ];
   return { body, refreshMs: 3000 };
 }
