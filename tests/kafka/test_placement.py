@@ -68,7 +68,7 @@ def test_clients_keep_running_while_the_cluster_grows_and_shrinks(tmp_path, topi
             wait_until_equal(cluster.shard_counts, [4, 4, 4, 4, 8])
         for node in nodes[1], nodes[4]:
             assert values(node, topic) == sorted(value for *_, value in traffic.acknowledged)
-            assert retry(node, "group", "describe", topic)["uncommitted_partitions"] == 0
+            assert retry(node, "group", "describe", topic)["group"]["lag_records"] == 0
 
 
 @pytest.mark.slow
@@ -94,7 +94,7 @@ def test_node_without_shards_restores_searches_and_resets(tmp_path, topic):
             write(cluster.kafka, topic, [("new", "after")], range(PARTITIONS))
             wait_for("the group to continue", lambda: all((3, "after") in consumer.records(index) for index in range(PARTITIONS)))
         gateway.ctl("group", "reset", topic, "--as-of", good, "--yes")
-        assert retry(gateway, "group", "describe", topic)["lag_records"] == PARTITIONS
+        assert retry(gateway, "group", "describe", topic)["group"]["lag_records"] == PARTITIONS
         gateway.ctl("stream", "set", topic, "--compact")
         wait_for_pass(gateway, topic, end=3)
         assert Counter(values(gateway, topic, "--compacted")) == dict.fromkeys(["good", "commit", "after"], PARTITIONS)

@@ -25,9 +25,8 @@ pub fn run() -> Result<()> {
         println!("{name}: {}", support::seeded(1, case).context(*name)?);
         return Ok(());
     }
-    // The last case has 50 nodes.
-    let count =
-        support::sample("DURAMEN_PLACEMENT_CASES", cases::ALL.len() as u64 - 1, cases::ALL.len() as u64);
+    // The last case has 50 nodes, and needs the optimised build of `just placement`.
+    let count = support::sample("DURAMEN_PLACEMENT_CASES", 2, cases::ALL.len() as u64 - 1);
     runner::for_each(0..count, |number| {
         runner::run_child(CASE_VARIABLE, number).map(|report| println!("{report}"))
     })?;
