@@ -144,7 +144,11 @@ fn only_plain_batches() -> Result<Harness> {
         AppendRequest { match_offset: Some(Offset::ZERO), ..local("refused") }
     )?);
     let behind = append(cluster, 0, local("behind a condition"))??;
-    ensure!(!behind.provisional && behind.first.get() == 5, "{behind:?}");
+    // A shard call waits for the previous one, so the condition is already committed.
+    ensure!(
+        behind.provisional == duramen_failpoint::wants_remote_shards() && behind.first.get() == 5,
+        "{behind:?}"
+    );
     ensure!(is_provisional(cluster, local("plain"))?);
     let node = cluster.machines[0].node().context("it runs")?;
     let token = FencingToken::parse("mine")?;

@@ -9,7 +9,7 @@ const MAX_GAP_SECONDS = 30;
 
 /** @type {[label: string, metric: string, format: (rate: number) => string][]} */
 const CHARTS = [
-  ["Written to the WAL, cluster-wide", "duramen_wal_written_bytes_total", size],
+  ["Written to this node's WAL", "duramen_wal_written_bytes_total", size],
   ["Appended through this node", "duramen_append_records_total", (rate) => counted(rate, "record")],
   ["Read from this node", "duramen_read_records_total", (rate) => counted(rate, "record")],
 ];
