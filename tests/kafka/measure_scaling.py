@@ -6,8 +6,7 @@ import time
 from http.client import HTTPConnection
 
 from node import CLIENT_PORT
-from placed import PlacedCluster, number_of
-from processes import wait_for
+from placed import PlacedCluster, number_of, retry
 from raw import RawClient
 from traffic import PARTITIONS, Traffic
 
@@ -81,5 +80,5 @@ def test_scaling(tmp_path, topic):
         recover = ["cluster", "recover", "--lost", ",".join(map(number_of, lost))]
         for node in lost:
             node.kill()
-        [plan] = wait_for("the plan", lambda: survivor.ctl_json(*recover, "--dry-run"))
+        plan = retry(survivor, *recover, "--dry-run")
         print(f"recovering {len(plan['shards'])} shards takes {seconds(survivor.ctl, *recover, '--yes'):.1f} s")

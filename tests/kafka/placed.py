@@ -3,7 +3,7 @@
 import json
 
 from node import PEER_PORT, Node
-from processes import DEADLINE_SECONDS, wait_for
+from processes import DEADLINE_SECONDS, CommandError, wait_for
 
 SETTINGS = {"cluster.replicas": 3, "cluster.shards": 8, "cluster.lease": "1s", "cluster.replace_after": "60s", "archive.segment_age": "1s"}
 
@@ -56,3 +56,15 @@ class PlacedCluster:
 
 def number_of(node):
     return str(json.loads(node.admin("/status"))["node"])
+
+
+def retry(node, *arguments):
+    """An election on a busy machine leaves an outcome unknown, and the manual says to repeat the command."""
+
+    def attempt():
+        try:
+            return node.ctl_json(*arguments)
+        except CommandError as error:
+            raise OSError(error) from None
+
+    return wait_for(" ".join(arguments), attempt)[0]

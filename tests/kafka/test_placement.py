@@ -4,6 +4,7 @@ import json
 import os
 import shutil
 from collections import Counter
+from contextlib import suppress
 from pathlib import Path
 
 import codes
@@ -12,7 +13,7 @@ from batches import batch
 from compacted import wait_for_pass, write
 from librdkafka import GroupConsumer
 from node import BINARIES
-from placed import PlacedCluster, number_of
+from placed import PlacedCluster, number_of, retry
 from processes import CommandError, wait_for, wait_until_equal
 from raw import RawClient
 from store import Store
@@ -25,18 +26,14 @@ def values(node, topic, *options):
     return sorted(node.ctl("read", topic, "--all-partitions", "--format", "value", *options).split())
 
 
-def retry(node, *arguments):
-    """An election on a busy machine leaves an outcome unknown, and the manual says to repeat the command."""
-    return wait_for(" ".join(arguments), lambda: node.ctl_json(*arguments))[0]
-
-
 def remove(cluster, node):
     number = number_of(node)
     other = next(other for other in reversed(cluster.running()) if other is not node)
 
     def is_gone():
         members = [str(member["node"]) for member in json.loads(other.admin("/cluster"))["nodes"]]
-        return number not in members or other.ctl("cluster", "remove", number)
+        with suppress(CommandError):
+            return number not in members or other.ctl("cluster", "remove", number)
 
     wait_for("the removal", is_gone)
     node.kill()
