@@ -44,6 +44,11 @@ async fn flush(to: &Connection) -> Result<(), CommandError> {
 /// Returns the rows that describe the archive as a whole, with one for each current error.
 fn summary(status: &Value) -> Vec<(&'static str, String)> {
     let lag = match status["lag_entries"].as_u64().unwrap_or_default() {
+        0 if items(&status["shards"]).any(|shard| shard["committed"] == 0)
+            && status["reachable"] == false =>
+        {
+            "unknown".to_owned()
+        }
         0 => "none (all records are archived)".to_owned(),
         entries => format!(
             "{:.1} s, {}, {entries} log {}",

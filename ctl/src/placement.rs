@@ -15,6 +15,8 @@ use crate::output::{self, items, text};
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A drain fails if no shard has left the node for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);
+/// The same if it needs an operator. An election, or a lagging node behind a load balancer, can look like that for a moment.
+const BLOCKED_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_LISTED_MOVES: usize = 20;
 
 pub async fn run(to: &Connection, command: &PlacementCommand) -> Result<(), CommandError> {
@@ -108,6 +110,7 @@ pub async fn drain(to: &Connection, number: u64) -> Result<Value, CommandError> 
     let (total, _) = shards_of(&placement, &node);
     let mut fewest = usize::MAX;
     let mut last_progress = Instant::now();
+    let mut last_unblocked = last_progress;
     loop {
         let (left, is_draining) = shards_of(&placement, &node);
         if left == 0 {
@@ -122,7 +125,16 @@ pub async fn drain(to: &Connection, number: u64) -> Result<Value, CommandError> 
         }
         let own = items(&placement["moves"]).filter(|one| items(&one["from"]).any(|from| *from == node));
         let obstacle = own.filter(|one| one["state"] != "queued").find(|one| one["reason"].is_string());
-        if last_progress.elapsed() >= STALL_TIMEOUT || obstacle.is_some_and(|one| one["state"] == "paused") {
+        let patience = match obstacle.and_then(|one| one["state"].as_str()) {
+            Some("paused") => Duration::ZERO,
+            Some("no_majority" | "no_target") => BLOCKED_TIMEOUT,
+            _ if !is_draining => BLOCKED_TIMEOUT,
+            _ => {
+                last_unblocked = Instant::now();
+                STALL_TIMEOUT
+            }
+        };
+        if last_progress.elapsed() >= STALL_TIMEOUT || last_unblocked.elapsed() >= patience {
             let reason = match obstacle {
                 _ if !is_draining => "the drain was cancelled".to_owned(),
                 Some(one) => text(&one["reason"]),
@@ -180,7 +192,8 @@ fn show_recovery(report: &Value, as_json: bool) -> Result<(), CommandError> {
         "Writes that these shards acknowledged after those times may be lost, and their offsets will be reused.\n\
          The other shards keep everything, so a change that spans shards, such as a topic restore, may stay incomplete.\n\
          The last time at which all shards are known to agree is {}.\n\
-         Every consumer group rejoins once. These nodes can never return: {}.",
+         Every consumer group rejoins once. These nodes can never return: {}.\n\
+         Keep their disks: the runbook's \"Shard majority lost\" shows how to read the lost writes from them.",
         output::time(&report["complete_through"]),
         list(&report["lost_nodes"])
     ))?;

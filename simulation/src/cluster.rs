@@ -54,6 +54,8 @@ pub struct Cluster {
     pub lost: BTreeSet<usize>,
     /// How far the log's time may be ahead of the true time. Set it only while a majority of the clocks is right.
     pub max_time_ahead: Option<Duration>,
+    /// The milliseconds between two checks of the invariants, which would take most of the time in a large cluster.
+    pub check_interval: u128,
 }
 
 impl Cluster {
@@ -76,6 +78,7 @@ impl Cluster {
             spoiled: None,
             lost: BTreeSet::new(),
             max_time_ahead: None,
+            check_interval: 1,
         }
     }
 
@@ -157,6 +160,9 @@ impl Cluster {
         }
         ended.into_iter().for_each(|(at, how)| self.end(at, how));
         restarted.into_iter().for_each(|at| self.start(at));
+        if !self.now.as_millis().is_multiple_of(self.check_interval) {
+            return Ok(());
+        }
         self.check_time()?;
         self.levels.check(&self.machines, self.spoiled)?;
         let positions = self.machines.iter().enumerate().map(|(at, machine)| {

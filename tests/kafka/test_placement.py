@@ -6,6 +6,7 @@ import shutil
 from collections import Counter
 from contextlib import suppress
 from pathlib import Path
+from time import sleep
 
 import codes
 import pytest
@@ -115,6 +116,7 @@ def test_shard_without_a_majority_gives_errors_until_it_is_recovered(tmp_path, t
                 node.kill()
             with pytest.raises(codes.Rejected), Connection(outsider.kafka) as connection:
                 connection.call("Metadata", 12, topics=None)
+            wait_for("an unknown lag", lambda: not retry(outsider, "archive", "status")["reachable"])
             survivor.start()
             with pytest.raises(CommandError, match="shard"):
                 outsider.ctl("stream", "list", "--timeout", "20s")
@@ -132,6 +134,53 @@ def test_shard_without_a_majority_gives_errors_until_it_is_recovered(tmp_path, t
         assert Counter(values(outsider, topic)) == {"before": PARTITIONS, "meanwhile": 1, "after": PARTITIONS}
         retry(outsider, "archive", "flush")
         restore_tool(outsider, "verify", "--full")
+
+
+@pytest.mark.slow
+def test_recovery_repeats_lost_topic_changes_and_marks_the_lost_period(tmp_path):
+    def is_consistent(time):
+        return json.loads(restore_tool(outsider, "plan", "--target-time", time, "--json"))["consistent"]
+
+    settings = {"archive.segment_age": "10m", "cluster.lease": "2s"}
+    with PlacedCluster(tmp_path, settings) as cluster, RawClient(cluster.kafka) as client:
+        cluster.start(cluster.nodes)
+        *lost, survivor = cluster.holders(1)
+        outsider = next(node for node in cluster.nodes if node not in [*lost, survivor])
+        topics = [f"t{number}" for number in range(8)]
+        for topic in topics:
+            client.create(topic, 8, {"retention.ms": "1000"})
+        before = now()
+        retry(outsider, "archive", "flush")
+        survivor.kill()
+        for topic in topics:
+            client.configure(topic, {"retention.ms": "-1"})
+            client.grow(topic, 16)
+        # The leaders note within a second that these versions are reconciled.
+        sleep(3)
+        during = now()
+        numbers = ",".join(map(number_of, lost))
+        for node in lost:
+            node.kill()
+        survivor.spawn()
+        retry(outsider, "cluster", "recover", "--lost", numbers, "--yes")
+        for topic in topics:
+            wait_for("every partition", lambda topic=topic: len(client.describe(topic).partitions) == 16)
+            write(cluster.kafka, topic, [("key", "kept")], range(16))
+        after = now()
+        # Retention runs every ten seconds.
+        sleep(12)
+        assert [len(values(outsider, topic)) for topic in topics] == [16] * 8
+        retry(outsider, "archive", "flush")
+        assert [is_consistent(time) for time in (before, during, after)] == [True, False, True]
+
+
+@pytest.mark.slow
+def test_factor_that_would_give_one_zone_a_majority_is_rejected(tmp_path):
+    with PlacedCluster(tmp_path) as cluster:
+        cluster.nodes[3].settings["node.zone"] = "b"
+        cluster.start(cluster.nodes[:5])
+        with pytest.raises(CommandError, match="smaller zone"):
+            cluster.nodes[0].ctl("cluster", "set-replicas", "5")
 
 
 @pytest.mark.slow

@@ -168,6 +168,9 @@ impl Retention {
     }
 
     async fn retain_streams(&self, shard: &Arc<Shard>, age: &mut Age, found: &mut SearchPositions) {
+        if self.local.awaits_topic_repair() {
+            return;
+        }
         let limited: Vec<LimitedStream> = {
             let state = shard.local_state();
             found.retain(|stream, _| state.stream(*stream).is_some());

@@ -43,7 +43,7 @@ pub struct Plan {
     /// `time` in RFC 3339 format.
     pub at: String,
     /// Whether the position includes exactly the entries up to `time` on every shard. It is `false` for position and latest-per-shard
-    /// targets.
+    /// targets, and for a time at which a shard may have had entries that `cluster recover` gave up.
     pub consistent: bool,
     /// Every shard of the archive, the meta shard first.
     pub shards: Vec<PlannedShard>,
@@ -189,7 +189,7 @@ fn find_cut<'a>(view: &'a BranchView, target: &'a Target) -> BoxFuture<'a, Resul
             target: target.clone(),
             time,
             at: when::format(time),
-            consistent,
+            consistent: consistent && !shards.iter().any(|shard| shard.may_lack_entries),
             shards: shards.into_iter().map(|shard| shard.planned).collect(),
             reach: None,
         })
@@ -285,6 +285,7 @@ struct ShardCut {
     first: Option<HybridTime>,
     /// The first entry after a target time.
     next: Option<NextEntry>,
+    may_lack_entries: bool,
 }
 
 async fn plan_shard(
@@ -314,7 +315,13 @@ async fn plan_shard(
     };
     let closed = closed.shards.get(&shard).copied().unwrap_or_default();
     let planned = PlannedShard { shard, cut, archived: rows.tip().end, closed, reach: None };
-    Ok(ShardCut { planned, first, next })
+    let may_lack_entries = matches!(resolved, ResolvedTarget::Time(time) if cut.time < *time)
+        && match Box::pin(point::follows_recovery(view, &rows, cut)).await {
+            // That segment may have expired. The plan reports it if the restore needs it.
+            Err(error) if error.is_damage() => false,
+            follows => follows?,
+        };
+    Ok(ShardCut { planned, first, next, may_lack_entries })
 }
 
 /// The time of the shard's first timestamped entry. The initial entries of a new shard have no time. Fails if the history doesn't start at

@@ -2,7 +2,10 @@
 //!
 //! A lookup reads the entry table of the one segment that contains the point, regardless of the length of the history.
 
+use std::time::Duration;
+
 use duramen_archive::{BranchView, EntryRow, HistoryPoint, SegmentError, ShardView, ViewRow};
+use duramen_types::placement::RECOVERY_TERM_STEP;
 use duramen_types::{HybridTime, Index, leaf};
 
 use crate::{Error, Result};
@@ -48,6 +51,20 @@ pub(crate) async fn around(
         }
     }
     Ok((shard.tip(), None))
+}
+
+/// Whether `cluster recover` has continued the shard between its last entry with a time and `point`.
+pub(crate) async fn follows_recovery(
+    view: &BranchView,
+    shard: &ShardView,
+    point: HistoryPoint,
+) -> Result<bool> {
+    let Some(earlier_term) = point.term.get().checked_sub(RECOVERY_TERM_STEP) else { return Ok(false) };
+    if point.time == HybridTime::ZERO {
+        return Ok(true);
+    }
+    let last_timed = at_time(view, shard, point.time.before(Duration::from_micros(1))).await?.end;
+    Ok(at_index(view, shard, last_timed.next()).await?.term.get() <= earlier_term)
 }
 
 /// The point before `index`, which must not exceed the end of the archived entries.

@@ -20,3 +20,6 @@ impl StoredPlacement {
         Ok(Self { version: reader.u64()?, map: Bytes::copy_from_slice(reader.long_bytes()?) })
     }
 }
+
+/// `cluster recover` raises a shard's term by at least this much, which elections never do. The step therefore marks where entries may be lost.
+pub const RECOVERY_TERM_STEP: u64 = 1_000_000;

@@ -1,7 +1,7 @@
 //! Adds the topics whose shards disagree to the output of a restore.
 
 use duramen_archive::{BranchView, Store};
-use duramen_restore::{Plan, TopicDisagreement};
+use duramen_restore::{Plan, Target, TopicDisagreement};
 use serde::Serialize;
 
 /// A report with the result of [`check`].
@@ -16,6 +16,11 @@ pub(super) struct WithTopics<'a, T> {
 pub(super) async fn check(store: &Store, plan: &Plan) -> Option<Vec<TopicDisagreement>> {
     if plan.consistent {
         return Some(Vec::new());
+    }
+    if matches!(plan.target, Target::Time(_) | Target::Name(_) | Target::Latest) {
+        eprintln!(
+            "warning: some shards may lack their last writes before this time, because `duramenctl cluster recover` has given them up"
+        );
     }
     let found = Box::pin(async {
         duramen_restore::topic_disagreements(&BranchView::open(store, &plan.branch).await?, plan).await

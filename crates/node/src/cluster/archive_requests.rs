@@ -187,7 +187,8 @@ impl Cluster {
                 status.lag_bytes += archive.lag_bytes;
                 status.lag_seconds = status.lag_seconds.max(archive.lag_seconds);
             } else {
-                let message = "it has no leader, so its lag is unknown".to_owned();
+                status.reachable = false;
+                let message = "the shard has no leader, so its lag is unknown".to_owned();
                 let since = self.local.wall_time().as_micros();
                 status.troubles.push(ArchiveTrouble { part: format!("shard {id}"), message, since });
             }

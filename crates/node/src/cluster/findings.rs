@@ -43,7 +43,7 @@ pub(super) fn problems(status: &ClusterStatus, facts: &Facts) -> Vec<Finding> {
     let leaderless: Vec<String> = leaderless.map(|shard| shard.shard.to_string()).collect();
     if !leaderless.is_empty() {
         let message = format!(
-            "no leader for shard {}: an election requires a majority of the nodes",
+            "no leader for shard {}: an election requires a majority of the shard's voters",
             leaderless.join(", ")
         );
         found.push(of_cluster("no_leader", message));

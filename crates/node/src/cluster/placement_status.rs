@@ -17,7 +17,7 @@ pub(super) fn numbers(nodes: &Nodes) -> Vec<u64> {
 const fn explain(wait: Wait) -> (&'static str, &'static str) {
     match wait {
         Wait::Queued => ("queued", "earlier moves must finish first"),
-        Wait::WarmUp => ("warming_up", "a node has started less than 30 s ago"),
+        Wait::WarmUp => ("warming_up", "a node has only just started"),
         Wait::Paused => ("paused", "moves are paused; `duramenctl cluster resume-moves` ends that"),
         Wait::NoTarget => {
             ("no_target", "no healthy node can take a replica; start or add one, in the zone that lacks it")
@@ -126,6 +126,9 @@ pub(super) fn warnings(map: &PlacementMap, placement: &PlacementStatus) -> Vec<F
             map.factor
         );
         found.push(Finding::new("zones_uneven", None, message));
+    } else if zones.count() > 1 && map.zone_limit > map.factor / 2 {
+        let message = "one zone may have a majority of a shard, which would stop if that zone failed; spread the nodes evenly over three zones";
+        found.push(Finding::new("zones_uneven", None, message.to_owned()));
     }
     found
 }

@@ -17,6 +17,7 @@ use duramen_api::placement::{ClusterRecovery, RecoveredShard};
 use duramen_api::status::WindowFate;
 use duramen_api::{Code, Error, Result};
 use duramen_replication::peers::ReplicaId;
+use duramen_types::placement::RECOVERY_TERM_STEP;
 use duramen_types::{EntryId, HybridTime, ShardId, Term};
 use futures::future::{join_all, try_join_all};
 use tokio::time::{sleep, timeout};
@@ -28,8 +29,6 @@ use super::placement_status::numbers;
 use super::scaling::{Scaling, find_node, invalid};
 use crate::placement::{Assignment, Nodes, PlacementMap, Survivor};
 
-/// Lost nodes that are only partitioned never hold this many elections.
-const TERM_STEP: u64 = 1_000_000;
 /// How long the command waits for the recovered shards to accept appends.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -171,8 +170,8 @@ impl<'a> Recovery<'a> {
             let applied = replicas.iter().map(|(_, replica)| HybridTime::from_micros(replica.applied_time));
             let complete_through =
                 applied.chain(closed.get(usize::from(id.get())).copied()).max().unwrap_or_default();
-            let term =
-                terms.fold(self.archived.get(id).map_or(0, |last| last.term.get()), u64::max) + TERM_STEP;
+            let term = terms.fold(self.archived.get(id).map_or(0, |last| last.term.get()), u64::max)
+                + RECOVERY_TERM_STEP;
             *chosen = Some(Survivor {
                 node: *node,
                 term: Term::new(term),

@@ -215,8 +215,14 @@ fn set_factor(map: &mut PlacementMap, seen: &Observation, factor: u8) -> Result<
     if zones.are_mixed() {
         return Err(invalid("only some nodes have a zone; set node.zone on all nodes or on none"));
     }
+    let zone_limit = zones.strictest_limit(factor);
+    if zones.count() >= 3 && zone_limit > factor / 2 {
+        return Err(invalid(format!(
+            "one zone would have {zone_limit} of each shard's {factor} replicas; first add a node in a smaller zone"
+        )));
+    }
     map.factor = factor;
-    map.zone_limit = zones.strictest_limit(factor);
+    map.zone_limit = zone_limit;
     Ok(())
 }
 

@@ -19,6 +19,10 @@ impl Zones {
         Self(sizes)
     }
 
+    pub(crate) fn count(&self) -> usize {
+        self.0.len()
+    }
+
     /// Whether only some of the nodes have a zone.
     pub(crate) fn are_mixed(&self) -> bool {
         self.0.len() > 1 && self.0.contains_key("")

@@ -4,7 +4,7 @@
 //! that node has failed. Every operation carries the version that it was derived from, so any number of nodes may reconcile at once.
 
 use duramen_api::StreamRef;
-use duramen_state::ShardState;
+use duramen_state::{Selection, ShardState};
 use duramen_types::kafka::{KafkaOp, Topic};
 use duramen_types::{FeatureLevel, HybridTime, Offset, StreamConfig, StreamId};
 use futures::future::{BoxFuture, join_all};
@@ -163,6 +163,25 @@ pub(crate) fn reconcile<'a>(
         }
         Ok(is_complete)
     })
+}
+
+/// Reconciles every topic that has an outdated partition, because a recovered shard may have lost versions that were reconciled before.
+pub(super) async fn reconcile_outdated(directory: &Directory) -> KafkaResult<()> {
+    let states = directory.states().latest_of_all(Selection::AllStreams).await?;
+    for first in &states {
+        let targets = AllTargets.evaluate(&first.get());
+        for (name, target) in targets {
+            let is_outdated = |index| {
+                let partition = Partition::new(&name, index);
+                let shard = directory.local.shards.id_of_stream(&partition.stream);
+                !target.steps(first, &states[usize::from(shard.get()) - 1], &partition).is_empty()
+            };
+            if (1..target.partitions).any(is_outdated) {
+                reconcile(directory, &name).await?;
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Deletes the remaining partitions of a deleted topic of this name. Call it after a read barrier, before the name gets more partitions.

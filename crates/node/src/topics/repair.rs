@@ -11,7 +11,7 @@ use duramen_types::{HybridTime, StreamConfig};
 
 use super::KafkaResult;
 use super::lookup::{Directory, Partition};
-use super::reconciler::reconcile;
+use super::reconciler::{reconcile, reconcile_outdated};
 use crate::cluster::StateRef;
 use crate::query::StreamQuery;
 use crate::query::stream::LiveId;
@@ -27,10 +27,19 @@ pub(super) async fn run(directory: &Directory) {
             tracing::debug!(%error, "failed to check the restored topics; retrying");
             tokio::time::sleep(RETRY_PAUSE).await;
         }
+        directory.local.history.note_repaired(checked);
     }
 }
 
 async fn repair_all(directory: &Directory) -> KafkaResult<()> {
+    repair_descriptions(directory).await?;
+    if directory.local.shards.placement().is_some() {
+        reconcile_outdated(directory).await?;
+    }
+    Ok(())
+}
+
+async fn repair_descriptions(directory: &Directory) -> KafkaResult<()> {
     let suspected = scan(directory).await?;
     if suspected.is_empty() {
         return Ok(());

@@ -48,6 +48,7 @@ pub type Request<'a, T> = &'a dyn Fn(Node) -> BoxFuture<'static, duramen_api::Re
 impl Site {
     pub fn start(seed: u64, shape: Shape) -> Result<Self> {
         let mut cluster = Cluster::new(shape.machines, seed);
+        cluster.check_interval = shape.shards.into();
         for (at, machine) in cluster.machines.iter_mut().enumerate() {
             machine.config.cluster.shards = Some(shape.shards);
             machine.config.cluster.replicas = Some(shape.replicas);
