@@ -1,5 +1,6 @@
 //! The commands that change the placement of shards, and its part of `cluster status`.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -110,6 +111,7 @@ pub async fn drain(to: &Connection, number: u64) -> Result<Value, CommandError> 
     let (total, _) = shards_of(&placement, &node);
     let mut fewest = usize::MAX;
     let mut last_progress = Instant::now();
+    let mut shown_reasons = BTreeSet::new();
     let mut last_unblocked = last_progress;
     loop {
         let (left, is_draining) = shards_of(&placement, &node);
@@ -125,6 +127,10 @@ pub async fn drain(to: &Connection, number: u64) -> Result<Value, CommandError> 
         }
         let own = items(&placement["moves"]).filter(|one| items(&one["from"]).any(|from| *from == node));
         let obstacle = own.filter(|one| one["state"] != "queued").find(|one| one["reason"].is_string());
+        let reason = obstacle.map(|one| text(&one["reason"]));
+        if let Some(reason) = reason.filter(|reason| !to.as_json && shown_reasons.insert(reason.clone())) {
+            eprintln!("waiting: {reason}");
+        }
         let patience = match obstacle.and_then(|one| one["state"].as_str()) {
             Some("paused") => Duration::ZERO,
             Some("no_majority" | "no_target") => BLOCKED_TIMEOUT,
@@ -190,13 +196,24 @@ fn show_recovery(report: &Value, as_json: bool) -> Result<(), CommandError> {
     )?;
     output::line(&format!(
         "Writes that these shards acknowledged after those times may be lost, and their offsets will be reused.\n\
-         The other shards keep everything, so a change that spans shards, such as a topic restore, may stay incomplete.\n\
+         The other shards keep all committed writes, so a change that spans shards, such as a topic restore, may stay incomplete.\n\
          The last time at which all shards are known to agree is {}.\n\
          Every consumer group rejoins once. These nodes can never return: {}.\n\
          Keep their disks: the runbook's \"Shard majority lost\" shows how to read the lost writes from them.",
         output::time(&report["complete_through"]),
         list(&report["lost_nodes"])
     ))?;
+    for window in items(&report["given_up"]) {
+        output::line(&format!(
+            "warning: `local` appends that node {} acknowledged in shard {} after {} may be lost",
+            window["node"],
+            window["shard"],
+            output::time(&window["time"])
+        ))?;
+    }
+    for topic in items(&report["topic_disagreements"]) {
+        output::line(&format!("warning: {}; check its records", text(&topic["message"])))?;
+    }
     output::line(if report["dry_run"] == true {
         "nothing has changed yet"
     } else {

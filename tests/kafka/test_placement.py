@@ -4,6 +4,7 @@ import json
 import os
 import shutil
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 from time import sleep
@@ -138,6 +139,10 @@ def test_shard_without_a_majority_gives_errors_until_it_is_recovered(tmp_path, t
 
 @pytest.mark.slow
 def test_recovery_repeats_lost_topic_changes_and_marks_the_lost_period(tmp_path):
+    def produce(topic, partition):
+        with RawClient(cluster.kafka) as producer:
+            return producer.produce(topic, batch([str(partition)]), partition)
+
     def is_consistent(time):
         return json.loads(restore_tool(outsider, "plan", "--target-time", time, "--json"))["consistent"]
 
@@ -146,13 +151,17 @@ def test_recovery_repeats_lost_topic_changes_and_marks_the_lost_period(tmp_path)
         cluster.start(cluster.nodes)
         *lost, survivor = cluster.holders(1)
         outsider = next(node for node in cluster.nodes if node not in [*lost, survivor])
-        topics = [f"t{number}" for number in range(8)]
+        topics = [f"t{number}" for number in range(12)]
+        recreated = topics[8:]
         for topic in topics:
             client.create(topic, 8, {"retention.ms": "1000"})
         before = now()
         retry(outsider, "archive", "flush")
         survivor.kill()
         for topic in topics:
+            if topic in recreated:
+                client.delete(topic)
+                client.create(topic, 8)
             client.configure(topic, {"retention.ms": "-1"})
             client.grow(topic, 16)
         # The leaders note within a second that these versions are reconciled.
@@ -162,14 +171,19 @@ def test_recovery_repeats_lost_topic_changes_and_marks_the_lost_period(tmp_path)
         for node in lost:
             node.kill()
         survivor.spawn()
-        retry(outsider, "cluster", "recover", "--lost", numbers, "--yes")
+        with ThreadPoolExecutor(32) as pool:
+            # These arrive as soon as their shard accepts appends.
+            early = [pool.submit(produce, topic, partition) for topic in recreated for partition in range(8)]
+            report = retry(outsider, "cluster", "recover", "--lost", numbers, "--yes")
+            assert all(future.result() >= 0 for future in early)
+        assert set(recreated) <= {torn["topic"] for torn in report["topic_disagreements"]}
         for topic in topics:
-            wait_for("every partition", lambda topic=topic: len(client.describe(topic).partitions) == 16)
             write(cluster.kafka, topic, [("key", "kept")], range(16))
         after = now()
         # Retention runs every ten seconds.
         sleep(12)
-        assert [len(values(outsider, topic)) for topic in topics] == [16] * 8
+        assert [values(outsider, topic).count("kept") for topic in topics] == [16] * 12
+        assert all(set(values(outsider, topic)) == {*"01234567", "kept"} for topic in recreated)
         retry(outsider, "archive", "flush")
         assert [is_consistent(time) for time in (before, during, after)] == [True, False, True]
 

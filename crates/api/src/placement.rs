@@ -3,6 +3,8 @@
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use crate::status::WindowStatus;
+
 /// The placement of the shards, and their moves.
 #[derive(Debug, Clone, Default, Serialize, ToSchema)]
 #[non_exhaustive]
@@ -61,6 +63,26 @@ pub struct ClusterRecovery {
     pub shards: Vec<RecoveredShard>,
     /// The earliest `complete_through` of those shards. A restore to this time is consistent across all shards.
     pub complete_through: Option<u64>,
+    /// The provisional windows of the lost nodes, in any shard. Their unreplicated `local` records are lost.
+    pub given_up: Vec<WindowStatus>,
+    /// The topics whose shards disagreed. A dry run lists none.
+    pub topic_disagreements: Vec<TornTopic>,
+}
+
+/// A topic of which a recovery has lost a change in only some partitions.
+#[derive(Debug, Clone, Default, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct TornTopic {
+    /// The topic's tenant.
+    pub tenant: String,
+    /// The topic's name.
+    pub topic: String,
+    /// The same code as in the `topic_disagreements` of a restore.
+    pub kind: &'static str,
+    /// The partitions that disagreed with partition 0.
+    pub partitions: Vec<u32>,
+    /// An explanation for people.
+    pub message: String,
 }
 
 /// A shard that continues from its best remaining copy.

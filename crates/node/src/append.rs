@@ -120,7 +120,7 @@ impl Appends {
         let shard = self.local.shards.route_stream(&stream);
         let submission = match &shard {
             ShardRef::Local(shard) => {
-                self.cluster.check_replicated(shard)?;
+                self.cluster.check_appendable(shard)?;
                 self.remote.wait_for_earlier_calls(shard.id).await;
                 let proposal = self.propose(shard, append, Some(budget)).await?;
                 self.remote.note_local_append(shard.id);
@@ -175,7 +175,7 @@ impl Appends {
         acknowledgement: Acknowledgement,
     ) -> Result<PendingAppend> {
         let admitted = self.local.clock.wall().monotonic();
-        self.cluster.check_replicated(&shard)?;
+        self.cluster.check_appendable(&shard)?;
         self.check_acknowledgement(&stream, acknowledgement)?;
         let budget = self.take_budget(batch.bytes().len(), true).await?;
         self.resumed_restores.check(&stream).await?;

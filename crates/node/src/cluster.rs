@@ -245,6 +245,14 @@ impl Cluster {
         self.observe_time(seen)
     }
 
+    /// Like [`Self::check_replicated`], for records. The repair of topics after a recovery could delete their partition.
+    pub(crate) fn check_appendable(&self, shard: &Shard) -> Result<()> {
+        if self.local.shards.is_being_recovered(shard.id) {
+            return Err(unavailable_shard(shard.id, BEING_RECOVERED));
+        }
+        self.check_replicated(shard)
+    }
+
     /// Rejects writes that the shard can't make durable, because its cluster is still bootstrapping or its replicas disagree.
     pub(crate) fn check_replicated(&self, shard: &Shard) -> Result<()> {
         let Some(member) = &self.member else { return Ok(()) };
@@ -387,19 +395,32 @@ impl Cluster {
     /// Hands all shards to other nodes, so that they continue without an election.
     pub(crate) async fn hand_over(&self) {
         if let Some(member) = &self.member {
+            if self.local.shards.has_placement() {
+                // A write that is cut off has an unknown outcome. Other voters take the later ones, once they know that this node stops.
+                let diverted = async {
+                    futures::join!(self.router.handlers.finish_writes(), member.exchange.run_once())
+                };
+                let _ = tokio::time::timeout(INTERVAL, diverted).await;
+            }
             member.leadership.hand_over().await;
         }
     }
 }
 
+const BEING_RECOVERED: &str = "is being recovered";
+
 fn check_placed(map: &PlacementMap, shard: ShardId, voters: usize) -> Result<()> {
     let needed = if shard == ShardId::META { 2 } else { usize::from(map.factor / 2 + 1) };
     let problem = match map.recoveries.contains_key(&shard) {
-        true => "is being recovered".to_owned(),
+        true => BEING_RECOVERED.to_owned(),
         false if voters < needed => format!("has {voters} of the {needed} voters that appends require"),
         false => return Ok(()),
     };
-    Err(Error::new(Code::Unavailable, format!("shard {shard} {problem}; see `duramenctl cluster status`")))
+    Err(unavailable_shard(shard, &problem))
+}
+
+fn unavailable_shard(shard: ShardId, problem: &str) -> Error {
+    Error::new(Code::Unavailable, format!("shard {shard} {problem}; see `duramenctl cluster status`"))
 }
 
 fn check_level(level: FeatureLevel, required: FeatureLevel) -> Result<()> {

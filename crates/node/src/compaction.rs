@@ -95,7 +95,7 @@ pub(crate) async fn run(
         // A pass would make a restored branch that was only inspected look written to (ADR 15).
         is_in_use = is_in_use || is_written_to(&directory).await;
         for compactor in &mut compactors {
-            if is_in_use && !directory.cluster.has_wrong_clock() && !local.awaits_topic_repair() {
+            if is_in_use && !directory.cluster.has_wrong_clock() {
                 Box::pin(compactor.check_streams(&local.clock, &mut age)).await;
             }
         }

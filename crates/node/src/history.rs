@@ -9,7 +9,6 @@ use duramen_replication::shard::Shard;
 use duramen_types::kafka::HistoryId;
 use duramen_types::{ClusterId, HybridTime};
 use duramen_wal::datadir::NodeDescription;
-use parking_lot::Mutex;
 use tokio::sync::watch;
 
 #[derive(Debug)]
@@ -18,8 +17,6 @@ pub(crate) struct CurrentHistory {
     /// The `cut` in `node.json`. It never decreases.
     start: watch::Sender<Option<HybridTime>>,
     data_shards: Vec<Arc<Shard>>,
-    /// The start of the last history whose topics this node has [repaired](crate::topics).
-    repaired: Mutex<Option<HybridTime>>,
 }
 
 impl CurrentHistory {
@@ -28,7 +25,6 @@ impl CurrentHistory {
             cluster: description.cluster,
             start: watch::Sender::new(description.cut),
             data_shards: data_shards.to_vec(),
-            repaired: Mutex::default(),
         };
         data_shards.iter().for_each(|shard| shard.view.set_history(history.id()));
         history
@@ -46,14 +42,6 @@ impl CurrentHistory {
     /// Waits until a history has begun that is later than `known`, and returns its start.
     pub(crate) async fn later_than(&self, known: Option<HybridTime>) -> Option<HybridTime> {
         *self.start.subscribe().wait_for(|start| *start > known).await.expect("this is the sender")
-    }
-
-    pub(crate) fn note_repaired(&self, start: Option<HybridTime>) {
-        *self.repaired.lock() = start;
-    }
-
-    pub(crate) fn is_repaired(&self) -> bool {
-        *self.repaired.lock() == self.start()
     }
 
     /// Switches to a later history, which must be in `node.json` already.

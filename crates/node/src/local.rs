@@ -100,11 +100,6 @@ impl LocalNode {
         Ok(())
     }
 
-    /// Whether `cluster recover` may have left partitions with outdated settings. They must not be trimmed or compacted by those.
-    pub(crate) fn awaits_topic_repair(&self) -> bool {
-        !self.history.is_repaired() && self.shards.placement().is_some_and(|map| !map.lost.is_empty())
-    }
-
     pub(crate) const fn id(&self) -> ReplicaId {
         ReplicaId::new(self.description.node.get())
     }

@@ -168,7 +168,7 @@ impl Retention {
     }
 
     async fn retain_streams(&self, shard: &Arc<Shard>, age: &mut Age, found: &mut SearchPositions) {
-        if self.local.awaits_topic_repair() {
+        if self.local.shards.is_being_recovered(shard.id) {
             return;
         }
         let limited: Vec<LimitedStream> = {

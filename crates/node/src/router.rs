@@ -152,6 +152,10 @@ impl Router {
                 peers.status_of(*node).is_none_or(|status| status.zone != self.zone)
             });
         }
+        // An ineligible node may be about to stop.
+        voters.sort_by_cached_key(|(node, _)| {
+            peers.status_of(*node).is_some_and(|status| status.unfit.is_some())
+        });
         let message = Message::ShardCall(request.clone());
         for (node, role) in voters {
             if node == peers.id() || peers.is_silent_for(node, SILENCE_TIMEOUT) {

@@ -107,6 +107,16 @@ impl ShardMap {
         while !self.has_placement() && applied.changed().await.is_ok() {}
     }
 
+    /// Whether `cluster recover` has yet to finish with the shard.
+    pub(crate) fn is_being_recovered(&self, id: ShardId) -> bool {
+        self.placement()
+            .is_some_and(|map| map.recoveries.contains_key(&id) || map.unrepaired.contains_key(&id))
+    }
+
+    pub(crate) fn has_unfinished_recovery(&self) -> bool {
+        self.placement().is_some_and(|map| map.has_unfinished_recovery())
+    }
+
     /// Whether the placement map expects this node to have the shard.
     pub(crate) fn is_assigned(&self, id: ShardId) -> bool {
         self.placement().is_none_or(|map| map.shards.get(&id).is_none_or(|shard| shard.names(self.node)))

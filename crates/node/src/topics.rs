@@ -18,7 +18,7 @@ pub(crate) mod lookup;
 pub(crate) mod maintenance;
 pub(crate) mod past;
 pub(crate) mod reconciler;
-mod repair;
+pub(crate) mod repair;
 pub(crate) mod settings;
 
 pub(crate) use self::admin::Topics;

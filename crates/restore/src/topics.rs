@@ -53,35 +53,23 @@ fn describe(found: Disagreement) -> TopicDisagreement {
     let restore = format!("duramenctl stream restore {topic} --tenant {tenant}");
     let roll_back =
         |time| format!("Before clients connect, run `{restore} --replace --as-of {}`", when::format(time));
-    let (kind, problem, remedy) = match kind {
-        DisagreementKind::NewerDescription(..) => (
-            "description_lost",
-            "the creation or last change of the topic is missing in partition 0, but not in",
-            "The cluster recovers the topic's description when it starts, and keeps these records".to_owned(),
-        ),
-        DisagreementKind::RestoredAlone(time) => {
-            ("restored_alone", "a stream restore is missing in partition 0, but not in", roll_back(time))
+    let remedy = match kind {
+        DisagreementKind::NewerDescription(..) => {
+            "The cluster recovers the topic's description when it starts, and keeps these records".to_owned()
         }
-        DisagreementKind::NotRestored(time) => {
-            ("not_restored", "a stream restore is missing in", roll_back(time))
+        DisagreementKind::RestoredAlone(time) | DisagreementKind::NotRestored(time) => roll_back(time),
+        DisagreementKind::DeletedAlone(time) => {
+            roll_back(time.before(std::time::Duration::from_micros(1))) + ", or delete the topic again"
         }
-        DisagreementKind::DeletedAlone(time) => (
-            "deleted_alone",
-            "the topic's deletion is missing in partition 0, but not in",
-            roll_back(time.before(std::time::Duration::from_micros(1))) + ", or delete the topic again",
-        ),
-        DisagreementKind::NotDeleted(_) => (
-            "not_deleted",
-            "the topic's deletion is missing in",
-            format!("The cluster finishes the deletion when it starts, and `{restore}` undoes it"),
-        ),
-        DisagreementKind::NotCreated => (
-            "not_created",
-            "the log ends before the creation of",
-            "The cluster creates empty partitions; any records that they had are lost".to_owned(),
-        ),
-        _ => ("other", "partition 0 disagrees with", "Check its history".to_owned()),
+        DisagreementKind::NotDeleted(_) => {
+            format!("The cluster finishes the deletion when it starts, and `{restore}` undoes it")
+        }
+        DisagreementKind::NotCreated => {
+            "The cluster creates empty partitions; any records that they had are lost".to_owned()
+        }
+        _ => "Check its history".to_owned(),
     };
+    let (kind, problem) = kind.describe();
     let message = format!(
         "topic {tenant}/{topic}: {problem} {} ({}). {remedy}",
         name_partitions(&partitions),

@@ -40,6 +40,27 @@ pub enum DisagreementKind {
     NotCreated,
 }
 
+impl DisagreementKind {
+    /// A stable code, and the start of a sentence that ends with the partitions.
+    pub const fn describe(&self) -> (&'static str, &'static str) {
+        match self {
+            Self::NewerDescription(..) => (
+                "description_lost",
+                "the creation or last change of the topic is missing in partition 0, but not in",
+            ),
+            Self::RestoredAlone(_) => {
+                ("restored_alone", "a stream restore is missing in partition 0, but not in")
+            }
+            Self::NotRestored(_) => ("not_restored", "a stream restore is missing in"),
+            Self::DeletedAlone(_) => {
+                ("deleted_alone", "the topic's deletion is missing in partition 0, but not in")
+            }
+            Self::NotDeleted(_) => ("not_deleted", "the topic's deletion is missing in"),
+            Self::NotCreated => ("not_created", "the log ends before the creation of"),
+        }
+    }
+}
+
 /// Compares the partitions of all topics. `states` must have every data shard, in order.
 pub fn find_disagreements(states: &[&ShardState]) -> Vec<Disagreement> {
     let shards = u16::try_from(states.len()).expect("shard ids have 16 bits");

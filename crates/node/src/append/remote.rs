@@ -174,7 +174,7 @@ pub(super) async fn serve(
     shard: Arc<Shard>,
     call: AppendCall,
 ) -> Result<AppendResults> {
-    appends.cluster.check_replicated(&shard)?;
+    appends.cluster.check_appendable(&shard)?;
     let mut by_stream = BTreeMap::<_, Vec<_>>::new();
     for (position, append) in call.appends.into_iter().enumerate() {
         let append = append.parse()?;

@@ -19,9 +19,10 @@ const fn explain(wait: Wait) -> (&'static str, &'static str) {
         Wait::Queued => ("queued", "earlier moves must finish first"),
         Wait::WarmUp => ("warming_up", "a node has only just started"),
         Wait::Paused => ("paused", "moves are paused; `duramenctl cluster resume-moves` ends that"),
-        Wait::NoTarget => {
-            ("no_target", "no healthy node can take a replica; start or add one, in the zone that lacks it")
-        }
+        Wait::NoTarget => (
+            "no_target",
+            "there are too few healthy nodes for the replication factor and the zone limit; start or add one",
+        ),
         Wait::NoMajority => (
             "no_majority",
             "most voters are unreachable; start them, or see `duramenctl cluster recover --help`",
@@ -80,7 +81,7 @@ pub(super) fn is_outdated(map: &PlacementMap, status: &ClusterStatus) -> bool {
 
 pub(super) fn problems(map: &PlacementMap, placement: &PlacementStatus) -> Vec<Finding> {
     let mut found = Vec::new();
-    if !map.recoveries.is_empty() {
+    if map.has_unfinished_recovery() {
         let lost = Vec::from_iter(map.lost.iter().map(ToString::to_string)).join(",");
         let message = format!(
             "a recovery has not finished; if it was interrupted, run `duramenctl cluster recover --lost {lost}`"

@@ -5,6 +5,7 @@
 //! 3. The map records the best log of each shard, and a much higher term.
 //! 4. That replica archives an entry of this term, becomes the only voter, and makes the other replicas dormant.
 //! 5. The map ends the freeze, and the planner adds voters.
+//! 6. The topics are repaired, and then the map allows appends.
 //!
 //! Each step is stored before the next one begins, so a repeated command resumes. `specs/recover.py` has the model.
 
@@ -13,13 +14,13 @@ mod survivor;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use duramen_api::placement::{ClusterRecovery, RecoveredShard};
-use duramen_api::status::WindowFate;
+use duramen_api::placement::{ClusterRecovery, RecoveredShard, TornTopic};
+use duramen_api::status::{WindowFate, WindowStatus};
 use duramen_api::{Code, Error, Result};
 use duramen_replication::peers::ReplicaId;
 use duramen_types::placement::RECOVERY_TERM_STEP;
 use duramen_types::{EntryId, HybridTime, ShardId, Term};
-use futures::future::{join_all, try_join_all};
+use futures::future::{BoxFuture, join_all, try_join_all};
 use tokio::time::{sleep, timeout};
 
 use self::survivor::{InspectReplicas, InspectedReplica, TakeOver};
@@ -35,6 +36,9 @@ const REPLICATION_TIMEOUT: Duration = Duration::from_secs(60);
 /// Each remaining node's replica of each data shard.
 type Replicas = BTreeMap<ShardId, Vec<(ReplicaId, InspectedReplica)>>;
 
+/// The last step, which belongs to the layer above.
+type TopicRepair<'a> = BoxFuture<'a, Result<Vec<TornTopic>>>;
+
 pub(crate) struct Recovery<'a> {
     scaling: Scaling<'a>,
     lost: Nodes,
@@ -43,7 +47,12 @@ pub(crate) struct Recovery<'a> {
 }
 
 impl<'a> Recovery<'a> {
-    pub(crate) async fn run(scaling: Scaling<'a>, lost: &[u64], dry_run: bool) -> Result<ClusterRecovery> {
+    pub(crate) async fn run(
+        scaling: Scaling<'a>,
+        lost: &[u64],
+        dry_run: bool,
+        repair: TopicRepair<'_>,
+    ) -> Result<ClusterRecovery> {
         let mut map = scaling.latest_map(None).await.map_err(|mut error| {
             error.message += ". If shard 0 has lost its majority, use `duramen-restore salvage` (runbook, \"Cluster majority lost\")";
             error
@@ -63,15 +72,16 @@ impl<'a> Recovery<'a> {
         if dry_run {
             recovery.freeze(&mut map, &affected);
             recovery.choose_survivors(&mut map, &affected, &replicas);
-        } else {
-            map = recovery.carry_out(&affected).await.map_err(|error| {
-                Error::new(
-                    Code::UnknownOutcome,
-                    format!("the recovery has not finished: {}. Run the same command again", error.message),
-                )
-            })?;
+            let mut plan = report(&map, &named, scaling.cluster.possibly_lost());
+            plan.dry_run = true;
+            return Ok(plan);
         }
-        Ok(report(&map, &named, dry_run))
+        recovery.carry_out(&affected, &named, repair).await.map_err(|error| {
+            Error::new(
+                Code::UnknownOutcome,
+                format!("the recovery has not finished: {}. Run the same command again", error.message),
+            )
+        })
     }
 
     fn remaining(&self) -> Nodes {
@@ -181,8 +191,8 @@ impl<'a> Recovery<'a> {
         }
     }
 
-    /// Returns the map that has the survivors.
-    async fn carry_out(&self, affected: &BTreeSet<ShardId>) -> Result<PlacementMap> {
+    /// Returns the map after the freeze.
+    async fn continue_shards(&self, affected: &BTreeSet<ShardId>) -> Result<PlacementMap> {
         let cluster = self.scaling.cluster;
         self.scaling.update(|map| self.freeze(map, affected)).await?;
         let history = (!affected.is_empty())
@@ -198,11 +208,12 @@ impl<'a> Recovery<'a> {
             for (id, survivor) in &chosen {
                 if map.recoveries.get(id) == Some(&Some(*survivor)) {
                     map.recoveries.remove(id);
+                    map.unrepaired.insert(*id, *survivor);
                     map.shards.insert(*id, Assignment::on([survivor.node].into()));
                 }
             }
         };
-        self.scaling.update(finish).await?;
+        let continued = self.scaling.update(finish).await?;
         for (shard, survivor) in &chosen {
             let complete_through = duramen_replication::time::rfc3339(survivor.complete_through);
             tracing::warn!(%shard, node = survivor.node.number(), complete_through, "recovered a shard that had lost its majority; later writes may be lost");
@@ -213,7 +224,25 @@ impl<'a> Recovery<'a> {
                 "some shards have too few voters to accept appends; see `duramenctl cluster status`",
             )
         })?;
-        self.give_up_windows().await.map(|()| decided)
+        Ok(continued)
+    }
+
+    async fn carry_out(
+        &self,
+        affected: &BTreeSet<ShardId>,
+        named: &Nodes,
+        repair: TopicRepair<'_>,
+    ) -> Result<ClusterRecovery> {
+        let continued = self.continue_shards(affected).await?;
+        let mut report = report(&continued, named, self.give_up_windows().await?);
+        if !continued.unrepaired.is_empty() {
+            report.topic_disagreements = repair.await?;
+            let finish = |map: &mut PlacementMap| {
+                map.unrepaired.retain(|id, survivor| continued.unrepaired.get(id) != Some(survivor))
+            };
+            self.scaling.update(finish).await?;
+        }
+        Ok(report)
     }
 
     async fn take_over(&self, shard: ShardId, survivor: ReplicaId, replicas: &Replicas) -> Result<()> {
@@ -231,23 +260,26 @@ impl<'a> Recovery<'a> {
         }
     }
 
-    async fn give_up_windows(&self) -> Result<()> {
+    /// Returns all provisional windows after that.
+    async fn give_up_windows(&self) -> Result<Vec<WindowStatus>> {
         let windows = self.scaling.cluster.rescued().await?;
         for node in numbers(&self.lost) {
             if windows.iter().any(|window| window.node == node && window.fate == WindowFate::PossiblyLost) {
                 self.scaling.cluster.give_up_on(node).await?;
             }
         }
-        Ok(())
+        self.scaling.cluster.rescued().await
     }
 }
 
-fn report(map: &PlacementMap, lost: &Nodes, dry_run: bool) -> ClusterRecovery {
+fn report(map: &PlacementMap, lost: &Nodes, mut windows: Vec<WindowStatus>) -> ClusterRecovery {
     let mut report = ClusterRecovery::default();
-    report.dry_run = dry_run;
     report.lost_nodes = numbers(lost);
-    for (id, survivor) in &map.recoveries {
-        let Some(survivor) = survivor else { continue };
+    windows.retain(|window| window.fate != WindowFate::Rescued && report.lost_nodes.contains(&window.node));
+    report.given_up = windows;
+    let mut survivors = map.unrepaired.clone();
+    survivors.extend(map.recoveries.iter().filter_map(|(id, survivor)| Some((*id, (*survivor)?))));
+    for (id, survivor) in survivors {
         let mut shard = RecoveredShard::default();
         shard.shard = id.get();
         shard.node = survivor.node.number();

@@ -135,7 +135,7 @@ impl Passes {
 
     async fn run(&mut self, stream: &Candidate, due: DuePass, small_images: &mut SmallImages) -> Result<()> {
         let DuePass { end, end_bytes, backlog, .. } = due;
-        self.directory.cluster.check_replicated(&self.shard)?;
+        self.directory.cluster.check_appendable(&self.shard)?;
         let has_window = match &self.directory.local.archive {
             Some(archive) => archive.cold.has_window().await?,
             None => false,

@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use super::Node;
 use crate::cluster::{PlacementChange, Position, Recovery};
+use crate::topics::repair;
 
 impl Node {
     /// Removes a node from the cluster permanently. Its number is never used again.
@@ -36,7 +37,8 @@ impl Node {
         lost: &'a [u64],
         dry_run: bool,
     ) -> BoxFuture<'a, Result<ClusterRecovery>> {
-        Box::pin(async move { Recovery::run(self.0.cluster.scaling()?, lost, dry_run).await })
+        let repair = Box::pin(async { Ok(repair::after_recovery(&self.0.topics.directory).await?) });
+        Box::pin(async move { Recovery::run(self.0.cluster.scaling()?, lost, dry_run, repair).await })
     }
 
     /// Raises the cluster to the newest feature level of this release. Earlier releases can't run it afterwards.

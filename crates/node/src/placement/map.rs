@@ -24,6 +24,9 @@ pub(crate) struct PlacementMap {
     pub lost: Nodes,
     /// The shards that are being recovered. Their replicas neither vote nor replicate.
     pub recoveries: BTreeMap<ShardId, Option<Survivor>>,
+    /// The recovered shards whose partitions may belong to deleted topics, or have outdated settings. They accept no appends, and are
+    /// neither trimmed nor compacted.
+    pub unrepaired: BTreeMap<ShardId, Survivor>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -130,7 +133,12 @@ impl PlacementMap {
             shards: shards.map(|shard| (shard, Assignment::on(voters.clone()))).collect(),
             lost: Nodes::new(),
             recoveries: BTreeMap::new(),
+            unrepaired: BTreeMap::new(),
         }
+    }
+
+    pub(crate) fn has_unfinished_recovery(&self) -> bool {
+        !(self.recoveries.is_empty() && self.unrepaired.is_empty())
     }
 
     pub(crate) fn zone_of(&self, node: ReplicaId) -> &str {
@@ -171,10 +179,9 @@ impl PlacementMap {
         });
         out.list(&self.shards, |out, (id, shard)| shard.encode(out.u16(id.get())));
         write_nodes(&mut out, &self.lost).list(&self.recoveries, |out, (id, survivor)| {
-            out.u16(id.get()).option(survivor.as_ref(), |out, survivor| {
-                out.u64(survivor.node.get()).u64(survivor.term.get()).time(survivor.complete_through);
-            })
+            out.u16(id.get()).option(survivor.as_ref(), |out, survivor| _ = write_survivor(out, survivor))
         });
+        out.list(&self.unrepaired, |out, (id, survivor)| write_survivor(out.u16(id.get()), survivor));
         StoredPlacement { version: self.version, map: out.into_bytes().into() }
     }
 
@@ -191,6 +198,7 @@ impl PlacementMap {
             lost: reader.set(read_node)?,
             recoveries: reader
                 .sorted(|reader| Ok((ShardId::new(reader.u16()?), reader.option(read_survivor)?)))?,
+            unrepaired: reader.sorted(|reader| Ok((ShardId::new(reader.u16()?), read_survivor(reader)?)))?,
         };
         reader.finish().map(|()| map)
     }
@@ -198,6 +206,10 @@ impl PlacementMap {
 
 fn write_nodes<'a>(out: &'a mut Writer, nodes: &Nodes) -> &'a mut Writer {
     out.list(nodes, |out, node| out.u64(node.get()))
+}
+
+fn write_survivor<'a>(out: &'a mut Writer, survivor: &Survivor) -> &'a mut Writer {
+    out.u64(survivor.node.get()).u64(survivor.term.get()).time(survivor.complete_through)
 }
 
 fn read_node(reader: &mut Reader<'_>) -> Result<ReplicaId, DecodeError> {

@@ -215,6 +215,7 @@ fn map_round_trips_and_rejects_truncation() {
         complete_through: HybridTime::from_micros(4),
     };
     map.recoveries.insert(ShardId::new(1), Some(survivor));
+    map.unrepaired.insert(ShardId::new(2), survivor);
     map.lost = nodes([5, 6]);
     map.paused_until = HybridTime::from_micros(8);
     let stored = map.encode();

@@ -11,9 +11,10 @@ use duramen_types::ShardId;
 use futures::future::BoxFuture;
 use parking_lot::RwLock;
 use prost::Message as _;
+use tokio::sync::watch;
 
 use super::ShardCall;
-use super::wire::{Executor, WireRequest, WireResult, malformed};
+use super::wire::{Executor, Method, WireRequest, WireResult, malformed};
 
 /// A larger response would end the connection, and all other calls on it.
 const MAX_RESPONSE_BYTES: usize = duramen_wal::MAX_PAYLOAD_BYTES;
@@ -22,11 +23,15 @@ const MAX_RESPONSE_BYTES: usize = duramen_wal::MAX_PAYLOAD_BYTES;
 type Handler = Box<dyn Fn(Arc<Shard>, Bytes) -> Option<BoxFuture<'static, WireResult>> + Send + Sync>;
 
 #[derive(Default)]
-pub(crate) struct Handlers(RwLock<BTreeMap<u32, (Executor, Handler)>>);
+pub(crate) struct Handlers {
+    by_method: RwLock<BTreeMap<u32, (Method, Handler)>>,
+    /// Whether the node is stopping. Each running write has a receiver.
+    rejects_writes: watch::Sender<bool>,
+}
 
 impl fmt::Debug for Handlers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self.0.read().keys()).finish()
+        f.debug_list().entries(self.by_method.read().keys()).finish()
     }
 }
 
@@ -48,8 +53,14 @@ impl Handlers {
                 })
             }))
         });
-        let previous = self.0.write().insert(C::METHOD as u32, (C::METHOD.executor(), handler));
+        let previous = self.by_method.write().insert(C::METHOD as u32, (C::METHOD, handler));
         assert!(previous.is_none(), "two calls share the method {:?}", C::METHOD);
+    }
+
+    /// Rejects the calls that can't be repeated from now on, and waits for the running ones.
+    pub(crate) async fn finish_writes(&self) {
+        self.rejects_writes.send_replace(true);
+        self.rejects_writes.closed().await;
     }
 
     /// Executes an encoded call on the replica that `find` returns. `None` means that nothing was done, so another node may try.
@@ -59,10 +70,14 @@ impl Handlers {
         find: impl FnOnce(ShardId, Executor) -> Option<Arc<Shard>>,
     ) -> Option<Bytes> {
         let WireRequest { method, shard, body } = WireRequest::decode(request).ok()?;
-        let execution = {
-            let handlers = self.0.read();
-            let (executor, handler) = handlers.get(&method)?;
-            handler(find(ShardId::new(shard.try_into().ok()?), *executor)?, body)?
+        let (execution, _running) = {
+            let handlers = self.by_method.read();
+            let (method, handler) = handlers.get(&method)?;
+            let running = (!method.is_repeatable()).then(|| self.rejects_writes.subscribe());
+            if running.as_ref().is_some_and(|is_rejected| *is_rejected.borrow()) {
+                return None;
+            }
+            (handler(find(ShardId::new(shard.try_into().ok()?), method.executor())?, body)?, running)
         };
         let mut result = execution.await;
         if result.encoded_len() > MAX_RESPONSE_BYTES {

@@ -27,7 +27,7 @@ async fn reconcile_topics(directory: &Directory) {
         sleep(RECONCILE_INTERVAL).await;
         for shard in directory.local.shards.data_replicas() {
             let done = reconciled.entry(shard.id).or_default();
-            if !directory.leads(shard) {
+            if !directory.leads(shard) || directory.local.shards.has_unfinished_recovery() {
                 continue;
             }
             for (version, name) in unreconciled(shard, done) {

@@ -5,9 +5,10 @@
 use std::time::Duration;
 
 use duramen_api::StreamRef;
+use duramen_api::placement::TornTopic;
 use duramen_state::{Disagreement, DisagreementKind, Selection, ShardState, find_disagreements};
 use duramen_types::kafka::{KafkaOp, Topic, TopicConfig};
-use duramen_types::{HybridTime, StreamConfig};
+use duramen_types::{HybridTime, StreamConfig, counted};
 
 use super::KafkaResult;
 use super::lookup::{Directory, Partition};
@@ -17,29 +18,60 @@ use crate::query::StreamQuery;
 use crate::query::stream::LiveId;
 
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const MAX_RETRIES: usize = 5;
 
 /// Checks all topics once in each history that began with a loss. Any number of nodes may do that at once. It never returns.
 pub(super) async fn run(directory: &Directory) {
     let mut checked = None;
     loop {
         checked = directory.local.history.later_than(checked).await;
+        // `cluster recover` reports the disagreements first.
+        while directory.local.shards.has_unfinished_recovery() {
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
         while let Err(error) = Box::pin(repair_all(directory)).await {
             tracing::debug!(%error, "failed to check the restored topics; retrying");
             tokio::time::sleep(RETRY_PAUSE).await;
         }
-        directory.local.history.note_repaired(checked);
     }
+}
+
+/// Repairs the topics after `cluster recover`, and returns those whose shards have disagreed.
+pub(crate) async fn after_recovery(directory: &Directory) -> KafkaResult<Vec<TornTopic>> {
+    let torn = Vec::from_iter(retry(|| scan(directory)).await?.into_iter().map(report));
+    retry(|| repair_all(directory)).await?;
+    retry(|| reconcile_outdated(directory)).await.map(|()| torn)
+}
+
+/// The leaders of recovered shards are still changing.
+async fn retry<T, F: Future<Output = KafkaResult<T>>>(step: impl Fn() -> F) -> KafkaResult<T> {
+    for _ in 0..MAX_RETRIES {
+        if let Ok(result) = Box::pin(step()).await {
+            return Ok(result);
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+    Box::pin(step()).await
+}
+
+fn report(found: Disagreement) -> TornTopic {
+    let (kind, problem) = found.kind.describe();
+    let mut torn = TornTopic::default();
+    torn.message = format!(
+        "topic {}/{}: {problem} {}",
+        found.tenant,
+        found.topic,
+        counted(found.partitions.len() as u64, "partition")
+    );
+    torn.tenant = found.tenant.to_string();
+    torn.topic = found.topic.to_string();
+    torn.kind = kind;
+    torn.partitions = found.partitions;
+    tracing::warn!(problem = torn.message, "the shards of a topic disagree after a recovery");
+    torn
 }
 
 async fn repair_all(directory: &Directory) -> KafkaResult<()> {
-    repair_descriptions(directory).await?;
-    if directory.local.shards.placement().is_some() {
-        reconcile_outdated(directory).await?;
-    }
-    Ok(())
-}
-
-async fn repair_descriptions(directory: &Directory) -> KafkaResult<()> {
     let suspected = scan(directory).await?;
     if suspected.is_empty() {
         return Ok(());

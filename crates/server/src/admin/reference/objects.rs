@@ -91,6 +91,15 @@ pub(super) const ALL: &[(&str, &str, &[Field])] = &[
         ("lost_nodes", "array of integers", "The nodes that can never return."),
         ("shards", "array of [RecoveredShard](#recoveredshard)", "The shards that had lost their majority."),
         ("complete_through", "integer or null", "The earliest `complete_through` of those shards. A restore to this time is consistent across all shards."),
+        ("given_up", "array of [WindowStatus](#windowstatus)", "The provisional windows of the lost nodes, in any shard. Their unreplicated `local` records are lost."),
+        ("topic_disagreements", "array of [TornTopic](#torntopic)", "The topics whose shards disagreed. A dry run lists none."),
+    ]),
+    ("TornTopic", "A topic of which a recovery has lost a change in only some partitions.", &[
+        ("tenant", "string", "The topic's tenant."),
+        ("topic", "string", "The topic's name."),
+        ("kind", "string", "The same code as in the `topic_disagreements` of a restore."),
+        ("partitions", "array of integers", "The partitions that disagreed with partition 0."),
+        ("message", "string", "An explanation for people."),
     ]),
     ("RecoveredShard", "A shard that continues from its best remaining copy.", &[
         ("shard", "integer", "The shard's number."),
