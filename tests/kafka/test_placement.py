@@ -13,7 +13,7 @@ import codes
 import pytest
 from batches import batch
 from compacted import wait_for_pass, write
-from librdkafka import GroupConsumer
+from librdkafka import GroupConsumer, new_producer
 from node import BINARIES
 from placed import PlacedCluster, number_of, retry
 from processes import CommandError, wait_for, wait_until_equal
@@ -118,6 +118,10 @@ def test_shard_without_a_majority_gives_errors_until_it_is_recovered(tmp_path, t
             with pytest.raises(codes.Rejected), Connection(outsider.kafka) as connection:
                 connection.call("Metadata", 12, topics=None)
             wait_for("an unknown lag", lambda: not retry(outsider, "archive", "status")["reachable"])
+            fresh = new_producer(outsider.kafka)
+            listed = wait_for("the archived topic", lambda: fresh.list_topics(timeout=30).topics.get(topic))
+            leaders = [listed.partitions[index].leader for index in range(PARTITIONS)]
+            assert leaders[0] == -1 and max(leaders) > 0
             survivor.start()
             with pytest.raises(CommandError, match="shard"):
                 outsider.ctl("stream", "list", "--timeout", "20s")

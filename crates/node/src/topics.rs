@@ -10,6 +10,7 @@
 //! | `error` | Kafka's error codes, which are more specific than the native ones and convert to them |
 
 pub(crate) mod admin;
+mod archived;
 pub(crate) mod consumers;
 mod error;
 pub(crate) mod excerpts;

@@ -106,7 +106,7 @@ impl Passes {
         shard: Arc<Shard>,
         rate: Option<NonZeroU64>,
     ) -> Self {
-        let Directory { local, cluster, catalog } = &*directory;
+        let Directory { local, cluster, catalog, .. } = &*directory;
         let appends =
             BulkAppends::new(local.clone(), cluster.clone(), catalog.clone(), shard.clone(), "compaction");
         Self { directory, reads, shard, appends, rate: RateLimit::new(rate) }

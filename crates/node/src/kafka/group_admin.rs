@@ -164,7 +164,7 @@ impl GroupAdmin {
     }
 
     async fn sync(&self, tenant: &TenantName) -> Result<View> {
-        let Directory { local, cluster, catalog } = &*self.directory;
+        let Directory { local, cluster, catalog, .. } = &*self.directory;
         catalog.check_tenant(tenant).await?;
         cluster.require_level(local.shards.meta(), FeatureLevel::KAFKA).await?;
         Ok(self.directory.tenant_view(tenant, None).await?)

@@ -75,8 +75,7 @@ pub(super) fn assemble(
     let access =
         Arc::new(Access::new(local.clone(), cluster.peers().cloned(), catalog.clone(), reserved, tokens));
 
-    let directory =
-        Arc::new(Directory { local: local.clone(), cluster: cluster.clone(), catalog: catalog.clone() });
+    let directory = Arc::new(Directory::new(local.clone(), cluster.clone(), catalog.clone()));
     let topics =
         Arc::new(Topics::new(directory.clone(), access.clone(), config.kafka.default_partitions.into()));
     let kafka = Arc::new(Kafka::new(topics.clone(), appends.clone(), reads.clone(), config));

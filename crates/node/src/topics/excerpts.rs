@@ -57,6 +57,10 @@ pub(super) async fn fetch(
     selection: &Selection,
     freshness: Freshness,
 ) -> KafkaResult<Arc<ShardState>> {
+    // Waiting for a route would delay the response about the healthy shards.
+    if directory.archived.get(shard).is_some() {
+        return Err(Error::new(Code::Unavailable, format!("no reachable node serves shard {shard}")).into());
+    }
     let selection = selection.encode();
     let encoded = match freshness {
         Freshness::Known => directory.cluster.call(shard, &ReadTopics::<false> { selection }).await?,

@@ -15,6 +15,7 @@ use duramen_types::kafka::Topic;
 use duramen_types::{FeatureLevel, ShardId, StreamId, StreamName, TenantName};
 use futures::future::{BoxFuture, join, join_all, try_join_all};
 
+use super::archived::ArchivedTopics;
 use super::excerpts::{self, Excerpts, Freshness};
 pub(crate) use super::located::Located;
 use super::past::View;
@@ -63,14 +64,20 @@ pub(crate) struct Directory {
     pub(crate) local: Arc<LocalNode>,
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) catalog: Arc<Catalog>,
+    pub(super) archived: ArchivedTopics,
 }
 
 impl Directory {
+    pub(crate) fn new(local: Arc<LocalNode>, cluster: Arc<Cluster>, catalog: Arc<Catalog>) -> Self {
+        Self { archived: ArchivedTopics::new(local.clone(), cluster.clone()), local, cluster, catalog }
+    }
+
     pub(crate) fn lookup<'a>(&'a self, view: &'a View) -> Lookup<'a> {
         Lookup {
             directory: self,
             view,
             timeout: Duration::MAX,
+            uses_archive: false,
             synced: BTreeMap::new(),
             excerpts: Excerpts::default(),
         }
@@ -89,6 +96,24 @@ impl Directory {
         ))
         .await?;
         Ok(View::Present(Arc::new(shards.iter().map(ShardRef::id).zip(states).collect())))
+    }
+
+    /// Whatever the replicas or the archive know of a tenant's topics. It omits the shards that neither can give.
+    pub(crate) async fn partial_view(&self, tenant: &TenantName) -> View {
+        let selection = Selection::Tenant(tenant.clone());
+        let shards = self.local.shards.route_data_shards();
+        let reads = Vec::from_iter(
+            shards
+                .iter()
+                .map(|shard| within(MIN_KNOWN_TIMEOUT, self.read(shard, &selection, Freshness::Known))),
+        );
+        let results = join_all(reads).await;
+        let states = shards.iter().map(ShardRef::id).zip(results);
+        View::Present(Arc::new(
+            states
+                .filter_map(|(id, state)| Some((id, state.ok().or_else(|| self.archived.get(id))?)))
+                .collect(),
+        ))
     }
 
     async fn present_of(
@@ -196,6 +221,7 @@ pub(crate) struct Lookup<'a> {
     pub(crate) directory: &'a Directory,
     pub(crate) view: &'a View,
     timeout: Duration,
+    uses_archive: bool,
     synced: BTreeMap<ShardId, KafkaResult<()>>,
     excerpts: Excerpts,
 }
@@ -211,6 +237,11 @@ impl<'a> Lookup<'a> {
     /// Limits the wait for a shard that has no leader.
     pub(crate) fn with_timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
+    }
+
+    /// Lets the archive stand in for a shard that has no reachable replica.
+    pub(crate) fn with_archived_topics(self) -> Self {
+        Self { uses_archive: true, ..self }
     }
 
     fn replica(&self, id: ShardId) -> Option<&'a Arc<Shard>> {
@@ -342,6 +373,7 @@ impl<'a> Lookup<'a> {
             .cloned()
             .or_else(excerpt)
             .or_else(replica)
+            .or_else(|| self.uses_archive.then(|| self.directory.archived.get(id))?)
             .ok_or_else(|| self.excerpts.error(id, Freshness::Known))
     }
 

@@ -17,7 +17,7 @@ const RECONCILE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs the jobs. It never returns.
 pub(crate) async fn run(directory: Arc<Directory>) {
-    futures::join!(reconcile_topics(&directory), repair::run(&directory));
+    futures::join!(reconcile_topics(&directory), repair::run(&directory), directory.archived.run());
 }
 
 async fn reconcile_topics(directory: &Directory) {

@@ -41,15 +41,23 @@ pub(super) async fn metadata(
         if wanted.is_none() || !ids.is_empty() { client.list_topics().await } else { Ok(Default::default()) };
     let mut topics = Vec::new();
     let mut unknown_id = ErrorCode::UnknownTopicId;
-    let listed = listed.unwrap_or_else(|error| {
-        let is_outage = error.code.is_transient();
-        if is_outage {
+    let listed = match listed {
+        Ok(listed) => listed,
+        Err(error) if error.code.is_transient() => {
             unknown_id = ErrorCode::LeaderNotAvailable;
+            topics.push(topic(
+                cx,
+                UNAVAILABLE_SHARD_TOPIC,
+                Err(error.retried_as(ErrorCode::LeaderNotAvailable)),
+            ));
+            // A consumer with a pattern would otherwise give up its healthy topics.
+            client.list_known_topics().await
         }
-        let name = if is_outage { UNAVAILABLE_SHARD_TOPIC } else { UNREADABLE_TIME_TOPIC };
-        topics.push(topic(cx, name, Err(error.retried_as(ErrorCode::LeaderNotAvailable))));
-        Default::default()
-    });
+        Err(error) => {
+            topics.push(topic(cx, UNREADABLE_TIME_TOPIC, Err(error)));
+            Default::default()
+        }
+    };
     let mut names: Vec<&str> = listed
         .iter()
         .filter(|(id, _)| wanted.is_none() || ids.contains(id))

@@ -41,10 +41,23 @@ impl Client<'_> {
 
     /// The topics that the client may see, by id. It fails if no replica of some shard responds.
     pub async fn list_topics(&self) -> KafkaResult<BTreeMap<Uuid, StreamName>> {
-        let view = self.whole_view().await?;
+        Ok(self.topics_in(&self.whole_view().await?))
+    }
+
+    /// The topics that can still be found after [`Self::list_topics`] has failed because of an unavailable shard.
+    pub async fn list_known_topics(&self) -> BTreeMap<Uuid, StreamName> {
+        match self.view().await {
+            Ok(View::Live) => {
+                self.topics_in(&self.kafka().directory.partial_view(&self.session.tenant).await)
+            }
+            _ => BTreeMap::new(),
+        }
+    }
+
+    fn topics_in(&self, view: &View) -> BTreeMap<Uuid, StreamName> {
         let directory = &self.kafka().directory;
         let tenant = &self.session.tenant;
-        let lookup = directory.lookup(&view);
+        let lookup = directory.lookup(view);
         let with_id = |name| {
             let topic = StreamRef { tenant: tenant.clone(), name };
             let id = lookup.local_topic(&topic).ok()?.id;
@@ -52,7 +65,7 @@ impl Client<'_> {
         };
         let stored = view.states().flat_map(|state| TopicNames(tenant).evaluate(&state.get()));
         let names = stored.chain(StreamName::parse(OFFSETS_TOPIC));
-        Ok(names.filter(|name| self.session.guard.may_list(tenant, name)).filter_map(with_id).collect())
+        names.filter(|name| self.session.guard.may_list(tenant, name)).filter_map(with_id).collect()
     }
 
     /// Describes the cluster and the topics. With `may_create`, missing topics are created if the node and the token allow that.
@@ -66,7 +79,10 @@ impl Client<'_> {
         let is_usable = || view.as_ref().map_err(Clone::clone);
         let topics: Vec<_> =
             names.iter().map(|name| is_usable().and_then(|_| self.topic(ANY_RIGHT, name))).collect();
-        let mut lookup = directory.lookup(view.as_ref().unwrap_or(&View::Live)).with_timeout(SYNC_TIMEOUT);
+        let mut lookup = directory
+            .lookup(view.as_ref().unwrap_or(&View::Live))
+            .with_timeout(SYNC_TIMEOUT)
+            .with_archived_topics();
         let allowed = Vec::from_iter(topics.iter().flatten().cloned());
         lookup.load_latest(&allowed).await;
         lookup.load_whole_topics(&allowed).await;
