@@ -64,7 +64,7 @@ pub(super) fn describe(map: &PlacementMap, router: &Router, now: HybridTime) -> 
     status
 }
 
-/// Whether the planner has yet to notice a node, or a shard without a move has other voters than the map says.
+/// Whether the planner has yet to notice a new or removed node, or a shard without a move has other voters than the map says.
 pub(super) fn is_outdated(map: &PlacementMap, status: &ClusterStatus) -> bool {
     let is_planned = |number| map.nodes.iter().any(|(id, node)| id.number() == number && node.is_healthy);
     let has_new_node = status
@@ -73,6 +73,7 @@ pub(super) fn is_outdated(map: &PlacementMap, status: &ClusterStatus) -> bool {
         .any(|node| node.state == "up" && node.trouble.is_none() && !is_planned(node.node));
     let mut data_shards = map.shards.values().zip(&status.shards[1..]);
     has_new_node
+        || map.nodes.len() > status.nodes.len()
         || data_shards.any(|(shard, actual)| {
             shard.next.is_none()
                 && actual.replicas.iter().map(|replica| replica.node).ne(numbers(&shard.voters))

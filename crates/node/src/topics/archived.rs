@@ -41,9 +41,10 @@ impl ArchivedTopics {
     /// It is false on an isolated node, which would load every shard.
     fn is_unreachable(&self, shard: ShardId) -> bool {
         let Some(map) = self.local.shards.placement() else { return false };
+        let router = &self.cluster.router;
         let assignment = &map.shards[&shard];
-        assignment.voters.union(assignment.wanted()).all(|node| !self.cluster.router.is_reachable(*node))
-            && self.cluster.leader_of(self.local.shards.meta()).is_some()
+        assignment.voters.union(assignment.wanted()).all(|node| !router.is_reachable(*node))
+            && map.nodes.keys().any(|node| *node != self.local.id() && router.is_reachable(*node))
     }
 
     /// It never returns.
