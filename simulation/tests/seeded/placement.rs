@@ -2,6 +2,7 @@
 
 mod cases;
 mod site;
+mod spanning;
 mod steps;
 mod workload;
 

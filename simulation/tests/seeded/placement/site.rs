@@ -8,15 +8,14 @@ use duramen_api::status::ClusterReport;
 use duramen_config::Replicas;
 use duramen_node::{Node, PlacementChange};
 use duramen_simulation::cluster::{Cluster, End};
-use duramen_simulation::stream_ref;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom as _;
 
+use super::spanning;
 use super::workload::{TOPIC, Workload};
-use crate::topics::kafka::enter;
 
 pub const REPLACE_AFTER: Duration = Duration::from_secs(6);
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -61,21 +60,9 @@ impl Site {
         let mut site =
             Self { cluster, random, shape, members, workload: Workload::default(), checks_voters: false };
         site.settle()?;
-        site.retry("the creation", &|node| {
-            async move {
-                let guard = enter(&node).await.expect("no token is required");
-                guard
-                    .create_topic(
-                        &stream_ref(TOPIC),
-                        Some(shape.shards.into()),
-                        Default::default(),
-                        Default::default(),
-                    )
-                    .await
-                    .map(drop)
-            }
-            .boxed()
-        })?;
+        spanning::create_topic(&mut site, TOPIC)?;
+        spanning::create_listed_streams(&mut site)?;
+        site.retry("a flush", &|node| async move { node.archive_flush().await }.boxed())?;
         site.workload = Workload::new(shape.shards);
         site.run(Duration::from_millis(500))?;
         Ok(site)

@@ -13,6 +13,7 @@ use rand::Rng as _;
 use rand::seq::IteratorRandom as _;
 
 use super::site::{REPLACE_AFTER, Shape, Site};
+use super::spanning;
 
 const STEPS: usize = 3;
 
@@ -82,7 +83,13 @@ fn try_drain(site: &mut Site) -> Result<Option<(usize, u64)>> {
 
 fn drain_and_return(site: &mut Site) -> Result<()> {
     let Some((_, number)) = try_drain(site)? else { return Ok(()) };
-    inject_fault(site)?;
+    pause(site, 400)?;
+    spanning::commit_after_output(site)?;
+    if site.random.random() {
+        spanning::recreate_and_roll_back(site)?;
+    } else {
+        inject_fault(site)?;
+    }
     site.change(PlacementChange::CancelDrain(number))
 }
 
@@ -101,7 +108,7 @@ fn wipe(site: &mut Site) -> Result<()> {
 }
 
 /// After a long fault, the node returns with an outdated map, and perhaps with records of shards that it no longer has.
-fn inject_fault(site: &mut Site) -> Result<()> {
+pub fn inject_fault(site: &mut Site) -> Result<()> {
     pause(site, 2000)?;
     let at = site.any_running()?;
     let mut duration = Duration::from_millis(site.random.random_range(10..2500));
@@ -138,7 +145,8 @@ fn inject_fault(site: &mut Site) -> Result<()> {
     site.cluster.wires.heal();
     site.cluster.machines.iter().for_each(|machine| machine.store.set(StoreFaults::clear()));
     site.start_members();
-    site.until("a node runs", |site| Ok(site.any_running().is_ok()))
+    site.until("a node runs", |site| Ok(site.any_running().is_ok()))?;
+    spanning::check_list(site)
 }
 
 /// Loses most or all voters of one shard, unless shard 0 or the recovered shard would lack a majority.
@@ -180,7 +188,9 @@ pub fn recover(site: &mut Site, numbers: Vec<u64>, is_partition: bool, is_interr
     site.isolate(&lost);
     pause(site, 600)?;
     lost.iter().filter(|_| !is_partition).for_each(|at| site.cluster.end(*at, End::PowerCut));
-    site.run(Duration::from_millis(4500))?;
+    let detected = site.cluster.now() + Duration::from_millis(4500);
+    spanning::check_list(site)?;
+    site.run(detected.saturating_sub(site.cluster.now()))?;
     site.workload.retire_clients();
     let request = |node: Node, dry_run| {
         let numbers = numbers.clone();
