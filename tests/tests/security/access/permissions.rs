@@ -193,8 +193,15 @@ fn every_http_route_requires_its_permission() -> Result<()> {
             (_, "/admin/tokens" | "/admin/config") => walk(method, url, &new, "").map(|()| "`admin`")?,
             ("GET", _) => walk(method, url, "", "observe").map(|()| "`observe`")?,
             _ => {
-                let has_body = path.ends_with("limits") || path.contains("export-key");
-                walk(method, url, if has_body { "{}" } else { "" }, "").map(|()| "`admin`")?
+                let body = match path.rsplit('/').next().unwrap_or_default() {
+                    "replicas" => r#"{"replicas":3}"#,
+                    "pause" => r#"{"seconds":1}"#,
+                    "recover" => r#"{"lost":[9]}"#,
+                    "limits" | "drain" | "rebalance" => "{}",
+                    _ if path.contains("export-key") => "{}",
+                    _ => "",
+                };
+                walk(method, url, body, "").map(|()| "`admin`")?
             }
         };
         assert!(row.contains(&format!("| {permission} |")), "{route} is documented with another permission");
