@@ -52,7 +52,7 @@ compaction seeds="3000":
 
 # Simulate placement with many seeds, and with 50 nodes
 placement seeds="5000":
-    DURAMEN_PLACEMENT_CASES=5 DURAMEN_PLACEMENT_SEEDS={{ seeds }} cargo test --release -p duramen-simulation --test seeded -- placement
+    DURAMEN_PLACEMENT_CASES=6 DURAMEN_PLACEMENT_SEEDS={{ seeds }} cargo test --release -p duramen-simulation --test seeded -- placement
 
 # Simulate merging with many seeds, and then measure a year of one record a second
 merging seeds="3000":

@@ -85,6 +85,10 @@ impl Cluster {
         if let Some(member) = &self.member {
             facts.expected = member.roster.expected.len();
             facts.departed = member.roster.departed().len();
+            // With a replication factor, `cluster.join` has only seeds, and says nothing about the cluster's size.
+            if map.as_ref().is_some_and(|map| status.nodes.len() >= map.factor.into()) {
+                facts.expected = facts.expected.min(status.nodes.len() + facts.departed);
+            }
             facts.rejection = self.append_rejection().map(|reason| (self.local.number(), reason));
             let statuses = members.replicas.iter().filter_map(|node| member.peers.status_of(*node));
             let corruption = statuses

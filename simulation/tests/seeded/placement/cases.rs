@@ -14,16 +14,17 @@ use futures::FutureExt as _;
 use parking_lot::Mutex;
 
 use super::site::{REPLACE_AFTER, Shape, Site, shards_by_node};
-use super::steps::recover;
+use super::steps::{play, recover};
 use super::workload::{append_request, partition, read_all, read_request, values_of};
 
 type Case = (&'static str, fn() -> Result<String>);
 
-pub const ALL: [Case; 5] = [
+pub const ALL: [Case; 6] = [
     ("sessions keep their order while their shard leaves and returns", sessions_follow_a_shard),
     ("a replaced node rescues its provisional records", replaced_node_rescues),
     ("a move waits for the store, and says so", move_waits_for_the_store),
     ("an interrupted recovery fences partitioned nodes", interrupted_recovery),
+    ("a removed node in cluster.join is no problem after a recovery", || play(1048)),
     ("fifty nodes survive the loss of a zone", fifty_nodes),
 ];
 
