@@ -14,7 +14,7 @@ use futures::FutureExt as _;
 use parking_lot::Mutex;
 
 use super::site::{REPLACE_AFTER, Shape, Site, shards_by_node};
-use super::steps::{play, recover};
+use super::steps::recover;
 use super::workload::{append_request, partition, read_all, read_request, values_of};
 
 type Case = (&'static str, fn() -> Result<String>);
@@ -24,7 +24,7 @@ pub const ALL: [Case; 6] = [
     ("a replaced node rescues its provisional records", replaced_node_rescues),
     ("a move waits for the store, and says so", move_waits_for_the_store),
     ("an interrupted recovery fences partitioned nodes", interrupted_recovery),
-    ("a removed node in cluster.join is no problem after a recovery", || play(1048)),
+    ("a removed node in cluster.join is no problem", outdated_join_list),
     ("fifty nodes survive the loss of a zone", fifty_nodes),
 ];
 
@@ -150,6 +150,19 @@ fn interrupted_recovery() -> Result<String> {
     let site = &mut Site::start(4, Shape { machines: 6, nodes: 6, has_zones: true, ..FOUR_NODES })?;
     let shard = site.report()?.status.shards.remove(1);
     recover(site, shard.replicas[..2].iter().map(|replica| replica.node).collect(), true, true)?;
+    finish(site)
+}
+
+fn outdated_join_list() -> Result<String> {
+    let site = &mut Site::start(6, Shape { machines: 5, nodes: 5, replicas: Replicas::All, ..FOUR_NODES })?;
+    site.change(PlacementChange::SetReplicas(3))?;
+    site.change(PlacementChange::Drain(site.number_of(4).context("the node has stopped")?))?;
+    site.remove(4)?;
+    site.settle()?;
+    // The new node must not make the others miss the removed one.
+    site.cluster.end(3, End::Wiped);
+    site.workload.has_lost_disks = true;
+    site.cluster.start(3);
     finish(site)
 }
 
