@@ -54,7 +54,8 @@ class ControlPlane:
         wait_for("the API server", lambda: self.request("GET", "/readyz").ok)
         flags = [f"--kubeconfig={self.kubeconfig}", "--leader-elect=false", "--secure-port=0", "--kube-api-qps=200"]
         start(directory / "controllers.log", "kube-controller-manager", *flags, f"--controllers={CONTROLLERS}")
-        start(directory / "scheduler.log", "kube-scheduler", *flags)
+        # The scheduler can miss that a pod's claim was bound. By default, it would try that pod again only after five minutes.
+        start(directory / "scheduler.log", "kube-scheduler", *flags, "--pod-max-in-unschedulable-pods-duration=1s")
         for name in MACHINES:
             self.add_machine(name)
         for number in range(VOLUMES):
