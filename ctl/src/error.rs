@@ -337,7 +337,7 @@ fn advice(error: &Error) -> String {
             );
         }
         ErrorCode::NotCovered => {
-            "choose a time within the recovery window; `duramen-restore list` shows how far back the archive can be restored"
+            "choose another time within the recovery window; `duramen-restore list` shows how far back the archive can be restored"
         }
         ErrorCode::FutureTime => "choose an earlier time, or check the clocks of this machine and the node",
         ErrorCode::LimitReached => {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use duramen_client::ErrorCode;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -171,7 +172,17 @@ async fn recover(
     dry_run: bool,
 ) -> Result<(), CommandError> {
     let request = async |dry_run: bool| {
-        post(to, "placement/recover", &json!({ "lost": lost, "dry_run": dry_run })).await
+        post(to, "placement/recover", &json!({ "lost": lost, "dry_run": dry_run })).await.map_err(|error| {
+            error
+                .with_advice_for(
+                    ErrorCode::UnknownOutcome,
+                    "repeating the command is safe, and resumes the recovery",
+                )
+                .with_advice_for(
+                    ErrorCode::Unavailable,
+                    "see `duramenctl cluster status`, and \"Shard majority lost\" in the runbook",
+                )
+        })
     };
     if !dry_run && !is_confirmed {
         show_recovery(&request(true).await?, to.as_json)?;

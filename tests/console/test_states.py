@@ -22,7 +22,7 @@ def test_empty_loading_and_error_states_explain_themselves(console, tmp_path):
             ("no-archive", "backups", "has no archive"),
             ("no-audit", "audit", "no audit log"),
             ("no-streams", "streams", "has no streams"),
-            ("too-early", "streams?at=-40d", "too far back"),
+            ("too-early", "streams?at=-40d", "can't be read"),
             ("bad-time", "streams?at=2026-02-30T00:00Z", "not valid"),
             ("bad-name", "stream?name=..", "not a valid name"),
         ]:

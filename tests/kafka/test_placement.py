@@ -6,26 +6,31 @@ import shutil
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from datetime import UTC, datetime
 from pathlib import Path
 from time import sleep
 
-import codes
 import pytest
 from batches import batch
 from compacted import wait_for_pass, write
 from librdkafka import GroupConsumer, new_producer
 from node import BINARIES
 from placed import PlacedCluster, number_of, retry
-from processes import CommandError, wait_for, wait_until_equal
+from processes import DEADLINE_SECONDS, CommandError, wait_for, wait_until_equal
 from raw import RawClient
 from store import Store
 from test_compaction import now, restore_tool
 from traffic import PARTITIONS, Traffic
-from wire import Connection
+
+OUTDATED_LIST = "cannot-list-topics-while-a-shard-is-unavailable"
 
 
 def values(node, topic, *options):
     return sorted(node.ctl("read", topic, "--all-partitions", "--format", "value", *options).split())
+
+
+def listed_topics(node):
+    return set(new_producer(node.kafka).list_topics(timeout=DEADLINE_SECONDS).topics)
 
 
 def remove(cluster, node):
@@ -115,16 +120,16 @@ def test_shard_without_a_majority_gives_errors_until_it_is_recovered(tmp_path, t
             retry(outsider, "archive", "flush")
             for node in *lost, survivor:
                 node.kill()
-            with pytest.raises(codes.Rejected), Connection(outsider.kafka) as connection:
-                connection.call("Metadata", 12, topics=None)
+            assert listed_topics(outsider) >= {topic, OUTDATED_LIST}
             wait_for("an unknown lag", lambda: not retry(outsider, "archive", "status")["reachable"])
             fresh = new_producer(outsider.kafka)
-            listed = wait_for("the archived topic", lambda: fresh.list_topics(timeout=30).topics.get(topic))
+            listed = fresh.list_topics(timeout=DEADLINE_SECONDS).topics[topic]
             leaders = [listed.partitions[index].leader for index in range(PARTITIONS)]
             assert leaders[0] == -1 and max(leaders) > 0
             survivor.start()
             with pytest.raises(CommandError, match="shard"):
                 outsider.ctl("stream", "list", "--timeout", "20s")
+            assert OUTDATED_LIST in listed_topics(outsider)
             affected = [shard["shard"] for shard in retry(outsider, *recover, "--dry-run")["shards"]]
             assert 0 < len(affected) < 8
             served = next(index for index in range(8) if (first_shard - 1 + index) % 8 + 1 not in affected)
@@ -190,6 +195,13 @@ def test_recovery_repeats_lost_topic_changes_and_marks_the_lost_period(tmp_path)
         assert all(set(values(outsider, topic)) == {*"01234567", "kept"} for topic in recreated)
         retry(outsider, "archive", "flush")
         assert [is_consistent(time) for time in (before, during, after)] == [True, False, True]
+        with pytest.raises(CommandError, match="may have lost the writes"):
+            values(outsider, "t0", "--as-of", during)
+        restore = ["stream", "restore", "t8", "--replace", "--as-of"]
+        assert ["may be incomplete" in outsider.ctl(*restore, time, "--dry-run", "--json") for time in (during, after)] == [True, False]
+        complete = datetime.fromtimestamp(report["complete_through"] / 1e6, UTC).isoformat()
+        assert "may be incomplete" not in outsider.ctl(*restore, complete, "--yes", "--json")
+        assert values(outsider, "t8") == values(outsider, "t8", "--as-of", complete) == []
 
 
 @pytest.mark.slow

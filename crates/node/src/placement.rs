@@ -9,11 +9,13 @@
 //! | [`layout`] | the counts and distances that those two compare |
 //! | [`voters`] | the steps of one move, and the voters of shard 0 |
 //! | [`zones`] | the limit of voters in one zone |
+//! | [`losses`] | the periods that recoveries have given up |
 //! | [`load`] | swapping busy and idle shards |
 
 mod layout;
 mod leaders;
 mod load;
+mod losses;
 mod map;
 mod planner;
 mod target;
@@ -23,6 +25,7 @@ mod voters;
 mod zones;
 
 pub(crate) use self::load::swap_by_load;
+pub(crate) use self::losses::LostPeriod;
 pub(crate) use self::map::{Assignment, Move, Nodes, PlacementMap, Survivor, Wait};
 pub(crate) use self::planner::{NodeHealth, Observation, advance};
 pub(crate) use self::voters::{meta_voters, next_voters};

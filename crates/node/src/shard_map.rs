@@ -8,10 +8,10 @@ use duramen_api::StreamRef;
 use duramen_replication::peers::ReplicaId;
 use duramen_replication::shard::{ReplicaSet, Shard};
 use duramen_types::kafka::GroupId;
-use duramen_types::{ClusterId, ShardId, shard_of};
+use duramen_types::{ClusterId, HybridTime, ShardId, shard_of};
 
 use crate::failure::Failure;
-use crate::placement::PlacementMap;
+use crate::placement::{LostPeriod, PlacementMap};
 use crate::query::{ShardQuery, StreamQuery};
 
 /// Where the operations on a shard run.
@@ -90,6 +90,15 @@ impl ShardMap {
     /// The placement map, unless every node has every shard.
     pub(crate) fn placement(&self) -> Option<Arc<PlacementMap>> {
         self.stored_placement().filter(|map| map.cluster == self.cluster)
+    }
+
+    /// The period around `time` that `cluster recover` has given up in one of the selected shards.
+    pub(crate) fn loss_at(
+        &self,
+        time: HybridTime,
+        is_selected: impl Fn(ShardId) -> bool,
+    ) -> Option<LostPeriod> {
+        self.stored_placement()?.losses.at(time, is_selected)
     }
 
     /// Whether the nodes must not rely on having every shard.

@@ -98,7 +98,7 @@ impl StreamRestores {
         let source = match request.as_of {
             Some(time) => Source {
                 time,
-                state: self.reads.as_of.state_as_of(shard, select_topic(&request.stream), time).await?,
+                state: self.reads.as_of.surviving_state(shard, select_topic(&request.stream), time).await?,
             },
             None => self.source_at_log_time(&request.stream, self.default_time(request).await?).await?,
         };

@@ -59,7 +59,7 @@ pub(crate) async fn handle(
         ApiKey::ListOffsets => respond!(records::list_offsets),
         ApiKey::OffsetForLeaderEpoch => respond!(records::offset_for_leader_epoch),
         ApiKey::InitProducerId => respond!(records::init_producer_id),
-        ApiKey::Metadata => respond!(metadata::metadata),
+        ApiKey::Metadata => cx.respond(&Box::pin(metadata::metadata(&cx, &client, request.decode()?)).await?),
         ApiKey::DescribeCluster => respond!(metadata::describe_cluster),
         ApiKey::FindCoordinator => respond!(metadata::find_coordinator),
         ApiKey::JoinGroup => respond!(groups::join),

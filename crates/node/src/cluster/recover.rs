@@ -182,12 +182,10 @@ impl<'a> Recovery<'a> {
                 applied.chain(closed.get(usize::from(id.get())).copied()).max().unwrap_or_default();
             let term = terms.fold(self.archived.get(id).map_or(0, |last| last.term.get()), u64::max)
                 + RECOVERY_TERM_STEP;
-            *chosen = Some(Survivor {
-                node: *node,
-                term: Term::new(term),
-                complete_through: chosen
-                    .map_or(complete_through, |earlier| earlier.complete_through.min(complete_through)),
-            });
+            let complete_through =
+                chosen.map_or(complete_through, |earlier| earlier.complete_through.min(complete_through));
+            *chosen = Some(Survivor { node: *node, term: Term::new(term), complete_through });
+            map.losses.record(*id, complete_through, self.scaling.cluster.local.clock.cluster_time());
         }
     }
 

@@ -158,11 +158,10 @@ impl Scaling<'_> {
             local.shards.data_shard_ids(),
             &local.shards.members().voters,
         );
-        map.version = local
-            .shards
-            .stored_placement()
-            .filter(|old| old.cluster != map.cluster)
-            .map_or(0, |old| old.version);
+        if let Some(inherited) = local.shards.stored_placement().filter(|old| old.cluster != map.cluster) {
+            map.version = inherited.version;
+            map.losses = inherited.losses.clone();
+        }
         Ok(map)
     }
 

@@ -6,12 +6,14 @@ use duramen_replication::peers::ReplicaId;
 use duramen_types::placement::StoredPlacement;
 use duramen_types::{ClusterId, DecodeError, HybridTime, Reader, ShardId, Term, Writer};
 
+use super::losses::Losses;
+
 pub(crate) type Nodes = BTreeSet<ReplicaId>;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PlacementMap {
     pub version: u64,
-    /// A restored cluster has another id, and keeps only the factor.
+    /// A restored cluster has another id, and keeps only the factor and the losses.
     pub cluster: ClusterId,
     pub factor: u8,
     /// The most voters of one shard that a zone may have. It is stored, so that an outage never relaxes it.
@@ -27,6 +29,7 @@ pub(crate) struct PlacementMap {
     /// The recovered shards whose partitions may belong to deleted topics, or have outdated settings. They accept no appends, and are
     /// neither trimmed nor compacted.
     pub unrepaired: BTreeMap<ShardId, Survivor>,
+    pub losses: Losses,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -134,6 +137,7 @@ impl PlacementMap {
             lost: Nodes::new(),
             recoveries: BTreeMap::new(),
             unrepaired: BTreeMap::new(),
+            losses: Losses::default(),
         }
     }
 
@@ -182,6 +186,7 @@ impl PlacementMap {
             out.u16(id.get()).option(survivor.as_ref(), |out, survivor| _ = write_survivor(out, survivor))
         });
         out.list(&self.unrepaired, |out, (id, survivor)| write_survivor(out.u16(id.get()), survivor));
+        self.losses.encode(&mut out);
         StoredPlacement { version: self.version, map: out.into_bytes().into() }
     }
 
@@ -199,6 +204,7 @@ impl PlacementMap {
             recoveries: reader
                 .sorted(|reader| Ok((ShardId::new(reader.u16()?), reader.option(read_survivor)?)))?,
             unrepaired: reader.sorted(|reader| Ok((ShardId::new(reader.u16()?), read_survivor(reader)?)))?,
+            losses: Losses::decode(&mut reader)?,
         };
         reader.finish().map(|()| map)
     }

@@ -216,6 +216,7 @@ fn map_round_trips_and_rejects_truncation() {
     };
     map.recoveries.insert(ShardId::new(1), Some(survivor));
     map.unrepaired.insert(ShardId::new(2), survivor);
+    map.losses.record(ShardId::new(2), survivor.complete_through, survivor.complete_through.next());
     map.lost = nodes([5, 6]);
     map.paused_until = HybridTime::from_micros(8);
     let stored = map.encode();

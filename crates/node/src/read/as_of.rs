@@ -105,6 +105,24 @@ impl AsOf {
         time: HybridTime,
     ) -> BoxFuture<'_, Result<Arc<ShardState>>> {
         Box::pin(async move {
+            let id = shard.id();
+            let state = self.surviving_state(shard, selection, time).await?;
+            // This comes last, because the read may have waited for the recovery.
+            self.local
+                .shards
+                .loss_at(time, |other| other == id)
+                .map_or(Ok(state), |period| Err(period.error()))
+        })
+    }
+
+    /// Like [`Self::state_as_of`], but accepts a time whose writes `cluster recover` has given up. The caller must warn of that.
+    pub(crate) fn surviving_state(
+        &self,
+        shard: ShardRef,
+        selection: Selection,
+        time: HybridTime,
+    ) -> BoxFuture<'_, Result<Arc<ShardState>>> {
+        Box::pin(async move {
             let now = self.local.clock.cluster_time();
             if time > now {
                 return Err(Error::new(
@@ -124,7 +142,7 @@ impl AsOf {
         })
     }
 
-    /// Like [`Self::state_as_of`], for a time that comes from the shard's own log. Such a time is exact even if it is ahead of the clock.
+    /// Like [`Self::surviving_state`], for a time that comes from the shard's own log. Such a time is exact even if it is ahead of the clock.
     pub(crate) fn state_at_log_time(
         &self,
         shard: ShardRef,

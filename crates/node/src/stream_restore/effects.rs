@@ -9,6 +9,7 @@ use duramen_types::{CursorName, HybridTime, Offset, RestoreMode, StreamName, cou
 
 use super::plan::Plan;
 use super::topic::add_partition;
+use crate::placement::LostPeriod;
 use crate::stream_history::just_before;
 
 /// This limit keeps a plan below the default size limit of a gRPC message.
@@ -28,6 +29,7 @@ pub(super) struct Effects<'a> {
     pub(super) rewound: &'a BTreeSet<CursorName>,
     /// The `~rescued` streams that have received records after the restored time.
     pub(super) rescued: Vec<StreamName>,
+    pub(super) loss: Option<LostPeriod>,
 }
 
 impl Effects<'_> {
@@ -38,7 +40,7 @@ impl Effects<'_> {
             add_partition(&mut restore, &plan.describe());
         }
         restore.bytes = restore.bytes.saturating_add(self.kept_bytes());
-        let mut warnings = Vec::new();
+        let mut warnings = Vec::from_iter(self.loss.map(|period| period.warning()));
         self.warn_about_records(&mut warnings);
         self.warn_about_consumers(&mut warnings);
         self.warn_about_settings(&mut warnings);

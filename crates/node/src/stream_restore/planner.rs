@@ -108,8 +108,9 @@ impl<'a> Planner<'a> {
                 })
                 .collect();
             let dropped = self.count_dropped(&sources, &plans);
+            let loss = restores.local.shards.loss_at(self.as_of, |shard| self.states.contains_key(&shard));
             let effects =
-                Effects { plans: &plans, omitted, dropped, rewound: &self.rewound, rescued }.describe();
+                Effects { plans: &plans, omitted, dropped, rewound: &self.rewound, rescued, loss }.describe();
             Ok((plans.swap_remove(0), effects))
         })
     }

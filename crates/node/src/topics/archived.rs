@@ -1,4 +1,4 @@
-//! The topics of shards that have no reachable replica, as the archive has them.
+//! The topics of shards that have lost their majority, as the archive has them. They stand in if no replica responds.
 //!
 //! Without these, Kafka clients could not find the healthy partitions of such a topic. They may be outdated, so only `Metadata` uses them, and
 //! they never prove that a topic is absent.
@@ -15,6 +15,7 @@ use tokio::time::sleep;
 
 use crate::cluster::{Cluster, StateRef};
 use crate::local::LocalNode;
+use crate::placement::Assignment;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -31,20 +32,34 @@ impl ArchivedTopics {
         Self { local, cluster, by_shard: Mutex::default() }
     }
 
-    /// The first call for an unreachable shard only starts loading it.
+    /// The first call for a shard without a majority only starts loading it.
     pub(super) fn get(&self, shard: ShardId) -> Option<StateRef> {
-        self.is_unreachable(shard)
+        self.lacks_majority(shard)
             .then(|| self.by_shard.lock().entry(shard).or_default().clone())?
             .map(StateRef::Excerpt)
     }
 
+    pub(super) fn lacks_majority(&self, shard: ShardId) -> bool {
+        self.check(shard, |assignment| {
+            !assignment.has_majority(|node| self.cluster.router.is_reachable(*node))
+        })
+    }
+
+    pub(super) fn is_unreachable(&self, shard: ShardId) -> bool {
+        self.check(shard, |assignment| {
+            assignment.voters.union(assignment.wanted()).all(|node| !self.cluster.router.is_reachable(*node))
+        })
+    }
+
     /// It is false on an isolated node, which would load every shard.
-    fn is_unreachable(&self, shard: ShardId) -> bool {
-        let Some(map) = self.local.shards.placement() else { return false };
-        let router = &self.cluster.router;
-        let assignment = &map.shards[&shard];
-        assignment.voters.union(assignment.wanted()).all(|node| !router.is_reachable(*node))
-            && map.nodes.keys().any(|node| *node != self.local.id() && router.is_reachable(*node))
+    fn check(&self, shard: ShardId, condition: impl Fn(&Assignment) -> bool) -> bool {
+        self.local.shards.placement().is_some_and(|map| {
+            condition(&map.shards[&shard])
+                && map
+                    .nodes
+                    .keys()
+                    .any(|node| *node != self.local.id() && self.cluster.router.is_reachable(*node))
+        })
     }
 
     /// It never returns.
@@ -54,7 +69,7 @@ impl ArchivedTopics {
             sleep(CHECK_INTERVAL).await;
             let wanted = self.by_shard.lock().clone();
             for (shard, state) in wanted {
-                if !self.is_unreachable(shard) {
+                if !self.lacks_majority(shard) {
                     self.by_shard.lock().remove(&shard);
                 } else if state.is_none()
                     && let Err(error) = Box::pin(self.load(shard)).await

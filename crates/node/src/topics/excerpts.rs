@@ -58,7 +58,7 @@ pub(super) async fn fetch(
     freshness: Freshness,
 ) -> KafkaResult<Arc<ShardState>> {
     // Waiting for a route would delay the response about the healthy shards.
-    if directory.archived.get(shard).is_some() {
+    if directory.archived.is_unreachable(shard) && directory.archived.get(shard).is_some() {
         return Err(Error::new(Code::Unavailable, format!("no reachable node serves shard {shard}")).into());
     }
     let selection = selection.encode();

@@ -98,8 +98,8 @@ impl Directory {
         Ok(View::Present(Arc::new(shards.iter().map(ShardRef::id).zip(states).collect())))
     }
 
-    /// Whatever the replicas or the archive know of a tenant's topics. It omits the shards that neither can give.
-    pub(crate) async fn partial_view(&self, tenant: &TenantName) -> View {
+    /// Whatever the replicas or the archive know of a tenant's topics. It is `None` if neither can give some shard.
+    pub(crate) async fn known_view(&self, tenant: &TenantName) -> Option<View> {
         let selection = Selection::Tenant(tenant.clone());
         let shards = self.local.shards.route_data_shards();
         let reads = Vec::from_iter(
@@ -109,11 +109,10 @@ impl Directory {
         );
         let results = join_all(reads).await;
         let states = shards.iter().map(ShardRef::id).zip(results);
-        View::Present(Arc::new(
-            states
-                .filter_map(|(id, state)| Some((id, state.ok().or_else(|| self.archived.get(id))?)))
-                .collect(),
-        ))
+        let known = BTreeMap::from_iter(
+            states.filter_map(|(id, state)| Some((id, state.ok().or_else(|| self.archived.get(id))?))),
+        );
+        (known.len() == shards.len()).then(|| View::Present(Arc::new(known)))
     }
 
     async fn present_of(
@@ -124,7 +123,10 @@ impl Directory {
     ) -> KafkaResult<StateRef> {
         match within(patience.unwrap_or(Duration::MAX), self.read(shard, selection, Freshness::Latest)).await
         {
-            Err(_) if patience.is_some() => self.read(shard, selection, Freshness::Known).await,
+            // Without a majority, the remaining replica may be outdated by any amount.
+            Err(_) if patience.is_some() && !self.archived.lacks_majority(shard.id()) => {
+                self.read(shard, selection, Freshness::Known).await
+            }
             latest => latest,
         }
     }

@@ -19,7 +19,9 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 
 use super::Context;
+use super::context::throttle_time_ms;
 use super::records::no_transactions;
+use super::request::ProtocolError;
 
 const GROUP_KEY_TYPE: i8 = 0;
 const TRANSACTION_KEY_TYPE: i8 = 1;
@@ -32,7 +34,7 @@ pub(super) async fn metadata(
     cx: &Context,
     client: &Client<'_>,
     request: MetadataRequest,
-) -> MetadataResponse {
+) -> Result<MetadataResponse, ProtocolError> {
     // In version 0, an empty list selects all topics.
     let wanted = request.topics.filter(|topics| cx.version > 0 || !topics.is_empty());
     let ids: BTreeSet<_> =
@@ -51,7 +53,11 @@ pub(super) async fn metadata(
                 Err(error.retried_as(ErrorCode::LeaderNotAvailable)),
             ));
             // A consumer with a pattern would otherwise give up its healthy topics.
-            client.list_known_topics().await
+            match client.list_known_topics().await {
+                // Some clients ignore the failed entry.
+                None if wanted.is_none() => return Err(ProtocolError::UnknownTopics),
+                known => known.unwrap_or_default(),
+            }
         }
         Err(error) => {
             topics.push(topic(cx, UNREADABLE_TIME_TOPIC, Err(error)));
@@ -97,11 +103,12 @@ pub(super) async fn metadata(
             .with_port(broker.port.into())
             .with_rack(broker.rack.map(StrBytes::from))
     });
-    MetadataResponse::default()
+    Ok(MetadataResponse::default()
+        .with_throttle_time_ms(throttle_time_ms(client))
         .with_brokers(brokers.collect())
         .with_cluster_id(Some(cluster_id(&cluster)))
         .with_controller_id(cluster.controller.into())
-        .with_topics(topics)
+        .with_topics(topics))
 }
 
 fn topic(cx: &Context, name: &str, result: KafkaResult<TopicMetadata>) -> MetadataResponseTopic {

@@ -40,6 +40,10 @@ pub(crate) enum ProtocolError {
     Unusable,
     #[error("the client keeps sending requests for partitions or groups that other nodes lead")]
     Misdirected,
+    #[error(
+        "cannot list all topics, because neither a replica nor the archive has responded for an unavailable shard"
+    )]
+    UnknownTopics,
     #[error("failed to encode the {api} response: {reason}")]
     Encode { api: &'static str, reason: String },
     #[error(transparent)]

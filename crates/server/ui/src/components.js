@@ -13,7 +13,7 @@ const ERRORS = {
   unreachable: ["The node is not responding", "The console keeps trying. In a cluster, every other node serves the console too."],
   unavailable: ["Temporarily unavailable", "The console keeps trying. The overview shows the state of the cluster and the archive."],
   permission_denied: ["Your token doesn't allow this", ""],
-  not_covered: ["This time is too far back", "An earlier time may still be restorable with duramen-restore."],
+  not_covered: ["This time can't be read", "It may still be restorable with duramen-restore."],
   future_time: ["This time can't be read yet", ""],
   unimplemented: ["Not available on this node", ""],
   rate_limited: ["The tenant's quota is exhausted", "The console keeps trying."],

@@ -39,19 +39,15 @@ impl Client<'_> {
         }
     }
 
-    /// The topics that the client may see, by id. It fails if no replica of some shard responds.
+    /// The topics that the client may see, by id. It fails if some shard is unavailable.
     pub async fn list_topics(&self) -> KafkaResult<BTreeMap<Uuid, StreamName>> {
         Ok(self.topics_in(&self.whole_view().await?))
     }
 
-    /// The topics that can still be found after [`Self::list_topics`] has failed because of an unavailable shard.
-    pub async fn list_known_topics(&self) -> BTreeMap<Uuid, StreamName> {
-        match self.view().await {
-            Ok(View::Live) => {
-                self.topics_in(&self.kafka().directory.partial_view(&self.session.tenant).await)
-            }
-            _ => BTreeMap::new(),
-        }
+    /// A possibly outdated list, for when [`Self::list_topics`] has failed. It is `None` if nothing is known of some shard.
+    pub async fn list_known_topics(&self) -> Option<BTreeMap<Uuid, StreamName>> {
+        self.view().await.ok().filter(View::is_live)?;
+        Some(self.topics_in(&self.kafka().directory.known_view(&self.session.tenant).await?))
     }
 
     fn topics_in(&self, view: &View) -> BTreeMap<Uuid, StreamName> {
