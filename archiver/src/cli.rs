@@ -34,7 +34,7 @@ pub struct Cli {
         hide_default_value = true
     )]
     pub archive: String,
-    /// Key of an encrypted archive: file:PATH (a key file or the recovery file) or aws-kms:ARN
+    /// Key of an encrypted archive: file:PATH (a key file or the recovery file), aws-kms:ARN or command:PROGRAM
     #[arg(long = "key", global = true, value_name = "KEY")]
     #[arg(env = "DURAMEN_ARCHIVE__KEY", hide_env_values = true)]
     pub archive_key: Option<String>,
@@ -197,7 +197,7 @@ pub struct CopyArgs {
     /// Destination: an empty prefix or directory, written like --archive
     #[arg(long, value_name = "URL")]
     pub to: String,
-    /// Key of the destination, unless its URL has one: file:PATH or aws-kms:ARN
+    /// Key of the destination, unless its URL has one: file:PATH, aws-kms:ARN or command:PROGRAM
     #[arg(long, value_name = "KEY")]
     pub to_key: Option<String>,
     /// Allow a plain destination for an encrypted source
@@ -240,7 +240,7 @@ pub enum KeyCommand {
     /// Let another key open the archive
     #[command(after_help = help::KEY_ADD)]
     Add {
-        /// Key to add: file:PATH or aws-kms:ARN
+        /// Key to add: file:PATH, aws-kms:ARN or command:PROGRAM
         #[arg(value_name = "NEW_KEY")]
         new: String,
     },

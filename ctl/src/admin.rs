@@ -145,7 +145,12 @@ async fn exchange(
     // Once the connection is established, the node may have received the request.
     let interrupted = |error: reqwest::Error| {
         let may_have_had_effect = is_change && !error.is_connect() && !error.is_builder();
-        if may_have_had_effect { failed(error).with_unknown_outcome() } else { failed(error) }
+        let failure = failed(error);
+        if may_have_had_effect && !duramen_tls::is_certificate_alert(failure.message()) {
+            failure.with_unknown_outcome()
+        } else {
+            failure
+        }
     };
     let response = request.send().await.map_err(interrupted)?;
     let status = response.status();

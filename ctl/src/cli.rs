@@ -79,6 +79,12 @@ pub struct Cli {
     /// PEM file with the CA certificates to trust for https:// [env: DURAMEN_CA] [default: the system's CAs].
     #[arg(long, global = true, help_heading = COMMON_OPTIONS_HEADING, value_name = "FILE")]
     pub ca: Option<PathBuf>,
+    /// PEM file with your client certificate [env: DURAMEN_CERT].
+    #[arg(long, global = true, help_heading = COMMON_OPTIONS_HEADING, value_name = "FILE")]
+    pub cert: Option<PathBuf>,
+    /// PEM file with its private key [env: DURAMEN_CERT_KEY] [default: the same file].
+    #[arg(long, global = true, help_heading = COMMON_OPTIONS_HEADING, value_name = "FILE")]
+    pub cert_key: Option<PathBuf>,
     #[command(subcommand)]
     pub command: Command,
 }

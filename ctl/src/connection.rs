@@ -2,6 +2,7 @@
 //!
 //! A context that is named with `--context` counts as a flag.
 
+mod certificate;
 mod options;
 mod selection;
 
@@ -12,6 +13,7 @@ use duramen_client::{Credentials, ErrorCode, is_on_this_machine};
 use duramen_types::TenantName;
 use duramen_types::access::redacted;
 
+pub use self::certificate::CertificateFiles;
 pub use self::options::{
     AdminArg, BeforeArgs, COMMON_OPTIONS_HEADING, EndpointArg, TenantArg, check_options, explain_usage_error,
     timeout,
@@ -56,6 +58,7 @@ pub struct Connection {
     pub token_file: Option<PathBuf>,
     /// The CA file from the flag or the context. If it is `None`, the file comes from the environment.
     pub ca: Option<PathBuf>,
+    pub certificate: CertificateFiles,
     /// The context that applies to the command.
     pub context: Option<ContextName>,
     /// The flags that make a suggested command reach the same cluster and tenant, each with a leading space.
@@ -110,6 +113,7 @@ impl Connection {
                 .clone()
                 .or_else(|| context.filter(|_| !has_token_variable)?.token_file.clone()),
             ca: cli.ca.clone().or_else(|| context.filter(|_| !overrides("DURAMEN_CA"))?.ca.clone()),
+            certificate: CertificateFiles::select(cli, context, environment),
             context: name,
             timeout: flags.timeout,
             as_json: cli.as_json(),
@@ -129,7 +133,7 @@ impl Connection {
         ResponseWaiter::new(self.timeout.unwrap_or(default), self.as_json)
     }
 
-    /// Loads the token and the CA certificates. For a node on this machine, also trusts its certificate and falls back to its bootstrap
+    /// Loads the token and the certificates. For a node on this machine, also trusts its certificate and falls back to its bootstrap
     /// token.
     pub fn with_credentials(mut self, cli: &Cli) -> Result<Self, CommandError> {
         let url = match cli.command.connection() {
@@ -152,9 +156,10 @@ impl Connection {
             );
             error.with_advice_for(ErrorCode::InvalidArgument, &advice)
         })?;
+        credentials = self.certificate.add_to(credentials)?;
         if url.split(',').all(is_on_this_machine) {
             let node = LocalNode::find();
-            if credentials.token().is_none() {
+            if credentials.token().is_none() && self.certificate.cert.is_none() {
                 credentials = credentials.clone().with_token_file(&node.token).unwrap_or(credentials);
             }
             if let Some(trusting) = node.certificate.and_then(|file| credentials.clone().trusting(&file).ok())
@@ -204,6 +209,8 @@ fn repeated_flags(cli: &Cli) -> String {
         ("--endpoint", flags.endpoint.map(redacted)),
         ("--token-file", path(&cli.token_file)),
         ("--ca", path(&cli.ca)),
+        ("--cert", path(&cli.cert)),
+        ("--cert-key", path(&cli.cert_key)),
         ("--tenant", flags.tenant.map(ToString::to_string)),
     ];
     values.into_iter().filter_map(|(flag, value)| Some(format!(" {flag} {}", quoted(&value?)))).collect()

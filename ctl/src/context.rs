@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 pub use self::file::{ContextFile, Contexts};
 use crate::cli::{AddContextArgs, ContextCommand};
-use crate::connection::{Environment, with_schemes};
+use crate::connection::{CertificateFiles, Environment, with_schemes};
 use crate::error::CommandError;
 use crate::output;
 
@@ -68,11 +68,13 @@ pub struct Context {
     pub admin: String,
     pub token_file: Option<PathBuf>,
     pub ca: Option<PathBuf>,
+    pub cert: Option<PathBuf>,
+    pub cert_key: Option<PathBuf>,
     pub tenant: Option<TenantName>,
 }
 
 impl Context {
-    /// Validates the arguments of `context add`, and checks that the token file and the CA file are usable.
+    /// Validates the arguments of `context add`, and checks that its files are usable.
     fn new(args: &AddContextArgs) -> Result<Self, CommandError> {
         if args.admin.contains(',') {
             return Err(CommandError::several_admin_addresses());
@@ -82,6 +84,8 @@ impl Context {
             admin: checked_urls("--admin", &args.admin)?,
             token_file: args.token_file.as_deref().map(absolute).transpose()?,
             ca: args.ca.as_deref().map(absolute).transpose()?,
+            cert: args.cert.as_deref().map(absolute).transpose()?,
+            cert_key: args.cert_key.as_deref().map(absolute).transpose()?,
             tenant: args.tenant.clone(),
         };
         // Loading the token file also keeps a token that was passed instead of a path from being saved.
@@ -94,7 +98,12 @@ impl Context {
         if let Some(file) = &context.ca {
             Credentials::default().trusting(file)?;
         }
+        context.certificate().add_to(Credentials::default())?;
         Ok(context)
+    }
+
+    pub fn certificate(&self) -> CertificateFiles {
+        CertificateFiles { cert: self.cert.clone(), key: self.cert_key.clone() }
     }
 
     /// Whether each of the comma-separated `urls` is on a host of this context, so that it may receive the context's token.
@@ -223,13 +232,15 @@ pub fn run(
 }
 
 /// The environment variables that take precedence over the current context or one of its settings.
-const OVERRIDING_VARIABLES: [&str; 6] = [
+const OVERRIDING_VARIABLES: [&str; 8] = [
     "DURAMEN_CONTEXT",
     "DURAMEN_ENDPOINT",
     "DURAMEN_ADMIN",
     "DURAMEN_TOKEN_FILE",
     "DURAMEN_TOKEN",
     "DURAMEN_CA",
+    "DURAMEN_CERT",
+    "DURAMEN_CERT_KEY",
 ];
 
 fn list(saved: &Contexts, as_json: bool) -> Result<(), CommandError> {
@@ -267,6 +278,8 @@ fn show(saved: &Contexts, name: &ContextName, as_json: bool) -> Result<(), Comma
         ("admin", shown(&context.admin)),
         ("token file", or_dash(context.token_file.as_deref().map(Path::display))),
         ("CA file", or_dash(context.ca.as_deref().map(Path::display))),
+        ("certificate", or_dash(context.cert.as_deref().map(Path::display))),
+        ("key file", or_dash(context.cert_key.as_deref().map(Path::display))),
         ("tenant", or_dash(context.tenant.as_ref())),
     ])
 }
@@ -289,6 +302,8 @@ fn document(name: &ContextName, context: &Context, is_current: bool) -> Value {
         "admin": redacted(&context.admin),
         "token_file": path(&context.token_file),
         "ca": path(&context.ca),
+        "cert": path(&context.cert),
+        "cert_key": path(&context.cert_key),
         "tenant": context.tenant,
     })
 }
@@ -306,6 +321,8 @@ mod tests {
             admin: "127.0.0.1:17702".to_owned(),
             token_file: None,
             ca: None,
+            cert: None,
+            cert_key: None,
             tenant: None,
         };
         for (urls, expected) in [

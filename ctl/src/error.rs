@@ -254,6 +254,15 @@ impl From<Error> for CommandError {
 /// Returns advice if `reason` describes a known TLS handshake failure.
 pub fn tls_advice(reason: &str) -> Option<&'static str> {
     let known = [
+        ("alert: CertificateExpired", "renew your client certificate, or check the clocks"),
+        (
+            "alert: UnknownCA",
+            "use a client certificate from a CA in the node's listen.client_ca, and append its intermediate certificates",
+        ),
+        (
+            "fatal alert",
+            "the node has rejected the TLS handshake; if you use a client certificate, the server log says why",
+        ),
         ("not valid for name", "use a host name that is a subjectAltName of the node's certificate"),
         ("certificate expired", "renew the node's certificate"),
         ("not valid yet", "check this machine's clock"),

@@ -4,6 +4,7 @@ mod check;
 mod file;
 mod progress;
 mod query;
+mod service;
 mod status;
 
 use std::path::Path;
@@ -23,7 +24,10 @@ use crate::{connect, output, read};
 pub async fn run(command: &TableCommand, to: &Connection) -> Result<(), CommandError> {
     let at = |path| TableFile { path, to };
     match command {
-        TableCommand::Follow(args) => follow(at(&args.file), args).await,
+        TableCommand::Follow(args) => match args.listen {
+            Some(address) => service::run(at(&args.file), args, address).await,
+            None => follow(at(&args.file), args).await,
+        },
         TableCommand::Get { query, key } => query::get(at(&query.file), query, key).await,
         TableCommand::Scan { query, prefix, limit } => {
             query::scan(at(&query.file), query, prefix.as_deref().unwrap_or_default(), *limit).await
@@ -35,7 +39,8 @@ pub async fn run(command: &TableCommand, to: &Connection) -> Result<(), CommandE
     }
 }
 
-async fn follow(file: TableFile<'_>, args: &FollowArgs) -> Result<(), CommandError> {
+/// Also returns whether the follower should only catch up.
+async fn open_follower(file: TableFile<'_>, args: &FollowArgs) -> Result<(Follower, bool), CommandError> {
     let schema = args.schema.as_deref().map(read_schema).transpose()?;
     let as_of = args.as_of.as_deref().map(read::parse_as_of).transpose()?;
     let stored = match &args.stream {
@@ -55,6 +60,11 @@ async fn follow(file: TableFile<'_>, args: &FollowArgs) -> Result<(), CommandErr
     };
     let is_once = args.once || source.as_of.is_some();
     let follower = file.explain(Follower::open_or_create(&client, file.path, source, schema).await)?;
+    Ok((follower, is_once))
+}
+
+async fn follow(file: TableFile<'_>, args: &FollowArgs) -> Result<(), CommandError> {
+    let (follower, is_once) = open_follower(file, args).await?;
     let follower = file.configure(follower, Verbosity::Full);
     let result = if is_once {
         follower.catch_up().await

@@ -1,5 +1,6 @@
 //! The command line of `duramen`.
 
+mod doctor;
 mod help;
 mod redirect;
 
@@ -16,9 +17,9 @@ use duramen_types::access::{redacted, redacted_archive};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::{JoinError, JoinSet};
 
+use self::doctor::DoctorArgs;
 use crate::config::{self, Layers, Loaded, Problem, Problems, Source};
 use crate::demo::DemoArgs;
-use crate::doctor::DoctorArgs;
 use crate::reload::Reloader;
 use crate::server::{self, Listeners};
 use crate::telemetry::{self, LogLevel};
@@ -32,8 +33,6 @@ const DEFAULT_CONFIG_FILE: &str = "duramen.toml";
 const BRANCH_VARIABLE: &str = "DURAMEN_BRANCH";
 /// The exit code for an invalid configuration or command line.
 const EXIT_USAGE: u8 = 2;
-/// The exit code if `duramen doctor` finds corruption.
-const EXIT_CORRUPT: u8 = 3;
 
 /// Duramen is a replicated log with built-in backup and point-in-time recovery
 #[derive(Debug, Parser)]
@@ -53,7 +52,7 @@ enum Command {
     /// Run a self-contained demo of point-in-time recovery and disaster recovery
     #[command(after_help = help::DEMO)]
     Demo(DemoArgs),
-    /// Check the data directory of a stopped node for corruption
+    /// Check the data directory of a stopped node, or the peers of a new one
     #[command(after_help = help::DOCTOR)]
     Doctor(DoctorArgs),
     /// Print a shell completion script
@@ -131,7 +130,7 @@ struct ServeArgs {
 }
 
 /// Runs the binary. The exit code is 0 for success, 1 for a failure, 2 for an invalid configuration or command line, and 3 if `doctor`
-/// finds corruption.
+/// finds a problem.
 pub fn run() -> ExitCode {
     telemetry::Build::register(VERSION, telemetry::COMMIT);
     let cli = match Cli::try_parse() {
@@ -151,13 +150,7 @@ pub fn run() -> ExitCode {
         None => serve(&cli.serve),
         Some(Command::Serve(args)) => serve(&args),
         Some(Command::Demo(args)) => finish(crate::demo::run(&args)),
-        Some(Command::Doctor(args)) => match crate::doctor::run(&args) {
-            Ok((text, sound)) => match print(text.as_bytes()) {
-                printed if sound || printed != ExitCode::SUCCESS => printed,
-                _ => ExitCode::from(EXIT_CORRUPT),
-            },
-            Err(error) => finish(Err(error)),
-        },
+        Some(Command::Doctor(args)) => doctor::run(args),
         Some(Command::Completions { shell }) => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "duramen", &mut script);
@@ -181,11 +174,10 @@ fn print(text: &[u8]) -> ExitCode {
     }
 }
 
-fn serve(args: &ServeArgs) -> ExitCode {
+/// Loads the configuration, or prints its problems.
+fn load(args: &ServeArgs) -> Result<Loaded, ExitCode> {
     let loaded = layers(args, std::env::vars_os()).and_then(|layers| Loaded::from_layers(&layers));
-    let loaded = match loaded {
-        Ok(loaded) => loaded,
-        Err(problems) => {
+    loaded.map_err(|problems| {
             let errors = match problems.0.len() {
                 1 => "1 configuration error".to_owned(),
                 count => format!("{count} configuration errors"),
@@ -193,8 +185,14 @@ fn serve(args: &ServeArgs) -> ExitCode {
             telemetry::print_error(&format!(
                 "{problems}\n{errors}; nothing was started. All settings are described in docs/reference/configuration.md"
             ));
-            return ExitCode::from(EXIT_USAGE);
-        }
+ExitCode::from(EXIT_USAGE)
+})
+}
+
+fn serve(args: &ServeArgs) -> ExitCode {
+    let loaded = match load(args) {
+        Ok(loaded) => loaded,
+        Err(code) => return code,
     };
     if args.validate {
         for unread in &loaded.unread {

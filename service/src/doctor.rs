@@ -6,7 +6,6 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use clap::Args;
 use duramen_node::archiving::archived_ends;
 use duramen_node::has_had_peers;
 use duramen_replication::index::verify_file;
@@ -17,17 +16,6 @@ use duramen_types::{Index, ShardId, counted};
 use duramen_wal::datadir::{DataDir, NODE, NodeDescription};
 use duramen_wal::{Disk, RealDisk, SegmentReport};
 use serde::Serialize;
-
-/// The arguments of `duramen doctor`.
-#[derive(Debug, Clone, Args)]
-pub struct DoctorArgs {
-    /// Data directory of the stopped node
-    #[arg(long, value_name = "DIR")]
-    data: PathBuf,
-    /// Print the report as JSON
-    #[arg(long)]
-    json: bool,
-}
 
 #[derive(Debug, Serialize)]
 struct Diagnosis {
@@ -89,16 +77,16 @@ const MEMBER_ADVICE: &str = "keep these files, and start the node. A cluster mem
     salvage`";
 
 /// Inspects the directory. Returns the report to print, and whether a node can start on the directory.
-pub fn run(args: &DoctorArgs) -> anyhow::Result<(String, bool)> {
+pub fn run(data: &Path, as_json: bool) -> anyhow::Result<(String, bool)> {
     // Opening a data directory creates missing parts, so first check that this already is one.
     anyhow::ensure!(
-        ["node.json", "restore.json", "wal"].iter().any(|name| args.data.join(name).exists()),
+        ["node.json", "restore.json", "wal"].iter().any(|name| data.join(name).exists()),
         "{} is not a node's data directory, because it has no node.json, restore.json or wal; set --data to the directory that the node \
          was started with",
-        args.data.display()
+        data.display()
     );
     let disk = Arc::new(RealDisk);
-    let directory = DataDir::open_unchecked(disk.clone(), &args.data)?;
+    let directory = DataDir::open_unchecked(disk.clone(), data)?;
     let has_peers = has_had_peers(&directory);
     let (node, identity_problem) = match directory.node() {
         Ok(None) if has_peers => (None, Some("the file is missing".to_owned())),
@@ -124,7 +112,7 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<(String, bool)> {
         })
         .collect();
     let is_member = identity_problem.is_some() || directory.is_member()?;
-    let file = args.data.join(NODE).display().to_string();
+    let file = data.join(NODE).display().to_string();
     damage.extend(identity_problem.map(|problem| Corruption { file, offset: 0, problem }));
     let marked = duramen_wal::marked_frame(&*disk, &directory.wal());
     let is_short = |last: &&SegmentReport| is_member && damage.is_empty() && last.frames.end <= marked;
@@ -139,7 +127,7 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<(String, bool)> {
             "the file specifies {} shards, but the WAL has {last}; correct the number in the file",
             node.shards
         );
-        damage.push(Corruption { file: args.data.join(NODE).display().to_string(), offset: 0, problem });
+        damage.push(Corruption { file: data.join(NODE).display().to_string(), offset: 0, problem });
     }
     let mut shards = Vec::new();
     let mut bad_checkpoints = Vec::new();
@@ -231,7 +219,7 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<(String, bool)> {
         );
         damage.append(&mut lost);
     } else if !lost.is_empty() {
-        let data = args.data.display();
+        let data = data.display();
         advice.push(format!(
             "run `duramen-restore repair --data {data} --archive URL`. If that finds no corruption, the end of the WAL is lost. In that \
              case, archive the remaining entries with `duramen-archiver run --data {data} --archive URL`, and rebuild the node in \
@@ -242,7 +230,7 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<(String, bool)> {
         advice.push(format!(
             "run `duramen-restore repair --data {} --archive URL`. It rebuilds the WAL from the archive and the valid local frames, and \
              reports any lost entries",
-            args.data.display()
+            data.display()
         ));
     }
     if is_member && !damage.is_empty() {
@@ -269,7 +257,7 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<(String, bool)> {
         advice.push(format!("{nothing}: a node can start on this directory"));
     }
     let diagnosis = Diagnosis {
-        directory: args.data.display().to_string(),
+        directory: data.display().to_string(),
         node: node.as_ref().map(|node| node.node.get()),
         cluster: node.as_ref().map(|node| node.cluster.to_string()),
         branch: node.as_ref().and_then(|node| node.branch.clone()),
@@ -296,8 +284,7 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<(String, bool)> {
         damage,
         advice,
     };
-    let text =
-        if args.json { serde_json::to_string_pretty(&diagnosis)? + "\n" } else { describe(&diagnosis)? };
+    let text = if as_json { serde_json::to_string_pretty(&diagnosis)? + "\n" } else { describe(&diagnosis)? };
     Ok((text, can_start))
 }
 

@@ -4,6 +4,7 @@ pub mod cli;
 mod cloudwatch;
 mod demo;
 mod doctor;
+mod peer_check;
 mod reload;
 mod service_manager;
 

@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterator
 
 import pytest
-import trustme
+from certificates import secure
 from node import Node
 from raw import RawClient
 from tenant import Tenant
@@ -36,14 +36,7 @@ def client(node: Node) -> Iterator[RawClient]:
 @pytest.fixture(scope="module")
 def secure_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
     """A node that requires TLS and tokens. Its small batch limit allows a low append quota."""
-    directory, authority = tmp_path_factory.mktemp("secure"), trustme.CA()
-    files = {"listen.certificate": directory / "node.pem", "listen.key": directory / "node.key"}
-    node = Node(directory, files | {"access.tokens": "require", "log.record_limit": "128KiB", "log.batch_limit": "256KiB"})
-    node.ca, certificate = directory / "ca.pem", authority.issue_cert(node.host)
-    authority.cert_pem.write_to_path(node.ca)
-    certificate.cert_chain_pems[0].write_to_path(files["listen.certificate"])
-    certificate.private_key_pem.write_to_path(files["listen.key"])
-    with node:
+    with secure(Node(tmp_path_factory.mktemp("secure"), {"log.record_limit": "128KiB", "log.batch_limit": "256KiB"})) as node:
         yield node
 
 

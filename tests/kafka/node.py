@@ -5,12 +5,14 @@ import os
 import random
 import re
 import shutil
+import ssl
 import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Self
-from urllib.request import urlopen
+from urllib.request import Request, urlopen
 
+import trustme
 from processes import DEADLINE_SECONDS, run, start, wait_for
 
 BINARIES = Path(os.environ["BINARIES"])
@@ -37,6 +39,7 @@ class Node:
         } | (settings or {})
         self.binary = BINARIES / "duramen"
         self.ca: Path | None = None
+        self.authority: trustme.CA | None = None
         self.process: subprocess.Popen[str] | None = None
 
     def __enter__(self) -> Self:
@@ -93,7 +96,10 @@ class Node:
         self.ctl("append", stream, stdin="".join(f"{value}\n" for value in values))
 
     def admin(self, path: str) -> str:
-        with urlopen(f"http://{self.host}:{ADMIN_PORT}{path}", timeout=DEADLINE_SECONDS) as response:
+        request = Request(f"{'https' if self.ca else 'http'}://{self.host}:{ADMIN_PORT}{path}")
+        if self.ca:
+            request.add_header("Authorization", f"Bearer {(self.data / 'admin.token').read_text().strip()}")
+        with urlopen(request, timeout=DEADLINE_SECONDS, context=self.ca and ssl.create_default_context(cafile=self.ca)) as response:
             return response.read().decode()
 
     def metric(self, name: str, **labels: str) -> list[float]:

@@ -35,6 +35,7 @@ class RawClient:
         self.addresses, self.client_id, self.login = deque(addresses.split(",")), client_id, login
         self.connection: Connection | None = None
         self.retries = 0
+        self.called: set[str] = set()
 
     def __enter__(self) -> Self:
         return self
@@ -48,6 +49,7 @@ class RawClient:
         self.connection = None
 
     def call(self, api: str, version: int, **fields: Any) -> Any:
+        self.called.add(api)
         deadline = time.monotonic() + DEADLINE_SECONDS
         while True:
             try:

@@ -3,11 +3,13 @@
 import itertools
 from contextlib import ExitStack
 
+from certificates import issue
 from node import Node
 from raw import RawClient
 from wire import Login
 
 ALL_RIGHTS = "read,append,admin"
+KINDS = ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "certificate"]
 NUMBERS = itertools.count()
 
 
@@ -18,12 +20,17 @@ class Tenant(ExitStack):
         node.ctl("tenant", "create", self.name)
         self.owner = self.client(self.login())
 
-    def login(self, rights: str = ALL_RIGHTS, *options: str, name: str | None = None) -> Login:
+    def login(self, rights: str = ALL_RIGHTS, *options: str, name: str | None = None, kind: str = "PLAIN") -> Login:
         """Creates a token that is limited to this tenant."""
         name = name or f"token-{next(NUMBERS)}"
+        create = ["token", "create", name, "--tenant", self.name, "--allow", rights, *options]
+        if kind == "certificate":
+            certificate = issue(self.node.authority, self.node.directory, name)
+            self.node.ctl(*create, "--subject-of", certificate)
+            return Login(self.node.ca, self.name, None, name, certificate=certificate)
         file = self.node.directory / f"{name}.token"
-        self.node.ctl("token", "create", name, "--tenant", self.name, "--allow", rights, "--out", file, *options)
-        return Login(self.node.ca, self.name, file.read_text().strip())
+        self.node.ctl(*create, "--out", file)
+        return Login(self.node.ca, self.name, file.read_text().strip(), name, kind)
 
     def client(self, login: Login, client_id: str = "raw") -> RawClient:
         return self.enter_context(RawClient(self.node.kafka, client_id, login))

@@ -11,10 +11,13 @@ from java_clients import JavaConsumer
 from librdkafka import deliver, new_producer
 from member import StaticMember
 from processes import wait_for, wait_until_equal
-from raw import LATEST, fetch_request
-from tenant import Tenant
-from wire import Connection
+from raw import LATEST, TOPIC_RESOURCE, fetch_request
+from tenant import KINDS, Tenant
+from wire import MESSAGES, Connection
 
+SASL_HANDSHAKE = 17
+SASL_AUTHENTICATE = 36
+CONSUMER_GROUP_HEARTBEAT = 68
 TOPIC, GROUP, CLUSTER = codes.TOPIC_AUTHORIZATION_FAILED, codes.GROUP_AUTHORIZATION_FAILED, codes.CLUSTER_AUTHORIZATION_FAILED
 
 
@@ -59,11 +62,15 @@ def test_tenants_have_separate_topics_and_groups(secure_node, tenant):
 
 
 @pytest.mark.parametrize("right", ["read", "append", "admin"])
-def test_right_allows_only_its_own_requests(tenant, right):
+@pytest.mark.parametrize("kind", KINDS)
+def test_right_allows_only_its_own_requests(tenant, right, kind):
     tenant.owner.create("orders")
     tenant.owner.produce("orders", batch(["a"]))
     tenant.owner.commit("billing", "orders", 0)
-    client = tenant.client(tenant.login(right))
+    client = tenant.client(tenant.login(right, kind=kind))
+    member = StaticMember(tenant.owner, "running", "other")
+    member.client = client
+    resource = {"resource_type": TOPIC_RESOURCE, "resource_name": "orders", "configs": []}
     assert client.topics() == {"__consumer_offsets", "orders"}
     assert client.settings("orders")["cleanup.policy"] == "delete"
     for rights, code, request in [
@@ -76,6 +83,15 @@ def test_right_allows_only_its_own_requests(tenant, right):
         ({"read", "admin"}, TOPIC, lambda: client.offset("orders", LATEST)),
         ({"read", "admin"}, GROUP, lambda: client.committed("billing")),
         ({"read", "admin"}, GROUP, client.groups),
+        ({"read"}, GROUP, member.heartbeat),
+        ({"read"}, GROUP, member.sync),
+        ({"read", "admin"}, GROUP, member.leave),
+        ({"read", "admin"}, GROUP, lambda: client.coordinator("billing")),
+        ({"read", "admin"}, GROUP, lambda: client.call("FindCoordinator", 3, key="billing", key_type=0)),
+        ({"read", "admin"}, TOPIC, lambda: client.end_of_epoch("orders", client.epoch("orders"))),
+        ({"read", "append", "admin"}, CLUSTER, client.sizes),
+        ({"read", "append", "admin"}, CLUSTER, lambda: client.call("DescribeCluster", 0)),
+        ({"admin"}, TOPIC, lambda: client.call("AlterConfigs", 2, resources=[resource])),
         ({"admin"}, TOPIC, lambda: client.create("new")),
         ({"admin"}, TOPIC, lambda: client.configure("orders", {"segment.ms": "60000"})),
         ({"admin"}, TOPIC, lambda: client.grow("orders", 2)),
@@ -86,6 +102,9 @@ def test_right_allows_only_its_own_requests(tenant, right):
     ]:
         with nullcontext() if right in rights else rejected(code):
             request()
+    listed = {api.api_key for api in client.call("ApiVersions", 2).api_keys}
+    without_rights = {SASL_HANDSHAKE, SASL_AUTHENTICATE, CONSUMER_GROUP_HEARTBEAT}
+    assert listed - without_rights <= {MESSAGES[f"{api}Request"].API_KEY for api in client.called}
 
 
 def test_token_limited_to_streams_covers_partitions_and_groups(tenant):

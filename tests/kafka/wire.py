@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any, Self
 
 from codes import Rejected
+from kafka.net.sasl.scram import ScramClient
 from kafka.protocol import admin, consumer, metadata, producer, sasl
 from processes import DEADLINE_SECONDS
 
@@ -18,11 +19,14 @@ MESSAGES = {name: value for module in (admin, consumer, metadata, producer, sasl
 
 @dataclass(frozen=True)
 class Login:
-    """The credentials for SASL PLAIN over TLS. Without a token, the connection uses TLS alone."""
+    """The credentials for SASL over TLS. Without a token, the connection uses TLS alone."""
 
     ca: Path
     tenant: str
     token: str | None
+    name: str = ""
+    mechanism: str = "PLAIN"
+    certificate: Path | None = None
 
 
 class Connection:
@@ -32,10 +36,26 @@ class Connection:
         self.client_id, self.sent = client_id, 0
         self.in_flight: deque[tuple[str, int, int]] = deque()
         if login:
-            self.socket = ssl.create_default_context(cafile=login.ca).wrap_socket(self.socket, server_hostname=host)
+            context = ssl.create_default_context(cafile=login.ca)
+            if login.certificate:
+                context.load_cert_chain(login.certificate)
+            self.socket = context.wrap_socket(self.socket, server_hostname=host)
+        self.sasl_messages: list[bytes] = []
         if login and login.token:
-            self.call("SaslHandshake", 1, mechanism="PLAIN")
-            self.call("SaslAuthenticate", 2, auth_bytes=f"\0{login.tenant}\0{login.token}".encode())
+            self.sign_in(login)
+
+    def sign_in(self, login: Login) -> None:
+        self.call("SaslHandshake", 1, mechanism=login.mechanism)
+        if login.mechanism == "PLAIN":
+            self.authenticate(f"\0{login.tenant}\0{login.token}".encode())
+        else:
+            scram = ScramClient(f"{login.tenant}:{login.name}", login.token, login.mechanism)
+            scram.process_server_first_message(self.authenticate(scram.first_message()))
+            scram.process_server_final_message(self.authenticate(scram.final_message()))
+
+    def authenticate(self, message: bytes) -> bytes:
+        self.sasl_messages.append(message)
+        return bytes(self.call("SaslAuthenticate", 2, auth_bytes=message).auth_bytes)
 
     def __enter__(self) -> Self:
         return self
@@ -68,7 +88,7 @@ class Connection:
         """Asserts that the node closes the connection without sending anything."""
         try:
             assert self.socket.recv(1) == b"", "the node has responded"
-        except ConnectionError:
+        except (ConnectionError, ssl.SSLError):
             pass
 
     def _read(self, size: int) -> bytes:

@@ -3,6 +3,7 @@
 #![expect(clippy::disallowed_methods, reason = "the tests write their own files")]
 
 mod export_key;
+mod key_commands;
 mod keys;
 mod kms;
 mod lost_identity;

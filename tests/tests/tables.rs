@@ -4,6 +4,7 @@ mod commands;
 mod faults;
 mod readers;
 mod restores;
+mod service;
 
 use std::path::{Path, PathBuf};
 

@@ -13,13 +13,13 @@ use crate::{At, Error, Operation, Store};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum AccessProblem {
-    /// No key is configured, or the key file can't be read.
+    /// No key is configured, or the key file can't be read, or the key command can't be run.
     KeyMissing,
     /// The key does not open this archive, or the file is not a key.
     KeyWrong,
-    /// The KMS refuses to use the key.
+    /// The KMS refuses to use the key, or the key command has failed.
     KeyDenied,
-    /// The KMS did not respond. Only this problem is retryable.
+    /// The KMS or the key command did not respond. Only this problem is retryable.
     KmsUnavailable,
     /// A key is configured, but the archive is plain.
     NotEncrypted,

@@ -7,6 +7,7 @@
 
 mod archive_key;
 pub(crate) mod cobblestone;
+mod key_command;
 mod key_file;
 mod key_list;
 mod key_source;

@@ -1,4 +1,4 @@
-//! The client's access token and the certificates that it trusts.
+//! The client's access token, its certificate, and the certificates that it trusts.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -8,38 +8,35 @@ use duramen_text::encoding::{read_small, read_small_bytes};
 use duramen_tls::{CertificateFile, Pinning};
 use duramen_types::access::{Secret, redacted};
 use rustls::ClientConfig;
+use rustls::client::Resumption;
 use rustls::pki_types::CertificateDer;
 use tonic::transport::Uri;
 
 use crate::Error;
+use crate::certificate::ClientCertificate;
 
-/// A token and the certificates to trust. The default has no token and trusts the system's certificate authorities.
+/// A token or a client certificate, and the certificates to trust. The default has no identity, and trusts the system's certificate authorities.
 #[derive(Debug, Clone, Default)]
 pub struct Credentials {
     token: Option<Secret>,
     /// The file that `token` came from, if it can be read again.
     pub(crate) token_file: Option<PathBuf>,
     trusted: Vec<CertificateDer<'static>>,
+    certificate: Option<Arc<ClientCertificate>>,
 }
 
 impl Credentials {
     /// Loads the token from the file `DURAMEN_TOKEN_FILE`, or else from `DURAMEN_TOKEN`, and the trusted certificates from the file
-    /// `DURAMEN_CA`. Each variable may be unset.
+    /// `DURAMEN_CA`. The files `DURAMEN_CERT` and `DURAMEN_CERT_KEY` have a client certificate and its key. Each variable may be unset.
     pub fn from_environment() -> Result<Self, Error> {
-        Self::from_files_or_environment(None, None)
+        let credentials = Self::from_files_or_environment(None, None)?;
+        let Some(certificate) = file(None, "DURAMEN_CERT") else { return Ok(credentials) };
+        credentials
+            .with_certificate(&certificate, file(None, "DURAMEN_CERT_KEY").as_ref().unwrap_or(&certificate))
     }
 
-    /// Like [`from_environment`](Self::from_environment), but the given files take precedence.
+    /// Like [`from_environment`](Self::from_environment), but the given files take precedence, and no client certificate is loaded.
     pub fn from_files_or_environment(token: Option<&Path>, ca: Option<&Path>) -> Result<Self, Error> {
-        let variable = |name| {
-            std::env::var(name)
-                .ok()
-                .map(|value| value.trim_end_matches(['\r', '\n']).to_owned())
-                .filter(|value| !value.is_empty())
-        };
-        let file = |named: Option<&Path>, name| {
-            named.map(PathBuf::from).or_else(|| variable(name).map(PathBuf::from))
-        };
         let credentials = match (file(token, "DURAMEN_TOKEN_FILE"), variable("DURAMEN_TOKEN")) {
             (Some(file), _) => Self::default().with_token_file(&file)?,
             (None, Some(text)) => Self::default().with_token(
@@ -60,9 +57,13 @@ impl Credentials {
     pub fn with_token_file(self, file: &Path) -> Result<Self, Error> {
         let text = read_small(file).map_err(|error| unusable(file, &error))?;
         let token = Secret::parse(&text).map_err(|error| unusable(file, &error))?;
-        // A second read of a pipe could block. Symbolic links are not resolved, because Kubernetes rotates a secret by changing one.
-        let token_file = std::path::absolute(file).ok().filter(|file| file.is_file());
-        Ok(Self { token: Some(token), token_file, ..self })
+        Ok(Self { token: Some(token), token_file: rereadable(file), ..self })
+    }
+
+    /// Presents a client certificate, with any intermediate certificates in its file. The key may be in the same file. Each new connection
+    /// reads the files again, so they can be renewed without a restart. If there is a token too, that decides the permissions.
+    pub fn with_certificate(self, certificate: &Path, key: &Path) -> Result<Self, Error> {
+        Ok(Self { certificate: Some(Arc::new(ClientCertificate::load(certificate, key)?)), ..self })
     }
 
     /// Trusts the certificate authorities in a PEM file instead of the system's. If the file contains a node's own certificate, that
@@ -98,7 +99,13 @@ impl Credentials {
         } else {
             duramen_tls::client_config(self.trusted.clone(), Pinning::KeyOnly)
         };
-        config.map_err(|error| Error::Invalid(format!("failed to set up TLS: {error}")))
+        let mut config = config.map_err(|error| Error::Invalid(format!("failed to set up TLS: {error}")))?;
+        if let Some(certificate) = &self.certificate {
+            config.client_auth_cert_resolver = certificate.clone();
+            // A resumed session would keep the certificate from before a renewal.
+            config.resumption = Resumption::disabled();
+        }
+        Ok(config)
     }
 }
 
@@ -111,7 +118,21 @@ fn system_config() -> Result<ClientConfig, rustls::Error> {
     Ok(builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth())
 }
 
-fn unusable(file: &Path, reason: &dyn std::fmt::Display) -> Error {
+fn variable(name: &str) -> Option<String> {
+    let value = std::env::var(name).ok()?;
+    Some(value.trim_end_matches(['\r', '\n']).to_owned()).filter(|value| !value.is_empty())
+}
+
+fn file(given: Option<&Path>, variable_name: &str) -> Option<PathBuf> {
+    given.map(PathBuf::from).or_else(|| variable(variable_name).map(PathBuf::from))
+}
+
+/// A second read of a pipe could block. Symbolic links are not resolved, because Kubernetes rotates a secret by changing one.
+pub(crate) fn rereadable(file: &Path) -> Option<PathBuf> {
+    std::path::absolute(file).ok().filter(|file| file.is_file())
+}
+
+pub(crate) fn unusable(file: &Path, reason: &dyn std::fmt::Display) -> Error {
     Error::Invalid(redacted(&format!("can't use the file {}: {reason}", file.display())))
 }
 

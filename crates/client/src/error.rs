@@ -216,7 +216,7 @@ impl Error {
         let is_http1 =
             http2_error(status).is_some_and(|error| error.reason() == Some(h2::Reason::FRAME_SIZE_ERROR));
         let reason = if is_http1 { format!("{reason}; {PROXY_HINT}") } else { reason };
-        if never_sent(status) {
+        if never_sent(status) || duramen_tls::is_certificate_alert(&reason) {
             return Self::Unreachable { endpoint: endpoint.to_owned(), reason };
         }
         match status.code() {

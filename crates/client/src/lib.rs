@@ -52,6 +52,7 @@
 
 mod append;
 mod appender;
+mod certificate;
 mod client;
 mod compaction;
 mod connections;

@@ -34,7 +34,7 @@ pub use sections::{
     Access, Archive, CloudWatch, Cluster, Compaction, DEFAULT_SHARDS, Kafka, Limits, Listen, LocalRetention,
     Log, Node, Peers, SchemaRegistry, Shutdown, Telemetry, Wal,
 };
-pub use value::{Fsync, LogFormat, Replicas, Tokens};
+pub use value::{ClientCertificates, Fsync, LogFormat, Replicas, Tokens};
 pub use variables::Unread;
 
 use section::Setting;

@@ -9,7 +9,7 @@ use duramen_types::batch::MAX_BATCH_BYTES;
 use duramen_types::{Acknowledgement, BranchName, FeatureLevel};
 
 use super::section::section;
-use super::value::{Fsync, LogFormat, Replicas, Tokens};
+use super::value::{ClientCertificates, Fsync, LogFormat, Replicas, Tokens};
 
 const SECOND: Duration = Duration::from_secs(1);
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -121,6 +121,12 @@ section! {
         certificate: Option<PathBuf> = None;
         /// A PEM file with the unencrypted private key for `listen.certificate`.
         key: Option<PathBuf> = None;
+        /// A PEM file with the certificate authorities that sign [client certificates](../operations/client-certificates.md). Setting it
+        /// enables them on the client, admin and Kafka ports. The file is reloaded when it changes.
+        client_ca: Option<PathBuf> = None;
+        /// With `required`, even a client that has a token must present a certificate. Only health probes are exempt, and the node's
+        /// bootstrap token from a loopback address.
+        client_certificates: ClientCertificates = ClientCertificates::Optional;
         /// Whether the node may listen on a non-loopback address without TLS or without requiring tokens. Use it only on a trusted network,
         /// or behind a proxy that terminates TLS.
         allow_insecure: bool = false;
@@ -321,7 +327,8 @@ section! {
         /// Whether an `http://` endpoint on another machine is allowed. The archived data and the request signatures are then sent
         /// unencrypted.
         allow_http: bool = false;
-        /// The key of an [encrypted archive](../operations/encryption.md): `file:PATH` or `aws-kms:ARN`. A new archive is encrypted if this
+        /// The key of an [encrypted archive](../operations/encryption.md): `file:PATH`, `aws-kms:ARN` or `command:PROGRAM ARGUMENTS`.
+        /// A new archive is encrypted if this
         /// is set. An existing plain archive must be copied to become encrypted.
         key: Option<String> = None;
         /// The key id that the archive must have, or `none` to require a plain archive. If unset, the node requires the id that it has seen
@@ -399,7 +406,7 @@ section! {
         /// The cursors that may get their own series, as comma-separated `tenant/stream/cursor` patterns in which `*` matches any
         /// characters. For example: `*/orders/*,acme/*/billing-*`.
         cursors: String = "*/*/*".to_owned();
-        /// The OTLP/gRPC collector that receives traces of appends and archiving, such as `http://127.0.0.1:4317`. If unset, tracing is
+        /// The OTLP/gRPC collector that receives traces of requests and archiving, such as `http://127.0.0.1:4317`. If unset, tracing is
         /// off. The connection doesn't use TLS, so run the collector next to the node. If the collector is unreachable, traces are dropped
         /// and nothing else is affected.
         otlp_endpoint: Option<String> = None;

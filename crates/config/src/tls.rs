@@ -3,17 +3,21 @@
 //! Changes are detected by comparing the files' contents, so it does not matter how the files were replaced. Each change builds new rustls
 //! configurations, so a session that was verified against an old CA is never resumed.
 
+mod clients;
 mod identity;
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use duramen_tls::{CertificateFile, KeyFile};
+use duramen_tls::{CertificateFile, KeyFile, KeyPairError};
 use rustls::client::danger::ServerCertVerifier as _;
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{Acceptor, WebPkiClientVerifier};
 use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -22,8 +26,11 @@ use tokio::sync::Semaphore;
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector, TlsStream};
 use tokio_util::either::Either;
 
+pub use self::clients::{ClientCertificate, ClientRejection};
 use self::identity::{Identity, Validity};
 use crate::{Listen, Peers};
+
+const ALERT_LINGER: Duration = Duration::from_secs(1);
 
 /// A plaintext or TLS connection.
 pub type Connection = Either<TcpStream, Box<TlsStream<TcpStream>>>;
@@ -59,6 +66,7 @@ struct CertificateFiles {
     key: PathBuf,
     /// For mutual TLS between nodes: the CA file, and the DNS name that both certificates must have.
     mutual: Option<(PathBuf, ServerName<'static>)>,
+    client_ca: Option<PathBuf>,
 }
 
 struct TlsConfigs {
@@ -66,6 +74,8 @@ struct TlsConfigs {
     bytes: [Vec<u8>; 3],
     server: Arc<ServerConfig>,
     client: Option<Arc<ClientConfig>>,
+    /// The verifier for `listen.client_ca`.
+    client_verifier: Option<Arc<dyn ClientCertVerifier>>,
     validity: Validity,
     warnings: Vec<String>,
 }
@@ -88,6 +98,7 @@ impl Certificate {
             certificate,
             key,
             mutual: None,
+            client_ca: listen.client_ca.clone(),
         })
     }
 
@@ -104,6 +115,7 @@ impl Certificate {
             certificate,
             key,
             mutual: Some((ca, name)),
+            client_ca: None,
         })
     }
 
@@ -139,7 +151,9 @@ impl Certificate {
         let file = self.files.certificate.display();
         if bytes != self.loaded.load().bytes {
             let loaded = self.files.parse(bytes)?;
-            if let Some(problem) = self.files.validity_problem(&loaded) {
+            // An expired certificate that is in use already must not keep a removed CA trusted.
+            let is_new = loaded.bytes[0] != self.loaded.load().bytes[0];
+            if let Some(problem) = self.files.validity_problem(&loaded).filter(|_| is_new) {
                 return Err(problem);
             }
             self.loaded.store(Arc::new(loaded));
@@ -157,7 +171,21 @@ impl Certificate {
             tokio::task::yield_now().await;
             hello.into_stream(Arc::clone(&self.loaded.load().server))
         };
-        let mut stream = handshake.await?;
+        let mut stream = match handshake.into_fallible().await {
+            Ok(stream) => stream,
+            Err((error, mut socket)) => {
+                if self.files.client_ca.is_some() && ClientRejection::of_handshake(&error).is_some() {
+                    // In TLS 1.3, the client is sending its request already. Closing now would reset the connection, and hide the alert.
+                    let _ = socket.shutdown().await;
+                    let _ = tokio::time::timeout(
+                        ALERT_LINGER,
+                        tokio::io::copy(&mut socket, &mut tokio::io::sink()),
+                    )
+                    .await;
+                }
+                return Err(error);
+            }
+        };
         if let Some((_, name)) = &self.files.mutual {
             let presented = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
             let presented = presented.ok_or(rustls::Error::NoCertificatesPresented);
@@ -193,7 +221,9 @@ impl CertificateFiles {
                 format!("{}.{setting}: cannot read {}: {error}", self.section, file.display())
             })
         };
-        let authorities = self.mutual.as_ref().map(|(ca, _)| read("ca", ca)).transpose()?;
+        let of_peers = self.mutual.as_ref().map(|(ca, _)| read("ca", ca));
+        let authorities =
+            of_peers.or_else(|| Some(read("client_ca", self.client_ca.as_ref()?))).transpose()?;
         Ok([
             read("certificate", &self.certificate)?,
             read("key", &self.key)?,
@@ -244,7 +274,7 @@ impl CertificateFiles {
             ));
         }
         let identity = Identity::new(chain, &key.key).map_err(|error| match error {
-            identity::Error::WrongKey => {
+            KeyPairError::WrongKey => {
                 format!("{section}.key: {key_file} does not match any certificate in {file}")
             }
             error => self.unusable("certificate", &self.certificate, error),
@@ -255,19 +285,43 @@ impl CertificateFiles {
         Ok(identity)
     }
 
+    /// It admits clients without a certificate, because only their request shows whether they need one.
+    fn client_verifier(
+        &self,
+        bytes: &[u8],
+        warnings: &mut Vec<String>,
+    ) -> Result<Option<Arc<dyn ClientCertVerifier>>, String> {
+        let Some(ca) = &self.client_ca else { return Ok(None) };
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(self.certificates("client_ca", ca, bytes, warnings)?);
+        let verifier =
+            WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider()).allow_unauthenticated();
+        verifier.build().map(Some).map_err(|error| self.unusable("client_ca", ca, error))
+    }
+
     /// Builds the rustls configurations. Errors never quote a file's contents, which could be the private key.
     fn parse(&self, bytes: [Vec<u8>; 3]) -> Result<TlsConfigs, String> {
         let mut warnings = Vec::new();
         let Identity { chain, key, validity, .. } = self.identity(&bytes[0], &bytes[1], &mut warnings)?;
         let unusable = |error: rustls::Error| self.unusable("certificate", &self.certificate, error);
-        let provider = || Arc::new(rustls::crypto::ring::default_provider());
         let server = ServerConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .map_err(unusable)?;
         let Some((ca, name)) = &self.mutual else {
-            let mut server = server.with_no_client_auth().with_single_cert(chain, key).map_err(unusable)?;
+            let client_verifier = self.client_verifier(&bytes[2], &mut warnings)?;
+            let server = server.with_client_cert_verifier(
+                client_verifier.clone().unwrap_or_else(WebPkiClientVerifier::no_client_auth),
+            );
+            let mut server = server.with_single_cert(chain, key).map_err(unusable)?;
             server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-            return Ok(TlsConfigs { bytes, server: Arc::new(server), client: None, validity, warnings });
+            return Ok(TlsConfigs {
+                bytes,
+                server: Arc::new(server),
+                client: None,
+                client_verifier,
+                validity,
+                warnings,
+            });
         };
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(self.certificates("ca", ca, &bytes[2], &mut warnings)?);
@@ -295,8 +349,19 @@ impl CertificateFiles {
         let client = client
             .and_then(|client| client.with_webpki_verifier(server_verifier).with_client_auth_cert(chain, key))
             .map_err(unusable)?;
-        Ok(TlsConfigs { bytes, server: Arc::new(server), client: Some(Arc::new(client)), validity, warnings })
+        Ok(TlsConfigs {
+            bytes,
+            server: Arc::new(server),
+            client: Some(Arc::new(client)),
+            client_verifier: None,
+            validity,
+            warnings,
+        })
     }
+}
+
+fn provider() -> Arc<CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
 }
 
 /// Explains why a peer certificate fails verification. The text completes "it …".

@@ -9,7 +9,7 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 use url::{Host, Url};
 
-use super::{Config, Fsync, Replicas, Tokens, address};
+use super::{ClientCertificates, Config, Fsync, Replicas, Tokens, address};
 use crate::{Cron, Patterns};
 
 /// Returns the key and an error message for every rule that the configuration breaks.
@@ -63,6 +63,19 @@ fn access(config: &Config, found: &mut Vec<(&'static str, String)>) {
         if let Some((key, _)) = set.first() {
             found.extend(absent.iter().map(|(other, _)| (*key, format!("requires {other} to be set too"))));
         }
+    }
+    if listen.client_ca.is_some() {
+        if listen.certificate.is_none() {
+            found.push(("listen.client_ca", "requires listen.certificate to be set too".to_owned()));
+        }
+        if config.access.tokens.unwrap_or_default() == Tokens::Off {
+            found.push((
+                "listen.client_ca",
+                "has no effect unless access.tokens is \"require\" or \"accept\"".to_owned(),
+            ));
+        }
+    } else if listen.client_certificates == ClientCertificates::Required {
+        found.push(("listen.client_certificates", "requires listen.client_ca".to_owned()));
     }
     if let Some(Err(message)) = config.limits.append_rate.map(|rate| config.check_append_rate(rate)) {
         found.push(("limits.append_rate", message));

@@ -259,6 +259,15 @@ pub enum Tokens {
     Require,
 }
 
+/// Whether every client must present a certificate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ClientCertificates {
+    Optional,
+    Required,
+}
+
+choice!(ClientCertificates, "\"optional\" or \"required\"", "optional" => Self::Optional, "required" => Self::Required);
 choice!(Tokens, "\"off\", \"accept\" or \"require\"", "off" => Self::Off, "accept" => Self::Accept, "require" => Self::Require);
 choice!(Fsync, "\"always\" or \"interval\"", "always" => Self::Always, "interval" => Self::Interval);
 choice!(LogFormat, "\"text\" or \"json\"", "text" => Self::Text, "json" => Self::Json);

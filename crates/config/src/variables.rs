@@ -7,8 +7,19 @@ use super::load::{VARIABLE_PREFIX, is_similar};
 use super::{Config, split};
 
 /// Variables that the other binaries or the command-line parser read, without the prefix.
-const READ_ELSEWHERE: [&str; 9] =
-    ["ADMIN", "ARCHIVE", "BRANCH", "CA", "CONFIG", "CONTEXT", "ENDPOINT", "TOKEN", "TOKEN_FILE"];
+const READ_ELSEWHERE: [&str; 11] = [
+    "ADMIN",
+    "ARCHIVE",
+    "BRANCH",
+    "CA",
+    "CERT",
+    "CERT_KEY",
+    "CONFIG",
+    "CONTEXT",
+    "ENDPOINT",
+    "TOKEN",
+    "TOKEN_FILE",
+];
 
 /// Variable names that similar software uses, each with the equivalent setting. A variable that has a setting's own name needs no entry
 /// here.

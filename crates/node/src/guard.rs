@@ -10,13 +10,17 @@ mod restores;
 mod search;
 mod topics;
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use duramen_scram::Proof;
 use duramen_types::TenantName;
 use duramen_types::access::is_reserved;
 
-use crate::access_control::{Admission, CallPermit, Caller, Entrance, Entry, Invalid, Limit, Right, Token};
+use crate::access_control::{
+    Admission, CallPermit, Caller, Entrance, Entry, Invalid, Limit, Presented, Right, Token,
+};
 use crate::node::Node;
 
 pub use self::records::Session;
@@ -46,8 +50,12 @@ impl Inner {
             Ok(_) => "not_allowed",
             Err(Invalid::NoTls) => "no_tls",
             Err(Invalid::Missing) => "no_token",
-            Err(Invalid::Malformed | Invalid::Unknown | Invalid::Restored) => "unknown_token",
-            Err(Invalid::Revoked) => "revoked",
+            Err(Invalid::Malformed | Invalid::Unknown | Invalid::Restored | Invalid::WrongProof) => {
+                "unknown_token"
+            }
+            Err(Invalid::NoCertificate) => "no_certificate",
+            Err(Invalid::Unmapped(_)) => "unmapped_certificate",
+            Err(Invalid::Revoked | Invalid::MappingRevoked(_)) => "revoked",
             Err(Invalid::Expired(_)) => "expired",
         };
         self.is_counted.store(true, Ordering::Relaxed);
@@ -92,7 +100,22 @@ impl Drop for Action<'_> {
 impl Node {
     /// Admits or rejects a request. `authorization` is its header of that name.
     pub async fn enter(&self, caller: Caller, authorization: Option<&[u8]>) -> Result<Guard> {
-        let Admission { token, call_permit } = self.access().authenticate(&caller, authorization).await?;
+        self.enter_as(caller, &Presented::header(authorization)).await
+    }
+
+    /// Returns the token that a SCRAM client has proved to know, and the final message of the exchange. A wrong proof fails even if tokens are
+    /// optional, because the client checks that message.
+    pub async fn verify_scram(
+        &self,
+        from: SocketAddr,
+        proof: &Proof,
+    ) -> Result<(Presented<'static>, String)> {
+        self.access().verify_scram(from, proof).await
+    }
+
+    /// Like [`Self::enter`], for any kind of identity.
+    pub async fn enter_as(&self, caller: Caller, presented: &Presented<'_>) -> Result<Guard> {
+        let Admission { token, call_permit } = self.access().authenticate(&caller, presented).await?;
         Ok(Guard(Arc::new(Inner {
             node: self.clone(),
             caller,
@@ -106,6 +129,11 @@ impl Node {
 impl Guard {
     pub fn request_id(&self) -> &str {
         &self.0.caller.request_id
+    }
+
+    /// The only tenant that the caller's token can access, if it has that restriction.
+    pub fn own_tenant(&self) -> Option<&TenantName> {
+        self.token()?.tenant.as_ref()
     }
 
     /// Redacts an error for this caller, because some messages contain paths or the archive's URL.
@@ -262,6 +290,7 @@ impl Guard {
     fn attributed(&self, entry: Entry) -> Entry {
         Entry {
             actor: self.token().map(|token| token.name.to_string()),
+            certificate: self.token().and_then(|token| token.certificate.as_ref()).map(ToString::to_string),
             from: Some(self.0.caller.from.to_string()),
             request_id: Some(self.request_id().to_owned()),
             ..entry

@@ -12,6 +12,7 @@ mod remote;
 mod restore_times;
 mod sizes;
 mod source;
+pub(crate) mod trace;
 mod wal_batches;
 
 use std::any::Any;
@@ -20,7 +21,9 @@ use std::time::Duration;
 
 use duramen_api::{Code, Error, ReadBatch, Result, StreamRef};
 use duramen_types::{HybridTime, Offset, ReadView, StreamId};
+use tracing::Instrument as _;
 
+use self::trace::ReadTrace;
 use crate::access_control::Throttle;
 use crate::call::attended;
 use crate::cluster::StateRef;
@@ -71,6 +74,7 @@ pub struct ReadSession {
     opening: Option<Duration>,
     /// Limits the read to its tenant's rate.
     pub(crate) throttle: Option<Throttle>,
+    pub(crate) trace: ReadTrace,
     /// Keeps the node running after its last handle was dropped.
     pub(crate) keep_alive: Option<Arc<dyn Any + Send + Sync>>,
 }
@@ -96,7 +100,7 @@ impl ReadSession {
             }
         };
         let begun = self.opening.map(|opening| (opening, self.reads.now()));
-        match attended(self.source.fetch(tail)).await {
+        match attended(self.source.fetch(tail)).instrument(self.trace.span.clone()).await {
             Ok(batch) if self.source.has_served() && !self.source.has_room_for(&batch) => {
                 // The batch is left for another read: this one has reached its limit.
                 self.source.set_limits(0, 0);
@@ -228,6 +232,7 @@ impl ReadSession {
 
     fn pass(&mut self, batch: &ReadBatch) {
         self.source.deliver(batch);
+        self.trace.count(batch);
         self.throttle.iter_mut().for_each(|throttle| throttle.charge(batch.batch.len() as u64));
     }
 }

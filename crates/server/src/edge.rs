@@ -12,11 +12,14 @@ use std::time::Duration;
 use duramen_api::{Code, Error, Result, StreamRef};
 use duramen_config::Config;
 use duramen_node::Node;
-use duramen_node::access::{Caller, Entrance, Guard};
+use duramen_node::access::{Caller, Entrance, Guard, Presented};
+use duramen_scram::Proof;
 use duramen_telemetry::Metrics;
 use duramen_types::HybridTime;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
+
+use crate::warnings::Warnings;
 
 pub(crate) use auth::{Origin, with_authentication};
 pub(crate) use records::{DecompressionCache, RecordChunks, size};
@@ -36,6 +39,7 @@ pub(crate) struct Edge {
     pub(crate) stopping: CancellationToken,
     pub(crate) decompressed: DecompressionCache,
     rejected_drains: Semaphore,
+    warnings: Warnings,
     started: u64,
     requests: AtomicU64,
 }
@@ -50,6 +54,7 @@ impl Edge {
         Self {
             started: node.latest_time().as_micros(),
             requests: AtomicU64::new(0),
+            warnings: Warnings::default(),
             node,
             metrics,
             config,
@@ -79,18 +84,26 @@ impl Edge {
         self.node.leads(stream)
     }
 
-    /// Generates an id for a request that has none. It is unique in this process, and unlikely to collide with the ids of another process.
     /// Authenticates a Kafka connection, which counts as one call.
-    pub(crate) async fn enter_connection(
-        &self,
-        from: std::net::SocketAddr,
-        lacks_tls: bool,
-        token: Option<&[u8]>,
-    ) -> Result<Guard> {
-        let caller = Caller { from, request_id: self.request_id(), entrance: Entrance::Clients, lacks_tls };
-        self.node.enter(caller, token.map(|token| [b"Bearer ", token].concat()).as_deref()).await
+    pub(crate) async fn enter_connection(&self, origin: &Origin, token: Presented<'_>) -> Result<Guard> {
+        let caller = Caller {
+            from: origin.client,
+            request_id: self.request_id(),
+            entrance: Entrance::Clients,
+            lacks_tls: origin.lacks_tls,
+        };
+        self.node.enter_as(caller, &token.with_certificate(origin.certificate.as_deref())).await
     }
 
+    pub(crate) async fn verify_scram(
+        &self,
+        origin: &Origin,
+        proof: &Proof,
+    ) -> Result<(Presented<'static>, String)> {
+        self.node.verify_scram(origin.client, proof).await
+    }
+
+    /// Generates an id for a request that has none. It is unique in this process, and unlikely to collide with the ids of another process.
     fn request_id(&self) -> String {
         let number = self.requests.fetch_add(1, Ordering::Relaxed);
         format!("{:x}-{number:x}", self.started & 0xffff_ffff)

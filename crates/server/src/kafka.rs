@@ -12,6 +12,7 @@ mod metadata;
 mod offsets;
 mod records;
 mod request;
+mod sasl;
 #[cfg(test)]
 mod tests;
 mod topics;
@@ -19,6 +20,7 @@ mod topics;
 use duramen_node::kafka::Session;
 use futures::future::{BoxFuture, ready};
 use kafka_protocol::messages::ApiKey;
+use tracing::Instrument as _;
 
 pub(crate) use self::apis::Api;
 use self::context::Context;
@@ -38,6 +40,16 @@ pub(crate) async fn handle(
     request: Request,
 ) -> Result<Pending, ProtocolError> {
     let cx = Context::new(&request, edge, Some(session));
+    let span = cx.span.clone();
+    dispatch(cx, session, edge, request).instrument(span).await
+}
+
+async fn dispatch(
+    cx: Context,
+    session: &Session,
+    edge: &Edge,
+    request: Request,
+) -> Result<Pending, ProtocolError> {
     let client = session.client(&request.client_id);
     // Each handler is boxed, so that an idle connection doesn't hold the memory of the largest one.
     macro_rules! respond {

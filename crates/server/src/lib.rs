@@ -15,5 +15,6 @@ mod kafka;
 pub mod listener;
 pub mod profile;
 mod request;
+mod warnings;
 
 pub use http::openapi;

@@ -33,7 +33,7 @@ pub use placement::PlacementMetrics;
 pub use reference::metrics_reference;
 pub use requests::{Asked, Ended, Endpoint, Protocol};
 pub use sampling::{ArchiveUse, ClusterUse, Observed, PeerUse, TenantUse};
-pub use traces::{Traces, continue_trace, number};
+pub use traces::{Traces, continue_trace, is_in_trace, number};
 
 /// The version of this library.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -320,7 +320,8 @@ metrics! {
         "Time until the next token expires, among the tokens that this process has seen in the last week. \
          It is 0 after expiry.";
     WOULD_REFUSE = "duramen_access_would_refuse_total", MetricType::Counter, "",
-        [("reason", "`no_tls`, `no_token`, `unknown_token`, `revoked`, `expired` or `not_allowed`"), ("tenant", "the \
+        [("reason", "`no_tls`, `no_token`, `no_certificate`, `unmapped_certificate`, \
+            `unknown_token`, `revoked`, `expired` or `not_allowed`"), ("tenant", "the \
             requested tenant, if any"),
          ("host", "the client's address (after 250 series, all labels are `other`)")],
         "Requests that `access.tokens = accept` allowed and that `require` would reject.";

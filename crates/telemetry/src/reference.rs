@@ -23,6 +23,26 @@ This page is generated from the declarations in `crates/telemetry`. To update it
 | --- | --- | --- | --- | --- |
 ";
 
+/// `duramenctl` serves these metrics. A system test compares them with this list.
+const TABLE_METRICS: &str = "
+## Table followers
+
+A [table service](../operations/table-service.md) has its own `/metrics`. Each series has the label `table`, which is the file's name
+without its extension. The counters are stored in the file, and start at 0 after a rebuild.
+
+| Metric | Type | Unit | Labels | Description |
+| --- | --- | --- | --- | --- |
+| `duramen_table_healthy` | gauge |  |  | 1 if the health check passes. |
+| `duramen_table_state` | gauge |  | `state`: `starting`, `building`, `following`, `retrying`, `stale` or `failed` | 1 for the current state. |
+| `duramen_table_lag_seconds` | gauge | seconds |  | The age of the oldest record that is not applied. While the cluster is unreachable, \
+it is the time since the table was last current. |
+| `duramen_table_lag_records` | gauge |  |  | Records that are not applied yet. It is absent while the cluster is unreachable. |
+| `duramen_table_applied_records_total` | counter |  |  | Records that have set or deleted a key. |
+| `duramen_table_rejected_records_total` | counter |  | `reason`: `no_key`, `not_json`, `wrong_type` (once for each column) or \
+`invalid_expiry` | Records without a key are skipped. The others are applied with NULL columns or without an expiry. |
+| `duramen_table_file_bytes` | gauge | bytes |  | The size of the file and its WAL. |
+";
+
 const CLOUDWATCH_INTRODUCTION: &str = "
 ## CloudWatch
 
@@ -59,6 +79,7 @@ pub fn metrics_reference() -> String {
         )
         .expect("writing to a String can't fail");
     }
+    page.push_str(TABLE_METRICS);
     page.push_str(CLOUDWATCH_INTRODUCTION);
     for metric in cloudwatch::ALL {
         let scope = match metric.scope {

@@ -1,4 +1,4 @@
-//! Traces of the append and archive paths. They are exported over OTLP if `telemetry.otlp_endpoint` names a collector.
+//! Traces of requests and of archiving. They are exported over OTLP if `telemetry.otlp_endpoint` names a collector.
 //!
 //! A trace starts at a request or at an archive cycle. If a client sends its own span ([W3C Trace Context] in the HTTP headers or the gRPC
 //! metadata: `traceparent`, `tracestate`), the request continues that trace. Without a collector, the child spans of a request are never
@@ -17,6 +17,7 @@ use opentelemetry_otlp::{SpanExporter, WithExportConfig as _};
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::propagation::TraceContextPropagator;
 use opentelemetry_sdk::trace::{Sampler, SdkTracerProvider};
+use tracing::level_filters::LevelFilter;
 use tracing::{Metadata, Span, Subscriber};
 use tracing_opentelemetry::OpenTelemetrySpanExt as _;
 use tracing_subscriber::Layer;
@@ -105,6 +106,19 @@ macro_rules! traced {
     ($($rest:tt)*) => {
         tracing::trace_span!(target: "duramen::trace", $($rest)*)
     };
+}
+
+/// Like [`traced!`], for code that background jobs use too. The span exists only inside a trace, so it never starts one.
+#[macro_export]
+macro_rules! traced_step {
+    ($($rest:tt)*) => {
+        if $crate::is_in_trace() { $crate::traced!($($rest)*) } else { tracing::Span::none() }
+    };
+}
+
+#[doc(hidden)]
+pub fn is_in_trace() -> bool {
+    LevelFilter::current() == LevelFilter::TRACE && Span::current().metadata().is_some_and(is_traced)
 }
 
 /// Converts a number for a span attribute, saturating. OpenTelemetry has no unsigned integers.

@@ -2,7 +2,7 @@
 
 /// What to do instead of using an unknown setting about encryption.
 pub const ENCRYPTION_HINT: &str = "encryption is available only through archive.key (DURAMEN_ARCHIVE__KEY), as \
-    file:PATH or aws-kms:ARN";
+    file:PATH, aws-kms:ARN or command:PROGRAM";
 
 /// Parts of a name that show the wish to encrypt. No real variable contains one.
 const ENCRYPTION_WORDS: [&str; 6] = ["CRYPT", "KMS", "CIPHER", "ARCHIVE_KEY", "MASTER_KEY", "RECOVERY_KEY"];
@@ -14,8 +14,8 @@ pub struct UnknownEncryptionVariable(String);
 /// Whether a variable seems to configure encryption, although nothing reads it. Ignoring it would leave an archive plain.
 pub fn is_unknown_encryption_variable(name: &str, value: &str) -> bool {
     name.to_ascii_uppercase().strip_prefix("DURAMEN_").is_some_and(|rest| {
-        let names_key =
-            rest.starts_with("KEY") && (value.starts_with("file:") || value.starts_with("aws-kms:"));
+        let names_key = rest.starts_with("KEY")
+            && ["file:", "aws-kms:", "command:"].iter().any(|kind| value.starts_with(kind));
         (names_key || ENCRYPTION_WORDS.iter().any(|word| rest.contains(word)))
             && !is_service_link(rest, value)
     })

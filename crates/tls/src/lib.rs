@@ -1,8 +1,14 @@
-//! The TLS code that nodes, clients and object store connections share: certificate and key files, and trust in a server.
+//! The TLS code that nodes, clients and object store connections share: certificate and key files, trust in a server, and clients' names.
 
+mod alert;
+mod client_name;
 mod file;
+mod key_pair;
 mod pem;
 mod trust;
 
+pub use self::alert::is_certificate_alert;
+pub use self::client_name::{ClientName, InvalidClientName};
 pub use self::file::{CertificateFile, FileError, KeyFile};
+pub use self::key_pair::{KeyPairError, pair_key};
 pub use self::trust::{Pinning, client_config};

@@ -169,6 +169,13 @@ fn redact_tokens(text: &str) -> String {
 #[serde(try_from = "String", into = "String")]
 pub struct TokenHash([u8; 32]);
 
+impl TokenHash {
+    /// The id of a client certificate's mapping, after `revoked` earlier mappings of that name. No secret has this hash.
+    pub fn of_certificate(name: &str, revoked: u64) -> Self {
+        Self(blake3::derive_key("duramen certificate mapping", format!("{revoked} {name}").as_bytes()))
+    }
+}
+
 impl TryFrom<String> for TokenHash {
     type Error = &'static str;
     fn try_from(text: String) -> Result<Self, Self::Error> {

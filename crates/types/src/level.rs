@@ -28,6 +28,8 @@ impl FeatureLevel {
     pub const COMPACTION: Self = Self(3);
     /// The level from which a cluster may have a replication factor.
     pub const PLACEMENT: Self = Self(3);
+    /// The level from which the token table may hold certificate mappings and SCRAM credentials.
+    pub const CREDENTIALS: Self = Self(3);
     /// The highest level that this release supports.
     pub const NEWEST: Self = Self(3);
 

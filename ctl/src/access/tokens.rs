@@ -1,24 +1,23 @@
-//! The `token` commands. The secret is generated locally, and the nodes receive only its hash.
+//! The `token` commands.
 
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+mod create;
 
-use clap::{Args, Subcommand};
-use duramen_types::access::{Secret, Streams};
-use duramen_types::{TenantName, TokenName};
-use serde_json::{Value, json};
+use clap::Subcommand;
+use duramen_tls::ClientName;
+use duramen_types::TokenName;
+use serde_json::Value;
 
-use crate::admin::{ADMIN_ACTION_TIMEOUT, ADMIN_TIMEOUT, Action, call, post};
+pub use self::create::generate_secret;
+use self::create::{CreateArgs, create};
+use crate::admin::{ADMIN_ACTION_TIMEOUT, ADMIN_TIMEOUT, Action, call};
 use crate::cli::examples;
-use crate::connection::{Connection, timeout};
+use crate::connection::Connection;
 use crate::error::CommandError;
 use crate::output::{self, items, text};
 
 #[derive(Debug, Subcommand)]
 pub enum TokenCommand {
-    /// Create an access token and print it.
+    /// Create an access token and print it, or grant access to a client certificate.
     ///
     /// The nodes store only a hash of the token, so it can't be shown again.
     #[command(after_help = examples![
@@ -27,6 +26,8 @@ pub enum TokenCommand {
         "  --allow read,append --expires 90d --out shop.token",
         "# Let Prometheus scrape metrics",
         "duramenctl token create prometheus --allow observe",
+        "# Let the holders of a client certificate read, without a secret",
+        "duramenctl token create billing --subject CN=billing,O=Acme --allow read",
     ])]
     Create(CreateArgs),
     /// List tokens and their rights.
@@ -56,28 +57,6 @@ pub enum TokenCommand {
     /// was restored, regardless of the restore's target time.
     #[command(after_help = examples!["duramenctl token accept-restored"])]
     AcceptRestored,
-}
-
-#[derive(Debug, Args)]
-pub struct CreateArgs {
-    /// Name of the token, as shown in lists and in the audit trail.
-    name: String,
-    /// Rights to grant, separated by commas. Without --tenant and --streams, admin allows everything.
-    #[arg(long, required = true, value_name = "RIGHTS", value_delimiter = ',', value_parser = ["read", "append", "admin", "observe"])]
-    allow: Vec<String>,
-    /// The only tenant that the token can access. The tenant of a context is not used here [default: all tenants].
-    #[arg(short, long, value_name = "NAME", value_parser = TenantName::parse)]
-    tenant: Option<TenantName>,
-    /// Streams that the token can access: one name, or a prefix such as 'orders.*' [default: all streams].
-    #[arg(long, value_parser = Streams::parse)]
-    streams: Option<Streams>,
-    /// Lifetime of the token, such as 90d [default: never].
-    #[arg(long, value_name = "DURATION", value_parser = timeout)]
-    expires: Option<Duration>,
-    /// File to write the token to, with mode 0600. If the file already contains a token, that token is registered instead of a new one, so
-    /// the command is safe to repeat.
-    #[arg(long, value_name = "FILE")]
-    out: Option<PathBuf>,
 }
 
 pub async fn token(to: &Connection, command: &TokenCommand) -> Result<(), CommandError> {
@@ -117,76 +96,25 @@ fn parse(name: &str) -> Result<TokenName, CommandError> {
     })
 }
 
-async fn create(to: &Connection, args: &CreateArgs) -> Result<(), CommandError> {
-    let name = parse(&args.name)?;
-    let mut secret = generate_secret()?;
-    let made = secret.hash();
-    if let Some(file) = &args.out {
-        secret = load_or_store_secret(file, secret).map_err(|error| {
-            CommandError::usage(
-                format!("can't use {} as the token file: {error}", file.display()),
-                "choose another file with --out",
-            )
-        })?;
-    }
-    let new = json!({
-        "name": name, "hash": secret.hash(), "allow": args.allow, "tenant": args.tenant, "streams": args.streams,
-        "expires_in_seconds": args.expires.map(|time| time.as_secs().max(1)),
-    });
-    let is_new = secret.hash() == made;
-    let mut token = post(to, Action::ClusterChange, "/admin/tokens", &new).await.inspect_err(|failure| {
-        if let Some(file) = args.out.as_ref().filter(|_| is_new && failure.is_permanent_rejection()) {
-            // A retry would mistake the file for an existing client's token. If the removal fails, the leftover secret grants no access.
-            let _ = std::fs::remove_file(file);
-        }
-    })?;
-    let shown = args.out.is_none().then(|| secret.expose());
-    if to.as_json {
-        token["token"] = shown.into();
-        token["secret_is_new"] = is_new.into();
-        return output::json(&token);
-    }
-    let [_, rights, tenant, streams, expires] = row(&token);
-    eprintln!("token {name} allows {rights}; tenant: {tenant}; streams: {streams}; expires: {expires}");
-    match args.out.as_deref().map(Path::display) {
-        Some(file) if is_new => eprintln!("wrote the new token to {file}"),
-        Some(file) => eprintln!("registered the existing token from {file}"),
-        None => {}
-    }
-    shown.map_or(Ok(()), output::line)
-}
+const HEADINGS: [&str; 6] = ["name", "allows", "tenant", "streams", "expires", "credential"];
 
-pub fn generate_secret() -> Result<Secret, CommandError> {
-    let mut random = [0; 32];
-    let filled = rustls::crypto::ring::default_provider().secure_random.fill(&mut random);
-    filled.map_err(|_| {
-        CommandError::failed(
-            "runtime",
-            "can't generate a secret: the system's random number generator failed",
-            "run the command on another machine",
-        )
-    })?;
-    Ok(Secret::from_random(random))
-}
-
-/// Returns the secret in `file`. If the file doesn't exist, creates it with the secret `new` and returns that.
-fn load_or_store_secret(file: &Path, new: Secret) -> io::Result<Secret> {
-    match std::fs::File::options().write(true).create_new(true).mode(0o600).open(file) {
-        Ok(mut file) => writeln!(file, "{}", new.expose()).and_then(|()| file.sync_all()).map(|()| new),
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-            Secret::parse(&duramen_client::text::read_small(file)?).map_err(io::Error::other)
-        }
-        Err(error) => Err(error),
-    }
-}
-
-const HEADINGS: [&str; 5] = ["name", "allows", "tenant", "streams", "expires"];
-
-fn row(token: &Value) -> [String; 5] {
+fn row(token: &Value) -> [String; 6] {
     let or = |name: &str, absent: &str| output::visible(token[name].as_str().unwrap_or(absent));
     let rights = items(&token["allow"]).map(text).collect::<Vec<_>>().join(",");
     let expired = if token["expired"] == true { " (expired)" } else { "" };
-    [or("name", ""), rights, or("tenant", "(all)"), or("streams", "(all)"), or("expires", "never") + expired]
+    let credential = match serde_json::from_value::<ClientName>(token["certificate"].clone()) {
+        Ok(name) => output::visible(&format!("certificate with {name}")),
+        Err(_) if token["scram"] == true => "secret, also with SCRAM".to_owned(),
+        Err(_) => "secret".to_owned(),
+    };
+    [
+        or("name", ""),
+        rights,
+        or("tenant", "(all)"),
+        or("streams", "(all)"),
+        or("expires", "never") + expired,
+        credential,
+    ]
 }
 
 fn show_list(response: &Value) -> Result<(), CommandError> {

@@ -48,7 +48,7 @@ pub enum ContextCommand {
     },
     /// Remove a context.
     ///
-    /// Its token file and CA file are not deleted.
+    /// The files that it names are not deleted.
     #[command(visible_alias = "rm", after_help = examples!["duramenctl context remove prod"])]
     Remove {
         /// Name of the context.
@@ -66,13 +66,19 @@ pub struct AddContextArgs {
     /// URL of one node's admin port.
     #[arg(long, value_name = "URL")]
     pub admin: String,
-    // This option and the next replace the global options of the same names, to give them their own help text.
+    // This option and the next three replace the global options of the same names, to give them their own help text.
     /// File that contains the access token. Only its absolute path is saved.
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
     /// PEM file with the CA certificates to trust. Only its absolute path is saved.
     #[arg(long, value_name = "FILE")]
     pub ca: Option<PathBuf>,
+    /// PEM file with a client certificate. Only its absolute path is saved.
+    #[arg(long, value_name = "FILE")]
+    pub cert: Option<PathBuf>,
+    /// PEM file with its private key [default: the same file].
+    #[arg(long, value_name = "FILE")]
+    pub cert_key: Option<PathBuf>,
     /// Default tenant of the stream, append, read and cursor commands.
     #[arg(short, long, value_name = "NAME", value_parser = TenantName::parse)]
     pub tenant: Option<TenantName>,

@@ -1,23 +1,28 @@
 //! The arguments of `table`.
 
 use std::ffi::OsString;
+use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use duramen_types::StreamName;
 
 use super::examples;
+use crate::connection::timeout;
 
 #[derive(Debug, Subcommand)]
 pub enum TableCommand {
     /// Create a table file or continue it, and keep it current.
     ///
     /// Once it has connected, the command retries through outages and a full disk until you stop it. It exits with code 1 if a restore
-    /// makes the table stale. It is safe to kill it, or to run it twice on one file.
+    /// makes the table stale, unless it has --listen. It is safe to kill it, or to run it twice on one file.
     #[command(after_help = examples![
         "duramenctl table follow users.db --stream users --schema users.toml",
         "# Apply the new records, and exit",
         "duramenctl table follow users.db --once",
+        "# Run as a service, with metrics and a health check",
+        "duramenctl table follow users.db --stream users --listen 127.0.0.1:7703",
         "# Build the table as it was an hour ago",
         "duramenctl table follow before.db --stream users --as-of -1h",
     ])]
@@ -108,6 +113,12 @@ pub struct FollowArgs {
     /// One-shot mode, which exits as soon as the table has caught up.
     #[arg(long)]
     pub once: bool,
+    /// Address for /metrics, /health and /live, such as 127.0.0.1:7703. The follower then reports errors there, and keeps retrying.
+    #[arg(long, value_name = "ADDRESS", conflicts_with_all = ["once", "as_of"])]
+    pub listen: Option<SocketAddr>,
+    /// Largest lag with which the table is healthy.
+    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = timeout, requires = "listen")]
+    pub max_lag: Duration,
 }
 
 #[derive(Debug, Args)]

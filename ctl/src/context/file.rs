@@ -121,7 +121,15 @@ mod tests {
 
     fn add(file: &ContextFile, name: &str) {
         let url = "http://127.0.0.1:1".to_owned();
-        let context = Context { endpoint: url.clone(), admin: url, token_file: None, ca: None, tenant: None };
+        let context = Context {
+            endpoint: url.clone(),
+            admin: url,
+            token_file: None,
+            ca: None,
+            cert: None,
+            cert_key: None,
+            tenant: None,
+        };
         file.update(|saved| Ok(saved.contexts.insert(name.parse().unwrap(), context))).unwrap();
     }
 

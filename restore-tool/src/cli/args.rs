@@ -63,7 +63,7 @@ pub(crate) struct CommonArgs {
         hide_env_values = true
     )]
     pub archive: Option<String>,
-    /// Key of an encrypted archive: file:PATH (a key file or the recovery file) or aws-kms:ARN
+    /// Key of an encrypted archive: file:PATH (a key file or the recovery file), aws-kms:ARN or command:PROGRAM
     #[arg(long = "key", global = true, help_heading = ARCHIVE_HEADING, value_name = "KEY")]
     #[arg(env = "DURAMEN_ARCHIVE__KEY", hide_env_values = true)]
     pub archive_key: Option<String>,

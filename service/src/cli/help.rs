@@ -39,8 +39,12 @@ Examples:
 pub(super) const DOCTOR: &str = "\
 The check needs no archive, and doesn't change any data. The exit code is 3 if a problem must be fixed before a node can start.
 
+With --peers, run it on all new machines at the same time, as the node's user. It takes the node's place on the peer port. Running nodes \
+respond to it too.
+
 Examples:
-  duramen doctor --data /var/lib/duramen";
+  duramen doctor --data /var/lib/duramen
+  duramen doctor --peers --config /etc/duramen/duramen.toml";
 
 pub(super) const COMPLETIONS: &str = "\
 Examples:

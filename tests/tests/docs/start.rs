@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use anyhow::{Result, bail, ensure};
-use duramen_tests::{Deadline, Shell, free_addresses, minio_program, shell_blocks, text, workspace};
+use duramen_tests::{Block, Deadline, Shell, free_addresses, minio_program, shell_blocks, text, workspace};
 
 use super::markdown::Document;
 use super::session::Session;
@@ -122,6 +122,47 @@ fn encryption_and_move_commands_succeed() -> Result<()> {
     }
     let output = shell.run(Deadline::after_secs(300))?;
     ensure!(directory.path().join("moved/archive.json").exists(), "{output}");
+    Ok(())
+}
+
+fn commands(text: &str) -> Block {
+    Block { name: "test".to_owned(), commands: text.to_owned() }
+}
+
+#[test]
+fn gnupg_recipe_opens_the_archive_without_the_key_file() -> Result<()> {
+    if !duramen_tests::has_tools(&["gpg", "gpg-agent"]) {
+        return Ok(());
+    }
+    let directory = tempfile::tempdir()?;
+    let (mut shell, _) = shell_in(directory.path())?;
+    shell.block(&commands("mkdir -m 700 gnupg; export GNUPGHOME=$PWD/gnupg; gpg --batch --passphrase '' --quick-generate-key duramen future-default"));
+    for (page, section) in [("encryption", "Switch it on"), ("key-commands", "Recipes")] {
+        shell.block(&shell_blocks(&text(&format!("docs/operations/{page}.md")), section)[0]);
+    }
+    shell.block(&commands(
+        "rm archive.key recovery.json; duramen-restore export orders --latest; gpgconf --kill gpg-agent",
+    ));
+    let output = shell.run(Deadline::after_secs(300))?;
+    ensure!(output.contains(r#""value":"order 1""#), "{output}");
+    Ok(())
+}
+
+#[test]
+fn client_certificate_walkthrough_succeeds() -> Result<()> {
+    if !duramen_tests::has_tools(&["openssl", "curl"]) {
+        return Ok(());
+    }
+    let directory = tempfile::tempdir()?;
+    let (mut shell, _) = shell_in(directory.path())?;
+    for (page, section) in [("certificates", "Create test certificates"), ("client-certificates", "Try it")] {
+        for block in shell_blocks(&text(&format!("docs/operations/{page}.md")), section) {
+            let text = block.commands.replace("127.0.0.1:7700", "$DURAMEN_LISTEN__CLIENTS");
+            shell.block(&commands(&text.replace("127.0.0.1:7702", "$DURAMEN_LISTEN__ADMIN")));
+        }
+    }
+    let output = shell.run(Deadline::after_secs(300))?;
+    ensure!(output.contains("\thello"), "{output}");
     Ok(())
 }
 

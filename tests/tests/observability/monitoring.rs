@@ -10,6 +10,7 @@ mod load;
 mod optional_features;
 mod prometheus;
 mod queries;
+mod tables;
 mod values;
 
 use std::collections::BTreeSet;
@@ -62,6 +63,17 @@ fn is_cluster_query(query: &str) -> bool {
 /// Whether the query only has data in a cluster with a replication factor.
 fn is_placement_query(query: &str) -> bool {
     query.contains("duramen_placement_shards") || query.contains("duramen_placement_moves")
+}
+
+fn is_table_query(query: &str) -> bool {
+    query.contains("duramen_table_") || query.contains("duramen-table")
+}
+
+/// Whether the query has data on any node.
+fn is_basic_query(query: &str) -> bool {
+    ![is_cluster_query, is_kafka_query, is_optional, is_placement_query, is_table_query]
+        .iter()
+        .any(|needs_more| needs_more(query))
 }
 
 /// Whether the query only has data on nodes with a Kafka port.
@@ -240,7 +252,7 @@ fn alert_rules_are_valid_tested_and_linked_to_the_runbook() -> Result<()> {
     let rules = text("grafana/alerts/duramen.yaml");
     let names: Vec<_> = rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
     assert!(names.len() >= 11, "{names:?}");
-    let files = ["duramen.yaml", "ages.yaml", "replicas.yaml", "weeks.yaml"];
+    let files = ["duramen.yaml", "ages.yaml", "replicas.yaml", "tables.yaml", "weeks.yaml"];
     let cases = files.map(|file| text(&format!("grafana/alerts/tests/{file}"))).concat();
     for name in &names {
         for how in ["fires", "is silent"] {

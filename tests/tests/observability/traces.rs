@@ -1,4 +1,4 @@
-//! Traces of a node's appends and of its archiving, as an OTLP collector receives them.
+//! Traces of a node's requests and of its archiving, as an OTLP collector receives them.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result, ensure};
 use duramen_proto::v1::log_client::LogClient;
 use duramen_proto::v1::{self, append_request::Payload};
-use duramen_tests::{Deadline, NodeSettings};
+use duramen_tests::{Deadline, NodeSettings, Tool, free_addresses, tool};
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{
     TraceService, TraceServiceServer,
 };
@@ -169,6 +169,49 @@ async fn appends_continue_client_traces_and_archiving_is_traced() -> Result<()> 
     ensure!(root.parent_span_id.is_empty(), "which is no part of anything: {root:#?}");
     for name in ["build", "manifest", "close"] {
         ensure!(spans.iter().any(|span| span.name == name), "no span {name}");
+    }
+    Ok(())
+}
+
+#[test]
+fn reads_and_kafka_requests_are_traced() -> Result<()> {
+    let Some(kcat) = tool("kcat")? else { return Ok(()) };
+    let runtime = tokio::runtime::Runtime::new()?;
+    let (collector, address) = runtime.block_on(Collector::collect())?;
+    let directory = tempfile::tempdir()?;
+    let [kafka] = free_addresses()?;
+    let mut node = NodeSettings::in_directory(directory.path())
+        .set("listen.kafka", &kafka.to_string())
+        .set("telemetry.otlp_endpoint", &format!("http://{address}"))
+        .start()?;
+    let kcat = Tool::at(&kcat).line(&format!("-b {kafka} -t s -X client.id=shop"));
+    kcat.clone().line("-P").input("one\ntwo\n").succeed()?;
+    kcat.line("-C -e").succeed()?;
+    let url = format!("{}/v1/tenants/default/streams/s/records?from=1", node.client_url());
+    ureq::get(url)
+        .header("traceparent", format!("00-{HTTP_TRACE_ID}-{CLIENT_SPAN_ID}-01"))
+        .call()?
+        .body_mut()
+        .read_to_string()?;
+    node.terminate()?;
+
+    let spans = collector.spans();
+    let read = single_span(&spans, HTTP_TRACE_ID, "read")?;
+    assert_eq!(read.parent_span_id, single_span(&spans, HTTP_TRACE_ID, "request")?.span_id);
+    assert_eq!(single_span(&spans, HTTP_TRACE_ID, "open")?.parent_span_id, read.span_id);
+    assert_eq!(
+        ["stream", "offset", "end"].map(|key| attribute(read, key)),
+        [text("s"), Some(Value::IntValue(1)), Some(Value::IntValue(2))]
+    );
+    for (api, child) in [("Produce", "append"), ("Fetch", "read"), ("Fetch", "wait")] {
+        let has_child = |parent: &&Span| {
+            spans.iter().any(|span| span.name == child && span.parent_span_id == parent.span_id)
+        };
+        let request = spans.iter().filter(has_child).find(|span| span.name == "kafka").context(child)?;
+        assert_eq!(
+            ["api", "client_id", "tenant"].map(|key| attribute(request, key)),
+            [api, "shop", "default"].map(text)
+        );
     }
     Ok(())
 }

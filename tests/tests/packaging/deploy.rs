@@ -202,7 +202,7 @@ fn units_are_valid_hardened_and_use_packaged_paths() -> Result<()> {
         for command in
             directives(&unit, "ExecStart").iter().filter(|line| !line.starts_with("/bin/systemctl "))
         {
-            let words: Vec<_> = command.split(' ').collect();
+            let words: Vec<_> = command.split(' ').filter(|word| !word.starts_with('$')).collect();
             ensure!(installed.contains(words[0]), "{name}: the package doesn't install {}", words[0]);
             check_command(name, &words)?;
             for path in words.iter().filter(|word| word.starts_with("/etc/")) {
@@ -210,7 +210,8 @@ fn units_are_valid_hardened_and_use_packaged_paths() -> Result<()> {
             }
         }
         let files = directives(&unit, "EnvironmentFile").into_iter().map(|path| path.trim_start_matches('-'));
-        for path in files {
+        // The operator writes each instance's file.
+        for path in files.filter(|path| !path.contains("%i")) {
             ensure!(installed.contains(path), "{name}: the package doesn't install {path}");
         }
         for path in

@@ -3,8 +3,10 @@
 #![expect(clippy::disallowed_methods, reason = "a test's own files")]
 
 mod certificate_files;
+mod client_certificates;
 mod clients;
 mod cluster;
+mod identities;
 mod limits;
 mod permissions;
 mod restore;

@@ -8,12 +8,13 @@ use std::sync::Arc;
 use duramen_types::ArchiveId;
 use parking_lot::Mutex;
 
+use super::key_command::KeyCommand;
 use super::key_file::{Content, InvalidKeyFile, parse_secret};
 use super::{KeyFile, Secret, cobblestone};
 use crate::store::kms::{KeyArn, KmsKey};
 use crate::{AccessProblem, Blocking, Result, Store};
 
-/// The value of `archive.key`: `file:PATH` or `aws-kms:ARN`.
+/// The value of `archive.key`: `file:PATH`, `aws-kms:ARN` or `command:PROGRAM ARGUMENTS`.
 #[derive(Debug, Clone)]
 pub struct KeySource(Provider);
 
@@ -21,6 +22,7 @@ pub struct KeySource(Provider);
 enum Provider {
     File(Arc<KeyPath>),
     Kms(KeyArn),
+    Command(Arc<KeyCommand>),
     Memory(KeyFile),
 }
 
@@ -50,9 +52,11 @@ impl KeyPath {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidKeySource {
-    #[error("the key must be file:PATH or aws-kms:ARN")]
+    #[error("the key must be file:PATH, aws-kms:ARN or command:PROGRAM ARGUMENTS")]
     Provider,
-    #[error("file: must be followed by the path of a key file, and not by the key itself")]
+    #[error(
+        "file: must be followed by the path of a key file, and command: by a program, and not by the key itself"
+    )]
     Pasted,
     #[error(
         "a KMS alias can be pointed at another key; use the key's own ARN, which `aws kms describe-key` shows"
@@ -60,6 +64,10 @@ pub enum InvalidKeySource {
     Alias,
     #[error("a KMS key must be written as aws-kms:arn:aws:kms:REGION:ACCOUNT:key/ID")]
     Arn,
+    #[error("command: must be followed by a program and its arguments, with balanced quotes")]
+    Command,
+    #[error("a key command runs without a shell; put a pipeline or a redirection in a script")]
+    Shell,
 }
 
 impl FromStr for KeySource {
@@ -80,6 +88,7 @@ impl FromStr for KeySource {
             Some(("aws-kms", arn)) => {
                 KeyArn::parse(arn).map(|arn| Self(Provider::Kms(arn))).ok_or(InvalidKeySource::Arn)
             }
+            Some(("command", text)) => Ok(Self(Provider::Command(Arc::new(KeyCommand::parse(text)?)))),
             _ => Err(InvalidKeySource::Provider),
         }
     }
@@ -90,6 +99,7 @@ impl fmt::Display for KeySource {
         match &self.0 {
             Provider::File(file) => write!(f, "file:{}", file.path.display()),
             Provider::Kms(arn) => arn.fmt(f),
+            Provider::Command(command) => write!(f, "command:{}", command.text),
             Provider::Memory(file) => file.fmt(f),
         }
     }
@@ -105,15 +115,37 @@ impl KeySource {
     pub fn path(&self) -> Option<&Path> {
         match &self.0 {
             Provider::File(file) => Some(&file.path),
-            Provider::Kms(_) | Provider::Memory(_) => None,
+            Provider::Kms(_) | Provider::Command(_) | Provider::Memory(_) => None,
         }
     }
 
-    /// Reads the file or the AWS settings. Only a pipe is cached, so a key check sees what a restart would see.
+    pub(super) const fn is_command(&self) -> bool {
+        matches!(self.0, Provider::Command(_))
+    }
+
+    /// Loads a key that will encrypt. A command runs twice, because one that generates a key would leave the archive unreadable.
+    pub(super) async fn load_new(&self, store: &Store) -> Result<WrappingKey> {
+        let key = self.load(store).await?;
+        if self.is_command() && self.load(store).await?.name() != key.name() {
+            return Err(AccessProblem::KeyWrong.error(
+                store,
+                format!("`{self}` prints another key each time; it must fetch or decrypt a stored key"),
+            ));
+        }
+        Ok(key)
+    }
+
+    /// Reads the file or the AWS settings, or runs the command. Only a pipe is cached, so a key check sees what a restart would see.
     pub(super) async fn load(&self, store: &Store) -> Result<WrappingKey> {
         let file = match &self.0 {
             Provider::File(file) => Arc::clone(file),
             Provider::Kms(arn) => return Ok(WrappingKey::Kms(KmsKey::open(arn.clone(), store).await?)),
+            Provider::Command(command) => {
+                let printed = Box::pin(command.run()).await;
+                return printed
+                    .map(WrappingKey::File)
+                    .map_err(|error| error.problem().error(store, format!("`{self}` {error}")));
+            }
             Provider::Memory(file) => return Ok(WrappingKey::File(file.clone())),
         };
         let read = Blocking::for_current_runtime().run(move || file.read()).await;

@@ -124,7 +124,7 @@ impl Keyring {
         Box::pin(async move {
             self.check_may_create(store)?;
             let Some(source) = &self.source else { return Ok(Descriptor { identity, key_id: None }) };
-            let key = source.load(store).await?;
+            let key = source.load_new(store).await?;
             let new = ArchiveKey { identity, secret: Secret::generate() };
             let wrapped = key.wrap(store, identity.archive, &new.secret).await?;
             Wrapping::write(store, new.id(), key.name(), &wrapped).await?;

@@ -36,7 +36,7 @@ pub async fn check_key(store: &Store) -> Result<Option<Identity>> {
                 return Err(lost);
             }
             store.keyring().check_may_create(store)?;
-            wrap_test_key(store, &source.load(store).await?, ArchiveId::from_bytes([0; 16])).await?;
+            wrap_test_key(store, &source.load_new(store).await?, ArchiveId::from_bytes([0; 16])).await?;
         }
         (None, None) => {}
     }
@@ -46,7 +46,7 @@ pub async fn check_key(store: &Store) -> Result<Option<Identity>> {
 /// Lets `new` open the archive too. Returns false, and writes nothing, if it already does and is [active](KeyState::Active).
 pub async fn add_key(store: &Store, new: &KeySource) -> Result<bool> {
     let archive_key = archive_key(store).await?;
-    let new = new.load(store).await?;
+    let new = new.load_new(store).await?;
     let does_open = Wrapping::find(store, &new, archive_key.descriptor()).await?.is_some();
     if does_open && (new.has_name(RECOVERY_NAME) || list_keys(store).await?.is_active(&new)) {
         return Ok(false);
@@ -64,7 +64,7 @@ pub async fn add_key(store: &Store, new: &KeySource) -> Result<bool> {
 pub async fn retire_key(store: &Store, key: &str) -> Result<bool, RetireError> {
     let key_id = archive_key(store).await?.id();
     let name = match key.parse::<KeySource>() {
-        Ok(source) if source.path().is_some() => source.load(store).await?.name(),
+        Ok(source) if source.path().is_some() || source.is_command() => source.load(store).await?.name(),
         _ => key.trim().to_owned(),
     };
     let list = list_keys(store).await?;

@@ -6,6 +6,13 @@ use crate::encryption::{ExpectedKeyId, KeySource, is_inside};
 /// Sets a key option from a URL parameter. Unlike other parameters, it doesn't override the option: a drill with a recovery file must
 /// not pass with another key.
 pub(super) fn set(option: &mut Option<String>, name: &str, value: &str) -> Option<String> {
+    // Opening a URL that someone else has written must not run a program.
+    if value.trim().starts_with("command:") {
+        return Some(
+            "a key command can't be a parameter of the URL; use archive.key, DURAMEN_ARCHIVE__KEY or --key"
+                .to_owned(),
+        );
+    }
     option.replace(value.to_owned()).filter(|other| other.trim() != value)?;
     Some(format!(
         "{name} has two different values; set it either in the URL, or with its setting, variable or flag"
@@ -24,7 +31,7 @@ pub(super) fn parse(location: &mut StoreUrl) -> Vec<String> {
         Err(error) => problems.push(format!("{error}")),
     }
     if location.options.key.is_none()
-        && ["key=file:", "key=aws-kms:"].iter().any(|key| location.url.as_str().contains(key))
+        && ["key=file:", "key=aws-kms:", "key=command:"].iter().any(|key| location.url.as_str().contains(key))
     {
         problems.push("the key is not a parameter of the URL: write ? before the first parameter, and & before the others".to_owned());
     }

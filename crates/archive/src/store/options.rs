@@ -42,7 +42,8 @@ pub struct StoreOptions {
     /// starting over. Default: `0s`, so that only `attempts` applies.
     #[serde(with = "duration")]
     pub patience: Duration,
-    /// The key of an encrypted archive: `file:PATH` or `aws-kms:ARN`. A new archive is encrypted if this is set. A different value in the
+    /// The key of an encrypted archive: `file:PATH`, `aws-kms:ARN` or `command:PROGRAM ARGUMENTS`.
+    /// A new archive is encrypted if this is set. A different value in the
     /// URL is an error.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,

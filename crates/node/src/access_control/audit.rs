@@ -37,6 +37,8 @@ pub(crate) struct Entry {
     pub(crate) act: &'static str,
     /// The token's name.
     pub(crate) actor: Option<String>,
+    /// The name in the client certificate that has given the actor its token.
+    pub(crate) certificate: Option<String>,
     pub(crate) from: Option<String>,
     pub(crate) request_id: Option<String>,
     pub(crate) outcome: &'static str,
@@ -129,6 +131,7 @@ impl AuditTrail {
         let Entry {
             act,
             actor,
+            certificate,
             from,
             outcome,
             tenant,
@@ -143,7 +146,7 @@ impl AuditTrail {
         } = entry;
         // The span of the request has its id, and the stream with its tenant.
         let tenant = tenant.as_ref().filter(|_| stream.is_none());
-        tracing::info!(target: "audit", act, actor, tenant, cursor, restore_point, token, to, count, detail, from, outcome, "audit");
+        tracing::info!(target: "audit", act, actor, certificate, tenant, cursor, restore_point, token, to, count, detail, from, outcome, "audit");
         if self.store.mode == Tokens::Off {
             return;
         }

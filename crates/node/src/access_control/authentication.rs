@@ -6,6 +6,8 @@ use std::sync::Arc;
 use duramen_api::{Code, Error, Result};
 use duramen_config::Tokens;
 use duramen_replication::time::rfc3339;
+use duramen_scram::Proof;
+use duramen_tls::ClientName;
 use duramen_types::access::{NotAToken, Secret, TokenHash};
 
 use super::Access;
@@ -35,6 +37,28 @@ pub struct Caller {
     pub lacks_tls: bool,
 }
 
+/// What a client has presented to identify itself. A token takes precedence over a certificate.
+#[derive(Debug, Clone)]
+pub struct Presented<'a> {
+    token: std::result::Result<TokenHash, Invalid>,
+    /// The names of a verified client certificate.
+    certificate: Option<&'a [ClientName]>,
+}
+
+impl<'a> Presented<'a> {
+    /// `authorization` is the request's header of that name.
+    pub fn header(authorization: Option<&[u8]>) -> Self {
+        let token =
+            authorization.ok_or(Invalid::Missing).and_then(|header| bearer(header).ok_or(Invalid::Malformed));
+        Self { token, certificate: None }
+    }
+
+    #[must_use]
+    pub fn with_certificate(self, names: Option<&'a [ClientName]>) -> Self {
+        Self { certificate: names, ..self }
+    }
+}
+
 /// A request that was admitted.
 #[derive(Debug)]
 pub(crate) struct Admission {
@@ -45,36 +69,23 @@ pub(crate) struct Admission {
 }
 
 impl Access {
-    /// Admits or rejects a request. `authorization` is its header of that name.
-    pub(crate) async fn authenticate(
-        &self,
-        caller: &Caller,
-        authorization: Option<&[u8]>,
-    ) -> Result<Admission> {
-        let hash =
-            authorization.ok_or(Invalid::Missing).and_then(|header| bearer(header).ok_or(Invalid::Malformed));
+    /// Admits or rejects a request.
+    pub(crate) async fn authenticate(&self, caller: &Caller, presented: &Presented<'_>) -> Result<Admission> {
         // With `accept`, clients can also move to TLS one by one.
         if caller.lacks_tls && caller.entrance != Entrance::Probe && self.store.mode != Tokens::Accept {
             return Err(Error::new(Code::InvalidArgument, NO_TLS));
         }
-        let hash = if caller.lacks_tls { Err(Invalid::NoTls) } else { hash };
-        let find = || self.store.known.read().find(&hash.clone()?, self.local.wall_time());
         let is_required = self.store.mode == Tokens::Require && caller.entrance != Entrance::Probe;
-        let mut found = find();
+        let mut found = self.identify(caller, presented);
         if is_required && self.may_be_outdated(&found) {
-            self.sync.refresh().await.map_err(|_| {
-                Error::new(
-                    Code::Unavailable,
-                    "this node cannot read the latest token table; try again, or use another node",
-                )
-            })?;
-            found = find();
+            self.refresh_table().await?;
+            found = self.identify(caller, presented);
         }
         if let Ok(token) | Err(Invalid::Expired(token)) = &found {
             self.quotas.note_use(token);
         }
         if let (Err(invalid), true) = (&found, is_required) {
-            return Err(self.rejection(invalid, caller));
+            return Err(self.rejection(invalid, caller.from));
         }
         let token = found.as_ref().ok().filter(|_| is_required);
         let mut call_permit = None;
@@ -87,6 +98,52 @@ impl Access {
         Ok(Admission { token: found, call_permit })
     }
 
+    fn identify(
+        &self,
+        caller: &Caller,
+        presented: &Presented<'_>,
+    ) -> std::result::Result<Arc<Token>, Invalid> {
+        let known = self.store.known.read();
+        let now = self.local.wall_time();
+        // The machine's own commands and probes must keep working.
+        let is_local_administrator = || {
+            caller.from.ip().to_canonical().is_loopback()
+                && presented
+                    .token
+                    .as_ref()
+                    .is_ok_and(|hash| known.own.as_ref().is_some_and(|own| own.hash == *hash))
+        };
+        match (&presented.token, presented.certificate) {
+            _ if caller.lacks_tls => Err(Invalid::NoTls),
+            (_, None) if self.store.requires_certificates && !is_local_administrator() => {
+                Err(Invalid::NoCertificate)
+            }
+            (Err(Invalid::Missing), Some(names)) => known.find_mapping(names, now),
+            (token, _) => known.find(&token.clone()?, now),
+        }
+    }
+
+    /// See [`crate::Node::verify_scram`].
+    pub(crate) async fn verify_scram(
+        &self,
+        from: SocketAddr,
+        proof: &Proof,
+    ) -> Result<(Presented<'static>, String)> {
+        let verify = || self.store.known.read().verify(proof);
+        let mut found = verify();
+        if found.is_err() {
+            self.refresh_table().await?;
+            found = verify();
+        }
+        let (hash, response) = found.map_err(|invalid| self.rejection(&invalid, from))?;
+        Ok((Presented { token: Ok(hash), certificate: None }, response))
+    }
+
+    async fn refresh_table(&self) -> Result<()> {
+        let message = "this node cannot read the latest token table; try again, or use another node";
+        self.sync.refresh().await.map_err(|_| Error::new(Code::Unavailable, message))
+    }
+
     /// Whether the token may be newer than this node's table, or may have been revoked while the node was down. Monitoring tokens and the
     /// bootstrap token are exempt, because they must work without a majority.
     fn may_be_outdated(&self, found: &std::result::Result<Arc<Token>, Invalid>) -> bool {
@@ -97,13 +154,35 @@ impl Access {
                     && known.own.as_ref() != Some(token)
                     && token.allow != [Right::Observe].into()
             }
-            Err(invalid) => matches!(invalid, Invalid::Unknown | Invalid::Restored),
+            Err(invalid) => matches!(
+                invalid,
+                Invalid::Unknown | Invalid::Restored | Invalid::Unmapped(_) | Invalid::MappingRevoked(_)
+            ),
         }
     }
 
-    fn rejection(&self, invalid: &Invalid, caller: &Caller) -> Error {
+    fn rejection(&self, invalid: &Invalid, from: SocketAddr) -> Error {
         let message = match invalid {
             Invalid::NoTls => NO_TLS.to_owned(),
+            Invalid::NoCertificate => {
+                "this node requires a client certificate that a CA in its listen.client_ca has signed"
+                    .to_owned()
+            }
+            Invalid::Unmapped(names) => format!(
+                "the client certificate ({}) is valid, but has no permissions; ask an administrator to map it with `duramenctl token create`",
+                names.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
+            ),
+            Invalid::MappingRevoked(name) => {
+                format!("the access of client certificates with the {name} was revoked")
+            }
+            Invalid::WrongProof => {
+                "the SCRAM user name or password is wrong, or the token is revoked or doesn't support SCRAM"
+                    .to_owned()
+            }
+            Invalid::Missing if self.store.config.load().listen.client_ca.is_some() => {
+                "this node requires a client certificate, or a token in `Authorization: Bearer TOKEN`"
+                    .to_owned()
+            }
             Invalid::Missing => {
                 "this node requires a token; send it as `Authorization: Bearer TOKEN`".to_owned()
             }
@@ -126,7 +205,7 @@ impl Access {
                 return Error::new(Code::Unavailable, message);
             }
         };
-        self.trail.count_rejected_login(caller.from.ip());
+        self.trail.count_rejected_login(from.ip());
         Error::new(Code::Unauthenticated, message)
     }
 }

@@ -1,20 +1,21 @@
 //! Creates and revokes tokens, and sets limits.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytesize::ByteSize;
 use duramen_api::{Code, Error, Result};
 use duramen_replication::time::rfc3339;
-use duramen_types::access::{ACCESS_STREAM, Streams, TokenHash};
-use duramen_types::{HybridTime, TenantName, TokenName};
+use duramen_types::access::ACCESS_STREAM;
+use duramen_types::{FeatureLevel, TenantName, TokenName};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::Access;
 use super::log::reserved;
-use super::table::{Limit, LimitOverride, Restrictions, Right, Token, encode};
+use super::new_token::add_token;
+use super::table::{Limit, LimitOverride, Restrictions, Token, encode};
 
 /// No token is created once the table has this size. Revoking a token makes the table smaller.
 const MAX_TABLE_BYTES: u64 = 8 << 20;
@@ -22,29 +23,6 @@ const MAX_TABLE_BYTES: u64 = 8 << 20;
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long a response waits for the commit, and then for the archive.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
-const MAX_RETRY_AGE: Duration = Duration::from_secs(600);
-const MAX_LIFETIME_SECONDS: u64 = 36_500 * 24 * 3600;
-
-/// A token to create. The caller keeps the secret, so the request can be repeated if its response is lost.
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct NewToken {
-    name: TokenName,
-    hash: TokenHash,
-    allow: BTreeSet<Right>,
-    tenant: Option<TenantName>,
-    streams: Option<Streams>,
-    expires_in_seconds: Option<u64>,
-}
-
-impl NewToken {
-    pub(crate) fn at(self, now: HybridTime) -> Token {
-        let Self { name, hash, allow, tenant, streams, expires_in_seconds } = self;
-        let expires = expires_in_seconds
-            .map(|seconds| now.after(Duration::from_secs(seconds.min(MAX_LIFETIME_SECONDS))));
-        Token { name, hash, allow, tenant, streams, expires, node: None }
-    }
-}
 
 /// `"default"`, `"none"` or a number.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -56,26 +34,18 @@ pub enum LimitChange {
     To(u64),
 }
 
-fn invalid<T>(message: impl Into<String>) -> Result<T> {
+pub(super) fn invalid<T>(message: impl Into<String>) -> Result<T> {
     Err(Error::new(Code::InvalidArgument, message))
-}
-
-/// Whether `token` is a retry of the request that created `known`. A retry has a slightly later expiry.
-fn repeats(token: &Token, known: &Token, now: HybridTime) -> bool {
-    let expires_alike = match (known.expires, token.expires) {
-        (Some(first), Some(second)) => {
-            first > now && first.since(second).max(second.since(first)) < MAX_RETRY_AGE
-        }
-        (first, second) => first == second,
-    };
-    expires_alike && *known == Token { expires: known.expires, ..token.clone() }
 }
 
 impl Access {
     pub(crate) fn show_token(&self, token: &Token) -> Value {
-        let Token { name, allow, tenant, streams, expires, .. } = token;
+        let Token { name, allow, tenant, streams, expires, certificate, scram, .. } = token;
         let expired = expires.is_some_and(|time| time <= self.local.wall_time());
-        json!({ "name": name, "allow": allow, "tenant": tenant, "streams": streams, "expires": expires.map(rfc3339), "expired": expired })
+        json!({
+            "name": name, "allow": allow, "tenant": tenant, "streams": streams, "expires": expires.map(rfc3339), "expired": expired,
+            "certificate": certificate, "scram": scram.is_some(),
+        })
     }
 
     pub(crate) async fn tokens(&self) -> Value {
@@ -85,47 +55,20 @@ impl Access {
         let nodes = self.nodes(&table.restrictions).await;
         let mut tokens = table.tokens;
         tokens.sort_by(|one, other| one.name.cmp(&other.name));
-        json!({ "mode": self.store.mode, "nodes": nodes, "tokens": Vec::from_iter(tokens.iter().map(|token| self.show_token(token))) })
+        let tokens = Vec::from_iter(tokens.iter().map(|token| self.show_token(token)));
+        let scram = self.local.shards.meta().view.level() >= FeatureLevel::CREDENTIALS;
+        json!({ "mode": self.store.mode, "nodes": nodes, "tokens": tokens, "scram": scram })
     }
 
     pub(crate) async fn create_token(&self, token: Token) -> Result<Value> {
         let name = &token.name;
-        if token.allow.is_empty() {
-            return invalid("a token needs at least one permission: read, append, admin or observe");
-        }
-        if token.allow.contains(&Right::Observe) && (token.tenant.is_some() || token.streams.is_some()) {
-            return invalid(
-                "the `observe` permission covers all tenants, so it cannot be restricted to a tenant or to \
-                 streams; create a separate token for it",
-            );
-        }
-        if name.as_str().strip_prefix("admin-").is_some_and(|rest| rest.parse::<u64>().is_ok()) {
-            return invalid(format!(
-                "the name {name} is reserved for a node's bootstrap token; choose another name"
-            ));
-        }
         if let Some(tenant) = &token.tenant {
             self.tenants.check_exists(tenant).await?;
         }
         let largest = MAX_TABLE_BYTES.min(self.store.config.load().wal.segment_size.as_u64() / 4);
         self.sync
             .change_table(|table| {
-                match table.named(name) {
-                    Some(known) if repeats(&token, known, self.local.wall_time()) => return Ok(()),
-                    Some(_) => {
-                        return invalid(format!(
-                            "token {name} already exists and cannot be changed; create a token with \
-                             another name, then revoke this one"
-                        ));
-                    }
-                    None => {}
-                }
-                if table.restrictions.revoked.contains(&token.hash)
-                    || table.tokens.iter().any(|known| known.hash == token.hash)
-                {
-                    return invalid("this token secret has been used before; generate a new one");
-                }
-                table.tokens.push(token.clone());
+                add_token(table, token.clone(), self.local.wall_time())?;
                 if encode(table).len() as u64 > largest {
                     return Err(Error::new(
                         Code::LimitReached,

@@ -7,7 +7,9 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use duramen_archive::Random;
-use duramen_config::{Config, Tokens};
+use duramen_config::{ClientCertificates, Config, Tokens};
+use duramen_scram::Proof;
+use duramen_tls::ClientName;
 use duramen_types::HybridTime;
 use duramen_types::access::{Secret, TokenHash};
 use duramen_wal::datadir::{ACCESS, ADMIN_TOKEN, DataDir, NodeDescription};
@@ -43,12 +45,19 @@ pub(crate) enum Invalid {
     Expired(Arc<Token>),
     /// It is, or may be, a token of the history that this cluster was restored from.
     Restored,
+    NoCertificate,
+    /// The client certificate is valid, but none of its names has a token.
+    Unmapped(Vec<ClientName>),
+    MappingRevoked(ClientName),
+    /// The SCRAM user is unknown, or the password is wrong.
+    WrongProof,
 }
 
 /// The state that all parts of access control read. It is opened before the shards start.
 #[derive(Debug)]
 pub(crate) struct TokenStore {
     pub(crate) mode: Tokens,
+    pub(super) requires_certificates: bool,
     /// The running configuration, which a reload replaces.
     pub(crate) config: ArcSwap<Config>,
     pub(super) files: Files,
@@ -68,6 +77,7 @@ impl TokenStore {
         known.set_bootstrap_token(files.first_token()?);
         Ok(Self {
             mode: config.access.tokens.unwrap_or_default(),
+            requires_certificates: config.listen.client_certificates == ClientCertificates::Required,
             config: ArcSwap::from_pointee(config.clone()),
             files,
             known: RwLock::new(known),
@@ -124,6 +134,34 @@ impl TokenState {
             None if !self.stored.table.accepted && is_of_parent() => Err(Invalid::Restored),
             None => Err(Invalid::Unknown),
         }
+    }
+
+    /// The token of the first name that has a valid one.
+    pub(super) fn find_mapping(&self, names: &[ClientName], now: HybridTime) -> Result<Arc<Token>, Invalid> {
+        let restrictions = &self.stored.restrictions;
+        let mut reason = None;
+        for name in names {
+            match self.find(&restrictions.mapping_hash(name), now) {
+                Ok(token) => return Ok(token),
+                Err(expired @ Invalid::Expired(_)) => reason = Some(expired),
+                Err(_) if restrictions.has_revoked(name) => {
+                    reason = reason.or(Some(Invalid::MappingRevoked(name.clone())))
+                }
+                Err(_) => {}
+            }
+        }
+        Err(reason.unwrap_or_else(|| self.unless_restored(Invalid::Unmapped(names.to_vec()))))
+    }
+
+    /// The token that a SCRAM client has proved to know, and the final message for that client.
+    pub(super) fn verify(&self, proof: &Proof) -> Result<(TokenHash, String), Invalid> {
+        let credentials =
+            self.stored.table.tokens.iter().filter_map(|token| Some((token.hash, token.scram.as_ref()?)));
+        proof.verify(credentials).ok_or_else(|| self.unless_restored(Invalid::WrongProof))
+    }
+
+    fn unless_restored(&self, reason: Invalid) -> Invalid {
+        if self.may_wait() { Invalid::Restored } else { reason }
     }
 
     /// Whether tokens of a restored history may be waiting for `accept-restored`.

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use duramen_api::{Code, Error, Result, StreamRef};
+use duramen_scram::Credential;
+use duramen_tls::ClientName;
 use duramen_types::access::{Streams, TokenHash};
 use duramen_types::{ClusterId, HybridTime, TenantName, TokenName};
 use serde::{Deserialize, Serialize};
@@ -29,6 +31,11 @@ pub(crate) struct Token {
     pub(crate) expires: Option<HybridTime>,
     /// The node whose bootstrap token this is.
     pub(super) node: Option<u64>,
+    /// With this, the token has no secret, and belongs to the holders of such a client certificate.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) certificate: Option<ClientName>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) scram: Option<Credential>,
 }
 
 impl Token {
@@ -42,6 +49,8 @@ impl Token {
             streams: None,
             expires: None,
             node: Some(node),
+            certificate: None,
+            scram: None,
         }
     }
 
@@ -114,6 +123,17 @@ impl Restrictions {
                 *ours = *theirs.max(ours);
             }
         }
+    }
+
+    /// The hash that a valid mapping of this name has, or would have.
+    pub(super) fn mapping_hash(&self, name: &ClientName) -> TokenHash {
+        let name = name.to_string();
+        let mut hashes = (0..).map(|revoked| TokenHash::of_certificate(&name, revoked));
+        hashes.find(|hash| !self.revoked.contains(hash)).expect("only so many hashes are revoked")
+    }
+
+    pub(super) fn has_revoked(&self, name: &ClientName) -> bool {
+        self.revoked.contains(&TokenHash::of_certificate(&name.to_string(), 0))
     }
 
     pub(super) fn limit_override(&self, tenant: &TenantName, limit: Limit) -> Option<LimitOverride> {

@@ -7,7 +7,7 @@ use duramen_api::status::{
     AcceptedTailLoss, ArchiveStatus, ClusterReport, ClusterStatus, Finalization, Health, Status, WindowStatus,
 };
 use duramen_api::{ArchiveBranch, ClusterErasure, Code, Encryption, Error, Recovery, Result};
-use duramen_types::{TenantName, TokenName};
+use duramen_types::{FeatureLevel, TenantName, TokenName};
 use serde_json::{Value, json};
 
 use super::{Entry, Guard, Limit, Right, named};
@@ -177,16 +177,28 @@ impl Guard {
     }
 
     pub async fn create_token(&self, new: NewToken) -> Result<Value> {
-        let token = new.at(self.node().wall_time());
-        let expires = token.expires.map(duramen_replication::time::rfc3339);
-        let detail = json!({ "allow": token.allow, "streams": token.streams, "expires": expires });
-        let entry = Entry {
-            token: Some(token.name.to_string()),
-            tenant: token.tenant.as_ref().map(ToString::to_string),
-            detail: Some(detail.to_string()),
-            ..Entry::of("create_token")
+        let node = self.node();
+        let now = node.wall_time();
+        let entry = new.audit_entry(now);
+        let create = async {
+            let mut token = new.validate(now)?;
+            if token.certificate.is_some() || token.scram.is_some() {
+                // Older releases can't decode a table that has either.
+                match node
+                    .0
+                    .cluster
+                    .require_level(node.0.local.shards.meta(), FeatureLevel::CREDENTIALS)
+                    .await
+                {
+                    Err(error) if token.certificate.is_none() && !error.code.is_retryable() => {
+                        token.scram = None
+                    }
+                    checked => checked?,
+                }
+            }
+            node.access().create_token(token).await
         };
-        self.administer(entry, self.node().access().create_token(token)).await
+        self.administer(entry, Box::pin(create)).await
     }
 
     pub async fn revoke_token(&self, name: &TokenName) -> Result<Value> {

@@ -90,6 +90,10 @@ impl Guard {
 }
 
 impl Session {
+    pub const fn tenant(&self) -> &TenantName {
+        &self.tenant
+    }
+
     /// Records the name of the client library, from the connection's ApiVersions request.
     pub fn set_software(&self, name: &str) {
         *self.commit_epochs.lock() = CommitEpochs::of_software(name);

@@ -1,12 +1,15 @@
 //! Appends and reads.
 
 use duramen_api::{AppendRequest, Appended, Encoder, ReadRequest, Result, StreamRef};
+use duramen_telemetry::traced_step;
 use duramen_types::{ProducerId, TenantName};
+use tracing::Instrument as _;
 
 use super::{Guard, Limit, Right, named};
 use crate::access_control::LIMIT_POLL_INTERVAL;
 use crate::access_control::Throttle;
 use crate::append::PendingAppend;
+use crate::read::trace::ReadTrace;
 use crate::read::{ReadSession, ViewRequest};
 
 /// The minimum size for which an append is charged. A smaller one costs the node about as much.
@@ -72,7 +75,10 @@ impl Guard {
     pub async fn read_view(&self, request: ReadRequest, view: ViewRequest) -> Result<ReadSession> {
         self.check_read(&[Right::Read], &request.stream, request.as_of)?;
         let throttle = self.node().access().quotas.throttle(&request.stream.tenant, Limit::ReadRate);
-        let mut session = self.node().read_view(request, view).await?;
+        let trace = ReadTrace::start(&request.stream);
+        let opening = trace.span.in_scope(|| traced_step!("open"));
+        let mut session = self.node().read_view(request, view).instrument(opening).await?;
+        session.trace = trace;
         session.throttle = Some(throttle);
         Ok(session)
     }

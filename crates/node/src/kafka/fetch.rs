@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use duramen_telemetry::ReadSource;
+use duramen_telemetry::{ReadSource, traced_step};
 use duramen_types::{Offset, TenantName};
 use futures::FutureExt as _;
 use futures::future::{OptionFuture, pending, select_all};
@@ -253,6 +253,7 @@ impl Fetching {
                     enough = appended + (limits.min_bytes - fetched.bytes) as u64;
                 }
             }
+            let _waiting = if awaits_archive { traced_step!("archive") } else { traced_step!("wait") };
             tokio::select! {
                 biased;
                 () = any_change(&sources), if view.is_live() && !sources.is_empty() => {}

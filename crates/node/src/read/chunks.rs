@@ -7,8 +7,10 @@ use bytes::Bytes;
 use duramen_api::{Result, StreamRef};
 use duramen_types::{HybridTime, Offset};
 use tokio::time::{Instant, timeout_at};
+use tracing::Instrument as _;
 
 use super::miss::Miss;
+use super::trace::ReadTrace;
 use super::{Prefetched, Reads, StreamKey};
 use crate::call::attended;
 use crate::shard_map::ShardRef;
@@ -75,13 +77,17 @@ impl Reads {
         let end = chunk.offsets.end;
         let mut source = prefetched.source(self, &chunk);
         source.use_permits();
+        let mut trace = ReadTrace::start(chunk.name);
         let begun = self.now();
         self.local.metrics.read_begun();
         while source.position() < end {
             let batch = match source.fetch_in_memory(end) {
                 Some(batch) => batch,
                 None if source.has_served() && source.is_next_too_large() => break,
-                None => match timeout_at(chunk.deadline, attended(source.fetch_if_local(end))).await {
+                None => match timeout_at(chunk.deadline, attended(source.fetch_if_local(end)))
+                    .instrument(trace.span.clone())
+                    .await
+                {
                     Ok(Ok(Ok(batch))) => batch,
                     Ok(Ok(Err(miss))) if !source.has_served() => return Ok(ChunkEnd::Cold(miss)),
                     Ok(Err(error)) if !source.has_served() => return Err(error),
@@ -95,6 +101,7 @@ impl Reads {
                 break;
             }
             source.advance(&batch);
+            trace.count(&batch);
             sink(RawBatch::new(
                 batch.batch,
                 batch.base,

@@ -17,6 +17,7 @@ use super::permits::ReadPermits;
 use super::remote::{self, PausedReads, RemoteTail, RemoteTails, Target};
 use super::restore_times::RestoreTimes;
 use super::source::BatchSource;
+use super::trace::ReadTrace;
 use super::{Extent, ReadSession, Scope, ViewRequest, below_trim};
 use crate::archiving::{ArchiveTask, ColdReader, ReadPurpose};
 use crate::catalog::Catalog;
@@ -378,6 +379,7 @@ impl Reads {
             view_time: None,
             opening: None,
             throttle: None,
+            trace: ReadTrace::with(tracing::Span::none()),
             keep_alive: None,
         }
     }

@@ -8,10 +8,11 @@ use duramen_api::{Code, Error, ReadBatch, Result};
 use duramen_archive::Blocking;
 use duramen_replication::index::Row;
 use duramen_state::{Layout, Piece};
-use duramen_telemetry::ReadSource;
+use duramen_telemetry::{ReadSource, traced_step};
 use duramen_types::batch::Batch;
 use duramen_types::{HybridTime, Index, Offset};
 use futures::future::BoxFuture;
+use tracing::Instrument as _;
 
 use super::extent::Scope;
 use super::miss::{Miss, missing_offset, not_indexed};
@@ -317,7 +318,7 @@ impl BatchSource {
         if !permit.is_granted() {
             self.cold = None;
             self.batches.clear();
-            permit.granted().await;
+            permit.granted().instrument(traced_step!("queue")).await;
         }
         self.permit = Some(permit);
     }
@@ -340,7 +341,11 @@ impl BatchSource {
         match (self.fetch_if_local(tail).await?, failure) {
             (Ok(batch), _) => Ok(batch),
             (Err(miss), Some(error)) => Err(miss.error(&self.reads, error)),
-            (Err(miss), None) => self.fetch_cold(tail).await.map_err(|error| miss.error(&self.reads, error)),
+            (Err(miss), None) => self
+                .fetch_cold(tail)
+                .instrument(traced_step!("archive"))
+                .await
+                .map_err(|error| miss.error(&self.reads, error)),
         }
     }
 
@@ -380,7 +385,10 @@ impl BatchSource {
                     max_bytes: self.bytes_left,
                     is_bulk_copy: matches!(self.purpose, ReadPurpose::BulkCopy),
                 };
-                self.remote.fetch(&self.reads, &self.extent, wanted).await?;
+                self.remote
+                    .fetch(&self.reads, &self.extent, wanted)
+                    .instrument(traced_step!("remote"))
+                    .await?;
                 if let Some(batch) = self.next_fetched(tail) {
                     return Ok(batch);
                 }
@@ -505,7 +513,10 @@ impl BatchSource {
             return Ok(batches);
         }
         let wal = self.reads.local.wal.clone();
-        match blocking(self.reads.local.blocking, move || read.on_disk(&wal)).await? {
+        match blocking(self.reads.local.blocking, move || read.on_disk(&wal))
+            .instrument(traced_step!("wal"))
+            .await?
+        {
             Err(ReadError::Wal(duramen_wal::Error::Purged { .. })) => Ok(VecDeque::new()),
             Err(ReadError::Wal(error)) => {
                 Err(corrupt(&self.extent.name, &self.reads.corruption.describe_read_error(&error)))

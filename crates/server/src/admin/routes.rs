@@ -312,13 +312,13 @@ routes! {
         summary: "Describe the caller's token.",
         response: "A [Token](#token) object.",
         errors: &[(Code::Unauthenticated, "The request has no valid token. This applies in every authentication mode.")],
-        example_response: r#"{"allow":["admin"],"expired":false,"expires":null,"name":"admin-1","streams":null,"tenant":null}"#,
+        example_response: r#"{"allow":["admin"],"certificate":null,"expired":false,"expires":null,"scram":false,"name":"admin-1","streams":null,"tenant":null}"#,
     }
     get "/admin/tokens" => access::list, {
         summary: "List the tokens.",
         response: "A [TokenList](#tokenlist) object.",
         example_response: r#"{"mode":"require","nodes":[{"mode":"require","node":1,"state":"saved"}],
-  "tokens":[{"allow":["admin"],"expired":false,"expires":null,"name":"admin-1","streams":null,"tenant":null}]}"#,
+  "scram":true,"tokens":[{"allow":["admin"],"certificate":null,"expired":false,"expires":null,"scram":false,"name":"admin-1","streams":null,"tenant":null}]}"#,
     }
     post "/admin/tokens" => access::create, {
         summary: "Create a token.",
@@ -326,7 +326,9 @@ routes! {
             It is safe to repeat the request if its response is lost.",
         request: &[
             ("name", "string", "The token's name. Names like `admin-1` are reserved for bootstrap tokens."),
-            ("hash", "string", "The BLAKE3 hash of the whole token, as 64 hexadecimal digits."),
+            ("hash", "string, optional", "The BLAKE3 hash of the whole token, as 64 hexadecimal digits. It is required unless `certificate` is set."),
+            ("scram", "object, optional", "The token's [SCRAM keys](../internals/format/wal.md#access-table). Below feature level 3, they are dropped, as the response shows."),
+            ("certificate", "object, optional", "Either the `subject` or a `uri` of the [client certificates](../operations/client-certificates.md) that get the token."),
             ("allow", "array of strings", "One or more of the permissions `read`, `append`, `admin` and `observe`."),
             ("tenant", "string, optional", "The only tenant that the token can access. It can't be combined with `observe`."),
             ("streams", "string, optional", "A stream name, or a prefix that ends in `.*`, `-*` or `_*`. It can't be combined with `observe`."),
@@ -339,7 +341,7 @@ routes! {
             (Code::LimitReached, "The token table is full."),
         ],
         example_request: r#"{"name":"shop","hash":"HASH","allow":["read","append"],"tenant":"default","streams":"orders-*"}"#,
-        example_response: r#"{"allow":["read","append"],"expired":false,"expires":null,"name":"shop","streams":"orders-*","tenant":"default"}"#,
+        example_response: r#"{"allow":["read","append"],"certificate":null,"expired":false,"expires":null,"scram":false,"name":"shop","streams":"orders-*","tenant":"default"}"#,
     }
     post "/admin/tokens/{name}/revoke" => access::revoke, {
         summary: "Revoke a token.",

@@ -11,8 +11,9 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
 use axum::{Extension, Router};
 use duramen_api::Code;
-use duramen_node::access::{Caller, Entrance};
+use duramen_node::access::{Caller, Entrance, Presented};
 use duramen_telemetry::{Port, Protocol};
+use duramen_tls::ClientName;
 use http_body_util::BodyExt as _;
 
 use super::Edge;
@@ -26,11 +27,13 @@ const REQUEST_ID_HEADER: &str = "x-request-id";
 const MAX_REQUEST_ID_BYTES: usize = 128;
 
 /// The connection on which a request arrived.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub(crate) struct Origin {
     pub(crate) client: SocketAddr,
     /// The port has a certificate, but the client did not start TLS.
     pub(crate) lacks_tls: bool,
+    /// The names in the verified client certificate.
+    pub(crate) certificate: Option<Arc<[ClientName]>>,
 }
 
 /// Adds authentication to all routes of `router`, including its fallbacks.
@@ -45,7 +48,7 @@ pub(crate) fn with_authentication(
 
 async fn enter(
     State((port, protocol, edge)): State<(Port, Protocol, Arc<Edge>)>,
-    Extension(Origin { client, lacks_tls }): Extension<Origin>,
+    Extension(Origin { client, lacks_tls, certificate }): Extension<Origin>,
     mut request: Request,
     next: Next,
 ) -> Response {
@@ -71,8 +74,9 @@ async fn enter(
     let caller = Caller { from: client, request_id, entrance, lacks_tls };
     let rest =
         (protocol == Protocol::Http && entrance != Entrance::Probe).then(|| UnreadBody::of(&mut request));
-    let mut response = match edge.node.enter(caller, authorization.as_ref().map(HeaderValue::as_bytes)).await
-    {
+    let presented = Presented::header(authorization.as_ref().map(HeaderValue::as_bytes))
+        .with_certificate(certificate.as_deref());
+    let mut response = match edge.node.enter_as(caller, &presented).await {
         Ok(guard) => {
             request.extensions_mut().insert(guard.clone());
             // The call counts as open until its response body is dropped, so the body keeps the guard alive.
@@ -88,6 +92,13 @@ async fn enter(
         }
         Err(error) => {
             edge.metrics.failed(&error);
+            // Only the node knows which name it has found in a certificate.
+            if error.code == Code::Unauthenticated
+                && edge.config.listen.client_ca.is_some()
+                && edge.warnings.is_due(error.message.clone())
+            {
+                tracing::warn!(%client, reason = error.message, "rejected a client");
+            }
             drop(request);
             if let (Some(rest), Ok(_permit)) = (rest, edge.rejected_drains.try_acquire()) {
                 rest.discard(&edge.stopping).await;

@@ -1,13 +1,14 @@
 //! What every handler needs to build its response: the version, the conversion of errors, and the encoding.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use duramen_node::kafka::{Client, ErrorCode, KafkaError, KafkaResult, Session};
-use duramen_telemetry::Metrics;
+use duramen_telemetry::{Metrics, traced};
 use kafka_protocol::protocol::{Encodable, StrBytes};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
+use tracing::{Span, field};
 
 use super::{Api, ProtocolError, Request};
 use crate::edge::Edge;
@@ -35,6 +36,9 @@ pub(super) struct Context {
     metrics: Arc<Metrics>,
     /// `None` before the authentication.
     session: Option<Arc<Session>>,
+    /// It lasts until the response is encoded.
+    pub(super) span: Span,
+    first_error: OnceLock<ErrorCode>,
 }
 
 impl Context {
@@ -50,6 +54,15 @@ impl Context {
             arrived: Instant::now(),
             metrics: Arc::clone(&edge.metrics),
             session: session.cloned(),
+            span: traced!(
+                "kafka",
+                api = api.name,
+                version,
+                client_id = format!("{:.200}", &*request.client_id),
+                tenant = session.map(|session| session.tenant().as_str()),
+                error = field::Empty
+            ),
+            first_error: OnceLock::new(),
         }
     }
 
@@ -58,6 +71,9 @@ impl Context {
         let api = self.api.name;
         let code = error.code;
         self.metrics.kafka().failed(api, &format!("{code:?}"));
+        if self.first_error.set(code).is_ok() {
+            self.span.record("error", field::debug(code));
+        }
         // The alerts on corruption and on a full disk use the native error codes.
         if matches!(
             code,

@@ -1,11 +1,10 @@
-//! The requests that precede authentication: ApiVersions, and SASL PLAIN with the tenant as the user name and a token as the password.
-
-use std::net::SocketAddr;
+//! The requests that precede authentication: ApiVersions, SaslHandshake and SaslAuthenticate.
 
 use bytes::Bytes;
 use duramen_api::{Code, Error};
+use duramen_config::ClientCertificates;
+use duramen_node::access::Presented;
 use duramen_node::kafka::{ErrorCode, Listener, Session};
-use duramen_types::TenantName;
 use kafka_protocol::messages::api_versions_response::ApiVersion;
 use kafka_protocol::messages::{
     ApiKey, ApiVersionsRequest, ApiVersionsResponse, SaslAuthenticateRequest, SaslAuthenticateResponse,
@@ -13,11 +12,11 @@ use kafka_protocol::messages::{
 };
 
 use super::apis::APIS;
+use super::sasl::{Login, Sasl, mechanisms, parse_tenant, unauthenticated};
 use super::{Context, ProtocolError, Request, Response};
-use crate::edge::Edge;
+use crate::edge::{Edge, Origin};
 
-const MECHANISM: &str = "PLAIN";
-const DEFAULT_TENANT: &[u8] = b"default";
+const DEFAULT_TENANT: &str = "default";
 
 /// A response, and the result of the authentication if this step has ended it.
 type Step = (Response, Option<Result<Session, Error>>);
@@ -25,43 +24,57 @@ type Step = (Response, Option<Result<Session, Error>>);
 /// A connection that is not authenticated yet.
 pub(crate) struct Handshake<'a> {
     edge: &'a Edge,
-    client: SocketAddr,
-    lacks_tls: bool,
+    origin: Origin,
     listener: Listener,
-    /// The version of the accepted SaslHandshake request.
-    sasl_version: Option<i16>,
+    /// The version of the accepted SaslHandshake request, and the exchange that it has begun.
+    sasl: Option<(i16, Sasl)>,
     /// The name of the client library, if the client has sent it.
     software: String,
 }
 
 impl<'a> Handshake<'a> {
-    pub(crate) const fn new(edge: &'a Edge, client: SocketAddr, lacks_tls: bool, listener: Listener) -> Self {
-        Self { edge, client, lacks_tls, listener, sasl_version: None, software: String::new() }
+    pub(crate) const fn new(edge: &'a Edge, origin: Origin, listener: Listener) -> Self {
+        Self { edge, origin, listener, sasl: None, software: String::new() }
     }
 
-    /// After version 0 of SaslHandshake, the next frame holds the credentials without a request header.
-    pub(crate) fn expects_bare_credentials(&self) -> bool {
-        self.sasl_version == Some(0)
+    /// After version 0 of SaslHandshake, the frames of the exchange have no headers.
+    pub(crate) const fn expects_bare_credentials(&self) -> bool {
+        matches!(self.sasl, Some((0, _)))
     }
 
-    /// Admits a client that doesn't use SASL, if tokens are optional.
+    /// Admits a client that doesn't use SASL, if it has a mapped certificate or if tokens are optional.
     pub(crate) async fn skip(&self) -> Result<Session, Error> {
-        let unauthenticated = |message| Error::new(Code::Unauthenticated, message);
-        if self.sasl_version.is_some() {
+        if self.sasl.is_some() {
             return Err(unauthenticated("the client did not finish the SASL exchange"));
         }
-        self.open(DEFAULT_TENANT, None).await.map_err(|error| match error.code {
-            Code::Unauthenticated => unauthenticated(
-                "this node requires SASL PLAIN, with the tenant as the user name and a token as the password",
-            ),
-            _ => error,
-        })
+        let listen = &self.edge.config.listen;
+        let needs_sasl =
+            self.origin.certificate.is_none() && listen.client_certificates != ClientCertificates::Required;
+        let alternative = if listen.client_ca.is_some() {
+            ", or a client certificate from a CA in listen.client_ca"
+        } else {
+            ""
+        };
+        let guard =
+            self.edge.enter_connection(&self.origin, Presented::header(None)).await.map_err(|error| {
+                match error.code {
+                    Code::Unauthenticated if needs_sasl => unauthenticated(format!(
+                        "this node requires SASL PLAIN or SCRAM with a token as the password{alternative}"
+                    )),
+                    _ => error,
+                }
+            })?;
+        let tenant = guard.own_tenant().cloned().map_or_else(|| parse_tenant(DEFAULT_TENANT), Ok)?;
+        self.open((guard, tenant)).await
     }
 
     pub(crate) async fn handle(&mut self, frame: &Bytes) -> Result<Step, ProtocolError> {
         if self.expects_bare_credentials() {
-            let success = Response { parts: vec![Bytes::from_static(&[0; 4])], ..Response::default() };
-            return Ok((success, Some(Ok(self.authenticate(frame).await?))));
+            let (message, session) = self.authenticate(frame).await?;
+            let length = u32::try_from(message.len())
+                .expect("it is about as long as the request, whose size is limited");
+            let parts = vec![Bytes::copy_from_slice(&length.to_be_bytes()), message];
+            return Ok((Response { parts, ..Response::default() }, session.map(Ok)));
         }
         let request = Request::parse(frame)?;
         let cx = Context::new(&request, self.edge, None);
@@ -70,62 +83,51 @@ impl<'a> Handshake<'a> {
         {
             self.software = format!("{:.100}", versions.client_software_name.as_str());
         }
-        match (request.api.key, self.sasl_version) {
+        match (request.api.key, &self.sasl) {
             (ApiKey::SaslHandshake, None) => {
-                let response = SaslHandshakeResponse::default().with_mechanisms(vec![MECHANISM.into()]);
-                if request.decode::<SaslHandshakeRequest>()?.mechanism.as_str() != MECHANISM {
+                let response =
+                    SaslHandshakeResponse::default().with_mechanisms(mechanisms().map(Into::into).collect());
+                let Some(sasl) = Sasl::new(&request.decode::<SaslHandshakeRequest>()?.mechanism) else {
                     let response =
                         response.with_error_code(cx.error(&ErrorCode::UnsupportedSaslMechanism.into()));
                     return Ok((
                         cx.respond(&response)?,
-                        Some(Err(Error::new(Code::Unauthenticated, "the only SASL mechanism is PLAIN"))),
+                        Some(Err(unauthenticated(
+                            "the SASL mechanisms are PLAIN, SCRAM-SHA-256 and SCRAM-SHA-512",
+                        ))),
                     ));
-                }
-                self.sasl_version = Some(cx.version);
+                };
+                self.sasl = Some((cx.version, sasl));
                 Ok((cx.respond(&response)?, None))
             }
             (ApiKey::SaslAuthenticate, Some(_)) => {
                 let result =
                     self.authenticate(&request.decode::<SaslAuthenticateRequest>()?.auth_bytes).await;
                 let response = match &result {
-                    Ok(_) => SaslAuthenticateResponse::default().with_error_message(None),
+                    Ok((message, _)) => SaslAuthenticateResponse::default()
+                        .with_auth_bytes(message.clone())
+                        .with_error_message(None),
                     // Clients treat an authentication error as fatal, but they retry if the connection is closed.
                     Err(error) if error.code.is_retryable() => return Err(error.clone().into()),
                     Err(error) => SaslAuthenticateResponse::default()
                         .with_error_code(cx.error(&ErrorCode::SaslAuthenticationFailed.into()))
                         .with_error_message(Some(error.message.clone().into())),
                 };
-                Ok((cx.respond(&response)?, Some(result)))
+                Ok((cx.respond(&response)?, result.map(|(_, session)| session).transpose()))
             }
             _ => Ok((respond_outside_sasl(&cx, &request)?, None)),
         }
     }
 
-    /// Checks a PLAIN message: `authorisation id NUL user NUL password` (RFC 4616).
-    async fn authenticate(&self, message: &[u8]) -> Result<Session, Error> {
-        match message.splitn(3, |byte| *byte == 0).collect::<Vec<_>>()[..] {
-            [identity, user, password] if identity.is_empty() || identity == user => self
-                .open(user, Some(password))
-                .await
-                .map_err(|error| match str::from_utf8(password).map(duramen_types::access::Secret::parse) {
-                    Ok(Err(_)) | Err(_) if error.code == Code::Unauthenticated => {
-                        Error::new(error.code, "the password must be a token from `duramenctl token create`")
-                    }
-                    _ => error,
-                }),
-            _ => Err(Error::new(Code::Unauthenticated, "the SASL PLAIN message is malformed")),
-        }
+    async fn authenticate(&mut self, message: &[u8]) -> Result<(Bytes, Option<Session>), Error> {
+        let (_, sasl) = self.sasl.as_mut().expect("the callers have checked that an exchange has begun");
+        Ok(match sasl.step(self.edge, &self.origin, message).await? {
+            (response, Some(login)) => (response.into(), Some(self.open(login).await?)),
+            (response, None) => (response.into(), None),
+        })
     }
 
-    async fn open(&self, user: &[u8], token: Option<&[u8]>) -> Result<Session, Error> {
-        let guard = self.edge.enter_connection(self.client, self.lacks_tls, token).await?;
-        // The message doesn't quote the name, which may be a misplaced secret.
-        let tenant = TenantName::parse(&String::from_utf8_lossy(user)).map_err(|_| {
-            Error::new(
-                Code::UnknownTenant,
-                "the SASL user name must be the name of a tenant, such as `default`",
-            )
-        })?;
+    async fn open(&self, (guard, tenant): Login) -> Result<Session, Error> {
         let session = guard.kafka_session(tenant, self.listener.clone()).await?;
         session.set_software(&self.software);
         Ok(session)

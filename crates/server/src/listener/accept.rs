@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_config::Listen;
-use duramen_config::tls::{Certificate, Connection};
+use duramen_config::tls::{Certificate, ClientCertificate, ClientRejection, Connection};
 use duramen_telemetry::ConnectionMetrics;
+use futures::future::OptionFuture;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -16,6 +17,8 @@ use tokio_util::sync::CancellationToken;
 use tracing::{Instrument as _, Span};
 
 use super::connections::{Activity, ConnectionTable};
+use crate::edge::Origin;
+use crate::warnings::Warnings;
 
 /// The first byte of a TLS handshake.
 const TLS_HANDSHAKE_BYTE: u8 = 0x16;
@@ -44,9 +47,7 @@ pub(super) struct Acceptor {
 /// A connection as its protocol receives it: within the limit, and after the TLS handshake if there was one.
 pub(super) struct Accepted {
     pub(super) stream: Connection,
-    pub(super) client: SocketAddr,
-    /// The port has a certificate, and the client did not start TLS.
-    pub(super) lacks_tls: bool,
+    pub(super) origin: Origin,
     /// Where the protocol reports its open requests, so that the port closes idle connections first when it is full.
     pub(super) activity: Arc<Activity>,
     /// The client must have sent the first bytes of its protocol by then.
@@ -63,8 +64,16 @@ impl Acceptor {
     {
         let Self { listener, limits, quiet_timeout, certificate, metrics, stop, span } = self;
         let mut table = ConnectionTable::new(limits.connections, limits.header_timeout);
-        let shared =
-            Arc::new((Handshake { limits, quiet_timeout, certificate, stop: stop.clone() }, protocol));
+        let shared = Arc::new((
+            Handshake {
+                limits,
+                quiet_timeout,
+                certificate,
+                stop: stop.clone(),
+                warnings: Warnings::default(),
+            },
+            protocol,
+        ));
         let mut connections = JoinSet::new();
         loop {
             while connections.try_join_next().is_some() {}
@@ -92,7 +101,7 @@ impl Acceptor {
                 let (handshake, protocol) = &*shared;
                 let serve = async {
                     match handshake.run(stream, client, Arc::clone(&slot.activity)).await? {
-                        Some(accepted) => protocol(accepted).await,
+                        Some(accepted) => handshake.serve(accepted, protocol).await,
                         None => Ok(()),
                     }
                 };
@@ -119,9 +128,42 @@ struct Handshake {
     quiet_timeout: Option<Duration>,
     certificate: Option<Arc<Certificate>>,
     stop: CancellationToken,
+    warnings: Warnings,
 }
 
 impl Handshake {
+    /// Serves a connection for as long as its client certificate, if it has one, is valid.
+    async fn serve<F>(
+        &self,
+        mut accepted: Accepted,
+        protocol: impl Fn(Accepted) -> F,
+    ) -> Result<(), ConnectionError>
+    where
+        F: Future<Output = Result<(), ConnectionError>>,
+    {
+        let client = accepted.origin.client;
+        let certificate = self
+            .certificate
+            .as_deref()
+            .map_or(Ok(None), |port| ClientCertificate::of(port, &accepted.stream));
+        let certificate = certificate.inspect_err(|rejection| self.warn(client, rejection))?;
+        accepted.origin.certificate = certificate.as_ref().map(ClientCertificate::names);
+        tokio::select! {
+            biased;
+            Some(rejection) = OptionFuture::from(certificate.map(ClientCertificate::rejected)) => {
+                self.warn(client, &rejection);
+                Err(rejection.into())
+            }
+            served = protocol(accepted) => served,
+        }
+    }
+
+    fn warn(&self, client: SocketAddr, reason: &ClientRejection) {
+        if self.warnings.is_due(format!("{} {reason}", client.ip())) {
+            tracing::warn!(%client, %reason, "rejected a TLS connection");
+        }
+    }
+
     /// Sets the socket options, and completes TLS if the client starts it. `None` if the port was stopped meanwhile.
     async fn run(
         &self,
@@ -129,7 +171,7 @@ impl Handshake {
         client: SocketAddr,
         activity: Arc<Activity>,
     ) -> Result<Option<Accepted>, ConnectionError> {
-        let Self { limits, quiet_timeout, certificate, stop } = self;
+        let Self { limits, quiet_timeout, certificate, stop, .. } = self;
         stream.set_nodelay(true)?;
         // With TCP keepalive the kernel detects a dead peer on an idle connection, which HTTP/1 can't do by itself.
         SockRef::from(&stream).set_tcp_keepalive(
@@ -150,7 +192,11 @@ impl Handshake {
             stream.peek(&mut byte).await?;
             io::Result::Ok(match certificate {
                 Some(certificate) if byte == [TLS_HANDSHAKE_BYTE] => {
-                    (Box::pin(certificate.accept(stream)).await?, false)
+                    let accepted = Box::pin(certificate.accept(stream)).await;
+                    if let Some(rejection) = accepted.as_ref().err().and_then(ClientRejection::of_handshake) {
+                        self.warn(client, &rejection);
+                    }
+                    (accepted?, false)
                 }
                 _ => (Connection::Left(stream), certificate.is_some()),
             })
@@ -158,8 +204,7 @@ impl Handshake {
         let secured = before_deadline(stop, deadline, secure).await?;
         Ok(secured.map(|(stream, lacks_tls)| Accepted {
             stream,
-            client,
-            lacks_tls,
+            origin: Origin { client, lacks_tls, certificate: None },
             activity,
             deadline,
             stop: stop.clone(),

@@ -89,11 +89,11 @@ struct ConnectionContext {
 }
 
 async fn connection(http: Arc<Http>, accepted: Accepted) -> Result<(), ConnectionError> {
-    let Accepted { mut stream, client, lacks_tls, activity, deadline, stop } = accepted;
+    let Accepted { mut stream, origin, activity, deadline, stop } = accepted;
     let first = before_deadline(&stop, deadline, first_bytes(&mut stream)).await?;
     let Some(first) = first.filter(|first| !first.is_empty()) else { return Ok(()) };
     let routers = Routers { unwritten: http.routers.unwritten.for_new_connection(), ..http.routers.clone() };
-    let context = ConnectionContext { routers, origin: Origin { client, lacks_tls }, activity };
+    let context = ConnectionContext { routers, origin, activity };
     let is_http2 = first == PREFACE;
     if !is_http2 {
         return http1_connection(rewound(first, stream), context, &http.limits, &stop).await;

@@ -3,7 +3,6 @@
 mod connection;
 mod frames;
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,14 +10,13 @@ use std::time::Duration;
 use duramen_config::tls::{Connection, local_endpoint};
 use duramen_node::call::interruptible;
 use duramen_node::kafka::Listener;
-use parking_lot::Mutex;
-use tokio::time::Instant;
 
 use self::frames::{FrameBudgets, WIDE_FRAME_BYTES};
 use super::accept::{Accepted, Acceptor, ConnectionError};
 use super::request_body::ReceiveBudget;
 use crate::edge::Edge;
 use crate::kafka::ProtocolError;
+use crate::warnings::Warnings;
 
 /// Kafka's default for `connections.max.idle.ms`. Some clients connect long before their first request, and never reconnect.
 const QUIET_TIMEOUT: Duration = Duration::from_secs(600);
@@ -29,16 +27,13 @@ const FRAME_OVERHEAD_BYTES: usize = 1 << 20;
 /// The total memory of wide frames, and how long one waits for it. Clients give up sooner.
 const WIDE_BUDGET_BYTES: usize = 2 * WIDE_FRAME_BYTES;
 const WIDE_BUDGET_TIMEOUT: Duration = Duration::from_secs(60);
-/// Within this time, each reason for closing a connection is logged once, up to a number of reasons. Clients reconnect very often.
-const WARNING_INTERVAL: Duration = Duration::from_secs(10);
-const MAX_WARNINGS: usize = 20;
 
 /// The state that the Kafka ports of a node share.
 pub(super) struct KafkaPorts {
     edge: Arc<Edge>,
     frame_budgets: FrameBudgets,
     decode_budget: ReceiveBudget,
-    warned: Mutex<BTreeMap<String, Instant>>,
+    warnings: Warnings,
 }
 
 impl KafkaPorts {
@@ -54,7 +49,7 @@ impl KafkaPorts {
             ordinary: receive_budget,
             wide: ReceiveBudget::new(WIDE_BUDGET_BYTES, WIDE_BUDGET_TIMEOUT, Arc::clone(&edge.metrics)),
         };
-        Arc::new(Self { edge, frame_budgets, decode_budget, warned: Mutex::default() })
+        Arc::new(Self { edge, frame_budgets, decode_budget, warnings: Warnings::default() })
     }
 
     /// Serves one port. Without an `advertised` address, each connection advertises the address that it has reached.
@@ -77,7 +72,7 @@ impl KafkaPorts {
         is_external: bool,
         advertised: Option<String>,
     ) -> Result<(), ConnectionError> {
-        let client = accepted.client;
+        let client = accepted.origin.client;
         let address = advertised.map_or_else(|| reached_address(&accepted.stream), Ok)?;
         let served =
             interruptible(client, connection::serve(&self, Listener { is_external, address }, accepted))
@@ -89,14 +84,7 @@ impl KafkaPorts {
 
     /// The client sees only that its connection was closed, so the reason must be in the server log.
     fn warn(&self, client: SocketAddr, error: &ProtocolError) {
-        let mut warned = self.warned.lock();
-        let reason = error.to_string();
-        warned.retain(|_, since| since.elapsed() < WARNING_INTERVAL);
-        if !matches!(error, ProtocolError::Io(_))
-            && warned.len() < MAX_WARNINGS
-            && !warned.contains_key(&reason)
-        {
-            warned.insert(reason, Instant::now());
+        if !matches!(error, ProtocolError::Io(_)) && self.warnings.is_due(error.to_string()) {
             tracing::warn!(%client, %error, "closed a Kafka connection");
         }
     }

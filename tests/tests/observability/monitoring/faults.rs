@@ -12,10 +12,7 @@ use object_store::{ObjectStore as _, ObjectStoreExt as _, path::Path};
 
 use super::fixture::{Fixture, append, records};
 use super::load::{Load, agent};
-use super::{
-    dashboards, expand_variables, is_cluster_query, is_kafka_query, is_optional, is_placement_query, panels,
-    workspace,
-};
+use super::{dashboards, expand_variables, is_basic_query, panels, workspace};
 
 /// How long a node is paused each time. It exceeds the alert thresholds for append and fsync latency.
 const STALL_DURATION: Duration = Duration::from_millis(110);
@@ -205,12 +202,7 @@ fn check_every_panel_was_nonzero(fixture: &mut Fixture) -> Result<()> {
         for panel in panels(&dashboard) {
             for target in panel["targets"].as_array().context("a panel has queries")? {
                 let query = expand_variables(target["expr"].as_str().context("a query is text")?);
-                if is_cluster_query(&query)
-                    || is_kafka_query(&query)
-                    || is_optional(&query)
-                    || is_placement_query(&query)
-                    || fixture.full.is_none() && query.contains("duramen_disk_full")
-                {
+                if !is_basic_query(&query) || fixture.full.is_none() && query.contains("duramen_disk_full") {
                     continue;
                 }
                 let ever = client.query(&format!("max_over_time(abs({query})[10m:1s]) > 0"))?;

@@ -9,7 +9,7 @@ use tempfile::TempDir;
 
 use super::load::agent;
 use super::prometheus::Prometheus;
-use super::{is_cluster_query, is_optional, text};
+use super::{is_basic_query, text};
 
 /// How long to wait before checking a condition again.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -71,9 +71,7 @@ impl Fixture {
         let names = prometheus.client().alerts()?;
         let mut unfired: BTreeSet<String> = names
             .iter()
-            .filter(|rule| {
-                !rule["query"].as_str().is_some_and(|query| is_cluster_query(query) || is_optional(query))
-            })
+            .filter(|rule| rule["query"].as_str().is_some_and(is_basic_query))
             .filter_map(|rule| rule["name"].as_str().map(str::to_owned))
             .collect();
         ensure!(unfired.len() >= 11, "Prometheus has the alerts {unfired:?}");

@@ -8,10 +8,7 @@ use duramen_tests::{Bucket, Deadline, NodeSettings, Tool, programs, run, tool};
 
 use super::load::Load;
 use super::prometheus::Prometheus;
-use super::{
-    dashboards, expand_variables, is_cluster_query, is_kafka_query, is_optional, is_placement_query, panels,
-    workspace,
-};
+use super::{dashboards, expand_variables, is_basic_query, panels, workspace};
 
 /// Returns the operands of an alert's comparison that come from metrics. The alert can only fire if they have values.
 fn comparison_operands(expression: &str) -> Vec<String> {
@@ -116,12 +113,7 @@ fn panel_and_alert_queries_return_data_under_load() -> Result<()> {
             queries.insert(side, format!("alert {}", alert["name"]));
         }
     }
-    queries.retain(|query, _| {
-        !is_cluster_query(query)
-            && !is_kafka_query(query)
-            && !is_optional(query)
-            && !is_placement_query(query)
-    });
+    queries.retain(|query, _| is_basic_query(query));
     let answered = prometheus.wait_until(Deadline::after_secs(180), || {
         if load.ensure_running().is_err() {
             return Ok(());

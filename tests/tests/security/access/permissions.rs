@@ -1,8 +1,8 @@
-//! Makes every call of every interface with each kind of token. A call that is missing from `allowed` fails the test.
+//! Makes every call of every interface with each kind of identity. A call that is missing from `allowed` fails the test.
 
-use bytes::Bytes;
 use prost::Message as _;
 
+use super::identities::{Site, exchange, request};
 use super::*;
 
 /// Returns the names of the tokens that may make a call in tenant `acme`. Case and underscores in `call` are ignored.
@@ -29,18 +29,26 @@ fn allowed(call: &str) -> Result<&'static str> {
     })
 }
 
-/// Creates one token for each permission, and a `stranger` token with all permissions in another tenant.
-fn tokens(node: &NodeProcess) -> Result<Vec<(&'static str, String)>> {
-    ctl(node, "tenant create acme")?;
-    let create = |name| {
-        let how = match name {
+/// Creates identities for each permission, and `stranger` identities with all permissions in another tenant.
+fn tokens(site: &Site) -> Result<Vec<(&'static str, Credentials)>> {
+    site.ctl("tenant create acme")?.succeed()?;
+    let mut all = Vec::new();
+    for name in ["read", "append", "admin", "observe", "stranger"] {
+        let rights = match name {
             "observe" => name.to_owned(),
             "stranger" => "read,append,admin --tenant default".to_owned(),
             _ => format!("{name} --tenant acme"),
         };
-        Ok((name, ctl(node, &format!("token create {name} --allow {how}"))?))
-    };
-    ["read", "append", "admin", "observe", "stranger"].into_iter().map(create).collect()
+        all.extend(site.identities(name, &rights)?.map(|identity| (name, identity)));
+    }
+    Ok(all)
+}
+
+/// No identity, a certificate without a mapping, and one whose mapping was revoked.
+fn outsiders(site: &Site) -> Result<[Credentials; 3]> {
+    let [.., revoked] = site.identities("former", "admin")?;
+    site.ctl("token revoke former-uri")?.succeed()?;
+    Ok([site.anonymous()?, site.presenting(&site.issue("unmapped")?)?, revoked])
 }
 
 /// Encodes a request message that is valid enough to reach authorization.
@@ -64,33 +72,29 @@ fn message(file: &prost_types::FileDescriptorProto, name: &str) -> Vec<u8> {
 }
 
 /// Makes a gRPC call, and returns its error code or `ok`.
-async fn call(node: &NodeProcess, token: &str, path: &str, message: &[u8]) -> Result<String> {
-    let url = node.client_url();
-    let (mut calls, connection) =
-        h2::client::handshake(tokio::net::TcpStream::connect(&url["http://".len()..]).await?).await?;
-    tokio::spawn(connection);
-    let mut request =
-        hyper::Request::post(format!("{url}/{path}")).header("content-type", "application/grpc");
-    if !token.is_empty() {
-        request = request.header("authorization", format!("Bearer {token}"));
-    }
-    let (response, mut body) = calls.send_request(request.body(())?, false)?;
-    body.send_data(Bytes::from([&[0, 0, 0, 0, u8::try_from(message.len())?], message].concat()), true)?;
-    let mut response = response.await?;
+async fn call(node: &NodeProcess, identity: &Credentials, path: &str, message: &[u8]) -> Result<String> {
+    let head = hyper::Request::post(format!("{}/{path}", node.client_url()))
+        .header("content-type", "application/grpc");
+    let response =
+        exchange(identity, head, &[&[0, 0, 0, 0, u8::try_from(message.len())?], message].concat()).await?;
     if let Some(status) = tonic::Status::from_header_map(response.headers()) {
         let error = duramen_proto::error_of(&status).with_context(|| format!("{path}: a bare {status}"))?;
         ensure!(!error.may_have_had_effect, "{error:?}");
         return Ok(error.code);
     }
-    let first =
-        response.body_mut().data().await.context("the response has no body")??.escape_ascii().to_string();
-    Ok(if first.contains("permission_denied") { "permission_denied" } else { "ok" }.to_owned())
+    ensure!(!response.body().is_empty(), "the response has no body");
+    Ok(if response.body().contains("permission_denied") { "permission_denied" } else { "ok" }.to_owned())
 }
 
 #[tokio::test]
 async fn every_grpc_method_requires_its_permission() -> Result<()> {
-    let (_directory, node) = start_with_tokens(|settings| settings)?;
-    let tokens = tokens(&node)?;
+    if !duramen_tests::has_tools(&["openssl"]) {
+        return Ok(());
+    }
+    let site = Site::start("optional")?;
+    let node = &site.node;
+    let tokens = tokens(&site)?;
+    let outsiders = outsiders(&site)?;
     let mut walked = 0;
     for file in prost_types::FileDescriptorSet::decode(duramen_proto::FILE_DESCRIPTOR_SET)?.file {
         for (service, method) in
@@ -98,9 +102,12 @@ async fn every_grpc_method_requires_its_permission() -> Result<()> {
         {
             let path = format!("{}.{}/{}", file.package(), service.name(), method.name());
             let message = message(&file, method.input_type());
-            assert_eq!(call(&node, "", &path, &message).await?, "unauthenticated", "{path}");
+            for outsider in &outsiders {
+                assert_eq!(call(node, outsider, &path, &message).await?, "unauthenticated", "{path}");
+            }
             for (name, token) in &tokens {
-                let code = call(&node, token, &path, &message).await?;
+                let code = call(node, token, &path, &message).await?;
+                assert_ne!(code, "unauthenticated", "{path} by {name}");
                 assert_eq!(
                     code != "permission_denied",
                     allowed(method.name())?.contains(name),
@@ -114,31 +121,39 @@ async fn every_grpc_method_requires_its_permission() -> Result<()> {
     let reflection = ["v1", "v1alpha"]
         .map(|version| format!("grpc.reflection.{version}.ServerReflection/ServerReflectionInfo"));
     for path in ["grpc.health.v1.Health/Watch", "no.Such/Call", &reflection[0], &reflection[1]] {
-        assert_eq!(call(&node, "", path, &[]).await?, "unauthenticated", "{path}");
+        assert_eq!(call(node, &outsiders[0], path, &[]).await?, "unauthenticated", "{path}");
     }
-    assert_eq!(call(&node, "", "grpc.health.v1.Health/Check", &[]).await?, "ok");
+    assert_eq!(call(node, &outsiders[0], "grpc.health.v1.Health/Check", &[]).await?, "ok");
     Ok(())
 }
 
-#[test]
-fn every_http_route_requires_its_permission() -> Result<()> {
-    let (_directory, node) = start_with_tokens(|settings| settings)?;
-    let tokens = tokens(&node)?;
-    let walk = |method: &str, url: String, body: &str, allowed: &str| {
+#[tokio::test]
+async fn every_http_route_requires_its_permission() -> Result<()> {
+    if !duramen_tests::has_tools(&["openssl"]) {
+        return Ok(());
+    }
+    let site = Site::start("optional")?;
+    let node = &site.node;
+    let tokens = tokens(&site)?;
+    let outsiders = outsiders(&site)?;
+    let administrator = site.anonymous()?.with_token(Secret::parse(&node.first_token())?);
+    let walk = async |method: &str, url: String, body: &str, allowed: &str| {
         let url = ["{tenant}", "{stream}", "{cursor}", "{name}", "{kind}"]
             .iter()
             .fold(url, |url, name| url.replace(name, "acme"));
         let method = method.to_uppercase();
         let url = url.replace("{node}", "9").replace("{seconds}", "1");
-        let response = send("", &method, &url, "")?;
-        ensure!(
-            response.status() == 401 && response.headers()["www-authenticate"] == "Bearer",
-            "{method} {url}: {response:?}"
-        );
-        for (name, token) in &tokens {
-            let response = send(token, &method, &url, body)?;
+        for outsider in &outsiders {
+            let response = request(outsider, &method, &url, "").await?;
             ensure!(
-                (response.status() != 403) == allowed.contains(name),
+                response.status() == 401 && response.headers()["www-authenticate"] == "Bearer",
+                "{method} {url}: {response:?}"
+            );
+        }
+        for (name, token) in &tokens {
+            let response = request(token, &method, &url, body).await?;
+            ensure!(
+                response.status() != 401 && (response.status() != 403) == allowed.contains(name),
                 "{method} {url} by {name}: {response:?}"
             );
         }
@@ -157,13 +172,13 @@ fn every_http_route_requires_its_permission() -> Result<()> {
                 _ => "{}",
             };
             let path = &if name.ends_with("_group") { format!("{path}?name=acme") } else { path.clone() };
-            walk(method, node.client_url() + path, body, allowed(name)?)?;
+            walk(method, node.client_url() + path, body, allowed(name)?).await?;
             // The admin port serves only what the web console needs.
             if method == "get" || path.ends_with("/restore") || name.ends_with("_group") {
-                walk(method, node.admin_url() + path, body, allowed(name)?)?;
+                walk(method, node.admin_url() + path, body, allowed(name)?).await?;
             } else {
                 let url = node.admin_url() + &path.replace(['{', '}'], "");
-                let response = send(&node.first_token(), &method.to_uppercase(), &url, body)?;
+                let response = request(&administrator, &method.to_uppercase(), &url, body).await?;
                 ensure!(
                     response.body().contains(r#""code":"unimplemented""#),
                     "{method} {url}: {response:?}"
@@ -172,9 +187,9 @@ fn every_http_route_requires_its_permission() -> Result<()> {
         }
     }
     const ALL: &str = "read append admin observe stranger";
-    walk("get", node.client_url() + "/v1/openapi.json", "", ALL)?;
-    walk("get", node.client_url() + "/health", "", ALL)?;
-    walk("get", node.admin_url() + "/unknown", "", ALL)?;
+    walk("get", node.client_url() + "/v1/openapi.json", "", ALL).await?;
+    walk("get", node.client_url() + "/health", "", ALL).await?;
+    walk("get", node.admin_url() + "/unknown", "", ALL).await?;
     // The reference page is generated from the same table as the router, so it lists every admin route.
     let page = duramen_tests::text("docs/reference/admin-api.md");
     let routes: Vec<_> =
@@ -189,9 +204,11 @@ fn every_http_route_requires_its_permission() -> Result<()> {
                 assert!(send("", "GET", &url, "")?.body().ends_with(r#"","checks":[]}"#));
                 "none"
             }
-            (_, "/whoami") => walk(method, url, "", ALL).map(|()| "any token")?,
-            (_, "/admin/tokens" | "/admin/config") => walk(method, url, &new, "").map(|()| "`admin`")?,
-            ("GET", _) => walk(method, url, "", "observe").map(|()| "`observe`")?,
+            (_, "/whoami") => walk(method, url, "", ALL).await.map(|()| "any token")?,
+            (_, "/admin/tokens" | "/admin/config") => {
+                walk(method, url, &new, "").await.map(|()| "`admin`")?
+            }
+            ("GET", _) => walk(method, url, "", "observe").await.map(|()| "`observe`")?,
             _ => {
                 let body = match path.rsplit('/').next().unwrap_or_default() {
                     "replicas" => r#"{"replicas":3}"#,
@@ -201,7 +218,7 @@ fn every_http_route_requires_its_permission() -> Result<()> {
                     _ if path.contains("export-key") => "{}",
                     _ => "",
                 };
-                walk(method, url, body, "").map(|()| "`admin`")?
+                walk(method, url, body, "").await.map(|()| "`admin`")?
             }
         };
         assert!(row.contains(&format!("| {permission} |")), "{route} is documented with another permission");

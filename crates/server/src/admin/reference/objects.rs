@@ -269,11 +269,14 @@ pub(super) const ALL: &[(&str, &str, &[Field])] = &[
         ("streams", "string or null", "The stream or stream prefix that the token can access, or `null` for all streams."),
         ("expires", "string or null", "The expiry time in RFC 3339 format."),
         ("expired", "boolean", "Whether the token has expired."),
+        ("certificate", "object or null", "The `subject` or `uri` of the client certificates that have this token, which then has no secret."),
+        ("scram", "boolean", "Whether Kafka clients can use the token with SCRAM."),
     ]),
     ("TokenList", "The cluster's tokens.", &[
         ("mode", "string", "The responding node's `access.tokens`."),
         ("nodes", "array of [NodeAccess](#nodeaccess)", "Whether each node has the current revocations and quotas."),
         ("tokens", "array of [Token](#token)", "The tokens, sorted by name."),
+        ("scram", "boolean", "Whether new tokens can support SCRAM, which requires feature level 3."),
     ]),
     ("AccessChange", "The result of a revocation or quota change. The change takes effect on all reachable nodes at once, even before it is committed.", &[
         ("nodes", "array of [NodeAccess](#nodeaccess)", "Whether each node has applied the change. Unreachable nodes receive it later."),
@@ -286,7 +289,8 @@ pub(super) const ALL: &[(&str, &str, &[Field])] = &[
         ("mode", "string or null", "The node's `access.tokens`, or `null` if the node is unreachable."),
     ]),
     ("MissingAccess", "A group of requests that `require` would have rejected.", &[
-        ("reason", "string", "`no_tls`, `no_token`, `unknown_token`, `revoked`, `expired` or `not_allowed`."),
+        ("reason", "string", "`no_tls`, `no_token`, `no_certificate`, `unmapped_certificate`, \
+            `unknown_token`, `revoked`, `expired` or `not_allowed`."),
         ("tenant", "string", "The requested tenant, if any."),
         ("host", "string", "The client's address."),
         ("count", "integer", "The number of requests since the node started."),

@@ -46,10 +46,10 @@ pub(super) async fn serve(
     listener: Listener,
     accepted: Accepted,
 ) -> Result<(), ProtocolError> {
-    let Accepted { stream, client, lacks_tls, activity, deadline, stop } = accepted;
+    let Accepted { stream, origin, activity, deadline, stop } = accepted;
     let config = &ports.edge.config;
     // This comes first, so that the client doesn't send its token unencrypted.
-    if lacks_tls && config.access.tokens != Some(Tokens::Accept) {
+    if origin.lacks_tls && config.access.tokens != Some(Tokens::Accept) {
         return Err(Error::new(
             Code::InvalidArgument,
             "this port requires TLS; set security.protocol to SASL_SSL or SSL",
@@ -59,11 +59,8 @@ pub(super) async fn serve(
     let (input, output) = tokio::io::split(stream);
     let mut reader = FrameReader::new(input, ports.frame_budgets.clone(), config.listen.header_timeout);
     let mut writer = BufWriter::with_capacity(WRITE_BUFFER_BYTES, output);
-    let authenticate = Box::pin(authenticate(
-        Handshake::new(&ports.edge, client, lacks_tls, listener),
-        &mut reader,
-        &mut writer,
-    ));
+    let authenticate =
+        Box::pin(authenticate(Handshake::new(&ports.edge, origin, listener), &mut reader, &mut writer));
     let in_time = async {
         match config.access.tokens {
             Some(Tokens::Require) => {

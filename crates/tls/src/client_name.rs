@@ -1,0 +1,126 @@
+//! The names by which an administrator refers to client certificates.
+
+use std::fmt;
+
+use rustls::pki_types::CertificateDer;
+use serde::{Deserialize, Serialize};
+use x509_cert::Certificate;
+use x509_cert::der::Decode as _;
+use x509_cert::ext::pkix::SubjectAltName;
+use x509_cert::ext::pkix::name::GeneralName;
+use x509_cert::name::Name;
+
+const MAX_NAME_BYTES: usize = 2048;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum ClientName {
+    /// The whole distinguished name, in the notation of RFC 4514.
+    Subject(String),
+    /// A subject alternative name, such as a SPIFFE id.
+    Uri(String),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum InvalidClientName {
+    #[error(
+        "a subject must be a whole distinguished name, such as CN=shop,O=Acme; `openssl x509 -noout -subject -nameopt RFC2253` prints it"
+    )]
+    Subject,
+    #[error("a URI must have a scheme, and no spaces or wildcards, as in spiffe://example.org/shop")]
+    Uri,
+}
+
+impl ClientName {
+    /// A certificate's URIs, followed by its subject unless that is empty.
+    pub fn all_of(certificate: &CertificateDer<'_>) -> Vec<Self> {
+        let Ok(certificate) = Certificate::from_der(certificate) else { return Vec::new() };
+        let fields = certificate.tbs_certificate();
+        let mut names = Vec::new();
+        if let Ok(Some((_, SubjectAltName(alternatives)))) = fields.get_extension() {
+            for alternative in alternatives {
+                if let GeneralName::UniformResourceIdentifier(uri) = alternative {
+                    names.push(Self::Uri(uri.to_string()));
+                }
+            }
+        }
+        if !fields.subject().is_empty() {
+            names.push(Self::Subject(fields.subject().to_string()));
+        }
+        names
+    }
+
+    /// Converts a name that a person has typed to the form that [`Self::all_of`] returns.
+    pub fn normalised(self) -> Result<Self, InvalidClientName> {
+        match self {
+            Self::Subject(text) => {
+                let name =
+                    (text.len() <= MAX_NAME_BYTES).then(|| without_padding(&text).parse::<Name>().ok());
+                name.flatten().map(|name| Self::Subject(name.to_string())).ok_or(InvalidClientName::Subject)
+            }
+            Self::Uri(uri) => {
+                let is_plain = uri.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'*');
+                (is_plain && uri.contains(':') && uri.len() <= MAX_NAME_BYTES)
+                    .then_some(Self::Uri(uri))
+                    .ok_or(InvalidClientName::Uri)
+            }
+        }
+    }
+}
+
+/// Removes the space that keytool prints after each separating comma, and the label that OpenSSL prints first.
+fn without_padding(subject: &str) -> String {
+    let mut result = String::new();
+    let mut characters =
+        subject.trim_start().trim_start_matches("subject=").trim_end_matches(['\r', '\n']).chars().peekable();
+    while let Some(character) = characters.next() {
+        result.push(character);
+        match character {
+            '\\' => result.extend(characters.next()),
+            ',' => while characters.next_if_eq(&' ').is_some() {},
+            _ => {}
+        }
+    }
+    result
+}
+
+/// Stored mappings are identified by this text, so it must never change.
+impl fmt::Display for ClientName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Subject(subject) => write!(f, "subject {subject}"),
+            Self::Uri(uri) => write!(f, "URI {}", uri.as_bytes().escape_ascii()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn typed_subjects_have_one_stable_form() {
+        for (typed, expected) in [
+            ("cn=shop, OU=Web Team,  O=Acme", Some("CN=shop,OU=Web Team,O=Acme")),
+            ("subject=CN=Z\\C3\\BCrich,O=Acme\\, Inc.\n", Some("CN=Zürich,O=Acme\\, Inc.")),
+            (
+                "emailAddress=a@example.org,UID=a,serialNumber=1,L=b,ST=c,C=DE,DC=org",
+                Some("EMAIL=a@example.org,UID=a,SERIALNUMBER=1,L=b,ST=c,C=DE,DC=org"),
+            ),
+            // OpenSSL's other notations have the opposite order, so they would never match.
+            ("/O=Acme/CN=shop", None),
+            ("O = Acme, CN = shop", None),
+            ("shop", None),
+            ("", None),
+        ] {
+            let found = ClientName::Subject(typed.to_owned()).normalised().ok();
+            assert_eq!(
+                found.map(|name| name.to_string()),
+                expected.map(|name| format!("subject {name}")),
+                "{typed}"
+            );
+        }
+    }
+}
