@@ -422,3 +422,39 @@ groups:
             The compaction of a stream{{ with $labels.cluster }} in cluster {{ . }}{{ end }} is stopped by an error
             (reported by{{ range printf "duramen_compactions_stalled{cluster=%q} > 0" $labels.cluster | query | sortByLabel "instance" }} {{ .Labels.instance }}{{ end }})
           runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#compaction-stalled
+
+      - alert: DuramenTableDown
+        expr: up{job="duramen-table"} == 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The table follower on {{ $labels.instance }} is down"
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#table-unhealthy
+
+      - alert: DuramenTableStopped
+        expr: duramen_table_state{state=~"stale|failed"} == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The table {{ $labels.table }} on {{ $labels.instance }} needs an operator (state: {{ $labels.state }})"
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#table-unhealthy
+
+      - alert: DuramenTableBehind
+        expr: duramen_table_healthy == 0 unless ignoring (state) duramen_table_state{state=~"building|stale|failed"} == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The table {{ $labels.table }} on {{ $labels.instance }} is not current"
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#table-unhealthy
+
+      - alert: DuramenTableRejectsRecords
+        expr: increase(duramen_table_rejected_records_total[15m]) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The table {{ $labels.table }} on {{ $labels.instance }} gets unusable records ({{ $labels.reason }})"
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#table-unhealthy

@@ -301,6 +301,11 @@ EXPECTATIONS: dict[str, list[Expectation]] = {
     "overview/Streams by tenant": [tenant_streams],
     "overview/Records by tenant": [tenant_records],
     "overview/Slowest cursor by tenant": [slowest_cursors],
+    # These clusters have no replication factor, and no table followers.
+    **{f"overview/{title}": [no_series] for title in ["Shards per node", "Leaders per node", "Shard moves"]},
+    **{f"log/Table {title}": [no_series] for title in ["state", "lag", "backlog", "size"]},
+    "log/Applied records": [no_series],
+    "log/Rejected records": [no_series],
     # These nodes have no Kafka port. check_kafka.py covers nodes that have one.
     "overview/Kafka requests": [no_series],
     "overview/Kafka errors": [no_series],

@@ -114,6 +114,12 @@ class Pod:
     def _volume(self, volume: Object) -> Path:
         """Prepares a volume's directory. Root owns it, so the container has access only through fsGroup."""
         group = self.spec["securityContext"].get("fsGroup", 0)
+        if config_map := volume.get("configMap"):
+            directory = self.directory / volume["name"]
+            directory.mkdir()
+            for key, text in self.api.get(f"{self.namespace_path}/configmaps/{config_map['name']}")["data"].items():
+                (directory / key).write_text(text)
+            return directory
         if secret := volume.get("secret"):
             directory, data = self.directory / volume["name"], self._secret(secret["secretName"])
             (directory / "..data").mkdir(parents=True)

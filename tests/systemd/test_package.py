@@ -240,3 +240,13 @@ def test_removal_stops_the_units_and_keeps_the_records(node: Machine) -> None:
     running = node.run("systemctl list-units --no-legend --state=active,activating 'duramen*'")
     node.run(f"{INSTALL}; systemctl start duramen")
     assert (running, records(node)) == ("", RECORDS)
+
+
+def test_table_follower_runs_as_the_manual_says(node: Machine) -> None:
+    node.run("""echo '{"id":"ada"}' | duramenctl append users --key-field id""")
+    node.run(code_blocks("docs/operations/table-service.md")["systemd"][0])
+    scan = "runuser -u duramen-table -- duramenctl table scan /var/lib/duramen-tables/users.db --offline || true"
+    wait_until("the table has its row", lambda: "ada" in node.run(scan))
+    assert "200 OK" in node.run(r"""bash -c 'exec 3<>/dev/tcp/127.0.0.1/7703; printf "GET /live HTTP/1.0\r\n\r\n" >&3; cat <&3'""")
+    node.run("systemctl disable --now duramen-table@users")
+    assert node.show("Result", "duramen-table@users") == "success"

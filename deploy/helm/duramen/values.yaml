@@ -29,6 +29,8 @@ archive:
   keySecret: ""
   # Encrypts it with this AWS KMS key instead. Aliases are rejected.
   kmsKeyArn: ""
+  # Or with the key that this command prints. Your image must contain the program. See docs/operations/key-commands.md.
+  keyCommand: ""
   # After the first start, the key id that `duramen-archiver key list` prints. Nodes and jobs then reject a substituted archive.
   keyId: ""
   # Accepts an encrypted archive that has neither a second key nor a recovery file. Otherwise the nodes are degraded.
@@ -39,6 +41,8 @@ tls:
   serverSecret: ""
   # Enables mutual TLS between the nodes. The certificate must have the DNS name duramen-peer. Keys: tls.crt, tls.key, ca.crt.
   peerSecret: ""
+  # Enables client certificates from these CAs. See docs/operations/client-certificates.md. Key: ca.crt.
+  clientCaSecret: ""
 # Enables tokens, with the same bootstrap token on all nodes. Without it, each node generates its own. Key: token.
 bootstrapTokenSecret: ""
 # Allows an installation without the TLS Secrets. Anyone who can reach the pods may then have full access.
@@ -119,6 +123,21 @@ expiry:
   credentialsSecret: ""
   serviceAccountAnnotations: {}
 
+# Table followers by name, each with its own pod and volume. See docs/operations/table-service.md.
+tables: {}
+#  users:
+#    stream: users
+#    tenant: default
+#    tokenSecret: users-token      # Key: token.
+#    certificateSecret: ""         # A client certificate. Keys: tls.crt, tls.key.
+#    caSecret: duramen-server-tls  # The CA of the server certificate. Key: ca.crt.
+#    schema: ""                    # The text of a schema file.
+#    maxLag: 60s
+#    replicas: 1
+#    size: 10Gi
+#    resources: {}                 # The default is jobResources.
+#    extraContainers: []           # Your readers, which mount the volume "table".
+
 restore:
   # If set, the release runs `duramen-restore` with these arguments instead of the nodes. The first node's volume is at /var/lib/duramen.
   args: []
@@ -130,7 +149,7 @@ jobResources:
   requests: { cpu: 250m, memory: 512Mi }
   limits: { memory: 2Gi }
 
-# The remaining values apply to all pods, including those of the jobs.
+# The remaining values apply to all pods, including those of the jobs. Only table followers get no extraEnv, which may hold credentials.
 extraEnv: []
 podLabels: {}
 podAnnotations: {}

@@ -51,6 +51,8 @@ envFrom:
 - { name: DURAMEN_ARCHIVE__KEY, value: "file:/etc/duramen/archive-key/archive.key" }
 {{- else if .Values.archive.kmsKeyArn }}
 - { name: DURAMEN_ARCHIVE__KEY, value: "aws-kms:{{ .Values.archive.kmsKeyArn }}" }
+{{- else if .Values.archive.keyCommand }}
+- { name: DURAMEN_ARCHIVE__KEY, value: {{ print "command:" .Values.archive.keyCommand | quote }} }
 {{- end }}
 {{- with .Values.archive.keyId }}
 - { name: DURAMEN_ARCHIVE__KEY_ID, value: {{ quote . }} }
@@ -69,6 +71,7 @@ so that a CA's private key in the same Secret stays out of the pod.
 */}}
 {{- define "duramen.secretVolumes" -}}
 {{- $keys := dict "store-ca" "ca.crt" "server-tls" "tls.crt tls.key" "peer-tls" "tls.crt tls.key ca.crt" "bootstrap" "token" "archive-key" "archive.key" }}
+{{- $keys = merge $keys (dict "client-ca" "ca.crt" "client-tls" "tls.crt tls.key" "server-ca" "ca.crt" "token" "token") }}
 {{- range $volume, $secret := . }}
 {{- if $secret }}
 - name: {{ $volume }}

@@ -47,6 +47,9 @@ listen.advertise_kafka_external: $(POD_NAME).{{ . }}:9094
 listen.certificate: /etc/duramen/server-tls/tls.crt
 listen.key: /etc/duramen/server-tls/tls.key
 {{- end }}
+{{- if .Values.tls.clientCaSecret }}
+listen.client_ca: /etc/duramen/client-ca/ca.crt
+{{- end }}
 {{- if .Values.bootstrapTokenSecret }}
 access.admin_token_file: /etc/duramen/bootstrap/token
 {{- end }}
@@ -75,7 +78,7 @@ archive.recovery_window: {{ int .Values.expiry.windowDays }}d
 {{- fail (printf "settings.%s would not reach the jobs; put it in archive.url, as in s3://bucket/prefix?region=eu-west-1" $name) }}
 {{- end }}
 {{- if has $name (list "archive.key" "archive.key_id") }}
-{{- fail (printf "settings.%s would not reach the jobs; use archive.keySecret, archive.kmsKeyArn or archive.keyId" $name) }}
+{{- fail (printf "settings.%s would not reach the jobs; use archive.keySecret, archive.kmsKeyArn, archive.keyCommand or archive.keyId" $name) }}
 {{- end }}
 {{- $_ := set $all $name $value }}
 {{- end }}

@@ -3,6 +3,7 @@
 {{- $isCluster := gt (int .Values.replicas) 1 }}
 {{- $secrets := dict "store-ca" .Values.archive.caSecret "server-tls" .Values.tls.serverSecret "bootstrap" .Values.bootstrapTokenSecret }}
 {{- $_ := set $secrets "archive-key" .Values.archive.keySecret }}
+{{- $_ := set $secrets "client-ca" .Values.tls.clientCaSecret }}
 {{- if $isCluster }}
 {{- $_ := set $secrets "peer-tls" .Values.tls.peerSecret }}
 {{- end }}

@@ -18,12 +18,13 @@
 {{- if not .Values.archive.url }}
 {{- $errors = append $errors "archive.url is required, such as s3://bucket/prefix" }}
 {{- end }}
-{{- if and .Values.archive.keySecret .Values.archive.kmsKeyArn }}
-{{- $errors = append $errors "set only one of archive.keySecret and archive.kmsKeyArn; `duramen-archiver key add` adds a second key" }}
+{{- $keys := list .Values.archive.keySecret .Values.archive.kmsKeyArn .Values.archive.keyCommand | compact }}
+{{- if gt (len $keys) 1 }}
+{{- $errors = append $errors "set only one of archive.keySecret, archive.kmsKeyArn and archive.keyCommand; `duramen-archiver key add` adds a second key" }}
 {{- end }}
-{{- if not (or .Values.archive.keySecret .Values.archive.kmsKeyArn) }}
+{{- if not $keys }}
 {{- if or .Values.archive.singleKey (ne (.Values.archive.keyId | default "none") "none") }}
-{{- $errors = append $errors "archive.singleKey and archive.keyId require archive.keySecret or archive.kmsKeyArn" }}
+{{- $errors = append $errors "archive.singleKey and archive.keyId require archive.keySecret, archive.kmsKeyArn or archive.keyCommand" }}
 {{- end }}
 {{- end }}
 {{- if not (or .Values.tls.serverSecret .Values.allowInsecure) }}
@@ -31,6 +32,17 @@
 {{- end }}
 {{- if not (or .Values.tls.peerSecret .Values.allowInsecure (eq $replicas 1)) }}
 {{- $errors = append $errors "tls.peerSecret is required for a cluster, unless you set allowInsecure" }}
+{{- end }}
+{{- if and .Values.tls.clientCaSecret (not .Values.tls.serverSecret) }}
+{{- $errors = append $errors "tls.clientCaSecret requires tls.serverSecret" }}
+{{- end }}
+{{- range $name, $table := .Values.tables }}
+{{- if gt (printf "%s-table-%s" (include "duramen.name" $) $name | len) 52 }}
+{{- $errors = append $errors (printf "tables.%s needs a shorter name, because a StatefulSet's has at most 52 characters" $name) }}
+{{- end }}
+{{- if ne (empty $.Values.tls.serverSecret) (or $table.tokenSecret $table.certificateSecret | empty) }}
+{{- $errors = append $errors (printf "tables.%s needs tokenSecret or certificateSecret with tls.serverSecret, and neither without it" $name) }}
+{{- end }}
 {{- end }}
 {{- if (.Values.kafka).externalDomain }}
 {{- if not .Values.kafka.enabled }}
