@@ -16,7 +16,7 @@ from compacted import wait_for_pass, write
 from librdkafka import GroupConsumer, new_producer
 from node import BINARIES
 from placed import PlacedCluster, number_of, retry
-from processes import DEADLINE_SECONDS, CommandError, wait_for, wait_until_equal
+from processes import DEADLINE_SECONDS, CommandError, run, wait_for, wait_until_equal
 from raw import RawClient
 from store import Store
 from test_compaction import now, restore_tool
@@ -202,6 +202,43 @@ def test_recovery_repeats_lost_topic_changes_and_marks_the_lost_period(tmp_path)
         complete = datetime.fromtimestamp(report["complete_through"] / 1e6, UTC).isoformat()
         assert "may be incomplete" not in outsider.ctl(*restore, complete, "--yes", "--json")
         assert values(outsider, "t8") == values(outsider, "t8", "--as-of", complete) == []
+
+
+@pytest.mark.slow
+def test_lost_growth_never_gives_fewer_partitions(tmp_path, topic):
+    def partition_count():
+        return len(new_producer(outsider.kafka).list_topics(topic, DEADLINE_SECONDS).topics[topic].partitions)
+
+    with PlacedCluster(tmp_path, {"archive.segment_age": "10m", "cluster.lease": "2s"}) as cluster, RawClient(cluster.kafka) as client:
+        cluster.start(cluster.nodes)
+        client.create(topic, 2)
+        *lost, survivor = cluster.holders(retry(cluster.nodes[0], "stream", "describe", topic)["shard"])
+        outsider = next(node for node in cluster.nodes if node not in [*lost, survivor])
+        recover = ["cluster", "recover", "--lost", ",".join(map(number_of, lost)), "--yes"]
+        retry(outsider, "archive", "flush")
+        survivor.kill()
+        client.grow(topic, 8)
+        write(cluster.kafka, topic, [("key", "value")], range(8))
+        for node in lost:
+            node.kill()
+        assert wait_for("the topic", partition_count) == 8
+
+        survivor.start()
+        retry(outsider, *recover, "--dry-run")
+        with ThreadPoolExecutor() as pool:
+            pool.submit(survivor.ctl, *recover)
+            wait_for("the takeover", lambda: "recovered a shard" in survivor.log.read_text())
+            survivor.kill()
+        survivor.start()
+        retry(outsider, "restore-point", "create", "unfinished")
+        assert wait_for("the topic", partition_count) == 8
+        with pytest.raises(CommandError, match="being recovered"):
+            values(outsider, topic)
+        retry(outsider, *recover)
+        retry(outsider, "archive", "flush")
+        assert not json.loads(restore_tool(outsider, "plan", "--target-name", "unfinished", "--json"))["consistent"]
+        export = f"{BINARIES}/duramen-restore --archive {outsider.archive} export {topic} --target-name unfinished 2>&1"
+        assert "may be incomplete" in run(tmp_path, "sh", "-c", export)
 
 
 @pytest.mark.slow

@@ -178,6 +178,12 @@ async fn write(
 ) -> Result<ExportReport> {
     let view = BranchView::open(store, branch).await?;
     let plan = plan::cut(&view, target).await?;
+    if !plan.consistent && !matches!(target, Target::LatestPerShard | Target::Position(_)) {
+        tracing::warn!(
+            at = plan.at,
+            "the export may be incomplete, because `cluster recover` has given up writes before this time"
+        );
+    }
     let mut export = Export {
         history: plan::history(&view),
         view: &view,

@@ -9,6 +9,7 @@ use duramen_archive::{
     SegmentCache, ShardView, Store,
 };
 use duramen_text::when;
+use duramen_types::placement::{RECOVERY_TERM_STEP, StoredPlacement};
 use duramen_types::{ArchiveId, BranchName, HybridTime, Index, RestorePointName, ShardId};
 use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt, TryStreamExt};
@@ -182,6 +183,7 @@ fn find_cut<'a>(view: &'a BranchView, target: &'a Target) -> BoxFuture<'a, Resul
                 return Err(Error::NotClosed { url, branch, asked, closed: jump.before, shard: jump.shard });
             }
         }
+        let consistent = consistent && !Box::pin(is_torn_by_recovery(view, &shards)).await?;
         Ok(Plan {
             archive: view.identity().archive,
             url: view.store().url().to_string(),
@@ -189,11 +191,24 @@ fn find_cut<'a>(view: &'a BranchView, target: &'a Target) -> BoxFuture<'a, Resul
             target: target.clone(),
             time,
             at: when::format(time),
-            consistent: consistent && !shards.iter().any(|shard| shard.may_lack_entries),
+            consistent,
             shards: shards.into_iter().map(|shard| shard.planned).collect(),
             reach: None,
         })
     })
+}
+
+/// Whether the position is between a loss of entries and the end of its `cluster recover`.
+async fn is_torn_by_recovery(view: &BranchView, shards: &[ShardCut]) -> Result<bool> {
+    if shards.iter().any(|shard| shard.may_lack_entries) {
+        return Ok(true);
+    }
+    if shards.iter().all(|shard| shard.planned.cut.term.get() < RECOVERY_TERM_STEP) {
+        return Ok(false);
+    }
+    let meta =
+        history(view).state_at(&view.readable(ShardId::META).await?, shards[0].planned.cut.end).await?;
+    Ok(meta.placement().is_some_and(StoredPlacement::has_unfinished_recovery))
 }
 
 /// A target after restore point names and `Latest` have been resolved to a time.

@@ -1,4 +1,4 @@
-//! The placement map as shard 0 stores it. Only the node interprets its contents (ADR 48).
+//! The placement map as shard 0 stores it. Only the node interprets more than its first byte (ADR 48).
 
 use bytes::Bytes;
 
@@ -12,6 +12,11 @@ pub struct StoredPlacement {
 }
 
 impl StoredPlacement {
+    /// Whether `cluster recover` has begun and not finished, so that the shards may disagree about topics.
+    pub fn has_unfinished_recovery(&self) -> bool {
+        self.map.first() == Some(&1)
+    }
+
     pub fn encode<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
         out.u64(self.version).long_bytes(&self.map)
     }

@@ -32,6 +32,15 @@ impl ResumedRestores {
         Self { local, cluster, cleared: Mutex::default() }
     }
 
+    /// Whether the partition itself shows that it is not blocked, so that it can stay available without partition 0's shard.
+    fn has_passed(&self, stream: &StreamRef, restored_to: HybridTime) -> bool {
+        let ShardRef::Local(own) = self.local.shards.route_stream(stream) else { return false };
+        let state = own.local_state();
+        state
+            .find(&stream.tenant, &stream.name)
+            .is_some_and(|(_, found)| found.created.max(found.last_append) > restored_to)
+    }
+
     /// Fails with a retryable error until such a restore has ended.
     pub(super) async fn check(&self, stream: &StreamRef) -> Result<()> {
         let Some(restored_to) = self.local.history.start() else { return Ok(()) };
@@ -44,6 +53,11 @@ impl ResumedRestores {
                 RestoreStart.evaluate(&shard.local_state(), &topic)
             }
             ShardRef::Remote(_) if self.cleared.lock().contains(&(restored_to, topic.clone())) => {
+                return Ok(());
+            }
+            ShardRef::Remote(id)
+                if self.cluster.router.leader_of(*id).is_none() && self.has_passed(stream, restored_to) =>
+            {
                 return Ok(());
             }
             _ => self.cluster.states().latest_of(&topic).await?.query(&topic, RestoreStart),

@@ -236,7 +236,14 @@ impl<'a> Recovery<'a> {
         if !continued.unrepaired.is_empty() {
             report.topic_disagreements = repair.await?;
             let finish = |map: &mut PlacementMap| {
-                map.unrepaired.retain(|id, survivor| continued.unrepaired.get(id) != Some(survivor))
+                map.unrepaired.retain(|id, survivor| continued.unrepaired.get(id) != Some(survivor));
+                for (id, survivor) in &continued.unrepaired {
+                    map.losses.record(
+                        *id,
+                        survivor.complete_through,
+                        self.scaling.cluster.local.clock.cluster_time(),
+                    );
+                }
             };
             self.scaling.update(finish).await?;
         }

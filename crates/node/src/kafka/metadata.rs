@@ -12,6 +12,7 @@ use uuid::Uuid;
 
 use super::{ErrorCode, KafkaResult};
 use crate::query::StreamQuery;
+use crate::query::topic::TopicSummary;
 use crate::topics::lookup::{Directory, Lookup, OFFSETS_TOPIC, Partition};
 use crate::topics::{admin, settings};
 
@@ -157,9 +158,12 @@ impl ClusterMetadata {
         let directory = lookup.directory;
         let synced = lookup.require(name).await;
         lookup.load_whole_topics(std::slice::from_ref(name)).await;
-        let found = lookup.local_topic(name).map(|topic| (topic.id, topic.partitions));
-        let (id, count) =
+        let found = lookup.local_topic(name);
+        let found =
             found.map_err(|error| synced.err().unwrap_or(error).retried_as(ErrorCode::LeaderNotAvailable))?;
+        // With too few partitions, consumers would miss records, and producers would put keys in the wrong partitions.
+        let TopicSummary { id, partitions: count, .. } =
+            lookup.newer_topic(name, &found).await.unwrap_or(found);
         // Blocked producers refresh their metadata, and should then partition their next records for the restored topic.
         let restored = lookup.running_restore(name)?.and_then(|job| {
             let topic = job.spec.extension.keep_new.and(job.spec.topic.as_ref())?;

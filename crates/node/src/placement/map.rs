@@ -177,6 +177,7 @@ impl PlacementMap {
 
     pub(crate) fn encode(&self) -> StoredPlacement {
         let mut out = Writer::new();
+        out.bool(self.has_unfinished_recovery());
         out.put(self.cluster.as_bytes()).u8(self.factor).u8(self.zone_limit).time(self.paused_until);
         out.list(&self.nodes, |out, (id, node)| {
             out.u64(id.get()).long_bytes(node.zone.as_bytes()).bool(node.is_draining).bool(node.is_healthy)
@@ -192,6 +193,7 @@ impl PlacementMap {
 
     pub(crate) fn decode(stored: &StoredPlacement) -> Result<Self, DecodeError> {
         let mut reader = Reader::new("placement map", &stored.map);
+        reader.bool()?;
         let map = Self {
             version: stored.version,
             cluster: ClusterId::from_bytes(reader.array()?),

@@ -36,6 +36,8 @@ pub(crate) const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
 /// A remote shard's known state needs no leader, so it gets at least this time.
 const MIN_KNOWN_TIMEOUT: Duration = Duration::from_secs(1);
+/// Each partition has a copy of its topic's description, and consecutive ones are in different shards.
+const COMPARED_PARTITIONS: u32 = 16;
 
 /// A partition, which need not exist.
 #[derive(Debug, Clone)]
@@ -312,6 +314,24 @@ impl<'a> Lookup<'a> {
             partitions.extend((1..count).map(|index| Partition::new(topic, index).stream));
         }
         self.load_known(&partitions).await;
+    }
+
+    /// A newer description than partition 0's, which may be outdated from the loss of its majority until its recovery has finished.
+    pub(crate) async fn newer_topic(
+        &mut self,
+        topic: &StreamRef,
+        known: &TopicSummary,
+    ) -> Option<TopicSummary> {
+        let shards = &self.directory.local.shards;
+        let id = shards.id_of_stream(topic);
+        if !(self.directory.archived.lacks_majority(id) || shards.is_being_recovered(id)) {
+            return None;
+        }
+        let others =
+            Vec::from_iter((1..=COMPARED_PARTITIONS).map(|index| Partition::new(topic, index).stream));
+        self.load_known(&others).await;
+        let copies = others.iter().filter_map(|name| self.query(name, SummaryOf).ok()?.ok());
+        copies.filter(|copy| copy.version > known.version).max_by_key(|copy| copy.version)
     }
 
     async fn run(&mut self, local: BTreeMap<ShardId, &'a Arc<Shard>>, remote: BTreeMap<ShardId, Wanted>) {
