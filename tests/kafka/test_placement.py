@@ -234,6 +234,8 @@ def test_lost_growth_never_gives_fewer_partitions(tmp_path, topic):
         assert wait_for("the topic", partition_count) == 8
         with pytest.raises(CommandError, match="being recovered"):
             values(outsider, topic)
+        with pytest.raises(CommandError, match="being recovered"):
+            outsider.ctl("stream", "restore", topic, "--as", "copy", "--as-of", now(), "--yes", "--timeout", "10s")
         retry(outsider, *recover)
         retry(outsider, "archive", "flush")
         assert not json.loads(restore_tool(outsider, "plan", "--target-name", "unfinished", "--json"))["consistent"]

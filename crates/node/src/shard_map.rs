@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
-use duramen_api::StreamRef;
+use duramen_api::{Code, Error, Result, StreamRef};
 use duramen_replication::peers::ReplicaId;
 use duramen_replication::shard::{ReplicaSet, Shard};
 use duramen_types::kafka::GroupId;
@@ -120,6 +120,18 @@ impl ShardMap {
     pub(crate) fn is_being_recovered(&self, id: ShardId) -> bool {
         self.placement()
             .is_some_and(|map| map.recoveries.contains_key(&id) || map.unrepaired.contains_key(&id))
+    }
+
+    /// Until a recovery has finished, partitions may be missing, or belong to another version of their topic.
+    pub(crate) fn check_recovered(&self, partition: &StreamRef) -> Result<()> {
+        let id = self.id_of_stream(partition);
+        if self.is_being_recovered(id) {
+            let message = format!(
+                "shard {id} is being recovered; wait for `duramenctl cluster recover`, or run it again"
+            );
+            return Err(Error::new(Code::Unavailable, message));
+        }
+        Ok(())
     }
 
     pub(crate) fn has_unfinished_recovery(&self) -> bool {

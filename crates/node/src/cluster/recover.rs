@@ -182,8 +182,9 @@ impl<'a> Recovery<'a> {
                 applied.chain(closed.get(usize::from(id.get())).copied()).max().unwrap_or_default();
             let term = terms.fold(self.archived.get(id).map_or(0, |last| last.term.get()), u64::max)
                 + RECOVERY_TERM_STEP;
-            let complete_through =
-                chosen.map_or(complete_through, |earlier| earlier.complete_through.min(complete_through));
+            // No command has reported the loss of an unfinished recovery yet.
+            let earlier = chosen.iter().chain(map.unrepaired.get(id)).map(|earlier| earlier.complete_through);
+            let complete_through = earlier.fold(complete_through, HybridTime::min);
             *chosen = Some(Survivor { node: *node, term: Term::new(term), complete_through });
             map.losses.record(*id, complete_through, self.scaling.cluster.local.clock.cluster_time());
         }

@@ -119,11 +119,11 @@ impl Node {
         first: PartitionInfo,
         as_of: Option<HybridTime>,
     ) -> Result<Vec<PartitionInfo>> {
-        self.check_recovered(&first.stream.stream)?;
+        self.0.local.shards.check_recovered(&first.stream.stream)?;
         let Some(TopicSummary { id, partitions, .. }) = first.topic else { return Ok(vec![first]) };
         let names: Vec<_> =
             (1..partitions).map(|index| Partition::new(&first.stream.stream, index).stream).collect();
-        names.iter().try_for_each(|name| self.check_recovered(name))?;
+        names.iter().try_for_each(|name| self.0.local.shards.check_recovered(name))?;
         let states = self.states_of(&first.stream.stream, &names, as_of).await?;
         // A stream of that name may be the leftover of an earlier topic.
         let others = names
@@ -131,18 +131,6 @@ impl Node {
             .filter_map(|name| states.query(name, DescribePartition(&self.0.local.settings)))
             .filter(|found| found.topic.is_some_and(|owner| owner.id == id));
         Ok([first].into_iter().chain(others).collect())
-    }
-
-    /// Until a recovery has finished, partitions may be missing, or belong to another version of their topic.
-    fn check_recovered(&self, partition: &StreamRef) -> Result<()> {
-        let id = self.0.local.shards.id_of_stream(partition);
-        if self.0.local.shards.is_being_recovered(id) {
-            let message = format!(
-                "shard {id} is being recovered; wait for `duramenctl cluster recover`, or run it again"
-            );
-            return Err(Error::new(Code::Unavailable, message));
-        }
-        Ok(())
     }
 
     async fn states_of(

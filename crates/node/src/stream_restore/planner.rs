@@ -78,6 +78,9 @@ impl<'a> Planner<'a> {
             let plan = NewPlan { request, as_of: self.as_of, source: Some(&source.state), events: &events };
             let mut first = restores.states().query(&request.target(), plan).await??;
             let jobs = first.spec.topic.as_ref().map_or(1, |topic| topic.jobs);
+            (0..jobs).try_for_each(|index| {
+                restores.local.shards.check_recovered(&Partition::new(&self.topic, index).stream)
+            })?;
             if jobs > 1 || request.keep_new || first.spec.mode == RestoreMode::Replace {
                 restores.states().sync_all().await?;
             }
