@@ -33,6 +33,15 @@ def listed_topics(node):
     return set(new_producer(node.kafka).list_topics(timeout=DEADLINE_SECONDS).topics)
 
 
+def interrupt(node, recover):
+    """Leaves a recovery unfinished, after the takeover."""
+    with ThreadPoolExecutor() as pool:
+        pool.submit(node.ctl, *recover)
+        wait_for("the takeover", lambda: "recovered a shard" in node.log.read_text())
+        node.kill()
+    node.start()
+
+
 def remove(cluster, node):
     number = number_of(node)
     other = next(other for other in reversed(cluster.running()) if other is not node)
@@ -225,11 +234,7 @@ def test_lost_growth_never_gives_fewer_partitions(tmp_path, topic):
 
         survivor.start()
         retry(outsider, *recover, "--dry-run")
-        with ThreadPoolExecutor() as pool:
-            pool.submit(survivor.ctl, *recover)
-            wait_for("the takeover", lambda: "recovered a shard" in survivor.log.read_text())
-            survivor.kill()
-        survivor.start()
+        interrupt(survivor, recover)
         retry(outsider, "restore-point", "create", "unfinished")
         assert wait_for("the topic", partition_count) == 8
         with pytest.raises(CommandError, match="being recovered"):
@@ -241,6 +246,47 @@ def test_lost_growth_never_gives_fewer_partitions(tmp_path, topic):
         assert not json.loads(restore_tool(outsider, "plan", "--target-name", "unfinished", "--json"))["consistent"]
         export = f"{BINARIES}/duramen-restore --archive {outsider.archive} export {topic} --target-name unfinished 2>&1"
         assert "may be incomplete" in run(tmp_path, "sh", "-c", export)
+
+
+@pytest.mark.slow
+def test_further_losses_keep_the_report_and_the_healthy_partitions(tmp_path, topic):
+    def lose_majority():
+        *lost, survivor = wait_for("three replicas", lambda: len(found := cluster.holders(shard)) == 3 and found)
+        numbers.extend(map(number_of, lost))
+        for node in lost:
+            node.kill()
+            shutil.rmtree(node.data)
+        return lost, survivor, ["cluster", "recover", "--lost", ",".join(numbers), "--yes"]
+
+    def has_spread():
+        status = cluster.status()
+        return (
+            cluster.shard_counts() == [4] * 6 and not status["placement"]["moves"] and sum(node["voter"] for node in status["nodes"]) >= 5
+        )
+
+    numbers = []
+    with PlacedCluster(tmp_path, {"cluster.lease": "2s"}) as cluster, RawClient(cluster.kafka) as client:
+        cluster.start(cluster.nodes)
+        client.create(topic, 8)
+        shard = retry(cluster.nodes[0], "stream", "describe", topic)["shard"]
+        lost, survivor, recover = lose_majority()
+        first = retry(survivor, *recover, "--dry-run")
+        interrupt(survivor, recover)
+        for node in lost:
+            node.spawn()
+        wait_for("the replacements", lambda: all(node.is_ready() for node in lost) and has_spread(), 3 * DEADLINE_SECONDS)
+        lost, survivor, recover = lose_majority()
+        times = [
+            {one["shard"]: one["complete_through"] for one in report["shards"]}[shard] for report in (first, retry(survivor, *recover))
+        ]
+        assert times[0] == times[1]
+
+        cluster.start(lost)
+        client.delete(topic)
+        client.create(topic, 8)
+        _, survivor, recover = lose_majority()
+        affected = [one["shard"] for one in retry(survivor, *recover, "--dry-run")["shards"]]
+        assert client.produce(topic, batch(["a"]), next(index for index in range(8) if (shard - 1 + index) % 8 + 1 not in affected)) == 0
 
 
 @pytest.mark.slow

@@ -26,7 +26,10 @@ pub(super) fn plan(map: &PlacementMap, seen: &Observation) -> Vec<Nodes> {
         if can_move {
             target.repair(shard);
         }
-        may_balance.push(can_move && target.layout.sets[shard].is_subset(&target.receivers));
+        // A shard that lacks voters must stay free to grow.
+        let voters = &target.layout.sets[shard];
+        may_balance
+            .push(can_move && voters.len() >= map.factor.into() && voters.is_subset(&target.receivers));
     }
     // Each move lowers the sum of the squared counts, so this ends.
     while let Some((shard, source, receiver)) = target.balancing_move(&may_balance) {
@@ -49,9 +52,10 @@ impl Target<'_> {
             let worst = self.worst_first(shard)[0];
             self.layout.remove(shard, worst);
         }
-        // A voter leaves only in exchange for another one.
+        // A voter leaves only in exchange for another one. A sole voter can't, because only another voter can take over its leadership.
         for source in self.worst_first(shard) {
-            if must_leave(self.map, self.seen, &self.layout.sets[shard], source)
+            if self.layout.sets[shard].len() > 1
+                && must_leave(self.map, self.seen, &self.layout.sets[shard], source)
                 && let Some(receiver) = self.best_receiver(shard, Some(source))
             {
                 self.layout.replace(shard, source, receiver);

@@ -67,6 +67,7 @@ impl Model {
                     <= self.map.largest_zone(&actual.voters).max(self.map.zone_limit.into())
             );
             assert!(next.len() != actual.voters.len() || next.difference(&actual.voters).count() <= 1);
+            assert!(!next.is_disjoint(&actual.voters), "no voter could take over the leadership");
             self.copies += next.difference(&actual.voters).count();
             actual.replicas.clone_from(&next);
             actual.voters = next;
@@ -109,6 +110,18 @@ fn growth_takes_the_fewest_moves_and_spreads_each_topic() {
             assert_eq!(count(&leaders), 8);
             assert!(leaders.repeat(2).windows(12).all(|topic| count(topic) <= 3), "{leaders:?}");
         }
+    }
+}
+
+#[test]
+fn sole_voter_stays_while_only_its_own_zone_is_ready() {
+    let mut model = Model::new(3, 8, "a");
+    model.join("abc");
+    for (health, expected) in [(NodeHealth::Ineligible, [8, 0, 0, 0]), (NodeHealth::Up, [4, 4, 8, 8])] {
+        model.set(2, health);
+        model.set(3, health);
+        model.settle();
+        assert_eq!(model.counts(), expected);
     }
 }
 

@@ -25,8 +25,10 @@ pub(super) async fn run(directory: &Directory) {
     let mut checked = None;
     loop {
         checked = directory.local.history.later_than(checked).await;
-        // `cluster recover` reports the disagreements first.
-        while directory.local.shards.has_unfinished_recovery() {
+        // `cluster recover` reports the disagreements first. A node that has just joined may not know of it yet.
+        let shards = &directory.local.shards;
+        while directory.cluster.read_barrier(shards.meta()).await.is_err() || shards.has_unfinished_recovery()
+        {
             tokio::time::sleep(RETRY_PAUSE).await;
         }
         while let Err(error) = Box::pin(repair_all(directory)).await {
