@@ -108,10 +108,9 @@ impl Connection {
                 .or_else(|| Some(with_schemes(&context?.admin)))
                 .unwrap_or_else(|| DEFAULT_ADMIN.to_owned()),
             tenant: flags.tenant.cloned().or_else(|| context.filter(|_| !spans_tenants)?.tenant.clone()),
-            token_file: cli
-                .token_file
-                .clone()
-                .or_else(|| context.filter(|_| !has_token_variable)?.token_file.clone()),
+            token_file: cli.token_file.clone().or_else(|| {
+                context.filter(|_| !has_token_variable && cli.cert.is_none())?.token_file.clone()
+            }),
             ca: cli.ca.clone().or_else(|| context.filter(|_| !overrides("DURAMEN_CA"))?.ca.clone()),
             certificate: CertificateFiles::select(cli, context, environment),
             context: name,
@@ -156,6 +155,12 @@ impl Connection {
             );
             error.with_advice_for(ErrorCode::InvalidArgument, &advice)
         })?;
+        // A certificate on the command line, or in a context that is named there, overrides a token in the environment.
+        if self.token_file.is_none()
+            && (cli.cert.is_some() || (cli.context.is_some() && self.certificate.cert.is_some()))
+        {
+            credentials = credentials.without_token();
+        }
         credentials = self.certificate.add_to(credentials)?;
         if url.split(',').all(is_on_this_machine) {
             let node = LocalNode::find();

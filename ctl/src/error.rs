@@ -15,8 +15,8 @@ pub const FAILED: u8 = 1;
 pub const USAGE: u8 = 2;
 pub const UNKNOWN_OUTCOME: u8 = 3;
 
-const UNAUTHENTICATED_ADVICE: &str = "pass a valid token with --token-file, DURAMEN_TOKEN_FILE or a context; the bootstrap token is \
-                                      admin.token in the node's data directory";
+const UNAUTHENTICATED_ADVICE: &str = "pass a valid token with --token-file, DURAMEN_TOKEN_FILE or a context, or a certificate with --cert; \
+                                      the bootstrap token is admin.token in the node's data directory";
 const PERMISSION_DENIED_ADVICE: &str =
     "check --tenant, or use a token with more rights; `duramenctl token whoami` shows this token's rights";
 const UNKNOWN_OUTCOME_ADVICE: &str =

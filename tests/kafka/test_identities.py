@@ -232,8 +232,47 @@ def test_rollback_stays_possible_until_finalize(tmp_path):
         restart(Path(os.environ["LAST_RELEASE"]))
         assert create("old") is None
         restart(BINARIES)
+        node.ctl("restore-point", "create", "unfinalized")
         node.ctl("cluster", "finalize")
         login = Login(node.ca, "default", (tmp_path / "old").read_text().strip(), "old", SCRAM)
         assert_rejected(node, login)
         assert create("old") is True
         assert RawClient(node.kafka, login=login).topics()
+
+        node.restore("unfinalized", "branch")
+        node.start()
+        with pytest.raises(CommandError, match="SCRAM keys of old"):
+            node.ctl("token", "accept-restored")
+        restart(Path(os.environ["LAST_RELEASE"]))
+        assert RawClient(node.kafka, login=replace(login, mechanism="PLAIN")).topics()
+        restart(BINARIES)
+        node.ctl("cluster", "finalize")
+        node.ctl("token", "accept-restored")
+        assert RawClient(node.kafka, login=login).topics()
+
+
+@pytest.mark.parametrize("mode", ["require", "accept"])
+def test_ended_mapping_never_falls_back_to_another_one_or_another_tenant(tmp_path, mode):
+    def grant(name):
+        node.ctl("token", "create", name, "--uri", uri("shop"), "--tenant", "shop", "--allow", "read")
+
+    node = secure(Node(tmp_path))
+    node.settings["access.tokens"] = mode
+    login = Login(node.ca, "", None, certificate=issue(node.authority, tmp_path, "shop"))
+    (tmp_path / "chain.pem").write_text(node.ca.read_text() + login.certificate.read_text())
+    with node:
+        node.ctl("tenant", "create", "shop")
+        node.ctl("restore-point", "create", "earlier")
+        assert "CN=shop" in node.ctl("token", "create", "wide", "--subject-of", "chain.pem", "--allow", "admin")
+        grant("first")
+        node.ctl("token", "revoke", "first")
+        assert_rejected(node, login, "was revoked")
+        grant("second")
+        node.restore("earlier")
+        node.start()
+        assert_rejected(node, login)
+        grant("third")
+        connect(node, login)
+        node.ctl("token", "revoke", "third")
+        node.ctl("token", "accept-restored")
+        assert_rejected(node, login)

@@ -52,6 +52,11 @@ impl Credentials {
         Self { token: Some(token), token_file: None, ..self }
     }
 
+    #[must_use]
+    pub fn without_token(self) -> Self {
+        Self { token: None, token_file: None, ..self }
+    }
+
     /// Loads the token from a file. If a node later rejects the token, the client reads the file again, so the token can be rotated without
     /// a restart.
     pub fn with_token_file(self, file: &Path) -> Result<Self, Error> {

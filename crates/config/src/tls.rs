@@ -157,7 +157,7 @@ impl Certificate {
                 return Err(problem);
             }
             self.loaded.store(Arc::new(loaded));
-            tracing::info!(%file, "loaded a new TLS certificate");
+            tracing::info!(%file, client_ca = self.files.client_ca.as_ref().and_then(|ca| ca.to_str()), "loaded a new TLS certificate");
         }
         Ok(())
     }

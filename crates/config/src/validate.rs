@@ -65,6 +65,13 @@ fn access(config: &Config, found: &mut Vec<(&'static str, String)>) {
         }
     }
     if listen.client_ca.is_some() {
+        if listen.client_ca == peers.ca {
+            found.push((
+                "listen.client_ca",
+                "must differ from peers.ca, because that CA can issue certificates with full access"
+                    .to_owned(),
+            ));
+        }
         if listen.certificate.is_none() {
             found.push(("listen.client_ca", "requires listen.certificate to be set too".to_owned()));
         }

@@ -6,8 +6,8 @@ use rustls::pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
 use x509_cert::Certificate;
 use x509_cert::der::Decode as _;
-use x509_cert::ext::pkix::SubjectAltName;
 use x509_cert::ext::pkix::name::GeneralName;
+use x509_cert::ext::pkix::{BasicConstraints, SubjectAltName};
 use x509_cert::name::Name;
 
 const MAX_NAME_BYTES: usize = 2048;
@@ -26,7 +26,7 @@ pub enum ClientName {
 #[non_exhaustive]
 pub enum InvalidClientName {
     #[error(
-        "a subject must be a whole distinguished name, such as CN=shop,O=Acme; `openssl x509 -noout -subject -nameopt RFC2253` prints it"
+        "a subject must be a whole distinguished name, such as CN=shop,O=Acme; `duramenctl token create --subject-of FILE` takes it from a certificate"
     )]
     Subject,
     #[error("a URI must have a scheme, and no spaces or wildcards, as in spiffe://example.org/shop")]
@@ -52,15 +52,29 @@ impl ClientName {
         names
     }
 
+    /// The subject of a chain's only certificate that is not a CA's.
+    pub fn subject_of(chain: &[CertificateDer<'_>]) -> Option<Self> {
+        let is_authority = |der: &CertificateDer<'_>| {
+            Certificate::from_der(der).is_ok_and(|found| {
+                matches!(
+                    found.tbs_certificate().get_extension(),
+                    Ok(Some((_, BasicConstraints { ca: true, .. })))
+                )
+            })
+        };
+        let [own] = Vec::from_iter(chain.iter().filter(|der| !is_authority(der)))[..] else { return None };
+        Self::all_of(own).pop().filter(|name| matches!(name, Self::Subject(_)))
+    }
+
     /// Converts a name that a person has typed to the form that [`Self::all_of`] returns.
     pub fn normalised(self) -> Result<Self, InvalidClientName> {
         match self {
             Self::Subject(text) => {
-                let name =
-                    (text.len() <= MAX_NAME_BYTES).then(|| without_padding(&text).parse::<Name>().ok());
+                let name = (text.len() <= MAX_NAME_BYTES).then(|| to_rfc_4514(&text)?.parse::<Name>().ok());
                 name.flatten().map(|name| Self::Subject(name.to_string())).ok_or(InvalidClientName::Subject)
             }
             Self::Uri(uri) => {
+                let uri = uri.trim_start_matches("URI:").to_owned();
                 let is_plain = uri.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'*');
                 (is_plain && uri.contains(':') && uri.len() <= MAX_NAME_BYTES)
                     .then_some(Self::Uri(uri))
@@ -70,20 +84,30 @@ impl ClientName {
     }
 }
 
-/// Removes the space that keytool prints after each separating comma, and the label that OpenSSL prints first.
-fn without_padding(subject: &str) -> String {
+/// Converts keytool's spaces and quotes to RFC 4514, and removes the label that OpenSSL prints first. `None` for other separators.
+fn to_rfc_4514(subject: &str) -> Option<String> {
     let mut result = String::new();
+    let mut is_quoted = false;
     let mut characters =
         subject.trim_start().trim_start_matches("subject=").trim_end_matches(['\r', '\n']).chars().peekable();
     while let Some(character) = characters.next() {
-        result.push(character);
         match character {
-            '\\' => result.extend(characters.next()),
-            ',' => while characters.next_if_eq(&' ').is_some() {},
-            _ => {}
+            // The parser miscounts a backslash before an escaped comma, unless it is written in hexadecimal.
+            '\\' if characters.next_if_eq(&'\\').is_some() => result.push_str(r"\5c"),
+            '\\' => result.extend([character, characters.next()?]),
+            '"' => is_quoted = !is_quoted,
+            ',' | '+' | ';' | '#' if is_quoted => result.extend(['\\', character]),
+            ';' => return None,
+            ' ' if !is_quoted && characters.peek() == Some(&'+') => {}
+            ',' | '+' => {
+                result.push(character);
+                while characters.next_if_eq(&' ').is_some() {}
+            }
+            _ => result.push(character),
         }
     }
-    result
+    let has_slashes = ["/CN=", "/O=", "/OU="].iter().any(|separator| result.contains(separator));
+    (!is_quoted && !has_slashes).then_some(result)
 }
 
 /// Stored mappings are identified by this text, so it must never change.
@@ -113,6 +137,10 @@ mod tests {
             ("/O=Acme/CN=shop", None),
             ("O = Acme, CN = shop", None),
             ("shop", None),
+            ("CN=a/O=b", None),
+            ("CN=a;O=b", None),
+            (r#"OU=a + OU=b, O="Acme, Inc.""#, Some(r"OU=a+OU=b,O=Acme\, Inc.")),
+            (r"CN=a\\\,b", Some(r"CN=a\\\,b")),
             ("", None),
         ] {
             let found = ClientName::Subject(typed.to_owned()).normalised().ok();

@@ -68,8 +68,19 @@ pub async fn audit(client: &Client, to: &Connection, args: &AuditArgs) -> Result
 
 fn line(entry: &Value) -> String {
     let [time, actor, act, outcome] = ["time", "actor", "act", "outcome"].map(|name| text(&entry[name]));
-    let more =
-        ["tenant", "stream", "cursor", "restore_point", "token", "to", "count", "detail", "from", "node"];
+    let more = [
+        "certificate",
+        "tenant",
+        "stream",
+        "cursor",
+        "restore_point",
+        "token",
+        "to",
+        "count",
+        "detail",
+        "from",
+        "node",
+    ];
     let more = more.into_iter().filter_map(|name| Some(format!(" {name}={}", field(entry.get(name)?))));
     format!("{time:27}  {actor:12}  {act:16}  {outcome} {}", more.collect::<String>())
 }

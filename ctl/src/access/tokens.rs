@@ -80,6 +80,17 @@ pub async fn token(to: &Connection, command: &TokenCommand) -> Result<(), Comman
     let default = if action == Action::Read { ADMIN_TIMEOUT } else { ADMIN_ACTION_TIMEOUT };
     let response = call(to, action, &path, default).await?.document(&path)?;
     if to.as_json { output::json(&response) } else { show(&response) }?;
+    let postponed = Vec::from_iter(items(&response["postponed"]).map(text));
+    if !postponed.is_empty() {
+        return Err(CommandError::failed(
+            "cluster",
+            format!(
+                "the tokens were accepted, but not the certificate mappings or SCRAM keys of {}, which need feature level 3",
+                postponed.join(", ")
+            ),
+            "unless you are rolling back, run `duramenctl cluster finalize`, and repeat this command",
+        ));
+    }
     if matches!(command, TokenCommand::Revoke { .. }) {
         super::check_propagation(&response, "some nodes may still accept the token")?;
     }

@@ -135,12 +135,23 @@ impl Report {
             self.add(address, Check::Clock, Outcome::Ok, clock);
         }
         let other = &peer.description;
-        if let Some((ours, theirs)) = own.shards.zip(other.shards).filter(|(ours, theirs)| ours != theirs) {
+        // A node without the setting adopts the count of a running cluster, but bootstraps with the default.
+        if own.shards != other.shards && (own.shards.is_some() || peer.node_version.is_none()) {
+            let [theirs, ours] = [other.shards, own.shards]
+                .map(|count| count.map_or("not set".to_owned(), |count| count.to_string()));
             self.add(
                 address,
                 Check::Settings,
                 Outcome::Failed,
                 format!("cluster.shards is {theirs} there, and {ours} here"),
+            );
+        }
+        if let Some(theirs) = other.archive.as_ref().filter(|_| other.archive != own.archive) {
+            self.add(
+                address,
+                Check::Settings,
+                Outcome::Failed,
+                format!("it has another archive ({theirs}); give every node the same one"),
             );
         }
         if !other.join.is_empty() && other.join != own.join {
@@ -167,7 +178,7 @@ impl fmt::Display for Report {
             f,
             "{}",
             if self.has_passed() {
-                "this machine can form a cluster with these peers"
+                "all checks have passed; `duramen-restore check` tests the archive"
             } else {
                 "fix the failed checks, and run this again"
             }

@@ -108,6 +108,7 @@ impl Prober<'_> {
                     address: node.address,
                     join: [].into(),
                     shards: Some(node.shards),
+                    archive: None,
                     time: node.wall,
                 };
                 (description, Some(node.version))

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use duramen_config::Config;
 use duramen_replication::peers::RequestHandler;
+use duramen_types::access::redacted_archive;
 use duramen_types::{Clock as _, HybridTime, SystemClock};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, pending, ready};
@@ -22,12 +23,17 @@ pub(super) struct Description {
     /// `cluster.join`. A running node doesn't report it.
     pub(super) join: BTreeSet<String>,
     pub(super) shards: Option<u16>,
+    /// The archive's location and branch, without parameters. A running node doesn't report it.
+    pub(super) archive: Option<String>,
     pub(super) time: HybridTime,
 }
 
 impl Description {
     pub(super) fn of(config: &Config) -> Self {
         let join = config.cluster.join.iter().flat_map(|list| list.split(',')).map(str::trim);
+        let url = redacted_archive(config.archive.url.as_deref().unwrap_or("none"));
+        let location =
+            url.split('?').next().unwrap_or_default().trim_start_matches("file://").trim_end_matches('/');
         Self {
             process: uuid::Uuid::new_v4().as_u64_pair().0,
             address: config
@@ -37,6 +43,10 @@ impl Description {
                 .unwrap_or_else(|| config.peers_address().to_string()),
             join: join.filter(|address| !address.is_empty()).map(str::to_owned).collect(),
             shards: config.cluster.shards,
+            archive: Some(format!(
+                "{location}, branch {}",
+                config.archive.branch.clone().unwrap_or_default()
+            )),
             time: HybridTime::ZERO,
         }
     }

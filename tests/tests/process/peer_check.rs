@@ -64,7 +64,7 @@ fn wrong_port_name_clock_and_shard_count_are_found_beside_a_node() -> Result<()>
     let directory = tempfile::tempdir()?;
     let [own, peer, closed] = free_addresses()?;
     let node = NodeSettings::in_directory(directory.path()).set("listen.peers", &peer.to_string()).start()?;
-    let check = |program, more: &str| doctor(program, own, &format!("{own},{peer}{more}"), "0s");
+    let check = |program, more: &str| doctor(program, own, &format!("{own},{peer}{more}"), "1s");
     assert_eq!(failures(&check(Tool::node()?, ""))?, [""; 0]);
     assert_eq!(failures(&doctor(Tool::node()?, peer, &peer.to_string(), "0s"))?, [""; 0]);
     let alias = format!("localhost:{}", peer.port());
@@ -79,5 +79,18 @@ fn wrong_port_name_clock_and_shard_count_are_found_beside_a_node() -> Result<()>
     let late = Tool::at(&faketime).line("-m --exclude-monotonic -f -10").args([&programs()?.duramen]);
     let found = failures(&check(late, "").line("--set cluster.shards=77"))?;
     assert_eq!(found, [format!("{peer} clock"), format!("{peer} settings")]);
+    Ok(())
+}
+
+#[test]
+fn setting_that_only_one_machine_has_is_found() -> Result<()> {
+    for setting in ["cluster.shards=4", "archive.url=/nowhere"] {
+        let [a, b] = free_addresses()?;
+        let _other = doctor(Tool::node()?, b, &format!("{a},{b}"), "60s").args(["--set", setting]).spawn()?;
+        assert_eq!(
+            failures(&doctor(Tool::node()?, a, &format!("{a},{b}"), "60s"))?,
+            [format!("{b} settings")]
+        );
+    }
     Ok(())
 }

@@ -4,6 +4,7 @@ use std::io;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::AsyncReadExt as _;
 use tokio::process::{Child, Command};
@@ -13,6 +14,8 @@ use super::key_file::{InvalidKeyFile, KeyFile, parse_secret};
 use crate::AccessProblem;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// How long output is still read after the program has exited.
+const OUTPUT_LINGER: Duration = Duration::from_secs(1);
 const MAX_OUTPUT_BYTES: usize = 16 << 10;
 /// `EX_TEMPFAIL` of sysexits.h.
 const TEMPORARY_FAILURE: i32 = 75;
@@ -26,11 +29,13 @@ pub(super) struct KeyCommand {
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Error {
-    #[error("could not be run: {0}; check the program's path and permissions")]
+    #[error("could not be run: {0}; check the program's path and permissions, and a script's first line")]
     Io(#[from] io::Error),
     #[error("did not finish within {TIMEOUT:?}; it must not wait for input")]
     Timeout,
-    #[error("failed with {0}; its output is never logged, so run it as the same user to see why")]
+    #[error(
+        "failed with {0}; its output is never logged, so run it as the same user to see why, and note that ~ and $ are not expanded"
+    )]
     Failed(ExitStatus),
     #[error("printed more than {MAX_OUTPUT_BYTES} bytes, which is too much for a key")]
     TooLong,
@@ -84,7 +89,14 @@ impl ProcessGroup {
     async fn read_key(&mut self) -> Result<KeyFile, Error> {
         let mut output = Vec::new();
         let stdout = self.0.stdout.take().expect("standard output is piped");
-        if stdout.take(MAX_OUTPUT_BYTES as u64 + 1).read_to_end(&mut output).await? > MAX_OUTPUT_BYTES {
+        let mut stdout = stdout.take(MAX_OUTPUT_BYTES as u64 + 1);
+        // An agent that the program has started may keep the pipe open.
+        tokio::select! {
+            biased;
+            read = stdout.read_to_end(&mut output) => read.map(drop)?,
+            () = self.0.wait().then(|_| tokio::time::sleep(OUTPUT_LINGER)) => {}
+        }
+        if output.len() > MAX_OUTPUT_BYTES {
             return Err(Error::TooLong);
         }
         let status = self.0.wait().await?;
@@ -104,6 +116,13 @@ impl Drop for ProcessGroup {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn child_that_keeps_the_pipe_open_is_not_awaited() {
+        // The child ends when its writes fail.
+        let command = KeyCommand::parse("sh -c 'printf %064d 7; while echo; do sleep 1; done &'").unwrap();
+        assert_eq!(*command.run().await.unwrap().encode(), format!("{:064}\n", 7));
+    }
 
     #[tokio::test]
     async fn timeout_kills_the_children_of_a_script() {

@@ -39,9 +39,13 @@ fn explain(error: &rustls::Error) -> String {
         Reason::InvalidPurpose | Reason::InvalidPurposeContext { .. } => {
             "lacks the extended key usage clientAuth"
         }
-        other => &format!(
-            "is invalid ({other}); it must be X.509 version 3, have basicConstraints=CA:FALSE, and be signed with SHA-256 or stronger"
-        ),
+        Reason::UnsupportedSignatureAlgorithmContext { .. }
+        | Reason::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
+            "has an unsupported signature; sign it with SHA-256 or SHA-384, by an RSA, P-256 or P-384 key"
+        }
+        other => {
+            &format!("is invalid ({other}); it must be X.509 version 3, and have basicConstraints=CA:FALSE")
+        }
     };
     text.to_owned()
 }

@@ -43,6 +43,7 @@ pub struct Presented<'a> {
     token: std::result::Result<TokenHash, Invalid>,
     /// The names of a verified client certificate.
     certificate: Option<&'a [ClientName]>,
+    selects_tenant: bool,
 }
 
 impl<'a> Presented<'a> {
@@ -50,7 +51,13 @@ impl<'a> Presented<'a> {
     pub fn header(authorization: Option<&[u8]>) -> Self {
         let token =
             authorization.ok_or(Invalid::Missing).and_then(|header| bearer(header).ok_or(Invalid::Malformed));
-        Self { token, certificate: None }
+        Self { token, certificate: None, selects_tenant: false }
+    }
+
+    /// For a client that names no tenant, so that its certificate's mapping gives it one. An invalid mapping then fails even if tokens are
+    /// optional, because the client's records would go to another tenant.
+    pub fn without_tenant() -> Self {
+        Self { selects_tenant: true, ..Self::header(None) }
     }
 
     #[must_use]
@@ -77,14 +84,17 @@ impl Access {
         }
         let is_required = self.store.mode == Tokens::Require && caller.entrance != Entrance::Probe;
         let mut found = self.identify(caller, presented);
-        if is_required && self.may_be_outdated(&found) {
+        let needs_mapping = presented.selects_tenant && presented.certificate.is_some();
+        if (is_required || needs_mapping) && self.may_be_outdated(&found) {
             self.refresh_table().await?;
             found = self.identify(caller, presented);
         }
         if let Ok(token) | Err(Invalid::Expired(token)) = &found {
             self.quotas.note_use(token);
         }
-        if let (Err(invalid), true) = (&found, is_required) {
+        if let Err(invalid) = &found
+            && (is_required || (needs_mapping && !matches!(invalid, Invalid::Unmapped(_))))
+        {
             return Err(self.rejection(invalid, caller.from));
         }
         let token = found.as_ref().ok().filter(|_| is_required);
@@ -136,7 +146,7 @@ impl Access {
             found = verify();
         }
         let (hash, response) = found.map_err(|invalid| self.rejection(&invalid, from))?;
-        Ok((Presented { token: Ok(hash), certificate: None }, response))
+        Ok((Presented { token: Ok(hash), ..Presented::header(None) }, response))
     }
 
     async fn refresh_table(&self) -> Result<()> {

@@ -65,6 +65,14 @@ impl Access {
         if let Some(tenant) = &token.tenant {
             self.tenants.check_exists(tenant).await?;
         }
+        // A mapping's hash depends on the earlier revocations of its name, including those before a restore.
+        if token.certificate.is_some()
+            && self.store.known.read().may_wait()
+            && let Some(parents) = self.parents_table().await?
+        {
+            self.broadcast
+                .restrict(&Restrictions { revoked: parents.restrictions.revoked, ..Restrictions::default() });
+        }
         let largest = MAX_TABLE_BYTES.min(self.store.config.load().wal.segment_size.as_u64() / 4);
         self.sync
             .change_table(|table| {

@@ -7,7 +7,7 @@ use duramen_api::{Code, Error, Result};
 use duramen_archive::{Branch, BranchView, DeletionMarker, History, last_token_table};
 use duramen_config::Tokens;
 use duramen_types::access::ACCESS_STREAM;
-use duramen_types::{BranchName, HybridTime};
+use duramen_types::{BranchName, FeatureLevel, HybridTime, TokenName};
 use futures::future::BoxFuture;
 
 use super::Access;
@@ -16,19 +16,33 @@ use super::log::reserved;
 use super::table::{Restrictions, Table};
 use super::trimmed::TrimmedReader;
 use crate::archiving::archive_error;
+use crate::errors::not_proposed;
 
 /// The pause after a failed read of the parent's table. Each attempt takes many requests to the archive.
 const RETRY_DELAY: std::time::Duration = std::time::Duration::from_secs(10);
 
 impl Access {
-    /// Takes over the parent's tokens and limits.
-    pub(crate) async fn accept_restored(&self) -> Result<()> {
-        let parents = self.parents_table().await?.ok_or_else(|| {
+    /// Takes over the parent's tokens and limits. Returns the tokens whose mapping or SCRAM keys must wait for a higher feature level.
+    pub(crate) async fn accept_restored(&self) -> Result<Vec<TokenName>> {
+        let mut parents = self.parents_table().await?.ok_or_else(|| {
             Error::new(
                 Code::InvalidArgument,
                 "this cluster was not restored, so there are no tokens to accept",
             )
         })?;
+        let meta = self.local.shards.meta();
+        meta.read_barrier().await.map_err(|reason| not_proposed("cannot read the feature level", &reason))?;
+        let postponed = if meta.view.level() < FeatureLevel::CREDENTIALS {
+            parents.remove_credentials()
+        } else {
+            Vec::new()
+        };
+        if !postponed.is_empty() {
+            tracing::warn!(
+                tokens = postponed.len(),
+                "for certificates and SCRAM, run `duramenctl cluster finalize` and then `token accept-restored` again"
+            );
+        }
         self.sync
             .change_table(|table| {
                 table.inherit(&parents);
@@ -36,6 +50,7 @@ impl Access {
                 Ok(())
             })
             .await
+            .map(|()| postponed)
     }
 
     /// Loads, once, the parent's tokens that wait for acceptance. Accepts them if the configuration says so.

@@ -136,21 +136,19 @@ impl TokenState {
         }
     }
 
-    /// The token of the first name that has a valid one.
+    /// The first name that has ever been mapped decides. Otherwise the end of a narrow mapping could uncover a wider one.
     pub(super) fn find_mapping(&self, names: &[ClientName], now: HybridTime) -> Result<Arc<Token>, Invalid> {
         let restrictions = &self.stored.restrictions;
-        let mut reason = None;
         for name in names {
             match self.find(&restrictions.mapping_hash(name), now) {
-                Ok(token) => return Ok(token),
-                Err(expired @ Invalid::Expired(_)) => reason = Some(expired),
-                Err(_) if restrictions.has_revoked(name) => {
-                    reason = reason.or(Some(Invalid::MappingRevoked(name.clone())))
+                Err(Invalid::Unknown) if restrictions.has_revoked(name) => {
+                    return Err(Invalid::MappingRevoked(name.clone()));
                 }
-                Err(_) => {}
+                Err(Invalid::Unknown) => {}
+                found => return found,
             }
         }
-        Err(reason.unwrap_or_else(|| self.unless_restored(Invalid::Unmapped(names.to_vec()))))
+        Err(self.unless_restored(Invalid::Unmapped(names.to_vec())))
     }
 
     /// The token that a SCRAM client has proved to know, and the final message for that client.

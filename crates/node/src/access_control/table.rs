@@ -175,9 +175,25 @@ impl Table {
         self.tokens.retain(|token| !self.restrictions.revoked.contains(&token.hash));
     }
 
+    /// Removes what releases before feature level 3 can't decode, and returns the affected tokens.
+    pub(super) fn remove_credentials(&mut self) -> Vec<TokenName> {
+        let mut affected = Vec::new();
+        self.tokens.retain_mut(|token| {
+            if token.scram.take().is_some() || token.certificate.is_some() {
+                affected.push(token.name.clone());
+            }
+            token.certificate.is_none()
+        });
+        affected
+    }
+
     /// Merges an older table, except for the bootstrap tokens of its nodes. A duplicate name gets a suffix, so that no client is locked
     /// out.
     pub(super) fn inherit(&mut self, older: &Self) {
+        let credentials = BTreeMap::from_iter(older.tokens.iter().map(|token| (token.hash, &token.scram)));
+        for token in self.tokens.iter_mut().filter(|token| token.scram.is_none() && token.node.is_none()) {
+            token.scram = credentials.get(&token.hash).copied().cloned().flatten();
+        }
         let hashes: BTreeSet<_> = self.tokens.iter().map(|token| token.hash).collect();
         let mut names: BTreeSet<_> = self.tokens.iter().map(|token| token.name.clone()).collect();
         for token in older.tokens.iter().filter(|token| token.node.is_none() && !hashes.contains(&token.hash))

@@ -207,8 +207,13 @@ impl Guard {
     }
 
     pub async fn accept_restored(&self) -> Result<Value> {
-        self.administer(Entry::of("accept_restored"), self.node().access().accept_restored()).await?;
-        Ok(self.node().access().tokens().await)
+        let postponed =
+            self.administer(Entry::of("accept_restored"), self.node().access().accept_restored()).await?;
+        let mut list = self.node().access().tokens().await;
+        if !postponed.is_empty() {
+            list["postponed"] = json!(postponed);
+        }
+        Ok(list)
     }
 
     pub async fn limits(&self, tenant: &TenantName) -> Result<Value> {

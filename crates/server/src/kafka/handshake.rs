@@ -56,7 +56,7 @@ impl<'a> Handshake<'a> {
             ""
         };
         let guard =
-            self.edge.enter_connection(&self.origin, Presented::header(None)).await.map_err(|error| {
+            self.edge.enter_connection(&self.origin, Presented::without_tenant()).await.map_err(|error| {
                 match error.code {
                     Code::Unauthenticated if needs_sasl => unauthenticated(format!(
                         "this node requires SASL PLAIN or SCRAM with a token as the password{alternative}"

@@ -44,7 +44,7 @@ pub struct CreateArgs {
     /// Whole subject of the client certificates that get these rights, such as CN=shop,O=Acme.
     #[arg(long, value_name = "NAME", group = "credential")]
     subject: Option<String>,
-    /// Like --subject, with the subject of the first certificate in this file.
+    /// Like --subject, with the subject of the client certificate in this file.
     #[arg(long, value_name = "FILE", group = "credential")]
     subject_of: Option<PathBuf>,
     /// Like --subject, for a URI among the subject alternative names, such as spiffe://example.org/shop.
@@ -69,10 +69,9 @@ impl CreateArgs {
         };
         let bytes = read_small_bytes(file).map_err(|error| unusable(&error))?;
         let parsed = CertificateFile::parse(&bytes).map_err(|error| unusable(&error))?;
-        let subject = ClientName::all_of(&parsed.certificates[0])
-            .pop()
-            .filter(|name| matches!(name, ClientName::Subject(_)));
-        subject.map(Some).ok_or_else(|| unusable(&"the certificate has no subject"))
+        ClientName::subject_of(&parsed.certificates).map(Some).ok_or_else(|| {
+            unusable(&"it must have exactly one certificate that is not a CA's, and that one needs a subject")
+        })
     }
 }
 

@@ -1,12 +1,13 @@
 //! What is known of a table, as metrics and as a health report. Neither contains an error message, because the port has no authentication.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use duramen_table::{Event, Lag, Status};
 use duramen_types::{Clock as _, SystemClock};
 use metrics::{counter, describe_counter, describe_gauge, gauge};
 use metrics_exporter_prometheus::PrometheusBuilder;
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 /// An older measurement of the lag is not reported.
 const MAX_LAG_AGE: Duration = Duration::from_secs(15);
@@ -85,7 +86,10 @@ impl Observation {
     }
 
     fn measured_lag(&self) -> Option<&Lag> {
-        self.lag.as_ref().filter(|(_, time)| time.elapsed() < MAX_LAG_AGE).map(|(lag, _)| lag)
+        self.lag
+            .as_ref()
+            .filter(|(_, time)| time.elapsed() < MAX_LAG_AGE.min(self.max_lag))
+            .map(|(lag, _)| lag)
     }
 
     /// The time since the table was last current is an upper bound, which needs no cluster.

@@ -34,10 +34,7 @@ fn context_presents_its_certificate_and_a_foreign_one_is_explained() -> Result<(
     }
     let site = Site::start("optional")?;
     site.identities("shop", "read")?;
-    let ctl = site
-        .ctl("")?
-        .variable("DURAMEN_TOKEN", "")
-        .variable("XDG_CONFIG_HOME", &site.directory.path().to_string_lossy());
+    let ctl = site.ctl("")?.variable("XDG_CONFIG_HOME", &site.directory.path().to_string_lossy());
     let addresses =
         format!("-e {} --admin {}", site.node.client_url(), site.node.admin_url()).replace("http", "https");
     let foreign = Authority::new()?;

@@ -276,6 +276,7 @@ pub(super) const ALL: &[(&str, &str, &[Field])] = &[
         ("mode", "string", "The responding node's `access.tokens`."),
         ("nodes", "array of [NodeAccess](#nodeaccess)", "Whether each node has the current revocations and quotas."),
         ("tokens", "array of [Token](#token)", "The tokens, sorted by name."),
+        ("postponed", "array of strings, optional", "Only after accepting restored tokens below feature level 3: those whose mapping or SCRAM keys were left out."),
         ("scram", "boolean", "Whether new tokens can support SCRAM, which requires feature level 3."),
     ]),
     ("AccessChange", "The result of a revocation or quota change. The change takes effect on all reachable nodes at once, even before it is committed.", &[
