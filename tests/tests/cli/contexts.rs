@@ -59,6 +59,7 @@ fn context_supplies_both_ports_token_ca_and_tenant() -> Result<()> {
     let token_file = node.data().canonicalize()?.join("admin.token");
     let expected = json!({
         "name": "prod", "current": false, "endpoint": endpoint, "admin": admin, "token_file": token_file, "ca": ca, "tenant": "acme",
+        "cert": null, "cert_key": null,
     });
     ensure!(user.json("context show prod")? == expected && user.json("context list")? == expected);
     ensure!(user.file().metadata()?.permissions().mode() & 0o777 == 0o600);

@@ -110,10 +110,11 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     ),
 ];
 
-/// The sections whose commands are run by `recovery/disasters.rs`, `cluster.rs` or `tests/kafka/test_placement.py`.
+/// The sections whose commands are run by `recovery/disasters.rs`, `cluster.rs`, `tables/service.rs` or `tests/kafka/test_placement.py`.
 const RUN_BY_OTHER_TESTS: &[(&str, &str)] = &[
     (RUNBOOK, "Shard majority lost"),
     (RUNBOOK, "Shard moves blocked"),
+    (RUNBOOK, "Table unhealthy"),
     ("cluster.md", "Three nodes on one machine"),
     ("cluster.md", "Three nodes with TLS"),
     ("disaster-recovery.md", "Continue without a copy of the bucket"),
