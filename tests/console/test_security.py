@@ -142,4 +142,4 @@ def test_setting_disables_the_console_and_its_routes(tmp_path):
 
 def test_sign_in_form_is_not_served_without_tls(secure_cluster):
     with pytest.raises(HTTPError, match="400"):
-        secure_cluster.nodes[0].admin("/ui/")
+        urlopen(f"http://{secure_cluster.nodes[0].host}:{ADMIN_PORT}/ui/")
