@@ -217,6 +217,36 @@ fn reads_and_kafka_requests_are_traced() -> Result<()> {
 }
 
 #[test]
+fn read_trace_names_the_source_of_the_records() -> Result<()> {
+    let runtime = tokio::runtime::Runtime::new()?;
+    let directory = tempfile::tempdir()?;
+    let path = |name| directory.path().join(name);
+    let settings = |data| NodeSettings::in_directory(&path(data)).archive_in_directory(&path("archive"));
+    let traced_read = |settings: NodeSettings, source| {
+        let (collector, address) = runtime.block_on(Collector::collect())?;
+        let mut node = settings.set("telemetry.otlp_endpoint", &format!("http://{address}")).start()?;
+        ureq::get(format!("{}/v1/tenants/default/streams/s/records", node.client_url()))
+            .header("traceparent", format!("00-{HTTP_TRACE_ID}-{CLIENT_SPAN_ID}-01"))
+            .call()?
+            .body_mut()
+            .read_to_string()?;
+        node.terminate()?;
+        let spans = collector.spans();
+        let read = single_span(&spans, HTTP_TRACE_ID, "read")?;
+        assert_eq!(single_span(&spans, HTTP_TRACE_ID, source)?.parent_span_id, read.span_id);
+        anyhow::Ok(())
+    };
+    let mut node = settings("original").start()?;
+    assert_eq!(node.append("s", "ack=archived", "one")?.0, 200);
+    node.terminate()?;
+
+    traced_read(settings("original").variable("FAILPOINTS", ""), "wal")?;
+    traced_read(settings("original").variable("FAILPOINTS", "shards.remote=return"), "remote")?;
+    Tool::restore(&path("archive").to_string_lossy())?.line("branch --latest cold").succeed()?;
+    traced_read(settings("restored").set("archive.branch", "cold").variable("FAILPOINTS", ""), "archive")
+}
+
+#[test]
 fn unreachable_collector_does_not_affect_appends() -> Result<()> {
     let directory = tempfile::tempdir()?;
     // A port that nobody listens on.
