@@ -219,7 +219,8 @@ fn leader_needs_snapshot() -> Result<Harness> {
     let (mut harness, _) = acknowledged_by_isolated_leader()?;
     let had = harness.cluster.machines[0].positions().context("it runs")?;
     harness.cluster.end(0, End::Killed);
-    let until = harness.cluster.now() + WAIT_TIMEOUT;
+    // Each shard in turn may wait 10 s for the entries in flight to the isolated node, and two rounds of purges may be needed.
+    let until = harness.cluster.now() + WAIT_TIMEOUT + 2 * 10 * SECOND * u32::try_from(had.len())?;
     for at in 1..3 {
         while first_indexes(&mut harness.cluster, at)?
             .iter()
