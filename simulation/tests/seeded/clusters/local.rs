@@ -75,9 +75,12 @@ fn prepared(mut harness: Harness) -> Result<Harness> {
     Ok(harness)
 }
 
-/// Isolates the first node and has it acknowledge records that no other node has.
 fn acknowledged_by_isolated_leader() -> Result<(Harness, Appended)> {
-    let mut harness = prepared(three_nodes()?)?;
+    acknowledge_in_isolation(prepared(three_nodes()?)?)
+}
+
+/// Isolates the first node and has it acknowledge records that no other node has.
+fn acknowledge_in_isolation(mut harness: Harness) -> Result<(Harness, Appended)> {
     isolate(&harness.cluster, 0);
     let mut acks = Vec::new();
     for (value, offset) in DISPLACED.into_iter().zip(3..) {
@@ -435,7 +438,14 @@ fn stays_reported(mut harness: Harness, ack: &Appended) -> Result<Harness> {
 }
 
 fn provisional_tail_cut() -> Result<Harness> {
-    let (mut harness, ack) = acknowledged_by_isolated_leader()?;
+    let mut harness = prepared(three_nodes()?)?;
+    // The records must not begin a segment: its first frame is known to be fsynced, so cutting that would count as corruption.
+    let newest = |harness: &Harness| harness.cluster.machines[0].files(FileKind::NewestSegment);
+    let before = newest(&harness);
+    while newest(&harness) == before {
+        harness.append()?;
+    }
+    let (mut harness, ack) = acknowledge_in_isolation(harness)?;
     harness.cluster.end(0, End::Killed);
     let machine = &mut harness.cluster.machines[0];
     let (file, length) = find_in_wal(machine, DISPLACED[2])?;
