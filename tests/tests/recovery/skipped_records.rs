@@ -251,6 +251,8 @@ fn start_on_a_disk_snapshot_rejects_only_the_lost_positions() -> Result<()> {
     assert_eq!([resume(&node, &before, 15)?, resume(&node, &after, 15)?], [[200; 2]; 2]);
     node.kill_9()?;
 
+    // An epoch is a time in seconds, so a start in the same second would repeat the discarded one (ADR 37).
+    std::thread::sleep(std::time::Duration::from_secs(1));
     let node = start("snapshot")?;
     append(&node, "orders", 20)?;
     assert_eq!(resume(&node, &before, 10)?, [200; 2]);
