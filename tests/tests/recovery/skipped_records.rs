@@ -4,7 +4,8 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
-use duramen_tests::{NodeProcess, NodeSettings, Tool, agent, free_addresses};
+use duramen_tests::{Deadline, NodeProcess, NodeSettings, Tool, agent, free_addresses};
+use duramen_types::{Clock as _, SystemClock};
 use serde_json::{Value, json};
 
 const ORIGIN_HEADERS: [&str; 2] = ["duramen-stream-id", "duramen-stream-epoch"];
@@ -252,7 +253,10 @@ fn start_on_a_disk_snapshot_rejects_only_the_lost_positions() -> Result<()> {
     node.kill_9()?;
 
     // An epoch is a time in seconds, so a start in the same second would repeat the discarded one (ADR 37).
-    std::thread::sleep(std::time::Duration::from_secs(1));
+    let second = || SystemClock::new().now().as_micros() / 1_000_000;
+    let discarded = second();
+    Deadline::after_secs(10)
+        .wait(|| (second() > discarded).then_some(()).context("the clock has stopped"))?;
     let node = start("snapshot")?;
     append(&node, "orders", 20)?;
     assert_eq!(resume(&node, &before, 10)?, [200; 2]);
