@@ -21,16 +21,16 @@ from raw import RawClient
 from store import Store
 from test_compaction import now, restore_tool
 from traffic import PARTITIONS, Traffic
-
-OUTDATED_LIST = "cannot-list-topics-while-a-shard-is-unavailable"
+from wire import Connection
 
 
 def values(node, topic, *options):
     return sorted(node.ctl("read", topic, "--all-partitions", "--format", "value", *options).split())
 
 
-def listed_topics(node):
-    return set(new_producer(node.kafka).list_topics(timeout=DEADLINE_SECONDS).topics)
+def assert_no_topic_list(node):
+    with pytest.raises(ConnectionError), Connection(node.kafka) as connection:
+        connection.call("Metadata", 12, topics=None)
 
 
 def interrupt(node, recover):
@@ -129,16 +129,17 @@ def test_shard_without_a_majority_gives_errors_until_it_is_recovered(tmp_path, t
             retry(outsider, "archive", "flush")
             for node in *lost, survivor:
                 node.kill()
-            assert listed_topics(outsider) >= {topic, OUTDATED_LIST}
             wait_for("an unknown lag", lambda: not retry(outsider, "archive", "status")["reachable"])
             fresh = new_producer(outsider.kafka)
-            listed = fresh.list_topics(timeout=DEADLINE_SECONDS).topics[topic]
+            wait_for("the archived topic", lambda: fresh.list_topics(topic, DEADLINE_SECONDS).topics[topic].partitions)
+            assert_no_topic_list(outsider)
+            listed = fresh.list_topics(topic, DEADLINE_SECONDS).topics[topic]
             leaders = [listed.partitions[index].leader for index in range(PARTITIONS)]
             assert leaders[0] == -1 and max(leaders) > 0
             survivor.start()
             with pytest.raises(CommandError, match="shard"):
                 outsider.ctl("stream", "list", "--timeout", "20s")
-            assert OUTDATED_LIST in listed_topics(outsider)
+            assert_no_topic_list(outsider)
             affected = [shard["shard"] for shard in retry(outsider, *recover, "--dry-run")["shards"]]
             assert 0 < len(affected) < 8
             served = next(index for index in range(8) if (first_shard - 1 + index) % 8 + 1 not in affected)

@@ -4,8 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
-use duramen_tests::{Deadline, NodeProcess, NodeSettings, Tool, agent, free_addresses};
-use duramen_types::{Clock as _, SystemClock};
+use duramen_tests::{NodeProcess, NodeSettings, Tool, agent, free_addresses};
 use serde_json::{Value, json};
 
 const ORIGIN_HEADERS: [&str; 2] = ["duramen-stream-id", "duramen-stream-epoch"];
@@ -252,11 +251,6 @@ fn start_on_a_disk_snapshot_rejects_only_the_lost_positions() -> Result<()> {
     assert_eq!([resume(&node, &before, 15)?, resume(&node, &after, 15)?], [[200; 2]; 2]);
     node.kill_9()?;
 
-    // An epoch is a time in seconds, so a start in the same second would repeat the discarded one (ADR 37).
-    let second = || SystemClock::new().now().as_micros() / 1_000_000;
-    let discarded = second();
-    Deadline::after_secs(10)
-        .wait(|| (second() > discarded).then_some(()).context("the clock has stopped"))?;
     let node = start("snapshot")?;
     append(&node, "orders", 20)?;
     assert_eq!(resume(&node, &before, 10)?, [200; 2]);

@@ -28,7 +28,6 @@ const TRANSACTION_KEY_TYPE: i8 = 1;
 const BROKER_ENDPOINT_TYPE: i8 = 1;
 /// A listing has no error code of its own. So that a failed listing doesn't look empty, it has one topic with this name and the error.
 const UNREADABLE_TIME_TOPIC: &str = "cannot-read-the-time-in-the-client-id";
-const UNAVAILABLE_SHARD_TOPIC: &str = "cannot-list-topics-while-a-shard-is-unavailable";
 
 pub(super) async fn metadata(
     cx: &Context,
@@ -45,19 +44,13 @@ pub(super) async fn metadata(
     let mut unknown_id = ErrorCode::UnknownTopicId;
     let listed = match listed {
         Ok(listed) => listed,
+        // Clients would ignore a failed entry, and take the rest for the whole list.
+        Err(error) if error.code.is_transient() && wanted.is_none() => {
+            return Err(ProtocolError::UnknownTopics);
+        }
         Err(error) if error.code.is_transient() => {
             unknown_id = ErrorCode::LeaderNotAvailable;
-            topics.push(topic(
-                cx,
-                UNAVAILABLE_SHARD_TOPIC,
-                Err(error.retried_as(ErrorCode::LeaderNotAvailable)),
-            ));
-            // A consumer with a pattern would otherwise give up its healthy topics.
-            match client.list_known_topics().await {
-                // Some clients ignore the failed entry.
-                None if wanted.is_none() => return Err(ProtocolError::UnknownTopics),
-                known => known.unwrap_or_default(),
-            }
+            client.list_known_topics().await.unwrap_or_default()
         }
         Err(error) => {
             topics.push(topic(cx, UNREADABLE_TIME_TOPIC, Err(error)));

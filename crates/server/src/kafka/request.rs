@@ -40,9 +40,7 @@ pub(crate) enum ProtocolError {
     Unusable,
     #[error("the client keeps sending requests for partitions or groups that other nodes lead")]
     Misdirected,
-    #[error(
-        "cannot list all topics, because neither a replica nor the archive has responded for an unavailable shard"
-    )]
+    #[error("cannot list all topics, because a shard is unavailable")]
     UnknownTopics,
     #[error("failed to encode the {api} response: {reason}")]
     Encode { api: &'static str, reason: String },
