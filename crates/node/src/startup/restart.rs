@@ -32,9 +32,8 @@ pub(super) async fn retry_epoch(shard: Arc<Shard>, catalog: Arc<Catalog>) {
     }
 }
 
-/// Whether the epoch would have to exceed the clock. A restore that follows at once could then begin the same one.
-pub(super) fn is_too_early(local: &LocalNode) -> bool {
-    due_shards(local).any(|shard| shard.local_state().kafka().epochs.would_run_ahead(local.wall_time()))
+pub(super) fn is_due(local: &LocalNode) -> bool {
+    due_shards(local).next().is_some()
 }
 
 /// A restored shard begins an epoch anyway, and nothing may be written to it before it is used.

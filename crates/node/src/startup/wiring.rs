@@ -131,7 +131,7 @@ pub(super) async fn activate(
     }
     let restarts_alone = is_restart && !is_member;
     let is_restored = local.shards.data_replicas().iter().any(|shard| shard.view.pending_epoch().is_some());
-    if config.listen.kafka.is_some() && (is_restored || (restarts_alone && restart::is_too_early(local))) {
+    if (is_restored && config.listen.kafka.is_some()) || (restarts_alone && restart::is_due(local)) {
         // A leader epoch is a time in seconds, and must exceed one that the discarded history may have begun just now.
         tokio::time::sleep(Duration::from_micros(1_000_000 - local.wall_time().as_micros() % 1_000_000))
             .await;

@@ -114,11 +114,6 @@ impl Epochs {
         epoch_at(time).max(self.newest().unwrap_or(FIRST_EPOCH).saturating_add(1))
     }
 
-    /// Whether an epoch that begins at `time` would exceed that time, because the previous one began in the same second.
-    pub fn would_run_ahead(&self, time: HybridTime) -> bool {
-        self.newest() == Some(epoch_at(time))
-    }
-
     pub(crate) fn last_restart(&self) -> Option<i32> {
         self.restarts.last().copied()
     }
