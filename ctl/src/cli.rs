@@ -11,6 +11,7 @@ mod restore;
 mod search;
 #[cfg(feature = "table")]
 mod table;
+mod transaction;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -30,6 +31,7 @@ pub use self::restore::{RestoreArgs, StreamRestoreArgs, TenantRestoreArgs};
 pub use self::search::SearchArgs;
 #[cfg(feature = "table")]
 pub use self::table::{CheckArgs, FollowArgs, QueryArgs, TableCommand};
+pub use self::transaction::TransactionCommand;
 use crate::access::{AuditArgs, TokenCommand};
 use crate::connection::{AdminArg, BeforeArgs, COMMON_OPTIONS_HEADING, EndpointArg, TenantArg, timeout};
 use crate::context::ContextName;
@@ -199,6 +201,16 @@ pub enum Command {
         tenant: TenantArg,
         #[command(subcommand)]
         command: GroupCommand,
+    },
+    /// List and abort open Kafka transactions.
+    #[command(after_help = examples!["duramenctl transaction list"])]
+    Transaction {
+        #[command(flatten)]
+        endpoint: EndpointArg,
+        #[command(flatten)]
+        tenant: TenantArg,
+        #[command(subcommand)]
+        command: TransactionCommand,
     },
     /// Manage cursors, the committed offsets of consumers.
     #[command(after_help = examples![

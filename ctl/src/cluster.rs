@@ -257,6 +257,11 @@ pub async fn remove(to: &Connection, number: u64, as_json: bool) -> Result<(), C
 }
 
 pub async fn accept_tail_loss(to: &Connection, as_json: bool) -> Result<(), CommandError> {
+    if !as_json {
+        eprintln!(
+            "warning: the lost writes may include a part of a Kafka transaction, whose other records then stay visible"
+        );
+    }
     let accepted = admin::run_action(to, Action::MembershipChange, "/admin/accept-tail-loss").await?;
     if as_json {
         return output::json(&accepted);

@@ -33,6 +33,7 @@ mod status;
 #[cfg(feature = "table")]
 mod table;
 mod topic;
+mod transaction;
 mod trim;
 mod wait;
 
@@ -130,6 +131,7 @@ async fn run(cli: &Cli, to: &Connection) -> Result<(), CommandError> {
             let is_change = command.is_change();
             wait_for_response(waiter, is_change, catalog::cursor(&client, command, to)).await
         }
+        Command::Transaction { command, .. } => transaction::run(&connect(to).await?, command, to).await,
         Command::Group { command, .. } => group::run(&connect(to).await?, command, to).await,
         Command::Tenant { command, .. } => {
             let new = match command {

@@ -208,6 +208,7 @@ fn show_recovery(report: &Value, as_json: bool) -> Result<(), CommandError> {
     output::line(&format!(
         "Writes that these shards acknowledged after those times may be lost, and their offsets will be reused.\n\
          The other shards keep all committed writes, so a change that spans shards, such as a topic restore, may stay incomplete.\n\
+         A Kafka transaction may keep only a part of its records. `duramen-restore salvage` keeps transactions whole.\n\
          The last time at which all shards are known to agree is {}.\n\
          Every consumer group rejoins once. These nodes can never return: {}.\n\
          Keep their disks: the runbook's \"Shard majority lost\" shows how to read the lost writes from them.",

@@ -49,6 +49,8 @@ async fn start(client: &Client, stream: &StreamName, args: &StreamRestoreArgs, t
     options.keep_new = args.keep_new;
     options.partitioner = args.partitioner;
     options.restore_cursors = args.restore_cursors;
+    options.linked = args.linked;
+    options.split_transactions = args.split_transactions;
     let must_confirm = args.replace && !args.common.yes;
     options.dry_run = args.common.dry_run || must_confirm;
     let send = async |options: &RestoreOptions| {
@@ -65,8 +67,9 @@ async fn start(client: &Client, stream: &StreamName, args: &StreamRestoreArgs, t
             confirm(
                 "restore",
                 &format!(
-                    "Roll stream {stream} back and discard {}?",
-                    records_of(&plan.restore, &plan.restore.discarded)
+                    "Roll stream {stream} back and discard {}{}?",
+                    records_of(&plan.restore, &plan.restore.discarded),
+                    if print::is_linked(&plan) { ", with the linked topics and groups" } else { "" }
                 ),
             )?;
             let discarded = send(&options).await?.restore.discarded;

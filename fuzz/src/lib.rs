@@ -77,13 +77,15 @@ pub fn batch(data: &[u8]) {
         let crc = crc32c::crc32c(&bytes[21..]);
         bytes[17..21].copy_from_slice(&crc.to_be_bytes());
     }
-    let Ok((_, bytes)) = normalise(bytes.into()) else { return };
+    let Ok((_, bytes)) = duramen_types::batch::take_transactional_bit(bytes.into()) else { return };
+    let Ok((_, bytes)) = normalise(bytes) else { return };
     // A small limit, so that a decompression bomb shows up as excess memory use.
     let limits = Limits { max_uncompressed_bytes: 1 << 20, ..Limits::default() };
     let Ok(batch) = validate(bytes.clone(), &limits) else { return };
     let records = batch.records(Offset::new(7)).expect("it was valid");
     let read = records.iter().inspect(|record| assert!(record.is_ok(), "it was valid")).count();
     assert_eq!(read, usize::try_from(batch.count()).expect("a count"));
+    _ = duramen_types::transaction::Page::from_batch(&batch);
     assert_eq!(batch.into_bytes(), bytes);
 }
 

@@ -25,6 +25,8 @@ pub struct RestoreRequest {
     pub keep_new: bool,
     pub partitioner: Option<Partitioner>,
     pub restore_cursors: bool,
+    pub linked: bool,
+    pub split_transactions: bool,
 }
 
 impl RestoreRequest {
@@ -39,6 +41,8 @@ impl RestoreRequest {
             keep_new: false,
             partitioner: None,
             restore_cursors: false,
+            linked: false,
+            split_transactions: false,
             rate: None,
             dry_run: false,
         }
@@ -136,13 +140,23 @@ pub struct TopicRestorePlan {
     /// Each change with the number of its partition.
     pub partition_cursors: Vec<(u32, CursorChange)>,
     pub kept_records: u64,
+    /// The other topics and the groups that are rolled back too.
+    pub linked_topics: Vec<String>,
+    pub linked_groups: Vec<String>,
     pub partitioner: Option<Partitioner>,
 }
 
 impl From<RestorePlan> for TopicRestorePlan {
     fn from(plan: RestorePlan) -> Self {
         let partition_cursors = plan.cursors.iter().map(|change| (0, change.clone())).collect();
-        Self { plan, partition_cursors, kept_records: 0, partitioner: None }
+        Self {
+            plan,
+            partition_cursors,
+            kept_records: 0,
+            linked_topics: Vec::new(),
+            linked_groups: Vec::new(),
+            partitioner: None,
+        }
     }
 }
 

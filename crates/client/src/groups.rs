@@ -24,7 +24,7 @@ pub struct GroupFilter {
 #[non_exhaustive]
 pub struct GroupInfo {
     pub name: String,
-    /// `Empty`, `PreparingRebalance`, `CompletingRebalance` or `Stable`.
+    /// `Empty`, `PreparingRebalance`, `CompletingRebalance`, `Reconciling` or `Stable`.
     pub state: String,
     /// For example `consumer` or `connect`. It is empty if the group has never had members.
     pub protocol_type: String,

@@ -77,6 +77,7 @@ mod tenants;
 mod throttling;
 mod token;
 mod topics;
+mod transactions;
 
 pub use append::{AppendOptions, Appended};
 pub use appender::{AckFuture, Appender, AppenderOptions};
@@ -103,6 +104,7 @@ pub use restores::{
 };
 pub use search::{Decoded, FoundRecord, SearchOptions, SearchPage};
 pub use topics::{NewTopic, TopicChange, TopicInfo};
+pub use transactions::{TransactionInfo, TransactionPartition};
 
 // The check of the released API names this crate as an external crate would.
 #[cfg(test)]

@@ -7,7 +7,8 @@ use std::time::Duration;
 use backon::{BackoffBuilder as _, ExponentialBackoff};
 use bytes::Bytes;
 use duramen_proto::{
-    GAPS_END_HEADER, GAPS_HEADER, SKIPPED_RECORDS_HEADER, VIEW_HEADER, VIEW_TIME_HEADER, v1,
+    GAPS_END_HEADER, GAPS_HEADER, RESTORED_AT_HEADER, SKIPPED_RECORDS_HEADER, VIEW_HEADER, VIEW_TIME_HEADER,
+    v1,
 };
 use duramen_types::batch::{self, Batch, Record};
 use duramen_types::{Choice as _, CursorName, HybridTime, Offset, ReadView, StreamName};
@@ -136,6 +137,7 @@ pub struct Reader {
     /// It makes a resumed call return the same compacted records.
     view_time: Option<u64>,
     gaps_end: Offset,
+    restored_at: Option<HybridTime>,
     /// The offset at which the read ends. Without `follow`, this is the tail in the first response.
     end: Option<Offset>,
     waiting: VecDeque<ReadBatch>,
@@ -174,6 +176,7 @@ impl Client {
             view: ReadView::Uncompacted,
             view_time: None,
             gaps_end: Offset::ZERO,
+            restored_at: None,
             end: None,
             waiting: VecDeque::new(),
             records: VecDeque::new(),
@@ -295,6 +298,12 @@ impl Reader {
         self.gaps_end
     }
 
+    /// When the cluster resumed after its last restore, if the stream has aborted Kafka transactions. Records that were read before that
+    /// time may be among them.
+    pub const fn restored_at(&self) -> Option<HybridTime> {
+        self.restored_at
+    }
+
     /// The number of records that a read from a cursor has missed, because they were trimmed. It is known once the read has
     /// [started](Self::start), and is always 0 with nodes before release 0.4.0.
     pub const fn skipped_records(&self) -> u64 {
@@ -394,6 +403,8 @@ impl Reader {
             self.origin = Origin::of_response(response.metadata());
             self.view_time = numeric_header(response.metadata(), VIEW_TIME_HEADER);
             self.gaps_end = Offset::new(numeric_header(response.metadata(), GAPS_END_HEADER).unwrap_or(0));
+            self.restored_at =
+                numeric_header(response.metadata(), RESTORED_AT_HEADER).map(HybridTime::from_micros);
             if let Some(skipped) = numeric_header(response.metadata(), SKIPPED_RECORDS_HEADER) {
                 tracing::warn!(stream = %self.stream, skipped, "records after the cursor were trimmed");
                 self.skipped_records = skipped;

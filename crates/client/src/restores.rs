@@ -40,6 +40,10 @@ pub struct RestoreOptions {
     pub partitioner: Option<Partitioner>,
     /// For a rollback: gives cursors and consumer groups their offsets of the restored time. Requires feature level 3.
     pub restore_cursors: bool,
+    /// For a rollback: also rolls back the topics and groups that Kafka transactions have linked to this topic since the restored time.
+    pub linked: bool,
+    /// For a rollback: takes back only this topic's part of such transactions. Without either option, they make the request fail.
+    pub split_transactions: bool,
 }
 
 /// The options of [`Client::restore_tenant`]. The default undeletes every stream that was deleted within the recovery window.
@@ -116,6 +120,10 @@ pub struct RestorePlan {
     pub cursors: Vec<CursorChange>,
     /// The changed cursors of all partitions. A warning says so if the list is incomplete.
     pub partition_cursors: Vec<CursorChange>,
+    /// The other topics that a [linked](RestoreOptions::linked) rollback includes.
+    pub linked_topics: Vec<String>,
+    /// The groups that it takes back to their offsets of the restored time.
+    pub linked_groups: Vec<String>,
     /// The number of [new records](RestoreOptions::keep_new) when the restore was planned. The restore's offsets include them.
     pub kept_records: u64,
     /// The partitioner for those records.
@@ -172,6 +180,8 @@ impl Client {
             keep_new: options.keep_new,
             partitioner: v1::Partitioner::from(options.partitioner).into(),
             restore_cursors: options.restore_cursors,
+            linked: options.linked,
+            split_transactions: options.split_transactions,
         };
         let plan = self.call(call, effect, extended, send_restore).await?;
         RestorePlan::from_proto(call, effect, plan)
@@ -315,6 +325,8 @@ impl RestorePlan {
                 .filter_map(|item| Some(cursor(item.partition, item.change?)))
                 .collect(),
             kept_records: topic.kept_records,
+            linked_topics: topic.linked_topics,
+            linked_groups: topic.linked_groups,
             partitioner,
             warnings: plan.warnings,
         })

@@ -279,6 +279,12 @@ section! {
         default_partitions: u16 = 1, in 1 => duramen_types::kafka::MAX_PARTITIONS as u16;
         /// How long a consumer group and its offsets are kept while the group has no members and commits nothing.
         offsets_retention: Duration = 7 * DAY, in 60 * SECOND => 36_500 * DAY;
+        /// How long a member with `group.protocol=consumer` keeps its partitions without a heartbeat.
+        consumer_session_timeout: Duration = 45 * SECOND, in 3 * SECOND => 3600 * SECOND;
+        /// How often such a member sends a heartbeat while its group is stable. At most a third of the session timeout is used.
+        consumer_heartbeat_interval: Duration = 3 * SECOND, in SECOND / 10 => 60 * SECOND;
+        /// The highest `transaction.timeout.ms` that a producer may ask for. An open transaction holds back readers for up to that long.
+        transaction_max_timeout: Duration = 3600 * SECOND, in SECOND => 7 * DAY;
     }
 }
 

@@ -123,6 +123,12 @@ pub const fn wants_small_images() -> bool {
     false
 }
 
+/// Whether a test has requested pages of four aborted ranges, and a new producer id after epoch 3.
+#[cfg(not(feature = "enabled"))]
+pub const fn wants_small_transaction_limits() -> bool {
+    false
+}
+
 /// Whether a test has requested that a node treats every data shard as one that it lacks.
 #[cfg(not(feature = "enabled"))]
 #[inline(always)]
@@ -140,7 +146,7 @@ pub const fn applies(_rule: &str) -> bool {
 #[cfg(feature = "enabled")]
 pub use enabled::{
     applies, reached, reached_named, set, wants_remote_shards, wants_small_images, wants_small_merges,
-    wants_small_pages,
+    wants_small_pages, wants_small_transaction_limits,
 };
 
 #[cfg(feature = "enabled")]
@@ -183,6 +189,11 @@ mod enabled {
     /// Whether a test has requested that compaction starts quickly, spills after a few keys, and writes tiny batches.
     pub fn wants_small_images() -> bool {
         is_set("compaction.small")
+    }
+
+    /// Whether a test has requested pages of four aborted ranges, and a new producer id after epoch 3.
+    pub fn wants_small_transaction_limits() -> bool {
+        is_set("transactions.small")
     }
 
     /// Whether a test has requested that a node treats every data shard as one that it lacks.

@@ -162,10 +162,17 @@ impl Catalog {
     }
 
     pub(crate) async fn trim_stream(&self, stream: &StreamRef, to: Offset) -> Result<(Offset, HybridTime)> {
-        let (_, id, ()) = self.locate(stream, |_| ()).await?;
+        let (state, id, ()) = self.locate(stream, |_| ()).await?;
+        self.prepare_trim(&state, id).await?;
         let committed = self.change(stream, ControlOp::TrimStream { stream: id, to }).await?;
         let unexpected = || Error::new(Code::Internal, format!("stream {stream}: a trim returned no offset"));
         Ok((committed.first_readable().ok_or_else(unexpected)?, committed.time()))
+    }
+
+    /// Kafka Streams trims its input right after a commit, whose marker may still be missing. No point in time may have only the trim.
+    pub(crate) async fn prepare_trim(&self, latest: &StateRef, stream: StreamId) -> Result<()> {
+        let has_transactions = latest.get().transactions().open.of_stream(stream).next().is_some();
+        if has_transactions { self.cluster.learn_majority_time().await } else { Ok(()) }
     }
 
     pub(crate) async fn set_fencing_token(
@@ -476,7 +483,8 @@ impl StreamQuery for DescribePartition<'_> {
         Some(PartitionInfo {
             stream: describe(self.0, state.shard(), id, found),
             topic: state.kafka().topics.get(id).map(TopicSummary::from),
-            layout: state.compaction().layout(id),
+            layout: state.layout(id),
+            stable: state.stable_offset(id, found),
             compaction: compaction_status(state, id, found),
         })
     }
@@ -487,6 +495,8 @@ pub(crate) struct PartitionInfo {
     pub(crate) topic: Option<TopicSummary>,
     /// The compacted view.
     pub(crate) layout: Layout,
+    /// The last stable offset.
+    pub(crate) stable: Offset,
     pub(crate) compaction: PartitionCompaction,
 }
 

@@ -9,6 +9,7 @@ mod recovery_file;
 mod restores;
 mod search;
 mod topics;
+mod transactions;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -21,6 +21,8 @@ use crate::topics::reconciler::awaiting_adoption;
 
 /// Archiving further behind than this many times the segment age makes a node degraded.
 const LAG_FACTOR: u32 = 5;
+/// Leftover transactions keep a node from being ready for at most this long, in case their coordinator is unavailable.
+const MAX_SETTLING_TIME: Duration = Duration::from_secs(30);
 
 /// Reports on the node to operators.
 #[derive(Debug)]
@@ -58,6 +60,15 @@ impl Monitor {
         self.certificates.lock().push(certificate);
     }
 
+    /// Such a transaction can hide a commit in some of its partitions.
+    fn has_leftover_transactions(&self) -> bool {
+        let start = self.local.history.id().start;
+        let mut replicas = self.local.shards.serving_replicas();
+        replicas.any(|shard| {
+            shard.local_state().transactions().open.all().values().any(|open| open.opened <= start)
+        })
+    }
+
     pub(crate) async fn health(&self) -> Health {
         let mut checks = vec![
             self.probe.check(&self.local).await,
@@ -73,6 +84,12 @@ impl Monitor {
             self.check("shards", || {
                 if let Some(failure) = self.local.shards.failure() {
                     return (Condition::Unhealthy, failure.to_string());
+                }
+                if self.local.uptime() < MAX_SETTLING_TIME && self.has_leftover_transactions() {
+                    return (
+                        Condition::Unhealthy,
+                        "the transactions that the restore has left open are being ended".to_owned(),
+                    );
                 }
                 let without = self
                     .local

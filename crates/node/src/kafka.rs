@@ -7,12 +7,16 @@
 //! | `maintenance` | the periodic jobs |
 //! | `group_admin` | listing, resetting and deleting groups through the native interfaces |
 //! | `offsets` | committed offsets, which are cursors |
-//! | `coordinator`, `group` | group membership: its storage and timers, and its rules |
+//! | `coordinator`, `any_group` | group membership: its storage and timers |
+//! | `group`, `consumer_group`, `topic_matcher` | the rules of the classic protocol, and those of KIP-848 |
 //! | `subscriptions`, `position_reset`, `epoch_echo`, `commit_epochs`, `restart_watch` | making consumers forget or check their positions after a restore |
 //! | `produce`, `sequence_gate`, `fetch`, `list_offsets`, `sizes` | records |
+//! | `transactions` | their coordinators and markers |
 //! | `metadata`, `misdirection` | brokers and leaders, and clients that confuse them |
 
+mod any_group;
 pub(crate) mod commit_epochs;
+mod consumer_group;
 pub(crate) mod coordinator;
 pub(crate) mod epoch_echo;
 pub(crate) mod fetch;
@@ -29,11 +33,14 @@ pub(crate) mod restart_watch;
 pub(crate) mod sequence_gate;
 pub(crate) mod sizes;
 pub(crate) mod subscriptions;
+mod topic_matcher;
+pub(crate) mod transactions;
 
 use std::sync::Arc;
 
 use duramen_config::Config;
 
+pub use self::consumer_group::{ConsumerGroupDescription, ConsumerHeartbeat, HeartbeatReply};
 pub use self::coordinator::GroupSummary;
 pub use self::fetch::{FetchLimits, FetchPosition, FetchSession, Fetched, FetchedPartition};
 pub use self::group::{Assigned, GroupState, JoinOutcome, JoinRequest, Joined, MemberRef, SyncRequest};
@@ -46,6 +53,8 @@ pub use self::metadata::{Broker, ClusterMetadata, Listener, PartitionMetadata, T
 pub use self::offsets::{FetchedOffset, OffsetCommit};
 pub use self::produce::{Acks, Produced};
 pub use self::sizes::LogDirectory;
+pub use self::transactions::listing::{ProducerInfo, TransactionInfo, TransactionList, TransactionPartition};
+pub use self::transactions::{Isolation, ProducerRef, Protocol};
 // Only the released paths of these items are here. No module below this one uses the guard.
 pub use crate::guard::kafka::{Client, Session, TopicPartition};
 pub use crate::topics::{
@@ -68,6 +77,8 @@ pub(crate) struct Kafka {
     pub(crate) fetching: fetch::Fetching,
     pub(crate) coordinator: Arc<coordinator::Coordinator>,
     pub(crate) offsets: Arc<offsets::GroupOffsets>,
+    pub(crate) transactions: transactions::Transactions,
+    pub(crate) matcher: topic_matcher::TopicMatcher,
     pub(crate) admin: group_admin::GroupAdmin,
     pub(crate) restart_watch: restart_watch::RestartWatch,
 }
@@ -80,7 +91,7 @@ impl Kafka {
         config: &Config,
     ) -> Self {
         let directory = topics.directory.clone();
-        let coordinator = Arc::new(coordinator::Coordinator::new(directory.clone()));
+        let coordinator = Arc::new(coordinator::Coordinator::new(directory.clone(), config));
         let past = Arc::new(PastViews::new(directory.local.clone(), reads.clone()));
         let offsets = Arc::new(offsets::GroupOffsets::new(
             directory.clone(),
@@ -100,6 +111,11 @@ impl Kafka {
                 coordinators,
             },
             past,
+            matcher: topic_matcher::TopicMatcher::new(directory.clone()),
+            transactions: transactions::Transactions::new(
+                directory.clone(),
+                config.kafka.transaction_max_timeout,
+            ),
             topics,
             producing: produce::Producing::new(directory.clone(), appends),
             fetching: fetch::Fetching::new(
@@ -117,5 +133,6 @@ impl Kafka {
     pub(crate) fn register_calls(&self) {
         crate::topics::excerpts::register_calls(&self.directory);
         offsets::register_calls(&self.directory);
+        self.transactions.register_calls();
     }
 }

@@ -111,7 +111,9 @@ fn reused(name: &StreamRef, cause: &str) -> Error {
 
 /// Each restore since `previous` must have kept the records before `position`, and the cursors.
 fn is_valid(state: &ShardState, previous: StreamId, current: StreamId, position: Offset) -> bool {
-    let keeps = |spec: &&RestoreSpec| position <= spec.end && !spec.extension.restores_cursors;
+    let keeps = |spec: &&RestoreSpec| {
+        position <= spec.extension.first_undecided.unwrap_or(spec.end) && !spec.extension.restores_cursors
+    };
     restores_between(state, previous, current).is_some_and(|restores| restores.iter().all(keeps))
 }
 

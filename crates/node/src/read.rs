@@ -1,5 +1,6 @@
 //! Reads: one iterator over memory, local segments and archive.
 
+mod abort_filter;
 mod as_of;
 mod catch_up;
 mod chunks;
@@ -21,6 +22,7 @@ use std::time::Duration;
 
 use duramen_api::{Code, Error, ReadBatch, Result, StreamRef};
 use duramen_types::{HybridTime, Offset, ReadView, StreamId};
+use futures::FutureExt as _;
 use tracing::Instrument as _;
 
 use self::trace::ReadTrace;
@@ -29,6 +31,7 @@ use crate::call::attended;
 use crate::cluster::StateRef;
 use crate::positions::{self, ReadOrigin};
 
+pub(crate) use abort_filter::AbortFilter;
 pub(crate) use as_of::PastStream;
 pub(crate) use catch_up::{CatchUp, CatchUps, ColdRequest, Room, StreamKey};
 pub(crate) use chunks::{Chunk, ChunkEnd, RawBatch};
@@ -100,7 +103,7 @@ impl ReadSession {
             }
         };
         let begun = self.opening.map(|opening| (opening, self.reads.now()));
-        match attended(self.source.fetch(tail)).instrument(self.trace.span.clone()).await {
+        match attended(self.source.fetch_committed(tail)).instrument(self.trace.span.clone()).await {
             Ok(batch) if self.source.has_served() && !self.source.has_room_for(&batch) => {
                 // The batch is left for another read: this one has reached its limit.
                 self.source.set_limits(0, 0);
@@ -168,6 +171,7 @@ impl ReadSession {
         let mut batches = vec![first];
         while taken < bytes
             && let Some(batch) = self.source.fetch_in_memory(tail)
+            && let Some(Ok(batch)) = self.source.hide_aborted(batch).now_or_never()
         {
             self.pass(&batch);
             taken = taken.saturating_add(batch.batch.len());
@@ -203,8 +207,17 @@ impl ReadSession {
     }
 
     /// The offset before which the stream may have gaps, or zero.
-    pub const fn gaps_end(&self) -> Offset {
-        self.source.layout().gaps_end()
+    pub fn gaps_end(&self) -> Offset {
+        let layout = self.source.layout();
+        layout.gaps_end().max(layout.aborted().map_or(Offset::ZERO, |aborted| aborted.end()))
+    }
+
+    /// When the cluster resumed after its last restore, if that restore may have aborted records of the stream.
+    pub fn restored_at(&self) -> Option<HybridTime> {
+        self.source.layout().aborted()?;
+        let state = self.present().get();
+        let is_resuming = state.kafka().epochs.is_due(self.reads.local.history.id());
+        if is_resuming { self.reads.local.first_start.or(Some(state.time())) } else { state.downtime().end() }
     }
 
     /// For a read from a cursor: the number of records between the cursor and the start of the read, which were trimmed.
@@ -222,8 +235,8 @@ impl ReadSession {
     }
 
     /// The end of what may be served now.
-    fn tail(&self) -> Result<Offset> {
-        let (first, tail) = self.extent().bounds()?;
+    fn tail(&mut self) -> Result<Offset> {
+        let (first, tail) = self.source.refresh_bounds()?;
         if self.position() < first {
             return Err(below_trim(&self.extent().name, self.position(), first));
         }

@@ -54,6 +54,8 @@ struct LimitedStream {
     size_is_minimum: bool,
     trimmed: Offset,
     next: Offset,
+    /// Retention spares the records that an open transaction keeps from their readers.
+    stable: Offset,
     bytes: u64,
     /// Its image, with the size of that.
     image: Option<(Image, u64)>,
@@ -192,6 +194,7 @@ impl Retention {
                     ),
                     trimmed: stream.trimmed,
                     next: stream.next,
+                    stable: state.stable_offset(id, stream),
                     bytes: stream.appended_bytes,
                     image: state
                         .compaction()
@@ -233,6 +236,7 @@ impl Retention {
             Some(image) => self.compacted_trim_point(shard, stream, image, cutoff, found).await?,
             None => self.trim_point(shard, stream, cutoff, found).await?,
         };
+        let to = to.min(stream.stable);
         if to > stream.trimmed {
             tracing::debug!(shard = %shard.id, stream = %stream.name, %to, "trimming the stream to enforce its retention");
             let op = if shard.view.level() >= FeatureLevel::STREAM_RESTORE {

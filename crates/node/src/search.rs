@@ -30,7 +30,7 @@ use tokio::time::{Instant, sleep};
 
 use self::filter::Filter;
 use self::scan::Scan;
-use self::span::{Bounds, start_of};
+use self::span::{Bounds, index_of, start_of};
 use self::token::{PageToken, fingerprint};
 use crate::access_control::Throttle;
 use crate::catalog::PartitionInfo;
@@ -86,7 +86,9 @@ impl Searches {
                     self.begin(request, describe, &mut page).await.map(|(token, scan)| (token, Some(scan)))?
                 }
                 Some(token) if self.is_paused(request) => (token, None),
-                Some(token) => (token, Some(self.reopen(request, describe, &token).await?)),
+                Some(token) => {
+                    self.reopen(request, describe, &token).await.map(|scan| (token, Some(scan)))?
+                }
             };
         wait_for_quota(&mut throttle).await;
         // A waiting request holds no records, so a paused scan is taken only now.
@@ -96,6 +98,8 @@ impl Searches {
             None => self.reopen(request, describe, &token).await?,
         };
         let result = scan.fill(&mut page.records, request.limit, &mut throttle).await;
+        page.total_records = token.total_records;
+        page.searched_records = token.total_records.saturating_sub(scan.merge.remaining_records());
         // An unchanged token still finds this scan after a load balancer has tried the other nodes.
         let has_moved = scan.is_under_way() || !page.records.is_empty();
         let next = scan
@@ -103,12 +107,10 @@ impl Searches {
             .frontier()
             .map(|position| if has_moved { PageToken { position, ..token } } else { token });
         page.incomplete = scan.incompleteness();
-        page.total_records = token.total_records;
-        page.searched_records = token.total_records.saturating_sub(scan.merge.remaining_records());
-        page.next_page = next.map(|next| next.encode(request));
+        page.next_page = next.as_ref().map(|next| next.encode(request));
         match (result, next) {
             (Err(error), _) if page.records.is_empty() => return Err(error),
-            (Ok(()), Some(next)) if request.limit > 0 => self.pause(request, next, scan),
+            (Ok(()), Some(next)) if request.limit > 0 => self.pause(request, &next, scan),
             // After an error, the next page reports it.
             _ => {}
         }
@@ -142,6 +144,8 @@ impl Searches {
         let as_of = request.query.as_of.unwrap_or(now);
         let before = request.query.before.unwrap_or(HybridTime::MAX).min(as_of.next());
         let fingerprint = fingerprint(&partitions, request.query.compacted);
+        let held = partitions.iter().filter(|found| found.stable < found.stream.next);
+        let held = held.map(|found| (index_of(&found.stream), found.stable)).collect();
         page.topic_version = token::topic_version(&self.reads, &partitions[0].stream).await?;
         let spans = bounds.select(&self.reads, partitions).await?;
         for span in &spans {
@@ -163,12 +167,13 @@ impl Searches {
                 fingerprint,
                 images,
                 total_records,
+                held,
             },
             scan,
         ))
     }
 
-    /// Opens the topic as the first page saw it. That needs a replay only if the topic was trimmed, replaced or deleted since.
+    /// Opens the topic as the first page saw it. A search of the present needs a replay only if the topic was trimmed, replaced or deleted since.
     async fn reopen(
         &self,
         request: &SearchRequest,
@@ -180,12 +185,17 @@ impl Searches {
             return Err(Error::new(Code::InvalidArgument, message));
         }
         let query = &request.query;
-        let partitions = match describe(None).await {
+        // The present may have committed a transaction that was open at the requested time.
+        let mut partitions = match describe(query.as_of).await {
             Ok(partitions) if fingerprint(&partitions, request.query.compacted) == token.fingerprint => {
                 partitions
             }
             _ => describe(Some(token.as_of)).await?,
         };
+        for found in &mut partitions {
+            found.stable =
+                token.held.get(&index_of(&found.stream)).map_or(found.stable, |held| found.stable.min(*held));
+        }
         let bounds = Bounds {
             start: token.position,
             end: Some(start_of(token.before)),
@@ -206,7 +216,7 @@ impl Searches {
         Filter::new(&request.query, self.decoding.registry_of(&request.topic.tenant))
     }
 
-    fn pause(&self, request: &SearchRequest, token: PageToken, scan: Scan) {
+    fn pause(&self, request: &SearchRequest, token: &PageToken, scan: Scan) {
         let mut paused = self.paused.lock();
         if paused.len() == MAX_PAUSED {
             paused.pop_front();

@@ -295,7 +295,11 @@ fn first_page(
 
 fn describe_event(event: &Event) -> StreamEvent {
     let ended = |job, state| {
-        Some(StreamRestore { state, ended: Some(event.time), ..describe_job(event.stream, job, event.tail) })
+        Some(StreamRestore {
+            state,
+            ended: Some(event.began()),
+            ..describe_job(event.stream, job, event.tail)
+        })
     };
     let (trimmed_from, config, restore) = match &event.change {
         Change::Created(config) | Change::Configured(config) => (None, Some(config.clone()), None),

@@ -9,9 +9,13 @@ mod groups;
 mod holds;
 mod keep_new;
 mod lineage;
+mod linked_groups;
+mod links;
 mod partitioner;
 mod plan;
 mod planner;
+mod rollback;
+mod rollback_plan;
 mod router;
 mod scheduler;
 mod tenant;
@@ -24,6 +28,7 @@ use duramen_api::{
 };
 use duramen_replication::time::rfc3339;
 use duramen_state::{Selection, ShardState};
+use duramen_types::transaction::RollbackRole;
 use duramen_types::{
     ControlOp, FeatureLevel, HybridTime, RestoreMode, RestoreOp, StreamEventKind, StreamId, StreamName,
     TenantName,
@@ -33,6 +38,8 @@ use tokio_util::sync::CancellationToken;
 use self::holds::Holds;
 use self::plan::Source;
 use self::planner::{Detail, Planner, before_swaps};
+use self::rollback::RollbackJob;
+use self::rollback_plan::RollbackPlan;
 pub(crate) use self::scheduler::Scheduler;
 pub(crate) use self::tenant::restore_tenant;
 use self::topic::Partitions;
@@ -86,7 +93,7 @@ impl StreamRestores {
     pub(crate) async fn restore(&self, request: &RestoreRequest) -> Result<TopicRestorePlan> {
         plan::check_request(request)?;
         self.catalog.check_tenant(&request.stream.tenant).await?;
-        if request.keep_new || request.restore_cursors {
+        if request.keep_new || request.restore_cursors || request.linked || request.split_transactions {
             self.require_topic_recovery().await?;
         }
         if let Some(restore) = self.find_same_restore(request).await? {
@@ -96,21 +103,25 @@ impl StreamRestores {
         }
         let shard = self.local.shards.route_stream(&request.stream);
         let source = match request.as_of {
-            Some(time) => Source {
-                time,
-                state: self.reads.as_of.surviving_state(shard, select_topic(&request.stream), time).await?,
-            },
+            Some(time) => {
+                let state =
+                    self.reads.as_of.surviving_state(shard, select_topic(&request.stream), time).await?;
+                self.settled_source(&request.stream, state, time).await?
+            }
             None => self.source_at_log_time(&request.stream, self.default_time(request).await?).await?,
         };
-        let source = before_swaps(self, &request.stream, source).await?;
+        let mut source = before_swaps(self, &request.stream, source).await?;
+        let rollback = Box::pin(RollbackPlan::new(self, request, &mut source)).await?;
         let existed = self.exists(&request.stream).await?;
-        let mut effects = match self.start(request, &source, Detail::WithWarnings).await {
-            // A client has created the topic again while the restore was planned.
-            Err(error) if error.code == Code::StreamExists && request.keep_new && !existed => {
-                self.start(request, &source, Detail::WithWarnings).await?
-            }
-            started => started?,
-        };
+        let mut effects =
+            match self.start(request, &source, Detail::WithWarnings, rollback.role.clone()).await {
+                // A client has created the topic again while the restore was planned.
+                Err(error) if error.code == Code::StreamExists && request.keep_new && !existed => {
+                    self.start(request, &source, Detail::WithWarnings, rollback.role.clone()).await?
+                }
+                started => started?,
+            };
+        rollback.add_to(&mut effects);
         let plan = &mut effects.plan;
         if let Some(rescued) = request_for_rescued(request, &source) {
             match self.start_if_missing(&rescued, &source).await {
@@ -152,6 +163,8 @@ impl StreamRestores {
             && request
                 .partitioner
                 .is_none_or(|given| extension.keep_new.is_some_and(|keep| keep.partitioner == Some(given)))
+            && !matches!(extension.role, Some(RollbackRole::Member { .. }))
+            && request.split_transactions == (extension.role == Some(RollbackRole::Split))
             && request.restore_cursors == extension.restores_cursors
             && request.as_of.is_none_or(|time| time == running.as_of)
             && request.from_offset.is_none_or(|offset| offset == running.offsets.start)
@@ -202,6 +215,22 @@ impl StreamRestores {
             .as_of
             .state_at_log_time(self.local.shards.route_stream(stream), select_topic(stream), time)
             .await?;
+        self.settled_source(stream, state, time).await
+    }
+
+    async fn settled_source(
+        &self,
+        stream: &StreamRef,
+        mut state: Arc<ShardState>,
+        time: HybridTime,
+    ) -> Result<Source> {
+        if !state.transactions().open.all().is_empty() {
+            state = self
+                .reads
+                .as_of
+                .end_transactions(Arc::new(state.excerpt(&select_topic(stream))), time)
+                .await?;
+        }
         Ok(Source { time, state })
     }
 
@@ -213,7 +242,7 @@ impl StreamRestores {
         if self.exists(&request.target()).await? {
             return Ok(None);
         }
-        Ok(Some(self.start(request, source, Detail::TotalsOnly).await?.plan.restore))
+        Ok(Some(self.start(request, source, Detail::TotalsOnly, None).await?.plan.restore))
     }
 
     /// Plans the restore of one stream, and commits the job unless this is a dry run.
@@ -222,6 +251,7 @@ impl StreamRestores {
         request: &RestoreRequest,
         source: &Source,
         detail: Detail,
+        role: Option<RollbackRole>,
     ) -> Result<TopicRestorePlan> {
         let target = request.target();
         // The partitions must match their topic first. That includes the deletion of a deleted topic's partitions.
@@ -249,6 +279,7 @@ impl StreamRestores {
         if request.dry_run {
             return Ok(effects);
         }
+        plan.spec.extension.role = role;
         plan.spec.hold = self.holds.protect(source.time).await?;
         let partitions = Partitions::of(self, &plan.spec);
         let id = self.catalog.change(&target, ControlOp::Restore(plan.into_op())).await?.created_id();
@@ -341,11 +372,18 @@ impl StreamRestores {
             .filter(|running| id.is_none() || running.id == id)
             .ok_or_else(not_running)?;
         let copy = running.id.ok_or_else(not_running)?;
+        let spec = self.states().query(stream, RunningRestore).await?.ok_or_else(not_running)?.job.spec;
+        if let Some(RollbackRole::Member { root, .. }) = &spec.extension.role {
+            let message =
+                format!("topic {stream} is being rolled back with topic {root}; cancel that restore instead");
+            return Err(Error::new(Code::InvalidArgument, message));
+        }
         let partitions = Partitions::of_job(self, stream, copy).await?;
         let cancel = |copy| self.catalog.change(stream, ControlOp::Restore(RestoreOp::Cancel(copy)));
         cancel(copy)
             .await
             .map_err(|error| if error.code == Code::UnknownStream { not_running() } else { error })?;
+        RollbackJob::new(self, copy, &spec).release_groups().await;
         if let Some(partitions) = partitions {
             partitions.cancel(copy).await;
             // The topic may have grown. If this fails, its leader creates the partitions.

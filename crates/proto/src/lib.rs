@@ -49,6 +49,10 @@ pub const GAPS_HEADER: &str = "duramen-gaps";
 /// Response header of reads with the offset before which the stream may have gaps. It is absent if there are none.
 pub const GAPS_END_HEADER: &str = "duramen-gaps-end";
 
+/// Response header of reads with the time at which the cluster resumed after its last restore, if the stream has aborted transactions.
+/// That restore may have aborted records that a reader got before.
+pub const RESTORED_AT_HEADER: &str = "duramen-restored-at";
+
 /// Request header that selects the view of a read: `compacted`, or the default `uncompacted`.
 pub const VIEW_HEADER: &str = "duramen-view";
 

@@ -8,6 +8,7 @@ use serde::Serialize;
 
 use crate::continuation::name;
 use crate::expiry::{self, HoldGuard};
+use crate::transactions::Cutoff;
 use crate::{Error, Plan, Result, Target, plan};
 
 /// Options for [`branch()`].
@@ -61,14 +62,14 @@ pub async fn branch_and_parent(
 ) -> Result<(BranchReport, BranchView)> {
     if options.dry_run {
         let view = BranchView::open(store, parent).await?;
-        let plan = plan::cut_to_start(&view, target).await?;
+        let plan = plan_start(&view, target).await?;
         let branch = choose_name(store, &view, name, &plan).await?;
         return Ok((BranchReport { branch, plan, created: false, note: None }, view));
     }
     let guard = HoldGuard::place(store, parent, "a branch is being created").await?;
     let made = async {
         let view = BranchView::open(store, parent).await?;
-        let plan = plan::cut_to_start(&view, target).await?;
+        let plan = plan_start(&view, target).await?;
         let (branch, created) = create(store, &view, name, &plan, &options.creator).await?;
         let floor = expiry::check_plan(store, view.branch(), &plan).await?;
         let note = expiry::join_notes(
@@ -80,6 +81,17 @@ pub async fn branch_and_parent(
     let made = made.await;
     let note = guard.release().await;
     made.map(|(report, view)| (BranchReport { note: expiry::join_notes(report.note, note), ..report }, view))
+}
+
+/// A branch writes no entries, so it can't abort the transactions that its position would tear.
+async fn plan_start(view: &BranchView, target: &Target) -> Result<Plan> {
+    let plan = plan::cut_to_start(view, target).await?;
+    if Cutoff::of(view, &plan).await?.is_some() {
+        let reason =
+            "it has only a part of a transaction, which `hydrate` can abort but a branch can't".to_owned();
+        return Err(Error::Position { reason });
+    }
+    Ok(plan)
 }
 
 /// Warns an operator who is about to stop the cluster for a rollback that merging has ruled out.

@@ -22,6 +22,7 @@ use serde::Serialize;
 use self::json_lines::JsonLinesWriter;
 use self::parquet::ParquetWriter;
 use self::topics::Topics;
+use crate::transactions::SettledStates;
 use crate::{Error, Observer, Plan, Result, Step, Target, expiry, plan};
 
 const HOLD_REASON: &str = "being exported";
@@ -184,8 +185,14 @@ async fn write(
             "the export may be incomplete, because `cluster recover` has given up writes before this time"
         );
     }
+    let history = plan::history(&view);
+    let states = SettledStates::new(&view, &plan, history.clone()).await?;
+    if let Some(cutoff) = states.cutoff {
+        tracing::warn!("{}", cutoff.describe());
+    }
     let mut export = Export {
-        history: plan::history(&view),
+        history,
+        states,
         view: &view,
         plan: &plan,
         topics: Topics::default(),
@@ -267,6 +274,7 @@ struct Export<'a> {
     plan: &'a Plan,
     topics: Topics,
     history: History,
+    states: SettledStates<'a>,
     read_view: ReadView,
     since: Option<HybridTime>,
     observer: &'a Observer,
@@ -299,8 +307,8 @@ impl Export<'_> {
 
     /// Replays a shard to the exported time, and notes its topics.
     async fn load(&mut self, rows: &ShardView) -> Result<ShardState> {
-        let planned = self.plan.shards.iter().find(|planned| planned.shard == rows.shard());
-        let state = self.history.state_at(rows, planned.expect("a plan has every shard").cut.end).await?;
+        let mut state = Box::pin(self.states.load(rows.shard())).await?;
+        Box::pin(self.states.finish_rollbacks(&mut state)).await?;
         self.topics.add_shard(rows.shard(), &state);
         Ok(state)
     }
@@ -315,6 +323,7 @@ impl Export<'_> {
             ReadView::Compacted => state.compaction().clone(),
             _ => Box::pin(self.history.oldest_images(self.view.branch(), &rows, &state)).await?,
         };
+        let layout = |id| images.layout(id).with_aborted(state.layout(id).aborted().cloned());
         let is_listed =
             |stream: &Stream| !is_reserved(&stream.tenant, &stream.name) && !stream.name.is_hidden();
         let streams: Vec<(StreamId, &Stream)> = match wanted {
@@ -334,12 +343,12 @@ impl Export<'_> {
                     .filter(|_| !is_table)
                     .ok_or_else(|| self.unknown(&state, tenant, stream))?;
                 out.begin(tenant, stream, None);
-                return self.stream(&rows, &images.layout(id), found, out).await;
+                return self.stream(&rows, &layout(id), found, out).await;
             }
         };
         for (id, stream) in streams {
             if self.remaining > 0 && self.begin(&state, id, stream, out).await? {
-                self.stream(&rows, &images.layout(id), stream, out).await?;
+                self.stream(&rows, &layout(id), stream, out).await?;
             }
         }
         Ok(())

@@ -14,6 +14,7 @@
 mod dry_run;
 mod fetch;
 mod level;
+mod rewritten;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -27,6 +28,7 @@ use duramen_wal::{Disk, RealDisk};
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
+use self::rewritten::RewrittenTail;
 use crate::continuation::name;
 use crate::expiry::{self, HoldGuard};
 use crate::{Error, Observer, Plan, Position, Reach, Result, Target, branch, plan, salvage};
@@ -109,6 +111,9 @@ pub(crate) struct Details {
     /// Set if the restore is a step of a salvage, which only `salvage` may finish. Releases without `salvage` reject the field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub salvage: Option<salvage::Inputs>,
+    /// The entries after `plan`, if the restore must abort transactions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tail: Option<RewrittenTail>,
 }
 
 /// Restores `parent` at `target` into the directory `to`, as a new branch that a node can be started on.
@@ -337,7 +342,8 @@ async fn choose(
     options: &HydrateOptions,
 ) -> Result<(BranchView, Details)> {
     let view = BranchView::open(store, parent).await?;
-    let details = name(&view, plan(&view, target).await?, options).await?;
+    let (start, tail) = Box::pin(RewrittenTail::split(&view, plan(&view, target).await?)).await?;
+    let details = Details { tail, ..name(&view, start, options).await? };
     Ok((view, details))
 }
 
@@ -363,6 +369,7 @@ pub(crate) async fn name(view: &BranchView, plan: Plan, options: &HydrateOptions
         plan,
         looked: false,
         salvage: None,
+        tail: None,
     };
     // Reject a name that is taken before anything is written.
     if let Some(found) = Branch::open_if_present(store, &details.branch).await? {
@@ -423,11 +430,18 @@ fn finish<'a>(
     Box::pin(async move {
         let Downloaded { node, level, fetched, note } =
             download(store, parent, dir, &mut details, resumed, true, options).await?;
-        dir.bind_at(&node, level)?;
+        match &details.tail {
+            Some(tail) => {
+                dir.bind_at(&node, level.max(tail.write(store, dir, &details, options).await?))?;
+                dir.stamp_after(tail.end.time)?;
+            }
+            None => _ = dir.bind_at(&node, level)?,
+        }
         duramen_failpoint::reached(Point::HydrateBound);
         dir.activate(store.clock().now())?;
         duramen_failpoint::reached(Point::HydrateActivated);
-        Ok(HydrateReport { resumed, note, ..report(details, fetched) })
+        let report = report(details, fetched);
+        Ok(HydrateReport { resumed, note: expiry::join_notes(report.note, note), ..report })
     })
 }
 
@@ -494,9 +508,10 @@ pub(crate) fn download<'a>(
 
 /// Builds the report for a restore that completed in its first run.
 fn report(details: Details, fetched: fetch::FetchTotals) -> HydrateReport {
-    let Details { branch, plan, .. } = details;
+    let Details { branch, plan, tail, .. } = details;
+    let (plan, note) = tail.map_or((plan, None), |tail| (tail.end, Some(tail.cutoff.describe())));
     let fetch::FetchTotals { fetched, present } = fetched;
-    HydrateReport { branch, plan, dry_run: false, fetched, present, resumed: false, note: None }
+    HydrateReport { branch, plan, dry_run: false, fetched, present, resumed: false, note }
 }
 
 /// Reads the archive's identity, and fails if the restore began with a different archive.

@@ -34,6 +34,8 @@ use self::salvage::RecoveredWal;
 use crate::{Error, Result, new_wal, plan};
 
 const STAGED_WAL_DIR: &str = "wal.repair";
+const SPLIT_WARNING: &str = "entries are lost, so a repair may keep only a part of a Kafka transaction. `duramen-restore salvage` keeps \
+                             transactions whole, in a new directory";
 
 /// Options for [`repair`].
 #[derive(Debug, Clone)]
@@ -55,7 +57,22 @@ impl Default for RepairOptions {
 /// On its next start, the node rebuilds its checkpoints from the archive and the new WAL. Local entries beyond the archive are kept as long
 /// as they follow it without a gap and their heads replay over the archived state. The report lists the entries known to be lost. Holds the
 /// heads of all unarchived entries in memory.
+///
+/// Fails if entries are lost and the node has Kafka transactions, because it could then keep a part of one.
 pub async fn repair(store: &Store, data: &Path, options: &RepairOptions) -> Result<RepairReport> {
+    run(store, data, options, false).await
+}
+
+/// Like [`repair`], but accepts that it may keep a part of a transaction.
+pub async fn repair_splitting_transactions(
+    store: &Store,
+    data: &Path,
+    options: &RepairOptions,
+) -> Result<RepairReport> {
+    run(store, data, options, true).await
+}
+
+async fn run(store: &Store, data: &Path, options: &RepairOptions, may_split: bool) -> Result<RepairReport> {
     let disk = &options.disk;
     let reject = |reason: String| Error::NotRepairable { dir: data.to_owned(), reason };
     // Opening would create it.
@@ -149,10 +166,19 @@ pub async fn repair(store: &Store, data: &Path, options: &RepairOptions) -> Resu
         unread: found.unread,
         notes: copies.notes.into_iter().chain(recovered.notes()).collect(),
     };
+    let has_transactions = archived
+        .iter()
+        .any(|(shard, (_, state))| !state.transactions().is_empty() || recovered.has_transactions(*shard));
     let mut kept = BTreeMap::new();
     for (shard, (point, state)) in archived {
         let end = repair.decide(shard, point, state, &recovered);
         kept.insert(shard, (point, end));
+    }
+    if has_transactions && (repair.unread.is_some() || !repair.gone.iter().all(Gone::is_nothing)) {
+        if !(may_split || options.dry_run) {
+            return Err(reject(format!("{SPLIT_WARNING}. Add --split-transactions to repair it anyway")));
+        }
+        repair.notes.push(SPLIT_WARNING.to_owned());
     }
     if options.dry_run {
         return Ok(repair.report(None));

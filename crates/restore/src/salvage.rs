@@ -39,6 +39,7 @@ use self::selection::Base;
 use self::survivor::Survivors;
 use crate::expiry::HoldGuard;
 use crate::hydrate::{self, Details};
+use crate::transactions::Cutoff;
 use crate::{Error, HydrateOptions};
 
 /// Options for [`salvage()`].
@@ -170,6 +171,9 @@ impl Salvage<'_> {
         };
         let mut report = SalvageReport::new(&survivors, &tails, self.options, self.begun.is_some());
         topics::check(&mut report, Some(&archive.view), &tails, &survivors, self.options).await;
+        let cutoff =
+            copy::find_cutoff(Some((&archive.view, &details.plan)), &tails, &survivors, self.options).await?;
+        report.notes.extend(cutoff.map(Cutoff::describe));
         if !options.dry_run {
             let dir = match &self.begun {
                 Some(dir) => dir.clone(),
@@ -187,7 +191,8 @@ impl Salvage<'_> {
             .await?;
             report.notes.extend(downloaded.note);
             let prefix = Some((&archive.view, &details.plan));
-            let level = copy::write(&dir, details.node, prefix, &tails, &survivors, self.options).await?;
+            let level =
+                copy::write(&dir, details.node, cutoff, prefix, &tails, &survivors, self.options).await?;
             self.activate(&dir, downloaded.node, level.max(downloaded.level), &survivors, &tails)?;
         }
         report.branch = Some(details.branch);
@@ -218,6 +223,8 @@ impl Salvage<'_> {
         let tails = Tails::select(&survivors, bases)?;
         let mut report = SalvageReport::new(&survivors, &tails, self.options, self.begun.is_some());
         topics::check(&mut report, None, &tails, &survivors, self.options).await;
+        let cutoff = copy::find_cutoff(None, &tails, &survivors, self.options).await?;
+        report.notes.extend(cutoff.map(Cutoff::describe));
         if options.dry_run {
             return Ok(report);
         }
@@ -235,7 +242,7 @@ impl Salvage<'_> {
         })?;
         // An interrupted run may have written `node.json` with another cluster id, which no node has used.
         dir.forget()?;
-        let level = copy::write(&dir, options.node, None, &tails, &survivors, self.options).await?;
+        let level = copy::write(&dir, options.node, cutoff, None, &tails, &survivors, self.options).await?;
         let node = NodeDescription {
             format_version: FORMAT_VERSION,
             node: options.node,

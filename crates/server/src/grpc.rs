@@ -11,6 +11,7 @@ mod search;
 mod service;
 mod session;
 mod topics;
+mod transactions;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,7 +42,8 @@ const THROTTLE_NOTICE_INTERVAL: Duration = Duration::from_secs(1);
 const WHOLE_SERVER: &str = "";
 
 /// Every method that a client can call, sorted. These are the values of the endpoint label in metrics.
-const CALLS: [&str; 41] = [
+const CALLS: [&str; 43] = [
+    "duramen.v1.Log/AbortTransaction",
     "duramen.v1.Log/AllocateProducer",
     "duramen.v1.Log/Append",
     "duramen.v1.Log/AppendSession",
@@ -71,6 +73,7 @@ const CALLS: [&str; 41] = [
     "duramen.v1.Log/ListStreamRestores",
     "duramen.v1.Log/ListStreams",
     "duramen.v1.Log/ListTenants",
+    "duramen.v1.Log/ListTransactions",
     "duramen.v1.Log/Read",
     "duramen.v1.Log/ResetGroup",
     "duramen.v1.Log/RestoreStream",

@@ -23,6 +23,7 @@ mod streams;
 mod tenants;
 mod text;
 mod topics;
+mod transactions;
 mod validation;
 
 use std::sync::{Arc, LazyLock};
@@ -72,6 +73,7 @@ pub(crate) use validation::{RouteParameters, validate_request};
         (name = "topics", description = "Streams with partitions and Kafka settings"),
         (name = "cursors", description = "Committed consumer offsets"),
         (name = "groups", description = "Kafka consumer groups"),
+        (name = "transactions", description = "Open Kafka transactions"),
         (name = "tenants", description = "Namespaces for streams"),
         (name = "producers", description = "Idempotent producers"),
         (name = "restores", description = "Undo a deletion, a trim or bad appends in the running cluster"),
@@ -118,6 +120,8 @@ fn parts() -> (Router<Arc<Edge>>, utoipa::openapi::OpenApi) {
         .routes(routes!(groups::list_groups))
         .routes(routes!(groups::describe_group, groups::delete_group))
         .routes(routes!(groups::reset_group))
+        .routes(routes!(transactions::list_transactions))
+        .routes(routes!(transactions::abort_transaction))
         .split_for_parts()
 }
 

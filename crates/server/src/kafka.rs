@@ -2,6 +2,7 @@
 
 mod apis;
 mod configs;
+mod consumer_groups;
 mod context;
 mod fetch_response;
 mod groups;
@@ -16,6 +17,8 @@ mod sasl;
 #[cfg(test)]
 mod tests;
 mod topics;
+mod transaction_admin;
+mod transactions;
 
 use duramen_node::kafka::Session;
 use futures::future::{BoxFuture, ready};
@@ -70,14 +73,25 @@ async fn dispatch(
         ApiKey::Fetch => Box::pin(records::fetch(&cx, &client, request.decode()?)).await,
         ApiKey::ListOffsets => respond!(records::list_offsets),
         ApiKey::OffsetForLeaderEpoch => respond!(records::offset_for_leader_epoch),
-        ApiKey::InitProducerId => respond!(records::init_producer_id),
+        ApiKey::InitProducerId => respond!(transactions::init_producer_id),
+        ApiKey::AddPartitionsToTxn => respond!(transactions::add_partitions),
+        ApiKey::AddOffsetsToTxn => respond!(transactions::add_offsets),
+        ApiKey::EndTxn => respond!(transactions::end),
+        ApiKey::TxnOffsetCommit => respond!(transactions::commit_offsets),
+        ApiKey::ListTransactions => respond!(transaction_admin::list, edge.wall_time()),
+        ApiKey::DescribeTransactions => respond!(transaction_admin::describe),
+        ApiKey::DescribeProducers => respond!(transaction_admin::describe_producers),
+        ApiKey::WriteTxnMarkers => {
+            cx.respond(&Box::pin(transaction_admin::write_markers(&cx, &client, request.decode()?)).await)
+        }
         ApiKey::Metadata => cx.respond(&Box::pin(metadata::metadata(&cx, &client, request.decode()?)).await?),
         ApiKey::DescribeCluster => respond!(metadata::describe_cluster),
         ApiKey::FindCoordinator => respond!(metadata::find_coordinator),
         ApiKey::JoinGroup => respond!(groups::join),
         ApiKey::SyncGroup => respond!(groups::sync),
         ApiKey::Heartbeat => respond!(groups::heartbeat),
-        ApiKey::ConsumerGroupHeartbeat => cx.respond(&groups::reject_consumer_protocol(&cx)),
+        ApiKey::ConsumerGroupHeartbeat => respond!(consumer_groups::heartbeat),
+        ApiKey::ConsumerGroupDescribe => respond!(consumer_groups::describe),
         ApiKey::LeaveGroup => respond!(groups::leave),
         ApiKey::DescribeGroups => respond!(groups::describe),
         ApiKey::ListGroups => respond!(groups::list),

@@ -7,8 +7,8 @@ use duramen_api::{Code, Error, ReadFrom, ReadRequest, Result};
 use duramen_node::access::Guard;
 use duramen_node::{ReadOrigin, ReadSession, ViewRequest};
 use duramen_proto::{
-    GAPS_END_HEADER, SEEN_HEADER, SKIPPED_RECORDS_HEADER, STREAM_EPOCH_HEADER, STREAM_ID_HEADER, TIME_HEADER,
-    VIEW_HEADER, VIEW_TIME_HEADER,
+    GAPS_END_HEADER, RESTORED_AT_HEADER, SEEN_HEADER, SKIPPED_RECORDS_HEADER, STREAM_EPOCH_HEADER,
+    STREAM_ID_HEADER, TIME_HEADER, VIEW_HEADER, VIEW_TIME_HEADER,
 };
 use duramen_telemetry::continue_trace;
 use duramen_types::{Choice as _, HybridTime, ReadView, StreamId};
@@ -90,6 +90,7 @@ pub(crate) fn read_headers(session: &ReadSession) -> Vec<(&'static str, u64)> {
     if session.gaps_end().get() > 0 {
         headers.push((GAPS_END_HEADER, session.gaps_end().get()));
     }
+    headers.extend(session.restored_at().map(|time| (RESTORED_AT_HEADER, time.as_micros())));
     if session.skipped_records() > 0 {
         headers.push((SKIPPED_RECORDS_HEADER, session.skipped_records()));
     }

@@ -4,7 +4,7 @@
 //!
 //! 1. Deduplication. A retry of a remembered batch gets the original result, whatever has changed since. A new fencing token or a moved
 //!    tail is irrelevant to a batch that is already in the stream.
-//! 2. The fencing token.
+//! 2. The transaction's ticket, then the fencing token.
 //! 3. The producer's epoch, then its sequence.
 //! 4. `match_offset`.
 //!
@@ -49,14 +49,19 @@ impl Stream {
         Self::new(tenant.clone(), name.clone(), StreamConfig::default(), now).check(now, batch)
     }
 
-    /// Appends one batch, unless it is a duplicate or fails a check.
-    pub(crate) fn append(&mut self, time: HybridTime, batch: &BatchHeader) -> BatchOutcome {
+    /// Appends one batch, unless it is a duplicate or fails a check. `admission` is the result of the checks on its transaction.
+    pub(crate) fn append(
+        &mut self,
+        time: HybridTime,
+        batch: &BatchHeader,
+        admission: Result<(), Rejection>,
+    ) -> BatchOutcome {
         if let Some(producer) = &batch.producer
             && let Some(first) = self.find_duplicate(time, producer, batch.records)
         {
             return BatchOutcome::Duplicate { base: first.base, time: first.time };
         }
-        if let Err(rejection) = self.check(time, batch) {
+        if let Err(rejection) = admission.and_then(|()| self.check(time, batch)) {
             return BatchOutcome::Rejected(rejection);
         }
         let base = self.next;

@@ -7,7 +7,7 @@ use duramen_types::{
 
 use crate::{
     Change, ControlResult, Cursor, Event, MAX_CURSORS_PER_STREAM, MAX_RESTORE_POINTS, MAX_STREAMS_PER_SHARD,
-    MAX_TENANTS, Rejection, ShardState, Stream, compaction, kafka, restore,
+    MAX_TENANTS, Rejection, ShardState, Stream, compaction, kafka, restore, transactions,
 };
 
 type Result = std::result::Result<ControlResult, Rejection>;
@@ -62,6 +62,12 @@ impl ShardState {
             ControlOp::Kafka(op) => {
                 self.require_data_shard()?;
                 kafka::apply(self, id, time, op)
+            }
+            ControlOp::Transactions { steps, .. } => {
+                self.require_data_shard()?;
+                Ok(ControlResult::Each(
+                    steps.iter().map(|step| transactions::apply(self, id.term, time, step)).collect(),
+                ))
             }
             ControlOp::BeginEpoch(history) => {
                 self.require_data_shard()?;
@@ -156,14 +162,25 @@ impl ShardState {
         offset: Offset,
         metadata: &str,
     ) -> std::result::Result<(), Rejection> {
+        self.check_cursor(id, cursor, offset, metadata)?;
+        self.kafka.metadata.set(id, cursor, metadata);
+        self.stream_mut(id)?.cursors.insert(cursor.clone(), Cursor { offset, committed: time });
+        Ok(())
+    }
+
+    pub(crate) fn check_cursor(
+        &mut self,
+        id: StreamId,
+        cursor: &CursorName,
+        offset: Offset,
+        metadata: &str,
+    ) -> std::result::Result<(), Rejection> {
         let stream = self.stream_mut(id)?;
         check_within_tail(stream, offset)?;
         if !stream.cursors.contains_key(cursor) {
             check_limit(stream.cursors.len(), "cursors in the stream", MAX_CURSORS_PER_STREAM)?;
         }
-        self.kafka.metadata.set(id, cursor, metadata)?;
-        self.stream_mut(id)?.cursors.insert(cursor.clone(), Cursor { offset, committed: time });
-        Ok(())
+        self.kafka.metadata.check(id, cursor, metadata)
     }
 
     pub(crate) fn delete_cursor(
@@ -172,7 +189,7 @@ impl ShardState {
         cursor: &CursorName,
     ) -> std::result::Result<Option<Cursor>, Rejection> {
         let deleted = self.stream_mut(id)?.cursors.remove(cursor);
-        self.kafka.metadata.set(id, cursor, "")?;
+        self.kafka.metadata.set(id, cursor, "");
         Ok(deleted)
     }
 
@@ -182,6 +199,7 @@ impl ShardState {
         let stream = self.streams.remove(&id).ok_or(Rejection::UnknownStream(id))?;
         self.kafka.topics.note_deleted(id, &stream, time);
         self.kafka.forget(id);
+        self.transactions.forget(id);
         compaction::forget(self, id);
         if self.level < FeatureLevel::TOPIC_RECOVERY {
             self.forget_deleted(id);
@@ -237,7 +255,7 @@ impl ShardState {
     }
 
     /// A stream that clients can see.
-    fn stream_mut(&mut self, id: StreamId) -> std::result::Result<&mut Stream, Rejection> {
+    pub(crate) fn stream_mut(&mut self, id: StreamId) -> std::result::Result<&mut Stream, Rejection> {
         let missing =
             || self.restores.successor(id).map_or(Rejection::UnknownStream(id), Rejection::Restoring);
         self.streams.get_mut(&id).filter(|stream| !stream.name.is_hidden()).ok_or_else(missing)

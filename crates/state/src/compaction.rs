@@ -67,7 +67,7 @@ impl Compaction {
         self.copied_gaps.get(&stream).copied().unwrap_or_default()
     }
 
-    /// The compacted view of a stream.
+    /// The compacted view of a stream, with its aborted batches. Readers use [`ShardState::layout`].
     pub fn layout(&self, stream: StreamId) -> Layout {
         let image = self.image(stream);
         let piece = image.map(|image| Piece {
@@ -81,6 +81,7 @@ impl Compaction {
             pieces: Vec::from_iter(piece),
             gaps_end: gaps_end.unwrap_or_default(),
             first_image: image.map(|image| image.first),
+            aborted: None,
         }
     }
 

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use duramen_types::{DecodeError, Index, Reader, StreamId, StreamName, TenantName, Writer};
 
-use crate::{Journal, ShardState, Stream};
+use crate::{Journal, OpenTransaction, ShardState, Stream};
 
 /// The contents of an excerpt. Each one has the shard's position, feature level and epochs, and none has producers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,6 +33,10 @@ pub enum Selection {
     Events(TenantName),
     /// A tenant's consumer groups.
     Groups(TenantName),
+    /// The decisions of one tenant or of all, the open transactions with their streams, and the running restores.
+    Transactions(Option<TenantName>),
+    /// A tenant's consumer groups, and the links that its transactions have made.
+    Links(TenantName),
 }
 
 fn stem(name: &StreamName) -> &str {
@@ -53,7 +57,9 @@ impl Selection {
             Self::Tenant(own) | Self::Events(own) => own == tenant,
             Self::Topics(own, selected) => own == tenant && selected.contains(stem(name)),
             Self::AllStreams | Self::AllStreamsAndGroups => true,
-            Self::Header | Self::Page { .. } | Self::Groups(_) => false,
+            Self::Header | Self::Page { .. } | Self::Groups(_) | Self::Transactions(_) | Self::Links(_) => {
+                false
+            }
         }
     }
 
@@ -73,7 +79,10 @@ impl Selection {
             Self::Page { tenant, prefix, after, limit } => {
                 state.list(tenant, prefix, after.as_ref()).take(*limit).map(id).collect()
             }
-            Self::Header | Self::Events(_) | Self::Groups(_) => Vec::new(),
+            Self::Transactions(_) => {
+                state.transactions.open.all().values().flat_map(OpenTransaction::streams).collect()
+            }
+            Self::Header | Self::Events(_) | Self::Groups(_) | Self::Links(_) => Vec::new(),
         }
     }
 
@@ -96,6 +105,10 @@ impl Selection {
                 out.u8(9).text(tenant.as_str()).list(names, |out, name| out.text(name.as_str()))
             }
             Self::AllStreamsAndGroups => out.u8(10),
+            Self::Transactions(tenant) => {
+                out.u8(11).option(tenant.as_ref(), |out, tenant| _ = out.text(tenant.as_str()))
+            }
+            Self::Links(tenant) => out.u8(12).text(tenant.as_str()),
         };
         out.into_bytes()
     }
@@ -118,6 +131,8 @@ impl Selection {
             8 => Self::Groups(reader.parsed()?),
             9 => Self::Topics(reader.parsed()?, reader.set(Reader::parsed)?),
             10 => Self::AllStreamsAndGroups,
+            11 => Self::Transactions(reader.option(Reader::parsed)?),
+            12 => Self::Links(reader.parsed()?),
             other => return reader.invalid(format!("unknown kind {other}")),
         };
         reader.finish().map(|()| selection)
@@ -147,7 +162,9 @@ impl ShardState {
 
         let mut ids = BTreeSet::from_iter(selection.streams(self));
         for (copy, job) in &self.restores.jobs {
-            if selection.covers(&job.spec.tenant, &job.spec.name) {
+            if selection.covers(&job.spec.tenant, &job.spec.name)
+                || matches!(selection, Selection::Transactions(_))
+            {
                 excerpt.restores.insert(*copy, job.clone());
                 ids.insert(*copy);
             }
@@ -165,6 +182,7 @@ impl ShardState {
         ids.extend(excerpt.journal.events().map(|event| event.stream));
         let successors = self.restores.successors.iter().filter(|(_, successor)| ids.contains(successor));
         excerpt.restores.successors.extend(successors);
+        excerpt.transactions = self.transactions.excerpt(selection, &ids);
         excerpt.kafka = self.kafka.excerpt(selection, &ids);
         excerpt
     }

@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use duramen_types::transaction::RollbackRole;
 use duramen_types::{HybridTime, Offset, StreamConfig, StreamEventKind, StreamId, StreamName, TenantName};
 
 use crate::{MAX_JOURNAL_EVENTS, Restore, Stream};
@@ -47,8 +48,16 @@ pub enum Change {
 impl Event {
     /// The time of the event's first entry. Unlike `time`, it is the same in every state that has the event.
     pub const fn began(&self) -> HybridTime {
-        match self.change {
-            Change::Trimmed { since, .. } => since,
+        match &self.change {
+            Change::Trimmed { since, .. } => *since,
+            // Reads of the past see the whole rollback from its decision on.
+            Change::Restored(job) => match &job.spec.extension.role {
+                Some(RollbackRole::Root(rollback)) => match rollback.decided {
+                    Some(decided) => decided,
+                    None => self.time,
+                },
+                _ => self.time,
+            },
             _ => self.time,
         }
     }

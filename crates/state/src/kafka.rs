@@ -37,7 +37,7 @@ impl KafkaState {
             topics: self.topics.excerpt(selection, streams),
             metadata: self.metadata.excerpt(streams),
             groups: match selection {
-                Selection::Groups(tenant) => self.groups.excerpt(tenant),
+                Selection::Groups(tenant) | Selection::Links(tenant) => self.groups.excerpt(tenant),
                 Selection::AllStreamsAndGroups => self.groups.clone(),
                 _ => Groups::default(),
             },
@@ -187,6 +187,7 @@ pub(crate) fn begin_epoch(state: &mut ShardState, history: HistoryId, time: Hybr
         }
         state.kafka.epochs.begin(history, state.level, time, visible_tails(&state.streams));
         state.kafka.groups.drop_members(time);
+        state.transactions.decisions.retire();
     }
 }
 

@@ -2,7 +2,9 @@
 
 use std::iter::successors;
 use std::ops::Range;
+use std::sync::Arc;
 
+use duramen_types::transaction::Aborted;
 use duramen_types::{HybridTime, Offset, StreamId};
 
 /// Consecutive offsets whose batches are stored under one stream id. A piece ends at a batch boundary of its successor too.
@@ -23,6 +25,7 @@ pub struct Layout {
     pub(crate) pieces: Vec<Piece>,
     pub(crate) gaps_end: Offset,
     pub(crate) first_image: Option<StreamId>,
+    pub(crate) aborted: Option<Arc<Aborted>>,
 }
 
 /// Only the stream's own batches.
@@ -48,7 +51,17 @@ impl Layout {
         self.pieces.last().map_or(Offset::ZERO, |piece| piece.end)
     }
 
-    /// Every offset from this one on has a record, in both views.
+    /// The batches that a reader must skip.
+    pub const fn aborted(&self) -> Option<&Arc<Aborted>> {
+        self.aborted.as_ref()
+    }
+
+    #[must_use]
+    pub fn with_aborted(self, aborted: Option<Arc<Aborted>>) -> Self {
+        Self { aborted, ..self }
+    }
+
+    /// Compaction has removed no record from this offset on.
     pub const fn gaps_end(&self) -> Offset {
         self.gaps_end
     }
@@ -63,7 +76,7 @@ impl Layout {
     pub fn with_image_of(&self, earlier: &Self) -> Self {
         let image = |layout: &Self| layout.pieces.first().map(|piece| piece.stream);
         let pieces = if image(earlier) <= image(self) { &earlier.pieces } else { &self.pieces };
-        Self { pieces: pieces.clone(), ..*self }
+        Self { pieces: pieces.clone(), aborted: self.aborted.clone(), ..*self }
     }
 
     pub fn piece_at(&self, offset: Offset) -> Piece {

@@ -23,6 +23,7 @@ mod restore;
 mod shard;
 mod snapshot;
 mod stream;
+mod transactions;
 mod window;
 
 pub use compaction::{Compaction, Image};
@@ -38,12 +39,17 @@ pub use limits::{
     KAFKA_PRODUCER_GRACE, MAX_COMMIT_METADATA_BYTES_PER_STREAM, MAX_CURSORS_PER_STREAM,
     MAX_EPOCHS_PER_STREAM, MAX_GROUP_BYTES_PER_SHARD, MAX_GROUPS_PER_SHARD, MAX_JOURNAL_EVENTS,
     MAX_KAFKA_PRODUCERS_PER_SHARD, MAX_PAST_WINDOWS, MAX_PRODUCERS_PER_STREAM, MAX_RESTORE_POINTS,
-    MAX_STREAMS_PER_SHARD, MAX_TENANTS, PRODUCER_EXPIRY, PRODUCERS_FORGOTTEN_AT_ONCE, REMEMBERED_BATCHES,
+    MAX_STREAMS_PER_SHARD, MAX_TENANTS, MAX_TRANSACTIONAL_IDS_PER_SHARD, PRODUCER_EXPIRY,
+    PRODUCERS_FORGOTTEN_AT_ONCE, REMEMBERED_BATCHES,
 };
 pub use outcome::{Applied, ApplyError, BatchOutcome, ControlResult, Rejection};
 pub use restore::{Restore, Restores};
 pub use shard::ShardState;
 pub use stream::{Cursor, ProducerState, RememberedBatch, Stream};
+pub use transactions::{
+    Decisions, LastDecision, Links, OpenTransaction, OpenTransactions, Participant, Settlement, Transactions,
+    Verdict,
+};
 pub use window::{Rescued, Window, WindowState};
 
 #[cfg(test)]

@@ -34,3 +34,9 @@ pub const MAX_GROUP_BYTES_PER_SHARD: usize = 64 << 20;
 pub const MAX_COMMIT_METADATA_BYTES_PER_STREAM: usize = 1 << 20;
 /// How many leader epochs a stream remembers.
 pub const MAX_EPOCHS_PER_STREAM: usize = 64;
+/// The maximum number of transactional ids in one shard. Its leader forgets the oldest ones well before that.
+pub const MAX_TRANSACTIONAL_IDS_PER_SHARD: usize = 200_000;
+/// How many linked pairs of topics and groups a shard remembers.
+pub(crate) const MAX_LINKS_PER_SHARD: usize = 100_000;
+/// How long a transaction's ticket is valid, measured in entry time.
+pub(crate) const TICKET_LIFETIME: Duration = Duration::from_secs(60);

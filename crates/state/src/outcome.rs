@@ -97,6 +97,10 @@ pub enum Rejection {
     StaleCoordinator,
     #[error("the restore is swapping its partitions in, and can no longer be cancelled")]
     RestoreDecided,
+    #[error("the transaction has ended, or the request was delayed for too long; try again")]
+    StaleTransaction,
+    #[error("the producer has an open transaction, so it can't append outside of it")]
+    OpenTransaction,
 }
 
 /// An entry doesn't continue this shard's log. This indicates corruption or a bug in the caller.

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use duramen_types::kafka::TopicId;
+use duramen_types::transaction::RollbackRole;
 use duramen_types::{
     CursorName, FeatureLevel, FencingToken, HybridTime, Offset, RestoreMode, RestoreOp, RestoreSpec,
     StreamId, StreamName, TenantName,
@@ -61,6 +62,12 @@ impl Restores {
     /// The id of the job that is about to replace this stream.
     pub fn of_live(&self, stream: StreamId) -> Option<StreamId> {
         self.by_live.get(&stream).copied()
+    }
+
+    /// Whether a job is about to replace the stream with other records, so that its open transactions can't continue.
+    pub fn is_discarding(&self, stream: StreamId) -> bool {
+        let job = self.of_live(stream).and_then(|copy| self.jobs.get(&copy));
+        job.is_some_and(|job| job.spec.mode != RestoreMode::Untrim)
     }
 
     /// The stream that has replaced this one.
@@ -154,6 +161,9 @@ pub(crate) fn apply(
         RestoreOp::Decide(copy, totals) => {
             let job = state.restores.jobs.get_mut(copy).ok_or(Rejection::UnknownStream(*copy))?;
             job.spec.topic.iter_mut().for_each(|topic| topic.decided = topic.decided.or(Some(*totals)));
+            if let Some(RollbackRole::Root(rollback)) = &mut job.spec.extension.role {
+                rollback.decided.get_or_insert(time);
+            }
         }
         RestoreOp::Report { copy, error } => {
             state.restores.jobs.get_mut(copy).ok_or(Rejection::UnknownStream(*copy))?.error.clone_from(error);
@@ -247,6 +257,7 @@ fn finish(state: &mut ShardState, copy: StreamId, time: HybridTime) -> Result<()
     {
         return Err(Rejection::StreamExists(id));
     }
+    let aborted = job.spec.extension.aborted.clone();
     let (mut job, mut stream) = take(state, copy)?;
     if let Some(((_, index), restore)) = job.spec.name.as_partition().zip(job.spec.topic.as_ref())
         && index >= restore.topic.config.partitions
@@ -287,6 +298,7 @@ fn finish(state: &mut ShardState, copy: StreamId, time: HybridTime) -> Result<()
         }
     }
     let deleted = state.deleted_namesake(&stream.tenant, &stream.name);
+    state.transactions.swap_in(copy, &job.spec, aborted);
     state.kafka.swap_in(copy, &stream, &mut job.spec, deleted, state.level, time);
     stream.cursors.values_mut().for_each(|cursor| cursor.offset = cursor.offset.min(end));
     if was_fenced && !continues_live && stream.fencing_token.is_none() {
@@ -313,7 +325,12 @@ pub(crate) fn undeleted_by(state: &ShardState, spec: &RestoreSpec) -> Option<Str
 
 /// Removes a job and its copy from the state. The returned copy has the target name.
 fn take(state: &mut ShardState, copy: StreamId) -> Result<(Restore, Stream), Rejection> {
-    let job = state.restores.remove(copy).ok_or(Rejection::UnknownStream(copy))?;
+    let mut job = state.restores.remove(copy).ok_or(Rejection::UnknownStream(copy))?;
+    // These are too large for the journal.
+    job.spec.extension.aborted = None;
+    if let Some(RollbackRole::Root(rollback)) = &mut job.spec.extension.role {
+        rollback.offsets.clear();
+    }
     let stream = state.streams.remove(&copy).ok_or(Rejection::UnknownStream(copy))?;
     let stream = Stream { name: job.spec.name.clone(), ..stream };
     Ok((Restore { error: None, ..job }, stream))

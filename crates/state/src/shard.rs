@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use duramen_types::placement::StoredPlacement;
 use duramen_types::{
-    BatchHeader, ChainValue, EntryBody, EntryHead, EntryId, FeatureLevel, HybridTime, Index,
+    BatchHeader, ChainValue, EntryBody, EntryHead, EntryId, FeatureLevel, HybridTime, Index, Offset,
     RestorePointName, ShardId, StreamId, StreamName, TenantName, Term, genesis, leaf,
 };
 
 use crate::journal::Change;
 use crate::kafka::epoch_at;
 use crate::{
-    Applied, ApplyError, BatchOutcome, Compaction, Downtime, Journal, KafkaState, Rejection, Restores,
-    Stream, Window,
+    Applied, ApplyError, BatchOutcome, Compaction, Downtime, Journal, KafkaState, Layout, Rejection,
+    Restores, Stream, Transactions, Window,
 };
 
 /// A shard's state after a prefix of its log.
@@ -38,6 +38,7 @@ pub struct ShardState {
     pub(crate) kafka: KafkaState,
     pub(crate) downtime: Downtime,
     pub(crate) compaction: Compaction,
+    pub(crate) transactions: Transactions,
     pub(crate) placement: Option<StoredPlacement>,
 }
 
@@ -63,6 +64,7 @@ impl ShardState {
             kafka: KafkaState::default(),
             downtime: Downtime::default(),
             compaction: Compaction::default(),
+            transactions: Transactions::default(),
             placement: None,
         }
     }
@@ -124,7 +126,7 @@ impl ShardState {
             return BatchOutcome::Rejected(Rejection::UnknownStream(batch.stream));
         };
         let producers = stream.producers.len();
-        let outcome = stream.append(time, batch);
+        let outcome = self.transactions.append(stream, time, batch);
         if let Some(newest) = batch.producer.filter(|_| stream.producers.len() > producers)
             && !self.kafka.producers.evict(&mut self.streams, batch, time)
             && let Some(stream) = self.streams.get_mut(&batch.stream)
@@ -203,6 +205,21 @@ impl ShardState {
 
     pub const fn compaction(&self) -> &Compaction {
         &self.compaction
+    }
+
+    pub const fn transactions(&self) -> &Transactions {
+        &self.transactions
+    }
+
+    /// The last stable offset: the first readable offset of any open transaction, or else the tail. It never decreases.
+    pub fn stable_offset(&self, id: StreamId, stream: &Stream) -> Offset {
+        let first_open = self.transactions.open.of_stream(id).next();
+        first_open.map_or(stream.next, |(first, _)| first.clamp(stream.trimmed, stream.next))
+    }
+
+    /// The compacted view of a stream's committed records. It is valid up to [`Self::stable_offset`].
+    pub fn layout(&self, id: StreamId) -> Layout {
+        self.compaction.layout(id).with_aborted(self.transactions.aborted.get(&id).cloned())
     }
 
     /// The size of a stream's image and of its later batches, if it has an image. It includes the trimmed part of the image.

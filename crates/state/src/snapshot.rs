@@ -6,6 +6,7 @@
 //!      | terms: count, (term u64, first u64)…  | rescued: count, (stream u64, term u64, index u64)…
 //!      | tenants: count, (text, created u64)… | restore points: count, (text, time u64)…
 //!      | streams: count, stream… | windows: count, window… | restores and journal | Kafka state | downtime | restarts | compaction
+//!      | placement | transactions
 //! window = term u64 | scope | state u8 | ended option u64 | refused u64
 //!        | rescued: count, (stream u64, tenant text, name text, first u64, records u64)…
 //! stream = id u64 | tenant text | name text | config | created u64 | last append u64 | next u64 | trimmed u64
@@ -13,7 +14,8 @@
 //!        | producers: count, (id u64, epoch u16, last seen u64, batches: u8, (sequence u32, records u32, base u64, time u64)…)…
 //! ```
 //!
-//! That is version 7. A shard without compaction state is written as version 6, one without downtime and restarts as version 5, and one
+//! That is version 8. A shard without transactions is written as version 7.
+//! One without compaction state and a placement map is written as version 6, one without downtime and restarts as version 5, and one
 //! without Kafka state as version 4, which omit those parts.
 //! A state at the base feature level is written as version 3, which has no level, restores or journal. If it has no
 //! windows, it is written as version 2, which has no window list either. Version 1 has no times for remembered batches. It can still be
@@ -35,12 +37,13 @@ use duramen_types::{
 
 use crate::{
     Compaction, Cursor, Downtime, KafkaState, ProducerState, REMEMBERED_BATCHES, RememberedBatch, Rescued,
-    ShardState, Stream, Window, WindowState,
+    ShardState, Stream, Transactions, Window, WindowState,
 };
 
 const FORMAT_NAME: &str = "shard state";
 const MAGIC: &[u8; 8] = b"DURSTATE";
-const VERSION: u32 = 7;
+const VERSION: u32 = 8;
+const VERSION_WITHOUT_TRANSACTIONS: u32 = 7;
 const VERSION_WITHOUT_COMPACTION: u32 = 6;
 const VERSION_WITHOUT_DOWNTIME: u32 = 5;
 const VERSION_WITHOUT_KAFKA: u32 = 4;
@@ -59,7 +62,8 @@ impl ShardState {
         let version = match self.level {
             FeatureLevel::BASE if self.windows.is_empty() => VERSION_WITHOUT_WINDOWS,
             FeatureLevel::BASE => VERSION_WITHOUT_LEVEL,
-            _ if needs_version_7(self) => VERSION,
+            _ if !self.transactions.is_empty() => VERSION,
+            _ if needs_version_7(self) => VERSION_WITHOUT_TRANSACTIONS,
             _ if self.kafka.is_empty() => VERSION_WITHOUT_KAFKA,
             _ if !needs_version_6(self) => VERSION_WITHOUT_DOWNTIME,
             _ => VERSION_WITHOUT_COMPACTION,
@@ -113,6 +117,9 @@ impl ShardState {
         if version > VERSION_WITHOUT_COMPACTION {
             self.compaction.encode(&mut out);
             out.option(self.placement.as_ref(), |out, placement| _ = placement.encode(out));
+        }
+        if version > VERSION_WITHOUT_TRANSACTIONS {
+            self.transactions.encode(&mut out);
         }
         let mut bytes = out.into_bytes();
         let crc = crc32fast::hash(&bytes);
@@ -207,11 +214,17 @@ fn decode_body(reader: &mut Reader<'_>, version: u32) -> Result<ShardState, Deco
     if version > VERSION_WITHOUT_COMPACTION {
         state.compaction = Compaction::decode(reader, &state.streams)?;
         state.placement = reader.option(StoredPlacement::decode)?;
-        if !needs_version_7(&state) {
+        if version == VERSION_WITHOUT_TRANSACTIONS && !needs_version_7(&state) {
             return reader.invalid("version 7 requires compaction state or a placement map");
         }
     } else if version > VERSION_WITHOUT_KAFKA && state.kafka.is_empty() {
         return reader.invalid("version 5 requires Kafka state");
+    }
+    if version > VERSION_WITHOUT_TRANSACTIONS {
+        state.transactions = Transactions::decode(reader)?;
+        if state.transactions.is_empty() {
+            return reader.invalid("version 8 requires transactions");
+        }
     }
     Ok(state)
 }

@@ -10,6 +10,7 @@ mod properties;
 mod rescues;
 mod restores;
 mod snapshots;
+mod transactions;
 mod windows;
 
 use duramen_types::{
@@ -40,6 +41,7 @@ fn header(stream: StreamId, records: u32) -> BatchHeader {
         fencing_token: None,
         any_sequence: false,
         is_image: false,
+        transaction: None,
     }
 }
 

@@ -2,6 +2,9 @@
 
 #![expect(clippy::unwrap_used, reason = "what fails here fails the test")]
 
+#[path = "golden_tests/transactions.rs"]
+mod transactions;
+
 use std::fmt::Write;
 use std::path::Path;
 
@@ -60,6 +63,7 @@ fn header(stream: StreamId, records: u32, producer: Option<(u64, u32)>) -> Batch
         fencing_token: None,
         any_sequence: false,
         is_image: false,
+        transaction: None,
     }
 }
 
@@ -318,6 +322,7 @@ fn kafka_state_matches_golden_files() {
         change,
     };
     let member = GroupMember {
+        consumer: None,
         instance: Some("i".into()),
         client_id: "c".into(),
         host: "/::1".into(),

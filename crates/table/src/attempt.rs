@@ -108,13 +108,21 @@ impl<'a> Attempt<'a> {
             // No partition may get records from a cluster in which another partition has a different history.
             inspect::compare(self.client, &partitions).await?;
         }
+        let positions = |partitions: &[Partition]| {
+            Vec::from_iter(partitions.iter().map(|partition| partition.position.next))
+        };
         loop {
+            let before = positions(&partitions);
             let is_built = self.catch_up(generation, partitions).await?;
             if is_built && goal != Goal::Follow {
                 return Ok(());
             }
             partitions = self.partitions(generation).await?;
-            if backlog_bytes(&partitions) <= MAX_TAILING_BACKLOG_BYTES && self.source.as_of.is_none() {
+            // An open transaction can hold back a backlog of any size.
+            let is_held = positions(&partitions) == before;
+            if (is_held || backlog_bytes(&partitions) <= MAX_TAILING_BACKLOG_BYTES)
+                && self.source.as_of.is_none()
+            {
                 self.tail(goal, generation, partitions).await?;
                 partitions = self.partitions(generation).await?;
             }

@@ -78,7 +78,7 @@ impl Feed {
 }
 
 async fn read(client: &Client, partition: &Partition, end: ReadEnd, queue: &Queue) -> Result<(), Error> {
-    if end != ReadEnd::Never && partition.is_current() {
+    if end != ReadEnd::Never && partition.is_current(client).await? {
         let after = Position { current_at: SystemClock::new().now(), ..partition.position };
         queue.push(Update { before: partition.position, after, batches: Vec::new() }).await;
         return Ok(());

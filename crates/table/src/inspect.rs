@@ -25,7 +25,10 @@ pub struct Lag {
 /// Measures the lag. Fails with [`Error::Stale`] if a partition has another history than the table.
 pub async fn compare(client: &Client, partitions: &[Partition]) -> Result<Lag, Error> {
     let mut lag = Lag::default();
-    for partition in partitions.iter().filter(|partition| !partition.is_current()) {
+    for partition in partitions {
+        if partition.is_current(client).await? {
+            continue;
+        }
         lag.records += partition.backlog();
         let mut reader = PartitionReader::new(client, partition, ReadEnd::FirstRecords);
         while let Some(update) = reader.next().await? {

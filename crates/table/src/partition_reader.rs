@@ -58,6 +58,7 @@ impl PartitionReader {
             let before = self.position;
             self.position.observe_bounds(self.reader.first_readable(), self.reader.tail())?;
             if !self.is_verified {
+                before.check_commits_survive(self.reader.restored_at())?;
                 let Some(first) = batches.first() else { continue };
                 if first.time() != before.last_time {
                     if before.next > self.reader.gaps_end() {

@@ -74,6 +74,13 @@ impl Position {
         Ok(())
     }
 
+    /// A cluster restore may keep the records of a transaction and discard its commit, which no log time shows.
+    pub(crate) fn check_commits_survive(&self, restored_at: Option<HybridTime>) -> Result<(), StaleReason> {
+        // Until a build has caught up, it only knows the times of its records.
+        let was_current_before = self.last_time < self.current_at && Some(self.current_at) < restored_at;
+        if was_current_before { Err(StaleReason::RolledBack) } else { Ok(()) }
+    }
+
     /// Combines two positions in the same history.
     pub(crate) fn merged(self, other: Self) -> Self {
         Self {

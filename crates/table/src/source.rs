@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use duramen_client::{Client, ErrorCode, StreamInfo, when};
+use duramen_client::{Client, ErrorCode, ReadFrom, ReadOptions, StreamInfo, when};
 use duramen_types::{HybridTime, Offset, StreamName, TenantName};
 
 use crate::{Error, Position, StaleReason};
@@ -90,10 +90,22 @@ impl Partition {
         u64::try_from(bytes / u128::from(self.info.tail.since(Offset::ZERO).max(1))).unwrap_or(u64::MAX)
     }
 
-    /// Whether the description alone shows that the table has all records of this history, so that no read is needed.
-    pub fn is_current(&self) -> bool {
-        self.backlog() == 0
-            && (self.position.last_offset().is_none() || self.info.last_append == self.position.last_time)
+    /// Whether the table is known to have all records of this history, without a read of any record.
+    pub async fn is_current(&self, client: &Client) -> Result<bool, Error> {
+        if self.backlog() > 0 || self.position.last_offset().is_none() {
+            return Ok(self.backlog() == 0);
+        }
+        if self.info.last_append != self.position.last_time {
+            return Ok(false);
+        }
+        // The description doesn't show that a restore has discarded a commit.
+        let options = ReadOptions { from: ReadFrom::Tail, as_of: self.as_of, ..ReadOptions::default() };
+        let mut reader = client.reader(&self.name, options);
+        if reader.start().await? < self.position.next {
+            return Ok(false);
+        }
+        self.position.check_commits_survive(reader.restored_at())?;
+        Ok(true)
     }
 
     pub const fn has_retention(&self) -> bool {

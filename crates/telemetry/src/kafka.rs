@@ -3,9 +3,11 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use duramen_types::StreamName;
 use duramen_types::kafka::GroupId;
+use duramen_types::transaction::TransactionalId;
 use metrics::{Counter, Histogram};
 use parking_lot::Mutex;
 
@@ -14,6 +16,7 @@ use super::{exposition, names};
 
 /// The maximum number of series of each metric that has a `group` label. The groups with the highest lag are reported.
 const MAX_GROUP_SERIES: usize = 1000;
+const MAX_TRANSACTION_SERIES: usize = 100;
 
 /// A group that this node coordinates.
 #[derive(Debug, Clone)]
@@ -24,6 +27,9 @@ pub struct GroupSample {
     /// The lag in each topic, in records.
     pub lags: Vec<(StreamName, u64)>,
 }
+
+/// The ages of open transactions, each with whether it is overdue.
+pub type TransactionAges = BTreeMap<TransactionalId, (Duration, bool)>;
 
 #[derive(Debug)]
 struct ApiMetrics {
@@ -41,6 +47,7 @@ pub struct KafkaMetrics {
     early_evictions: Counter,
     /// Ordered by descending lag.
     groups: Mutex<Vec<GroupSample>>,
+    transactions: Mutex<TransactionAges>,
 }
 
 impl std::fmt::Debug for KafkaMetrics {
@@ -58,6 +65,7 @@ impl KafkaMetrics {
             rebalances: registry.counter(names::KAFKA_REBALANCES, &[]),
             early_evictions: registry.counter(names::KAFKA_EARLY_EVICTIONS, &[]),
             groups: Mutex::default(),
+            transactions: Mutex::default(),
             registry,
         }
     }
@@ -96,7 +104,29 @@ impl KafkaMetrics {
         self.early_evictions.absolute(early_evictions);
     }
 
+    pub fn transaction_decided(&self, outcome: &str) {
+        self.registry.counter_with(names::KAFKA_TRANSACTIONS, &[outcome]).increment(1);
+    }
+
+    pub fn transactions_sampled(&self, ages: TransactionAges) {
+        *self.transactions.lock() = ages;
+    }
+
+    fn write_transactions(&self, text: &mut String) {
+        let transactions = self.transactions.lock();
+        let mut oldest = Vec::from_iter(transactions.iter());
+        oldest.sort_by_key(|(_, (age, is_overdue))| Reverse((*is_overdue, *age)));
+        let series = oldest.into_iter().take(MAX_TRANSACTION_SERIES).map(|(id, (age, is_overdue))| {
+            (
+                vec![id.tenant.as_str(), &id.name, if *is_overdue { "overdue" } else { "open" }],
+                age.as_secs_f64(),
+            )
+        });
+        exposition::write(text, names::KAFKA_TRANSACTION_AGE, series);
+    }
+
     pub(super) fn write(&self, text: &mut String) {
+        self.write_transactions(text);
         let groups = self.groups.lock();
         let mut states = BTreeMap::from([("Empty", 0.0), ("Stable", 0.0)]);
         groups.iter().for_each(|group| *states.entry(group.state).or_default() += 1.0);

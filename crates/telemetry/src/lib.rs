@@ -26,7 +26,7 @@ pub use cursors::{CursorId, Found, Look, ShownCursors};
 #[doc(no_inline)]
 pub use duramen_config::Patterns;
 pub use journal::print_error;
-pub use kafka::{GroupSample, KafkaMetrics};
+pub use kafka::{GroupSample, KafkaMetrics, TransactionAges};
 pub use logs::{Error as LogsError, LogLevel, Started, start};
 pub use metrics::{ConnectionMetrics, Gauged, Metrics, Port, ReadSource};
 pub use placement::PlacementMetrics;

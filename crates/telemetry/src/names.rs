@@ -168,7 +168,7 @@ metrics! {
     KAFKA_SENT = "duramen_kafka_sent_bytes_total", MetricType::Counter, "bytes", [],
         "Size of the Kafka responses.";
     KAFKA_GROUPS = "duramen_kafka_groups", MetricType::Gauge, "",
-        [("state", "`Empty`, `PreparingRebalance`, `CompletingRebalance` or `Stable`")],
+        [("state", "`Empty`, `PreparingRebalance`, `CompletingRebalance`, `Reconciling` or `Stable`")],
         "Consumer groups that this node coordinates.";
     KAFKA_GROUP_MEMBERS = "duramen_kafka_group_members", MetricType::Gauge, "", [("tenant", "the tenant's name"), GROUP],
         "Members of a consumer group that this node coordinates. The 1,000 groups with the highest lag are reported.";
@@ -178,6 +178,13 @@ metrics! {
          The 1,000 highest values are reported.";
     KAFKA_REBALANCES = "duramen_kafka_rebalances_total", MetricType::Counter, "", [],
         "Completed rebalances of the consumer groups that this node coordinates.";
+    KAFKA_TRANSACTIONS = "duramen_kafka_transactions_total", MetricType::Counter, "",
+        [("outcome", "`committed`, `aborted` or `timed_out`")],
+        "Transactions with writes that this node has decided as their coordinator.";
+    KAFKA_TRANSACTION_AGE = "duramen_kafka_open_transaction_age_seconds", MetricType::Gauge, "seconds",
+        [("tenant", "the tenant's name"), ("transactional_id", "the producer's `transactional.id`, or its producer id if the coordinator is unavailable"),
+         ("state", "`open`, or `overdue` if it has outlived its timeout or its coordinator is unavailable")],
+        "Age of a transaction that has been holding back readers for over 10 seconds in a shard that this node leads. The 100 oldest are reported.";
     KAFKA_EARLY_EVICTIONS = "duramen_kafka_early_producer_evictions_total", MetricType::Counter, "", [],
         "Idempotent producers that were forgotten within 15 minutes of their last batch, because a shard had more than 500,000. A \
          retry of such a producer may be appended twice. Every node reports the cluster's total, which survives restarts.";

@@ -41,6 +41,7 @@ fn rendered_metrics_match_the_declarations() {
     drop(metrics.requests().begin(Endpoint::Grpc("of a test")));
     metrics.kafka().handled("Produce", 0.1, 1, 1);
     metrics.kafka().failed("Produce", "InvalidRecord");
+    metrics.kafka().transaction_decided("committed");
     let declared: BTreeSet<_> = ALL.iter().map(|metric| metric.name.to_owned()).collect();
     assert_eq!(families(&metrics.render()), declared);
 }

@@ -24,7 +24,7 @@
 //! A [`Batch`] is always _normalised_: base offset 0 and leader epoch -1, so that equal batches have equal bytes
 //! and one [hash](Batch::hash) wherever they are stored.
 //!
-//! A _sparse_ batch spans more offsets than it has records. It either ends with a record or has none. Only a node's compaction writes one.
+//! A _sparse_ batch spans more offsets than it has records. It either ends with a record or has none. Only a node makes one.
 //!
 //! There are three ways to get a batch: [`BatchBuilder`] encodes records, [`validate()`] checks untrusted bytes, and
 //! [`Batch::from_trusted`] takes bytes whose checksum was verified by the storage that held them.
@@ -36,6 +36,7 @@ mod compression;
 mod error;
 mod header;
 mod record;
+mod transactional;
 mod validate;
 mod varint;
 
@@ -51,8 +52,10 @@ pub use builder::{BatchBuilder, Options};
 pub use compression::{Codec, MAX_UNCOMPRESSED_BYTES};
 pub use error::Error;
 use header::Header;
-pub use header::{Shape, TimestampType};
+pub use header::{Shape, TimestampType, producer_of};
 pub use record::{Headers, Iter, Place, Record, RecordRef, Records};
+pub(crate) use transactional::{NODE_PRODUCER, of_node};
+pub use transactional::{abort_marker, take_transactional_bit};
 pub use validate::{Limits, MAX_BATCH_BYTES, normalise, validate, validate_and_repair};
 
 use crate::{Hash, Offset, Producer};
@@ -81,6 +84,12 @@ impl Batch {
         let mut bytes = vec![0; header::LEN];
         header.write(&mut bytes).expect("a bare header is within every limit");
         Self { bytes: bytes.into(), header }
+    }
+
+    /// The [gap](Self::gap) that stands for a stored or served batch which readers must not see.
+    pub fn gap_for(batch: &[u8]) -> Self {
+        let span = Shape::of(batch).and_then(|shape| NonZeroU64::new(shape.span.into()));
+        Self::gap(span.unwrap_or(NonZeroU64::MIN))
     }
 
     /// How many offsets the batch covers; at least 1. It exceeds [`count`](Self::count) if compaction has removed records.

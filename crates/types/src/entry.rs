@@ -11,8 +11,8 @@
 //!   5 tick        -
 //!   6 archived    manifest u64 | end u64
 //! batch header = stream u64 | records u32 | bytes u32 | base timestamp i64 | max timestamp i64 | hash 32
-//!              | flags u8 (1 producer, 2 match_offset, 4 fencing token, 8 any sequence, 64 image; 16 and 32 are reserved for transactions)
-//!              | id u64, epoch u16, sequence u32 | match_offset u64 | fencing token text
+//!              | flags u8 (1 producer, 2 match_offset, 4 fencing token, 8 any sequence, 16 ticket, 32 page, 64 image)
+//!              | id u64, epoch u16, sequence u32 | match_offset u64 | fencing token text | ticket or page header
 //! ```
 //!
 //! Integers are little-endian. The head is enough to replay the state and to extend the hash chain, so neither needs to decode a batch.
@@ -24,6 +24,7 @@ use bytes::Bytes;
 
 pub use self::batch_locator::BatchLocator;
 use crate::batch::Batch;
+use crate::transaction::{BatchRole, PageHeader, Ticket};
 use crate::{
     ControlOp, DecodeError, EntryId, FeatureLevel, FencingToken, Hash, HybridTime, Index, ManifestNumber,
     Offset, ProducerId, Reader, StreamId, Term, Writer, leaf,
@@ -63,6 +64,8 @@ pub struct BatchHeader {
     pub any_sequence: bool,
     /// The batch belongs to an image. It requires [`FeatureLevel::COMPACTION`].
     pub is_image: bool,
+    /// It requires [`FeatureLevel::TRANSACTIONS`]. Such a batch has no offset condition or fencing token.
+    pub transaction: Option<Box<BatchRole>>,
 }
 
 impl BatchHeader {
@@ -71,9 +74,12 @@ impl BatchHeader {
         if self.is_image { 0 } else { self.records }
     }
 
-    /// Returns whether the batch has no producer, offset condition or fencing token.
+    /// Returns whether the batch has no producer, offset condition or fencing token, and is not a page of aborted ranges.
     pub const fn is_plain(&self) -> bool {
-        self.producer.is_none() && self.match_offset.is_none() && self.fencing_token.is_none()
+        self.producer.is_none()
+            && self.match_offset.is_none()
+            && self.fencing_token.is_none()
+            && self.transaction.is_none()
     }
 
     /// Creates the header for an unconditional append of `batch` to `stream`.
@@ -90,6 +96,7 @@ impl BatchHeader {
             fencing_token: None,
             any_sequence: false,
             is_image: false,
+            transaction: None,
         }
     }
 }
@@ -138,6 +145,7 @@ impl EntryBody {
             // Restarting a restored cluster, or reading it with a Kafka client, must not make its branch look written to (ADR 15).
             Self::Control(ControlOp::BeginEpoch(_) | ControlOp::Restart) => false,
             Self::Control(ControlOp::SetPlacement { changes_factor, .. }) => *changes_factor,
+            Self::Control(ControlOp::Transactions { is_cleanup, .. }) => !*is_cleanup,
             Self::Append(_) | Self::Control(_) | Self::Rescue { .. } => true,
             Self::Blank | Self::Membership(_) | Self::Tick | Self::Archived { .. } => false,
         }
@@ -287,7 +295,11 @@ impl BatchHeader {
             | (u8::from(self.fencing_token.is_some()) << 2)
             | (u8::from(self.any_sequence) << 3)
             | (u8::from(self.is_image) << 6);
-        out.u8(flags);
+        out.u8(match self.transaction.as_deref() {
+            Some(BatchRole::Write(_)) => flags | 16,
+            Some(BatchRole::Page(_)) => flags | 32,
+            None => flags,
+        });
         if let Some(producer) = &self.producer {
             out.u64(producer.id.get()).u16(producer.epoch).u32(producer.sequence);
         }
@@ -297,6 +309,11 @@ impl BatchHeader {
         if let Some(token) = &self.fencing_token {
             out.short_bytes(token.as_str().as_bytes());
         }
+        match self.transaction.as_deref() {
+            Some(BatchRole::Write(ticket)) => ticket.encode(out),
+            Some(BatchRole::Page(page)) => page.encode(out),
+            None => out,
+        };
     }
 
     fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -307,7 +324,7 @@ impl BatchHeader {
         let max_timestamp = reader.i64()?;
         let hash = Hash::from_bytes(reader.array()?);
         let flags = reader.u8()?;
-        if flags & !(15 | 64) != 0 {
+        if flags & 128 != 0 || flags & 48 == 48 {
             return reader.invalid(format!("unknown batch header flags {flags:#04x}"));
         }
         if records == 0 || bytes == 0 {
@@ -344,6 +361,11 @@ impl BatchHeader {
             fencing_token,
             any_sequence: flags & 8 != 0,
             is_image: flags & 64 != 0,
+            transaction: match flags & 48 {
+                16 => Some(Box::new(BatchRole::Write(Ticket::decode(reader)?))),
+                32 => Some(Box::new(BatchRole::Page(PageHeader::decode(reader)?))),
+                _ => None,
+            },
         })
     }
 }

@@ -2,10 +2,12 @@
 //!
 //! `docs/internals/format/kafka.md` specifies the encodings.
 
+mod consumer;
 mod group;
 mod op;
 mod topic;
 
+pub use consumer::{ConsumerMember, PartitionId, SubscribedTopic, Subscription};
 pub use group::{GroupChange, GroupId, GroupMember, Membership};
 pub use op::{CommittedOffset, HistoryId, KafkaOp};
 pub use topic::{MAX_PARTITIONS, RestoreTotals, Topic, TopicConfig, TopicId, TopicRestore};

@@ -30,6 +30,10 @@ impl FeatureLevel {
     pub const PLACEMENT: Self = Self(3);
     /// The level from which the token table may hold certificate mappings and SCRAM credentials.
     pub const CREDENTIALS: Self = Self(3);
+    /// The level from which Kafka clients may use transactions.
+    pub const TRANSACTIONS: Self = Self(3);
+    /// The level from which groups may use the consumer protocol of KIP-848.
+    pub const CONSUMER_PROTOCOL: Self = Self(3);
     /// The highest level that this release supports.
     pub const NEWEST: Self = Self(3);
 

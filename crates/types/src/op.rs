@@ -13,6 +13,7 @@ use crate::choice::choice;
 use crate::compaction::CompactionOp;
 use crate::kafka::{HistoryId, KafkaOp};
 use crate::placement::StoredPlacement;
+use crate::transaction::Step;
 use crate::{
     ClusterId, CursorName, DecodeError, FeatureLevel, FencingToken, HybridTime, NameError, NodeId, Offset,
     Reader, RestoreOp, RestorePointName, StreamId, StreamName, TenantName, Term, Writer,
@@ -154,6 +155,12 @@ pub enum ControlOp {
         placement: StoredPlacement,
         changes_factor: bool,
     },
+    /// Each step succeeds or fails separately.
+    Transactions {
+        steps: Vec<Step>,
+        /// It only ends transactions that a cluster restore has left open, so it is not a user entry (ADR 15).
+        is_cleanup: bool,
+    },
 }
 
 /// A state change of a provisional window: a term in which the leader acknowledges `local` appends before they are committed.
@@ -228,6 +235,7 @@ impl ControlOp {
             Self::Restart => "restart",
             Self::Compaction(_) => "compaction",
             Self::SetPlacement { .. } => "set_placement",
+            Self::Transactions { .. } => "transactions",
         }
     }
 
@@ -256,6 +264,7 @@ impl ControlOp {
             Self::Restart => FeatureLevel::TOPIC_RECOVERY,
             Self::Compaction(_) => FeatureLevel::COMPACTION,
             Self::SetPlacement { .. } => FeatureLevel::PLACEMENT,
+            Self::Transactions { .. } => FeatureLevel::TRANSACTIONS,
         }
     }
 
@@ -328,6 +337,9 @@ impl ControlOp {
             Self::SetPlacement { placement, changes_factor } => {
                 placement.encode(out.u8(23)).bool(*changes_factor);
             }
+            Self::Transactions { steps, is_cleanup } => {
+                out.u8(24).list(steps, |out, step| step.encode(out)).bool(*is_cleanup);
+            }
         }
     }
 
@@ -384,6 +396,7 @@ impl ControlOp {
                 placement: StoredPlacement::decode(reader)?,
                 changes_factor: reader.bool()?,
             },
+            24 => Self::Transactions { steps: reader.list(Step::decode)?, is_cleanup: reader.bool()? },
             other => return reader.invalid(format!("unknown control operation {other}")),
         })
     }

@@ -112,6 +112,7 @@ pub enum NodeCommand {
     ///
     /// A node whose WAL tail was cut doesn't vote until it has heard from the other nodes. This command makes it stop waiting for the
     /// unreachable ones. The most recent acknowledged writes can be lost, so use it only if those nodes can't be started.
+    /// A Kafka transaction may lose a part of its records. `duramen-restore salvage` keeps transactions whole.
     ///
     /// Send the command to the node for which `duramenctl cluster status` reports a cut WAL tail.
     #[command(after_help = examples!["duramenctl node accept-tail-loss --admin node2.example.com:7702"])]

@@ -141,6 +141,8 @@ pub enum StreamCommand {
         "duramenctl stream restore orders --as-of -15m --replace",
         "# Roll back the offsets of its consumer groups too",
         "duramenctl stream restore orders --as-of -15m --replace --restore-cursors",
+        "# Roll back an exactly-once application, with its outputs, state and offsets",
+        "duramenctl stream restore totals --as-of -15m --replace --linked",
         "# Undo the last trim",
         "duramenctl stream restore orders --untrim",
         "# Copy yesterday's version, and leave the stream unchanged",

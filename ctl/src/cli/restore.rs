@@ -6,7 +6,7 @@ use duramen_types::{Offset, Partitioner, RestorePointName, StreamName, TenantNam
 use super::config::one_of;
 
 /// The options that start a restore, which `--status` and `--cancel` reject.
-const START_OPTIONS: [&str; 12] = [
+const START_OPTIONS: [&str; 14] = [
     "as_of",
     "restore_point",
     "replace",
@@ -14,6 +14,8 @@ const START_OPTIONS: [&str; 12] = [
     "keep_new",
     "partitioner",
     "restore_cursors",
+    "linked",
+    "split_transactions",
     "new_name",
     "from",
     "rate",
@@ -32,6 +34,12 @@ pub struct StreamRestoreArgs {
     /// Also give cursors and consumer groups their offsets of that time.
     #[arg(long, requires = "replace", conflicts_with_all = ["keep_new", "untrim", "new_name"])]
     pub restore_cursors: bool,
+    /// Also roll back the topics and groups that Kafka transactions have linked to this topic since that time.
+    #[arg(long, requires = "replace", conflicts_with_all = ["keep_new", "untrim", "new_name", "from"])]
+    pub linked: bool,
+    /// Roll back only this topic, although that takes back only a part of such transactions.
+    #[arg(long, requires = "replace", conflicts_with_all = ["keep_new", "untrim", "new_name", "linked"])]
+    pub split_transactions: bool,
     /// Undelete a stream that clients have created again, and append its new records to the restored ones.
     #[arg(long, group = "mode")]
     pub keep_new: bool,

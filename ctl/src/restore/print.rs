@@ -79,6 +79,9 @@ fn summary(restore: &StreamRestore) -> Vec<(&'static str, String)> {
 pub fn plan(plan: &RestorePlan) -> Result {
     let restore = &plan.restore;
     let mut fields = summary(&plan.restore);
+    for (label, names) in [("linked topics", &plan.linked_topics), ("linked groups", &plan.linked_groups)] {
+        fields.extend((!names.is_empty()).then(|| (label, output::visible(&names.join(", ")))));
+    }
     if plan.kept_records > 0 {
         let kept = counted(plan.kept_records, "new record");
         fields.push(("keeps", format!("{kept}, included above")));
@@ -168,6 +171,8 @@ pub fn outcome(plan: &RestorePlan, args: &RestoreArgs, to: &Connection) -> Resul
         };
         document["partition_cursors"] = plan.partition_cursors.iter().map(with_partition).collect();
         document["kept_records"] = json!(plan.kept_records);
+        document["linked_topics"] = json!(plan.linked_topics);
+        document["linked_groups"] = json!(plan.linked_groups);
         document["partitioner"] = json!(plan.partitioner);
         document["warnings"] = json!(plan.warnings);
         document["rescued"] = plan.rescued.as_ref().map(restore_json).into();
@@ -197,7 +202,12 @@ pub fn outcome(plan: &RestorePlan, args: &RestoreArgs, to: &Connection) -> Resul
                 "Discarded {}. Within the recovery window, you can read them{each}, or undo this restore:\n  {}\n  {}",
                 records_of(restore, &restore.discarded),
                 suggested("read", stream, &format!("{as_of}{from}"), to),
-                suggested("stream restore", stream, &format!("{as_of} --replace"), to),
+                suggested(
+                    "stream restore",
+                    stream,
+                    &format!("{as_of} --replace{}", if is_linked(plan) { " --linked" } else { "" }),
+                    to
+                ),
             ))
         }
         _ => Ok(()),
@@ -300,4 +310,8 @@ pub fn restore_json(restore: &StreamRestore) -> Value {
         "error": restore.error,
         "fencing_token": restore.fencing_token,
     })
+}
+
+pub fn is_linked(plan: &RestorePlan) -> bool {
+    !(plan.linked_topics.is_empty() && plan.linked_groups.is_empty())
 }

@@ -294,6 +294,9 @@ pub(crate) enum Command {
         /// Print the report without changing anything
         #[arg(long)]
         dry_run: bool,
+        /// Repair even if the lost entries may include a part of a Kafka transaction
+        #[arg(long)]
+        split_transactions: bool,
     },
     /// Rebuild a cluster that has lost its majority, from the archive and the surviving data directories
     #[command(after_help = help::SALVAGE)]

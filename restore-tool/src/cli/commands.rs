@@ -174,9 +174,13 @@ async fn on_archive(store: Store, common: CommonArgs, command: Command, now: Hyb
         }
         // These need no archive, and are handled by `run`.
         Command::Completions { .. } | Command::Version | Command::Salvage(_) => Ok(CommandOutcome::Done),
-        Command::Repair { data, dry_run } => {
+        Command::Repair { data, dry_run, split_transactions } => {
             let options = RepairOptions { dry_run, ..RepairOptions::default() };
-            let report = duramen_restore::repair(&store, &data, &options).await?;
+            let report = if split_transactions {
+                duramen_restore::repair_splitting_transactions(&store, &data, &options).await?
+            } else {
+                duramen_restore::repair(&store, &data, &options).await?
+            };
             print::show(&common, &report, || print::repaired(&report))?;
             Ok(if report.lost_nothing() { CommandOutcome::Done } else { CommandOutcome::Corrupt })
         }

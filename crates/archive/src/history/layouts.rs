@@ -1,11 +1,14 @@
 //! Reads a stream through its [`Layout`], for tools that use only the archive.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use duramen_state::{Compaction, Layout, Piece, ShardState};
-use duramen_types::{Index, Offset};
+use duramen_types::batch::{Batch, producer_of};
+use duramen_types::transaction::Page;
+use duramen_types::{Index, Offset, StreamId};
 
-use super::{History, Result, StreamReader};
+use super::{History, HistoryError, Result, StreamReader};
 use crate::{BlockBatch, Branch, Floor, ShardView};
 
 /// The batches of all pieces in order; see [`History::read`].
@@ -16,6 +19,9 @@ pub struct LayoutReader {
     parts: std::vec::IntoIter<(Piece, Range<Offset>)>,
     current: Option<(Piece, StreamReader)>,
     start: Offset,
+    layout: Layout,
+    /// The pages of aborted ranges that the last batch has needed, by offset.
+    pages: BTreeMap<Offset, Page>,
 }
 
 impl History {
@@ -27,6 +33,8 @@ impl History {
             start: offsets.start,
             parts: layout.split(offsets).into_iter(),
             current: None,
+            layout: layout.clone(),
+            pages: BTreeMap::new(),
         }
     }
 
@@ -52,17 +60,53 @@ impl History {
 
 impl LayoutReader {
     /// Like [`StreamReader::next`]. It ends within a piece whose later batches are not archived.
+    ///
+    /// A gap takes the place of an aborted batch or a page.
     pub async fn next(&mut self) -> Result<Option<BlockBatch>> {
         if self.current.as_ref().is_none_or(|(piece, reader)| reader.position() >= piece.end) {
             let Some((piece, offsets)) = self.parts.next() else { return Ok(None) };
             self.current = Some((piece, self.history.stream(&self.view, piece.stream, offsets)));
         }
         let (piece, reader) = self.current.as_mut().expect("a piece was opened above");
-        Ok(reader.next().await?.map(|batch| BlockBatch { time: piece.time.unwrap_or(batch.time), ..batch }))
+        let Some(mut found) = reader.next().await? else { return Ok(None) };
+        found.time = piece.time.unwrap_or(found.time);
+        if self.is_hidden(&found).await? {
+            found.batch = Batch::gap_for(&found.batch).into_bytes();
+        }
+        Ok(Some(found))
+    }
+
+    async fn is_hidden(&mut self, found: &BlockBatch) -> Result<bool> {
+        let Some((aborted, producer)) = self.layout.aborted().zip(producer_of(&found.batch)) else {
+            return Ok(false);
+        };
+        if aborted.hides(producer, found.base) {
+            return Ok(true);
+        }
+        let mut loaded = std::mem::take(&mut self.pages);
+        for at in aborted.pages_at(found.base) {
+            let page = match loaded.remove(&at) {
+                Some(page) => page,
+                None => {
+                    Box::pin(read_page(&self.history, &self.view, self.layout.piece_at(at).stream, at))
+                        .await?
+                }
+            };
+            self.pages.insert(at, page);
+        }
+        Ok(self.pages.values().any(|page| page.covers(producer, found.base)))
     }
 
     /// The offset after the last returned batch.
     pub fn position(&self) -> Offset {
         self.current.as_ref().map_or(self.start, |(_, reader)| reader.position())
     }
+}
+
+async fn read_page(history: &History, view: &ShardView, stream: StreamId, offset: Offset) -> Result<Page> {
+    let corrupt = |reason: &dyn ToString| HistoryError::Batch { stream, offset, reason: reason.to_string() };
+    let found = history.stream(view, stream, offset..offset.next()).next().await?;
+    let found = found.ok_or_else(|| corrupt(&"the page of aborted ranges is missing"))?;
+    let batch = Batch::from_trusted(found.batch).map_err(|error| corrupt(&error))?;
+    Page::from_batch(&batch).map_err(|error| corrupt(&error))
 }

@@ -1,8 +1,10 @@
 //! The node as one Kafka connection may use it.
 
+mod consumer_groups;
 mod groups;
 mod records;
 mod topics;
+mod transactions;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -20,6 +22,7 @@ use crate::kafka::misdirection::Misdirection;
 use crate::kafka::position_reset::PositionReset;
 use crate::kafka::restart_watch::{Checked, Sender};
 use crate::kafka::sequence_gate::SequenceGate;
+use crate::kafka::transactions::Confirmations;
 use crate::kafka::{ErrorCode, Kafka, KafkaError, KafkaResult, Listener};
 use crate::topics::lookup::{Items, OFFSETS_TOPIC, Partition};
 use crate::topics::past::{View, requested_time};
@@ -45,6 +48,7 @@ pub struct Session {
     operations: Mutex<Throttle>,
     gate: tokio::sync::Mutex<SequenceGate>,
     fetches: FetchState,
+    confirmations: Mutex<Confirmations>,
     position_reset: Mutex<PositionReset>,
     needs_epoch_echo: AtomicBool,
     /// kafka-python would wait five minutes for a read replica that has failed, so only leaders serve it.
@@ -78,6 +82,7 @@ impl Guard {
             reads,
             operations,
             gate: Default::default(),
+            confirmations: Mutex::default(),
             position_reset: Mutex::default(),
             needs_epoch_echo: AtomicBool::new(false),
             ignores_rack: AtomicBool::new(false),

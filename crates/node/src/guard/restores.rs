@@ -1,8 +1,8 @@
 //! Stream restores and stream histories.
 
 use duramen_api::{
-    RestorePlan, RestoreRequest, Result, StreamEvents, StreamRef, StreamRestore, TenantRestorePage,
-    TenantRestoreRequest, Timeline, TopicRestorePlan,
+    Code, Error, RestorePlan, RestoreRequest, Result, StreamEvents, StreamRef, StreamRestore,
+    TenantRestorePage, TenantRestoreRequest, Timeline, TopicRestorePlan,
 };
 use duramen_types::access::is_reserved;
 use duramen_types::{StreamId, StreamName, TenantName};
@@ -24,6 +24,14 @@ impl Guard {
         let allowed = [&request.stream, &target].into_iter().try_for_each(|stream| {
             self.check_stream(&[Read], stream).and_then(|()| self.check_stream(&[Admin], stream))
         });
+        let allowed =
+            allowed.and_then(|()| match request.linked && !self.is(|token| token.streams.is_none()) {
+                true => Err(Error::new(
+                    Code::PermissionDenied,
+                    "a linked rollback needs a token that covers all of the tenant's streams",
+                )),
+                false => Ok(()),
+            });
         let restore = self.node().restore_topic(request);
         let mut effects = if request.dry_run && allowed.is_ok() {
             self.count_operation(Some(&target.tenant))?;
@@ -33,9 +41,17 @@ impl Guard {
                 let options = [
                     (request.keep_new, " keep_new=true"),
                     (request.restore_cursors, " restore_cursors=true"),
+                    (request.split_transactions, " split_transactions=true"),
                 ];
                 let mut detail = audit_detail(&effects.plan.restore);
                 detail.extend(options.into_iter().filter_map(|(is_set, option)| is_set.then_some(option)));
+                if request.linked {
+                    detail += &format!(
+                        " linked_topics={:.1000} linked_groups={:.1000}",
+                        effects.linked_topics.join(","),
+                        effects.linked_groups.join(",")
+                    );
+                }
                 Some(detail)
             };
             self.act_with_detail(

@@ -5,19 +5,23 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use duramen_config::Config;
 use duramen_replication::shard::Shard;
 use duramen_state::StoredGroup;
-use duramen_types::kafka::{GroupChange, GroupId, KafkaOp, Membership};
+use duramen_types::kafka::{GroupChange, GroupId, KafkaOp, Membership, Subscription};
 use duramen_types::{HybridTime, StreamName, Term};
 use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::{MutexGuard, RwLock, oneshot};
 
-use super::group::{Group, Reply};
-use super::subscriptions::{Subscriptions, check_may_join};
+use super::any_group::AnyGroup;
+use super::consumer_group::GroupSettings;
+use super::group::{CommitClaim, Reply};
+use super::restart_watch::Sender;
+use super::subscriptions::{Subscriptions, check_may_join, check_not_rolled_back};
 use super::{
-    Assigned, ErrorCode, GroupState, JoinOutcome, JoinRequest, KafkaError, KafkaResult, MemberRef,
-    SyncRequest,
+    Assigned, ConsumerHeartbeat, ErrorCode, GroupState, HeartbeatReply, JoinOutcome, JoinRequest, KafkaError,
+    KafkaResult, MemberRef, SyncRequest,
 };
 use crate::topics::consumers::subscribed_topics;
 use crate::topics::lookup::{Directory, Lookup};
@@ -46,6 +50,8 @@ pub struct GroupSummary {
     pub state: GroupState,
     pub protocol_type: String,
     pub members: usize,
+    /// Its members use the consumer protocol of KIP-848.
+    pub has_consumer_protocol: bool,
     /// The topics in which it has committed offsets, or to which its members subscribe.
     pub topics: BTreeSet<StreamName>,
 }
@@ -61,7 +67,7 @@ pub(crate) struct Slot {
 struct Loaded {
     /// The term in which the group was loaded. `None` if it must be loaded again.
     term: Option<Term>,
-    group: Group<Waiter>,
+    group: AnyGroup<Waiter>,
     subscriptions: Subscriptions,
 }
 
@@ -69,7 +75,7 @@ impl Default for Loaded {
     fn default() -> Self {
         Self {
             term: None,
-            group: Group::load(Membership::default(), 0, Duration::ZERO),
+            group: AnyGroup::load(Membership::default(), GroupSettings::default(), Duration::ZERO),
             subscriptions: Subscriptions::default(),
         }
     }
@@ -78,14 +84,21 @@ impl Default for Loaded {
 #[derive(Debug)]
 pub(crate) struct Coordinator {
     directory: Arc<Directory>,
+    settings: GroupSettings,
     slots: Mutex<BTreeMap<GroupKey, Arc<Slot>>>,
     /// The size of all groups at the last sweep, plus that of the members that have joined since.
     loaded_bytes: AtomicUsize,
 }
 
 impl Coordinator {
-    pub(super) fn new(directory: Arc<Directory>) -> Self {
-        Self { directory, slots: Mutex::default(), loaded_bytes: AtomicUsize::new(0) }
+    pub(super) fn new(directory: Arc<Directory>, config: &Config) -> Self {
+        let settings = GroupSettings {
+            max_bytes: MAX_GROUP_BYTES.min(directory.local.settings.limits.max_batch_bytes),
+            session_timeout: config.kafka.consumer_session_timeout,
+            heartbeat_interval: config.kafka.consumer_heartbeat_interval,
+            min_epoch: 0,
+        };
+        Self { directory, settings, slots: Mutex::default(), loaded_bytes: AtomicUsize::new(0) }
     }
 
     pub(crate) fn shard(&self, id: &GroupId) -> &Arc<Shard> {
@@ -105,6 +118,7 @@ impl Coordinator {
             id: id.clone(),
             state,
             protocol_type: membership.protocol_type.clone(),
+            has_consumer_protocol: membership.has_consumer_protocol(),
             members: if state == GroupState::Empty { 0 } else { membership.members.len() },
             topics: &topics | &subscribed_topics(&membership.protocol_type, membership.members.values()),
         };
@@ -182,29 +196,80 @@ impl Drop for OpenGroup<'_> {
 
 impl OpenGroup<'_> {
     pub(crate) async fn join(&self, request: JoinRequest) -> KafkaResult<JoinOutcome> {
-        if self.key.as_of.is_none() {
-            check_may_join(&self.coordinator.directory, &self.key.id, &request).await?;
-        }
-        let loaded =
-            self.coordinator.loaded_bytes.fetch_add(SLOT_BYTES + request.member.size(), Ordering::Relaxed);
-        if loaded > MAX_LOADED_BYTES {
-            return Err(ErrorCode::CoordinatorLoadInProgress
-                .with("the node's consumer groups have used up their memory"));
-        }
+        self.admit(&subscribed_topics(&request.protocol_type, [&request.member]), request.member.size())
+            .await?;
         // Some clients expect the id of a static member to start with its instance id.
-        let prefix = request.member.instance.as_ref().unwrap_or(&request.member.client_id);
-        let id = format!(
-            "{prefix:.250}-{}",
-            uuid::Builder::from_random_bytes(self.coordinator.directory.local.random.bytes16()).into_uuid()
-        );
-        match self.wait(|group, waiter, now| group.join(request, id, waiter, now)).await? {
+        let id = self.new_member_id(request.member.instance.as_ref().unwrap_or(&request.member.client_id));
+        match self
+            .wait(|group, waiter, now| {
+                group.admit_classic(self.settings(), now)?.join(request, id, waiter, now)
+            })
+            .await?
+        {
             Reply::Join(outcome) => Ok(outcome),
             Reply::Sync(_) => unreachable!("a request is answered in the phase in which it waits"),
         }
     }
 
+    /// Fails if a member of about `bytes` must wait before it subscribes to these topics.
+    async fn admit(&self, topics: &BTreeSet<StreamName>, bytes: usize) -> KafkaResult<()> {
+        let Coordinator { directory, loaded_bytes, .. } = self.coordinator;
+        if self.key.as_of.is_none() {
+            check_may_join(directory, &self.key.id, topics).await?;
+            check_not_rolled_back(directory, &self.key).await?;
+        }
+        if loaded_bytes.fetch_add(SLOT_BYTES + bytes, Ordering::Relaxed) > MAX_LOADED_BYTES {
+            return Err(ErrorCode::CoordinatorLoadInProgress
+                .with("the node's consumer groups have used up their memory"));
+        }
+        Ok(())
+    }
+
+    fn new_member_id(&self, prefix: &str) -> String {
+        let random = self.coordinator.directory.local.random.bytes16();
+        format!("{prefix:.250}-{}", uuid::Builder::from_random_bytes(random).into_uuid())
+    }
+
+    fn settings(&self) -> GroupSettings {
+        let history = self.coordinator.directory.local.history.id();
+        let min_epoch = self.shard.local_state().kafka().epochs.first_of(history).unwrap_or_default();
+        GroupSettings { min_epoch, ..self.coordinator.settings }
+    }
+
+    /// The subscription of a member of the consumer protocol. It is empty if there is no such member.
+    pub(crate) async fn subscription_of(&self, member: &str) -> KafkaResult<Subscription> {
+        let loaded = self.lock_for_heartbeat().await?;
+        let found = loaded.group.membership().members.get(member).and_then(|member| member.consumer.as_ref());
+        Ok(found.map(|member| member.subscription.clone()).unwrap_or_default())
+    }
+
+    /// `added` has the topics of the subscription that are new to the member.
+    pub(crate) async fn consumer_heartbeat(
+        &self,
+        mut request: ConsumerHeartbeat,
+        subscription: Subscription,
+        added: BTreeSet<StreamName>,
+        sender: Sender,
+    ) -> KafkaResult<HeartbeatReply> {
+        if request.is_joining() || !added.is_empty() {
+            self.admit(&added, subscription.names.iter().map(|name| name.as_str().len()).sum()).await?;
+        }
+        if request.is_joining() && request.member_id.is_empty() {
+            request.member_id = self.new_member_id(&sender.client_id);
+        }
+        self.step_for_heartbeat(|group, now| {
+            let group = if request.is_joining() {
+                group.admit_consumer(self.settings(), now)
+            } else {
+                group.consumer()
+            };
+            group?.heartbeat(&request, subscription, sender, now)
+        })
+        .await
+    }
+
     pub(crate) async fn sync(&self, member: MemberRef<'_>, request: SyncRequest) -> KafkaResult<Assigned> {
-        match self.wait(|group, waiter, now| group.sync(member, request, waiter, now)).await? {
+        match self.wait(|group, waiter, now| group.classic()?.sync(member, request, waiter, now)).await? {
             Reply::Sync(assigned) => Ok(assigned),
             Reply::Join(_) => unreachable!("a request is answered in the phase in which it waits"),
         }
@@ -212,7 +277,7 @@ impl OpenGroup<'_> {
 
     async fn wait(
         &self,
-        start: impl FnOnce(&mut Group<Waiter>, Waiter, Duration) -> Result<(), ErrorCode>,
+        start: impl FnOnce(&mut AnyGroup<Waiter>, Waiter, Duration) -> Result<(), ErrorCode>,
     ) -> KafkaResult<Reply> {
         let (waiter, reply) = oneshot::channel();
         self.step(|group, now| start(group, waiter, now)).await??;
@@ -223,7 +288,7 @@ impl OpenGroup<'_> {
     /// Calls the state machine, stores what it has changed, and sends its replies. If this is cancelled, the next step finishes it.
     pub(crate) async fn step<T>(
         &self,
-        call: impl FnOnce(&mut Group<Waiter>, Duration) -> T,
+        call: impl FnOnce(&mut AnyGroup<Waiter>, Duration) -> T,
     ) -> KafkaResult<T> {
         let mut loaded = self.lock().await?;
         let topics = loaded.subscriptions.look_up(&self.coordinator.directory).await;
@@ -231,21 +296,32 @@ impl OpenGroup<'_> {
     }
 
     /// Fails unless the member may commit to the topics as the lookup has found them.
-    pub(super) async fn check_commit(&self, member: MemberRef<'_>, topics: &Lookup<'_>) -> KafkaResult<()> {
+    pub(super) async fn check_commit(&self, claim: CommitClaim<'_>, topics: &Lookup<'_>) -> KafkaResult<()> {
         Ok(self
-            .step_locked(self.lock().await?, topics, |group, now| group.check_commit(member, now))
+            .step_locked(self.lock().await?, topics, |group, now| group.check_commit(claim, now))
             .await??)
+    }
+
+    pub(crate) async fn heartbeat(&self, member: MemberRef<'_>) -> KafkaResult<()> {
+        self.step_for_heartbeat(|group, now| group.classic()?.heartbeat(member, now)).await
+    }
+
+    async fn step_for_heartbeat<T>(
+        &self,
+        call: impl FnOnce(&mut AnyGroup<Waiter>, Duration) -> Result<T, ErrorCode>,
+    ) -> KafkaResult<T> {
+        let mut loaded = self.lock_for_heartbeat().await?;
+        let topics = loaded.subscriptions.look_up(&self.coordinator.directory).await;
+        Ok(self.step_locked(loaded, &topics, call).await??)
     }
 
     /// A loaded group needs no lease for this, so that idle groups let their shard stay quiet. A deposed coordinator stops within two leases
     /// or a second, and the member's commits still need the lease.
-    pub(crate) async fn heartbeat(&self, member: MemberRef<'_>) -> KafkaResult<()> {
-        let mut loaded = match self.try_lock_without_lease() {
-            Some(loaded) => loaded,
-            None => self.lock().await?,
-        };
-        let topics = loaded.subscriptions.look_up(&self.coordinator.directory).await;
-        Ok(self.step_locked(loaded, &topics, |group, now| group.heartbeat(member, now)).await??)
+    async fn lock_for_heartbeat(&self) -> KafkaResult<MutexGuard<'_, Loaded>> {
+        match self.try_lock_without_lease() {
+            Some(loaded) => Ok(loaded),
+            None => self.lock().await,
+        }
     }
 
     /// `None` if the group is busy or not loaded, or if this node may have lost its shard.
@@ -259,7 +335,7 @@ impl OpenGroup<'_> {
         &self,
         mut loaded: MutexGuard<'_, Loaded>,
         topics: &Lookup<'_>,
-        call: impl FnOnce(&mut Group<Waiter>, Duration) -> T,
+        call: impl FnOnce(&mut AnyGroup<Waiter>, Duration) -> T,
     ) -> KafkaResult<T> {
         let directory = &self.coordinator.directory;
         let GroupId { tenant, name } = &self.key.id;
@@ -271,12 +347,13 @@ impl OpenGroup<'_> {
             loaded.group.drop_members();
         }
         let result = call(&mut loaded.group, directory.local.uptime());
-        if let Some(membership) = loaded.group.unsaved().filter(|_| self.key.as_of.is_none()).cloned() {
-            Box::pin(loaded.subscriptions.follow(directory, tenant, &membership)).await;
+        let Loaded { group, subscriptions, .. } = &mut *loaded;
+        if let Some((change, membership)) = group.unsaved().filter(|_| self.key.as_of.is_none()) {
+            Box::pin(subscriptions.follow(directory, tenant, membership)).await;
             let generation = membership.generation;
             let members = membership.members.len();
             let is_new = self.stored(&View::Live, |stored| stored.membership.generation) != Some(generation);
-            if let Err(error) = self.store(&loaded, GroupChange::Save(membership)).await {
+            if let Err(error) = self.store(&loaded, change).await {
                 *loaded = Loaded::default();
                 return Err(error);
             }
@@ -369,10 +446,9 @@ impl OpenGroup<'_> {
                     membership = stored.membership;
                 }
             }
-            let max_bytes = MAX_GROUP_BYTES.min(directory.local.settings.limits.max_batch_bytes);
             *loaded = Loaded {
                 term: Some(term),
-                group: Group::load(membership, max_bytes, directory.local.uptime()),
+                group: AnyGroup::load(membership, self.settings(), directory.local.uptime()),
                 subscriptions,
             };
         }

@@ -30,7 +30,7 @@ use self::send_budget::SendBudget;
 pub use self::sessions::FetchSession;
 use self::sessions::{Session, Sessions};
 use self::watchlist::{Resolve, Watchlist};
-use super::{ErrorCode, KafkaResult};
+use super::{ErrorCode, Isolation, KafkaResult};
 use crate::read::{CatchUp, CatchUps, Chunk, PrefetchClient, Prefetches, Reads, StreamKey};
 use crate::topics::lookup::{Directory, Items, Located, Lookup, Partition};
 
@@ -107,6 +107,7 @@ struct Source<'a> {
     /// The requested offset, and the first one after it that may have a record for this response.
     requested: Offset,
     from: Offset,
+    isolation: Isolation,
     max_bytes: usize,
     read_replica: Option<i32>,
 }
@@ -117,9 +118,14 @@ impl Source<'_> {
         (self.found.shard.id, self.found.layout.piece_at(self.from).stream)
     }
 
-    /// The end of that piece.
+    /// The end of what the consumer may read.
+    fn limit(&self) -> Offset {
+        if self.isolation == Isolation::ReadCommitted { self.found.stable } else { self.found.tail }
+    }
+
+    /// The end of the piece that has the next batches.
     fn end(&self) -> Offset {
-        self.found.layout.piece_at(self.from).end.min(self.found.tail)
+        self.found.layout.piece_at(self.from).end.min(self.limit())
     }
 
     fn chunk(&self, from: Offset, deadline: Instant) -> Chunk<'_> {
@@ -250,7 +256,11 @@ impl Fetching {
                         self.note_served(state, &sources, &fetched);
                         return fetched;
                     }
-                    enough = appended + (limits.min_bytes - fetched.bytes) as u64;
+                    // A commit releases records without an append.
+                    let is_held_back =
+                        sources.iter().flatten().any(|source| source.limit() < source.found.tail);
+                    enough =
+                        if is_held_back { 0 } else { appended + (limits.min_bytes - fetched.bytes) as u64 };
                 }
             }
             let _waiting = if awaits_archive { traced_step!("archive") } else { traced_step!("wait") };
@@ -318,7 +328,15 @@ async fn locate<'a>(
     let read_replica =
         routing.read_replica(partition, &found.shard).filter(|_| state.redirects.allows(key, from));
     let next = if read_replica.is_some() { found.tail } else { state.gaps.skip(key, from) };
-    Ok(Source { partition, found, requested: from, from: next, max_bytes: position.max_bytes, read_replica })
+    Ok(Source {
+        partition,
+        found,
+        requested: from,
+        from: next,
+        isolation: routing.isolation,
+        max_bytes: position.max_bytes,
+        read_replica,
+    })
 }
 
 /// Waits until one of the partitions has changed since it was found.
@@ -332,7 +350,7 @@ async fn any_change(sources: &[KafkaResult<Source<'_>>]) {
 fn subscribe(sources: &[KafkaResult<Source<'_>>]) -> Option<Vec<Pin<Box<OwnedNotified>>>> {
     let subscribe = |Source { found, .. }: &Source<'_>| {
         let change = Box::pin(found.shard.view.follow(found.id).notified_owned());
-        (found.current_tail()? == found.tail).then_some(change)
+        found.is_unchanged().then_some(change)
     };
     sources.iter().flatten().map(subscribe).collect()
 }

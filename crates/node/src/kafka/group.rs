@@ -19,8 +19,8 @@ use std::time::Duration;
 
 use duramen_types::kafka::{GroupMember, Membership};
 
-pub(crate) use self::messages::Reply;
 pub use self::messages::{Assigned, GroupState, JoinOutcome, JoinRequest, Joined, MemberRef, SyncRequest};
+pub(crate) use self::messages::{CommitClaim, Reply};
 use super::ErrorCode;
 use crate::topics::consumers::subscribed_topics;
 
@@ -118,7 +118,7 @@ impl<W> Group<W> {
         let previous = match request.member_id.as_str() {
             "" => instance.and_then(|instance| id_of_instance(&self.current, instance)),
             id if instance.is_none() && self.pending.contains_key(id) => None,
-            id => self.identify(id, instance).map(|()| Some(id.to_owned()))?,
+            id => identify(&self.current, id, instance).map(|()| Some(id.to_owned()))?,
         };
         self.check_admissible(&request, previous.as_deref())?;
         let JoinRequest { member_id, protocol_type, mut member, requires_id, can_skip_assignment } = request;
@@ -248,6 +248,12 @@ impl<W> Group<W> {
         }
     }
 
+    /// Unlike [`Self::check_commit`], it accepts a commit during a rebalance, because the next owner waits for pending offsets.
+    pub(crate) fn check_transactional_commit(&self, member: MemberRef<'_>) -> Result<()> {
+        identify(&self.current, member.id, member.instance)?;
+        if member.generation == self.current.generation { Ok(()) } else { Err(ErrorCode::IllegalGeneration) }
+    }
+
     /// Removes a member. An administrator may name a static member by its instance id alone.
     pub(crate) fn leave(&mut self, id: &str, instance: Option<&str>, now: Duration) -> Result<()> {
         if self.pending.remove(id).is_some() {
@@ -256,7 +262,7 @@ impl<W> Group<W> {
         let by_instance =
             instance.filter(|_| id.is_empty()).and_then(|instance| id_of_instance(&self.current, instance));
         let id = by_instance.as_deref().unwrap_or(id);
-        self.identify(id, instance)?;
+        identify(&self.current, id, instance)?;
         self.remove(id, ErrorCode::UnknownMemberId);
         self.prepare_rebalance(now);
         self.try_complete_join(now);
@@ -298,18 +304,8 @@ impl<W> Group<W> {
         self.heard.values_mut().for_each(|heard| *heard = now);
     }
 
-    fn identify(&self, id: &str, instance: Option<&str>) -> Result<()> {
-        match (self.current.members.get(id), instance) {
-            (Some(member), _) if instance.is_none() || member.instance.as_deref() == instance => Ok(()),
-            (_, Some(instance)) if id_of_instance(&self.current, instance).is_some() => {
-                Err(ErrorCode::FencedInstanceId)
-            }
-            _ => Err(ErrorCode::UnknownMemberId),
-        }
-    }
-
     fn hear(&mut self, member: MemberRef<'_>, now: Duration) -> Result<()> {
-        self.identify(member.id, member.instance)?;
+        identify(&self.current, member.id, member.instance)?;
         if member.generation != self.current.generation {
             return Err(ErrorCode::IllegalGeneration);
         }
@@ -457,7 +453,18 @@ impl<W> Group<W> {
     }
 }
 
-fn id_of_instance(membership: &Membership, instance: &str) -> Option<String> {
+/// Fails unless the group has this member.
+pub(super) fn identify(membership: &Membership, id: &str, instance: Option<&str>) -> Result<()> {
+    match (membership.members.get(id), instance) {
+        (Some(member), _) if instance.is_none() || member.instance.as_deref() == instance => Ok(()),
+        (_, Some(instance)) if id_of_instance(membership, instance).is_some() => {
+            Err(ErrorCode::FencedInstanceId)
+        }
+        _ => Err(ErrorCode::UnknownMemberId),
+    }
+}
+
+pub(super) fn id_of_instance(membership: &Membership, instance: &str) -> Option<String> {
     membership
         .members
         .iter()

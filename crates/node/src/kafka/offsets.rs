@@ -2,6 +2,7 @@
 
 mod entry;
 mod past;
+mod pending;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,6 +12,7 @@ use duramen_api::{Code, Error, StreamRef};
 use duramen_replication::shard::Shard;
 use duramen_state::Cursor;
 use duramen_types::kafka::{CommittedOffset, GroupChange, GroupId, KafkaOp};
+use duramen_types::transaction::ProducerEpoch;
 use duramen_types::{CursorName, HybridTime, Offset, ShardId, StreamId, StreamName};
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
@@ -20,8 +22,10 @@ pub(super) use self::entry::register_calls;
 use self::past::PastOffsets;
 use super::commit_epochs::CommitEpochs;
 use super::coordinator::{Coordinator, GroupKey, OpenGroup};
-use super::subscriptions::{overlooks, was_added_under};
-use super::{ErrorCode, GroupState, KafkaError, KafkaResult, MemberRef};
+use super::group::CommitClaim;
+use super::subscriptions::{check_not_rolled_back, overlooks, was_added_under};
+use super::transactions::Writer;
+use super::{ErrorCode, GroupState, Isolation, KafkaError, KafkaResult, MemberRef};
 use crate::errors::restoring;
 use crate::topics::excerpts::Freshness;
 use crate::topics::lookup::{Directory, Items, Located, Lookup, Partition};
@@ -121,14 +125,11 @@ impl GroupOffsets {
     ) -> KafkaResult<Vec<KafkaResult<()>>> {
         let _in_flight = group.slot.commits.read().await;
         let mut lookup = self.directory.lookup(view);
-        group.check_commit(member, &lookup).await?;
+        let partitions = Vec::from_iter(items.iter().flatten().map(|(partition, _)| partition.clone()));
+        let claim = CommitClaim { member, partitions: &partitions, is_transactional: false };
+        group.check_commit(claim, &lookup).await?;
         let writes = prepare(&mut lookup, items, epochs).await;
-        for write in writes.iter().flatten() {
-            let restore = lookup.running_restore(&write.partition.topic).map_err(retried)?;
-            if restore.is_some_and(|job| overlooks(&job, &group.key.id.name)) {
-                return Err(ErrorCode::CoordinatorLoadInProgress.into());
-            }
-        }
+        self.check_restores(&lookup, group, &writes).await?;
         if !view.is_live() {
             let mut past = self.past.lock();
             return Ok(writes
@@ -139,7 +140,7 @@ impl GroupOffsets {
                 .collect());
         }
         // The lookups may have found a restored topic that this node didn't know at the first check.
-        group.check_commit(member, &lookup).await?;
+        group.check_commit(claim, &lookup).await?;
         // The topics are stored first, so that a crash leaves no cursor that the group's deletion would miss.
         self.add_topics(
             group,
@@ -147,6 +148,49 @@ impl GroupOffsets {
         )
         .await?;
         Ok(self.write(&group.key.id.name, &writes).await)
+    }
+
+    /// Writes pending cursors in the producer's transaction.
+    pub(crate) async fn commit_pending(
+        &self,
+        group: &OpenGroup<'_>,
+        member: MemberRef<'_>,
+        items: Items<OffsetCommit>,
+        epochs: CommitEpochs,
+        writer: &Writer,
+        producer: ProducerEpoch,
+    ) -> KafkaResult<Vec<KafkaResult<()>>> {
+        let _in_flight = group.slot.commits.read().await;
+        let mut lookup = self.directory.lookup(&View::Live);
+        let partitions = Vec::from_iter(items.iter().flatten().map(|(partition, _)| partition.clone()));
+        let claim = CommitClaim { member, partitions: &partitions, is_transactional: true };
+        let writes = prepare(&mut lookup, items, epochs).await;
+        group.check_commit(claim, &lookup).await?;
+        self.check_restores(&lookup, group, &writes).await?;
+        self.add_topics(
+            group,
+            writes.iter().flatten().map(|write| write.partition.topic.name.clone()).collect(),
+        )
+        .await?;
+        let results = pending::write(&self.directory, &group.key.id.name, &writes, writer, producer).await?;
+        // Another coordinator may have given the partitions and their old offsets to another member before the write arrived.
+        group.check_commit(claim, &lookup).await.map(|()| results)
+    }
+
+    /// Makes a commit wait for a restore that would overlook or overwrite it.
+    async fn check_restores(
+        &self,
+        lookup: &Lookup<'_>,
+        group: &OpenGroup<'_>,
+        writes: &[KafkaResult<Write>],
+    ) -> KafkaResult<()> {
+        for write in writes.iter().flatten() {
+            let restore = lookup.running_restore(&write.partition.topic).map_err(retried)?;
+            if restore.is_some_and(|job| overlooks(&job, &group.key.id.name)) {
+                return Err(ErrorCode::CoordinatorLoadInProgress.into());
+            }
+        }
+        check_not_rolled_back(&self.directory, &group.key).await
     }
 
     async fn add_topics(&self, group: &OpenGroup<'_>, mut topics: BTreeSet<StreamName>) -> KafkaResult<()> {
@@ -187,8 +231,9 @@ impl GroupOffsets {
         let mut by_shard = BTreeMap::<ShardId, Vec<_>>::new();
         for (position, write) in writes.iter().enumerate() {
             let Ok(write) = write else { continue };
+            let is_pending = pending::exists(&write.found, cursor);
             let (stored, time) = read_cursor(&write.found, cursor).unzip();
-            if stored != write.offset || time.is_some_and(|time| time < recent) {
+            if is_pending || stored != write.offset || time.is_some_and(|time| time < recent) {
                 by_shard.entry(write.found.shard.id).or_default().push((position, write));
             }
         }
@@ -230,13 +275,15 @@ impl GroupOffsets {
         view: &View,
         group: &OpenGroup<'_>,
         partitions: Option<Vec<Partition>>,
-    ) -> KafkaResult<Vec<(Partition, FetchedOffset)>> {
+        isolation: Isolation,
+    ) -> KafkaResult<Vec<(Partition, KafkaResult<FetchedOffset>)>> {
         // Any node serves stored offsets. librdkafka would retry at the former coordinator, and then stop consuming the partitions.
         match self.directory.local.shards.serving(self.coordinator.shard(&group.key.id).id) {
             Some(shard) if view.is_live() => self.directory.sync(shard).await.map_err(retried)?,
             None if view.is_live() && partitions.is_some() => {}
             _ => group.step(|_, _| ()).await?,
         }
+        check_not_rolled_back(&self.directory, &group.key).await?;
         drop(group.slot.commits.write().await);
         let mut lookup = self.directory.lookup(view);
         let overlay = self.past.lock().of(&group.key);
@@ -256,6 +303,10 @@ impl GroupOffsets {
         let name = &group.key.id.name;
         let mut offsets = Vec::new();
         for (partition, found) in &found {
+            if isolation == Isolation::ReadCommitted && pending::exists(found, name) {
+                offsets.push((partition.clone(), Err(ErrorCode::UnstableOffsetCommit.into())));
+                continue;
+            }
             let stored = || read_cursor(found, name).map(|(offset, _)| offset);
             let mut offset = overlay.get(&partition.stream.name).cloned().unwrap_or_else(stored);
             if offset.is_none()
@@ -264,7 +315,7 @@ impl GroupOffsets {
             {
                 offset = Some(CommittedOffset { offset: found.first, metadata: String::new() });
             }
-            offsets.extend(offset.map(|offset| (partition.clone(), FetchedOffset::new(offset, found))));
+            offsets.extend(offset.map(|offset| (partition.clone(), Ok(FetchedOffset::new(offset, found)))));
         }
         // A restore may have replaced a partition in between, and the consumer must not take that for a missing offset.
         if view.is_live() && found.iter().any(|(_, found)| found.current_tail().is_none()) {
@@ -301,6 +352,7 @@ impl GroupOffsets {
     /// Sets the offsets of an empty group. A member that joins meanwhile waits for them.
     pub(super) async fn reset(&self, group: &OpenGroup<'_>, offsets: Vec<ResetOffset>) -> KafkaResult<()> {
         let _no_commits = group.slot.commits.write().await;
+        check_not_rolled_back(&self.directory, &group.key).await?;
         let id = &group.key.id;
         let term = self.coordinator.shard(id).term();
         if group.step(|group, _| group.state()).await? != GroupState::Empty {
@@ -335,7 +387,9 @@ impl GroupOffsets {
         group.step(|_, _| ()).await?;
         let partitions = partitions_of(&mut lookup, id, &stored_topics(&View::Live, group)).await?;
         let found = find_existing(&mut lookup, partitions).await?;
-        if group.describe(&View::Live).await?.ok_or(ErrorCode::GroupIdNotFound)?.0 != GroupState::Empty {
+        if group.describe(&View::Live).await?.ok_or(ErrorCode::GroupIdNotFound)?.0 != GroupState::Empty
+            || found.iter().any(|(_, found)| pending::exists(found, &id.name))
+        {
             return Err(ErrorCode::NonEmptyGroup.into());
         }
         let commits = found.iter().filter_map(|(_, found)| Some(read_cursor(found, &id.name)?.1));

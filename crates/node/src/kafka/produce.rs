@@ -5,12 +5,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use duramen_api::{Code, Error, StreamRef, invalid_batch};
+use duramen_state::{Participant, Rejection};
 use duramen_types::batch::{self, Batch, Codec, Limits, TimestampType};
-use duramen_types::{Acknowledgement, BatchHeader, Offset, Producer, StreamConfig, TimestampPolicy};
+use duramen_types::transaction::{BatchRole, ProducerEpoch, Ticket};
+use duramen_types::{
+    Acknowledgement, BatchHeader, FeatureLevel, Offset, Producer, StreamConfig, TimestampPolicy,
+};
 use futures::future::{BoxFuture, join_all, ready};
 use tokio::sync::Semaphore;
 
 use super::sequence_gate::SequenceGate;
+use super::transactions::Writer;
 use super::{ErrorCode, KafkaError, KafkaResult};
 use crate::append::Appends;
 use crate::catalog::producer_id;
@@ -77,16 +82,26 @@ impl Producing {
     pub(crate) async fn produce(
         &self,
         gate: &mut SequenceGate,
+        writer: Option<Writer>,
         acks: Acks,
         batches: Items<Bytes>,
     ) -> BoxFuture<'static, Vec<KafkaResult<Produced>>> {
+        let batches = Vec::from_iter(
+            batches
+                .into_iter()
+                .map(|item| item.and_then(|(partition, bytes)| parse(partition, bytes, writer.is_some()))),
+        );
+        let ticket = match &writer {
+            Some(writer) => Box::pin(self.ticket(writer, &batches)).await.map(Some),
+            None => Ok(None),
+        };
         let mut lookup = self.directory.lookup(&View::Live);
         let mut outcomes = Vec::<Outcome>::with_capacity(batches.len());
         let mut first_batches = Vec::new();
         let mut undecided = BTreeSet::new();
         for item in batches {
-            let (partition, bytes) = match item {
-                Ok((partition, bytes)) if !undecided.contains(&partition.stream) => (partition, bytes),
+            let (partition, batch) = match item {
+                Ok((partition, batch)) if !undecided.contains(&partition.stream) => (partition, batch),
                 rejected => {
                     let error = rejected.err().unwrap_or_else(|| {
                         ErrorCode::InvalidRequest.with("the request names the partition twice")
@@ -95,12 +110,8 @@ impl Producing {
                     continue;
                 }
             };
-            let batch = batch::normalise(bytes).and_then(|(_, bytes)| Batch::from_trusted(bytes));
-            let producer = batch.as_ref().ok().and_then(Batch::producer);
-            let admitted = match batch {
-                Ok(batch) => self.admit(&mut lookup, gate, &partition, batch, acks).await,
-                Err(error) => Err(rejected_batch(&partition.stream, &error)),
-            };
+            let producer = batch.producer();
+            let admitted = self.admit(&mut lookup, gate, &partition, batch, acks, ticket.clone()).await;
             match (producer, &admitted) {
                 (Some(producer), Ok(Admitted { is_first: true, .. })) => {
                     undecided.insert(partition.stream.clone());
@@ -128,6 +139,24 @@ impl Producing {
         Box::pin(ready(outcomes))
     }
 
+    /// One ticket covers the whole request.
+    async fn ticket(&self, writer: &Writer, batches: &Items<Batch>) -> KafkaResult<Ticket> {
+        let valid = Vec::from_iter(batches.iter().flatten());
+        let mut producers = Vec::from_iter(valid.iter().map(|(_, batch)| {
+            batch.producer().map(|Producer { id, epoch, .. }| ProducerEpoch { id, epoch })
+        }));
+        producers.dedup();
+        let [Some(producer)] = producers[..] else {
+            return Err(ErrorCode::InvalidRecord
+                .with("the batches of a transactional request must have one producer id and epoch"));
+        };
+        let shards = valid.iter().map(|(partition, _)| self.directory.shard(&partition.stream).id).collect();
+        let targets =
+            valid.iter().map(|(partition, _)| Participant::Topic(partition.stream.name.clone())).collect();
+        let ticket = writer.ticket(&self.directory, producer, shards, targets).await;
+        ticket.map_err(|error| error.retried_as(ErrorCode::NotEnoughReplicas))
+    }
+
     async fn admit(
         &self,
         lookup: &mut Lookup<'_>,
@@ -135,11 +164,13 @@ impl Producing {
         partition: &Partition,
         batch: Batch,
         acks: Acks,
+        ticket: KafkaResult<Option<Ticket>>,
     ) -> KafkaResult<Admitted> {
         let stream = &partition.stream;
         let defaults = &self.directory.local.settings;
         let found = lookup.led(partition).await?;
-        let rules = self.rules(stream, &found, &batch)?;
+        let ticket = ticket?;
+        let rules = self.rules(stream, &found, &batch, ticket.is_some())?;
         let new_producer = batch.producer().filter(|_| !rules.knows_producer);
         if let Some(producer) = new_producer {
             gate.check(&stream.name, producer)?;
@@ -159,6 +190,7 @@ impl Producing {
         let header = BatchHeader {
             producer: tracked_producer(&batch),
             any_sequence: new_producer.is_some(),
+            transaction: ticket.map(|ticket| Box::new(BatchRole::Write(ticket))),
             ..BatchHeader::of(found.id, &batch)
         };
         let pending = self.appends.append_validated(stream.clone(), found.shard, header, batch, level).await;
@@ -171,11 +203,25 @@ impl Producing {
         Ok(Admitted { outcome, is_first: new_producer.is_some() })
     }
 
-    fn rules(&self, name: &StreamRef, found: &Located, batch: &Batch) -> KafkaResult<Rules> {
+    fn rules(
+        &self,
+        name: &StreamRef,
+        found: &Located,
+        batch: &Batch,
+        is_transactional: bool,
+    ) -> KafkaResult<Rules> {
         let state = found.shard.local_state();
         let stream = state.stream(found.id).ok_or(ErrorCode::NotLeaderOrFollower)?;
         if state.restores().of_live(found.id).is_some() {
             return Err(restoring(name).into());
+        }
+        if is_transactional && state.level() < FeatureLevel::TRANSACTIONS {
+            return Err(ErrorCode::NotEnoughReplicas.into());
+        }
+        if !is_transactional
+            && batch.producer().is_some_and(|producer| state.transactions().open.has_producer(producer.id))
+        {
+            return Err(ErrorCode::InvalidTxnState.with(Rejection::OpenTransaction.to_string()));
         }
         let topic = state.kafka().topics.of(found.id, stream);
         let mut limits = self.directory.local.settings.limits;
@@ -228,6 +274,19 @@ impl Producing {
         tokio::task::consume_budget().await;
         validated.map_err(|error| rejected_batch(stream, &error))
     }
+}
+
+/// Brings a batch into its stored form. Only its header is checked.
+fn parse(partition: Partition, bytes: Bytes, has_transactional_id: bool) -> KafkaResult<(Partition, Batch)> {
+    let rejected = |error| rejected_batch(&partition.stream, &error);
+    let (_, bytes) = batch::normalise(bytes).map_err(rejected)?;
+    let (is_transactional, bytes) = batch::take_transactional_bit(bytes).map_err(rejected)?;
+    if is_transactional != has_transactional_id {
+        return Err(ErrorCode::InvalidRecord
+            .with("a batch must be transactional if and only if its request has a transactional id"));
+    }
+    let batch = Batch::from_trusted(bytes).map_err(rejected)?;
+    Ok((partition, batch))
 }
 
 /// Any id is accepted, because a running producer keeps its id when it is moved here from another cluster (ADR 5).

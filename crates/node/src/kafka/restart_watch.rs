@@ -141,7 +141,7 @@ impl RestartWatch {
                 }
                 for (id, member) in stored.membership.members {
                     let sender = Sender::of(&member);
-                    for (name, index) in assigned_partitions(&member.assignment) {
+                    for (name, index) in assigned_partitions(&member) {
                         let partition =
                             Partition::new(&StreamRef { tenant: group.tenant.clone(), name }, index);
                         let tail = lookup.local(&partition).map_or(Offset::ZERO, |found| found.tail);

@@ -3,7 +3,7 @@
 //! A member keeps its positions in memory, and many clients never check them. So when another stream takes the name of a subscribed topic,
 //! the coordinator drops the group's members. They then join again, and continue at the committed offsets (ADR 37).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::iter::successors;
 use std::time::Duration;
 
@@ -14,11 +14,13 @@ use duramen_types::kafka::{GroupId, Membership};
 use duramen_types::{CursorName, HybridTime, Index, RestoreMode, StreamId, StreamName, TenantName};
 use tokio::time::Instant;
 
+use super::coordinator::GroupKey;
 use super::metadata::SYNC_TIMEOUT;
 use super::offsets::topic_of;
-use super::{ErrorCode, JoinRequest, KafkaResult};
+use super::{ErrorCode, KafkaResult};
 use crate::query::StreamQuery;
-use crate::topics::consumers::{subscribed_topics, topics_of};
+use crate::query::stream::RunningRestore;
+use crate::topics::consumers::topics_of;
 use crate::topics::lookup::{Directory, Located, Lookup, Partition};
 use crate::topics::past::View;
 
@@ -175,11 +177,10 @@ fn is_untrim_of(state: &ShardState, current: StreamId, previous: StreamId) -> bo
 pub(super) async fn check_may_join(
     directory: &Directory,
     group: &GroupId,
-    request: &JoinRequest,
+    names: &BTreeSet<StreamName>,
 ) -> KafkaResult<()> {
     // During a rollback, the member would read records that are about to be discarded.
     let must_wait = |job: &Restore| job.spec.mode == RestoreMode::Replace || overlooks(job, &group.name);
-    let names = subscribed_topics(&request.protocol_type, [&request.member]);
     let topics = Vec::from_iter(names.iter().map(|name| topic_of(group, name)));
     let mut lookup = new_lookup(directory);
     lookup.load_known(&topics).await;
@@ -192,6 +193,26 @@ pub(super) async fn check_may_join(
         }
     }
     Ok(())
+}
+
+/// Makes a client wait while a rollback is setting its group's offsets. The group's shard must be up to date on this node.
+pub(super) async fn check_not_rolled_back(directory: &Directory, group: &GroupKey) -> KafkaResult<()> {
+    let id = &group.id;
+    let root =
+        directory.local.shards.of_group(id).local_state().transactions().blocked_groups.get(id).cloned();
+    let Some(root) = root.filter(|_| group.as_of.is_none()).map(|name| topic_of(id, &name)) else {
+        return Ok(());
+    };
+    let wait = || {
+        ErrorCode::CoordinatorLoadInProgress.with(format!("the group is being rolled back with topic {root}"))
+    };
+    let running = directory.states().latest_of(&root).await.map_err(|_| wait())?.query(&root, RunningRestore);
+    let rollback = running.as_ref().and_then(|running| running.job.spec.extension.rollback());
+    if rollback.is_some_and(|rollback| rollback.footprint.groups.contains(&id.name)) {
+        Err(wait())
+    } else {
+        Ok(())
+    }
 }
 
 /// Whether the job of partition 0 moves records to partitions in which the group would have no offset.

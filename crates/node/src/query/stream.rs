@@ -1,10 +1,12 @@
 //! The queries about a stream that several modules ask.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use duramen_api::StreamRef;
 use duramen_state::{Restore, ShardState};
 use duramen_types::kafka::Topic;
+use duramen_types::transaction::Aborted;
 use duramen_types::{CursorName, HybridTime, Offset, StreamId};
 
 use super::StreamQuery;
@@ -36,6 +38,17 @@ impl StreamQuery for BoundsOf {
     fn evaluate(&self, state: &ShardState, stream: &StreamRef) -> Self::Response {
         let (_, found) = state.find(&stream.tenant, &stream.name)?;
         Some(StreamBounds { first: found.trimmed, tail: found.next, last_append: found.last_append })
+    }
+}
+
+/// The stream's aborted ranges.
+pub(crate) struct AbortedOf;
+
+impl StreamQuery for AbortedOf {
+    type Response = Option<Arc<Aborted>>;
+
+    fn evaluate(&self, state: &ShardState, stream: &StreamRef) -> Self::Response {
+        state.transactions().aborted.get(&state.stream_id(&stream.tenant, &stream.name)?).cloned()
     }
 }
 

@@ -1,12 +1,13 @@
 //! The state of shards and streams at a point in time: what a node that was restored to that time would have.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use duramen_api::{Code, Error, More, Result, StreamInfo, StreamPage, StreamRef};
 use duramen_replication::shard::{Checkpoint, Shard};
 use duramen_replication::time::{JUMP_THRESHOLD, rfc3339};
-use duramen_state::{Layout, Selection, ShardState, Stream};
+use duramen_state::{Layout, Selection, Settlement, ShardState, Stream};
 use duramen_types::{Entry, HybridTime, Index, ShardId, StreamId, StreamName, TenantName};
 use futures::future::{BoxFuture, try_join_all};
 
@@ -34,7 +35,7 @@ pub(crate) struct PastStream {
 
 impl PastStream {
     pub(crate) fn layout(&self) -> Layout {
-        self.state.compaction().layout(self.id)
+        self.state.layout(self.id)
     }
 
     pub(crate) fn stream(&self) -> &Stream {
@@ -94,11 +95,78 @@ impl AsOf {
         Ok(page(states.iter().flat_map(|state| query.evaluate(state)).collect(), limit))
     }
 
-    /// The shard's state after every entry with a time of at most `time`. Only the selected part may be read.
+    /// The shard's state after every entry with a time of at most `time`, and with its transactions [settled](Settlement).
+    /// Only the selected part may be read.
     ///
     /// The time must be in the past and inside the recovery window. The shard first commits an entry later than `time`, so that no entry
     /// can be added before it any more.
     pub(crate) fn state_as_of(
+        &self,
+        shard: ShardRef,
+        selection: Selection,
+        time: HybridTime,
+    ) -> BoxFuture<'_, Result<Arc<ShardState>>> {
+        Box::pin(async move {
+            let mut state = self.unsettled_state(shard, selection.clone(), time).await?;
+            if Settlement::may_swap(&state) || !Settlement::coordinators(&state).is_empty() {
+                // The other streams must not make this read depend on further shards.
+                state = Arc::new(state.excerpt(&selection));
+            }
+            let state = self.end_transactions(state, time).await?;
+            if !Settlement::may_swap(&state) {
+                return Ok(state);
+            }
+            let settlement = self.settlement(self.local.shards.data_shard_ids().collect(), time).await?;
+            let mut state = Arc::unwrap_or_clone(state);
+            settlement.finish_rollbacks(&mut state);
+            Ok(Arc::new(state))
+        })
+    }
+
+    /// Like [`Self::state_as_of`], for every data shard in order.
+    pub(crate) async fn all_states(
+        &self,
+        selection: Selection,
+        time: HybridTime,
+    ) -> Result<Vec<Arc<ShardState>>> {
+        let shards = self.local.shards.route_data_shards().into_iter();
+        let mut states =
+            try_join_all(shards.map(|shard| self.unsettled_state(shard, selection.clone(), time))).await?;
+        let mut needed = BTreeSet::from_iter(states.iter().flat_map(|state| Settlement::coordinators(state)));
+        needed.extend(states.iter().filter(|state| Settlement::may_swap(state)).map(|state| state.shard()));
+        if !needed.is_empty() {
+            let settlement = self.settlement(needed, time).await?;
+            for state in states.iter_mut().map(Arc::make_mut) {
+                settlement.end_transactions(state);
+                settlement.finish_rollbacks(state);
+            }
+        }
+        Ok(states)
+    }
+
+    /// Ends the transactions that were open in the state at `time`, according to the decisions at that time.
+    pub(crate) async fn end_transactions(
+        &self,
+        mut state: Arc<ShardState>,
+        time: HybridTime,
+    ) -> Result<Arc<ShardState>> {
+        let coordinators = Settlement::coordinators(&state);
+        if !coordinators.is_empty() {
+            self.settlement(coordinators, time).await?.end_transactions(Arc::make_mut(&mut state));
+        }
+        Ok(state)
+    }
+
+    async fn settlement(&self, shards: BTreeSet<ShardId>, time: HybridTime) -> Result<Settlement> {
+        let load =
+            |id| self.state_at_log_time(self.local.shards.route(id), Selection::Transactions(None), time);
+        let mut settlement = Settlement::default();
+        try_join_all(shards.into_iter().map(load)).await?.iter().for_each(|state| settlement.add(state));
+        Ok(settlement)
+    }
+
+    /// Like [`Self::state_as_of`], with its transactions still open.
+    pub(crate) fn unsettled_state(
         &self,
         shard: ShardRef,
         selection: Selection,
@@ -115,7 +183,8 @@ impl AsOf {
         })
     }
 
-    /// Like [`Self::state_as_of`], but accepts a time whose writes `cluster recover` has given up. The caller must warn of that.
+    /// Like [`Self::state_as_of`], but settles nothing, and accepts a time whose writes `cluster recover` has given up.
+    /// The caller must warn of that.
     pub(crate) fn surviving_state(
         &self,
         shard: ShardRef,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use duramen_api::{Code, Error, Result, StreamRef};
 use duramen_replication::shard::{NotProposed, Shard};
 use duramen_state::{Change, ShardState};
+use duramen_types::transaction::Aborted;
 use duramen_types::{Offset, RestoreMode, StreamId};
 use tokio::sync::Notify;
 
@@ -28,12 +29,25 @@ pub struct Extent {
     pub(super) name: StreamRef,
     pub(super) stream: StreamId,
     pub(super) scope: Scope,
+    /// Clients read until they reach the tail, so it is never reported below the offset at which they have started.
+    pub(super) start: Offset,
 }
 
 impl Extent {
     pub(super) fn live(shard: &Arc<Shard>, name: StreamRef, stream: StreamId) -> Self {
         let scope = Scope::Live(Arc::clone(shard), shard.view.follow(stream));
-        Self { shard: shard.into(), name, stream, scope }
+        Self::new(shard.into(), name, stream, scope)
+    }
+
+    pub(super) const fn new(shard: ShardRef, name: StreamRef, stream: StreamId, scope: Scope) -> Self {
+        Self { shard, name, stream, scope, start: Offset::ZERO }
+    }
+
+    /// The aborted ranges in the local replica. They are complete within the [bounds](Self::bounds) of any earlier moment.
+    pub(super) fn live_aborted(&self) -> Result<Option<Arc<Aborted>>> {
+        let state = self.replica().local_state();
+        state.stream(self.stream).ok_or_else(|| self.gone(&state))?;
+        Ok(state.transactions().aborted.get(&self.stream).cloned())
     }
 
     /// The local replica, for the parts of a read that never run for a remote shard.
@@ -64,15 +78,15 @@ impl Extent {
         }
     }
 
-    /// The stream's first readable offset and its tail, as far as the read may see.
+    /// The stream's first readable offset and its tail, as far as the read may see. An open transaction holds that tail back.
     pub fn bounds(&self) -> Result<(Offset, Offset)> {
         match &self.scope {
             Scope::Past { first, tail } => Ok((*first, *tail)),
-            Scope::RemoteLive(tail) => tail.bounds(),
+            Scope::RemoteLive(tail) => tail.bounds().map(|(first, stable)| (first, stable.max(self.start))),
             Scope::Live(shard, _) => {
                 let state = shard.local_state();
                 let stream = state.stream(self.stream).ok_or_else(|| self.gone(&state))?;
-                Ok((stream.trimmed, stream.next))
+                Ok((stream.trimmed, state.stable_offset(self.stream, stream).max(self.start)))
             }
         }
     }

@@ -12,6 +12,7 @@ use duramen_state::Layout;
 use duramen_telemetry::ReadSource;
 use duramen_types::{HybridTime, Offset, ReadView, ShardId, StreamId};
 
+use super::abort_filter::PageCache;
 use super::as_of::{self, AsOf, PastStream};
 use super::permits::ReadPermits;
 use super::remote::{self, PausedReads, RemoteTail, RemoteTails, Target};
@@ -39,6 +40,7 @@ pub(crate) struct Reads {
     /// The permits for reads of the WAL, and for reads of the archive.
     permits: [Arc<ReadPermits>; 2],
     pub(super) tails: RemoteTails,
+    pub(super) pages: PageCache,
     pub(super) paused: PausedReads,
 }
 
@@ -59,6 +61,7 @@ impl Reads {
         let permits = [(); 2].map(|()| ReadPermits::new(listen.readers, listen.header_timeout));
         Self {
             tails: RemoteTails::new(&local.shards),
+            pages: PageCache::default(),
             paused: PausedReads::default(),
             restore_times: RestoreTimes::default(),
             local,
@@ -158,7 +161,7 @@ impl Reads {
         let (current, now, finished) = {
             let state = state.get();
             let finished = state.compaction().image(extent.stream).map(|image| image.mark().finished);
-            (state.compaction().layout(extent.stream), state.time(), finished)
+            (state.layout(extent.stream), state.time(), finished)
         };
         // A newer image would lack the tombstones that the reader needs, and keys whose latest record is beyond the read's end.
         let Some(time) = view.time.filter(|time| view.view == ReadView::Compacted && Some(*time) < finished)
@@ -325,11 +328,7 @@ impl Reads {
         offsets: Range<Offset>,
     ) -> BatchSource {
         let scope = Scope::Past { first: offsets.start, tail: offsets.end };
-        self.source(
-            Extent { shard, name: name.clone(), stream: layout.stream(), scope },
-            layout,
-            offsets.start,
-        )
+        self.source(Extent::new(shard, name.clone(), layout.stream(), scope), layout, offsets.start)
     }
 
     /// The offset and timestamp of the first record in `offsets` that has a timestamp of at least `timestamp` (milliseconds).
@@ -359,7 +358,7 @@ impl Reads {
         let found = past_stream.stream();
         let scope = Scope::Past { first: found.trimmed, tail: found.next };
         self.session(self.source(
-            Extent { shard, name: name.clone(), stream: past_stream.id, scope },
+            Extent::new(shard, name.clone(), past_stream.id, scope),
             past_stream.layout(),
             next,
         ))
@@ -462,7 +461,7 @@ fn live_extent(state: &StateRef, name: &StreamRef, stream: StreamId) -> Extent {
         StateRef::Replica(shard) => Extent::live(shard, name.clone(), stream),
         StateRef::Excerpt(excerpt) => {
             let scope = Scope::RemoteLive(RemoteTail::new(excerpt, name, stream));
-            Extent { shard: state.shard(), name: name.clone(), stream, scope }
+            Extent::new(state.shard(), name.clone(), stream, scope)
         }
     }
 }
@@ -498,13 +497,17 @@ impl ReadSession {
         view: ReadView,
     ) -> Result<()> {
         let Range { start: first, end: tail } = readable;
+        let stable = self.extent().bounds()?.1.min(tail);
         let offset = match from {
             ReadFrom::Earliest => first,
-            ReadFrom::Tail => tail,
+            ReadFrom::Tail => stable,
             ReadFrom::Offset(offset) => *offset,
             ReadFrom::Timestamp(timestamp) => {
                 self.select_view(view, first).await?;
-                self.source.seek_timestamp(*timestamp, first, tail).await?.map_or(tail, |(offset, _)| offset)
+                self.source
+                    .seek_timestamp(*timestamp, first, stable)
+                    .await?
+                    .map_or(stable, |(offset, _)| offset)
             }
             ReadFrom::Cursor(name) => match cursor {
                 // If a trim has passed the cursor, the read starts at the first remaining record.
@@ -540,7 +543,7 @@ impl ReadSession {
             .with_tail(tail)
             .with_first_readable(first));
         }
-        self.source.seek(offset);
+        self.source.start_at(offset);
         self.select_view(view, offset).await
     }
 }

@@ -10,6 +10,7 @@ use duramen_replication::index::Row;
 use duramen_state::{Layout, Piece};
 use duramen_telemetry::{ReadSource, traced_step};
 use duramen_types::batch::Batch;
+use duramen_types::transaction::Aborted;
 use duramen_types::{HybridTime, Index, Offset};
 use futures::future::BoxFuture;
 use tracing::Instrument as _;
@@ -19,7 +20,7 @@ use super::miss::{Miss, missing_offset, not_indexed};
 use super::permits::ReadPermit;
 use super::remote::{self, RemoteBatches, RemoteTail, Target};
 use super::wal_batches::{ReadError, WalBatch, WalRead};
-use super::{Extent, Reads};
+use super::{AbortFilter, Extent, Reads};
 use crate::archiving::{ColdReader, ReadPurpose};
 use crate::call::{Call, attended};
 use crate::errors::corrupt;
@@ -130,6 +131,45 @@ impl BatchSource {
             self.remote.clear();
             self.cold = None;
         }
+    }
+
+    /// Like [`Self::seek`], for the start of a client's read, which may be beyond the last stable offset.
+    pub(super) fn start_at(&mut self, offset: Offset) {
+        self.extent.start = offset;
+        self.seek(offset);
+    }
+
+    pub(super) fn set_aborted(&mut self, aborted: Option<Arc<Aborted>>) {
+        self.layout = std::mem::take(&mut self.layout).with_aborted(aborted);
+    }
+
+    /// The bounds of the extent. A live read also learns the aborts up to their end, unless a remote replica filters for it.
+    pub(super) fn refresh_bounds(&mut self) -> Result<(Offset, Offset)> {
+        let bounds = self.extent.bounds()?;
+        if let Scope::Live(..) = self.extent.scope {
+            self.set_aborted(self.extent.live_aborted()?);
+        }
+        Ok(bounds)
+    }
+
+    /// Like [`Self::fetch`], with a gap in place of an aborted batch or a page.
+    pub(super) async fn fetch_committed(&mut self, tail: Offset) -> Result<ReadBatch> {
+        let batch = self.fetch(tail).await?;
+        self.hide_aborted(batch).await
+    }
+
+    /// Replaces the last fetched batch with a gap, unless it is committed.
+    pub(super) async fn hide_aborted(&mut self, read: ReadBatch) -> Result<ReadBatch> {
+        let filter = AbortFilter {
+            reads: &self.reads,
+            shard: &self.extent.shard,
+            name: &self.extent.name,
+            layout: &self.layout,
+        };
+        if filter.hides(read.base, &read.batch).await? {
+            return Ok(self.serve(Batch::gap_for(&read.batch), read.base, read.time, read.tail));
+        }
+        Ok(read)
     }
 
     /// Continues a tailing read on another node if the local replica is leaving its shard, and will get no further records.

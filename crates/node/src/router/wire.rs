@@ -28,6 +28,11 @@ pub(crate) enum Method {
     InspectReplicas = 15,
     TakeOver = 16,
     CommitOffsets = 17,
+    IssueTicket = 18,
+    CollectTransaction = 19,
+    CommitSteps = 20,
+    AskOutcomes = 21,
+    AbortTransaction = 22,
 }
 
 /// The replicas that may execute a call.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use duramen_api::{Code, Error, FoundRecord, Result, StreamRef, TopicPosition};
 use duramen_types::Offset;
+use duramen_types::batch::Batch;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
@@ -16,7 +17,9 @@ use super::span::Span;
 use super::{PAGE_BYTES, Searches};
 use crate::access_control::Throttle;
 use crate::errors::corrupt;
-use crate::read::{CatchUp, Chunk, ChunkEnd, ColdRequest, Prefetched, RawBatch, Reads, Room, StreamKey};
+use crate::read::{
+    AbortFilter, CatchUp, Chunk, ChunkEnd, ColdRequest, Prefetched, RawBatch, Reads, Room, StreamKey,
+};
 
 /// A page ends after the first time if the search has advanced, and after the second in any case.
 const PAGE_TIME: Duration = Duration::from_secs(1);
@@ -164,10 +167,29 @@ impl Scan {
         }
         self.catch_up.read_ahead();
         round.retain(|_, (_, batches)| !batches.is_empty());
+        for (span, batches) in round.values_mut() {
+            self.hide_aborted(span, batches).await?;
+        }
         if round.is_empty() && self.catch_up.ready_bytes() == 0 {
             let _ = timeout_at(deadline, downloaded).await;
         }
         Ok(round)
+    }
+
+    async fn hide_aborted(&self, span: &Span, batches: &mut [RawBatch]) -> Result<()> {
+        let shard = self.reads.local.shards.route(span.stream.shard);
+        let filter = AbortFilter {
+            reads: &self.reads,
+            shard: &shard,
+            name: &span.stream.stream,
+            layout: &span.layout,
+        };
+        for batch in batches {
+            if filter.hides(batch.base, &batch.bytes).await? {
+                batch.bytes = Batch::gap_for(&batch.bytes).into_bytes();
+            }
+        }
+        Ok(())
     }
 
     /// If the records are not local, it starts to read them from the archive, and returns none.

@@ -107,7 +107,7 @@ impl<'a> Bounds<'a> {
         found: PartitionInfo,
         topic_restored: HybridTime,
     ) -> Result<Arc<Span>> {
-        let PartitionInfo { stream, mut layout, .. } = found;
+        let PartitionInfo { stream, mut layout, stable, .. } = found;
         if !self.is_compacted {
             layout = reads.uncompacted(stream.shard, &layout).await?;
         }
@@ -120,7 +120,7 @@ impl<'a> Bounds<'a> {
             );
             return Err(Error::new(Code::OutOfRange, message).with_first_readable(first).with_tail(next));
         }
-        let start = offset_at(reads, &stream, &layout, partition, self.start).await?.max(from);
+        let start = offset_at(reads, &stream, &layout, partition, self.start).await?.min(stable).max(from);
         let end = match self.end {
             Some(end) => offset_at(reads, &stream, &layout, partition, end).await?,
             None => stream.next,
@@ -130,11 +130,11 @@ impl<'a> Bounds<'a> {
             RestoreTime::Known(time) => time,
             RestoreTime::AtMost(bound) => bound.min(topic_restored),
         };
-        Ok(Arc::new(Span { stream, layout, partition, offsets: start..end.max(start), restored }))
+        Ok(Arc::new(Span { stream, layout, partition, offsets: start..end.min(stable).max(start), restored }))
     }
 }
 
-fn index_of(stream: &StreamInfo) -> u32 {
+pub(super) fn index_of(stream: &StreamInfo) -> u32 {
     stream.stream.name.as_partition().map_or(0, |(_, index)| index)
 }
 

@@ -1,16 +1,17 @@
 //! The token that continues a search, on any node.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use duramen_api::{Code, Error, Result, SearchQuery, SearchRequest, StreamInfo, TopicPosition};
-use duramen_types::HybridTime;
+use duramen_types::{HybridTime, Offset};
 
 use super::span::Span;
 use crate::catalog::PartitionInfo;
 use crate::positions::stream_epoch;
 use crate::read::Reads;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct PageToken {
     /// All matches before it were returned.
     pub(super) position: TopicPosition,
@@ -22,14 +23,18 @@ pub(super) struct PageToken {
     pub(super) fingerprint: u32,
     pub(super) images: u32,
     pub(super) total_records: u64,
+    /// The partitions that an open transaction held back, with their last stable offsets. The position may have passed their later records.
+    pub(super) held: BTreeMap<u32, Offset>,
 }
 
 impl PageToken {
     /// The checksum covers the conditions, because another search would miss its matches before the position.
     pub(super) fn encode(&self, request: &SearchRequest) -> String {
-        let Self { position, before, as_of, history, fingerprint, images, total_records } = self;
+        let Self { position, before, as_of, history, fingerprint, images, total_records, held } = self;
+        let held =
+            Vec::from_iter(held.iter().map(|(partition, stable)| format!("{partition}-{stable}"))).join("_");
         let times = [before, as_of, history].map(|time| time.as_micros().to_string()).join(".");
-        let fields = format!("{position}.{times}.{fingerprint}.{images}.{total_records}");
+        let fields = format!("{position}.{times}.{fingerprint}.{images}.{total_records}.{held}");
         let SearchQuery { key, header, contains, regex, partition, decode, undecodable, compacted, .. } =
             &request.query;
         let conditions = (key, header, contains, regex, partition, decode, undecodable, compacted);
@@ -48,6 +53,7 @@ impl PageToken {
                 fingerprint: fields.next()?.parse().ok()?,
                 images: fields.next()?.parse().ok()?,
                 total_records: fields.next()?.parse().ok()?,
+                held: fields.next()?.split_terminator('_').map(parse_held).collect::<Option<_>>()?,
             })
         };
         parse().filter(|token| token.encode(request) == text).ok_or_else(|| {
@@ -56,6 +62,11 @@ impl PageToken {
             Error::new(Code::InvalidArgument, message)
         })
     }
+}
+
+fn parse_held(text: &str) -> Option<(u32, Offset)> {
+    let (partition, stable) = text.split_once('-')?;
+    partition.parse().ok().zip(stable.parse().ok())
 }
 
 /// It changes when a partition is trimmed or replaced. In the compacted view, each pass changes it too.

@@ -178,6 +178,9 @@ pub(super) async fn activate(
             tasks.spawn_finite("leader epoch", restart::retry_epoch(shard, catalog.clone()));
         }
     }
+    if !is_member {
+        Box::pin(node.0.kafka.transactions.recover()).await;
+    }
     if local.is_drill() {
         tracing::warn!(
             "the data directory belongs to a restore drill, so stream retention, compaction and stream restores are off"
@@ -186,6 +189,9 @@ pub(super) async fn activate(
         tasks.spawn("search expiry", node.0.searches.clone().sweep());
         tasks.spawn("topic maintenance", topics::maintenance::run(node.0.topics.directory.clone()));
         tasks.spawn("Kafka maintenance", maintenance::run(node.0.kafka.clone(), age.clone()));
+        let kafka = node.0.kafka.clone();
+        let id_age = age.clone();
+        tasks.spawn("transactions", async move { kafka.transactions.run(id_age).await });
         let rate = NonZeroU64::new(config.compaction.rate.as_u64());
         let passes =
             compaction::run(node.0.topics.directory.clone(), node.0.reads.clone(), rate, age.clone());

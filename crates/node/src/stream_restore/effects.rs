@@ -94,6 +94,10 @@ impl Effects<'_> {
                  {remedy} to another name first."
 ));
         }
+        if self.any(|plan| plan.spec.extension.first_undecided.is_some()) {
+            warnings.push("Transactions that were undecided at that time count as aborted here. If one has committed since, the topics that \
+                 are not restored keep their part of it.".to_owned());
+        }
         if self.any(|plan| plan.spec.extension.gaps_end > Offset::ZERO) {
             warnings.push("The records were compacted at that time, so the restored offsets have gaps, and the counts include them.".to_owned());
         }

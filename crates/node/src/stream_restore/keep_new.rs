@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
 use duramen_api::{Code, Error, ReadBatch, Result, StreamRef};
+use duramen_state::Layout;
 use duramen_types::{AppendItem, BatchHeader, HybridTime, KeepNew, Offset, StreamId};
 use futures::future::join_all;
 use tokio::time::Instant;
@@ -29,7 +30,7 @@ const BATCH_BYTES: usize = 256 << 10;
 #[derive(Debug)]
 struct Input {
     name: StreamRef,
-    stream: StreamId,
+    layout: Layout,
     unread: Range<Offset>,
     read: VecDeque<ReadBatch>,
 }
@@ -54,7 +55,7 @@ impl NewRecords {
     ) -> Self {
         let input = |job: &PartitionJob| Input {
             name: job.restore.stream.clone(),
-            stream: job.live.unwrap_or_default(),
+            layout: Layout::from(job.live.unwrap_or_default()).with_aborted(job.live_aborted.clone()),
             unread: job.replaced.clone(),
             read: VecDeque::new(),
         };
@@ -154,7 +155,7 @@ impl Input {
     /// Reads about `bytes`. The read is closed again, because an open one for each partition would take too much memory.
     async fn fill(&mut self, restores: &StreamRestores, mut bytes: usize) -> Result<()> {
         // The job's hold keeps all originals of the new topic. Its image may lack a tombstone that hides a restored record.
-        let mut session = restores.reads.range(&self.name, self.stream.into(), self.unread.clone());
+        let mut session = restores.reads.range(&self.name, self.layout.clone(), self.unread.clone());
         while bytes > 0
             && let Some(batch) = session.next().await.transpose()?
         {

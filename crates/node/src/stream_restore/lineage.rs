@@ -17,7 +17,9 @@ fn restores(events: &[Event], stream: StreamId) -> impl Iterator<Item = &Restore
 /// Whether the offsets below `end` are known to mean the same in both streams.
 pub(super) fn has_same_records(events: &[Event], live: StreamId, source: StreamId, end: Offset) -> bool {
     live == source
-        || restores(events, live).take_while(|spec| spec.end >= end).any(|spec| spec.source == source)
+        || restores(events, live)
+            .take_while(|spec| spec.extension.first_undecided.unwrap_or(spec.end) >= end)
+            .any(|spec| spec.source == source)
 }
 
 /// The streams that have the records from `first` on which `live` lacks, in the form of `RestoreExtension::ancestors`.

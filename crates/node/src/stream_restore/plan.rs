@@ -86,6 +86,12 @@ pub(super) fn check_request(request: &RestoreRequest) -> Result<()> {
     if request.restore_cursors && mode != RestoreMode::Replace {
         return invalid("`restore_cursors` requires the mode `replace`");
     }
+    if (request.linked || request.split_transactions) && mode != RestoreMode::Replace {
+        return invalid("`linked` and `split_transactions` require the mode `replace`");
+    }
+    if request.linked && request.split_transactions {
+        return invalid("`linked` can't be combined with `split_transactions`");
+    }
     match (mode, &request.new_name) {
         (RestoreMode::Copy, Some(_)) => reject_system_stream(&request.target()),
         (RestoreMode::Copy, None) => invalid("the mode `copy` requires `new_name`"),
@@ -241,6 +247,9 @@ impl Plan {
         let mut extension = parent.extension.clone();
         extension.ancestors.clear();
         extension.gaps_end = Offset::ZERO;
+        extension.aborted = None;
+        extension.first_undecided = None;
+        extension.role = None;
         let spec = RestoreSpec {
             name: target.name,
             live: id,

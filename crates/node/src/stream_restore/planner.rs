@@ -85,6 +85,7 @@ impl<'a> Planner<'a> {
                 restores.states().sync_all().await?;
             }
             self.remember_compaction(&mut first).await?;
+            self.add_aborted(&mut first).await?;
             self.align(&mut first).await?;
             self.add_new_consumers(&mut first).await?;
             self.complete_restored_cursors(&mut first).await?;
@@ -140,6 +141,7 @@ impl<'a> Planner<'a> {
         } else {
             present.query(&request.target(), EmptyPlan { request: &request, parent, events: &events })?
         };
+        self.add_aborted(&mut plan).await?;
         // Offset 0 always starts a batch, and reading it would cost a request to the archive for each partition.
         if plan.spec.first > Offset::ZERO {
             self.align(&mut plan).await?;
@@ -211,6 +213,23 @@ impl<'a> Planner<'a> {
         {
             restored.topic.config.remember_compaction();
         }
+        Ok(())
+    }
+
+    /// Makes the copy hide what was aborted or undecided when the source had its last copied record.
+    async fn add_aborted(&mut self, plan: &mut Plan) -> Result<()> {
+        let spec = &mut plan.spec;
+        // Even a copy without records needs the ranges, for a later untrim.
+        if spec.mode == RestoreMode::Untrim || spec.end == Offset::ZERO {
+            return Ok(());
+        }
+        let name = StreamRef { tenant: spec.tenant.clone(), name: spec.source_name.clone() };
+        let state = match spec.as_of == self.as_of {
+            true => self.state_of(&name).await?,
+            false => self.restores.source_at_log_time(&name, spec.as_of).await?.state,
+        };
+        spec.extension.aborted = state.transactions().aborted.get(&spec.source).cloned();
+        spec.extension.first_undecided = state.transactions().first_undecided.get(&spec.source).copied();
         Ok(())
     }
 
@@ -429,6 +448,9 @@ pub(super) async fn before_swaps(
     else {
         return Ok(source);
     };
+    if let Some(decided) = job.spec.extension.rollback().and_then(|rollback| rollback.decided) {
+        return restores.source_at_log_time(topic, just_before(decided)).await;
+    }
     let mut time = source.time;
     for shard in restores.local.shards.route_data_shards() {
         let events = restores.history.topic_events(shard, topic, job.started).await?;

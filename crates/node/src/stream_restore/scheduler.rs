@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use super::copier::{Copier, Pace, Turn};
 use super::keep_new::NewRecords;
+use super::rollback::RollbackJob;
 use super::topic::{Partitions, is_orphan};
 use super::{StreamRestores, audit_detail, describe_running, groups};
 use crate::access_control::{Entry, Limit};
@@ -39,6 +40,8 @@ struct JobState {
     /// The code of the error that this leader has reported. Messages vary, and each report is an entry in the Raft log.
     reported: Option<Code>,
     has_registered_groups: bool,
+    has_started_members: bool,
+    may_decide: bool,
     kept: Option<NewRecords>,
 }
 
@@ -126,15 +129,22 @@ impl Scheduler {
             failing_since: None,
             reported: None,
             has_registered_groups: false,
+            has_started_members: false,
+            may_decide: false,
             kept: None,
         });
         let target = StreamRef { tenant: spec.tenant.clone(), name: spec.name.clone() };
-        if is_orphan(&self.restores, &spec).await? {
+        let rollback = RollbackJob::new(&self.restores, copy, &spec);
+        if is_orphan(&self.restores, &spec).await? || rollback.is_orphan().await? {
             return self.commit(RestoreOp::Cancel(copy), &target).await.map(|()| Turn::Paused);
         }
         let mut partitions = Partitions::of(&self.restores, &spec);
         if let Some(partitions) = &mut partitions {
             partitions.start(copy).await?;
+        }
+        if !job.has_started_members {
+            Box::pin(rollback.start_members()).await?;
+            job.has_started_members = true;
         }
         let before = self.copier.position(copy);
         let started = Instant::now();
@@ -150,13 +160,17 @@ impl Scheduler {
             Box::pin(groups::register(&self.restores, &spec)).await?;
             job.has_registered_groups = true;
         }
+        job.may_decide =
+            job.may_decide || (turn == Turn::Complete && Box::pin(rollback.may_decide()).await?);
         let pause = match (turn, partitions) {
+            (Turn::Complete, _) if !job.may_decide => PARENT_POLL_INTERVAL,
             (Turn::Complete, Some(partitions))
-                if !partitions.finish(copy, &mut job.kept, &mut job.pace).await? =>
+                if !partitions.finish(copy, &mut job.kept, &mut job.pace).await?
+                    || !Box::pin(rollback.complete()).await? =>
             {
                 PARENT_POLL_INTERVAL
             }
-            (Turn::Complete, _) if spec.topic.is_some_and(|topic| topic.parent.is_some()) => {
+            (Turn::Complete, _) if spec.topic.as_ref().is_some_and(|topic| topic.parent.is_some()) => {
                 PARTITION_POLL_INTERVAL
             }
             (turn, _) => return Ok(turn),
@@ -172,7 +186,11 @@ impl Scheduler {
     async fn finish(&self, copy: StreamId) -> Result<()> {
         let Some(restore) = describe_running(&self.shard.local_state(), copy) else { return Ok(()) };
         let stream = &restore.stream;
+        let spec = self.shard.local_state().restores().jobs().get(&copy).map(|job| job.spec.clone());
         let result = self.commit(RestoreOp::Finish(copy), stream).await;
+        if let Some(spec) = spec.filter(|_| result.is_ok()) {
+            RollbackJob::new(&self.restores, copy, &spec).release_groups().await;
+        }
         let failure = result.as_ref().err().map(|error| error.code);
         if failure.is_none_or(Code::may_have_had_effect) {
             let outcome = failure.map_or("ok", Code::as_str);

@@ -75,7 +75,14 @@ async fn restore_one(
     }
     let source = match origin {
         _ if restores.exists(&request.stream).await? => return Err(name_taken(&request.stream)),
-        Origin::Loaded(source) => before_swaps(restores, &request.stream, source).await?,
+        Origin::Loaded(Source { state, time }) => {
+            before_swaps(
+                restores,
+                &request.stream,
+                restores.settled_source(&request.stream, state, time).await?,
+            )
+            .await?
+        }
         Origin::Ambiguous => {
             let message = format!(
                 "stream {} was deleted more than once; choose a time from its history",
@@ -85,7 +92,7 @@ async fn restore_one(
         }
         Origin::BeforeDeletion(time) => restores.source_at_log_time(&request.stream, time).await?,
     };
-    let restore = restores.start(request, &source, Detail::TotalsOnly).await?.plan.restore;
+    let restore = restores.start(request, &source, Detail::TotalsOnly, None).await?.plan.restore;
     if !request.dry_run {
         on_start(&restore);
     }
@@ -120,7 +127,7 @@ async fn find_missing(
         let selection = Selection::Tenant(tenant.clone());
         let source = Source {
             time,
-            state: restores.reads.as_of.state_as_of(shard.clone(), selection.clone(), time).await?,
+            state: restores.reads.as_of.unsettled_state(shard.clone(), selection.clone(), time).await?,
         };
         let present = restores.states().known(shard, selection).await?;
         let is_missing = |name: &StreamName| {

@@ -8,11 +8,13 @@
 //! continues the restore, or has none of it (ADR 36).
 
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_api::{Code, Error, Result, StreamRef, StreamRestore};
 use duramen_state::ShardState;
 use duramen_types::kafka::{RestoreTotals, TopicRestore};
+use duramen_types::transaction::Aborted;
 use duramen_types::{ControlOp, Offset, RestoreOp, RestoreSpec, RestoreState, StreamId};
 use futures::future::{BoxFuture, join_all};
 
@@ -23,7 +25,7 @@ use super::planner::Planner;
 use crate::bulk_appends::archive_is_lagging;
 use crate::cluster::{StateRef, TopicStates};
 use crate::query::StreamQuery;
-use crate::query::stream::{RunningJob, RunningRestore};
+use crate::query::stream::{AbortedOf, RunningJob, RunningRestore};
 use crate::stream_history::{describe_job, replaced_offsets};
 
 /// How long a turn waits for the archive before it fails.
@@ -42,6 +44,7 @@ pub(super) struct PartitionJob {
     /// The live stream, and its offsets that the source lacks.
     pub(super) live: Option<StreamId>,
     pub(super) replaced: Range<Offset>,
+    pub(super) live_aborted: Option<Arc<Aborted>>,
 }
 
 /// The other partitions of one restore.
@@ -53,10 +56,11 @@ pub(super) struct Partitions<'a> {
 }
 
 impl<'a> Partitions<'a> {
-    /// `None` unless the job is a parent. A single stream counts as one if it keeps new records.
+    /// `None` unless the job is a parent. A single stream counts as one if it keeps new records or concerns transactions.
     pub(super) fn of(restores: &'a StreamRestores, parent: &RestoreSpec) -> Option<Self> {
         let is_parent = |topic: &&TopicRestore| {
-            topic.parent.is_none() && (topic.jobs > 1 || parent.extension.keep_new.is_some())
+            topic.parent.is_none()
+                && (topic.jobs > 1 || parent.extension.keep_new.is_some() || parent.extension.role.is_some())
         };
         let topic = parent.topic.as_ref().filter(is_parent)?.clone();
         let source = StreamRef { tenant: parent.tenant.clone(), name: parent.source_name.clone() };
@@ -99,6 +103,7 @@ impl<'a> Partitions<'a> {
             source_end: job.spec.end,
             tail,
             live: job.spec.live,
+            live_aborted: states.query(&self.target(index), AbortedOf),
             replaced: replaced_offsets(&job.spec, job.live_first..job.live_tail),
         })
     }
@@ -198,16 +203,10 @@ impl<'a> Partitions<'a> {
 
     /// Waits until the archive has everything that this node knows of the shards of the first `partitions`.
     async fn archive(&self, partitions: u32) -> Result<()> {
-        let StreamRestores { local, cluster, .. } = self.restores;
-        if !local.has_archive() || self.topic.jobs == 1 {
+        if self.topic.jobs == 1 && self.parent.extension.role.is_none() {
             return Ok(());
         }
-        let upload = |state: &StateRef| cluster.wait_for_archive_of(state.shard(), state.get().user_end());
-        let uploads: Vec<_> = self.states(partitions).await?.by_shard.values().map(upload).collect();
-        tokio::time::timeout(ARCHIVE_TIMEOUT, join_all(uploads))
-            .await
-            .map(drop)
-            .map_err(|_| archive_is_lagging(JOB))
+        wait_for_archive(self.restores, self.states(partitions).await?.by_shard.values()).await
     }
 
     /// Unblocks the partitions of a cancelled parent. If this fails, their jobs cancel themselves.
@@ -231,6 +230,22 @@ impl<'a> Partitions<'a> {
         }
         Ok(())
     }
+}
+
+/// Waits until the archive, if there is one, has everything in these states.
+pub(super) fn wait_for_archive<'a, 's>(
+    restores: &'a StreamRestores,
+    states: impl IntoIterator<Item = &'s StateRef>,
+) -> BoxFuture<'a, Result<()>> {
+    let upload =
+        |state: &StateRef| restores.cluster.wait_for_archive_of(state.shard(), state.get().user_end());
+    let uploads = Vec::from_iter(states.into_iter().filter(|_| restores.local.has_archive()).map(upload));
+    Box::pin(async {
+        tokio::time::timeout(ARCHIVE_TIMEOUT, join_all(uploads))
+            .await
+            .map(drop)
+            .map_err(|_| archive_is_lagging(JOB))
+    })
 }
 
 /// Whether the job belongs to a parent that has ended.

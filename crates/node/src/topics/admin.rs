@@ -247,6 +247,7 @@ impl Topics {
         }
         let to = to.unwrap_or(found.tail);
         if to > found.first {
+            self.directory.catalog.prepare_trim(&found.state, found.id).await?;
             self.directory
                 .catalog
                 .control(&found.shard, ControlOp::TrimStream { stream: found.id, to }, &partition.stream)

@@ -93,17 +93,31 @@ pub(crate) fn subscribed_topics<'a>(
         Some(())
     };
     if protocol_type == "consumer" {
+        let members = Vec::from_iter(members);
         members
-            .into_iter()
+            .iter()
             .flat_map(|member| &member.protocols)
             .for_each(|(_, subscription)| _ = read(subscription));
+        for consumer in members.iter().filter_map(|member| member.consumer.as_ref()) {
+            topics.extend(
+                consumer.subscription.names.iter().chain(consumer.subscription.topics.keys()).cloned(),
+            );
+        }
     }
     topics
 }
 
-/// The topics and partition numbers in a consumer's assignment. Every version starts with the version and this list.
-pub(crate) fn assigned_partitions(mut bytes: &[u8]) -> Vec<(StreamName, u32)> {
+/// The topics and partition numbers in a consumer's assignment. In the classic protocol, it starts with a version and this list.
+pub(crate) fn assigned_partitions(member: &GroupMember) -> Vec<(StreamName, u32)> {
     let mut partitions = Vec::new();
+    if let Some(consumer) = &member.consumer {
+        for (name, topic) in &consumer.subscription.topics {
+            let of_topic = (topic.id, 0)..=(topic.id, u32::MAX);
+            let owned = consumer.assigned.range(of_topic.clone()).chain(consumer.revoking.range(of_topic));
+            partitions.extend(owned.map(|((_, index), _)| (name.clone(), *index)));
+        }
+    }
+    let mut bytes = &member.assignment[..];
     let mut read = || {
         bytes.try_get_i16().ok()?;
         for _ in 0..bytes.try_get_i32().ok()? {

@@ -20,6 +20,8 @@ pub(crate) struct Located {
     pub(crate) id: StreamId,
     pub(crate) first: Offset,
     pub(crate) tail: Offset,
+    /// The last stable offset.
+    pub(crate) stable: Offset,
     pub(crate) appended_bytes: u64,
     pub(crate) epochs: EpochHistory,
     /// The compacted view.
@@ -33,6 +35,13 @@ impl Located {
             return Some(self.tail);
         }
         Some(self.state.get().stream(self.id)?.next)
+    }
+
+    /// Whether the tail and the last stable offset are still those that were found.
+    pub(crate) fn is_unchanged(&self) -> bool {
+        let state = self.state.get();
+        let ends = state.stream(self.id).map(|stream| (stream.next, state.stable_offset(self.id, stream)));
+        self.id == StreamId::ZERO || ends == Some((self.tail, self.stable))
     }
 
     /// The latest epoch that is not after a client's `epoch`, and the offset up to which that client's records are the partition's.

@@ -432,7 +432,7 @@ impl<'a> Lookup<'a> {
         if matches!(&state, StateRef::Replica(shard) if !is_ready(shard)) {
             return Err(ErrorCode::NotLeaderOrFollower.into());
         }
-        let PartitionState { id, first, tail, appended_bytes, epochs, layout } =
+        let PartitionState { id, first, tail, stable, appended_bytes, epochs, layout } =
             state.query(name, PartitionOf(topic.id));
         // In the past, a partition that had not been created yet is empty.
         if id == StreamId::ZERO && self.view.is_live() && name.name.as_str() != OFFSETS_TOPIC {
@@ -446,6 +446,7 @@ impl<'a> Lookup<'a> {
             id,
             first,
             tail,
+            stable,
             appended_bytes,
             epochs,
             layout,

@@ -7,7 +7,6 @@ use std::time::{Duration, SystemTime};
 use duramen_replication::shard::Shard;
 use duramen_state::{Selection, ShardState};
 use duramen_types::{HybridTime, ShardId};
-use futures::future::try_join_all;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
@@ -127,17 +126,9 @@ impl PastViews {
         };
         let load = async {
             before_loading.await;
-            let shards = self.local.shards.route_data_shards();
-            let states = try_join_all(shards.iter().map(|shard| {
-                self.reads.as_of.state_as_of(shard.clone(), Selection::AllStreamsAndGroups, time)
-            }))
-            .await?;
+            let states = self.reads.as_of.all_states(Selection::AllStreamsAndGroups, time).await?;
             KafkaResult::Ok(Arc::new(
-                shards
-                    .iter()
-                    .map(|shard| shard.id())
-                    .zip(states.into_iter().map(StateRef::Excerpt))
-                    .collect(),
+                states.into_iter().map(|state| (state.shard(), StateRef::Excerpt(state))).collect(),
             ))
         };
         let states = cell.get_or_try_init(|| load).await.cloned();

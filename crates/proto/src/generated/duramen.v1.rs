@@ -1051,6 +1051,12 @@ pub struct RestoreTopicRequest {
     /// Give cursors and consumer groups their offsets of the restored time. Only for REPLACE.
     #[prost(bool, tag = "4")]
     pub restore_cursors: bool,
+    /// For a rollback: also rolls back the topics and groups that Kafka transactions have linked to this topic since the restored time.
+    #[prost(bool, tag = "5")]
+    pub linked: bool,
+    /// For a rollback: takes back only this topic's part of such transactions. Without either option, they make the request fail.
+    #[prost(bool, tag = "6")]
+    pub split_transactions: bool,
 }
 /// A change to a cursor in one partition.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1077,6 +1083,12 @@ pub struct TopicRestorePlan {
     /// The partitioner for those records.
     #[prost(enumeration = "Partitioner", tag = "4")]
     pub partitioner: i32,
+    /// The other topics that `linked` rolls back.
+    #[prost(string, repeated, tag = "5")]
+    pub linked_topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The groups that it takes back to their offsets of the restored time.
+    #[prost(string, repeated, tag = "6")]
+    pub linked_groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A request to undelete a tenant's missing streams.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1509,7 +1521,7 @@ pub struct GroupInfo {
     /// The group's id.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// `Empty`, `PreparingRebalance`, `CompletingRebalance` or `Stable`.
+    /// `Empty`, `PreparingRebalance`, `CompletingRebalance`, `Reconciling` or `Stable`.
     #[prost(string, tag = "2")]
     pub state: ::prost::alloc::string::String,
     /// For example `consumer` or `connect`. It is empty if the group has never had members.
@@ -1705,6 +1717,83 @@ pub struct DeleteGroupResponse {
     /// A reset `as_of` this time brings the group's offsets back.
     #[prost(uint64, tag = "1")]
     pub undo_as_of: u64,
+}
+/// A request for a page of open Kafka transactions.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListTransactionsRequest {
+    /// The tenant's name. Empty means `default`.
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    /// The maximum number of transactions. 0 selects the default.
+    #[prost(uint32, tag = "2")]
+    pub page_size: u32,
+    /// The `next_page_token` of the previous response.
+    #[prost(string, tag = "3")]
+    pub page_token: ::prost::alloc::string::String,
+}
+/// A page of open transactions.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListTransactionsResponse {
+    /// The transactions, sorted by id.
+    #[prost(message, repeated, tag = "1")]
+    pub transactions: ::prost::alloc::vec::Vec<TransactionInfo>,
+    /// The token of the next page. It is empty after the last one.
+    #[prost(string, tag = "2")]
+    pub next_page_token: ::prost::alloc::string::String,
+}
+/// A request to abort a Kafka transaction.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AbortTransactionRequest {
+    /// The tenant's name. Empty means `default`.
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    /// The producer's `transactional.id`.
+    #[prost(string, tag = "2")]
+    pub transactional_id: ::prost::alloc::string::String,
+}
+/// An open Kafka transaction.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TransactionInfo {
+    /// The producer's `transactional.id`.
+    #[prost(string, tag = "1")]
+    pub transactional_id: ::prost::alloc::string::String,
+    /// `Ongoing` until it is decided, and then `PrepareCommit` or `PrepareAbort` until every shard knows that.
+    #[prost(string, tag = "2")]
+    pub state: ::prost::alloc::string::String,
+    /// The producer's id.
+    #[prost(uint64, tag = "3")]
+    pub producer_id: u64,
+    /// The producer's epoch.
+    #[prost(uint32, tag = "4")]
+    pub producer_epoch: u32,
+    /// The age at which the cluster aborts it.
+    #[prost(uint32, tag = "5")]
+    pub timeout_ms: u32,
+    /// The log time of its first write, in microseconds since 1970.
+    #[prost(uint64, tag = "6")]
+    pub started: u64,
+    /// The partitions in which it holds readers back.
+    #[prost(message, repeated, tag = "7")]
+    pub partitions: ::prost::alloc::vec::Vec<TransactionPartition>,
+    /// The groups whose offsets it moves.
+    #[prost(string, repeated, tag = "8")]
+    pub groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// A partition that has records of an open transaction.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TransactionPartition {
+    /// The topic's name.
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    /// The partition's number.
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    /// The offset of the transaction's first record.
+    #[prost(uint64, tag = "3")]
+    pub first_offset: u64,
+    /// The number of offsets from there to the tail, which readers of committed records can't get yet.
+    #[prost(uint64, tag = "4")]
+    pub held_records: u64,
 }
 /// The format in which a read returns records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -2916,6 +3005,56 @@ pub mod log_client {
                 .insert(GrpcMethod::new("duramen.v1.Log", "DeleteGroup"));
             self.inner.unary(req, path, codec).await
         }
+        /// Lists the open Kafka transactions whose topics the token covers.
+        pub async fn list_transactions(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListTransactionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListTransactionsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.Log/ListTransactions",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.Log", "ListTransactions"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Aborts an open transaction in all of its partitions, and fences its producer. Returns it as it was before.
+        pub async fn abort_transaction(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AbortTransactionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TransactionInfo>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.Log/AbortTransaction",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.Log", "AbortTransaction"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -3284,6 +3423,26 @@ pub mod log_server {
             request: tonic::Request<super::GroupRequest>,
         ) -> std::result::Result<
             tonic::Response<super::DeleteGroupResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Lists the open Kafka transactions whose topics the token covers.
+        async fn list_transactions(
+            &self,
+            request: tonic::Request<super::ListTransactionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListTransactionsResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Aborts an open transaction in all of its partitions, and fences its producer. Returns it as it was before.
+        async fn abort_transaction(
+            &self,
+            request: tonic::Request<super::AbortTransactionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TransactionInfo>,
             tonic::Status,
         > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
@@ -4993,6 +5152,96 @@ pub mod log_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DeleteGroupSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/duramen.v1.Log/ListTransactions" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListTransactionsSvc<T: Log>(pub Arc<T>);
+                    impl<
+                        T: Log,
+                    > tonic::server::UnaryService<super::ListTransactionsRequest>
+                    for ListTransactionsSvc<T> {
+                        type Response = super::ListTransactionsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListTransactionsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Log>::list_transactions(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListTransactionsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/duramen.v1.Log/AbortTransaction" => {
+                    #[allow(non_camel_case_types)]
+                    struct AbortTransactionSvc<T: Log>(pub Arc<T>);
+                    impl<
+                        T: Log,
+                    > tonic::server::UnaryService<super::AbortTransactionRequest>
+                    for AbortTransactionSvc<T> {
+                        type Response = super::TransactionInfo;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AbortTransactionRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Log>::abort_transaction(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AbortTransactionSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use duramen_state::{Applied, ShardState};
 use duramen_telemetry::Metrics;
 use duramen_types::kafka::{HistoryId, KafkaOp};
+use duramen_types::transaction::Step;
 use duramen_types::{ControlOp, Entry, EntryBody, EntryId, FeatureLevel, HybridTime, Index, StreamId, Term};
 use futures::{Stream, TryStreamExt};
 use openraft::alias::{SnapshotMetaOf, SnapshotOf};
@@ -173,8 +174,10 @@ impl View {
     }
 
     fn apply(&self, id: EntryId, entry: &Entry) -> io::Result<Arc<Applied>> {
+        let released;
         let applied = {
             let mut state = self.state.write();
+            released = released_streams(&state, entry.body());
             let applied = state.apply(id, entry.head(), &entry.head_bytes()).map_err(io_error)?;
             // Index the entry before the new tail is visible, so that a reader who sees the tail finds all records before it.
             self.index.push(id.index, rows(id, entry, &applied, &state));
@@ -203,16 +206,28 @@ impl View {
             self.wake_all();
         } else {
             let places = entry.body().batches().iter().zip(&applied.batches);
-            self.wake(places.filter_map(|(header, outcome)| Some(outcome.place(header.stream)?.0)));
+            self.wake(
+                places.filter_map(|(header, outcome)| Some(outcome.place(header.stream)?.0)).chain(released),
+            );
         }
         Ok(Arc::new(applied))
     }
 }
 
-/// False for the frequent operations that change nothing that a tailing reader waits for.
+/// The streams whose last stable offset the entry's markers may advance. `state` is that before the entry.
+fn released_streams(state: &ShardState, body: &EntryBody) -> Vec<StreamId> {
+    let EntryBody::Control(ControlOp::Transactions { steps, .. }) = body else { return Vec::new() };
+    let ended = steps.iter().filter_map(|step| match step {
+        Step::Mark(marker) => state.transactions().open.all().get(&marker.key),
+        _ => None,
+    });
+    ended.flat_map(|open| open.records()).map(|(stream, _)| stream).collect()
+}
+
+/// False for the frequent operations that must not wake all tailing readers.
 fn concerns_readers(op: &ControlOp) -> bool {
     match op {
-        ControlOp::CommitCursor { .. } | ControlOp::Compaction(_) => false,
+        ControlOp::CommitCursor { .. } | ControlOp::Compaction(_) | ControlOp::Transactions { .. } => false,
         ControlOp::Kafka(op) => !matches!(**op, KafkaOp::CommitCursors { .. } | KafkaOp::ChangeGroup { .. }),
         _ => true,
     }

@@ -120,6 +120,7 @@ fn kept(op: &ControlOp) -> Keep {
         | ControlOp::RetentionTrim { .. }
         | ControlOp::Compaction(_)
         | ControlOp::SetPlacement { .. }
+        | ControlOp::Transactions { .. }
         | ControlOp::SetLevel(_) => Keep::Quarter,
     }
 }

@@ -15,6 +15,7 @@ use duramen_types::{Offset, ReadView, ShardId, TenantName};
 
 use super::images::compare_views;
 use super::{DrillError, Result};
+use crate::transactions::SettledStates;
 use crate::{Observer, Plan, Step, plan};
 
 const CACHE_BYTES: usize = 64 << 20;
@@ -34,9 +35,10 @@ pub(super) async fn compare(
         History::new(view.store().clone(), plan.archive, SegmentCache::new(CACHE_BYTES), options);
     let mut tenants = BTreeSet::new();
     let mut expected_names = BTreeSet::new();
+    let mut states = SettledStates::new(view, plan, plan::history(view)).await?;
     for planned in &plan.shards {
         let rows = view.readable(planned.shard).await?;
-        let state = plan::history(view).state_at(&rows, planned.cut.end).await?;
+        let state = states.load(planned.shard).await?;
         if planned.shard == ShardId::META {
             tenants = compare_catalog(client, &state).await?;
         }
@@ -47,7 +49,7 @@ pub(super) async fn compare(
         for (id, stream) in streams {
             let client = client.with_tenant(stream.tenant.clone());
             let name = format!("{}/{}", stream.tenant, stream.name);
-            let comparison = StreamComparison { client, name, layout: state.compaction().layout(id), stream };
+            let comparison = StreamComparison { client, name, layout: state.layout(id), stream };
             comparison.description().await?;
             report.cursors += comparison.cursors().await?;
             let count = |offsets: u64, records: u64| {
@@ -55,7 +57,10 @@ pub(super) async fn compare(
                 observer.tell(Step::Done { objects: 0, bytes: offsets * bytes_per_record });
             };
             comparison.records(&downloaded, &rows, count).await?;
-            let views = [&oldest_images.layout(id), &comparison.layout];
+            let views = [
+                &oldest_images.layout(id).with_aborted(comparison.layout.aborted().cloned()),
+                &comparison.layout,
+            ];
             compare_views(&downloaded, &rows, &comparison.name, views, stream.trimmed).await?;
             report.streams += 1;
             // A restore to explicit positions may include a stream without its tenant, which can't be listed then.

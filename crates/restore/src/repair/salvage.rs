@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::path::Path;
 
 use bytes::Bytes;
-use duramen_types::{Entry, EntryId, Index, ShardId, Term};
+use duramen_types::{ControlOp, Entry, EntryBody, EntryHead, EntryId, Index, ShardId, Term};
 use duramen_wal::{Disk, Record};
 
 use crate::Result;
@@ -114,6 +114,15 @@ impl RecoveredWal {
     pub(super) fn heads(&self, shard: ShardId, range: Range<Index>) -> impl Iterator<Item = &Bytes> {
         let entries = self.shards.get(&shard).map(|log| log.entries.range(range));
         entries.into_iter().flatten().map(|(_, (_, head))| head)
+    }
+
+    pub(super) fn has_transactions(&self, shard: ShardId) -> bool {
+        let mut heads =
+            self.heads(shard, Index::ZERO..Index::MAX).filter_map(|head| EntryHead::decode(head).ok());
+        heads.any(|head| match head.body {
+            EntryBody::Append(batches) => batches.iter().any(|batch| batch.transaction.is_some()),
+            body => matches!(body, EntryBody::Control(ControlOp::Transactions { .. })),
+        })
     }
 
     /// The end of the entries that are known to have existed.

@@ -3,11 +3,8 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use duramen_archive::{Blocking, BranchView, HistoryPoint};
-use duramen_types::{
-    Entry, EntryBody, EntryHead, EntryId, FeatureLevel, HybridTime, NodeId, ShardId, Writer,
-};
-use duramen_wal::Record;
+use duramen_archive::{BranchView, HistoryPoint};
+use duramen_types::{Entry, EntryId, FeatureLevel, HybridTime, NodeId};
 use duramen_wal::datadir::DataDir;
 
 use super::SalvageOptions;
@@ -15,13 +12,9 @@ use super::error::{Result, SalvageError};
 use super::replica::Location;
 use super::selection::{Base, Conflict, Selection, select};
 use super::survivor::{EntryReader, Survivors};
-use crate::new_wal::NewWal;
-use crate::{Error, Plan, plan};
-
-/// The payload bytes that share one fsync.
-const BATCH_BYTES: usize = 4 << 20;
-/// The most entries that share one fsync.
-const BATCH_ENTRIES: usize = 16_384;
+use crate::Plan;
+use crate::tail_writer::{BATCH_BYTES, BATCH_ENTRIES, TailWriter, run};
+use crate::transactions::{Cutoff, CutoffSearch, each_entry_after};
 
 /// The chosen entries of every shard, in shard order.
 #[derive(Debug)]
@@ -78,41 +71,61 @@ impl Tails {
 pub(super) async fn write(
     dir: &DataDir,
     node: NodeId,
+    cutoff: Option<Cutoff>,
     archive: Option<(&BranchView, &Plan)>,
     tails: &Tails,
     survivors: &Survivors,
     options: &SalvageOptions,
 ) -> Result<FeatureLevel> {
-    let mut level = FeatureLevel::BASE;
-    let blocking = options.restore.blocking;
-    let disk = Arc::clone(dir.disk());
-    let folder = dir.wal();
-    let clock = Arc::clone(&options.clock);
-    let random = options.random.clone();
-    let wal = Arc::new(run(blocking, move || Ok(NewWal::create(disk, &folder, node, clock, random)?)).await?);
+    let SalvageOptions { restore, clock, random, .. } = options;
+    let mut wal =
+        TailWriter::create(dir, node, cutoff, Arc::clone(clock), random.clone(), restore.blocking).await?;
     for (position, (base, selection)) in tails.iter().enumerate() {
         let shard = base.shard;
         let start = archive.map_or(HistoryPoint::genesis(shard), |(_, plan)| plan.shards[position].cut);
         let branch_time = archive.map_or(HybridTime::ZERO, |(_, plan)| plan.time);
-        let mut writer = ShardWriter::new(Arc::clone(&wal), blocking, shard, start, branch_time);
-        if let Some((view, _)) = archive.filter(|_| start.end < base.point.end) {
-            let rows = view.shard(shard).await.map_err(Error::from)?;
-            let mut entries = plan::history(view).entries(&rows, start.end..base.point.end);
-            while let Some((id, _, entry)) = entries.next().await.map_err(Error::from)? {
-                level = level.max(entry.body().feature_level());
-                writer.push(id, &entry).await?;
-            }
+        let mut writer = wal.shard(shard, start, branch_time);
+        if let Some((view, _)) = archive {
+            writer.push_archived(view, base.point.end).await?;
         }
         let mut locations = locations(selection, survivors);
         while let Some(batch) = next_batch(&mut locations) {
             for (id, entry) in read_batch(batch, options).await? {
-                level = level.max(entry.body().feature_level());
                 writer.push(id, &entry).await?;
             }
         }
-        writer.finish(node).await?;
+        writer.finish().await?;
     }
-    run(blocking, move || Ok(wal.finish()?)).await.map(|()| level)
+    Ok(wal.finish().await?)
+}
+
+/// The time from which [`write()`] must abort transactions, because the salvaged log lacks a part of one.
+pub(super) async fn find_cutoff(
+    archive: Option<(&BranchView, &Plan)>,
+    tails: &Tails,
+    survivors: &Survivors,
+    options: &SalvageOptions,
+) -> Result<Option<Cutoff>> {
+    let mut search = CutoffSearch::new(tails.iter().map(|(base, selection)| {
+        let end = selection.entries.last().map_or(base.point.end, |(_, slot)| slot.id.index.next());
+        let time = selection.entries.iter().rev().find_map(|(_, slot)| slot.time);
+        (base.shard, (end, time.unwrap_or(base.point.time)))
+    }));
+    for (base, selection) in tails.iter() {
+        if let Some((view, plan)) = archive {
+            each_entry_after(view, base.shard, plan.time, base.point.end, |entry| search.add(&entry.head))
+                .await?;
+        }
+        let all = locations(selection, survivors).zip(&selection.entries);
+        let mut wanted = Vec::from_iter(
+            all.filter(|(_, (_, slot))| slot.has_transaction_steps).map(|(located, _)| located),
+        )
+        .into_iter();
+        while let Some(batch) = next_batch(&mut wanted) {
+            read_batch(batch, options).await?.iter().for_each(|(_, entry)| search.add(entry.head()));
+        }
+    }
+    Ok(search.finish())
 }
 
 type Located = (EntryId, PathBuf, Location);
@@ -132,7 +145,7 @@ pub(super) async fn read_batch(
         let mut reader = EntryReader::default();
         batch.iter().map(|(id, path, location)| Ok((*id, reader.read(&*disk, path, location)?))).collect()
     };
-    run(options.restore.blocking, read).await
+    run(options.restore.blocking, read).await?
 }
 
 pub(super) fn next_batch(locations: &mut impl Iterator<Item = Located>) -> Option<Vec<Located>> {
@@ -146,82 +159,4 @@ pub(super) fn next_batch(locations: &mut impl Iterator<Item = Located>) -> Optio
         batch.push(next);
     }
     (!batch.is_empty()).then_some(batch)
-}
-
-/// Writes one shard's records in batches.
-struct ShardWriter {
-    wal: Arc<NewWal>,
-    blocking: Blocking,
-    shard: ShardId,
-    /// The time at which the new branch starts.
-    branch_time: HybridTime,
-    last: Option<EntryId>,
-    pending: Vec<Record>,
-    pending_bytes: usize,
-}
-
-impl ShardWriter {
-    /// Entries before `start` count as purged: the node reads them from the archive.
-    fn new(
-        wal: Arc<NewWal>,
-        blocking: Blocking,
-        shard: ShardId,
-        start: HistoryPoint,
-        branch_time: HybridTime,
-    ) -> Self {
-        let last = start.end.previous().map(|index| EntryId { index, term: start.term });
-        let pending = last.map(|id| Record::Purged { shard, id }).into_iter().collect();
-        Self { wal, blocking, shard, branch_time, last, pending, pending_bytes: 0 }
-    }
-
-    async fn push(&mut self, id: EntryId, entry: &Entry) -> Result<()> {
-        let is_obsolete = match entry.body() {
-            // These would bring back the old voters, and let replicas purge entries that the new branch lacks.
-            EntryBody::Membership(_) | EntryBody::Archived { .. } => true,
-            // Every timed entry of a branch is later than the branch's start.
-            EntryBody::Tick => entry.head().time <= self.branch_time,
-            EntryBody::Blank | EntryBody::Append(_) | EntryBody::Control(_) | EntryBody::Rescue { .. } => {
-                false
-            }
-        };
-        let payload = match is_obsolete {
-            // Stream ids are indexes, so the entry is replaced and not dropped.
-            true => {
-                Entry::new(EntryHead { time: HybridTime::ZERO, body: EntryBody::Blank }).payload().clone()
-            }
-            false => entry.payload().clone(),
-        };
-        self.pending_bytes += payload.len();
-        self.pending.push(Record::Entry { shard: self.shard, id, payload });
-        self.last = Some(id);
-        if self.pending_bytes >= BATCH_BYTES || self.pending.len() >= BATCH_ENTRIES {
-            self.flush().await?;
-        }
-        Ok(())
-    }
-
-    /// Makes `node` the sole voter of the log: all of the log is committed, and the node's first term follows the last entry's.
-    async fn finish(mut self, node: NodeId) -> Result<()> {
-        let Some(id) = self.last else { return Ok(()) };
-        // `term u64 | voted for u64 | committed u8`, as in `docs/internals/format/`.
-        let mut vote = Writer::new();
-        vote.u64(id.term.get()).u64(node.get()).bool(false);
-        self.pending.push(Record::Vote { shard: self.shard, bytes: vote.into_bytes().into() });
-        self.pending.push(Record::Committed { shard: self.shard, id });
-        self.flush().await
-    }
-
-    async fn flush(&mut self) -> Result<()> {
-        let wal = Arc::clone(&self.wal);
-        let records = std::mem::take(&mut self.pending);
-        self.pending_bytes = 0;
-        run(self.blocking, move || Ok(wal.write(records)?)).await
-    }
-}
-
-async fn run<T: Send + 'static>(
-    blocking: Blocking,
-    work: impl FnOnce() -> Result<T> + Send + 'static,
-) -> Result<T> {
-    blocking.run(work).await.map_err(|error| Error::Interrupted(error.to_string()))?
 }

@@ -38,6 +38,7 @@ pub(super) struct Slot {
     pub time: Option<HybridTime>,
     pub is_user: bool,
     is_restart: bool,
+    pub has_transaction_steps: bool,
     pub records: u32,
     /// Whether this survivor knew that the entry was committed. An entry may have been acknowledged without that.
     pub is_committed: bool,
@@ -54,6 +55,7 @@ impl Slot {
             head: checksum(&entry.head_bytes()),
             time: body.is_timed().then_some(entry.head().time),
             is_user: body.is_user(),
+            has_transaction_steps: matches!(body, EntryBody::Control(ControlOp::Transactions { .. })),
             is_restart: matches!(body, EntryBody::Control(ControlOp::Restart)),
             records: body.batches().iter().map(|batch| batch.new_records()).fold(0, u32::saturating_add),
             is_committed: false,

@@ -13,7 +13,8 @@ const INTRODUCTION: &str = "\
 
 The admin port (`listen.admin`, 7702 by default) serves health checks, metrics and administrative operations over HTTP. `duramenctl` uses
 this API. The API for streams and records is on the client port, and is described in [openapi.json](openapi.json).
-For the [web console](../operations/console.md) at `/ui`, the admin port also serves that API's `GET` routes, stream restores and group changes.
+For the [web console](../operations/console.md) at `/ui`, the admin port also serves that API's `GET` routes, stream restores, group changes
+and aborts of transactions.
 
 Send a token as `Authorization: Bearer TOKEN`. Permissions are enforced only if `access.tokens` is `require`; see
 [Security](../operations/security.md). In the table below, `admin` means a token with the `admin` permission that is not restricted to a

@@ -14,6 +14,7 @@ pub(super) use super::restores::{
 };
 pub(super) use super::search::search;
 pub(super) use super::topics::{configure_topic, create_topic, describe_compaction, describe_topic};
+pub(super) use super::transactions::{abort_transaction, list_transactions};
 use super::{convert, page};
 
 /// Parses the stream name of a call and records it in the current span.

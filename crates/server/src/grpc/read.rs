@@ -82,12 +82,17 @@ pub(super) fn messages(
                 ReadFormat::Batches => yield stored(batches, here),
                 ReadFormat::Records => for batch in batches {
                     let time = batch.time;
+                    let (mut next_offset, end) = (batch.from.get(), batch.end.get());
                     let mut chunks = RecordChunks::of(batch)?;
                     loop {
                         let records = chunks.next(&edge.decompressed, |record| plain(record, time))?;
                         let Some(last) = records.last() else { break };
-                        let next_offset = last.offset.saturating_add(1);
+                        next_offset = last.offset.saturating_add(1);
                         yield v1::ReadResponse { records, next_offset, ..here.clone() };
+                    }
+                    // A client reads until it has reached the tail, which may follow a gap.
+                    if next_offset < end {
+                        yield v1::ReadResponse { next_offset: end, ..here.clone() };
                     }
                 },
             }
@@ -102,8 +107,8 @@ fn has_gaps(read: &ReadBatch) -> bool {
 
 fn gaps_not_accepted(offset: Offset) -> Error {
     let message = format!(
-        "compaction has left gaps in the offsets from {offset} on; upgrade the client to release 0.4.0 or newer, or send the header \
-         `{GAPS_HEADER}: 1` if it can handle them"
+        "compaction or an aborted transaction has left gaps in the offsets from {offset} on; upgrade the client to release 0.4.0 or \
+         newer, or send the header `{GAPS_HEADER}: 1` if it can handle them"
     );
     Error::new(Code::InvalidArgument, message)
 }

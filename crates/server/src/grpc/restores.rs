@@ -28,6 +28,8 @@ pub(super) async fn restore_topic(
     request.keep_new = message.keep_new;
     request.partitioner = convert::optional_enum::<v1::Partitioner, _>(message.partitioner, "partitioner")?;
     request.restore_cursors = message.restore_cursors;
+    request.linked = message.linked;
+    request.split_transactions = message.split_transactions;
     let topic = guard.restore_topic(&request).await?;
     let cursors = topic
         .partition_cursors
@@ -37,6 +39,8 @@ pub(super) async fn restore_topic(
         plan: Some(plan(topic.plan)),
         partition_cursors: cursors.collect(),
         kept_records: topic.kept_records,
+        linked_topics: topic.linked_topics,
+        linked_groups: topic.linked_groups,
         partitioner: v1::Partitioner::from(topic.partitioner).into(),
     })
 }

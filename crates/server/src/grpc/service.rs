@@ -237,6 +237,8 @@ calls! {
     DescribeGroup: describe_group(v1::GroupRequest) -> v1::GroupDescription, ReadOnly;
     ResetGroup: reset_group(v1::ResetGroupRequest) -> v1::GroupReset, Mutation;
     DeleteGroup: delete_group(v1::GroupRequest) -> v1::DeleteGroupResponse, Mutation;
+    ListTransactions: list_transactions(v1::ListTransactionsRequest) -> v1::ListTransactionsResponse, ReadOnly;
+    AbortTransaction: abort_transaction(v1::AbortTransactionRequest) -> v1::TransactionInfo, Mutation;
     CreateTopic: create_topic(v1::CreateTopicRequest) -> v1::TopicInfo, Mutation;
     DescribeTopic: describe_topic(v1::DescribeStreamRequest) -> v1::TopicInfo, ReadOnly;
     DescribeCompaction: describe_compaction(v1::DescribeStreamRequest) -> v1::CompactionInfo, ReadOnly;

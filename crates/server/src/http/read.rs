@@ -81,11 +81,11 @@ pub(super) struct ReadQuery {
 pub(crate) struct RecordsJson {
     /// The encoding of keys, values and header values in this response.
     encoding: Encoding,
-    /// The records in offset order. Only compaction leaves gaps.
+    /// The records in offset order. Only compaction and aborted transactions leave gaps.
     records: Vec<RecordOut>,
     /// The value of `from` for the next page.
     next_offset: u64,
-    /// The offset that the next appended record will get. With `as_of`, this is the tail at that time.
+    /// The offset that the next appended record will get, or the first offset of an open transaction. With `as_of`, this is the tail at that time.
     tail: u64,
     /// The first readable offset. With `as_of`, this is the first readable offset at that time.
     first_readable: u64,

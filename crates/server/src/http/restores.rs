@@ -68,6 +68,10 @@ pub(crate) struct NewRestoreJson {
     partitioner: Option<Partitioner>,
     /// For `replace`: gives cursors and consumer groups their offsets of the restored time. Requires feature level 3.
     restore_cursors: bool,
+    /// For a rollback: also rolls back the topics and groups that Kafka transactions have linked to this topic since the restored time.
+    linked: bool,
+    /// For a rollback: takes back only this topic's part of such transactions. Without either option, they make the request fail.
+    split_transactions: bool,
 }
 
 impl Example for NewRestoreJson {
@@ -175,6 +179,10 @@ pub(crate) struct RestorePlanJson {
     cursors: Vec<CursorChangeJson>,
     /// The changed cursors of all partitions. A warning says so if there are too many to list.
     partition_cursors: Vec<PartitionCursorJson>,
+    /// The other topics that `linked` rolls back.
+    linked_topics: Vec<String>,
+    /// The groups that it takes back to their offsets of the restored time.
+    linked_groups: Vec<String>,
     /// The number of new records that `keep_new` appends, when the restore was planned. The restore's offsets include them.
     kept_records: u64,
     /// The partitioner for those records.
@@ -220,6 +228,8 @@ pub(super) async fn restore_stream(
     request.keep_new = body.keep_new;
     request.partitioner = body.partitioner;
     request.restore_cursors = body.restore_cursors;
+    request.linked = body.linked;
+    request.split_transactions = body.split_transactions;
     let topic = guard.restore_topic(&request).await?;
     let cursors = topic
         .partition_cursors
@@ -231,6 +241,8 @@ pub(super) async fn restore_stream(
         cursors: topic.plan.cursors.into_iter().map(Into::into).collect(),
         partition_cursors: cursors.collect(),
         kept_records: topic.kept_records,
+        linked_topics: topic.linked_topics,
+        linked_groups: topic.linked_groups,
         partitioner: topic.partitioner,
         warnings: topic.plan.warnings,
     };

@@ -24,6 +24,7 @@ const INTEGERS: Field = Values(&Fixed(4));
 /// Topic names, each with partition numbers.
 const TOPICS: Field = Structs(&[Text, INTEGERS]);
 const COMMIT_PARTITION: &[Field] = &[Fixed(12), Until(1, &Fixed(8)), Since(6, &Fixed(4)), Text];
+const PENDING_PARTITION: &[Field] = &[Fixed(12), Since(2, &Fixed(4)), Text];
 const FETCH_PARTITION: &[Field] =
     &[Fixed(16), Since(5, &Fixed(8)), Since(9, &Fixed(4)), Since(12, &Fixed(4))];
 
@@ -48,10 +49,10 @@ apis! {
         [Fixed(4), Since(2, &Fixed(1)), Structs(&[Text, Structs(&[Fixed(12), Since(4, &Fixed(4))])])];
     Metadata(MetadataRequest) 0..=12 =>
         [Structs(&[Since(10, &Fixed(16)), Text]), Since(4, &Fixed(1)), Since(8, &Until(10, &Fixed(1))), Since(8, &Fixed(1))];
-    OffsetCommit(OffsetCommitRequest) 1..=8 =>
+    OffsetCommit(OffsetCommitRequest) 1..=9 =>
         [Text, Fixed(4), Text, Since(7, &Text), Since(2, &Until(4, &Fixed(8))), Structs(&[Text, Structs(COMMIT_PARTITION)])];
-    OffsetFetch(OffsetFetchRequest) 1..=8 =>
-        [Until(7, &Text), Until(7, &TOPICS), Since(8, &Structs(&[Text, TOPICS])), Since(7, &Fixed(1))];
+    OffsetFetch(OffsetFetchRequest) 1..=9 =>
+        [Until(7, &Text), Until(7, &TOPICS), Since(8, &Structs(&[Text, Since(9, &Text), Since(9, &Fixed(4)), TOPICS])), Since(7, &Fixed(1))];
     FindCoordinator(FindCoordinatorRequest) 0..=4 => [Until(3, &Text), Since(1, &Fixed(1)), Since(4, &TEXTS)];
     JoinGroup(JoinGroupRequest) 0..=9 =>
         [Text, Fixed(4), Since(1, &Fixed(4)), Text, Since(5, &Text), Text, Structs(&[Text, Blob]), Since(8, &Text)];
@@ -60,7 +61,7 @@ apis! {
     SyncGroup(SyncGroupRequest) 0..=5 =>
         [Text, Fixed(4), Text, Since(3, &Text), Since(5, &Text), Since(5, &Text), Structs(&[Text, Blob])];
     DescribeGroups(DescribeGroupsRequest) 0..=5 => [TEXTS, Since(3, &Fixed(1))];
-    ListGroups(ListGroupsRequest) 0..=4 => [Since(4, &TEXTS)];
+    ListGroups(ListGroupsRequest) 0..=5 => [Since(4, &TEXTS), Since(5, &TEXTS)];
     SaslHandshake(SaslHandshakeRequest) 0..=1 => [Text];
     ApiVersions(ApiVersionsRequest) 0..=4 => [Since(3, &Text), Since(3, &Text)];
     CreateTopics(CreateTopicsRequest) 2..=7 =>
@@ -69,6 +70,12 @@ apis! {
     DeleteRecords(DeleteRecordsRequest) 0..=2 => [Structs(&[Text, Structs(&[Fixed(12)])]), Fixed(4)];
     InitProducerId(InitProducerIdRequest) 0..=5 => [Text, Fixed(4), Since(3, &Fixed(10))];
     OffsetForLeaderEpoch(OffsetForLeaderEpochRequest) 2..=4 => [Since(3, &Fixed(4)), Structs(&[Text, Structs(&[Fixed(12)])])];
+    AddPartitionsToTxn(AddPartitionsToTxnRequest) 0..=3 => [Text, Fixed(10), TOPICS];
+    AddOffsetsToTxn(AddOffsetsToTxnRequest) 0..=4 => [Text, Fixed(10), Text];
+    EndTxn(EndTxnRequest) 0..=5 => [Text, Fixed(11)];
+    WriteTxnMarkers(WriteTxnMarkersRequest) 1..=1 => [Structs(&[Fixed(11), TOPICS, Fixed(4)])];
+    TxnOffsetCommit(TxnOffsetCommitRequest) 0..=5 =>
+        [Text, Text, Fixed(10), Since(3, &Fixed(4)), Since(3, &Text), Since(3, &Text), Structs(&[Text, Structs(PENDING_PARTITION)])];
     DescribeConfigs(DescribeConfigsRequest) 1..=4 => [Structs(&[Fixed(1), Text, TEXTS]), Fixed(1), Since(3, &Fixed(1))];
     AlterConfigs(AlterConfigsRequest) 0..=2 => [Structs(&[Fixed(1), Text, Structs(&[Text, Text])]), Fixed(1)];
     DescribeLogDirs(DescribeLogDirsRequest) 1..=4 => [TOPICS];
@@ -79,8 +86,12 @@ apis! {
         [Structs(&[Fixed(1), Text, Structs(&[Text, Fixed(1), Text])]), Fixed(1)];
     OffsetDelete(OffsetDeleteRequest) 0..=0 => [Text, TOPICS];
     DescribeCluster(DescribeClusterRequest) 0..=1 => [Fixed(1), Since(1, &Fixed(1))];
+    DescribeProducers(DescribeProducersRequest) 0..=0 => [TOPICS];
+    DescribeTransactions(DescribeTransactionsRequest) 0..=0 => [TEXTS];
+    ListTransactions(ListTransactionsRequest) 0..=1 => [TEXTS, Values(&Fixed(8)), Since(1, &Fixed(8))];
     ConsumerGroupHeartbeat(ConsumerGroupHeartbeatRequest) 0..=1 =>
         [Text, Text, Fixed(4), Text, Text, Fixed(4), TEXTS, Since(1, &Text), Text, Structs(&[Fixed(16), INTEGERS])];
+    ConsumerGroupDescribe(ConsumerGroupDescribeRequest) 0..=1 => [TEXTS, Fixed(1)];
 }
 
 impl Api {

@@ -5,7 +5,9 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use duramen_node::kafka::{Client, ErrorCode, GroupState, JoinOutcome, JoinRequest, MemberRef, SyncRequest};
+use duramen_node::kafka::{
+    Client, ErrorCode, GroupState, GroupSummary, JoinOutcome, JoinRequest, MemberRef, SyncRequest,
+};
 use duramen_types::kafka::{GroupMember, Membership};
 use kafka_protocol::messages::delete_groups_response::DeletableGroupResult;
 use kafka_protocol::messages::describe_groups_response::{DescribedGroup, DescribedGroupMember};
@@ -13,14 +15,14 @@ use kafka_protocol::messages::join_group_response::JoinGroupResponseMember;
 use kafka_protocol::messages::leave_group_response::MemberResponse;
 use kafka_protocol::messages::list_groups_response::ListedGroup;
 use kafka_protocol::messages::{
-    ConsumerGroupHeartbeatResponse, DeleteGroupsRequest, DeleteGroupsResponse, DescribeGroupsRequest,
-    DescribeGroupsResponse, HeartbeatRequest, HeartbeatResponse, JoinGroupRequest, JoinGroupResponse,
-    LeaveGroupRequest, LeaveGroupResponse, ListGroupsRequest, ListGroupsResponse, SyncGroupRequest,
-    SyncGroupResponse,
+    DeleteGroupsRequest, DeleteGroupsResponse, DescribeGroupsRequest, DescribeGroupsResponse,
+    HeartbeatRequest, HeartbeatResponse, JoinGroupRequest, JoinGroupResponse, LeaveGroupRequest,
+    LeaveGroupResponse, ListGroupsRequest, ListGroupsResponse, SyncGroupRequest, SyncGroupResponse,
 };
 use kafka_protocol::protocol::StrBytes;
 
 use super::Context;
+use super::consumer_groups::classic_assignment;
 use super::context::Results;
 
 /// Some clients send an empty string instead of null.
@@ -117,17 +119,6 @@ pub(super) async fn heartbeat(
     HeartbeatResponse::default().with_error_code(cx.code(&result))
 }
 
-/// The API of KIP-848 is listed only to be rejected. If it were missing, librdkafka would wait for it forever without an error.
-pub(super) fn reject_consumer_protocol(cx: &Context) -> ConsumerGroupHeartbeatResponse {
-    let result =
-        Err::<(), _>(ErrorCode::UnsupportedVersion.with(
-            "Duramen doesn't support the consumer group protocol of KIP-848; set group.protocol=classic",
-        ));
-    ConsumerGroupHeartbeatResponse::default()
-        .with_error_code(cx.code(&result))
-        .with_error_message(cx.message(&result))
-}
-
 pub(super) async fn leave(
     cx: &Context,
     client: &Client<'_>,
@@ -180,7 +171,8 @@ fn described(state: GroupState, membership: Membership) -> DescribedGroup {
         let stable = protocol
             .as_ref()
             .and_then(|protocol| Some((member.subscription(protocol)?.clone(), member.assignment.clone())));
-        let (subscription, assignment) = stable.unwrap_or_default();
+        let (subscription, assignment) =
+            stable.unwrap_or_else(|| (Bytes::new(), classic_assignment(&member)));
         DescribedGroupMember::default()
             .with_member_id(id.into())
             .with_group_instance_id(member.instance.map(StrBytes::from))
@@ -203,16 +195,21 @@ pub(super) async fn list(
 ) -> ListGroupsResponse {
     let states: BTreeSet<_> =
         request.states_filter.iter().map(|state| state.trim().to_ascii_lowercase()).collect();
+    let types: BTreeSet<_> =
+        request.types_filter.iter().map(|kind| kind.trim().to_ascii_lowercase()).collect();
+    let type_of = |group: &GroupSummary| if group.has_consumer_protocol { "consumer" } else { "classic" };
     let result = client.list_groups().await;
     let selected = result
         .iter()
         .flatten()
-        .filter(|group| states.is_empty() || states.contains(&group.state.as_str().to_ascii_lowercase()));
+        .filter(|group| states.is_empty() || states.contains(&group.state.as_str().to_ascii_lowercase()))
+        .filter(|group| types.is_empty() || types.contains(type_of(group)));
     let groups = selected.map(|group| {
         ListedGroup::default()
             .with_group_id(StrBytes::from(group.id.name.to_string()).into())
             .with_protocol_type(group.protocol_type.clone().into())
             .with_group_state(group.state.as_str().into())
+            .with_group_type(type_of(group).into())
     });
     ListGroupsResponse::default().with_error_code(cx.code(&result)).with_groups(groups.collect())
 }

@@ -5,7 +5,7 @@ use duramen_api::{Code, Error};
 use duramen_config::ClientCertificates;
 use duramen_node::access::Presented;
 use duramen_node::kafka::{ErrorCode, Listener, Session};
-use kafka_protocol::messages::api_versions_response::ApiVersion;
+use kafka_protocol::messages::api_versions_response::{ApiVersion, FinalizedFeatureKey, SupportedFeatureKey};
 use kafka_protocol::messages::{
     ApiKey, ApiVersionsRequest, ApiVersionsResponse, SaslAuthenticateRequest, SaslAuthenticateResponse,
     SaslHandshakeRequest, SaslHandshakeResponse,
@@ -17,6 +17,7 @@ use super::{Context, ProtocolError, Request, Response};
 use crate::edge::{Edge, Origin};
 
 const DEFAULT_TENANT: &str = "default";
+const FEATURES: [(&str, i16); 2] = [("group.version", 1), ("transaction.version", 2)];
 
 /// A response, and the result of the authentication if this step has ended it.
 type Step = (Response, Option<Result<Session, Error>>);
@@ -142,18 +143,36 @@ pub(super) fn respond_outside_sasl(cx: &Context, request: &Request) -> Result<Re
         ApiKey::SaslAuthenticate => {
             cx.respond(&SaslAuthenticateResponse::default().with_error_code(illegal()))
         }
-        _ => {
-            let apis = APIS.iter().map(|api| {
-                // librdkafka 2.0 compresses only if Produce is listed from version 0. It uses a newer version anyway.
-                let lowest = if api.key == ApiKey::Produce { 0 } else { *api.versions.start() };
-                ApiVersion::default()
-                    .with_api_key(api.key as i16)
-                    .with_min_version(lowest)
-                    .with_max_version(*api.versions.end())
-            });
-            // A newer client gets this code as a part of the negotiation, so it doesn't count as an error.
-            let code = if cx.version == request.version { 0 } else { ErrorCode::UnsupportedVersion as i16 };
-            cx.respond(&ApiVersionsResponse::default().with_error_code(code).with_api_keys(apis.collect()))
-        }
+        _ => cx.respond(&api_versions(cx.version == request.version)),
     }
+}
+
+fn api_versions(is_supported: bool) -> ApiVersionsResponse {
+    // With the whole list in an error, franz-go would never ask again, and so never learn the features.
+    let apis = APIS.iter().filter(|api| is_supported || api.key == ApiKey::ApiVersions).map(|api| {
+        // librdkafka 2.0 compresses only if Produce is listed from version 0. It uses a newer version anyway.
+        let lowest = if api.key == ApiKey::Produce { 0 } else { *api.versions.start() };
+        ApiVersion::default()
+            .with_api_key(api.key as i16)
+            .with_min_version(lowest)
+            .with_max_version(*api.versions.end())
+    });
+    let response = ApiVersionsResponse::default().with_api_keys(apis.collect());
+    if !is_supported {
+        // A newer client gets this code as a part of the negotiation, so it doesn't count as an error.
+        return response.with_error_code(ErrorCode::UnsupportedVersion as i16);
+    }
+    let supported = FEATURES.map(|(name, level)| {
+        SupportedFeatureKey::default().with_name(name.into()).with_min_version(1).with_max_version(level)
+    });
+    let finalized = FEATURES.map(|(name, level)| {
+        FinalizedFeatureKey::default()
+            .with_name(name.into())
+            .with_min_version_level(level)
+            .with_max_version_level(level)
+    });
+    response
+        .with_supported_features(supported.into())
+        .with_finalized_features_epoch(1)
+        .with_finalized_features(finalized.into())
 }

@@ -20,7 +20,6 @@ use kafka_protocol::protocol::StrBytes;
 
 use super::Context;
 use super::context::throttle_time_ms;
-use super::records::no_transactions;
 use super::request::ProtocolError;
 
 const GROUP_KEY_TYPE: i8 = 0;
@@ -163,9 +162,10 @@ pub(super) async fn find_coordinator(
     request: FindCoordinatorRequest,
 ) -> FindCoordinatorResponse {
     let keys = if cx.version >= 4 { request.coordinator_keys } else { vec![request.key] };
+    let names = Vec::from_iter(keys.iter().map(StrBytes::as_str));
     let results = match request.key_type {
-        GROUP_KEY_TYPE => client.find_coordinators(&keys.iter().map(StrBytes::as_str).collect::<Vec<_>>()),
-        TRANSACTION_KEY_TYPE => vec![Err(no_transactions()); keys.len()],
+        GROUP_KEY_TYPE => client.find_coordinators(&names),
+        TRANSACTION_KEY_TYPE => client.find_transaction_coordinators(&names),
         _ => vec![Err(ErrorCode::InvalidRequest.with("Duramen doesn't support share groups")); keys.len()],
     };
     let mut coordinators = keys.into_iter().zip(results).map(|(key, result)| {

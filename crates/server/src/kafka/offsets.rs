@@ -22,7 +22,7 @@ use kafka_protocol::protocol::StrBytes;
 use super::Context;
 use super::context::Results;
 use super::groups::non_empty;
-use super::records::signed;
+use super::records::{isolation, signed};
 
 pub(super) async fn commit(
     cx: &Context,
@@ -74,7 +74,9 @@ pub(super) async fn fetch(
                     topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)).collect()
                 });
                 groups.push(
-                    fetch_group(cx, client, &group.group_id, wanted).await.with_group_id(group.group_id),
+                    fetch_group(cx, client, &group.group_id, wanted, request.require_stable)
+                        .await
+                        .with_group_id(group.group_id),
                 );
             }
         }
@@ -83,7 +85,7 @@ pub(super) async fn fetch(
     let wanted = request
         .topics
         .map(|topics| topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)).collect());
-    let group = fetch_group(cx, client, &request.group_id, wanted).await;
+    let group = fetch_group(cx, client, &request.group_id, wanted, request.require_stable).await;
     let topics = group.topics.into_iter().map(|topic| {
         let partitions = topic.partitions.into_iter().map(|found| {
             OffsetFetchResponsePartition::default()
@@ -103,6 +105,7 @@ async fn fetch_group(
     client: &Client<'_>,
     group: &str,
     wanted: Option<Vec<(TopicName, Vec<i32>)>>,
+    requires_stable: bool,
 ) -> OffsetFetchResponseGroup {
     let partitions = wanted.as_ref().map(|topics| {
         topics
@@ -110,7 +113,7 @@ async fn fetch_group(
             .flat_map(|(topic, indexes)| indexes.iter().map(|&index| TopicPartition { topic, index }))
             .collect()
     });
-    let result = client.fetch_offsets_with_epochs(group, partitions).await;
+    let result = client.fetch_offsets_with_epochs(group, partitions, isolation(requires_stable)).await;
     let response = OffsetFetchResponseGroup::default().with_error_code(cx.code(&result));
     let absent = |index, code| {
         OffsetFetchResponsePartitions::default()

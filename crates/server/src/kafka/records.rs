@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use duramen_node::kafka::{
-    Acks, Client, ErrorCode, FetchLimits, FetchPosition, FetchSession, KafkaError, OffsetQuery,
+    Acks, Client, ErrorCode, FetchLimits, FetchPosition, FetchSession, Isolation, KafkaError, OffsetQuery,
     TopicPartition,
 };
 use duramen_types::Offset;
@@ -15,19 +15,18 @@ use kafka_protocol::messages::offset_for_leader_epoch_response::{
 };
 use kafka_protocol::messages::produce_response::{PartitionProduceResponse, TopicProduceResponse};
 use kafka_protocol::messages::{
-    FetchRequest, FetchResponse, InitProducerIdRequest, InitProducerIdResponse, ListOffsetsRequest,
-    ListOffsetsResponse, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, ProduceRequest,
-    ProduceResponse,
+    FetchRequest, FetchResponse, ListOffsetsRequest, ListOffsetsResponse, OffsetForLeaderEpochRequest,
+    OffsetForLeaderEpochResponse, ProduceRequest, ProduceResponse,
 };
 use kafka_protocol::protocol::StrBytes;
 
 use super::context::{Results, throttle_time_ms};
 use super::fetch_response::FetchEncoder;
+use super::transactions::protocol;
 use super::{Context, Pending, ProtocolError, Response};
 
-/// The only error for which every client gives up a transaction at once.
-pub(super) fn no_transactions() -> KafkaError {
-    ErrorCode::TransactionalIdAuthorizationFailed.with("Duramen doesn't support transactions; remove transactional.id, or set processing.guarantee=at_least_once")
+pub(super) const fn isolation(is_committed: bool) -> Isolation {
+    if is_committed { Isolation::ReadCommitted } else { Isolation::ReadUncommitted }
 }
 
 pub(super) const fn signed(offset: Offset) -> i64 {
@@ -62,10 +61,14 @@ pub(super) async fn produce(cx: Context, client: &Client<'_>, request: ProduceRe
             ),
         );
     }
+    let transaction = request
+        .transactional_id
+        .as_ref()
+        .filter(|id| !id.is_empty())
+        .map(|id| (id.as_str(), protocol(&cx, 12)));
     let admitted = match request.acks {
-        _ if request.transactional_id.as_ref().is_some_and(|id| !id.is_empty()) => Err(no_transactions()),
-        -1 => client.produce(Acks::All, batches).await,
-        0 | 1 => client.produce(Acks::Leader, batches).await,
+        -1 => client.produce_in(transaction, Acks::All, batches).await,
+        0 | 1 => client.produce_in(transaction, Acks::Leader, batches).await,
         _ => Err(ErrorCode::InvalidRequiredAcks.into()),
     };
     let is_silent = request.acks == 0;
@@ -131,7 +134,15 @@ pub(super) async fn fetch(
     let limits =
         FetchLimits { max_wait, min_bytes: size(request.min_bytes), max_bytes: size(request.max_bytes) };
     let session = session_of(&request);
-    let mut fetched = client.fetch_for_rack(&request.rack_id, &session, positions, limits).await;
+    let mut fetched = client
+        .fetch_for_rack(
+            &request.rack_id,
+            isolation(request.isolation_level != 0),
+            &session,
+            positions,
+            limits,
+        )
+        .await;
     if let (FetchSession::Continue { .. }, Err(error)) = (&session, &fetched) {
         // The client then sends a full request, whose partitions get any other error.
         let code = if error.code == ErrorCode::InvalidFetchSessionEpoch {
@@ -200,7 +211,8 @@ pub(super) async fn list_offsets(
             ))
         }));
     }
-    let mut results = Results::new(client.list_offsets(queries).await);
+    let mut results =
+        Results::new(client.list_offsets_in(isolation(request.isolation_level != 0), queries).await);
     let topics = request.topics.into_iter().map(|topic| {
         let partitions = topic.partitions.iter().map(|wanted| {
             let result = offset_query(wanted.timestamp).and_then(|_| results.take());
@@ -244,22 +256,4 @@ pub(super) async fn offset_for_leader_epoch(
         OffsetForLeaderTopicResult::default().with_partitions(partitions.collect()).with_topic(topic.topic)
     });
     OffsetForLeaderEpochResponse::default().with_topics(topics.collect())
-}
-
-pub(super) async fn init_producer_id(
-    cx: &Context,
-    client: &Client<'_>,
-    request: InitProducerIdRequest,
-) -> InitProducerIdResponse {
-    let result = if request.transactional_id.is_some_and(|id| !id.is_empty()) {
-        Err(no_transactions())
-    } else {
-        client.init_producer().await
-    };
-    match result {
-        Ok(id) => InitProducerIdResponse::default().with_producer_id(id.get().cast_signed().into()),
-        Err(error) => {
-            InitProducerIdResponse::default().with_error_code(cx.error(&error)).with_producer_epoch(-1)
-        }
-    }
 }

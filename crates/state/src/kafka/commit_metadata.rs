@@ -21,14 +21,18 @@ impl CommitMetadata {
         self.0.get(&stream).cloned().unwrap_or_default()
     }
 
-    /// Fails without an effect if the stream's metadata would exceed its limit.
-    pub(crate) fn set(&mut self, stream: StreamId, cursor: &CursorName, text: &str) -> Result<(), Rejection> {
+    /// Fails if the stream's metadata would exceed its limit.
+    pub(crate) fn check(&self, stream: StreamId, cursor: &CursorName, text: &str) -> Result<(), Rejection> {
         let growth = text.len().saturating_sub(self.get(stream, cursor).len());
         let limit = MAX_COMMIT_METADATA_BYTES_PER_STREAM;
         let used = || self.0.get(&stream).map_or(0, |cursors| cursors.values().map(String::len).sum());
         if growth > 0 && used() + growth > limit {
             return Err(Rejection::TooMany { what: "bytes of commit metadata in the stream", limit });
         }
+        Ok(())
+    }
+
+    pub(crate) fn set(&mut self, stream: StreamId, cursor: &CursorName, text: &str) {
         let mut cursors = self.0.remove(&stream).unwrap_or_default();
         if text.is_empty() {
             cursors.remove(cursor);
@@ -36,7 +40,6 @@ impl CommitMetadata {
             cursors.insert(cursor.clone(), text.to_owned());
         }
         self.replace(stream, cursors);
-        Ok(())
     }
 
     pub(super) fn replace(&mut self, stream: StreamId, cursors: BTreeMap<CursorName, String>) {

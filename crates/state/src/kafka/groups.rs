@@ -72,6 +72,7 @@ impl Groups {
         let others = self.bytes - group.size();
         match change {
             GroupChange::Save(membership) => group.membership = membership.clone(),
+            GroupChange::Update { changed, removed } => group.membership.update(changed, removed),
             GroupChange::SetTopics(topics) => group.topics = topics.clone(),
             GroupChange::Delete => {
                 self.groups.remove(id);

@@ -330,6 +330,7 @@ impl Model {
             | ControlOp::BeginEpoch(_)
             | ControlOp::Compaction(_)
             | ControlOp::SetPlacement { .. }
+            | ControlOp::Transactions { .. }
             | ControlOp::Restart => {
                 unreachable!("the histories stay at feature level 1")
             }

@@ -10,6 +10,7 @@ const CHECKSUM: usize = 17;
 const ATTRIBUTES: usize = 21;
 const LAST_OFFSET_DELTA: usize = 23;
 const MAX_TIMESTAMP: usize = 35;
+const PRODUCER_ID: usize = 43;
 const COUNT: usize = 57;
 /// The header's length: where the records begin.
 pub(super) const LEN: usize = 61;
@@ -23,8 +24,8 @@ const NO_PRODUCER: i64 = -1;
 
 const CODEC_BITS: u16 = 0b111;
 const ARRIVAL_BIT: u16 = 1 << 3;
-const TRANSACTIONAL_BIT: u16 = 1 << 4;
-const CONTROL_BIT: u16 = 1 << 5;
+pub(super) const TRANSACTIONAL_BIT: u16 = 1 << 4;
+pub(super) const CONTROL_BIT: u16 = 1 << 5;
 const DELETE_HORIZON_BIT: u16 = 1 << 6;
 
 /// The source of a batch's timestamps.
@@ -98,8 +99,7 @@ impl Header {
         let found = fields.rest.len();
         let leader_epoch = i32::from_be_bytes(fields.next()?);
         let magic = i8::from_be_bytes(fields.next()?);
-        let stored = u32::from_be_bytes(fields.next()?);
-        let covered = fields.rest;
+        let _checksum: [u8; 4] = fields.next()?;
         let bits = u16::from_be_bytes(fields.next()?);
         let last_offset_delta = i32::from_be_bytes(fields.next()?);
         let base_timestamp = i64::from_be_bytes(fields.next()?);
@@ -119,10 +119,7 @@ impl Header {
             return Err(Error::NotNormalised { base_offset, leader_epoch });
         }
         if checksum == Checksum::Verify {
-            let computed = crc_fast::crc32_iscsi(covered);
-            if computed != stored {
-                return Err(Error::Checksum { stored, computed });
-            }
+            verify_checksum(bytes)?;
         }
         let (codec, timestamp_type) = parse_attributes(bits)?;
         let shape = Shape::parse(count, last_offset_delta)
@@ -180,10 +177,8 @@ impl Header {
 
     /// Writes the attributes, max timestamp and checksum into an otherwise complete batch.
     pub(super) fn seal(&self, batch: &mut [u8]) {
-        patch(batch, ATTRIBUTES, &self.attributes().to_be_bytes());
         patch(batch, MAX_TIMESTAMP, &self.max_timestamp.to_be_bytes());
-        let checksum = crc_fast::crc32_iscsi(batch.get(ATTRIBUTES..).unwrap_or_default());
-        patch(batch, CHECKSUM, &checksum.to_be_bytes());
+        set_attributes(batch, self.attributes());
     }
 
     /// Converts the producer's fields to Kafka's signed types, and rejects values that don't fit.
@@ -201,10 +196,34 @@ impl Header {
     }
 }
 
+/// Reads only the producer id of a stored or served batch.
+pub fn producer_of(batch: &[u8]) -> Option<ProducerId> {
+    let id = i64::from_be_bytes(*batch.get(PRODUCER_ID..)?.first_chunk()?);
+    u64::try_from(id).ok().map(ProducerId::new)
+}
+
+pub(super) fn attributes_of(batch: &[u8]) -> Option<u16> {
+    batch.get(ATTRIBUTES..)?.first_chunk().copied().map(u16::from_be_bytes)
+}
+
+/// Also writes the checksum.
+pub(super) fn set_attributes(batch: &mut [u8], bits: u16) {
+    patch(batch, ATTRIBUTES, &bits.to_be_bytes());
+    let checksum = crc_fast::crc32_iscsi(batch.get(ATTRIBUTES..).unwrap_or_default());
+    patch(batch, CHECKSUM, &checksum.to_be_bytes());
+}
+
+pub(super) fn verify_checksum(batch: &[u8]) -> Result<(), Error> {
+    let mut fields = FieldReader { rest: batch.get(CHECKSUM..).unwrap_or_default(), whole: batch.len() };
+    let stored = u32::from_be_bytes(fields.next()?);
+    let computed = crc_fast::crc32_iscsi(fields.rest);
+    if computed == stored { Ok(()) } else { Err(Error::Checksum { stored, computed }) }
+}
+
 fn parse_attributes(bits: u16) -> Result<(Codec, TimestampType), Error> {
     let reject = |reason| Err(Error::Attributes { bits, reason });
     if bits & TRANSACTIONAL_BIT != 0 {
-        return reject("transactions are not supported");
+        return reject("only Kafka producers can use transactions");
     }
     if bits & CONTROL_BIT != 0 {
         return reject("control batches are not supported");

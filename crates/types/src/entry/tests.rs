@@ -20,6 +20,7 @@ fn header(stream: u64, bytes: u32) -> BatchHeader {
         fencing_token: None,
         any_sequence: false,
         is_image: false,
+        transaction: None,
     }
 }
 
@@ -107,4 +108,12 @@ fn locator_finds_each_batch_from_a_prefix() {
             assert!(locator.find(item).is_err() && locator.find(3).is_err());
         }
     }
+}
+
+/// Plain batches are rescued, which would give a page to readers.
+#[test]
+fn page_is_not_plain() {
+    let page = PageHeader { number: 0, replaced: 1, first: Offset::ZERO, end: Offset::new(1) };
+    assert!(header(1, 1).is_plain());
+    assert!(!BatchHeader { transaction: Some(Box::new(BatchRole::Page(page))), ..header(1, 1) }.is_plain());
 }

@@ -32,6 +32,16 @@ pub struct CommittedOffset {
     pub metadata: String,
 }
 
+impl CommittedOffset {
+    pub fn encode(&self, out: &mut Writer) {
+        out.u64(self.offset.get()).text(&self.metadata);
+    }
+
+    pub fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(Self { offset: Offset::new(reader.u64()?), metadata: reader.parsed()? })
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum KafkaOp {
     /// Creates partition 0, whose stream id is the index of this entry.
@@ -63,6 +73,7 @@ pub enum KafkaOp {
 impl KafkaOp {
     pub(crate) const fn feature_level(&self) -> FeatureLevel {
         match self {
+            Self::ChangeGroup { change: GroupChange::Update { .. }, .. } => FeatureLevel::CONSUMER_PROTOCOL,
             Self::AdoptPartition { .. } | Self::AddGroupTopic { .. } => FeatureLevel::TOPIC_RECOVERY,
             Self::CreateTopic { .. }
             | Self::ConfigureTopic { .. }
@@ -97,9 +108,7 @@ impl KafkaOp {
             }
             Self::CommitCursors { cursor, offsets } => {
                 out.u8(6).text(cursor.as_str()).list(offsets, |out, (stream, committed)| {
-                    out.u64(stream.get()).option(committed.as_ref(), |out, committed| {
-                        out.u64(committed.offset.get()).text(&committed.metadata);
-                    })
+                    out.u64(stream.get()).option(committed.as_ref(), |out, committed| committed.encode(out))
                 });
             }
             Self::ChangeGroup { group, term, change } => {
@@ -116,9 +125,6 @@ impl KafkaOp {
     }
 
     pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let committed = |reader: &mut Reader<'_>| {
-            Ok(CommittedOffset { offset: Offset::new(reader.u64()?), metadata: reader.parsed()? })
-        };
         Ok(match reader.u8()? {
             1 => Self::CreateTopic {
                 tenant: reader.parsed()?,
@@ -147,8 +153,9 @@ impl KafkaOp {
             },
             6 => Self::CommitCursors {
                 cursor: reader.parsed()?,
-                offsets: reader
-                    .list(|reader| Ok((StreamId::new(reader.u64()?), reader.option(committed)?)))?,
+                offsets: reader.list(|reader| {
+                    Ok((StreamId::new(reader.u64()?), reader.option(CommittedOffset::decode)?))
+                })?,
             },
             7 => Self::ChangeGroup {
                 group: GroupId::decode(reader)?,

@@ -1,6 +1,9 @@
 //! The parts of a restore job that require feature level 3 (ADR 36).
 
+use std::sync::Arc;
+
 use crate::choice::choice;
+use crate::transaction::{Aborted, Rollback, RollbackRole};
 use crate::{DecodeError, Offset, Reader, StreamId, Writer};
 
 choice! {
@@ -47,14 +50,27 @@ pub struct RestoreExtension {
     pub ancestors: Vec<(Offset, StreamId)>,
     /// The offset before which the copy may have gaps, or zero.
     pub gaps_end: Offset,
+    /// The source's aborted ranges, because batches are copied unfiltered. An untrim takes those of the live stream instead.
+    pub aborted: Option<Arc<Aborted>>,
+    /// The first offset of a transaction that was undecided at the restored time, and that the copy therefore hides.
+    pub first_undecided: Option<Offset>,
+    pub role: Option<RollbackRole>,
 }
 
 impl RestoreExtension {
+    /// The rollback whose root this job is.
+    pub fn rollback(&self) -> Option<&Rollback> {
+        if let Some(RollbackRole::Root(rollback)) = &self.role { Some(rollback) } else { None }
+    }
+
     pub(crate) const fn is_empty(&self) -> bool {
         self.keep_new.is_none()
             && !self.restores_cursors
             && self.ancestors.is_empty()
             && self.gaps_end.get() == 0
+            && self.aborted.is_none()
+            && self.first_undecided.is_none()
+            && self.role.is_none()
     }
 
     pub(super) fn encode(&self, out: &mut Writer) {
@@ -69,6 +85,9 @@ impl RestoreExtension {
         out.bool(self.restores_cursors);
         out.list(&self.ancestors, |out, (end, stream)| out.u64(end.get()).u64(stream.get()));
         out.u64(self.gaps_end.get());
+        out.option(self.aborted.as_ref(), |out, aborted| _ = aborted.encode(out));
+        out.option(self.first_undecided.as_ref(), |out, offset| _ = out.u64(offset.get()));
+        out.option(self.role.as_ref(), |out, role| role.encode(out));
     }
 
     pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -87,6 +106,9 @@ impl RestoreExtension {
                 .into_iter()
                 .collect(),
             gaps_end: Offset::new(reader.u64()?),
+            aborted: reader.option(Aborted::decode)?.map(Arc::new),
+            first_undecided: reader.option(Reader::u64)?.map(Offset::new),
+            role: reader.option(RollbackRole::decode)?,
         };
         if extension.is_empty() {
             reader.invalid("a stream restore has an empty extension")

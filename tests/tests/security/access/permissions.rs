@@ -22,8 +22,8 @@ fn allowed(call: &str) -> Result<&'static str> {
         "createrestorepoint" | "listrestorepoints" | "deleterestorepoint" => "",
         // These need both `read` and `admin`.
         "restorestream" | "restoretenant" | "restoretopic" => "",
-        "getactivity" | "listgroups" | "describegroup" => "read admin",
-        "cancelstreamrestore" | "resetgroup" | "deletegroup" => "admin",
+        "getactivity" | "listgroups" | "describegroup" | "listtransactions" => "read admin",
+        "cancelstreamrestore" | "resetgroup" | "deletegroup" | "aborttransaction" => "admin",
         "getstreamrestore" | "liststreamrestores" | "getstreamhistory" | "listdeletedstreams" => "read admin",
         _ => anyhow::bail!("{call} is new: give it a right in the guard, and name that here"),
     })
@@ -171,10 +171,11 @@ async fn every_http_route_requires_its_permission() -> Result<()> {
                 "append_records" | "allocate_producer" => "",
                 _ => "{}",
             };
-            let path = &if name.ends_with("_group") { format!("{path}?name=acme") } else { path.clone() };
+            let has_name = name.ends_with("_group") || name.ends_with("_transaction");
+            let path = &if has_name { format!("{path}?name=acme") } else { path.clone() };
             walk(method, node.client_url() + path, body, allowed(name)?).await?;
             // The admin port serves only what the web console needs.
-            if method == "get" || path.ends_with("/restore") || name.ends_with("_group") {
+            if method == "get" || path.ends_with("/restore") || has_name {
                 walk(method, node.admin_url() + path, body, allowed(name)?).await?;
             } else {
                 let url = node.admin_url() + &path.replace(['{', '}'], "");

@@ -11,8 +11,8 @@ use crate::kafka::coordinator::{GroupKey, OpenGroup};
 use crate::kafka::position_reset::{EMPTY_ASSIGNMENT, PositionReset};
 use crate::kafka::restart_watch::Sender;
 use crate::kafka::{
-    Assigned, Broker, ErrorCode, FetchedOffset, GroupState, GroupSummary, JoinOutcome, JoinRequest,
-    KafkaError, KafkaResult, MemberRef, OffsetCommit, SyncRequest,
+    Assigned, Broker, ErrorCode, FetchedOffset, GroupState, GroupSummary, Isolation, JoinOutcome,
+    JoinRequest, KafkaError, KafkaResult, MemberRef, OffsetCommit, SyncRequest,
 };
 use crate::topics::consumers::subscribed_topics;
 use crate::topics::excerpts::Freshness;
@@ -36,7 +36,7 @@ fn entry(action: &'static str, group: &str) -> Entry {
 }
 
 impl Client<'_> {
-    fn group_id(&self, rights: &[Right], name: &str) -> KafkaResult<GroupId> {
+    pub(super) fn group_id(&self, rights: &[Right], name: &str) -> KafkaResult<GroupId> {
         self.session.guard.check_tenant(rights, &self.session.tenant).map_err(of_group)?;
         let name = CursorName::parse(name).map_err(|_| {
             ErrorCode::InvalidGroupId.with("a group id must have 1 to 255 bytes, without control characters")
@@ -48,7 +48,7 @@ impl Client<'_> {
         self.session.guard.check_group_topics(&self.session.tenant, topics).map_err(of_group)
     }
 
-    async fn group(&self, rights: &[Right], name: &str) -> KafkaResult<(View, OpenGroup<'_>)> {
+    pub(super) async fn group(&self, rights: &[Right], name: &str) -> KafkaResult<(View, OpenGroup<'_>)> {
         self.open_group(rights, name, false).await
     }
 
@@ -166,17 +166,21 @@ impl Client<'_> {
         let without_epoch = |(index, result): (i32, KafkaResult<Option<FetchedOffset>>)| {
             (index, result.map(|found| found.map(|found| found.committed)))
         };
-        let topics = self.fetch_offsets_with_epochs(name, wanted).await?.into_iter();
+        let topics =
+            self.fetch_offsets_with_epochs(name, wanted, Isolation::ReadUncommitted).await?.into_iter();
         Ok(topics
             .map(|(topic, partitions)| (topic, partitions.into_iter().map(without_epoch).collect()))
             .collect())
     }
 
     /// Like [`Self::fetch_offsets`], with the leader epochs from which a consumer can detect a later restore.
+    ///
+    /// With [`Isolation::ReadCommitted`], a partition fails while a transaction is moving its offset.
     pub async fn fetch_offsets_with_epochs(
         &self,
         name: &str,
         wanted: Option<BTreeSet<TopicPartition<'_>>>,
+        isolation: Isolation,
     ) -> KafkaResult<Offsets<FetchedOffset>> {
         let (view, group) = self.open_group(&[Read, Admin], name, true).await?;
         let mut offsets = Offsets::new();
@@ -186,15 +190,17 @@ impl Client<'_> {
             offsets.entry(named.topic.to_owned()).or_default().insert(named.index, result.map(|()| None));
         }
         let mut unusable = BTreeSet::from_iter(allowed.iter().map(|partition| partition.stream.clone()));
-        for (partition, offset) in self.kafka().offsets.fetch(&view, &group, wanted.map(|_| allowed)).await? {
-            if !offset.is_trimmed {
+        for (partition, offset) in
+            self.kafka().offsets.fetch(&view, &group, wanted.map(|_| allowed), isolation).await?
+        {
+            if !offset.as_ref().is_ok_and(|offset| offset.is_trimmed) {
                 unusable.remove(&partition.stream);
             }
             if self.session.guard.may_list(&self.session.tenant, &partition.topic.name) {
                 offsets
                     .entry(partition.topic.name.into())
                     .or_default()
-                    .insert(partition.index.cast_signed(), Ok(Some(offset)));
+                    .insert(partition.index.cast_signed(), offset.map(Some));
             }
         }
         let resume_points = &self.kafka().restart_watch.resume_points;

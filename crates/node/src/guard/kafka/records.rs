@@ -10,8 +10,8 @@ use super::{Admin, Append, Client, Read, TopicPartition, wait_for};
 use crate::guard::records::MIN_CHARGED_BYTES;
 use crate::kafka::fetch::Routing;
 use crate::kafka::{
-    Acks, ErrorCode, FetchLimits, FetchPosition, FetchSession, Fetched, FoundOffset, Kafka, KafkaError,
-    KafkaResult, OffsetQuery, Produced, epoch_echo, list_offsets,
+    Acks, ErrorCode, FetchLimits, FetchPosition, FetchSession, Fetched, FoundOffset, Isolation, Kafka,
+    KafkaError, KafkaResult, OffsetQuery, Produced, Protocol, epoch_echo, list_offsets,
 };
 use crate::topics::lookup::Items;
 
@@ -36,6 +36,17 @@ impl Client<'_> {
         acks: Acks,
         batches: Vec<(TopicPartition<'_>, Bytes)>,
     ) -> KafkaResult<BoxFuture<'static, Vec<KafkaResult<Produced>>>> {
+        self.produce_in(None, acks, batches).await
+    }
+
+    /// Like [`Self::produce`], with the producer's transactional id if it has one.
+    pub async fn produce_in(
+        &self,
+        transaction: Option<(&str, Protocol)>,
+        acks: Acks,
+        batches: Vec<(TopicPartition<'_>, Bytes)>,
+    ) -> KafkaResult<BoxFuture<'static, Vec<KafkaResult<Produced>>>> {
+        let writer = transaction.map(|(id, protocol)| self.writer(id, protocol)).transpose()?;
         self.check_writable()?;
         let batches = self.led_items(&[Append], batches);
 
@@ -43,7 +54,7 @@ impl Client<'_> {
             &self.session.appends,
             batches.iter().flatten().map(|(_, batch)| MIN_CHARGED_BYTES.max(batch.len() as u64)).sum(),
         );
-        Ok(self.kafka().producing.produce(&mut *self.session.gate.lock().await, acks, batches).await)
+        Ok(self.kafka().producing.produce(&mut *self.session.gate.lock().await, writer, acks, batches).await)
     }
 
     pub async fn fetch(
@@ -71,13 +82,14 @@ impl Client<'_> {
         positions: Vec<(TopicPartition<'_>, (FetchPosition, i32))>,
         limits: FetchLimits,
     ) -> KafkaResult<Fetched> {
-        self.fetch_for_rack("", request, positions, limits).await
+        self.fetch_for_rack("", Isolation::ReadCommitted, request, positions, limits).await
     }
 
     /// Like [`Self::fetch_in_session`], for a consumer that names its zone. A follower in that zone may serve it.
     pub async fn fetch_for_rack(
         &self,
         rack: &str,
+        isolation: Isolation,
         request: &FetchSession<'_>,
         positions: Vec<(TopicPartition<'_>, (FetchPosition, i32))>,
         limits: FetchLimits,
@@ -87,7 +99,7 @@ impl Client<'_> {
         let previous = state.session.lock().take();
         let view = self.view().await?;
         let rack = if self.session.ignores_rack.load(Ordering::Relaxed) { "" } else { rack };
-        let routing = Routing::new(directory, &view, rack, self.session.listener.is_external);
+        let routing = Routing::new(directory, &view, isolation, rack, self.session.listener.is_external);
         let needs_epoch_echo = self.session.needs_epoch_echo.load(Ordering::Relaxed);
         let named = positions.iter().map(|(named, position)| (named.topic, named.index, *position));
         let mut session = match request {
@@ -141,13 +153,25 @@ impl Client<'_> {
         &self,
         queries: Vec<(TopicPartition<'_>, (i32, OffsetQuery))>,
     ) -> KafkaResult<Vec<KafkaResult<Option<FoundOffset>>>> {
+        self.list_offsets_in(Isolation::ReadCommitted, queries).await
+    }
+
+    /// Like [`Self::list_offsets`], with a choice of whether partitions end at their last stable offset.
+    pub async fn list_offsets_in(
+        &self,
+        isolation: Isolation,
+        queries: Vec<(TopicPartition<'_>, (i32, OffsetQuery))>,
+    ) -> KafkaResult<Vec<KafkaResult<Option<FoundOffset>>>> {
         let view = self.view().await?;
         let mut lookup = self.kafka().directory.lookup(&view);
         let mut searches = Vec::<KafkaResult<_>>::new();
         for item in self.led_items(&[Read, Admin], queries) {
             let locate = async {
                 let (partition, (epoch, query)) = item?;
-                let found = lookup.latest_led(&partition).await?.in_epoch(epoch)?;
+                let mut found = lookup.latest_led(&partition).await?.in_epoch(epoch)?;
+                if isolation == Isolation::ReadCommitted && !matches!(query, OffsetQuery::EndOfEpoch(_)) {
+                    found.tail = found.stable;
+                }
                 Ok((partition.stream, found, query))
             };
             searches.push(locate.await);

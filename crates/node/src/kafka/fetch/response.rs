@@ -9,8 +9,8 @@ use tokio::time::Instant;
 
 use super::send_budget::MAX_RESPONSE_BYTES;
 use super::{FetchState, Fetched, FetchedPartition, Fetching, READ_TIMEOUT, Source};
-use crate::kafka::KafkaResult;
-use crate::read::{Chunk, ChunkEnd, ColdRequest, Prefetched, RawBatch, Room, StreamKey};
+use crate::kafka::{Isolation, KafkaResult};
+use crate::read::{AbortFilter, Chunk, ChunkEnd, ColdRequest, Prefetched, RawBatch, Room, StreamKey};
 
 /// After a smaller response, the next one is read too quickly to gain from a prefetch.
 const MIN_PREFETCH_BYTES: usize = 256 << 10;
@@ -34,6 +34,8 @@ pub(super) struct Response<'a> {
     /// The limit that the client has asked for.
     max_bytes: usize,
     fetched: Fetched,
+    /// The size of the batches that were read and dropped. It counts against the limits, which bounds the work of a request.
+    hidden_bytes: usize,
 }
 
 impl<'a> Response<'a> {
@@ -50,14 +52,14 @@ impl<'a> Response<'a> {
                 records: Vec::new(),
                 first: found.first,
                 tail: found.tail,
-                last_stable: found.tail,
+                last_stable: found.stable,
                 read_replica: *read_replica,
                 preceding_epoch: found.epochs.at(Offset::new(requested.get().saturating_sub(1))),
             })
         };
         let partitions = sources.iter().map(empty).collect();
         let fetched = Fetched { partitions, cold_reservation, ..Fetched::default() };
-        Self { fetching, state, sources, max_bytes, fetched }
+        Self { fetching, state, sources, max_bytes, fetched, hidden_bytes: 0 }
     }
 
     /// If the request `is_patient`, the response stays empty while archived records are loading.
@@ -65,7 +67,7 @@ impl<'a> Response<'a> {
         let FetchState { catch_up, turns, .. } = self.state;
         let behind: Vec<Behind<'a>> = (self.sources.iter().enumerate())
             .filter_map(|(position, source)| Some((position, source.as_ref().ok()?)))
-            .filter(|(_, source)| source.from < source.found.tail)
+            .filter(|(_, source)| source.from < source.limit())
             .collect();
         let cold_keys = catch_up.follow(behind.iter().map(|(_, source)| (source.key(), source.from)));
         let (mut cold, local): (Vec<_>, Vec<_>) =
@@ -100,7 +102,10 @@ impl<'a> Response<'a> {
 
     /// What may be added before the response has `limit` bytes.
     const fn room(&self, limit: usize) -> Room {
-        Room { bytes: limit.saturating_sub(self.fetched.bytes), at_least_one: self.fetched.bytes == 0 }
+        Room {
+            bytes: limit.saturating_sub(self.fetched.bytes + self.hidden_bytes),
+            at_least_one: self.fetched.bytes == 0,
+        }
     }
 
     /// Returns the partitions that have turned out to be cold.
@@ -161,8 +166,13 @@ impl<'a> Response<'a> {
         }
         let mut records = Records::new(&found.epochs, source.estimate(*from).min(max_bytes));
         let chunk = Chunk { max_bytes, at_least_one: room.at_least_one, ..source.chunk(*from, deadline) };
-        match self.fetching.reads.read_chunk(chunk, prefetched, |batch| records.push(&batch)).await? {
+        let mut unfiltered = Vec::new();
+        let sink = |batch| {
+            if found.layout.aborted().is_some() { unfiltered.push(batch) } else { records.push(&batch) }
+        };
+        match self.fetching.reads.read_chunk(chunk, prefetched, sink).await? {
             ChunkEnd::At(end) => {
+                self.filter(source, &unfiltered, &mut records).await?;
                 self.fetched.local_records += end.since(*from).saturating_sub(records.missing);
                 self.add(position, source, records);
                 Ok(Some(end))
@@ -171,15 +181,40 @@ impl<'a> Response<'a> {
         }
     }
 
+    /// Adds the batches that the consumer may see.
+    async fn filter(
+        &self,
+        source: &Source<'_>,
+        batches: &[RawBatch],
+        records: &mut Records<'_>,
+    ) -> KafkaResult<()> {
+        let Source { found, partition, isolation, .. } = source;
+        let shard = (&found.shard).into();
+        let filter = AbortFilter {
+            reads: &self.fetching.reads,
+            shard: &shard,
+            name: &partition.stream,
+            layout: &found.layout,
+        };
+        for batch in batches {
+            let is_hidden = match isolation {
+                Isolation::ReadCommitted => filter.hides(batch.base, &batch.bytes).await?,
+                Isolation::ReadUncommitted => filter.is_page(batch.base, &batch.bytes),
+            };
+            if is_hidden { records.skip(batch) } else { records.push(batch) }
+        }
+        Ok(())
+    }
+
     async fn take_cold(&mut self, cold: &[Behind<'_>], limit: usize) {
         if cold.is_empty() || self.state.catch_up.ready_bytes() == 0 {
-            return self.add_cold(cold, limit);
+            return self.add_cold(cold, limit).await;
         }
-        self.fetching.catch_ups.throttle.run(async { self.add_cold(cold, limit) }).await;
+        self.fetching.catch_ups.throttle.run(self.add_cold(cold, limit)).await;
     }
 
     /// Adds the archived records that are ready, as far as the send budget has room now.
-    fn add_cold(&mut self, cold: &[Behind<'_>], limit: usize) {
+    async fn add_cold(&mut self, cold: &[Behind<'_>], limit: usize) {
         let reserved = self.fetched.cold_reservation.take();
         if cold.is_empty() {
             return;
@@ -201,11 +236,16 @@ impl<'a> Response<'a> {
         for (&(position, source), batches) in cold.iter().zip(taken) {
             match batches {
                 Ok(batches) => {
-                    let copied = batches.iter().filter(|batch| !batch.may_be_kept);
-                    let mut records =
-                        Records::new(&source.found.epochs, copied.map(|batch| batch.bytes.len()).sum());
-                    batches.iter().for_each(|batch| records.push(batch));
-                    self.add(position, source, records);
+                    let copied = batches
+                        .iter()
+                        .filter(|batch| !batch.may_be_kept)
+                        .map(|batch| batch.bytes.len())
+                        .sum();
+                    let mut records = Records::new(&source.found.epochs, copied);
+                    match self.filter(source, &batches, &mut records).await {
+                        Ok(()) => self.add(position, source, records),
+                        Err(error) => self.fetched.partitions[position] = Err(error),
+                    }
                 }
                 Err(error) => self.fetched.partitions[position] = Err(error.into()),
             }
@@ -215,7 +255,8 @@ impl<'a> Response<'a> {
     }
 
     fn add(&mut self, position: usize, source: &Source<'_>, records: Records<'_>) {
-        self.fetched.has_more |= source.end() < source.found.tail;
+        self.fetched.has_more |= source.end() < source.limit();
+        self.hidden_bytes += records.hidden_bytes;
         if let Some(end) = records.gap_end.filter(|_| records.is_empty()) {
             self.state.gaps.insert((source.found.shard.id, source.found.id), source.requested..end);
             self.fetched.has_found_gap = true;
@@ -257,15 +298,34 @@ struct Records<'a> {
     /// The number of offsets without a record, and the end of the last empty batch.
     missing: u64,
     gap_end: Option<Offset>,
+    /// The last offset of a hidden batch that no record follows.
+    last_hidden: Option<Offset>,
+    hidden_bytes: usize,
 }
 
 impl<'a> Records<'a> {
     fn new(epochs: &'a EpochHistory, estimate: usize) -> Self {
-        Self { epochs, parts: Vec::new(), copied: BytesMut::new(), estimate, missing: 0, gap_end: None }
+        Self {
+            epochs,
+            parts: Vec::new(),
+            copied: BytesMut::new(),
+            estimate,
+            missing: 0,
+            gap_end: None,
+            last_hidden: None,
+            hidden_bytes: 0,
+        }
     }
 
     fn is_empty(&self) -> bool {
-        self.parts.is_empty() && self.copied.is_empty()
+        self.parts.is_empty() && self.copied.is_empty() && self.last_hidden.is_none()
+    }
+
+    fn skip(&mut self, RawBatch { bytes, base, .. }: &RawBatch) {
+        let Shape { span, .. } = Shape::of(bytes).expect("a stored batch has a valid header");
+        self.missing += u64::from(span);
+        self.last_hidden = base.plus(span.into()).previous();
+        self.hidden_bytes += bytes.len();
     }
 
     fn push(&mut self, RawBatch { bytes, base, may_be_kept, .. }: &RawBatch) {
@@ -275,6 +335,7 @@ impl<'a> Records<'a> {
             self.gap_end = Some(base.plus(span.into()));
             return;
         }
+        self.last_hidden = None;
         // The batch of an image may span several epochs.
         let epoch = self.epochs.at(base.plus(u64::from(span - 1)));
         if *may_be_kept {
@@ -290,6 +351,10 @@ impl<'a> Records<'a> {
     }
 
     fn finish(mut self) -> Vec<Bytes> {
+        // Streams, Connect and Spark wait until their position has reached the tail.
+        if let Some(last) = self.last_hidden {
+            batch::put_served(&mut self.copied, &batch::abort_marker(), last, self.epochs.at(last));
+        }
         self.parts.extend((!self.copied.is_empty()).then(|| self.copied.freeze()));
         self.parts
     }

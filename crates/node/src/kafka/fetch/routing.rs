@@ -9,8 +9,8 @@ use duramen_replication::peers::ReplicaId;
 use duramen_replication::shard::Shard;
 use duramen_types::ShardId;
 
-use crate::kafka::KafkaResult;
 use crate::kafka::metadata::{ReplicationFactor, broker_id};
+use crate::kafka::{Isolation, KafkaResult};
 use crate::query::StreamQuery as _;
 use crate::topics::lookup::{Directory, Items, Located, Lookup, Partition};
 use crate::topics::past::View;
@@ -31,6 +31,7 @@ enum Zone<'a> {
 #[derive(Debug)]
 pub(crate) struct Routing<'a> {
     zone: Zone<'a>,
+    pub(super) isolation: Isolation,
     /// It remembers the read barriers, however often the request looks for new records.
     barriers: Lookup<'a>,
     read_replicas: BTreeMap<ShardId, Option<ReplicaId>>,
@@ -38,13 +39,19 @@ pub(crate) struct Routing<'a> {
 
 impl<'a> Routing<'a> {
     /// `is_external` says which listener the consumer uses.
-    pub(crate) fn new(directory: &'a Directory, view: &'a View, rack: &'a str, is_external: bool) -> Self {
+    pub(crate) fn new(
+        directory: &'a Directory,
+        view: &'a View,
+        isolation: Isolation,
+        rack: &'a str,
+        is_external: bool,
+    ) -> Self {
         let zone = match rack {
             _ if rack.is_empty() || !view.is_live() => Zone::Unknown,
             _ if directory.cluster.is_in_zone(rack) => Zone::Same,
             name => Zone::Other { name, is_external },
         };
-        Self { zone, barriers: directory.lookup(view), read_replicas: BTreeMap::new() }
+        Self { zone, isolation, barriers: directory.lookup(view), read_replicas: BTreeMap::new() }
     }
 
     pub(super) const fn view(&self) -> &'a View {

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use duramen_types::kafka::GroupMember;
 
 use crate::kafka::ErrorCode;
+use crate::topics::lookup::Partition;
 
 const SESSION_TIMEOUTS_MS: RangeInclusive<u32> = 1000..=3_600_000;
 const MAX_PROTOCOLS: usize = 64;
@@ -22,6 +23,8 @@ pub enum GroupState {
     /// The coordinator waits for the leader's assignments.
     CompletingRebalance,
     Stable,
+    /// In the consumer protocol, some members are giving up partitions or waiting for them.
+    Reconciling,
 }
 
 impl GroupState {
@@ -32,6 +35,7 @@ impl GroupState {
             Self::PreparingRebalance => "PreparingRebalance",
             Self::CompletingRebalance => "CompletingRebalance",
             Self::Stable => "Stable",
+            Self::Reconciling => "Reconciling",
         }
     }
 }
@@ -42,6 +46,14 @@ pub struct MemberRef<'a> {
     pub id: &'a str,
     pub instance: Option<&'a str>,
     pub generation: i32,
+}
+
+/// A client that wants to commit offsets.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct CommitClaim<'a> {
+    pub(crate) member: MemberRef<'a>,
+    pub(crate) partitions: &'a [Partition],
+    pub(crate) is_transactional: bool,
 }
 
 #[derive(Debug, Clone, Default)]

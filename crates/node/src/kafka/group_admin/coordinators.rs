@@ -174,7 +174,7 @@ impl Coordinators {
         groups.retain(|group| {
             group.id.tenant == *tenant && shards.contains(&self.coordinator.shard(&group.id).id)
         });
-        let convert = |GroupSummary { id, state, protocol_type, members, topics }| LiveGroup {
+        let convert = |GroupSummary { id, state, protocol_type, members, topics, .. }| LiveGroup {
             name: id.name,
             state: state.as_str().to_owned(),
             protocol_type,
@@ -189,11 +189,12 @@ impl Coordinators {
 
 async fn describe(group: &OpenGroup<'_>) -> KafkaResult<Option<LiveGroup>> {
     let Some((state, membership)) = group.describe(&View::Live).await? else { return Ok(None) };
-    let has_assignments = state == GroupState::Stable && membership.protocol_type == "consumer";
+    let has_assignments = matches!(state, GroupState::Stable | GroupState::Reconciling)
+        && membership.protocol_type == "consumer";
     let member = |(id, member): (String, GroupMember)| {
         let mut assignment = BTreeMap::<_, Vec<_>>::new();
         for (topic, index) in
-            BTreeSet::from_iter(assigned_partitions(if has_assignments { &member.assignment } else { &[] }))
+            BTreeSet::from_iter(assigned_partitions(&member).into_iter().filter(|_| has_assignments))
         {
             assignment.entry(topic.into()).or_default().push(index);
         }

@@ -46,7 +46,7 @@ pub struct ResetRequest {
 #[non_exhaustive]
 pub struct GroupInfo {
     pub name: String,
-    /// `Empty`, `PreparingRebalance`, `CompletingRebalance` or `Stable`.
+    /// `Empty`, `PreparingRebalance`, `CompletingRebalance`, `Reconciling` or `Stable`.
     pub state: String,
     /// For example `consumer` or `connect`. It is empty if the group has never had members.
     pub protocol_type: String,

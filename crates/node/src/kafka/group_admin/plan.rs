@@ -201,7 +201,8 @@ impl Planner<'_> {
         let each = positions.iter();
         match to {
             ResetTarget::Start => Ok(each.map(|now| Choice::at(now.found.first)).collect()),
-            ResetTarget::End => Ok(each.map(|now| Choice::at(now.found.tail)).collect()),
+            // The tail may be in the middle of an open transaction.
+            ResetTarget::End => Ok(each.map(|now| Choice::at(now.found.stable)).collect()),
             ResetTarget::Time(time) => self.offsets_at(positions, time).await,
             ResetTarget::Timestamp(time) => {
                 let millis = time.as_micros().div_ceil(1000).cast_signed();
@@ -291,7 +292,7 @@ async fn look_up(positions: &[Position], lookups: Vec<BoxFuture<'_, Result<Offse
         let follows_trim = offset == position.found.first && offset > Offset::ZERO;
         Choice {
             warning: follows_trim.then_some("records from after that time may have been trimmed"),
-            ..Choice::at(offset)
+            ..Choice::at(offset.min(position.found.stable))
         }
     };
     Ok(positions.iter().zip(offsets).map(choose).collect())

@@ -32,8 +32,7 @@ pub(super) fn resume_time(shards: &ShardMap, id: &GroupId, group: &StoredGroup) 
     if !group.topics.is_empty() {
         return group.active_since();
     }
-    let assigned =
-        group.membership.members.values().flat_map(|member| assigned_partitions(&member.assignment));
+    let assigned = group.membership.members.values().flat_map(assigned_partitions);
     let partitions =
         assigned.map(|(name, index)| Partition::new(&StreamRef { tenant: id.tenant.clone(), name }, index));
     let last_appends = partitions.filter_map(|partition| shards.query(&partition.stream, LastAppend)?);

@@ -41,7 +41,7 @@ pub(super) struct FetchBatches {
     max_bytes: u64,
     #[prost(message, optional, tag = "6")]
     seen: Option<WireEntryId>,
-    /// The live stream whose bounds the response reports.
+    /// The live stream whose bounds the response reports. Its aborted batches are sent as gaps.
     #[prost(uint64, optional, tag = "7")]
     live: Option<u64>,
     /// Otherwise the response is empty if the batches are only in the archive.
@@ -153,12 +153,14 @@ pub(super) async fn serve(reads: Arc<Reads>, shard: Arc<Shard>, call: FetchBatch
     let offsets = Range::from(call.offsets);
     catch_up(&reads, &shard, call.seen).await?;
     let mut fetched = Fetched::default();
+    let mut aborted = None;
     if let Some(live) = call.live.map(|id| Extent::live(&shard, name.clone(), StreamId::new(id))) {
         let bounds = live.bounds()?;
         if offsets.start < bounds.0 {
             return Err(below_trim(&name, offsets.start, bounds.0));
         }
         fetched.bounds = Some(wire_bounds(Ok(bounds)));
+        aborted = live.live_aborted()?;
     }
     fetched.applied = last_applied(&shard);
 
@@ -167,6 +169,7 @@ pub(super) async fn serve(reads: Arc<Reads>, shard: Arc<Shard>, call: FetchBatch
         let source = reads.range_source((&shard).into(), &name, stream.into(), offsets.clone()).raw();
         if call.is_bulk_copy { source.for_bulk_copy() } else { source }
     });
+    source.set_aborted(aborted);
     source.set_limits(call.max_records, call.max_bytes.min(RESPONSE_BYTES));
     let mut next = match call.may_use_archive {
         true => Some(source.fetch(offsets.end).await?),
@@ -174,6 +177,7 @@ pub(super) async fn serve(reads: Arc<Reads>, shard: Arc<Shard>, call: FetchBatch
     };
     fetched.is_archived = next.is_none() || source.tier() == ReadSource::Archive;
     while let Some(batch) = next.take() {
+        let batch = source.hide_aborted(batch).await?;
         source.advance(&batch);
         fetched.batches.push(WireBatch {
             bytes: batch.batch,

@@ -117,8 +117,10 @@ struct TailState {
 
 impl RemoteTail {
     pub(in crate::read) fn new(state: &ShardState, name: &StreamRef, stream: StreamId) -> Arc<Self> {
-        let bounds =
-            state.stream(stream).map(|found| (found.trimmed, found.next)).ok_or_else(|| unknown_stream(name));
+        let bounds = state
+            .stream(stream)
+            .map(|found| (found.trimmed, state.stable_offset(stream, found)))
+            .ok_or_else(|| unknown_stream(name));
         let state = TailState { bounds, seen: state.applied().map(Into::into), outage: None };
         Arc::new(Self { name: name.clone(), stream, changes: Arc::default(), state: Mutex::new(state) })
     }

@@ -98,7 +98,11 @@ impl Page {
                 }
                 self.batch = None;
             }
-            let Some(batch) = self.session.next().await else { break };
+            let Some(batch) = self.session.next().await else {
+                // The read may have ended with a gap.
+                self.next = Some(self.session.position().get());
+                break;
+            };
             let batch = batch?;
             self.batch = Some((batch.time, RecordChunks::of(batch)?));
         }

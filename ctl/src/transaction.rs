@@ -1,0 +1,86 @@
+//! The `transaction` commands.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use duramen_client::{Client, ErrorCode, TransactionInfo, when};
+use duramen_types::counted;
+use serde_json::{Value, json};
+
+use crate::catalog::{PAGE_SIZE, all_pages};
+use crate::cli::TransactionCommand;
+use crate::confirm::confirm;
+use crate::connection::Connection;
+use crate::error::CommandError;
+use crate::output::{self, visible};
+use crate::request;
+
+pub async fn run(client: &Client, command: &TransactionCommand, to: &Connection) -> Result<(), CommandError> {
+    let result = match command {
+        TransactionCommand::List => list(client, to).await,
+        TransactionCommand::Abort { id, yes } => abort(client, id, *yes, to).await,
+    };
+    result.map_err(|error| {
+        error.with_advice_for(ErrorCode::Unimplemented, "upgrade all nodes to release 0.4.0").with_advice_for(
+            ErrorCode::InvalidArgument,
+            "see the open ones with `duramenctl transaction list`",
+        )
+    })
+}
+
+async fn list(client: &Client, to: &Connection) -> Result<(), CommandError> {
+    let pages =
+        all_pages(async |page: Option<String>| client.list_transactions(PAGE_SIZE, page.as_deref()).await);
+    let mut open = request(to, false, pages).await?;
+    open.sort_by_key(|transaction| transaction.started);
+    if to.as_json {
+        return open.iter().try_for_each(|transaction| output::json(&to_json(transaction)));
+    }
+    if open.is_empty() {
+        eprintln!("no open transactions");
+        return Ok(());
+    }
+    output::table(
+        &["transactional id", "state", "started", "timeout", "holds back", "topics", "groups"],
+        open.iter().map(row).collect(),
+    )
+}
+
+async fn abort(client: &Client, id: &str, is_confirmed: bool, to: &Connection) -> Result<(), CommandError> {
+    if !is_confirmed {
+        confirm(
+            "abort",
+            &format!("Abort the open transaction of {}, and discard its records?", visible(id)),
+        )?;
+    }
+    let aborted = request(to, true, client.abort_transaction(id)).await?;
+    if to.as_json {
+        return output::json(&to_json(&aborted));
+    }
+    output::line(&format!(
+        "aborted the transaction of {} in {}",
+        visible(id),
+        counted(aborted.partitions.len() as u64, "partition")
+    ))
+}
+
+fn row(transaction: &TransactionInfo) -> Vec<String> {
+    let TransactionInfo { transactional_id, state, started, timeout_ms, partitions, groups, .. } =
+        transaction;
+    let topics = BTreeSet::from_iter(partitions.iter().map(|partition| partition.topic.as_str()));
+    vec![
+        visible(transactional_id),
+        state.clone(),
+        when::format(*started),
+        humantime::format_duration(Duration::from_millis((*timeout_ms).into())).to_string(),
+        counted(partitions.iter().map(|partition| partition.held_records).sum::<u64>(), "record"),
+        Vec::from_iter(topics).join(", "),
+        visible(&groups.join(", ")),
+    ]
+}
+
+fn to_json(transaction: &TransactionInfo) -> Value {
+    let mut document = json!(transaction);
+    document["started"] = json!(when::format(transaction.started));
+    document
+}
