@@ -17,10 +17,11 @@ use crate::edge::Edge;
 use crate::http::HttpError;
 
 /// The only routes through which the console changes anything.
-const CHANGE_ROUTES: [&str; 3] = [
+const CHANGE_ROUTES: [&str; 4] = [
     "/v1/tenants/{tenant}/streams/{stream}/restore",
     "/v1/tenants/{tenant}/group",
     "/v1/tenants/{tenant}/group/reset",
+    "/v1/tenants/{tenant}/transaction",
 ];
 /// A request with `as_of` may replay every shard, so further ones wait, however many consoles are open.
 const CONCURRENT_PAST_READS: usize = 2;
@@ -34,7 +35,7 @@ struct Admission {
     past_reads: Semaphore,
 }
 
-/// The client API's routes for reads, restores and groups. They must be authenticated as on the client port, so that quotas apply.
+/// The client API's routes for reads, restores, groups and transactions. They must be authenticated as on the client port, so that quotas apply.
 pub(crate) fn api(edge: &Arc<Edge>) -> Router {
     if edge.config.listen.console == Some(false) {
         return Router::new();

@@ -44,6 +44,7 @@ const FILES: &[(&str, &str)] = files![
     "pages/records.js",
     "pages/search.js",
     "pages/topic_records.js",
+    "pages/transactions.js",
     "pages/restore.js",
     "pages/restore_confirmation.js",
     "pages/restore_options.js",

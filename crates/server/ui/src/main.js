@@ -16,6 +16,7 @@ import { restoreProgress } from "./pages/restore_progress.js";
 import { signIn } from "./pages/sign_in.js";
 import { stream } from "./pages/stream.js";
 import { deletedStreams, streams } from "./pages/streams.js";
+import { transactions } from "./pages/transactions.js";
 import { Route } from "./route.js";
 import { Scheduler } from "./scheduler.js";
 import { Shell } from "./shell.js";
@@ -36,6 +37,7 @@ const PAGES = new Map([
   ["progress", ["Restore", restoreProgress]],
   ["groups", ["Consumer groups", groups]],
   ["group", ["Group", group]],
+  ["transactions", ["Open transactions", transactions]],
   ["reset", ["Reset", groupReset]],
   ["backups", ["Backups", backups]],
   ["audit", ["Audit log", audit]],

@@ -9,11 +9,17 @@ import { h } from "./dom.js";
 
 export const PAGE_RECORDS = 50;
 const PAGE_BYTES = 4 << 20;
+const IDLE_RELOAD_MS = 3000;
 
 /**
- * The records with the offsets from `start` up to `end`, oldest first.
- * @typedef {{ records: LogRecord[], start: number, end: number }} Slice
+ * The records with the offsets from `start` up to `end`, oldest first. `isHeld` means that an open transaction holds the next ones back.
+ * @typedef {{ records: LogRecord[], start: number, end: number, isHeld?: boolean }} Slice
  */
+
+/** Changes every few seconds. A live page must reload even without an append, because a commit makes older records visible. */
+export function reloadPeriod() {
+  return Math.floor(performance.now() / IDLE_RELOAD_MS);
+}
 
 /**
  * Reads the page that the route selects, or else the newest records.
@@ -35,11 +41,13 @@ export async function readPage(api, route, tenant, stream) {
       decode: "true",
     });
     const start = typeof from === "number" ? from : (page.records[0]?.offset ?? page.next_offset);
-    return { records: page.records, start, end: page.next_offset };
+    return { records: page.records, start, end: page.next_offset, isHeld: page.next_offset === page.tail && page.tail < stream.tail };
   };
   const from = route.number("from");
   if (route.query.from) return read(from === null ? route.query.from : clamp(from), PAGE_RECORDS);
-  return readBackwards(read, stream.first_readable, clamp(route.number("before") ?? stream.tail));
+  const end = clamp(route.number("before") ?? stream.tail);
+  const stable = route.at === null ? (await read("tail", 1)).start : end;
+  return { ...(await readBackwards(read, stream.first_readable, Math.min(stable, end))), isHeld: stable < end };
 }
 
 /**

@@ -19,7 +19,7 @@ const REFRESH_MS = 5000;
 const SECTIONS = [
   ["Overview", ["overview"], "M2 10h4l2.5-6 3 12 2.5-6h4"],
   ["Streams", ["streams", "deleted", "stream", "restore", "progress"], "M3 5h14M3 10h9M3 15h12"],
-  ["Groups", ["groups", "group", "reset"], "M3 10h10M8 4.5v11M8 4.5h5M8 15.5h5M16 4.5h1M16 10h1M16 15.5h1"],
+  ["Groups", ["groups", "group", "reset", "transactions"], "M3 10h10M8 4.5v11M8 4.5h5M8 15.5h5M16 4.5h1M16 10h1M16 15.5h1"],
   ["Backups", ["backups"], "M3 4h14v4H3zM4.5 8v8h11V8M8.5 11h3"],
   ["Audit log", ["audit"], "M5 3h10v14H5zM8 7h4M8 10h4M8 13h2"],
 ];

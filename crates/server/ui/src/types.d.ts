@@ -106,6 +106,16 @@ export interface SearchPage {
 export interface RecordPage {
   records: LogRecord[];
   next_offset: number;
+  tail: number;
+}
+
+export interface Transaction {
+  transactional_id: string;
+  state: string;
+  timeout_ms: number;
+  started: number | null;
+  partitions: { topic: string; held_records: number }[];
+  groups: string[];
 }
 
 export interface StreamEvent {
@@ -166,6 +176,8 @@ export interface RestorePlan {
   warnings: string[];
   partition_cursors: CursorChange[];
   kept_records: number;
+  linked_topics: string[];
+  linked_groups: string[];
   partitioner: string | null;
 }
 
@@ -180,6 +192,8 @@ export interface RestoreOptions {
   keep_new?: boolean;
   partitioner?: string;
   restore_cursors?: boolean;
+  linked?: boolean;
+  split_transactions?: boolean;
 }
 
 export interface Token {

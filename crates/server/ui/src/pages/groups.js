@@ -35,6 +35,7 @@ export async function groups(api, route) {
       topic
         ? linkButton(route.to("groups"), "All groups")
         : textForm({ "aria-label": "Topic", placeholder: "Name of a topic" }, "Filter", (topic) => route.to("groups", { topic }).go()),
+      linkButton(route.to("transactions"), "Open transactions"),
     ),
     since !== null &&
       notice(

@@ -5,9 +5,9 @@
 /** @import { Route } from "../route.js" */
 /** @import { Slice } from "../paging.js" */
 /** @import { LogRecord, Stream } from "../types.js" */
-import { link, linkButton, muted, state, table, textForm, toolbar } from "../components.js";
+import { link, linkButton, muted, notice, state, table, textForm, toolbar } from "../components.js";
 import { exactTime, number, parseTime, size, timestamp } from "../format.js";
-import { ordered, pageButtons, readPage } from "../paging.js";
+import { ordered, pageButtons, readPage, reloadPeriod } from "../paging.js";
 import { bytesOf, readablePreview } from "../values.js";
 import { details, originOf } from "./record_details.js";
 
@@ -25,7 +25,7 @@ let kept = null;
  */
 export async function records(api, route, stream) {
   const isLive = Boolean(route.query.live) && route.at === null;
-  const version = JSON.stringify(isLive ? stream : [stream.id, stream.tail === stream.first_readable]);
+  const version = JSON.stringify(isLive ? [stream, reloadPeriod()] : [stream.id, stream.tail === stream.first_readable]);
   if (kept?.route !== route || kept.version !== version) {
     kept = { route, version, slice: await readPage(api, route, route.tenant, stream) };
   }
@@ -66,6 +66,8 @@ export async function records(api, route, stream) {
       hasRecords && muted(`Offsets ${number(stream.first_readable)} to ${number(stream.tail - 1)}`),
       pageButtons(route, stream, slice),
     ),
+    slice.isHeld === true &&
+      notice("info", "An open transaction holds the newer records back.", link(route.to("transactions"), "Show the open transactions")),
     slice.records.length
       ? list
       : state(

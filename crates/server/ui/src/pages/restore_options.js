@@ -10,6 +10,12 @@ const CURSORS = [
   ["restore", "Restore the offsets of that time"],
 ];
 /** @type {[string, string][]} */
+const TRANSACTIONS = [
+  ["", "Fail if they involve other topics or groups"],
+  ["linked", "Roll back the linked topics and groups too"],
+  ["split", "Take back only this topic's part"],
+];
+/** @type {[string, string][]} */
 const PARTITIONERS = [
   ["", "Infer from the restored records"],
   ["java", "Java (Murmur2)"],
@@ -25,7 +31,13 @@ const PARTITIONERS = [
  */
 export function chosenOptions(route, mode, current) {
   if (mode === "undelete" && current) return { keep_new: true, partitioner: route.query.partitioner || undefined };
-  return mode === "replace" && route.query.cursors === "restore" ? { restore_cursors: true } : {};
+  if (mode !== "replace") return {};
+  const { cursors, transactions } = route.query;
+  return {
+    restore_cursors: cursors === "restore" || undefined,
+    linked: transactions === "linked" || undefined,
+    split_transactions: transactions === "split" || undefined,
+  };
 }
 
 /**
@@ -40,6 +52,6 @@ export function optionControls(route, mode, past, options) {
       muted(label),
       select(label, values, route.query[name] ?? "", (value) => route.with({ [name]: value || null }).go()),
     );
-  if (mode === "replace") return choice("Consumer offsets", CURSORS, "cursors");
+  if (mode === "replace") return [choice("Consumer offsets", CURSORS, "cursors"), choice("Transactions", TRANSACTIONS, "transactions")];
   return options.keep_new === true && past.streams.length > 1 && choice("Partitioner for the new records", PARTITIONERS, "partitioner");
 }

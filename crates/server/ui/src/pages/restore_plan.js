@@ -17,7 +17,8 @@ const SHOWN_CURSORS = 20;
  * @param {Topic} past
  * @param {Topic | null} current
  */
-export function describePlan(route, { restore, rescued, partition_cursors, kept_records, partitioner, warnings }, past, current) {
+export function describePlan(route, plan, past, current) {
+  const { restore, rescued, partition_cursors, kept_records, partitioner, warnings } = plan;
   const [trimmed, untrimmed] = [trimmedIn(current, past), trimmedIn(past, current)];
   const { first_readable: first, tail, partitions, discarded_records: discarded, config } = restore;
   const where = partitions > 1 ? ` in ${partitions} partitions` : tail > first ? ` (offsets ${number(first)} to ${number(tail - 1)})` : "";
@@ -58,6 +59,8 @@ export function describePlan(route, { restore, rescued, partition_cursors, kept_
     ],
     ["Settings", settings.join(", ") || "The cluster's defaults"],
     ["Also restores", rescued?.stream],
+    ["Also rolls back", plan.linked_topics.join(", ")],
+    ["Resets the groups", plan.linked_groups.length > 0 && plan.linked_groups.map((name) => h("div", {}, h("bdi", {}, visible(name))))],
     ["Meanwhile", `Appends to ${restore.stream} are rejected until the records are copied.`],
     ["Warnings", warnings.length > 0 && warnings.map((warning) => h("p", {}, badge("warning", "Warning"), sentence(warning)))],
   ]);

@@ -59,6 +59,8 @@ export async function restoreProgress(api, route) {
       keep_new: "keep_new" in route.query,
       partitioner: route.query.partitioner,
       restore_cursors: "restore_cursors" in route.query,
+      linked: "linked" in route.query,
+      split_transactions: "split_transactions" in route.query,
     }),
   ];
   return { body, refreshMs: isActive ? 1000 : undefined };
@@ -77,6 +79,8 @@ export function equivalentCommand(tenant, { mode, as_of, source, stream }, chose
   if (chosen.keep_new) options.push("--keep-new");
   if (chosen.partitioner) options.push(...option("--partitioner", chosen.partitioner));
   if (chosen.restore_cursors) options.push("--restore-cursors");
+  if (chosen.linked) options.push("--linked");
+  if (chosen.split_transactions) options.push("--split-transactions");
   const words = source.startsWith("-") ? [...options, "--", source] : [source, ...options];
   return card("Equivalent command", command(`duramenctl stream restore ${shellWords(words)}`));
 }

@@ -8,7 +8,7 @@ import { tenantPath } from "../api.js";
 import { link, linkButton, muted, state, table, textForm, toolbar } from "../components.js";
 import { h } from "../dom.js";
 import { number, parseTime, size, timestamp } from "../format.js";
-import { PAGE_RECORDS } from "../paging.js";
+import { PAGE_RECORDS, reloadPeriod } from "../paging.js";
 import { partitionOf, totals } from "../topics.js";
 import { bytesOf, readablePreview } from "../values.js";
 import { details, originOf } from "./record_details.js";
@@ -37,7 +37,7 @@ function positionOf({ time, partition, offset }, ahead = 0) {
 export async function topicRecords(api, route, topic) {
   const isLive = Boolean(route.query.live) && route.at === null;
   const sums = totals(topic.streams);
-  const version = JSON.stringify([topic.streams[0].id, isLive ? sums : sums.records > 0]);
+  const version = JSON.stringify([topic.streams[0].id, isLive ? [sums, reloadPeriod()] : sums.records > 0]);
   if (kept?.route !== route || kept.version !== version) kept = { route, version, slice: await readSlice(api, route) };
   const { records, hasOlder, hasNewer } = kept.slice;
   const [first] = records;
