@@ -17,6 +17,7 @@ mod seeds;
 mod store_faults;
 mod support;
 mod topics;
+mod transactions;
 
 use std::process::Command;
 
@@ -26,13 +27,14 @@ use duramen_types::{Clock as _, SystemClock};
 type Suite = (&'static str, fn() -> Result<()>);
 
 /// The suites that use one core come first, so that none of them runs alone at the end.
-const SUITES: [Suite; 12] = [
+const SUITES: [Suite; 13] = [
     ("corrupt_copies", corrupt_copies::run),
     ("corrupt_disk", corrupt_disk::run),
     ("store_faults", store_faults::run),
     ("topics", topics::run),
     ("compaction", compaction::run),
     ("placement", placement::run),
+    ("transactions", transactions::run),
     ("full_disk", full_disk::run),
     ("power_cuts", power_cuts::run),
     ("expiry", expiry::run),

@@ -1,9 +1,9 @@
 //! Placement simulation: four to nine nodes join, drain, fail and are lost, while clients append to every shard through any node.
 
 mod cases;
-mod site;
+pub mod site;
 mod spanning;
-mod steps;
+pub mod steps;
 mod workload;
 
 use anyhow::{Context as _, Result};

@@ -38,10 +38,13 @@ pub struct Site {
     /// The machines whose nodes should be members.
     pub members: BTreeSet<usize>,
     pub workload: Workload,
+    /// The clients of another suite.
+    pub other_clients: Option<ClientTurn>,
     /// While it is set, no leader may report fewer voters than the factor, or too many in one zone.
     pub checks_voters: bool,
 }
 
+pub type ClientTurn = Box<dyn FnMut(&Cluster) -> Result<()>>;
 pub type Request<'a, T> = &'a dyn Fn(Node) -> BoxFuture<'static, duramen_api::Result<T>>;
 
 impl Site {
@@ -57,8 +60,15 @@ impl Site {
         }
         let random = StdRng::seed_from_u64(seed);
         let members = (0..shape.nodes).collect();
-        let mut site =
-            Self { cluster, random, shape, members, workload: Workload::default(), checks_voters: false };
+        let mut site = Self {
+            cluster,
+            random,
+            shape,
+            members,
+            workload: Workload::default(),
+            other_clients: None,
+            checks_voters: false,
+        };
         site.settle()?;
         spanning::create_topic(&mut site, TOPIC)?;
         spanning::create_listed_streams(&mut site)?;
@@ -121,6 +131,7 @@ impl Site {
         while self.cluster.now() < end {
             self.cluster.turn()?;
             self.workload.turn(&self.cluster, &mut self.random)?;
+            self.other_clients.iter_mut().try_for_each(|turn| turn(&self.cluster))?;
             if self.checks_voters
                 && self.cluster.now().subsec_millis().is_multiple_of(100)
                 && let Ok(report) = self.report()

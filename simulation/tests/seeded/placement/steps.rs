@@ -52,7 +52,7 @@ pub fn play(seed: u64) -> Result<String> {
     ))
 }
 
-fn pause(site: &mut Site, longest_millis: u64) -> Result<()> {
+pub fn pause(site: &mut Site, longest_millis: u64) -> Result<()> {
     let time = Duration::from_millis(site.random.random_range(0..longest_millis));
     site.run(time)
 }
@@ -63,7 +63,7 @@ fn join(site: &mut Site) {
 }
 
 /// Returns the machine and its node's number, unless the other nodes can't take its shards.
-fn try_drain(site: &mut Site) -> Result<Option<(usize, u64)>> {
+pub fn try_drain(site: &mut Site) -> Result<Option<(usize, u64)>> {
     let at = site.any_running()?;
     let number = site.number_of(at).context("the node has stopped")?;
     site.log(format_args!("draining node {number}"));
