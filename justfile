@@ -54,6 +54,12 @@ compaction seeds="3000":
 placement seeds="5000":
     DURAMEN_PLACEMENT_CASES=6 DURAMEN_PLACEMENT_SEEDS={{ seeds }} cargo test --release -p duramen-simulation --test seeded -- placement
 
+# Simulate transactions with many seeds, and then run Kafka Streams, Kafka Connect and Flink
+transactions seeds="5000":
+    DURAMEN_TRANSACTION_SEEDS={{ seeds }} cargo test --release -p duramen-simulation --test seeded -- transactions
+    cargo build --release
+    flink=$(tests/kafka/flink/build) && FLINK=$flink tests/kafka/check target/release -k test_exactly_once
+
 # Simulate merging with many seeds, and then measure a year of one record a second
 merging seeds="3000":
     DURAMEN_MERGING_SEEDS={{ seeds }} cargo test --release -p duramen-simulation --test seeded -- merging

@@ -44,6 +44,8 @@ class GroupConsumer:
             "reconnect.backoff.max.ms": 500,
             "check.crcs": True,
         }
+        if (settings or {}).get("group.protocol") == "consumer":
+            del defaults["heartbeat.interval.ms"]
         self.assignment: set[int] = set()
         self.assignment_changes = 0
         self._records: defaultdict[int, list[tuple[int, str]]] = defaultdict(list)

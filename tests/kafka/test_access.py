@@ -13,11 +13,14 @@ from member import StaticMember
 from processes import wait_for, wait_until_equal
 from raw import LATEST, TOPIC_RESOURCE, fetch_request
 from tenant import KINDS, Tenant
+from transactional import RawProducer
 from wire import MESSAGES, Connection
 
 SASL_HANDSHAKE = 17
 SASL_AUTHENTICATE = 36
 CONSUMER_GROUP_HEARTBEAT = 68
+CONSUMER_GROUP_DESCRIBE = 69
+TRANSACTION = codes.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
 TOPIC, GROUP, CLUSTER = codes.TOPIC_AUTHORIZATION_FAILED, codes.GROUP_AUTHORIZATION_FAILED, codes.CLUSTER_AUTHORIZATION_FAILED
 
 
@@ -73,6 +76,9 @@ def test_right_allows_only_its_own_requests(tenant, right, kind):
     resource = {"resource_type": TOPIC_RESOURCE, "resource_name": "orders", "configs": []}
     assert client.topics() == {"__consumer_offsets", "orders"}
     assert client.settings("orders")["cleanup.policy"] == "delete"
+    partitions = [{"name": "orders", "partition_indexes": [0]}]
+    producer, stuck = RawProducer(tenant.owner, "idle", version=1), RawProducer(tenant.owner, "stuck").write("orders", "open")
+    producer.client = stuck.client = client
     for rights, code, request in [
         ({"append"}, TOPIC, lambda: client.produce("orders", batch(["b"]))),
         ({"append"}, CLUSTER, client.new_producer),
@@ -91,6 +97,15 @@ def test_right_allows_only_its_own_requests(tenant, right, kind):
         ({"read", "admin"}, TOPIC, lambda: client.end_of_epoch("orders", client.epoch("orders"))),
         ({"read", "append", "admin"}, CLUSTER, client.sizes),
         ({"read", "append", "admin"}, CLUSTER, lambda: client.call("DescribeCluster", 0)),
+        ({"append"}, TRANSACTION, lambda: RawProducer(client, "new")),
+        ({"append"}, TOPIC, lambda: producer.add("orders")),
+        ({"append"}, TRANSACTION, producer.abort),
+        (set(), TRANSACTION if right == "read" else GROUP, lambda: producer.move("billing", "orders", 1)),
+        (set(), GROUP if right == "append" else TRANSACTION, lambda: stuck.move("billing", "orders", 1)),
+        ({"read", "admin"}, TRANSACTION, lambda: client.call("ListTransactions", 0)),
+        ({"read", "admin"}, TRANSACTION, lambda: client.call("DescribeTransactions", 0, transactional_ids=["stuck"])),
+        ({"read", "admin"}, TOPIC, lambda: client.call("DescribeProducers", 0, topics=partitions)),
+        ({"admin"}, CLUSTER, lambda: client.call("WriteTxnMarkers", 1, markers=[{"producer_id": stuck.id, "topics": partitions}])),
         ({"admin"}, TOPIC, lambda: client.call("AlterConfigs", 2, resources=[resource])),
         ({"admin"}, TOPIC, lambda: client.create("new")),
         ({"admin"}, TOPIC, lambda: client.configure("orders", {"segment.ms": "60000"})),
@@ -103,7 +118,8 @@ def test_right_allows_only_its_own_requests(tenant, right, kind):
         with nullcontext() if right in rights else rejected(code):
             request()
     listed = {api.api_key for api in client.call("ApiVersions", 2).api_keys}
-    without_rights = {SASL_HANDSHAKE, SASL_AUTHENTICATE, CONSUMER_GROUP_HEARTBEAT}
+    # kafka-python lacks the messages of KIP-848, whose rights test_consumer_protocol.py checks.
+    without_rights = {SASL_HANDSHAKE, SASL_AUTHENTICATE, CONSUMER_GROUP_HEARTBEAT, CONSUMER_GROUP_DESCRIBE}
     assert listed - without_rights <= {MESSAGES[f"{api}Request"].API_KEY for api in client.called}
 
 

@@ -21,7 +21,7 @@ CONNECT_PORT = 18710
 
 
 class RunningTotals(JavaProgram):
-    def __init__(self, directory, addresses, topic):
+    def __init__(self, directory, addresses, topic, overrides=None):
         settings = {
             "bootstrap.servers": addresses,
             "application.id": "app",
@@ -30,7 +30,7 @@ class RunningTotals(JavaProgram):
             "commit.interval.ms": 100,
             "state.dir": directory / "state",
         }
-        super().__init__(directory, "RunningTotals", topic, settings)
+        super().__init__(directory, "RunningTotals", topic, settings | (overrides or {}))
 
     def totals(self):
         return {key: int(total) for key, total in self._output(0) if total != "null"}
@@ -39,7 +39,7 @@ class RunningTotals(JavaProgram):
 class ConnectWorker:
     """A distributed worker, which is killed at the end of a `with` block."""
 
-    def __init__(self, directory, cluster):
+    def __init__(self, directory, cluster, overrides=None):
         self.url = f"http://{cluster.nodes[0].host}:{CONNECT_PORT}"
         settings = {
             "bootstrap.servers": cluster.kafka,
@@ -53,6 +53,7 @@ class ConnectWorker:
             "offset.storage.partitions": 3,
             "status.storage.partitions": 3,
         } | {f"{kind}.storage.topic": f"connect-{kind}" for kind in ("config", "offset", "status")}
+        settings |= overrides or {}
         file = directory / "worker.properties"
         file.write_text("".join(f"{key}={value}\n" for key, value in settings.items()))
         manifest = directory / "plugins/META-INF/services/org.apache.kafka.connect.source.SourceConnector"

@@ -7,8 +7,6 @@ import codes
 import pytest
 from batches import batch, numbered
 from codes import rejected
-from confluent_kafka import Consumer, KafkaError
-from java_clients import JavaConsumer
 from librdkafka import GroupConsumer, new_producer, share
 from member import StaticMember
 from node import Node
@@ -80,22 +78,6 @@ def test_kafka_python_group_resumes_and_commits(node, client, topic, group):
         assert [record.value for record in islice(consumer, 2)] == [b"b", b"c"]
         consumer.commit()
     assert client.committed(group) == {0: (3, "")}
-
-
-def test_kip_848_java_consumer_fails_instead_of_waiting(node, client, topic, group, tmp_path):
-    client.create(topic)
-    with JavaConsumer(tmp_path, node.kafka, topic, {"group.id": group, "group.protocol": "consumer"}) as consumer:
-        assert consumer.wait() == 1
-        assert "UnsupportedVersionException" in consumer.log.read_text()
-
-
-def test_kip_848_librdkafka_consumer_fails_instead_of_waiting(node, client, topic, group):
-    client.create(topic)
-    with closing(Consumer({"bootstrap.servers": node.kafka, "group.id": group, "group.protocol": "consumer"})) as consumer:
-        consumer.subscribe([topic])
-        message = consumer.poll(DEADLINE_SECONDS)
-        assert message is not None, "the consumer has reported nothing"
-        assert message.error().code() == KafkaError._FATAL
 
 
 def test_lag_metric_sums_the_partitions(node, client, topic, group):

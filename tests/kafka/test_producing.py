@@ -3,10 +3,8 @@
 from urllib.request import Request, urlopen
 
 import codes
-import pytest
 from batches import batch, numbered, parse, without_max_timestamp
 from codes import rejected
-from confluent_kafka import KafkaException
 from java_clients import JavaConsumer
 from librdkafka import deliver, new_producer
 from node import CLIENT_PORT
@@ -131,12 +129,3 @@ def test_every_codec_reaches_java_and_native_readers(node, client, topic, tmp_pa
     assert node.ctl("read", topic, "--format", "value").split() == values
     with JavaConsumer(tmp_path, node.kafka, topic, {"isolation.level": "read_committed"}) as consumer:
         wait_until_equal(consumer.records, list(enumerate(values)))
-
-
-def test_transactions_fail_without_retries(node, client):
-    with rejected(codes.TRANSACTIONAL_ID_AUTHORIZATION_FAILED):
-        client.new_producer("transaction")
-    with pytest.raises(KafkaException) as caught:
-        new_producer(node.kafka, {"transactional.id": "transaction"}).init_transactions(DEADLINE_SECONDS)
-    [error] = caught.value.args
-    assert (error.code(), error.fatal()) == (codes.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, True)

@@ -108,7 +108,7 @@ def _build(kind: Any, version: int, fields: dict[str, Any]) -> Any:
 
 
 def _error_codes(message: Any) -> Iterator[int]:
-    yield getattr(message, "error_code", 0)
+    yield getattr(message, "error_code", 0) or getattr(message, "partition_error_code", 0)
     for name, field in message.fields.items():
         if field.is_struct_array():
             for item in getattr(message, name) or []:

@@ -1,0 +1,367 @@
+"""No read of the past and no restore shows half of a transaction."""
+
+import json
+import random
+import shutil
+
+import codes
+import pytest
+from batches import batch, numbered
+from cluster import Cluster
+from codes import rejected
+from compacted import EAGER, fetch_all, write
+from member import StaticMember
+from node import Node
+from processes import CommandError, wait_for, wait_until_equal
+from raw import RawClient
+from test_compaction import now, restore_tool
+from transactional import RawProducer, fetch_committed, read_committed, values_of, wait_for_markers
+from wire import Connection
+
+PARTITIONS = range(3)
+
+
+class Application:
+    """Each transaction consumes one input record, and writes its value to all partitions of the output and to a changelog."""
+
+    def __init__(self, node, client, name, source=None):
+        self.node, self.client, self.name = node, client, name
+        self.input, self.output, self.changelog = source or f"{name}-input", f"{name}-output", f"{name}-changelog"
+        if not source:
+            client.create(self.input)
+            client.produce(self.input, batch(numbered("input", 10)))
+        client.create(self.output, len(PARTITIONS))
+        client.create(self.changelog)
+        self.producer = RawProducer(client, name)
+
+    def process(self, value, offset):
+        return self.producer.write(self.output, value, PARTITIONS).write(self.changelog, value).move(self.name, self.input, offset)
+
+    def assert_has(self, values, client=None):
+        client = client or self.client
+        wait_for_markers(self.node)
+        assert [fetch_committed(client, self.output, index) for index in PARTITIONS] == [values] * len(PARTITIONS)
+        assert fetch_committed(client, self.changelog) == values
+        assert client.committed(self.name) == ({0: (len(values), "")} if values else {})
+
+    def roll_back(self, time, *options, topic=None):
+        return self.node.ctl_json("stream", "restore", topic or self.output, "--replace", "--as-of", time, "--yes", *options)[0]
+
+
+@pytest.fixture
+def application(node, client, topic):
+    return Application(node, client, topic)
+
+
+@pytest.fixture
+def alone(tmp_path):
+    """An application on a node of its own."""
+    with Node(tmp_path) as node, RawClient(node.kafka) as client:
+        yield Application(node, client, "app")
+
+
+def test_past_has_commits_behind_an_open_transaction(node, client, application):
+    other = RawProducer(client, f"{application.name}-other").write(application.output, "later")
+    application.process("first", 1).commit()
+    undecided = application.process("second", 2)
+    time = now()
+    undecided.commit()
+    other.commit()
+    with RawClient(node.kafka, f"as-of-{time.replace('-', '').replace(':', '').replace('+0000', 'Z')}") as past:
+        application.assert_has(["first"], past)
+        with rejected(codes.TRANSACTIONAL_ID_AUTHORIZATION_FAILED):
+            RawProducer(past, "writer")
+    node.ctl("archive", "flush")
+    node.ctl("stream", "restore", application.output, "--as-of", time, "--as", f"{application.name}-copy")
+    assert read_committed(node, f"{application.name}-copy") == ["first"] * 3
+    assert read_committed(node, application.output, "--as-of", time) == ["first"] * 3
+    assert values_of(restore_tool(node, "export", "--target-time", time, application.output)) == ["first"] * 3
+
+
+@pytest.mark.parametrize("command", ["hydrate", "branch"])
+def test_restored_cluster_aborts_and_fences_what_was_open(alone, command):
+    node = alone.node
+    alone.process("first", 1).commit()
+    survivor = alone.process("second", 2)
+    node.ctl("restore-point", "create", "open")
+    repeated = survivor.end_request(True)
+    survivor.commit()
+    wait_for_markers(node)
+    table = ["table", "follow", "table.db", "--topic", alone.changelog, "--once"]
+    node.ctl(*table)
+    node.ctl("archive", "flush")
+    restore_tool(node, "drill", "--scratch=drill", "--target-name", "open")
+    node.restore("open", command)
+    node.start()
+    assert not node.ctl_json("transaction", "list")
+    alone.assert_has(["first"])
+    with rejected(codes.PRODUCER_FENCED):
+        alone.client.call(**repeated)
+    with pytest.raises(CommandError, match="discarded records"):
+        node.ctl(*table)
+    alone.producer = RawProducer(alone.client, alone.name)
+    assert alone.producer.id != survivor.id
+    alone.process("again", 2).commit()
+    alone.assert_has(["first", "again"])
+
+
+def archived_ends(node):
+    wait_for_markers(node)
+    node.ctl("archive", "flush")
+    return {shard["shard"]: shard["archived"] for shard in json.loads(restore_tool(node, "plan", "--latest", "--json"))["shards"]}
+
+
+def position(ends):
+    return ["--target-position", ",".join(f"{shard}:{end}" for shard, end in ends.items())]
+
+
+def test_uneven_restore_fails_if_an_incomplete_commit_was_copied(alone):
+    node = alone.node
+    early = archived_ends(node)
+    alone.process("first", 1).commit()
+    alone.client.delete(alone.changelog)
+    node.ctl("stream", "restore", alone.changelog)
+    lagging = node.ctl_json("stream", "describe", alone.changelog)[0]["shard"] % 3 + 1
+    with pytest.raises(CommandError, match="a stream restore may have copied"):
+        restore_tool(node, "export", alone.changelog, *position(archived_ends(node) | {lagging: early[lagging]}))
+
+
+@pytest.mark.parametrize("lagging", [1, 2, 3])
+def test_uneven_restore_aborts_incomplete_commits(alone, lagging):
+    node = alone.node
+    alone.process("first", 1).commit()
+    early = archived_ends(node)
+    alone.process("second", 2).commit()
+    alone.client.trim(alone.input, 2)
+    for partition in PARTITIONS:
+        alone.client.produce(alone.output, batch(["plain"]), partition)
+    target = position(archived_ends(node) | {lagging: early[lagging]})
+    node.kill()
+    shutil.rmtree(node.data)
+    expected = ["first"] * 3 + ["plain"] * 2
+    assert sorted(values_of(restore_tool(node, "export", alone.output, *target))) == expected
+    with pytest.raises(CommandError, match="part of a transaction"):
+        restore_tool(node, "branch", "torn", *target)
+    report = json.loads(restore_tool(node, "hydrate", "--to", node.data, "--new-branch", "whole", "--json", *target))
+    assert "aborts 1 committed transaction" in report["note"]
+    node.start({"archive.branch": "whole"})
+    assert sorted(read_committed(node, alone.output)) == expected
+    assert (alone.client.committed(alone.name), len(read_committed(node, alone.input))) == ({0: (1, "")}, 10)
+    node.ctl("archive", "flush")
+    restore_tool(node, "verify", "--full", "--branch", "whole")
+
+
+def test_archived_commit_is_acknowledged_after_the_recovery_point(tmp_path, topic):
+    with Node(tmp_path, {"archive.segment_age": "10m"}) as node, RawClient(node.kafka) as client:
+        node.ctl("stream", "create", topic, "--ack", "archived")
+        RawProducer(client, topic).write(topic, "value").commit()
+        node.kill()
+        assert values_of(restore_tool(node, "export", "--latest", topic)) == ["value"]
+
+
+def test_linked_rollback_takes_back_a_chain_and_can_be_undone(node, client, application):
+    application.process("good", 1).commit()
+    good = now()
+    application.process("bad", 2).commit()
+    downstream = Application(node, client, f"{application.name}-next", source=application.output)
+    downstream.process("bad", 1).commit()
+    zombie = application.process("open", 3)
+    with pytest.raises(CommandError, match="--linked"):
+        application.roll_back(good)
+    plan = application.roll_back(good, "--linked", "--dry-run")
+    assert set(plan["linked_topics"]) == {application.changelog, downstream.output, downstream.changelog}
+    assert plan["linked_groups"] == [application.name, downstream.name]
+    assert downstream.roll_back(now(), "--linked", "--dry-run")["linked_topics"] == []
+
+    output = node.ctl("stream", "restore", application.output, "--replace", "--as-of", good, "--yes", "--linked")
+    application.assert_has(["good"])
+    downstream.assert_has([])
+    assert len(read_committed(node, application.input)) == 10
+    with rejected(codes.PRODUCER_FENCED):
+        zombie.commit()
+
+    read, undo = (line.split()[1:] for line in output.splitlines()[-2:])
+    assert values_of(node.ctl("--json", *read)) == ["good", "bad"]
+    node.ctl(*undo, "--yes")
+    application.assert_has(["good", "bad"])
+    downstream.assert_has(["bad"])
+
+
+def test_linked_rollback_needs_stopped_groups_and_whole_inputs(node, client, application):
+    application.process("good", 1).commit()
+    good = now()
+    application.process("bad", 2).commit()
+    member = StaticMember(client, application.name, application.input)
+    with pytest.raises(CommandError, match="has members"):
+        application.roll_back(good, "--linked")
+    member.leave()
+    client.trim(application.input, 2)
+    with pytest.raises(CommandError, match="untrim it first"):
+        application.roll_back(good, "--linked")
+    node.ctl("stream", "restore", application.input, "--untrim")
+    application.roll_back(good, "--split-transactions")
+    assert (fetch_committed(client, application.output), fetch_committed(client, application.changelog)) == (["good"], ["good", "bad"])
+    application.roll_back(good, "--linked", topic=application.changelog)
+    application.assert_has(["good"])
+
+
+def test_cancelled_rollback_releases_its_topics_and_groups(node, client, application):
+    values = [random.Random(seed).randbytes(4000).hex() for seed in range(3)]
+    for offset, value in enumerate(values, 1):
+        before_last = now()
+        application.process(value, offset).commit()
+    application.roll_back(before_last, "--linked", "--rate", "1KiB", "--no-wait")
+    wait_for("the member", lambda: application.changelog in node.ctl("stream", "restore", "--status"))
+    with Connection(node.kafka) as connection, rejected(codes.COORDINATOR_LOAD_IN_PROGRESS):
+        connection.call("OffsetFetch", 7, group_id=application.name, topics=None)
+    with pytest.raises(CommandError, match="cancel that restore instead"):
+        node.ctl("stream", "restore", application.changelog, "--cancel")
+    node.ctl("stream", "restore", application.output, "--cancel")
+    application.process("next", 4).commit()
+    application.assert_has([*values, "next"])
+
+
+def test_untrim_and_undelete_keep_aborts_hidden(node, client, topic):
+    client.create(topic)
+    producer = RawProducer(client, topic).write(topic, "aborted").abort().write(topic, "first").commit().write(topic, "open")
+    client.trim(topic, 3)
+    node.ctl("stream", "restore", topic, "--untrim")
+    assert read_committed(node, topic) == ["first"]
+    producer.commit().write(topic, "undecided")
+    wait_until_equal(lambda: read_committed(node, topic), ["first", "open"])
+    client.delete(topic)
+    client.create(topic)
+    producer.abort().write(topic, "aborted").abort().write(topic, "new").commit().write(topic, "undecided")
+    node.ctl("stream", "restore", topic, "--keep-new")
+    assert read_committed(node, topic) == ["first", "open", "new"]
+
+
+@pytest.mark.parametrize("target", ["--to-end", "--to-time={}", "--to-timestamp={}"])
+def test_reset_to_the_end_skips_nothing_of_an_open_transaction(node, client, topic, target):
+    client.create(topic)
+    client.produce(topic, batch(["plain"]))
+    client.commit(topic, topic, 0)
+    producer = RawProducer(client, topic).write(topic, "open")
+    node.ctl("group", "reset", topic, target.format(now()), "--yes")
+    producer.commit()
+    assert client.committed(topic) == {0: (1, "")}
+
+
+def test_repair_does_not_split_a_transaction_unasked(tmp_path):
+    with Node(tmp_path, {"archive.segment_age": "10m"}) as node, RawClient(node.kafka) as client:
+        application = Application(node, client, "app")
+        application.process("first", 1).commit()
+        node.ctl("archive", "flush")
+        application.process("to be damaged", 2).commit()
+        application.process("third", 3).commit()
+        node.kill()
+        for segment in (node.data / "wal").iterdir():
+            segment.write_bytes(segment.read_bytes().replace(b"to be damaged", b"it is damaged", 1))
+        with pytest.raises(CommandError, match=r"exit code 1: .*--split-transactions"):
+            restore_tool(node, "repair", "--data", node.data)
+        with pytest.raises(CommandError, match="exit code 3"):
+            restore_tool(node, "salvage", "--from", node.data, "--to=salvaged", "--new-branch=whole")
+        with pytest.raises(CommandError, match=r"(?s)exit code 3: .*part of a Kafka transaction"):
+            restore_tool(node, "repair", "--data", node.data, "--split-transactions")
+        node.start({"node.data": tmp_path / "salvaged", "archive.branch": "whole"})
+        application.assert_has(["first"])
+
+
+def undo(node, output):
+    node.ctl(*output.splitlines()[-1].split()[1:], "--yes")
+
+
+def test_untrim_of_an_empty_copy_keeps_aborts_hidden(node, client, topic):
+    client.create(topic)
+    RawProducer(client, topic).write(topic, "aborted").abort().write(topic, "good").commit()
+    before = now()
+    client.trim(topic, 2)
+    client.delete(topic)
+    node.ctl("stream", "restore", topic)
+    node.ctl("stream", "restore", topic, "--untrim", "--as-of", before)
+    assert read_committed(node, topic) == ["good"]
+
+
+def test_linked_rollback_aborts_pending_offsets(application):
+    good = now()
+    zombie = application.process("bad", 1).commit().move(application.name, application.input, 2)
+    application.roll_back(good, "--linked")
+    with rejected(codes.PRODUCER_FENCED):
+        zombie.commit()
+    application.assert_has([])
+
+
+def test_linked_rollback_needs_the_tombstones_of_its_inputs(node, client, topic):
+    client.create(topic, 1, EAGER)
+    good = now()
+    write(node.kafka, topic, [("key", "value"), ("key", None), ("other", "value")])
+    application = Application(node, client, topic, source=topic)
+    application.process("bad", 3).commit()
+    wait_for("a pass", lambda: 0 not in fetch_all(client, topic))
+    with pytest.raises(CommandError, match="undo its compaction first"):
+        application.roll_back(good, "--linked")
+    node.ctl("stream", "set", topic, "--no-compact")
+    node.ctl("stream", "restore", topic, "--untrim", "--as-of", good)
+    application.roll_back(good, "--linked")
+    assert fetch_all(client, topic) == [0, 1, 2]
+
+
+def test_linked_rollback_covers_deleted_groups_and_topics(node, client, application):
+    both = [application, Application(node, client, f"{application.name}-next", source=application.output)]
+    for offset, value in enumerate(["good", "bad"], 1):
+        before_last = now()
+        for each in both:
+            each.process(value, offset).commit()
+    wait_for_markers(node)
+    for each in both:
+        client.delete_group(each.name)
+    client.delete(application.changelog)
+    output = node.ctl("stream", "restore", application.output, "--replace", "--as-of", before_last, "--yes", "--linked")
+    for each in both:
+        each.assert_has(["good"])
+    undo(node, output)
+    assert [read_committed(node, each.changelog) for each in both] == [["good", "bad"]] * 2
+
+
+def test_undo_takes_groups_back_before_records_that_the_rollback_had_hidden(node, client, topic):
+    client.create(topic)
+    producer = RawProducer(client, topic).write(topic, "debit")
+    undecided = now()
+    producer.commit()
+    output = node.ctl("stream", "restore", topic, "--replace", "--as-of", undecided, "--yes")
+    client.commit(topic, topic, 1)
+    undo(node, output)
+    assert (read_committed(node, topic), client.committed(topic)) == (["debit"], {0: (0, "")})
+
+
+def test_undelete_warns_of_dropped_pending_offsets(node, client, application):
+    producer = application.process("value", 1)
+    client.delete(application.input)
+    producer.commit()
+    assert "undecided" in str(node.ctl_json("stream", "restore", application.input, "--dry-run")[0]["warnings"])
+
+
+def test_restored_cluster_is_ready_once_nothing_holds_a_commit_back(tmp_path, topic):
+    with Cluster(tmp_path, {}) as cluster, RawClient(cluster.kafka) as client:
+        node = cluster.nodes[0]
+        client.create(topic, 2)
+        RawProducer(client, "dead").write(topic, "open")
+        RawProducer(client, "pay").write(topic, "debit").write(topic, "credit", [1]).commit()
+        node.ctl("restore-point", "create", "open")
+        cluster.restore("open")
+        for each in cluster.nodes:
+            each.spawn()
+        wait_for("the first node", node.is_ready)
+        assert read_committed(node, topic) == ["debit", "credit"]
+
+
+def test_linked_rollback_needs_an_input_that_was_unread_at_that_time(node, client, application):
+    good = now()
+    application.process("bad", 1).commit()
+    client.delete(application.input)
+    client.create(application.input)
+    with pytest.raises(CommandError, match="created again"):
+        application.roll_back(good, "--linked")
+    node.ctl("stream", "restore", application.input, "--keep-new")
+    application.roll_back(good, "--linked")
+    application.assert_has([])
