@@ -423,6 +423,19 @@ groups:
             (reported by{{ range printf "duramen_compactions_stalled{cluster=%q} > 0" $labels.cluster | query | sortByLabel "instance" }} {{ .Labels.instance }}{{ end }})
           runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#compaction-stalled
 
+      - alert: DuramenTransactionStuck
+        expr: >-
+          max by (cluster, tenant, transactional_id)
+          (duramen_kafka_open_transaction_age_seconds > 900 or duramen_kafka_open_transaction_age_seconds{state="overdue"})
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            The transaction {{ $labels.transactional_id }} of tenant {{ $labels.tenant }}{{ with $labels.cluster }} in cluster {{ . }}{{ end }}
+            has held readers back for {{ $value | humanizeDuration }}
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#transaction-stuck
+
       - alert: DuramenTableDown
         expr: up{job="duramen-table"} == 0
         for: 5m

@@ -1066,6 +1066,32 @@ tests:
       - eval_time: 30m
         alertname: DuramenCompactionStalled
         exp_alerts: []
+  - name: DuramenTransactionStuck fires
+    interval: 1m
+    input_series:
+      - { series: 'duramen_kafka_open_transaction_age_seconds{instance="n1",tenant="acme",transactional_id="long",state="open"}', values: 900+60x3 }
+      - { series: 'duramen_kafka_open_transaction_age_seconds{instance="n2",tenant="acme",transactional_id="long",state="open"}', values: 890+60x3 }
+      - { series: 'duramen_kafka_open_transaction_age_seconds{instance="n1",tenant="acme",transactional_id="late",state="overdue"}', values: 60+60x3 }
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: DuramenTransactionStuck
+        exp_alerts:
+          - exp_labels: { severity: warning, tenant: acme, transactional_id: long }
+            exp_annotations:
+              summary: "The transaction long of tenant acme has held readers back for 17m 0s"
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#transaction-stuck
+          - exp_labels: { severity: warning, tenant: acme, transactional_id: late }
+            exp_annotations:
+              summary: "The transaction late of tenant acme has held readers back for 3m 0s"
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#transaction-stuck
+  - name: DuramenTransactionStuck is silent
+    interval: 1m
+    input_series:
+      - { series: 'duramen_kafka_open_transaction_age_seconds{instance="n1",tenant="acme",transactional_id="long",state="open"}', values: 600+60x3 }
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: DuramenTransactionStuck
+        exp_alerts: []
   - name: DuramenArchiveKeyFailing fires
     interval: 1m
     input_series:
