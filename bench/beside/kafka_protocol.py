@@ -96,7 +96,7 @@ def start_duramen(processes: Processes, binary: Path, nodes: int, has_archive: b
     return System("Duramen", kafka[0], pids)
 
 
-def start_kafka(processes: Processes, nodes: int) -> list[System]:
+def start_kafka(processes: Processes, nodes: int, overrides: dict[str, int] | None = None) -> list[System]:
     addresses, pids = free_addresses(2 * nodes), []
     brokers, controllers = addresses[:nodes], addresses[nodes:]
     for node in range(nodes):
@@ -112,6 +112,7 @@ def start_kafka(processes: Processes, nodes: int) -> list[System]:
             "offsets.topic.replication.factor": nodes,
             "offsets.topic.num.partitions": 1,
             "group.initial.rebalance.delay.ms": 0,
+            **(overrides or {}),
         }
         file = processes.directory / f"kafka-{node}.properties"
         file.write_text("".join(f"{key}={value}\n" for key, value in settings.items()))
