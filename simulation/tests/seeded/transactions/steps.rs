@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use duramen_api::RestoreRequest;
+use duramen_api::status::Condition;
 use duramen_config::Replicas;
 use duramen_node::kafka::{Acks, TopicPartition};
 use duramen_restore_core::Target;
@@ -20,7 +21,7 @@ use super::application::{
     self, Acknowledged, INPUT, OUTPUT, OUTPUT_PARTITIONS, TIMEOUT_MS, TOTALS, WORKERS, batch_of,
 };
 use super::network::Network;
-use super::views::{View, export, partition, read, retry};
+use super::views::{View, export, is_held, partition, read, retry};
 use crate::placement::site::{Shape, Site};
 use crate::placement::steps::{inject_fault, pause, try_drain};
 use crate::topics::kafka::{connect, enter};
@@ -144,8 +145,15 @@ impl History {
                 Ok(enter(&node).await?.list_transactions(stream_ref(INPUT).tenant, String::new(), 10).await?)
             };
             let open = retry(site, "a list", list)?.transactions;
-            ensure!(open.is_empty() || !is_late, "transactions hang: {open:?}");
-            Ok(open.is_empty())
+            let mut has_ended = open.is_empty();
+            // A write that has arrived after its transaction's end is not listed.
+            for stream in
+                (0..OUTPUT_PARTITIONS).map(|index| partition(OUTPUT, index)).chain([stream_ref(TOTALS)])
+            {
+                has_ended = has_ended && !is_held(site, &stream)?;
+            }
+            ensure!(has_ended || !is_late, "transactions hang: {open:?}");
+            Ok(has_ended)
         })?;
         let view = View::check(&mut self.site, None)?;
         let promised = self.progress();
@@ -250,7 +258,7 @@ impl History {
         let method =
             if self.network.pick(0..2) == 0 { RestoreMethod::Branch } else { RestoreMethod::Hydrate(0) };
         self.site.cluster.restore(&Target::Time(time), method)?;
-        self.site.settle()?;
+        wait_until_ready(&mut self.site)?;
         self.expect(past)
     }
 
@@ -272,7 +280,7 @@ impl History {
         } else {
             site.cluster.restore(&Target::LatestPerShard, RestoreMethod::Hydrate(0))?;
         }
-        site.settle()?;
+        wait_until_ready(site)?;
         let found = View::check(site, None)?;
         ensure!(is_salvage || found.outputs == exported, "the export has {exported:?}, unlike {found:?}");
         ensure!(
@@ -282,4 +290,16 @@ impl History {
         self.resume(&found);
         Ok(())
     }
+}
+
+/// A restored node is ready once the transactions that were open have ended.
+fn wait_until_ready(site: &mut Site) -> Result<()> {
+    site.settle()?;
+    for at in site.members.clone() {
+        site.until("a restored node is ready", |site| {
+            let health = site.cluster.ask(at, "its health", async |node| node.health().await)?;
+            Ok(health.condition != Condition::Unhealthy)
+        })?;
+    }
+    Ok(())
 }

@@ -50,6 +50,29 @@ pub fn values_of(stored: Bytes) -> Result<Vec<String>> {
         .collect()
 }
 
+/// Whether an open transaction holds records of the stream back.
+pub fn is_held(site: &mut Site, stream: &StreamRef) -> Result<bool> {
+    retry(site, "the stable offset", |node| {
+        let request = read_request(stream, ReadFrom::Tail, None);
+        async move {
+            let stable = node.read(request.clone()).await?.position();
+            Ok(stable < node.describe_stream(&request.stream).await?.next)
+        }
+    })
+}
+
+fn read_request(stream: &StreamRef, from: ReadFrom, as_of: Option<HybridTime>) -> ReadRequest {
+    ReadRequest {
+        stream: stream.clone(),
+        from,
+        max_records: None,
+        max_bytes: None,
+        follow: false,
+        as_of,
+        seen: HybridTime::ZERO,
+    }
+}
+
 /// The committed values in the compacted view, each with its log time.
 pub fn read(
     site: &mut Site,
@@ -57,15 +80,7 @@ pub fn read(
     as_of: Option<HybridTime>,
 ) -> Result<Vec<(HybridTime, String)>> {
     retry(site, "a read", |node| {
-        let request = ReadRequest {
-            stream: stream.clone(),
-            from: ReadFrom::Earliest,
-            max_records: None,
-            max_bytes: None,
-            follow: false,
-            as_of,
-            seen: HybridTime::ZERO,
-        };
+        let request = read_request(stream, ReadFrom::Earliest, as_of);
         async move {
             let mut session = node.read_view(request, ViewRequest::new(ReadView::Compacted, None)).await?;
             let mut values = Vec::new();
