@@ -2,14 +2,18 @@
 
 use std::time::Duration;
 
-use duramen_client::{Client, ErrorCode, ReadFrom, ReadOptions};
-use duramen_types::{Clock as _, Offset, StreamName, SystemClock};
+use duramen_client::{Client, ErrorCode, ReadFrom, ReadOptions, TransactionPartition};
+use duramen_types::{Clock as _, HybridTime, Offset, StreamName, SystemClock};
 use rusqlite::types::Value;
+use tokio::time::timeout;
 
 use crate::extract::{self, Change};
 use crate::partition_reader::{PartitionReader, ReadEnd};
 use crate::source::Partition;
 use crate::{Counters, Error, Schema, Source};
+
+const LIST_TIMEOUT: Duration = Duration::from_secs(1);
+const MAX_LISTED: u32 = 1000;
 
 /// How far a table is behind its stream.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -40,9 +44,14 @@ pub async fn compare(client: &Client, partitions: &[Partition]) -> Result<Lag, E
     Ok(lag)
 }
 
-/// Like [`compare`], but also looks for rescued records.
+/// Like [`compare`], but also looks for open transactions and rescued records.
 pub async fn lag(client: &Client, partitions: &[Partition]) -> Result<Lag, Error> {
     let mut lag = compare(client, partitions).await?;
+    if lag.records > 0
+        && let Some(since) = held_since(client, partitions).await
+    {
+        lag.time = lag.time.max(SystemClock::new().now().since(since));
+    }
     for name in partitions.iter().filter_map(|partition| partition.name.rescued()) {
         match client.describe_stream(&name).await {
             Ok(info) if info.tail > info.first_readable => lag.rescued.push(name),
@@ -51,6 +60,21 @@ pub async fn lag(client: &Client, partitions: &[Partition]) -> Result<Lag, Error
         }
     }
     Ok(lag)
+}
+
+/// The time since which an open transaction has held records back.
+async fn held_since(client: &Client, partitions: &[Partition]) -> Option<HybridTime> {
+    let behind = || partitions.iter().filter(|partition| partition.backlog() > 0);
+    let is_followed = |held: &TransactionPartition| {
+        behind()
+            .any(|own| own.position.partition == held.partition && own.name.topic().as_str() == held.topic)
+    };
+    // The list needs all shards, a recent node and a token for all of the transaction's topics. The last append is a bound without them.
+    let listed =
+        timeout(LIST_TIMEOUT, client.list_transactions(MAX_LISTED, None)).await.ok().and_then(Result::ok);
+    let holding =
+        listed.into_iter().flat_map(|page| page.items).filter(|open| open.partitions.iter().any(is_followed));
+    holding.map(|open| open.started).chain(behind().map(|partition| partition.info.last_append)).min()
 }
 
 /// How well a schema fits some records.
