@@ -6,7 +6,7 @@ import codes
 import pytest
 from batches import batch
 from cluster import Cluster
-from confluent_kafka import Consumer, ConsumerGroupType
+from confluent_kafka import Consumer, ConsumerGroupType, TopicPartition
 from confluent_kafka.admin import AdminClient
 from java_clients import JavaConsumer
 from librdkafka import GroupConsumer, deliver, new_producer, share
@@ -115,5 +115,24 @@ def test_running_members_skip_nothing_when_offsets_are_reused(tmp_path, topic, e
             client.produce(topic, batch(["new"] * 5))
             for member in librdkafka, java:
                 wait_until_equal(lambda member=member: {offset for offset, value in member.records() if value == "new"}, set(range(5)))
-            client.produce(topic, batch(["commit"]))
-            wait_until_equal(lambda: client.committed("librdkafka"), {0: (6, "")})
+
+
+def test_librdkafka_commits_with_the_large_epochs_of_a_restored_cluster(tmp_path, topic, group):
+    with Node(tmp_path) as node, RawClient(node.kafka) as client:
+        node.append(topic, ["commit"])
+        node.ctl("restore-point", "create", "point")
+        node.restore("point")
+        node.start()
+        with GroupConsumer(node.kafka, group, topic, NEW):
+            wait_until_equal(lambda: client.committed(group), {0: (1, "")})
+
+
+def test_consumer_that_never_joins_commits_in_a_transaction(node, client, topic, group):
+    node.append(topic, ["value"])
+    with Consumer(NEW | {"bootstrap.servers": node.kafka, "group.id": group}) as consumer:
+        producer = new_producer(node.kafka, {"transactional.id": topic})
+        producer.init_transactions(DEADLINE_SECONDS)
+        producer.begin_transaction()
+        producer.send_offsets_to_transaction([TopicPartition(topic, 0, 1)], consumer.consumer_group_metadata(), DEADLINE_SECONDS)
+        producer.commit_transaction(DEADLINE_SECONDS)
+    wait_until_equal(lambda: client.committed(group), {0: (1, "")})

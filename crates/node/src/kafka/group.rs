@@ -250,6 +250,10 @@ impl<W> Group<W> {
 
     /// Unlike [`Self::check_commit`], it accepts a commit during a rebalance, because the next owner waits for pending offsets.
     pub(crate) fn check_transactional_commit(&self, member: MemberRef<'_>) -> Result<()> {
+        // With the consumer protocol, even a consumer that never joins has a member id.
+        if member.generation < 0 && self.state == GroupState::Empty {
+            return Ok(());
+        }
         identify(&self.current, member.id, member.instance)?;
         if member.generation == self.current.generation { Ok(()) } else { Err(ErrorCode::IllegalGeneration) }
     }

@@ -8,7 +8,7 @@ use duramen_api::StreamRef;
 use duramen_types::kafka::{SubscribedTopic, Subscription};
 use duramen_types::{StreamName, TenantName};
 use parking_lot::Mutex;
-use regex::{Regex, RegexBuilder};
+use regex::bytes::{Regex, RegexBuilder};
 use tokio::time::Instant;
 
 use super::metadata::SYNC_TIMEOUT;
@@ -56,7 +56,7 @@ impl TopicMatcher {
                 all.iter()
                     .chain(previous.keys())
                     .chain(&StreamName::parse(OFFSETS_TOPIC))
-                    .filter(|name| pattern.is_match(name.as_str()) && may_read(name))
+                    .filter(|name| pattern.is_match(name.as_str().as_bytes()) && may_read(name))
                     .cloned(),
             );
         }
@@ -104,8 +104,52 @@ fn compile(pattern: &str) -> KafkaResult<Regex> {
         return Err(ErrorCode::InvalidRegularExpression
             .with(format!("a pattern may have at most {MAX_PATTERN_BYTES} bytes")));
     }
-    let build = |pattern: &str| RegexBuilder::new(pattern).size_limit(MAX_COMPILED_BYTES).build();
+    let pattern = &from_re2(pattern);
+    let build =
+        |pattern: &str| RegexBuilder::new(pattern).unicode(false).size_limit(MAX_COMPILED_BYTES).build();
     // The first attempt rejects parentheses that only the added ones would balance.
     let compiled = build(pattern).and_then(|_| build(&format!("^(?:{pattern})$")));
     compiled.map_err(|error| ErrorCode::InvalidRegularExpression.with(error.to_string()))
+}
+
+/// Rewrites what only RE2 accepts: quoted text, and a hyphen after a class such as `\w`.
+fn from_re2(mut rest: &str) -> String {
+    let mut pattern = String::new();
+    while let Some((before, after)) = rest.split_once('\\')
+        && let Some(escaped) = after.chars().next()
+    {
+        pattern.push_str(before);
+        rest = &after[escaped.len_utf8()..];
+        if escaped == 'Q' {
+            let (quoted, after) = rest.split_once(r"\E").unwrap_or((rest, ""));
+            pattern.push_str(&regex::escape(quoted));
+            rest = after;
+        } else {
+            pattern.extend(['\\', escaped]);
+            pattern.extend(("dswDSW".contains(escaped) && rest.starts_with('-')).then_some('\\'));
+        }
+    }
+    pattern + rest
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn patterns_have_the_syntax_of_re2() {
+        for (pattern, matching, other) in [
+            (r"\Qa.b\E.*", "a.bc", "axbc"),
+            (r"[\w-.]+1", "a-b.1", "a-b.12"),
+            (r"a\w{1,249}", "ab", "a"),
+            (r"\d-x", "1-x", "1x"),
+        ] {
+            let compiled = compile(pattern).unwrap();
+            assert!(
+                compiled.is_match(matching.as_bytes()) && !compiled.is_match(other.as_bytes()),
+                "{pattern}"
+            );
+        }
+        assert!(compile("a)(b").is_err() && compile("a\\").is_err());
+    }
 }

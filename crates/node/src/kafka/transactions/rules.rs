@@ -136,9 +136,11 @@ impl Ongoing {
         };
         // After a restore, what looks like a retry may belong to a discarded transaction.
         if producer == decision.producer && producer != decision.next && !last.is_retired {
-            // Nothing repeats a timeout or a takeover, or a zombie would learn the new epoch.
+            // Nothing repeats a takeover or a forced abort, or a zombie would learn the new epoch.
             return match (request.cause(), decision.cause) {
                 (wanted, decided) if wanted == decided => Ok(Admission::Repeated),
+                // No other instance has the new epoch, so the producer may continue once it has given the transaction up.
+                (Cause::Abort, Cause::Timeout) if !request.is_end_of_version_1() => Ok(Admission::Repeated),
                 (Cause::Commit, Cause::Abort) | (Cause::Abort, Cause::Commit) => {
                     Err(ErrorCode::InvalidTxnState)
                 }

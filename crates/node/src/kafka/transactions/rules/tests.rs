@@ -33,6 +33,7 @@ fn old_epoch_can_only_repeat_its_own_request() {
         (ABORT, COMMIT, Err(ErrorCode::InvalidTxnState)),
         (COMMIT, ABORT, Err(ErrorCode::InvalidTxnState)),
         (COMMIT, TIMEOUT, Err(ErrorCode::InvalidTxnState)),
+        (TIMEOUT, ABORT, Ok(Admission::Repeated)),
         (TIMEOUT, COMMIT, Err(ErrorCode::ProducerFenced)),
         (TIMEOUT, OLD_COMMIT, Err(ErrorCode::ProducerFenced)),
         (TAKEOVER, ABORT, Err(ErrorCode::ProducerFenced)),
