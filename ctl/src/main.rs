@@ -112,7 +112,12 @@ async fn run(cli: &Cli, to: &Connection) -> Result<(), CommandError> {
         }
         Command::Read { args, .. } => {
             let request = read::Request::new(args, json)?;
-            read::run(&connect(to).await?, &request, waiter).await
+            let client = connect(to).await?;
+            read::run(&client, &request, waiter).await?;
+            if args.as_of.is_none() && !args.follow {
+                transaction::note_held_records(&client, &args.stream, to).await;
+            }
+            Ok(())
         }
         Command::Search { args, .. } => search::run(&connect(to).await?, args, to, waiter).await,
         Command::Stream { command, .. } => {

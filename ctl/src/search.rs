@@ -71,6 +71,9 @@ pub async fn run(
     }
     let advice = "check the name with `duramenctl stream list`; to search a deleted topic, add --as-of TIME";
     result.map_err(|error| error.with_advice_for(ErrorCode::UnknownStream, advice))?;
+    if args.as_of.is_none() {
+        crate::transaction::note_held_records(client, &args.topic, to).await;
+    }
     search.incomplete.map_or(Ok(()), |reason| {
         let what = format!("matches may be missing, because {}", crate::output::visible(&reason));
         Err(CommandError::failed(

@@ -1,11 +1,13 @@
 //! The `transaction` commands.
 
 use std::collections::BTreeSet;
+use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use duramen_client::{Client, ErrorCode, TransactionInfo, when};
-use duramen_types::counted;
+use duramen_types::{StreamName, counted};
 use serde_json::{Value, json};
+use tokio::time::timeout;
 
 use crate::catalog::{PAGE_SIZE, all_pages};
 use crate::cli::TransactionCommand;
@@ -15,24 +17,54 @@ use crate::error::CommandError;
 use crate::output::{self, visible};
 use crate::request;
 
+const NOTE_TIMEOUT: Duration = Duration::from_secs(1);
+const LIST_ADVICE: &str = "see the open ones with `duramenctl transaction list`";
+
 pub async fn run(client: &Client, command: &TransactionCommand, to: &Connection) -> Result<(), CommandError> {
     let result = match command {
-        TransactionCommand::List => list(client, to).await,
+        TransactionCommand::List => fetch(client, to).await.and_then(|open| show(&open, to)),
         TransactionCommand::Abort { id, yes } => abort(client, id, *yes, to).await,
     };
     result.map_err(|error| {
-        error.with_advice_for(ErrorCode::Unimplemented, "upgrade all nodes to release 0.4.0").with_advice_for(
-            ErrorCode::InvalidArgument,
-            "see the open ones with `duramenctl transaction list`",
-        )
+        error
+            .with_advice_for(ErrorCode::Unimplemented, "upgrade all nodes to release 0.4.0")
+            .with_advice_for(ErrorCode::InvalidArgument, LIST_ADVICE)
     })
 }
 
-async fn list(client: &Client, to: &Connection) -> Result<(), CommandError> {
+/// Tells a person why a read of the topic has ended early. It is only a hint, so failures are ignored.
+pub async fn note_held_records(client: &Client, stream: &StreamName, to: &Connection) {
+    if to.as_json || !std::io::stderr().is_terminal() {
+        return;
+    }
+    let Ok(Ok(page)) = timeout(NOTE_TIMEOUT, client.list_transactions(PAGE_SIZE, None)).await else { return };
+    let topic = stream.topic();
+    let held = |open: &TransactionInfo| -> u64 {
+        open.partitions
+            .iter()
+            .filter(|partition| partition.topic == topic.as_str())
+            .map(|partition| partition.held_records)
+            .sum()
+    };
+    if let Some(open) = page.items.iter().filter(|open| held(open) > 0).min_by_key(|open| open.started) {
+        eprintln!(
+            "note: the open transaction {} holds back {} of {topic}; see `duramenctl transaction list`",
+            visible(&open.transactional_id),
+            counted(held(open), "record")
+        );
+    }
+}
+
+/// The oldest one is first.
+async fn fetch(client: &Client, to: &Connection) -> Result<Vec<TransactionInfo>, CommandError> {
     let pages =
         all_pages(async |page: Option<String>| client.list_transactions(PAGE_SIZE, page.as_deref()).await);
     let mut open = request(to, false, pages).await?;
     open.sort_by_key(|transaction| transaction.started);
+    Ok(open)
+}
+
+fn show(open: &[TransactionInfo], to: &Connection) -> Result<(), CommandError> {
     if to.as_json {
         return open.iter().try_for_each(|transaction| output::json(&to_json(transaction)));
     }
@@ -48,6 +80,16 @@ async fn list(client: &Client, to: &Connection) -> Result<(), CommandError> {
 
 async fn abort(client: &Client, id: &str, is_confirmed: bool, to: &Connection) -> Result<(), CommandError> {
     if !is_confirmed {
+        let mut open = fetch(client, to).await?;
+        open.retain(|transaction| transaction.transactional_id == id);
+        if open.is_empty() {
+            return Err(CommandError::failed(
+                "invalid_argument",
+                format!("{} has no open transaction", visible(id)),
+                LIST_ADVICE,
+            ));
+        }
+        show(&open, to)?;
         confirm(
             "abort",
             &format!("Abort the open transaction of {}, and discard its records?", visible(id)),

@@ -170,6 +170,7 @@ def test_linked_rollback_takes_back_a_chain_and_can_be_undone(node, client, appl
         application.roll_back(good)
     plan = application.roll_back(good, "--linked", "--dry-run")
     assert set(plan["linked_topics"]) == {application.changelog, downstream.output, downstream.changelog}
+    assert f"{application.output} is also an input" in str(plan["warnings"])
     assert plan["linked_groups"] == [application.name, downstream.name]
     assert downstream.roll_back(now(), "--linked", "--dry-run")["linked_topics"] == []
 
@@ -293,9 +294,9 @@ def test_linked_rollback_aborts_pending_offsets(application):
 
 def test_linked_rollback_needs_the_tombstones_of_its_inputs(node, client, topic):
     client.create(topic, 1, EAGER)
+    application = Application(node, client, topic, source=topic)
     good = now()
     write(node.kafka, topic, [("key", "value"), ("key", None), ("other", "value")])
-    application = Application(node, client, topic, source=topic)
     application.process("bad", 3).commit()
     wait_for("a pass", lambda: 0 not in fetch_all(client, topic))
     with pytest.raises(CommandError, match="undo its compaction first"):
@@ -324,14 +325,15 @@ def test_linked_rollback_covers_deleted_groups_and_topics(node, client, applicat
 
 
 def test_undo_takes_groups_back_before_records_that_the_rollback_had_hidden(node, client, topic):
-    client.create(topic)
+    client.create(topic, 2)
     producer = RawProducer(client, topic).write(topic, "debit")
     undecided = now()
-    producer.commit()
+    producer.write(topic, "credit", [1]).commit()
+    client.commit(topic, topic, 0)
     output = node.ctl("stream", "restore", topic, "--replace", "--as-of", undecided, "--yes")
     client.commit(topic, topic, 1)
     undo(node, output)
-    assert (read_committed(node, topic), client.committed(topic)) == (["debit"], {0: (0, "")})
+    assert (fetch_committed(client, topic), client.committed(topic)[0]) == (["debit"], (0, ""))
 
 
 def test_undelete_warns_of_dropped_pending_offsets(node, client, application):
@@ -365,3 +367,12 @@ def test_linked_rollback_needs_an_input_that_was_unread_at_that_time(node, clien
     node.ctl("stream", "restore", application.input, "--keep-new")
     application.roll_back(good, "--linked")
     application.assert_has([])
+
+
+def test_rollback_of_an_unchanged_input_can_be_undone(node, application):
+    before = now()
+    application.process("value", 1).commit()
+    output = node.ctl("stream", "restore", application.input, "--replace", "--as-of", before, "--yes", "--linked")
+    application.assert_has([])
+    undo(node, output)
+    application.assert_has(["value"])

@@ -1,7 +1,10 @@
 """The transaction protocol, and what each kind of reader gets."""
 
 import json
+import os
 import random
+import subprocess
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
 from urllib.request import urlopen
@@ -16,11 +19,11 @@ from java_clients import JavaConsumer
 from librdkafka import GroupConsumer, deliver, new_producer
 from member import StaticMember
 from node import BINARIES, CLIENT_PORT, Node
-from processes import DEADLINE_SECONDS, CommandError, start, wait_for, wait_until_equal
+from processes import DEADLINE_SECONDS, ENVIRONMENT, CommandError, start, wait_for, wait_until_equal
 from python_client import PythonConsumer
 from raw import LATEST, TIMEOUT_MS, RawClient, fetch_request
 from store import Store
-from test_compaction import restore_tool, rows
+from test_compaction import now, restore_tool, rows
 from transactional import RawProducer, fetch_committed, read_committed, values_of, wait_for_markers
 from wire import Connection
 
@@ -97,6 +100,8 @@ def test_aborted_producer_is_fenced(node, client, topic, version, cause):
     if cause == "takeover":
         assert RawProducer(client, topic).epoch == 1
     elif cause == "operator":
+        with pytest.raises(CommandError, match=r"(?s)Ongoing.*--yes"):
+            node.ctl("transaction", "abort", topic)
         assert len(node.ctl_json("transaction", "abort", topic, "--yes")[0]["partitions"]) == 3
     elif cause == "markers":
         marker = {"producer_id": zombie.id, "producer_epoch": 0, "topics": [{"name": topic, "partition_indexes": [1]}]}
@@ -104,9 +109,11 @@ def test_aborted_producer_is_fenced(node, client, topic, version, cause):
     wait_until_equal(lambda: read_committed(node, topic), ["plain"])
     with rejected(codes.INVALID_PRODUCER_EPOCH):
         zombie.send(topic, {0: zombie.batch(topic, "late")})
-    for request in zombie.commit, zombie.abort, lambda: client.call("InitProducerId", 4, transaction_timeout_ms=1000, **zombie.identity):
+    for request in zombie.commit, lambda: client.call("InitProducerId", 4, transaction_timeout_ms=1000, **zombie.identity):
         with rejected(codes.PRODUCER_FENCED):
             request()
+    with nullcontext() if (cause, version) == ("timeout", 2) else rejected(codes.PRODUCER_FENCED):
+        zombie.abort()
 
 
 @both_versions
@@ -227,7 +234,7 @@ def test_paged_aborts_stay_hidden_in_every_tier_and_copy(tmp_path, topic):
         assert values_of(restore_tool(node, "export", "--branch", "main", "--latest", topic)) == expected
         node.start()
         assert_readers_get(node, client, topic, expected)
-        node.ctl("stream", "restore", topic, "--restore-point", "end", "--as", "copy")
+        node.ctl("stream", "restore", topic, "--as-of", now(), "--as", "copy")
         assert_readers_get(node, client, "copy", expected)
         restore_tool(node, "verify", "--full")
 
@@ -276,14 +283,31 @@ def test_continued_search_ends_where_its_first_page_would(node, client, topic):
 
 def test_table_follower_waits_behind_a_large_open_transaction(node, client, topic, tmp_path):
     client.create(topic)
-    producer = RawProducer(client, topic)
+    producer = RawProducer(client, topic).write(topic, "first", key="key")
+    opened = time.monotonic()
     for _ in range(20):
         producer.write(topic, random.randbytes(450_000).hex(), key="key")
     log = tmp_path / "follower.log"
     follower = start(log, BINARIES / "duramenctl", f"--endpoint={node.host}:{CLIENT_PORT}", "table", "follow", "table.db", "--topic", topic)
     try:
         wait_for("the follower to wait", lambda: "following" in log.read_text())
+        waited = time.monotonic() - opened
+        producer.write(topic, "recent", key="key")
+        assert node.ctl_json("table", "status", tmp_path / "table.db")[0]["lag_seconds"] >= waited
     finally:
         follower.kill()
         follower.wait()
         producer.abort()
+
+
+@pytest.mark.parametrize("command", ["read", "search"])
+def test_terminal_is_told_why_records_are_missing(node, client, topic, command):
+    client.create(topic)
+    producer = RawProducer(client, topic).write(topic, "open")
+    screen, terminal = os.openpty()
+    arguments = [BINARIES / "duramenctl", f"--endpoint={node.host}:{CLIENT_PORT}", command, topic]
+    subprocess.run(arguments, stderr=terminal, env=ENVIRONMENT, timeout=DEADLINE_SECONDS, check=True)
+    os.write(terminal, b"\nend\n")
+    with open(screen) as lines, open(terminal):
+        assert "holds back 1 record" in "".join(iter(lines.readline, "end\n"))
+    producer.abort()

@@ -189,25 +189,25 @@ pub fn outcome(plan: &RestorePlan, args: &RestoreArgs, to: &Connection) -> Resul
             if let Some(token) = &restore.fencing_token {
                 output::line(&format!("Its new fencing token is {token}"))?;
             }
-            if restore.discarded.is_empty() {
-                return Ok(());
-            }
             let as_of = as_of_just_before(ended);
+            let linked = if is_linked(plan) { " --linked" } else { "" };
+            let undo = suggested("stream restore", stream, &format!("{as_of} --replace{linked}"), to);
+            if restore.discarded.is_empty() {
+                return if is_linked(plan) {
+                    output::line(&format!("Within the recovery window, you can undo this restore:\n  {undo}"))
+                } else {
+                    Ok(())
+                };
+            }
             let from = match restore.partitions {
                 1 => format!(" --from {}", restore.discarded.start),
                 _ => " --partition 0".to_owned(),
             };
             let each = if restore.partitions > 1 { " in each partition" } else { "" };
             output::line(&format!(
-                "Discarded {}. Within the recovery window, you can read them{each}, or undo this restore:\n  {}\n  {}",
+                "Discarded {}. Within the recovery window, you can read them{each}, or undo this restore:\n  {}\n  {undo}",
                 records_of(restore, &restore.discarded),
                 suggested("read", stream, &format!("{as_of}{from}"), to),
-                suggested(
-                    "stream restore",
-                    stream,
-                    &format!("{as_of} --replace{}", if is_linked(plan) { " --linked" } else { "" }),
-                    to
-                ),
             ))
         }
         _ => Ok(()),

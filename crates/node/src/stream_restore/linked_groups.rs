@@ -32,11 +32,11 @@ pub(super) struct OffsetPlan {
 
 impl OffsetPlan {
     pub(super) fn describe(&self, group: &CursorName) -> String {
-        let replayed = counted(self.replayed.get(group).copied().unwrap_or_default(), "input record");
-        let effect = format!(
-            "Group {:?} gets its offsets of that time, and processes {replayed} again.",
-            group.as_str()
-        );
+        let replay = match self.replayed.get(group) {
+            None | Some(0) => String::new(),
+            Some(count) => format!(", and processes {} again", counted(*count, "input record")),
+        };
+        let effect = format!("Group {:?} gets its offsets of that time{replay}.", group.as_str());
         match self.offsets.iter().filter(|((name, _), offset)| name == group && offset.is_none()).count() {
             0 => effect,
             count => format!(
@@ -169,7 +169,7 @@ impl LinkedGroups<'_> {
                     plan.compacted.insert(stream.name.topic());
                 }
                 *plan.replayed.entry(group.clone()).or_default() +=
-                    current.map_or(stream.next, |current| current.offset).since(start);
+                    current.map_or(0, |current| current.offset.since(start));
             }
             plan.offsets.insert((group.clone(), stream.name.clone()), restored);
         }

@@ -1,5 +1,7 @@
 //! Decides what a rollback does about the transactions that have committed since the restored time.
 
+use std::collections::BTreeSet;
+
 use duramen_api::{Code, Error, RestoreRequest, Result, StreamEvent, StreamRef, TopicRestorePlan};
 use duramen_types::transaction::{Footprint, Rollback, RollbackRole};
 use duramen_types::{HybridTime, RestoreMode, StreamEventKind, StreamName, counted};
@@ -77,13 +79,18 @@ impl RollbackPlan {
             member.dry_run = true;
             let discarded =
                 restores.start(&member, &source, Detail::TotalsOnly, None).await?.plan.restore.discarded;
-            warnings.push(format!(
-                "Topic {name} is rolled back too, and discards {}.",
-                counted(discarded.end.since(discarded.start), "record")
-            ));
+            let discarded = counted(discarded.end.since(discarded.start), "record");
+            warnings.push(match restores.states().query(&member.stream, LiveId).await? {
+                Some(_) => format!("Topic {name} is rolled back too, and discards {discarded}."),
+                None => format!("Topic {name} was deleted, and is brought back."),
+            });
         }
         let offsets = groups.plan(time).await?;
         warnings.extend(footprint.groups.iter().map(|group| offsets.describe(group)));
+        let read = BTreeSet::from_iter(offsets.offsets.keys().map(|(_, partition)| partition.topic()));
+        warnings.extend(read.intersection(&footprint.topics).map(|name| {
+            format!("Topic {name} is also an input. If other producers write to it, their later records are discarded, and not processed again.")
+        }));
         warnings.extend(offsets.compacted.iter().map(|name| {
             format!("The input {name} was compacted since then, so only the latest record of each key is processed again.")
         }));

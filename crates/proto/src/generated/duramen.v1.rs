@@ -163,7 +163,7 @@ pub struct Record {
 /// A record that was read from a stream.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StoredRecord {
-    /// The record's position in its stream. Only compaction leaves gaps between offsets.
+    /// The record's position in its stream. Only compaction and aborted transactions leave gaps.
     #[prost(uint64, tag = "1")]
     pub offset: u64,
     /// The record's timestamp, in milliseconds since 1970.
