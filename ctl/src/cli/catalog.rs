@@ -141,7 +141,7 @@ pub enum StreamCommand {
         "duramenctl stream restore orders --as-of -15m --replace",
         "# Roll back the offsets of its consumer groups too",
         "duramenctl stream restore orders --as-of -15m --replace --restore-cursors",
-        "# Roll back an exactly-once application, with its outputs, state and offsets",
+        "# Roll back a whole exactly-once application",
         "duramenctl stream restore totals --as-of -15m --replace --linked",
         "# Undo the last trim",
         "duramenctl stream restore orders --untrim",

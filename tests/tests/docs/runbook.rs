@@ -360,6 +360,7 @@ fn runbook_commands_succeed() -> Result<()> {
                 "Wrong clock",
                 "Stream restore stalled",
                 "Compaction stalled",
+                "Transaction stuck",
                 "Tokens and limits for a new node"
             ],
         "no commands are in {without:?}"

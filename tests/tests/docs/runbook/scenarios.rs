@@ -64,6 +64,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario::inline("Drill failed"),
     Scenario::inline("Stream restore stalled"),
     Scenario::inline("Compaction stalled"),
+    Scenario::inline("Transaction stuck"),
     Scenario::linked(
         "Emergency export",
         "export-import.md",
