@@ -89,8 +89,7 @@ pub fn rejected(stream: &StreamRef, rejection: &Rejection) -> Error {
                 .with_more(More { limit: u64::try_from(*limit).ok(), ..More::default() })
         }
         Rejection::Restoring(_) => restoring(stream),
-        Rejection::StaleCoordinator | Rejection::StaleTransaction => error(Code::Unavailable, rejection.to_string()),
-        Rejection::OpenTransaction => error(Code::InvalidArgument, format!("stream {stream}: {rejection}")),
+        Rejection::StaleCoordinator => error(Code::Unavailable, rejection.to_string()),
         Rejection::RestoreDecided => error(Code::InvalidArgument, format!("topic {stream}: {rejection}")),
         Rejection::WrongShard(_) => error(Code::Internal, format!("stream {stream}: {rejection}")),
     }

@@ -93,14 +93,11 @@ pub enum Rejection {
     /// The restore with this id is about to replace the stream, or has just replaced it.
     #[error("the stream is being restored")]
     Restoring(StreamId),
-    #[error("the group's coordinator has changed")]
+    /// The request was admitted by a deposed coordinator, or its producer's transaction has begun or ended since.
+    #[error("the coordinator or the transaction has changed since the request was admitted; try again")]
     StaleCoordinator,
     #[error("the restore is swapping its partitions in, and can no longer be cancelled")]
     RestoreDecided,
-    #[error("the transaction has ended, or the request was delayed for too long; try again")]
-    StaleTransaction,
-    #[error("the producer has an open transaction, so it can't append outside of it")]
-    OpenTransaction,
 }
 
 /// An entry doesn't continue this shard's log. This indicates corruption or a bug in the caller.

@@ -53,7 +53,7 @@ impl Transactions {
             None => {
                 // An abort would hide it, if it came between two batches of the transaction.
                 let is_open = batch.producer.is_some_and(|producer| self.open.has_producer(producer.id));
-                stream.append(time, batch, if is_open { Err(Rejection::OpenTransaction) } else { Ok(()) })
+                stream.append(time, batch, if is_open { Err(Rejection::StaleCoordinator) } else { Ok(()) })
             }
             Some(BatchRole::Write(ticket)) => {
                 let outcome = stream.append(time, batch, self.open.check(ticket, time));
@@ -65,7 +65,7 @@ impl Transactions {
             Some(BatchRole::Page(page)) => {
                 let aborted = self.aborted.get_mut(&batch.stream);
                 if !aborted.is_some_and(|aborted| Arc::make_mut(aborted).add_page(page, base)) {
-                    return BatchOutcome::Rejected(Rejection::StaleTransaction);
+                    return BatchOutcome::Rejected(Rejection::StaleCoordinator);
                 }
                 stream.accept(time, batch);
                 BatchOutcome::Appended { base }
@@ -132,7 +132,7 @@ pub(crate) fn apply(
 ) -> Result<(), Rejection> {
     let own = &mut state.transactions;
     match step {
-        Step::Decide { term, .. } if *term != entry_term => return Err(Rejection::StaleTransaction),
+        Step::Decide { term, .. } if *term != entry_term => return Err(Rejection::StaleCoordinator),
         Step::Decide { decision, .. } => {
             own.decisions.decide(decision, time)?;
             if decision.cause == Cause::Commit {

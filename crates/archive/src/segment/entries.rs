@@ -66,7 +66,7 @@ pub struct Location {
 }
 
 impl RejectionCode {
-    const MAX_CODE: u8 = 20;
+    const MAX_CODE: u8 = 17;
 
     pub const fn get(self) -> u8 {
         self.0
@@ -92,8 +92,6 @@ impl RejectionCode {
             Rejection::Restoring(_) => 16,
             Rejection::StaleCoordinator => 17,
             Rejection::RestoreDecided => 18,
-            Rejection::StaleTransaction => 19,
-            Rejection::OpenTransaction => 20,
         })
     }
 }

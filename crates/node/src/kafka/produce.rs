@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use duramen_api::{Code, Error, StreamRef, invalid_batch};
-use duramen_state::{Participant, Rejection};
+use duramen_state::Participant;
 use duramen_types::batch::{self, Batch, Codec, Limits, TimestampType};
 use duramen_types::transaction::{BatchRole, ProducerEpoch, Ticket};
 use duramen_types::{
@@ -221,7 +221,8 @@ impl Producing {
         if !is_transactional
             && batch.producer().is_some_and(|producer| state.transactions().open.has_producer(producer.id))
         {
-            return Err(ErrorCode::InvalidTxnState.with(Rejection::OpenTransaction.to_string()));
+            return Err(ErrorCode::InvalidTxnState
+                .with("the producer has an open transaction, so it can't append outside of it"));
         }
         let topic = state.kafka().topics.of(found.id, stream);
         let mut limits = self.directory.local.settings.limits;

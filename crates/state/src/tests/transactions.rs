@@ -12,7 +12,7 @@ use super::{Driver, header, produced, stream_name, tenant};
 use crate::{BatchOutcome, ControlResult, Participant, Rejection, Settlement, ShardState};
 
 const SHARD: ShardId = ShardId::new(1);
-const STALE: BatchOutcome = BatchOutcome::Rejected(Rejection::StaleTransaction);
+const STALE: BatchOutcome = BatchOutcome::Rejected(Rejection::StaleCoordinator);
 
 fn setup() -> (Driver, StreamId) {
     let mut driver = Driver::new();
@@ -111,7 +111,7 @@ fn plain_batch_inside_a_transaction_is_rejected() {
     write(&mut driver, stream, ticket(7, 1), 0);
     assert_eq!(
         driver.append(produced(stream, 1, 7, 0, 1)),
-        BatchOutcome::Rejected(Rejection::OpenTransaction)
+        BatchOutcome::Rejected(Rejection::StaleCoordinator)
     );
 }
 
@@ -145,9 +145,9 @@ fn transaction_is_decided_once_and_only_by_the_current_coordinator() {
     let (mut driver, _) = setup();
     decide(&mut driver, ticket(7, 0), Cause::Takeover).unwrap();
     decide(&mut driver, ticket(7, 1), Cause::Timeout).unwrap();
-    assert_eq!(decide(&mut driver, ticket(7, 1), Cause::Commit), Err(Rejection::StaleTransaction));
+    assert_eq!(decide(&mut driver, ticket(7, 1), Cause::Commit), Err(Rejection::StaleCoordinator));
     driver.term = Term::new(2);
-    assert_eq!(decide(&mut driver, ticket(7, 2), Cause::Commit), Err(Rejection::StaleTransaction));
+    assert_eq!(decide(&mut driver, ticket(7, 2), Cause::Commit), Err(Rejection::StaleCoordinator));
 }
 
 #[test]

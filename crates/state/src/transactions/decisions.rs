@@ -86,7 +86,7 @@ impl Decisions {
             }
         };
         if !follows {
-            return Err(Rejection::StaleTransaction);
+            return Err(Rejection::StaleCoordinator);
         }
         for producer in self.by_id.remove(&decision.id).iter().flat_map(LastDecision::producers) {
             self.by_producer.remove(&producer);

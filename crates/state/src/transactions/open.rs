@@ -121,7 +121,7 @@ impl OpenTransactions {
         let is_stale = time.since(ticket.issued) > TICKET_LIFETIME
             || self.highest_number(producer) > Some(number)
             || self.finished.get(&producer).is_some_and(|(finished, _)| *finished >= number);
-        if is_stale { Err(Rejection::StaleTransaction) } else { Ok(()) }
+        if is_stale { Err(Rejection::StaleCoordinator) } else { Ok(()) }
     }
 
     pub(super) fn add_records(
