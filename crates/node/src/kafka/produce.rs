@@ -86,20 +86,18 @@ impl Producing {
         acks: Acks,
         batches: Items<Bytes>,
     ) -> BoxFuture<'static, Vec<KafkaResult<Produced>>> {
-        let batches = Vec::from_iter(
-            batches
-                .into_iter()
-                .map(|item| item.and_then(|(partition, bytes)| parse(partition, bytes, writer.is_some()))),
-        );
-        let ticket = match &writer {
-            Some(writer) => Box::pin(self.ticket(writer, &batches)).await.map(Some),
-            None => Ok(None),
-        };
+        let mut transaction = writer.map(|writer| TransactionalRequest {
+            writer,
+            partitions: batches.iter().flatten().map(|(partition, _)| partition.stream.clone()).collect(),
+            issued: None,
+        });
         let mut lookup = self.directory.lookup(&View::Live);
         let mut outcomes = Vec::<Outcome>::with_capacity(batches.len());
         let mut first_batches = Vec::new();
         let mut undecided = BTreeSet::new();
         for item in batches {
+            // Parsing may copy a batch, so only one at a time may be outside the byte budget.
+            let item = item.and_then(|(partition, bytes)| parse(partition, bytes, transaction.is_some()));
             let (partition, batch) = match item {
                 Ok((partition, batch)) if !undecided.contains(&partition.stream) => (partition, batch),
                 rejected => {
@@ -111,7 +109,11 @@ impl Producing {
                 }
             };
             let producer = batch.producer();
-            let admitted = self.admit(&mut lookup, gate, &partition, batch, acks, ticket.clone()).await;
+            let ticket = match &mut transaction {
+                Some(request) => Box::pin(request.ticket(&self.directory, producer)).await.map(Some),
+                None => Ok(None),
+            };
+            let admitted = self.admit(&mut lookup, gate, &partition, batch, acks, ticket).await;
             match (producer, &admitted) {
                 (Some(producer), Ok(Admitted { is_first: true, .. })) => {
                     undecided.insert(partition.stream.clone());
@@ -137,24 +139,6 @@ impl Producing {
             gate.record(&partition, producer, outcomes[position].as_ref().err().map(|error| error.code));
         }
         Box::pin(ready(outcomes))
-    }
-
-    /// One ticket covers the whole request.
-    async fn ticket(&self, writer: &Writer, batches: &Items<Batch>) -> KafkaResult<Ticket> {
-        let valid = Vec::from_iter(batches.iter().flatten());
-        let mut producers = Vec::from_iter(valid.iter().map(|(_, batch)| {
-            batch.producer().map(|Producer { id, epoch, .. }| ProducerEpoch { id, epoch })
-        }));
-        producers.dedup();
-        let [Some(producer)] = producers[..] else {
-            return Err(ErrorCode::InvalidRecord
-                .with("the batches of a transactional request must have one producer id and epoch"));
-        };
-        let shards = valid.iter().map(|(partition, _)| self.directory.shard(&partition.stream).id).collect();
-        let targets =
-            valid.iter().map(|(partition, _)| Participant::Topic(partition.stream.name.clone())).collect();
-        let ticket = writer.ticket(&self.directory, producer, shards, targets).await;
-        ticket.map_err(|error| error.retried_as(ErrorCode::NotEnoughReplicas))
     }
 
     async fn admit(
@@ -274,6 +258,33 @@ impl Producing {
         // A request may have thousands of batches.
         tokio::task::consume_budget().await;
         validated.map_err(|error| rejected_batch(stream, &error))
+    }
+}
+
+/// One ticket covers the whole request. It is issued for the producer of the first valid batch.
+struct TransactionalRequest {
+    writer: Writer,
+    partitions: Vec<StreamRef>,
+    issued: Option<(ProducerEpoch, KafkaResult<Ticket>)>,
+}
+
+impl TransactionalRequest {
+    async fn ticket(&mut self, directory: &Directory, producer: Option<Producer>) -> KafkaResult<Ticket> {
+        let mixed = || {
+            ErrorCode::InvalidRecord
+                .with("the batches of a transactional request must have one producer id and epoch")
+        };
+        let producer =
+            producer.map(|Producer { id, epoch, .. }| ProducerEpoch { id, epoch }).ok_or_else(mixed)?;
+        if let Some((first, ticket)) = &self.issued {
+            return if *first == producer { ticket.clone() } else { Err(mixed()) };
+        }
+        let shards = self.partitions.iter().map(|stream| directory.shard(stream).id).collect();
+        let targets = self.partitions.iter().map(|stream| Participant::Topic(stream.name.clone())).collect();
+        let ticket = self.writer.ticket(directory, producer, shards, targets).await;
+        let ticket = ticket.map_err(|error| error.retried_as(ErrorCode::NotEnoughReplicas));
+        self.issued = Some((producer, ticket.clone()));
+        ticket
     }
 }
 
