@@ -41,7 +41,10 @@ pub(super) struct Candidate {
     /// Consumers may have sized their buffers by the topic's `max.message.bytes`.
     pub(super) batch_bytes: usize,
     pub(super) now: HybridTime,
+    /// They end at the last stable offset.
     pub(super) offsets: Range<Offset>,
+    pub(super) tail: Offset,
+    /// The bytes before `tail`.
     pub(super) appended_bytes: u64,
     pub(super) layout: Layout,
     pub(super) image: Option<Image>,
@@ -90,6 +93,7 @@ impl Candidate {
             batch_bytes: max_message_bytes(&topic.config).map_or(BATCH_BYTES, |limit| limit.min(BATCH_BYTES)),
             now,
             offsets: stream.trimmed..state.stable_offset(id, stream),
+            tail: stream.next,
             appended_bytes: stream.appended_bytes,
             layout: state.layout(id),
             image: image.cloned(),
@@ -214,12 +218,12 @@ impl Candidate {
 
         let (end, whole_entries_end) = self.pass_ends(reads).await?;
         let shard = Arc::clone(&self.shard);
-        let Self { id, appended_bytes, .. } = *self;
+        let Self { id, tail, appended_bytes, .. } = *self;
         let measure = move || {
             let start = summary
-                .map_or_else(|| bytes_before(&shard, id, dirty.clone(), appended_bytes), |_| clean_bytes);
+                .map_or_else(|| bytes_before(&shard, id, dirty.start..tail, appended_bytes), |_| clean_bytes);
             let share = u128::from(appended_bytes.saturating_sub(start)) * u128::from(end.since(dirty.start));
-            let estimate = share.div_ceil(dirty.end.since(dirty.start).into()) as u64;
+            let estimate = share.div_ceil(tail.since(dirty.start).into()) as u64;
             let indexed =
                 indexed_bytes_before(&shard, id, end).filter(|before| *before > start && estimate > 0);
             start..indexed.unwrap_or(start + estimate)

@@ -303,7 +303,7 @@ impl Passes {
             return Ok(bytes);
         }
         let mut bytes = stream.appended_bytes;
-        let mut later = stream.read(&self.reads, id.into(), end..stream.offsets.end);
+        let mut later = stream.read(&self.reads, id.into(), end..stream.tail);
         while let Some(read) = later.next().await.transpose()? {
             bytes = bytes.saturating_sub(read.batch.len() as u64);
             tokio::task::consume_budget().await;
