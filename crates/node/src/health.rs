@@ -60,12 +60,15 @@ impl Monitor {
         self.certificates.lock().push(certificate);
     }
 
-    /// Such a transaction can hide a commit in some of its partitions.
+    /// Whether a restore has left a transaction open or a linked rollback half done. Readers could then see a part of a commit.
     fn has_leftover_transactions(&self) -> bool {
         let start = self.local.history.id().start;
-        let mut replicas = self.local.shards.serving_replicas();
-        replicas.any(|shard| {
-            shard.local_state().transactions().open.all().values().any(|open| open.opened <= start)
+        self.local.shards.serving_replicas().any(|shard| {
+            let state = shard.local_state();
+            let opened = state.transactions().open.all().values().map(|open| open.opened);
+            let decided =
+                state.restores().jobs().values().filter_map(|job| job.spec.extension.rollback()?.decided);
+            opened.chain(decided).any(|time| time <= start)
         })
     }
 
@@ -88,7 +91,8 @@ impl Monitor {
                 if self.local.uptime() < MAX_SETTLING_TIME && self.has_leftover_transactions() {
                     return (
                         Condition::Unhealthy,
-                        "the transactions that the restore has left open are being ended".to_owned(),
+                        "the transactions and rollbacks that the restore has left open are being ended"
+                            .to_owned(),
                     );
                 }
                 let without = self
