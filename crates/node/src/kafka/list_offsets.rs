@@ -1,10 +1,13 @@
 //! Finds an offset by its position or by a timestamp.
 
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_api::{Code, Error, StreamRef};
-use duramen_types::{HybridTime, Offset};
+use duramen_state::Selection;
+use duramen_types::{HybridTime, Offset, TenantName};
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _, stream};
 use tokio::time::{Instant, timeout_at};
@@ -17,6 +20,7 @@ use crate::topics::lookup::Located;
 const MAX_CONCURRENT_SEARCHES: usize = 16;
 /// A client gets a former tail only once, so the response must arrive before the client gives up.
 const FORMER_TAIL_TIMEOUT: Duration = Duration::from_secs(5);
+const FORMER_STATE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
@@ -43,6 +47,43 @@ pub struct FoundOffset {
 }
 
 type Search = KafkaResult<(StreamRef, Located, OffsetQuery)>;
+
+/// Makes each search for a former tail end at the last stable offset of that time, where a `read_committed` consumer has started.
+///
+/// If the state of that time is unavailable, the search goes back by the longest timeout of a transaction instead.
+pub(crate) async fn include_formerly_open(reads: &Reads, searches: &mut [Search], max_timeout: Duration) {
+    let deadline = Instant::now() + FORMER_STATE_TIMEOUT;
+    let mut has_commits = BTreeMap::new();
+    let mut states = BTreeMap::new();
+    for (name, found, query) in searches.iter_mut().flatten() {
+        let OffsetQuery::LatestAt(time) = query else { continue };
+        if !*has_commits.entry(*time).or_insert_with(|| has_commits_after(reads, &name.tenant, *time)) {
+            continue;
+        }
+        let state = match states.entry((found.shard.id, *time)) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(unknown) => {
+                let selection = Selection::Tenant(name.tenant.clone());
+                let load = reads.as_of.state_at_log_time((&found.shard).into(), selection, *time);
+                unknown.insert(timeout_at(deadline, load).await)
+            }
+        };
+        let Ok(Ok(state)) = state else {
+            *time = time.before(max_timeout);
+            continue;
+        };
+        if let Some((id, stream)) = state.find(&name.tenant, &name.name) {
+            found.tail = found.tail.min(state.stable_offset(id, stream)).max(found.first);
+        }
+    }
+}
+
+/// Only a single node searches for former tails, so it has all shards.
+fn has_commits_after(reads: &Reads, tenant: &TenantName, time: HybridTime) -> bool {
+    reads.local.shards.data_replicas().iter().any(|shard| {
+        shard.local_state().transactions().links.after(tenant, time).is_none_or(|links| !links.is_empty())
+    })
+}
 
 /// Returns one result for each search, in order. It is `None` if no record or epoch matches.
 pub(crate) fn find_all(

@@ -192,7 +192,12 @@ impl Client<'_> {
                 (key, original)
             }));
         }
-        let results = list_offsets::find_all(self.session.guard.node().0.reads.clone(), searches).await;
+        let reads = &self.session.guard.node().0.reads;
+        if isolation == Isolation::ReadCommitted {
+            let max_timeout = self.kafka().transactions.coordinator.max_timeout;
+            list_offsets::include_formerly_open(reads, &mut searches, max_timeout).await;
+        }
+        let results = list_offsets::find_all(reads.clone(), searches).await;
         let has_failed = |(request, result): (&Option<_>, &KafkaResult<_>)| {
             matches!((request, result), (Some((_, OffsetQuery::Latest)), Err(_)))
         };

@@ -47,7 +47,7 @@ struct Slot {
 #[derive(Debug)]
 pub(crate) struct TransactionCoordinator {
     directory: Arc<Directory>,
-    max_timeout: Duration,
+    pub(crate) max_timeout: Duration,
     slots: Mutex<BTreeMap<TransactionalId, Arc<tokio::sync::Mutex<Slot>>>>,
     markers: mpsc::UnboundedSender<(ShardId, Step)>,
     unsent_markers: tokio::sync::Mutex<mpsc::UnboundedReceiver<(ShardId, Step)>>,
