@@ -27,6 +27,7 @@ pub(crate) mod maintenance;
 pub(crate) mod metadata;
 pub(crate) mod misdirection;
 pub(crate) mod offsets;
+pub(crate) mod pattern;
 pub(crate) mod position_reset;
 pub(crate) mod produce;
 pub(crate) mod restart_watch;

@@ -8,11 +8,11 @@ use duramen_api::StreamRef;
 use duramen_types::kafka::{SubscribedTopic, Subscription};
 use duramen_types::{StreamName, TenantName};
 use parking_lot::Mutex;
-use regex::bytes::{Regex, RegexBuilder};
 use tokio::time::Instant;
 
+use super::KafkaResult;
 use super::metadata::SYNC_TIMEOUT;
-use super::{ErrorCode, KafkaResult};
+use super::pattern::Pattern;
 use crate::query::ShardQuery as _;
 use crate::query::topic::TopicNames;
 use crate::topics::admin;
@@ -20,8 +20,6 @@ use crate::topics::excerpts::Freshness;
 use crate::topics::lookup::{Directory, OFFSETS_TOPIC};
 use crate::topics::past::View;
 
-const MAX_PATTERN_BYTES: usize = 4 << 10;
-const MAX_COMPILED_BYTES: usize = 2 << 20;
 const NAMES_LIFETIME: Duration = Duration::from_secs(1);
 
 /// All of a tenant's topics, or `None` if some shard is unavailable.
@@ -50,13 +48,13 @@ impl TopicMatcher {
         let previous = std::mem::take(&mut subscription.topics);
         let mut names = subscription.names.clone();
         if !subscription.pattern.is_empty() {
-            let pattern = compile(&subscription.pattern)?;
+            let pattern = Pattern::ascii(&subscription.pattern)?;
             let all = self.all_names(view, tenant).await.unwrap_or_default();
             names.extend(
                 all.iter()
                     .chain(previous.keys())
                     .chain(&StreamName::parse(OFFSETS_TOPIC))
-                    .filter(|name| pattern.is_match(name.as_str().as_bytes()) && may_read(name))
+                    .filter(|name| pattern.matches(name.as_str()) && may_read(name))
                     .cloned(),
             );
         }
@@ -95,61 +93,5 @@ impl TopicMatcher {
         let names = self.directory.known_view(tenant).await.as_ref().map(list);
         self.names.lock().insert(tenant.clone(), (Instant::now(), names.clone()));
         names
-    }
-}
-
-/// The result matches only whole names.
-fn compile(pattern: &str) -> KafkaResult<Regex> {
-    if pattern.len() > MAX_PATTERN_BYTES {
-        return Err(ErrorCode::InvalidRegularExpression
-            .with(format!("a pattern may have at most {MAX_PATTERN_BYTES} bytes")));
-    }
-    let pattern = &from_re2(pattern);
-    let build =
-        |pattern: &str| RegexBuilder::new(pattern).unicode(false).size_limit(MAX_COMPILED_BYTES).build();
-    // The first attempt rejects parentheses that only the added ones would balance.
-    let compiled = build(pattern).and_then(|_| build(&format!("^(?:{pattern})$")));
-    compiled.map_err(|error| ErrorCode::InvalidRegularExpression.with(error.to_string()))
-}
-
-/// Rewrites what only RE2 accepts: quoted text, and a hyphen after a class such as `\w`.
-fn from_re2(mut rest: &str) -> String {
-    let mut pattern = String::new();
-    while let Some((before, after)) = rest.split_once('\\')
-        && let Some(escaped) = after.chars().next()
-    {
-        pattern.push_str(before);
-        rest = &after[escaped.len_utf8()..];
-        if escaped == 'Q' {
-            let (quoted, after) = rest.split_once(r"\E").unwrap_or((rest, ""));
-            pattern.push_str(&regex::escape(quoted));
-            rest = after;
-        } else {
-            pattern.extend(['\\', escaped]);
-            pattern.extend(("dswDSW".contains(escaped) && rest.starts_with('-')).then_some('\\'));
-        }
-    }
-    pattern + rest
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn patterns_have_the_syntax_of_re2() {
-        for (pattern, matching, other) in [
-            (r"\Qa.b\E.*", "a.bc", "axbc"),
-            (r"[\w-.]+1", "a-b.1", "a-b.12"),
-            (r"a\w{1,249}", "ab", "a"),
-            (r"\d-x", "1-x", "1x"),
-        ] {
-            let compiled = compile(pattern).unwrap();
-            assert!(
-                compiled.is_match(matching.as_bytes()) && !compiled.is_match(other.as_bytes()),
-                "{pattern}"
-            );
-        }
-        assert!(compile("a)(b").is_err() && compile("a\\").is_err());
     }
 }

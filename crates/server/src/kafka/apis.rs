@@ -88,7 +88,7 @@ apis! {
     DescribeCluster(DescribeClusterRequest) 0..=1 => [Fixed(1), Since(1, &Fixed(1))];
     DescribeProducers(DescribeProducersRequest) 0..=0 => [TOPICS];
     DescribeTransactions(DescribeTransactionsRequest) 0..=0 => [TEXTS];
-    ListTransactions(ListTransactionsRequest) 0..=1 => [TEXTS, Values(&Fixed(8)), Since(1, &Fixed(8))];
+    ListTransactions(ListTransactionsRequest) 0..=2 => [TEXTS, Values(&Fixed(8)), Since(1, &Fixed(8)), Since(2, &Text)];
     ConsumerGroupHeartbeat(ConsumerGroupHeartbeatRequest) 0..=1 =>
         [Text, Text, Fixed(4), Text, Text, Fixed(4), TEXTS, Since(1, &Text), Text, Structs(&[Fixed(16), INTEGERS])];
     ConsumerGroupDescribe(ConsumerGroupDescribeRequest) 0..=1 => [TEXTS, Fixed(1)];

@@ -113,6 +113,11 @@ fn broker_settings(config: &Config, replicas: usize) -> Vec<Setting> {
             SettingType::Int,
             &(config.kafka.offsets_retention.as_secs() / 60),
         ),
+        setting(
+            "transaction.max.timeout.ms",
+            SettingType::Int,
+            &config.kafka.transaction_max_timeout.as_millis(),
+        ),
     ]
 }
 

@@ -51,7 +51,8 @@ pub(super) async fn list(
             && (producers.is_empty() || producers.contains(&listed.producer_id))
             && (request.duration_filter < 0 || age >= Some(request.duration_filter))
     };
-    let result = client.transactional_ids(true).await;
+    let pattern = request.transactional_id_pattern.as_deref().unwrap_or_default();
+    let result = client.coordinated_transactional_ids(pattern).await;
     let transactions = result.iter().flatten().filter(is_selected).map(|listed| {
         list_transactions_response::TransactionState::default()
             .with_transactional_id(StrBytes::from(listed.transactional_id.clone()).into())
@@ -71,7 +72,7 @@ pub(super) async fn describe(
     client: &Client<'_>,
     request: DescribeTransactionsRequest,
 ) -> DescribeTransactionsResponse {
-    let result = client.transactional_ids(false).await;
+    let result = client.transactional_ids().await;
     let transactions = BTreeSet::from_iter(request.transactional_ids).into_iter().map(|id| {
         let found = result.as_ref().map_err(Clone::clone).and_then(|all| {
             let position = all.binary_search_by_key(&id.as_str(), |listed| &listed.transactional_id);

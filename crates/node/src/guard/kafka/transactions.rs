@@ -7,6 +7,7 @@ use duramen_types::transaction::{ProducerEpoch, TransactionalId};
 use duramen_types::{FeatureLevel, StreamName};
 
 use super::{Admin, Append, Client, Entry, Read, Right, TopicPartition};
+use crate::kafka::pattern::Pattern;
 use crate::kafka::transactions::{Request, Writer, listing};
 use crate::kafka::{
     Broker, ErrorCode, KafkaError, KafkaResult, MemberRef, OffsetCommit, ProducerInfo, ProducerRef, Protocol,
@@ -155,14 +156,23 @@ impl Client<'_> {
         self.kafka().offsets.commit_pending(&group, member, items, epochs, &writer, claimed.producer).await
     }
 
-    /// The transactional ids that the token covers. With `is_local`, only those that this node coordinates.
-    pub async fn transactional_ids(&self, is_local: bool) -> KafkaResult<Vec<TransactionInfo>> {
+    /// The transactional ids that the token covers.
+    pub async fn transactional_ids(&self) -> KafkaResult<Vec<TransactionInfo>> {
         self.check_transactions(&[Read, Admin])?;
+        self.session.guard.transactional_ids(&self.session.tenant).await.map_err(retried)
+    }
+
+    /// Those of [`Self::transactional_ids`] that this node coordinates, and that match the pattern unless it is empty.
+    pub async fn coordinated_transactional_ids(&self, pattern: &str) -> KafkaResult<Vec<TransactionInfo>> {
+        let mut listed = self.transactional_ids().await?;
         let directory = &self.kafka().directory;
-        let mut listed = self.session.guard.transactional_ids(&self.session.tenant).await.map_err(retried)?;
         let leads =
             |id| directory.local.shards.get(id).is_some_and(|shard| !directory.has_other_leader(shard));
-        listed.retain(|listed| !is_local || leads(listed.coordinator));
+        listed.retain(|listed| leads(listed.coordinator));
+        if !pattern.is_empty() {
+            let pattern = Pattern::unicode(pattern)?;
+            listed.retain(|listed| pattern.matches(&listed.transactional_id));
+        }
         Ok(listed)
     }
 
