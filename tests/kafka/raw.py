@@ -134,9 +134,9 @@ class RawClient:
                 values += [record.value.decode() for record in found]
         return values
 
-    def offset(self, topic: str, timestamp: int, partition: int = 0) -> int:
+    def offset(self, topic: str, timestamp: int, partition: int = 0, **options: int) -> int:
         topics = [{"name": topic, "partitions": [{"partition_index": partition, "timestamp": timestamp}]}]
-        return self.call("ListOffsets", 7, replica_id=-1, topics=topics).topics[0].partitions[0].offset
+        return self.call("ListOffsets", 7, replica_id=-1, topics=topics, **options).topics[0].partitions[0].offset
 
     def end_of_epoch(self, topic: str, epoch: int) -> int:
         topics = [{"topic": topic, "partitions": [{"partition": 0, "leader_epoch": epoch}]}]

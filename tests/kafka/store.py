@@ -26,6 +26,7 @@ class Store(ThreadingHTTPServer):
         self.reads: list[int] = []
         # Every read fails.
         self.is_down = False
+        self.write_seconds = 0.0
         self.running = threading.Event()
         self.running.set()
 
@@ -67,6 +68,7 @@ class Handler(BaseHTTPRequestHandler):
         return unquote(urlsplit(self.path).path)[len(BUCKET) :]
 
     def do_PUT(self) -> None:
+        time.sleep(self.server.write_seconds)
         length = int(self.headers["Content-Length"])
         if len(body := self.rfile.read(length)) == length:
             is_new = self.key not in self.server.objects and self.server.objects.setdefault(self.key, body) is body

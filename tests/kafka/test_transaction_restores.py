@@ -13,8 +13,10 @@ from compacted import EAGER, fetch_all, write
 from member import StaticMember
 from node import Node
 from processes import CommandError, wait_for, wait_until_equal
-from raw import RawClient
+from raw import LATEST, RawClient
+from store import Store
 from test_compaction import now, restore_tool
+from test_restore import start_on
 from transactional import RawProducer, fetch_committed, read_committed, values_of, wait_for_markers
 from wire import Connection
 
@@ -376,3 +378,35 @@ def test_rollback_of_an_unchanged_input_can_be_undone(node, application):
     application.assert_has([])
     undo(node, output)
     application.assert_has(["value"])
+
+
+def test_dropped_member_resets_to_its_former_stable_offset(alone, tmp_path, group):
+    node, client, topic = alone.node, alone.client, alone.changelog
+    client.produce(topic, batch(["before the member"]))
+    alone.producer.write(topic, "unread")
+    StaticMember(client, group, topic)
+    alone.producer.commit()
+    wait_for_markers(node)
+    node.kill()
+    start_on(node, shutil.copytree(node.data, tmp_path / "copy"))
+    client.topics()
+    client.call("OffsetFetch", 7, group_id=group, topics=[{"name": topic, "partition_indexes": [0]}])
+    assert [client.offset(topic, LATEST, isolation_level=1) for _ in range(2)] == [1, 2]
+
+
+def test_node_restored_during_a_rollback_is_ready_after_all_swaps(tmp_path):
+    with Store() as store, Node(tmp_path, {"archive.url": store.url}) as node, RawClient(node.kafka) as client:
+        application = Application(node, client, "app")
+        good = now()
+        application.process("bad", 1).commit()
+        application.roll_back(good, "--linked")
+        [swapped] = (event["time"] for event in node.ctl_json("stream", "history", application.changelog) if event["kind"] == "restored")
+        node.ctl("archive", "flush")
+        node.kill()
+        shutil.rmtree(node.data)
+        restore_tool(node, "hydrate", "--to", node.data, "--new-branch", "swapping", "--target-time", swapped)
+        # The last swap waits for the archive.
+        store.write_seconds = 0.3
+        node.start({"archive.branch": "swapping"})
+        assert fetch_committed(client, application.output) == []
+        application.assert_has([])

@@ -7,6 +7,7 @@ import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
+from functools import partial
 from urllib.request import urlopen
 
 import codes
@@ -24,6 +25,7 @@ from python_client import PythonConsumer
 from raw import LATEST, TIMEOUT_MS, RawClient, fetch_request
 from store import Store
 from test_compaction import now, restore_tool, rows
+from test_erasure import nodes_are_erased
 from transactional import RawProducer, fetch_committed, read_committed, values_of, wait_for_markers
 from wire import Connection
 
@@ -190,6 +192,28 @@ def test_open_transaction_is_listed_and_reported(node, client, topic):
     assert client.call("DescribeTransactions", 0, transactional_ids=[topic]).transaction_states[0].transaction_state == "CompleteCommit"
 
 
+def test_ticket_does_not_cover_the_batch_of_another_producer(client, topic):
+    client.create(topic, 2)
+    own, other = RawProducer(client, topic), RawProducer(client, f"{topic}-other")
+    with rejected(codes.INVALID_RECORD):
+        own.send(topic, {0: own.batch(topic, "own"), 1: other.batch(topic, "other", 1)})
+    assert [client.offset(topic, LATEST, partition) for partition in (0, 1)] == [1, 0]
+
+
+def test_listing_selects_whole_ids_by_a_pattern(client, topic):
+    for suffix in "1", "é", "12":
+        RawProducer(client, f"{topic}-{suffix}")
+    listed = client.call("ListTransactions", 2, transactional_id_pattern=f"{topic}-.").transaction_states
+    assert [found.transactional_id for found in listed] == [f"{topic}-1", f"{topic}-é"]
+    with rejected(codes.INVALID_REGULAR_EXPRESSION):
+        client.call("ListTransactions", 2, transactional_id_pattern="(")
+
+
+def test_broker_reports_the_maximum_timeout(client):
+    broker = {"resource_type": 4, "resource_name": "1", "configuration_keys": ["transaction.max.timeout.ms"]}
+    assert [found.value for found in client.call("DescribeConfigs", 4, resources=[broker]).results[0].configs] == ["3600000"]
+
+
 def test_narrow_token_cannot_touch_other_transactions(tenant):
     for name in "orders", "salaries":
         tenant.owner.create(name)
@@ -218,6 +242,19 @@ def test_compaction_and_retention_stop_at_an_open_transaction(node, client, topi
     wait_for_pass(node, topic, end=5)
     assert fetch_committed(client, topic) == ["kept", "other"]
     assert read_committed(node, topic) == ["old", "kept", "other"]
+
+
+def test_pass_over_archived_records_leaves_held_bytes_dirty(tmp_path, topic):
+    with Node(tmp_path, {"local_retention.age": "1s"}) as node, RawClient(node.kafka) as client:
+        client.create(topic)
+        producer, held = RawProducer(client, topic), "held" * 2500
+        producer.write(topic, "old", key="a").write(topic, "new", key="a").write(topic, "last", key="b").commit()
+        producer.write(topic, held, key="c")
+        node.ctl("archive", "flush")
+        wait_for("the WAL to drop the records", partial(nodes_are_erased, node, now()))
+        client.configure(topic, EAGER)
+        wait_for_pass(node, topic, end=2)
+        assert client.sizes()[topic, 0] > len(held)
 
 
 def test_paged_aborts_stay_hidden_in_every_tier_and_copy(tmp_path, topic):
