@@ -46,7 +46,8 @@ def test_streams_application_is_rolled_back_and_reaches_the_same_totals(tmp_path
 
     def wait_for_totals(totals):
         def output():
-            return sorted((record["key"], int(record["value"])) for record in node.ctl_json("read", "output", "--all-partitions"))
+            running = next(node for node in cluster.nodes if node.process)
+            return sorted((record["key"], int(record["value"])) for record in running.ctl_json("read", "output", "--all-partitions"))
 
         wait_until_equal(output, sorted((key, total) for key in KEYS for total in totals))
 
