@@ -155,6 +155,8 @@ SCENARIOS = [
             "duramen_kafka_received_bytes_total": "0+600 0+60 0",
             "duramen_kafka_sent_bytes_total": "0+120 0+60 0",
             "duramen_kafka_rebalances_total": "0+15 0+15 0",
+            'duramen_kafka_transactions_total{outcome="committed"}': "0+60 0+120 _",
+            'duramen_kafka_open_transaction_age_seconds{tenant="acme",transactional_id="pay",state="open"}': "12 20 _",
             "duramen_kafka_early_producer_evictions_total": "7 7 7",
         },
         {
@@ -164,6 +166,8 @@ SCENARIOS = [
             "overview/Kafka bytes": [{"": 11}, {"": 3}],
             "overview/Kafka connections": [{N1: 4, N2: 2, 'instance="n3"': 0}],
             "overview/Rebalances": [{"": 30}],
+            "overview/Transactions": [{'outcome="committed"': 3}],
+            "overview/Open transactions": [{'tenant="acme",transactional_id="pay"': 20}],
             "overview/Early producer evictions": [{"": 7}],
         },
     ),

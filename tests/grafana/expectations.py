@@ -317,6 +317,8 @@ EXPECTATIONS: dict[str, list[Expectation]] = {
     "overview/Group members": [no_series],
     "overview/Groups by state": [no_series],
     "overview/Rebalances": [no_series],
+    "overview/Transactions": [no_series],
+    "overview/Open transactions": [no_series],
     "archive/Archive lag (RPO)": [archive_lag("")],
     "archive/Recovery point age": [if_archived(once(lambda w: w.age(w.load.flushed)))],
     "archive/Recovery window": [if_archived(once(lambda w: RECOVERY_WINDOW_SECONDS))],
