@@ -3,6 +3,7 @@
 import json
 import random
 import shutil
+from time import sleep
 
 import codes
 import pytest
@@ -16,7 +17,7 @@ from processes import CommandError, wait_for, wait_until_equal
 from raw import LATEST, RawClient
 from store import Store
 from test_compaction import now, restore_tool
-from test_restore import start_on
+from test_restore import start_on, take_snapshot
 from transactional import RawProducer, fetch_committed, read_committed, values_of, wait_for_markers
 from wire import Connection
 
@@ -345,7 +346,8 @@ def test_undelete_warns_of_dropped_pending_offsets(node, client, application):
     assert "undecided" in str(node.ctl_json("stream", "restore", application.input, "--dry-run")[0]["warnings"])
 
 
-def test_restored_cluster_is_ready_once_nothing_holds_a_commit_back(tmp_path, topic):
+@pytest.mark.parametrize("reader", ["native", "kafka"])
+def test_restored_cluster_shows_no_part_of_a_commit_before_it_is_ready(tmp_path, topic, reader):
     with Cluster(tmp_path, {}) as cluster, RawClient(cluster.kafka) as client:
         node = cluster.nodes[0]
         client.create(topic, 2)
@@ -355,8 +357,35 @@ def test_restored_cluster_is_ready_once_nothing_holds_a_commit_back(tmp_path, to
         cluster.restore("open")
         for each in cluster.nodes:
             each.spawn()
-        wait_for("the first node", node.is_ready)
-        assert read_committed(node, topic) == ["debit", "credit"]
+        read = {
+            "native": lambda: read_committed(node, topic),
+            "kafka": lambda: fetch_committed(client, topic) + fetch_committed(client, topic, 1),
+        }
+        assert wait_for("a read", read[reader]) == ["debit", "credit"]
+
+
+@pytest.mark.parametrize("version", [1, 2])
+@pytest.mark.parametrize("lost", ["debit", "credit"])
+def test_node_on_an_old_snapshot_commits_no_part_of_a_transaction(tmp_path, topic, version, lost):
+    with Node(tmp_path, {"archive.url": None}) as node, RawClient(node.kafka) as client:
+        client.create(topic, 2)
+        producer = RawProducer(client, "pay", version, timeout_ms=2000)
+        if lost == "credit":
+            producer.write(topic, "debit")
+        # The node can't tell whether the producer has written the other record after this moment.
+        node.kill()
+        take_snapshot(node.data, tmp_path / "copy")
+        sleep(1)
+        start_on(node, tmp_path / "copy")
+        if lost == "credit":
+            with rejected(codes.PRODUCER_FENCED):
+                producer.commit()
+        else:
+            with rejected(codes.INVALID_PRODUCER_ID_MAPPING if version == 1 else codes.INVALID_PRODUCER_EPOCH):
+                producer.write(topic, "credit", [1])
+            producer.abort().write(topic, "next").commit()
+        wait_for_markers(node)
+        assert read_committed(node, topic) == ([] if lost == "credit" else ["next"])
 
 
 def test_linked_rollback_needs_an_input_that_was_unread_at_that_time(node, client, application):

@@ -74,6 +74,24 @@ fn is_within_epoch(
     position == Offset::ZERO || (position <= end && (found == leader_epoch || is_known()))
 }
 
+/// Fails while a transaction from before a cluster restore holds the stream's readers back. They would take a part of a commit for
+/// the whole restored state.
+pub(crate) fn check_settled(
+    state: &ShardState,
+    history: HistoryId,
+    name: &StreamRef,
+    stream: StreamId,
+) -> Result<()> {
+    let open = &state.transactions().open;
+    if open.of_stream(stream).any(|(_, key)| open.all()[&key].opened <= history.start) {
+        let message = format!(
+            "stream {name} has transactions from before the cluster's restore, which are being ended; try again"
+        );
+        return Err(Error::new(Code::Unavailable, message));
+    }
+    Ok(())
+}
+
 /// The upper half identifies the cluster's history. The lower half is the stream's leader epoch, or 0 if it has none in that history yet.
 pub(crate) fn stream_epoch(state: &ShardState, history: HistoryId, stream: StreamId) -> u64 {
     let epochs = &state.kafka().epochs;

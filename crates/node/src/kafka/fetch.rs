@@ -324,6 +324,9 @@ async fn locate<'a>(
     if !(found.first..=found.tail).contains(&from) {
         return Err(ErrorCode::OffsetOutOfRange.into());
     }
+    if routing.isolation == Isolation::ReadCommitted {
+        lookup.require_settled(partition, &found)?;
+    }
     let key = (found.shard.id, found.id);
     let read_replica =
         routing.read_replica(partition, &found.shard).filter(|_| state.redirects.allows(key, from));

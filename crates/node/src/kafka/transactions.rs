@@ -80,9 +80,14 @@ impl Transactions {
         handlers.register(&self.participants, Participants::serve_steps);
     }
 
-    /// Writes the markers that a crash or a restore has left missing. A single node calls it before it serves readers.
+    /// Writes the markers that a crash or a restore has left missing, and aborts the transactions that have timed out meanwhile.
+    /// A single node calls it before it serves clients, because a disk snapshot may lack a part of such a transaction.
     pub(crate) async fn recover(&self) {
-        Resolver::new(&self.directory).mark_decided().await;
+        tokio::select! {
+            biased;
+            () = Resolver::new(&self.directory).run_once() => {}
+            () = self.participants.run() => {}
+        }
     }
 
     /// Runs the background jobs. It never returns.

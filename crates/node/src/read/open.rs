@@ -26,6 +26,7 @@ use crate::cluster::{Cluster, StateRef, select_stream};
 use crate::corruption::Corruption;
 use crate::errors::corrupt;
 use crate::local::LocalNode;
+use crate::positions::check_settled;
 use crate::shard_map::ShardRef;
 
 /// Opens reads, and holds what their sessions share.
@@ -142,6 +143,7 @@ impl Reads {
             ),
             _ => error,
         })?;
+        check_settled(&state.get(), self.local.history.id(), name, stream)?;
         let extent = live_extent(&state, name, stream);
         let (layout, time) = self.live_layout(&state, &extent, view).await?;
         let mut session = self.session(self.source(extent, layout, first));

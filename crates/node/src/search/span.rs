@@ -12,6 +12,7 @@ use duramen_types::{HybridTime, Offset};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 
 use crate::catalog::PartitionInfo;
+use crate::positions::check_settled;
 use crate::read::{Reads, RestoreTime};
 
 /// A lookup in the archive takes several round trips, so those of one request overlap.
@@ -126,6 +127,9 @@ impl<'a> Bounds<'a> {
             None => stream.next,
         };
         let state = reads.cluster.states().known_of(&stream.stream).await?;
+        if stable < stream.next {
+            check_settled(&state.get(), reads.local.history.id(), &stream.stream, stream.id)?;
+        }
         let restored = match RestoreTime::of(&state.get(), stream.id, stream.created) {
             RestoreTime::Known(time) => time,
             RestoreTime::AtMost(bound) => bound.min(topic_restored),

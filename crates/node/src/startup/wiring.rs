@@ -119,6 +119,11 @@ pub(super) async fn activate(
     config: &Config,
 ) -> Result<(), StartError> {
     let Components { local, cluster, catalog, appends, access, tasks, peer_port_closed, .. } = &*node.0;
+    if !is_member && !local.has_archive() {
+        let last_entry = local.shards.data_replicas().iter().map(|shard| shard.local_state().time()).max();
+        let outage = last_entry.unwrap_or_default()..local.clock.cluster_time();
+        node.0.kafka.transactions.coordinator.outage.get_or_init(|| outage);
+    }
     if !is_member {
         // Before the first request, so that a new cluster never rejects a feature.
         cluster.activate_level().await;

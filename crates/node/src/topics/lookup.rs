@@ -24,6 +24,7 @@ use crate::catalog::Catalog;
 use crate::cluster::{Cluster, StateRef, States};
 use crate::errors::restoring;
 use crate::local::LocalNode;
+use crate::positions::check_settled;
 use crate::query::StreamQuery;
 use crate::query::stream::{RunningRestore, StoredTopic};
 use crate::query::topic::{
@@ -478,6 +479,15 @@ impl<'a> Lookup<'a> {
             true => Err(restoring(&partition.topic).into()),
             false => Ok(()),
         }
+    }
+
+    /// Makes a `read_committed` consumer wait for the transactions that a cluster restore has left open.
+    pub(crate) fn require_settled(&self, partition: &Partition, found: &Located) -> KafkaResult<()> {
+        if found.stable == found.tail {
+            return Ok(());
+        }
+        check_settled(&found.state.get(), self.directory.local.history.id(), &partition.stream, found.id)
+            .map_err(|error| ErrorCode::NotLeaderOrFollower.with(error.message))
     }
 
     /// The job that is restoring a topic of the present.

@@ -170,6 +170,7 @@ impl Client<'_> {
                 let (partition, (epoch, query)) = item?;
                 let mut found = lookup.latest_led(&partition).await?.in_epoch(epoch)?;
                 if isolation == Isolation::ReadCommitted && !matches!(query, OffsetQuery::EndOfEpoch(_)) {
+                    lookup.require_settled(&partition, &found)?;
                     found.tail = found.stable;
                 }
                 Ok((partition.stream, found, query))

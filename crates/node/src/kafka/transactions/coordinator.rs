@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
+use std::ops::Range;
 use std::str::FromStr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use duramen_api::{Code, Error, Result};
@@ -19,6 +20,7 @@ use futures::future::{BoxFuture, try_join_all};
 use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 
+use super::Protocol;
 use super::calls::{
     Abort, AskOutcomes, Collect, CommitSteps, IssueTicket, IssuedTicket, Outcome, Outcomes, call_leader,
     commit_steps, shard_id,
@@ -48,6 +50,8 @@ struct Slot {
 pub(crate) struct TransactionCoordinator {
     directory: Arc<Directory>,
     pub(crate) max_timeout: Duration,
+    /// See [`rules::check_outage`].
+    pub(crate) outage: OnceLock<Range<HybridTime>>,
     slots: Mutex<BTreeMap<TransactionalId, Arc<tokio::sync::Mutex<Slot>>>>,
     markers: mpsc::UnboundedSender<(ShardId, Step)>,
     unsent_markers: tokio::sync::Mutex<mpsc::UnboundedReceiver<(ShardId, Step)>>,
@@ -56,7 +60,14 @@ pub(crate) struct TransactionCoordinator {
 impl TransactionCoordinator {
     pub(super) fn new(directory: Arc<Directory>, max_timeout: Duration) -> Self {
         let (markers, unsent) = mpsc::unbounded();
-        Self { directory, max_timeout, slots: Mutex::default(), markers, unsent_markers: unsent.into() }
+        Self {
+            directory,
+            max_timeout,
+            outage: OnceLock::new(),
+            slots: Mutex::default(),
+            markers,
+            unsent_markers: unsent.into(),
+        }
     }
 
     pub(crate) fn shard(&self, id: &TransactionalId) -> &Arc<Shard> {
@@ -301,9 +312,13 @@ impl TransactionCoordinator {
         // It precedes the read barrier, so that a stalled coordinator can't issue a fresh ticket for a finished transaction.
         let issued = self.directory.local.clock.stamp(HybridTime::ZERO).as_micros();
         let locked = self.lock(&id).await;
-        match locked
-            .and_then(|(mut slot, last)| Ok(slot.ongoing.ticket(&last, producer, &shards, &required)?))
-        {
+        let ticket = locked.and_then(|(mut slot, last)| {
+            let key = slot.ongoing.ticket(&last, producer, &shards, &required)?;
+            let protocol = if required.is_empty() { Protocol::Version2 } else { Protocol::Version1 };
+            rules::check_outage(&last, self.outage.get(), protocol)?;
+            Ok(key)
+        });
+        match ticket {
             Ok(key) => Ok(IssuedTicket { error: 0, key: key.into(), issued }),
             Err(error) if error.code.is_transient() => Err(error.into()),
             Err(error) => Ok(IssuedTicket { error: error.code as i32, ..IssuedTicket::default() }),

@@ -11,9 +11,8 @@ use duramen_state::{ControlResult, Rejection};
 use duramen_types::transaction::{Marker, Step};
 use duramen_types::{Acknowledgement, ControlOp, ShardId};
 use futures::future::join_all;
-use parking_lot::Mutex;
 use prost::Message as _;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Mutex, mpsc, oneshot};
 
 use super::calls::{Collect, CommitSteps, ShardPart, StepResults};
 use crate::router::WireResult;
@@ -33,7 +32,7 @@ struct Proposal {
 pub(super) struct Participants {
     directory: Arc<Directory>,
     queues: BTreeMap<ShardId, mpsc::UnboundedSender<Proposal>>,
-    /// In the order of the shards. [`Self::run`] takes them.
+    /// In the order of the shards. [`Self::run`] locks them.
     receivers: Mutex<Vec<mpsc::UnboundedReceiver<Proposal>>>,
 }
 
@@ -101,12 +100,13 @@ impl Participants {
     }
 
     pub(super) async fn run(&self) {
-        let receivers = std::mem::take(&mut *self.receivers.lock());
+        let mut receivers = self.receivers.lock().await;
         let shards = self.directory.local.shards.data_replicas().iter();
-        join_all(Vec::from_iter(shards.zip(receivers).map(|(shard, queue)| self.drain(shard, queue)))).await;
+        join_all(Vec::from_iter(shards.zip(&mut *receivers).map(|(shard, queue)| self.drain(shard, queue))))
+            .await;
     }
 
-    async fn drain(&self, shard: &Shard, mut queue: mpsc::UnboundedReceiver<Proposal>) {
+    async fn drain(&self, shard: &Shard, queue: &mut mpsc::UnboundedReceiver<Proposal>) {
         while let Some(first) = queue.recv().await {
             let mut next = Some(first);
             let mut steps = Vec::new();

@@ -67,10 +67,11 @@ impl<'a> Resolver<'a> {
         }
     }
 
-    /// Writes the markers of all decided transactions, however young.
-    pub(super) async fn mark_decided(mut self) {
+    /// Writes the markers of all decided transactions, however young, and aborts those that have timed out.
+    pub(super) async fn run_once(mut self) {
         let mut inquiries = self.inquiries(Duration::ZERO);
         self.ask_all(&mut inquiries).await;
+        let _ = timeout(PHASE_TIMEOUT, self.abort_due(&inquiries)).await;
     }
 
     fn inquiries(&mut self, min_age: Duration) -> Vec<Inquiry<'a>> {

@@ -7,12 +7,13 @@
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use duramen_state::{LastDecision, Participant};
 use duramen_types::transaction::{
     Cause, Decision, Footprint, ProducerEpoch, TransactionKey, TransactionalId,
 };
-use duramen_types::{Index, ProducerId, ShardId};
+use duramen_types::{HybridTime, Index, ProducerId, ShardId};
 
 use super::Protocol;
 use crate::kafka::ErrorCode;
@@ -176,6 +177,26 @@ fn check_producer(last: &LastDecision, producer: ProducerEpoch) -> Result<()> {
         Err(ErrorCode::ProducerFenced)
     } else {
         Err(ErrorCode::InvalidProducerIdMapping)
+    }
+}
+
+/// Makes a producer abort a transaction whose first writes a disk snapshot may lack (ADR 50).
+///
+/// `outage` runs from the last entry of a single node without an archive to its start. No transaction could have outlasted an outage
+/// that exceeds its timeout. Each error is the one after which the clients of that version abort and continue.
+pub(super) fn check_outage(
+    last: &LastDecision,
+    outage: Option<&Range<HybridTime>>,
+    protocol: Protocol,
+) -> Result<()> {
+    let is_suspect = outage.is_some_and(|outage| {
+        last.time <= outage.start
+            && outage.end.since(outage.start).as_millis() > last.decision.timeout_ms.into()
+    });
+    match protocol {
+        _ if !is_suspect => Ok(()),
+        Protocol::Version1 => Err(ErrorCode::InvalidProducerIdMapping),
+        Protocol::Version2 => Err(ErrorCode::ProducerFenced),
     }
 }
 
