@@ -108,7 +108,7 @@ impl History {
                     if extent.base >= end || at.bytes >= bytes {
                         break;
                     }
-                    if extent.base >= at.offset {
+                    if extent.end > at.offset {
                         at = BytesBefore { offset: extent.end, bytes: at.bytes.saturating_add(extent.bytes) };
                     }
                 }
@@ -119,7 +119,7 @@ impl History {
     }
 
     /// Like [`History::forward_to_bytes`], but searches backward from `from`, and no further than `begin`. Use it when the byte count is
-    /// known only for a later boundary.
+    /// known only for a later boundary. If `begin` is inside a batch, it stands for the start of that batch.
     pub async fn back_to_bytes(
         &self,
         view: &ShardView,
@@ -146,10 +146,10 @@ impl History {
                 let batch_extents = self.batch_extents(view, row, stream).await?;
                 for extent in batch_extents.iter().rev().filter(|extent| extent.end <= from.offset) {
                     let before = at.bytes.saturating_sub(extent.bytes);
-                    if extent.base < begin || before < bytes {
+                    if extent.end <= begin || before < bytes {
                         return Ok(at);
                     }
-                    at = BytesBefore { offset: extent.base, bytes: before };
+                    at = BytesBefore { offset: extent.base.max(begin), bytes: before };
                 }
             }
             Ok(at)
