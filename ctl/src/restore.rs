@@ -41,8 +41,12 @@ pub async fn stream(client: &Client, args: &StreamRestoreArgs, to: &Connection) 
 async fn start(client: &Client, stream: &StreamName, args: &StreamRestoreArgs, to: &Connection) -> Result {
     let mut options = RestoreOptions::default();
     options.as_of = target_time(client, &args.common, to).await?;
-    options.mode =
-        args.replace.then_some(RestoreMode::Replace).or(args.untrim.then_some(RestoreMode::Untrim));
+    let modes = [
+        (args.revert, RestoreMode::Revert),
+        (args.replace, RestoreMode::Replace),
+        (args.untrim, RestoreMode::Untrim),
+    ];
+    options.mode = modes.into_iter().find_map(|(is_given, mode)| is_given.then_some(mode));
     options.new_name = args.new_name.clone();
     options.from_offset = args.from;
     options.rate = args.common.rate;
@@ -51,7 +55,7 @@ async fn start(client: &Client, stream: &StreamName, args: &StreamRestoreArgs, t
     options.restore_cursors = args.restore_cursors;
     options.linked = args.linked;
     options.split_transactions = args.split_transactions;
-    let must_confirm = args.replace && !args.common.yes;
+    let must_confirm = (args.revert || args.replace) && !args.common.yes;
     options.dry_run = args.common.dry_run || must_confirm;
     let send = async |options: &RestoreOptions| {
         request(to, !options.dry_run, client.restore_stream(stream, options))
@@ -99,7 +103,7 @@ fn advise(error: CommandError, args: &StreamRestoreArgs) -> CommandError {
         None if args.keep_new => {
             "see the running or last restore with --status, or restore a copy with --as NEW"
         }
-        None if args.replace || args.untrim => {
+        None if args.revert || args.replace || args.untrim => {
             "check the running restore with --status, or end it with --cancel"
         }
         None => {
@@ -230,6 +234,10 @@ async fn wait(client: &Client, restores: Vec<&mut StreamRestore>, to: &Connectio
 fn check_state(restore: &StreamRestore, to: &Connection) -> Result {
     let stream = &restore.stream;
     match (restore.state, &restore.error) {
+        (RestoreState::Cancelled, Some(error)) => {
+            let what = format!("the restore of stream {stream} was cancelled: {}", output::escaped(error));
+            Err(CommandError::failed("cancelled", what, "the stream is unchanged"))
+        }
         (RestoreState::Cancelled, _) => {
             let what = format!(
                 "the restore of stream {stream} was cancelled at {}",

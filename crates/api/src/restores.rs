@@ -19,7 +19,7 @@ pub struct RestoreRequest {
     pub mode: Option<RestoreMode>,
     pub new_name: Option<StreamName>,
     pub from_offset: Option<Offset>,
-    /// Bytes per second. `None` selects the default, and 0 means no limit.
+    /// Bytes per second. `None` selects the default, and 0 means no limit. Any other value makes the restore copy the records.
     pub rate: Option<u64>,
     pub dry_run: bool,
     pub keep_new: bool,
@@ -140,6 +140,8 @@ pub struct TopicRestorePlan {
     /// Each change with the number of its partition.
     pub partition_cursors: Vec<(u32, CursorChange)>,
     pub kept_records: u64,
+    /// No restored record is copied.
+    pub instant: bool,
     /// The other topics and the groups that are rolled back too.
     pub linked_topics: Vec<String>,
     pub linked_groups: Vec<String>,
@@ -153,6 +155,7 @@ impl From<RestorePlan> for TopicRestorePlan {
             plan,
             partition_cursors,
             kept_records: 0,
+            instant: false,
             linked_topics: Vec::new(),
             linked_groups: Vec::new(),
             partitioner: None,

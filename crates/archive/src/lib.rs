@@ -76,8 +76,8 @@ mod snapshot;
 
 pub use cache::SegmentCache;
 pub use history::{
-    BlockKey, BlockSlice, BytesBefore, Entries, History, HistoryError, HistoryOptions, LayoutReader, Need,
-    Needs, ReadAhead, Scan, StreamReader,
+    BlockKey, BlockSlice, BytesBefore, Entries, History, HistoryError, HistoryOptions, LaterReferences,
+    LayoutReader, Need, Needs, ReadAhead, Scan, StreamReader,
 };
 pub use segment::{
     Block, BlockBatch, BytesSource, EntryDigest, EntryRow, Fate, FileSource, LoadedSegment, Location,

@@ -22,7 +22,7 @@ const MAX_POLL_INTERVAL: Duration = Duration::from_millis(500);
 #[non_exhaustive]
 pub struct RestoreOptions {
     /// The time to restore. The default is just before the last deletion, or just before the last trim for [`RestoreMode::Untrim`].
-    /// [`RestoreMode::Replace`] has no default.
+    /// [`RestoreMode::Replace`] and [`RestoreMode::Revert`] have no default.
     pub as_of: Option<HybridTime>,
     /// The default is [`RestoreMode::Copy`] if there is a `new_name`, and otherwise [`RestoreMode::Undelete`].
     pub mode: Option<RestoreMode>,
@@ -120,6 +120,10 @@ pub struct RestorePlan {
     pub cursors: Vec<CursorChange>,
     /// The changed cursors of all partitions. A warning says so if the list is incomplete.
     pub partition_cursors: Vec<CursorChange>,
+    /// The restore copies no restored record, so its duration doesn't depend on their size.
+    pub instant: bool,
+    /// The restore is a [revert](RestoreMode::Revert).
+    pub revert: bool,
     /// The other topics that a [linked](RestoreOptions::linked) rollback includes.
     pub linked_topics: Vec<String>,
     /// The groups that it takes back to their offsets of the restored time.
@@ -166,7 +170,7 @@ impl Client {
             tenant: self.tenant().to_string(),
             stream: stream.to_string(),
             as_of: options.as_of.map(HybridTime::as_micros),
-            mode: v1::RestoreMode::from(options.mode).into(),
+            mode: v1::RestoreMode::from(options.mode.map(RestoreMode::released)).into(),
             new_name: options.new_name.clone().map(Into::into),
             from_offset: options.from_offset.map(Offset::get),
             rate: options.rate,
@@ -180,6 +184,7 @@ impl Client {
             keep_new: options.keep_new,
             partitioner: v1::Partitioner::from(options.partitioner).into(),
             restore_cursors: options.restore_cursors,
+            revert: options.mode == Some(RestoreMode::Revert),
             linked: options.linked,
             split_transactions: options.split_transactions,
         };
@@ -325,6 +330,8 @@ impl RestorePlan {
                 .filter_map(|item| Some(cursor(item.partition, item.change?)))
                 .collect(),
             kept_records: topic.kept_records,
+            instant: topic.instant,
+            revert: topic.revert,
             linked_topics: topic.linked_topics,
             linked_groups: topic.linked_groups,
             partitioner,

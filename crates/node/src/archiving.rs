@@ -317,6 +317,11 @@ impl ArchiveTask {
         self.context.opening.outdated()
     }
 
+    /// The number of objects that are known to be altered or missing.
+    pub(crate) fn count_findings(&self) -> u64 {
+        self.reports.outcome().findings
+    }
+
     /// Whether archiving has ended without [`stop`](Self::stop), which only a panic causes.
     pub(crate) fn has_stopped_early(&self) -> bool {
         self.task.lock().as_ref().is_some_and(JoinHandle::is_finished)

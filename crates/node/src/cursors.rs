@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use duramen_api::{Code, CursorInfo, Error, Result, StreamRef};
 use duramen_replication::time::rfc3339;
-use duramen_state::{Cursor, Stream};
+use duramen_state::{Cursor, Layout, Stream};
 use duramen_types::{ControlOp, CursorName, HybridTime, Offset, StreamId};
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
@@ -148,7 +148,9 @@ impl Cursors {
         Box::pin(async move {
             let next =
                 self.reads.time_of(live.name, &live.state, live.id, position.offset.max(live.bounds.0));
-            with_lag((cursor, position), live.bounds, self.local.clock.wall().now(), next, deadline).await
+            let layout = live.state.get().layout(live.id);
+            with_lag((cursor, position), live.bounds, &layout, self.local.clock.wall().now(), next, deadline)
+                .await
         })
     }
 
@@ -197,7 +199,8 @@ impl Cursors {
     ) -> CursorInfo {
         let stream = past_stream.stream();
         let next = self.reads.past_time_of(name, past_stream, position.offset.max(stream.trimmed));
-        with_lag((cursor, position), bounds(stream), past_stream.time, next, deadline).await
+        with_lag((cursor, position), bounds(stream), &past_stream.layout(), past_stream.time, next, deadline)
+            .await
     }
 }
 
@@ -219,12 +222,13 @@ const fn bounds(stream: &Stream) -> Bounds {
 async fn with_lag(
     (cursor, position): (CursorName, Cursor),
     (first, tail, created): Bounds,
+    layout: &Layout,
     now: HybridTime,
     next: impl Future<Output = Result<Option<HybridTime>>>,
     deadline: Instant,
 ) -> CursorInfo {
-    let from = position.offset.max(first);
-    let lag = if from >= tail {
+    let lag_records = layout.count(position.offset.max(first)..tail);
+    let lag = if lag_records == 0 {
         Duration::ZERO
     } else {
         match tokio::time::timeout_at(deadline, next).await {
@@ -233,11 +237,5 @@ async fn with_lag(
             Ok(Err(_)) | Err(_) => now.since(created),
         }
     };
-    CursorInfo {
-        cursor,
-        offset: position.offset,
-        committed: position.committed,
-        lag_records: tail.since(from),
-        lag,
-    }
+    CursorInfo { cursor, offset: position.offset, committed: position.committed, lag_records, lag }
 }

@@ -162,8 +162,10 @@ fn sample_streams(
         }
         let Some(tenant) = tenants.get_mut(stream.tenant.as_str()) else { continue };
         tenant.streams += 1;
-        tenant.records += stream.next.since(stream.trimmed);
-        let cursors = stream.cursors.iter().map(|(name, cursor)| (name, stream.next.since(cursor.offset)));
+        let layout = state.layout(id);
+        tenant.records += layout.count(stream.trimmed..stream.next);
+        let cursors =
+            stream.cursors.iter().map(|(name, cursor)| (name, layout.count(cursor.offset..stream.next)));
         tenant.cursor_lag = cursors.clone().map(|(_, lag)| lag).max().unwrap_or(0).max(tenant.cursor_lag);
         look.see(&stream.tenant, &stream.name, cursors);
     }

@@ -209,7 +209,10 @@ impl ReadSession {
     /// The offset before which the stream may have gaps, or zero.
     pub fn gaps_end(&self) -> Offset {
         let layout = self.source.layout();
-        layout.gaps_end().max(layout.aborted().map_or(Offset::ZERO, |aborted| aborted.end()))
+        layout
+            .gaps_end()
+            .max(layout.reverted_end())
+            .max(layout.aborted().map_or(Offset::ZERO, |aborted| aborted.end()))
     }
 
     /// When the cluster resumed after its last restore, if that restore may have aborted records of the stream.

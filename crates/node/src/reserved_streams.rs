@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_api::{Code, Error, ReadFrom, Result, StreamRef};
+use duramen_state::Layout;
 use duramen_types::batch::{BatchBuilder, Limits, MAX_BATCH_BYTES, Options, Record};
 use duramen_types::{AppendItem, BatchHeader, ControlOp, HybridTime, Offset, StreamConfig, TenantName};
 use futures::future::BoxFuture;
@@ -111,7 +112,7 @@ impl ReservedLog for ReservedStreams {
             let id = self.cluster.states().query(stream, LiveId).await?.ok_or_else(missing)?;
             let found = self
                 .reads
-                .range(stream, id.into(), offset..offset.next())
+                .range(stream, Layout::stored(id, None), offset..offset.next())
                 .next()
                 .await
                 .ok_or_else(missing)??;

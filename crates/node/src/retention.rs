@@ -6,27 +6,25 @@
 //!
 //! Records don't age between the target of a cluster restore and the restored cluster's first start.
 
+mod trim_point;
+
 use std::collections::HashMap;
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_api::{Result, StreamRef};
-use duramen_archive::BytesBefore;
-use duramen_replication::index::{Kept, Limit};
+use duramen_api::Result;
 use duramen_replication::shard::Shard;
 use duramen_replication::time::Age;
-use duramen_state::{Downtime, Image};
+use duramen_state::Downtime;
 use duramen_types::{ControlOp, FeatureLevel, HybridTime, Offset, RetentionPolicy, ShardId, StreamId};
 use parking_lot::Mutex;
 
+use self::trim_point::{LimitedStream, SearchPosition, TrimSearch};
 use crate::archiving::ArchivedDowntime;
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
-use crate::errors::corrupt;
 use crate::local::LocalNode;
 use crate::read::Reads;
-use crate::topics::settings::is_size_limit_a_minimum;
 
 /// How often the streams are checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -35,31 +33,6 @@ const MIN_EPOCH_PAUSE: Duration = Duration::from_millis(50);
 
 /// The last results for each stream that has a size limit.
 type SearchPositions = HashMap<StreamId, SearchPosition>;
-
-#[derive(Debug, Default)]
-struct SearchPosition {
-    /// If the limit falls in the archive: the position from which the next search continues.
-    archived: Option<BytesBefore>,
-    /// If the limit is a minimum: the offsets of the batch in which it falls.
-    batch: Range<Offset>,
-}
-
-/// A snapshot of a stream that has a retention limit.
-#[derive(Clone)]
-struct LimitedStream {
-    id: StreamId,
-    name: StreamRef,
-    policy: RetentionPolicy,
-    /// The size limit was set through Kafka.
-    size_is_minimum: bool,
-    trimmed: Offset,
-    next: Offset,
-    /// Retention spares the records that an open transaction keeps from their readers.
-    stable: Offset,
-    bytes: u64,
-    /// Its image, with the size of that.
-    image: Option<(Image, u64)>,
-}
 
 /// Trims the streams of the shards that this node leads.
 #[derive(Debug)]
@@ -183,25 +156,7 @@ impl Retention {
                     && state.restores().of_live(*id).is_none()
                     && state.kafka().topics.of(*id, stream).config.allows_deletion()
             });
-            limited
-                .map(|(id, stream)| LimitedStream {
-                    id,
-                    name: StreamRef { tenant: stream.tenant.clone(), name: stream.name.clone() },
-                    policy: stream.config.retention,
-                    size_is_minimum: is_size_limit_a_minimum(
-                        &state.kafka().topics.of(id, stream).config,
-                        &stream.config,
-                    ),
-                    trimmed: stream.trimmed,
-                    next: stream.next,
-                    stable: state.stable_offset(id, stream),
-                    bytes: stream.appended_bytes,
-                    image: state
-                        .compaction()
-                        .image(id)
-                        .and_then(|image| Some((image.clone(), state.stream(image.id)?.appended_bytes))),
-                })
-                .collect()
+            limited.map(|(id, stream)| LimitedStream::of(&state, id, stream)).collect()
         };
         let downtime = self.downtime(shard);
         if let Some(end) = downtime.as_ref().and_then(Downtime::end).filter(|end| *end > age.now()) {
@@ -232,11 +187,8 @@ impl Retention {
         found: &mut SearchPositions,
     ) -> Result<()> {
         let cutoff = cutoff.filter(|_| !self.cluster.has_wrong_clock());
-        let to = match &stream.image {
-            Some(image) => self.compacted_trim_point(shard, stream, image, cutoff, found).await?,
-            None => self.trim_point(shard, stream, cutoff, found).await?,
-        };
-        let to = to.min(stream.stable);
+        let known = found.entry(stream.id).or_default();
+        let to = TrimSearch { reads: &self.reads, shard, stream, known }.run(cutoff).await?;
         if to > stream.trimmed {
             tracing::debug!(shard = %shard.id, stream = %stream.name, %to, "trimming the stream to enforce its retention");
             let op = if shard.view.level() >= FeatureLevel::STREAM_RESTORE {
@@ -249,138 +201,15 @@ impl Retention {
         }
         Ok(())
     }
-
-    /// The first offset that both limits keep.
-    async fn trim_point(
-        &self,
-        shard: &Arc<Shard>,
-        stream: &LimitedStream,
-        cutoff: Option<HybridTime>,
-        found: &mut SearchPositions,
-    ) -> Result<Offset> {
-        let mut to = stream.trimmed;
-        let excess = stream.policy.bytes.map_or(0, |limit| stream.bytes.saturating_sub(limit));
-        if excess > 0 && stream.size_is_minimum {
-            // Keep every batch that reaches into the newest `limit` bytes.
-            let within = self.first_kept(shard, stream, Limit::Bytes(excess + 1), found).await?;
-            to = to.max(self.previous_batch(stream, within, found.entry(stream.id).or_default()).await?);
-        } else if excess > 0 {
-            // Keep the batches that lie entirely within the newest `limit` bytes.
-            to = to.max(self.first_kept(shard, stream, Limit::Bytes(excess), found).await?);
-        }
-        if let Some(cutoff) = cutoff {
-            to = to.max(self.first_kept(shard, stream, Limit::Later(cutoff), found).await?);
-        }
-        Ok(to)
-    }
-
-    /// Like [`Self::trim_point`]. The originals before the image's end don't count, and may have expired.
-    async fn compacted_trim_point(
-        &self,
-        shard: &Arc<Shard>,
-        stream: &LimitedStream,
-        (image, image_bytes): &(Image, u64),
-        cutoff: Option<HybridTime>,
-        found: &mut SearchPositions,
-    ) -> Result<Offset> {
-        let end = image.mark().end;
-        let dirty_bytes = stream.bytes.saturating_sub(image.summary.source_bytes);
-        let image_limit = stream.policy.bytes.map(|limit| limit.saturating_sub(dirty_bytes));
-        if image_limit == Some(0) || Some(image.summary.log_time) <= cutoff {
-            let policy = RetentionPolicy {
-                bytes: stream.policy.bytes.filter(|limit| *limit < dirty_bytes),
-                ..stream.policy
-            };
-            return self
-                .trim_point(shard, &LimitedStream { trimmed: end, policy, ..stream.clone() }, cutoff, found)
-                .await;
-        }
-        // An image's batches may be much larger than the limit, so the one in which the limit falls stays.
-        let policy = RetentionPolicy { bytes: image_limit, ..stream.policy };
-        let hidden = LimitedStream {
-            id: image.id,
-            policy,
-            size_is_minimum: true,
-            next: end,
-            bytes: *image_bytes,
-            ..stream.clone()
-        };
-        let by_size = self.trim_point(shard, &hidden, None, found).await?;
-        let old_marks = image.marks.iter().filter(|mark| Some(mark.finished) <= cutoff);
-        Ok(old_marks.map(|mark| mark.end).fold(by_size, Ord::max))
-    }
-
-    /// The first offset of the batch that ends at `end`.
-    async fn previous_batch(
-        &self,
-        stream: &LimitedStream,
-        end: Offset,
-        known: &mut SearchPosition,
-    ) -> Result<Offset> {
-        let Some(last) = end.previous().filter(|last| *last > stream.trimmed) else {
-            return Ok(stream.trimmed);
-        };
-        if known.batch.end != end {
-            let batch =
-                self.reads.range(&stream.name, stream.id.into(), last..end).next().await.transpose()?;
-            known.batch = batch.map_or(stream.trimmed, |batch| batch.base)..end;
-        }
-        Ok(known.batch.start)
-    }
-
-    /// The first offset that the limit keeps. If that can't be determined, it returns the current trim point, so nothing is trimmed.
-    async fn first_kept(
-        &self,
-        shard: &Arc<Shard>,
-        stream: &LimitedStream,
-        limit: Limit,
-        found: &mut SearchPositions,
-    ) -> Result<Offset> {
-        let LimitedStream { id, trimmed, next, .. } = *stream;
-        let view = Arc::clone(&shard.view);
-        let name = stream.name.clone();
-        let kept = self.local.blocking.run(move || view.index.first_kept(id, limit));
-        let kept = kept.await.map_err(|error| corrupt(&name, &error))?;
-        let first = match kept.map_err(|error| corrupt(&name, &error))? {
-            Kept::From(row) => return Ok(row.base),
-            // An age limit may trim everything. A batch that alone exceeds the size limit stays until the next one arrives.
-            Kept::Nothing { last } => {
-                return Ok(match (limit, last) {
-                    (Limit::Bytes(_), Some(last)) if !stream.size_is_minimum => last.base,
-                    (Limit::Bytes(_) | Limit::Later(_), _) => next,
-                });
-            }
-            Kept::NotCovered { first } => first,
-        };
-        let local = first.map_or(next, |row| row.base);
-        // Entries in a gap between the archive and the hot index have an unknown size, so nothing is trimmed while there is one.
-        let known = local > trimmed && !shard.has_gap();
-        let Some(archive) = self.local.archive.as_ref().filter(|_| known) else { return Ok(trimmed) };
-        match limit {
-            Limit::Later(time) => {
-                let kept = archive.cold.first_later(shard.id, id, trimmed..local, time).await?;
-                Ok(kept.unwrap_or(local))
-            }
-            Limit::Bytes(bytes) => {
-                let behind =
-                    BytesBefore { offset: local, bytes: first.map_or(stream.bytes, |row| row.before) };
-                let position = &mut found.entry(id).or_default().archived;
-                let known = position.filter(|known| known.bytes <= bytes && known.offset >= trimmed);
-                let kept = archive.cold.first_within(shard.id, id, trimmed, known, behind, bytes).await?;
-                *position = Some(kept);
-                // Only a batch that alone exceeds the limit could leave nothing.
-                Ok(if kept.offset < next || stream.size_is_minimum { kept.offset } else { trimmed })
-            }
-        }
-    }
 }
 
 /// Names each cursor once, when it falls behind the first readable offset.
 fn warn_of_passed_cursors(shard: &Shard, stream: &LimitedStream, to: Offset) {
     let state = shard.local_state();
     let all = state.stream(stream.id).into_iter().flat_map(|found| &found.cursors);
+    let layout = state.layout(stream.id);
     let cursors: Vec<_> = all
-        .filter(|(_, cursor)| (stream.trimmed..to).contains(&cursor.offset))
+        .filter(|(_, cursor)| cursor.offset >= stream.trimmed && layout.count(cursor.offset..to) > 0)
         .map(|(name, _)| name.as_str())
         .collect();
     if !cursors.is_empty() {

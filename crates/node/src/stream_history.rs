@@ -330,7 +330,11 @@ pub(crate) fn describe_job(id: StreamId, job: &Restore, position: Offset) -> Str
     StreamRestore {
         id: Some(id),
         state: if job.error.is_some() { RestoreState::Stalled } else { RestoreState::Running },
-        position: if is_copied { planned.offsets.end } else { position.max(job.spec.first) },
+        position: if is_copied {
+            planned.offsets.end
+        } else {
+            position.clamp(job.spec.first, planned.offsets.end)
+        },
         started: Some(job.started),
         error: job.error.clone(),
         fencing_token: job.new_token.clone(),
@@ -353,7 +357,7 @@ pub(crate) fn describe_spec(spec: &RestoreSpec, live: Range<Offset>) -> StreamRe
         stream: StreamRef { tenant: spec.tenant.clone(), name: spec.name.clone() },
         source: spec.source_name.clone(),
         id: None,
-        mode: spec.mode,
+        mode: spec.requested_mode(),
         state: RestoreState::Planned,
         as_of: spec.as_of,
         offsets: spec.first..spec.end.plus(kept.end.since(kept.start)).plus(others.records),

@@ -1,19 +1,23 @@
-//! Restores streams into the running cluster (ADR 28).
+//! Restores streams into the running cluster (ADR 28 and 52).
 //!
-//! Any node plans a restore ([`planner`]), protects its source from expiry ([`holds`]) and commits the job. The leader of the target's shard
-//! then schedules it ([`scheduler`]) and copies the records ([`copier`]). The `Node` methods document the operations.
+//! Any node plans a restore ([`planner`]), finds its records ([`pieces`]) and commits the job. The leader of the target's shard then
+//! schedules it ([`scheduler`]). An instant restore only has to confirm that expiry knows of it ([`horizon`]). Any other one protects its
+//! source from expiry ([`holds`]), and copies the records ([`copier`]). The `Node` methods document the operations.
 
 mod copier;
 mod effects;
 mod groups;
 mod holds;
+mod horizon;
 mod keep_new;
 mod lineage;
 mod linked_groups;
 mod links;
 mod partitioner;
+mod pieces;
 mod plan;
 mod planner;
+mod revert;
 mod rollback;
 mod rollback_plan;
 mod router;
@@ -93,7 +97,13 @@ impl StreamRestores {
     pub(crate) async fn restore(&self, request: &RestoreRequest) -> Result<TopicRestorePlan> {
         plan::check_request(request)?;
         self.catalog.check_tenant(&request.stream.tenant).await?;
-        if request.keep_new || request.restore_cursors || request.linked || request.split_transactions {
+        let reverts = request.effective_mode() == RestoreMode::Revert;
+        if reverts
+            || request.keep_new
+            || request.restore_cursors
+            || request.linked
+            || request.split_transactions
+        {
             self.require_topic_recovery().await?;
         }
         if let Some(restore) = self.find_same_restore(request).await? {
@@ -123,6 +133,12 @@ impl StreamRestores {
             };
         rollback.add_to(&mut effects);
         let plan = &mut effects.plan;
+        if effects.instant && self.local.archive.as_ref().is_some_and(|archive| archive.count_findings() > 0)
+        {
+            let warning = "The archive has corrupt or missing objects, and this restore reads no record. With --rate, it reads all of them \
+                           before it changes the stream.";
+            plan.warnings.push(warning.to_owned());
+        }
         if let Some(rescued) = request_for_rescued(request, &source) {
             match self.start_if_missing(&rescued, &source).await {
                 Ok(started) => plan.rescued = started,
@@ -259,7 +275,7 @@ impl StreamRestores {
         reconcile(&self.directory, &target).await?;
         let mut planner = Planner::new(self, request.stream.clone(), source.time);
         let (mut plan, mut effects) = planner.preview(request, source, detail).await?;
-        if plan.spec.mode == RestoreMode::Replace
+        if request.effective_mode() == RestoreMode::Replace
             && let Some(group) = subscribed_group(&self.directory, &target).await?
         {
             let reason = format!(
@@ -280,7 +296,16 @@ impl StreamRestores {
             return Ok(effects);
         }
         plan.spec.extension.role = role;
-        plan.spec.hold = self.holds.protect(source.time).await?;
+        if !effects.instant || request.keep_new {
+            plan.spec.hold = self.holds.protect(source.time).await?;
+        }
+        if plan.spec.extension.is_instant {
+            // The job repeats both steps. Taking them first keeps a slow store from blocking the writers.
+            if plan.live.is_some() {
+                Box::pin(horizon::flush(self, &plan.spec)).await?;
+            }
+            Box::pin(horizon::check(self, source.time)).await?;
+        }
         let partitions = Partitions::of(self, &plan.spec);
         let id = self.catalog.change(&target, ControlOp::Restore(plan.into_op())).await?.created_id();
         if let Some(mut partitions) = partitions {

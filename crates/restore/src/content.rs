@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use duramen_archive::{BranchView, EntryRow, Expired, History, ShardView, ViewRow};
-use duramen_state::{ShardState, Stream};
+use duramen_state::ShardState;
 use duramen_types::{HybridTime, Index, Offset};
 use futures::future::join_all;
 use futures::stream::{self, StreamExt, TryStreamExt};
@@ -40,31 +40,43 @@ impl Content {
         let mut content = Self::default();
         let mut trimmed = Vec::new();
         for (id, stream) in state.streams().filter(|(_, stream)| !stream.name.is_hidden()) {
+            let layout = state.layout(id);
             if let Some((image, bytes)) = state.compaction().image(id).zip(state.compacted_bytes(id)) {
                 let end = image.mark().end;
-                let records = image.summary.records.min(end.since(stream.trimmed)) + stream.next.since(end);
+                let records =
+                    image.summary.records.min(end.since(stream.trimmed)) + layout.count(end..stream.next);
                 content = content.plus(Self { streams: 1, records, bytes, as_of: None });
                 continue;
             }
-            let records = stream.next.since(stream.trimmed);
-            let bytes = estimated_bytes(stream, Offset::ZERO);
-            content = content.plus(Self { streams: 1, records, bytes, as_of: None });
-            if stream.trimmed > Offset::ZERO && records > 0 {
-                trimmed.push((id, stream, bytes));
+            content = content.plus(Self { streams: 1, ..Self::default() });
+            for piece in
+                state.pieces(id).into_iter().filter(|piece| !piece.is_gap() && piece.end > stream.trimmed)
+            {
+                let kept = piece.starting_at(piece.start.max(stream.trimmed));
+                content = content.plus(Self {
+                    records: kept.end.since(kept.start),
+                    bytes: kept.bytes(),
+                    ..Self::default()
+                });
+                if stream.trimmed > Offset::ZERO && kept.start == stream.trimmed {
+                    trimmed.push((piece, kept));
+                }
             }
         }
-        trimmed.sort_by_key(|(_, stream, _)| Reverse(stream.appended_bytes));
+        trimmed.sort_by_key(|(whole, _)| Reverse(whole.bytes()));
         let mut corrections = Vec::new();
-        for (rank, (id, stream, estimate)) in trimmed.into_iter().take(MAX_INSPECTED_STREAMS).enumerate() {
+        for (rank, (mut whole, kept)) in trimmed.into_iter().take(MAX_INSPECTED_STREAMS).enumerate() {
             // An unreadable segment leaves the estimate in place. Plans and verification report such segments.
             corrections.push(async move {
-                let range = stream.trimmed..stream.next;
+                let rows = &rows.until(kept.until);
                 if rank < MAX_MEASURED_STREAMS
-                    && let Ok(Some(bytes)) = history.bytes_in(rows, id, range, MAX_MEASURED_SEGMENTS).await
+                    && let Ok(Some(bytes)) =
+                        history.bytes_in(rows, kept.stream, kept.start..kept.end, MAX_MEASURED_SEGMENTS).await
                 {
-                    return Some((estimate, bytes));
+                    return Some((kept.bytes(), bytes));
                 }
-                Some((estimate, estimated_bytes(stream, history.first_offset(rows, id).await.ok()??)))
+                whole.start = whole.start.max(history.first_offset(rows, kept.stream).await.ok()??);
+                Some((kept.bytes(), whole.starting_at(kept.start).bytes()))
             });
         }
         for (estimate, bytes) in join_all(corrections).await.into_iter().flatten() {
@@ -81,14 +93,6 @@ impl Content {
             as_of: self.as_of.into_iter().chain(other.as_of).min(),
         }
     }
-}
-
-/// Estimates the size of the untrimmed records from the average size of all records, which begin at `first`.
-fn estimated_bytes(stream: &Stream, first: Offset) -> u64 {
-    let kept = stream.next.since(stream.trimmed);
-    let appended = stream.next.since(first);
-    let bytes = u128::from(stream.appended_bytes) * u128::from(kept) / u128::from(appended.max(1));
-    u64::try_from(bytes).unwrap_or(u64::MAX)
 }
 
 /// Counts what a restore by `plan` would contain. `view` must be of the plan's branch.

@@ -323,7 +323,7 @@ impl Export<'_> {
             ReadView::Compacted => state.compaction().clone(),
             _ => Box::pin(self.history.oldest_images(self.view.branch(), &rows, &state)).await?,
         };
-        let layout = |id| images.layout(id).with_aborted(state.layout(id).aborted().cloned());
+        let layout = |id| state.layout(id).with_image_of(&images.layout(id));
         let is_listed =
             |stream: &Stream| !is_reserved(&stream.tenant, &stream.name) && !stream.name.is_hidden();
         let streams: Vec<(StreamId, &Stream)> = match wanted {
@@ -422,14 +422,9 @@ impl Export<'_> {
         out: &mut Output<'_>,
     ) -> Result<()> {
         let mut range = stream.trimmed..stream.next;
-        if let Some(since) = self.since.filter(|since| layout.piece_at(range.start).time < Some(*since)) {
-            range.start = range.start.max(layout.own_start());
+        if let Some(since) = self.since {
             let earlier = since.before(Duration::from_micros(1));
-            range.start = self
-                .history
-                .first_later(rows, layout.stream(), range.clone(), earlier)
-                .await?
-                .unwrap_or(range.end);
+            range.start = self.history.first_after(rows, layout, range.clone(), earlier).await?;
         }
         let mut reader = self.history.read(rows, layout, range.clone());
         while self.remaining > 0

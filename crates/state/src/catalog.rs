@@ -200,6 +200,7 @@ impl ShardState {
         self.kafka.topics.note_deleted(id, &stream, time);
         self.kafka.forget(id);
         self.transactions.forget(id);
+        self.references.forget(id);
         compaction::forget(self, id);
         if self.level < FeatureLevel::TOPIC_RECOVERY {
             self.forget_deleted(id);

@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use duramen_types::compaction::{CompactionOp, ImageSummary, KeyPlacement, Mark, Setback};
-use duramen_types::{DecodeError, HybridTime, Offset, Reader, StreamId, Writer};
+use duramen_types::{DecodeError, HybridTime, Offset, Piece, Reader, StreamId, Writer};
 
 use crate::excerpt::items_of;
-use crate::{ControlResult, Layout, Piece, Rejection, ShardState, Stream};
+use crate::{ControlResult, Layout, Rejection, ShardState, Stream};
 
 /// The latest record of each key before some offset.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,7 +43,7 @@ pub struct Compaction {
     pending: BTreeMap<StreamId, PendingImage>,
     /// Each with the topic version to which it applies.
     setbacks: BTreeMap<StreamId, (HybridTime, Setback)>,
-    /// The end of the sparse batches that a restore has copied into the stream itself.
+    /// The end of the sparse batches that a restore has taken from an image.
     pub(crate) copied_gaps: BTreeMap<StreamId, Offset>,
 }
 
@@ -62,26 +62,26 @@ impl Compaction {
         self.setbacks.get(&stream).filter(|(planned, _)| *planned == version).map(|(_, setback)| setback)
     }
 
-    /// The end of the sparse batches that a restore has copied into the stream itself, or zero.
+    /// The end of the sparse batches that a restore has taken from an image, or zero.
     pub fn copied_gaps_end(&self, stream: StreamId) -> Offset {
         self.copied_gaps.get(&stream).copied().unwrap_or_default()
     }
 
-    /// The compacted view of a stream, with its aborted batches. Readers use [`ShardState::layout`].
+    /// The stream's image, for [`Layout::with_image_of`]. Readers use [`ShardState::layout`], which adds the pieces and the aborted ranges.
     pub fn layout(&self, stream: StreamId) -> Layout {
         let image = self.image(stream);
-        let piece = image.map(|image| Piece {
-            stream: image.id,
-            end: image.mark().end,
-            time: Some(image.summary.log_time),
+        let piece = image.map(|image| {
+            let mut piece = Piece::new(image.id, image.summary.first..image.mark().end);
+            piece.time = Some(image.summary.log_time);
+            piece
         });
         let gaps_end = piece.map(|piece| piece.end).max(self.copied_gaps.get(&stream).copied());
         Layout {
             stream,
-            pieces: Vec::from_iter(piece),
+            image: piece,
             gaps_end: gaps_end.unwrap_or_default(),
             first_image: image.map(|image| image.first),
-            aborted: None,
+            ..Layout::default()
         }
     }
 

@@ -169,6 +169,7 @@ impl ShardState {
                 ids.insert(*copy);
             }
         }
+        excerpt.references = self.references.excerpt(&ids);
         excerpt.compaction = self.compaction.excerpt(&ids);
         ids.extend(excerpt.compaction.hidden_streams());
         for (id, stream) in ids.iter().filter_map(|id| self.streams.get_key_value(id)) {

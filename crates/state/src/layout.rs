@@ -5,50 +5,67 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use duramen_types::transaction::Aborted;
-use duramen_types::{HybridTime, Offset, StreamId};
+use duramen_types::{Index, Offset, Piece, RestoreSpec, StreamId};
 
-/// Consecutive offsets whose batches are stored under one stream id. A piece ends at a batch boundary of its successor too.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Piece {
-    pub stream: StreamId,
-    pub end: Offset,
-    /// The log time that replaces that of its batches, so that a reader's times never decrease.
-    pub time: Option<HybridTime>,
-}
-
-/// The pieces of a stream, followed by its own batches.
+/// The pieces that a restore has given to a stream, followed by its own batches. Its image replaces both, up to the image's end.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Layout {
     pub(crate) stream: StreamId,
-    /// Their ends ascend.
-    pub(crate) pieces: Vec<Piece>,
+    /// See [`Piece::until`].
+    pub(crate) until: Option<Index>,
+    pub(crate) image: Option<Piece>,
+    pub(crate) pieces: Option<Arc<[Piece]>>,
     pub(crate) gaps_end: Offset,
+    pub(crate) reverted_end: Offset,
     pub(crate) first_image: Option<StreamId>,
     pub(crate) aborted: Option<Arc<Aborted>>,
 }
 
-/// Only the stream's own batches.
-impl From<StreamId> for Layout {
-    fn from(stream: StreamId) -> Self {
-        Self { stream, ..Self::default() }
-    }
-}
-
 impl Layout {
-    /// Each of `earlier` is the end of a piece and its stream, in ascending order.
-    pub fn new(stream: StreamId, earlier: &[(Offset, StreamId)]) -> Self {
-        let pieces = earlier.iter().map(|&(end, stream)| Piece { stream, end, time: None });
-        Self { pieces: pieces.collect(), ..stream.into() }
+    /// Only the batches that are stored under this id, with their own log times. It reads one [`Piece`] of another layout.
+    pub fn stored(stream: StreamId, until: Option<Index>) -> Self {
+        Self { stream, until, ..Self::default() }
+    }
+
+    pub fn new(stream: StreamId, pieces: &[Piece]) -> Self {
+        Self { stream, pieces: Some(pieces.into()), ..Self::default() }
+    }
+
+    /// The unfiltered records that a job restores.
+    pub fn of_restore(spec: &RestoreSpec) -> Self {
+        Self::new(spec.source, &spec.extension.pieces)
     }
 
     pub const fn stream(&self) -> StreamId {
         self.stream
     }
 
-    /// The offset from which the stream's own batches are read.
-    pub fn own_start(&self) -> Offset {
-        self.pieces.last().map_or(Offset::ZERO, |piece| piece.end)
+    /// The pieces from a restore, including those that are trimmed or compacted.
+    pub fn pieces(&self) -> &[Piece] {
+        self.pieces.as_deref().unwrap_or_default()
+    }
+
+    /// The stream's own batches. Its appended bytes count the pieces first.
+    pub fn own_piece(&self) -> Piece {
+        let start = self.pieces().last().map_or(Offset::ZERO, |piece| piece.end);
+        let mut own = Piece::new(self.stream, start..Offset::MAX);
+        own.until = self.until;
+        own.start_bytes = self.bytes_of_pieces_before(start);
+        own
+    }
+
+    /// The total size of the pieces that end at or before `offset`.
+    pub fn bytes_of_pieces_before(&self, offset: Offset) -> u64 {
+        self.pieces()
+            .iter()
+            .take_while(|piece| piece.end <= offset)
+            .map(Piece::bytes)
+            .fold(0, u64::saturating_add)
+    }
+
+    /// The end of the image, or zero.
+    pub fn image_end(&self) -> Offset {
+        self.image.map_or(Offset::ZERO, |image| image.end)
     }
 
     /// The batches that a reader must skip.
@@ -66,6 +83,11 @@ impl Layout {
         self.gaps_end
     }
 
+    /// No revert has left a gap from this offset on.
+    pub const fn reverted_end(&self) -> Offset {
+        self.reverted_end
+    }
+
     /// The first of the images that have led to the current one. No position before its id has a readable image.
     pub const fn first_image(&self) -> Option<StreamId> {
         self.first_image
@@ -74,14 +96,18 @@ impl Layout {
     /// Replaces the image by the one that the stream has in `earlier`, or by none. It stays if that layout is in fact later.
     #[must_use]
     pub fn with_image_of(&self, earlier: &Self) -> Self {
-        let image = |layout: &Self| layout.pieces.first().map(|piece| piece.stream);
-        let pieces = if image(earlier) <= image(self) { &earlier.pieces } else { &self.pieces };
-        Self { pieces: pieces.clone(), aborted: self.aborted.clone(), ..*self }
+        let id = |layout: &Self| layout.image.map(|image| image.stream);
+        Self { image: if id(earlier) <= id(self) { earlier.image } else { self.image }, ..self.clone() }
+    }
+
+    #[must_use]
+    pub fn without_image(self) -> Self {
+        Self { image: None, ..self }
     }
 
     pub fn piece_at(&self, offset: Offset) -> Piece {
-        let own = Piece { stream: self.stream, end: Offset::MAX, time: None };
-        self.pieces.iter().find(|piece| offset < piece.end).copied().unwrap_or(own)
+        let found = self.image.iter().chain(self.pieces()).find(|piece| offset < piece.end);
+        found.copied().unwrap_or_else(|| self.own_piece())
     }
 
     /// The pieces that hold `offsets`, each with its part of them.
@@ -91,5 +117,13 @@ impl Layout {
             (start < offsets.end).then_some((piece, start..piece.end.min(offsets.end)))
         };
         successors(part_from(offsets.start), |(_, part)| part_from(part.end)).collect()
+    }
+
+    /// The number of `offsets` outside the gaps of reverts.
+    pub fn count(&self, offsets: Range<Offset>) -> u64 {
+        let gaps = self.pieces().iter().filter(|piece| piece.is_gap());
+        let reverted: u64 =
+            gaps.map(|gap| gap.end.min(offsets.end).since(gap.start.max(offsets.start))).sum();
+        offsets.end.since(offsets.start) - reverted
     }
 }

@@ -17,7 +17,9 @@ mod journal;
 mod kafka;
 mod layout;
 mod limits;
+mod needed_offsets;
 mod outcome;
+mod references;
 mod rescue;
 mod restore;
 mod shard;
@@ -34,7 +36,7 @@ pub use journal::{Change, Event, Journal};
 pub use kafka::{
     CommitMetadata, EpochHistory, Epochs, Groups, KafkaProducers, KafkaState, StoredGroup, Topics,
 };
-pub use layout::{Layout, Piece};
+pub use layout::Layout;
 pub use limits::{
     KAFKA_PRODUCER_GRACE, MAX_COMMIT_METADATA_BYTES_PER_STREAM, MAX_CURSORS_PER_STREAM,
     MAX_EPOCHS_PER_STREAM, MAX_GROUP_BYTES_PER_SHARD, MAX_GROUPS_PER_SHARD, MAX_JOURNAL_EVENTS,
@@ -42,7 +44,9 @@ pub use limits::{
     MAX_STREAMS_PER_SHARD, MAX_TENANTS, MAX_TRANSACTIONAL_IDS_PER_SHARD, PRODUCER_EXPIRY,
     PRODUCERS_FORGOTTEN_AT_ONCE, REMEMBERED_BATCHES,
 };
+pub use needed_offsets::NeededOffsets;
 pub use outcome::{Applied, ApplyError, BatchOutcome, ControlResult, Rejection};
+pub use references::{Reference, References};
 pub use restore::{Restore, Restores};
 pub use shard::ShardState;
 pub use stream::{Cursor, ProducerState, RememberedBatch, Stream};

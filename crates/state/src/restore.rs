@@ -1,15 +1,18 @@
-//! Stream restores: a job fills a hidden copy, and one entry swaps the copy in (ADR 28).
+//! Stream restores: a job fills a hidden copy, and one entry swaps the copy in (ADR 28). The copy of an instant restore is
+//! complete from the start, because it refers to stored batches (ADR 52).
 //!
 //! The copy is an ordinary stream, except that it can't be found by name. While the job runs, its target name can't be created, and the
 //! live stream of that name can't be appended to, configured, trimmed or deleted. So the swap discards nothing that was committed after
 //! the job began.
+
+mod instant;
 
 use std::collections::BTreeMap;
 
 use duramen_types::kafka::TopicId;
 use duramen_types::transaction::RollbackRole;
 use duramen_types::{
-    CursorName, FeatureLevel, FencingToken, HybridTime, Offset, RestoreMode, RestoreOp, RestoreSpec,
+    CursorName, FeatureLevel, FencingToken, HybridTime, Index, Offset, RestoreMode, RestoreOp, RestoreSpec,
     StreamId, StreamName, TenantName,
 };
 
@@ -30,7 +33,7 @@ pub struct Restore {
     /// The cursors that the copy gets in the swap. It is empty once the job has ended, unless its cancellation
     /// has added partitions.
     pub cursors: BTreeMap<CursorName, Offset>,
-    /// The error that has stalled the job.
+    /// The error that has stalled the job, or that has cancelled an instant one.
     pub error: Option<String>,
     /// The fencing token that the swap has created, if any.
     pub new_token: Option<FencingToken>,
@@ -150,7 +153,10 @@ pub(crate) fn apply(
             {
                 return Err(Rejection::RestoreDecided);
             }
+            let instant = state.restores.jobs.get(copy).filter(|job| job.spec.extension.is_instant);
+            let error = instant.and_then(|job| job.error.clone());
             let (mut job, stream) = take(state, *copy)?;
+            job.error = error;
             if !keep_announced_partitions(state, &job.spec, time) {
                 job.cursors.clear();
             }
@@ -191,7 +197,11 @@ fn begin(
         spec.end = spec.end.max(live_tail);
     }
     let empty = Stream::new(spec.tenant.clone(), spec.name.restoring(), spec.config.clone(), time);
-    state.streams.insert(copy, Stream { next: spec.base, trimmed: spec.base, ..empty });
+    let mut hidden = Stream { next: spec.base, trimmed: spec.base, ..empty };
+    if spec.extension.is_instant {
+        instant::begin(state, &mut spec, &mut hidden, Index::new(copy.get()), time)?;
+    }
+    state.streams.insert(copy, hidden);
     let cursors = cursors.clone();
     state.restores.insert(
         copy,
@@ -248,7 +258,8 @@ fn finish(state: &mut ShardState, copy: StreamId, time: HybridTime) -> Result<()
     let (job, stream) =
         state.restores.jobs.get(&copy).zip(state.stream(copy)).ok_or(Rejection::UnknownStream(copy))?;
     let keeps_new = job.spec.extension.keep_new.is_some();
-    if stream.next < job.spec.end || (stream.next > job.spec.end && !keeps_new) {
+    let reverts = job.spec.extension.revert.is_some();
+    if stream.next < job.spec.end || (stream.next > job.spec.end && !keeps_new && !reverts) {
         return Err(Rejection::OffsetMismatch { expected: job.spec.end, tail: stream.next });
     }
     // Nothing blocks a rescue, so one may have created or extended a `~rescued` target. Its records must not be discarded.
@@ -271,7 +282,7 @@ fn finish(state: &mut ShardState, copy: StreamId, time: HybridTime) -> Result<()
         return Ok(());
     }
     let RestoreSpec { first, end, continues_live, was_fenced, .. } = job.spec;
-    stream.trimmed = first;
+    stream.trimmed = stream.trimmed.max(first);
     let cursors = std::mem::take(&mut job.cursors).into_iter();
     stream.cursors = cursors.map(|(name, offset)| (name, Cursor { offset, committed: time })).collect();
     if let Some(deleted) = undeleted_by(state, &job.spec) {
@@ -279,6 +290,7 @@ fn finish(state: &mut ShardState, copy: StreamId, time: HybridTime) -> Result<()
     }
     if let Some((id, live)) = job.spec.live.and_then(|id| state.streams.remove_entry(&id)) {
         state.restores.note_replaced(id, copy);
+        state.references.forget(id);
         compaction::forget(state, id);
         stream.fencing_token = live.fencing_token;
         if job.spec.keeps_live_cursors() {
@@ -292,15 +304,18 @@ fn finish(state: &mut ShardState, copy: StreamId, time: HybridTime) -> Result<()
         if continues_live || keeps_new {
             stream.producers = live.producers;
         }
-        if continues_live {
-            // The retry of a discarded batch must not be acknowledged as a duplicate.
+        if continues_live && !reverts {
+            // The retry of a discarded batch must not be acknowledged with offsets that other records get.
             stream.producers.retain(|_, producer| producer.batches.iter().all(|batch| batch.base < end));
         }
     }
     let deleted = state.deleted_namesake(&stream.tenant, &stream.name);
     state.transactions.swap_in(copy, &job.spec, aborted);
     state.kafka.swap_in(copy, &stream, &mut job.spec, deleted, state.level, time);
-    stream.cursors.values_mut().for_each(|cursor| cursor.offset = cursor.offset.min(end));
+    state.references.swap_in(copy, state.end(), &job.spec);
+    for cursor in stream.cursors.values_mut().filter(|cursor| cursor.offset >= end) {
+        cursor.offset = if reverts { stream.next } else { end };
+    }
     if was_fenced && !continues_live && stream.fencing_token.is_none() {
         // The writer that had the source's token may have been deposed since.
         job.new_token = FencingToken::parse(&format!("restored-{}", time.as_micros())).ok();

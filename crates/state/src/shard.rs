@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use duramen_types::placement::StoredPlacement;
 use duramen_types::{
-    BatchHeader, ChainValue, EntryBody, EntryHead, EntryId, FeatureLevel, HybridTime, Index, Offset,
+    BatchHeader, ChainValue, EntryBody, EntryHead, EntryId, FeatureLevel, HybridTime, Index, Offset, Piece,
     RestorePointName, ShardId, StreamId, StreamName, TenantName, Term, genesis, leaf,
 };
 
 use crate::journal::Change;
 use crate::kafka::epoch_at;
 use crate::{
-    Applied, ApplyError, BatchOutcome, Compaction, Downtime, Journal, KafkaState, Layout, Rejection,
-    Restores, Stream, Transactions, Window,
+    Applied, ApplyError, BatchOutcome, Compaction, Downtime, Journal, KafkaState, Layout, References,
+    Rejection, Restores, Stream, Transactions, Window,
 };
 
 /// A shard's state after a prefix of its log.
@@ -34,6 +34,7 @@ pub struct ShardState {
     pub(crate) restore_points: BTreeMap<RestorePointName, HybridTime>,
     pub(crate) windows: BTreeMap<Term, Window>,
     pub(crate) restores: Restores,
+    pub(crate) references: References,
     pub(crate) journal: Journal,
     pub(crate) kafka: KafkaState,
     pub(crate) downtime: Downtime,
@@ -60,6 +61,7 @@ impl ShardState {
             restore_points: BTreeMap::new(),
             windows: BTreeMap::new(),
             restores: Restores::default(),
+            references: References::default(),
             journal: Journal::default(),
             kafka: KafkaState::default(),
             downtime: Downtime::default(),
@@ -203,6 +205,10 @@ impl ShardState {
         &self.restores
     }
 
+    pub const fn references(&self) -> &References {
+        &self.references
+    }
+
     pub const fn compaction(&self) -> &Compaction {
         &self.compaction
     }
@@ -219,7 +225,20 @@ impl ShardState {
 
     /// The compacted view of a stream's committed records. It is valid up to [`Self::stable_offset`].
     pub fn layout(&self, id: StreamId) -> Layout {
-        self.compaction.layout(id).with_aborted(self.transactions.aborted.get(&id).cloned())
+        self.references
+            .add_to(self.compaction.layout(id))
+            .with_aborted(self.transactions.aborted.get(&id).cloned())
+    }
+
+    /// The uncompacted pieces of a stream. The last one is its own batches so far, and may be empty. A missing stream has none.
+    pub fn pieces(&self, id: StreamId) -> Vec<Piece> {
+        let Some(stream) = self.stream(id) else { return Vec::new() };
+        let layout = self.layout(id);
+        let mut own = layout.own_piece();
+        own.end = stream.next;
+        own.end_bytes = stream.appended_bytes;
+        own.until = Some(self.end());
+        [layout.pieces(), &[own]].concat()
     }
 
     /// The size of a stream's image and of its later batches, if it has an image. It includes the trimmed part of the image.

@@ -423,6 +423,7 @@ fn check_level_3(mut driver: Driver, mut spec: duramen_types::RestoreSpec) {
     use duramen_types::kafka::*;
     use duramen_types::{ClusterId, FeatureLevel, KeepNew, Partitioner, RestoreOp};
     driver.control(ControlOp::SetLevel(FeatureLevel::TOPIC_RECOVERY));
+    let plain = spec.clone();
     let time = driver.state.time();
     let stream = driver.state.stream_id(&spec.tenant, &"s~1".parse().unwrap()).unwrap();
     let topic = Topic::new(time, TopicConfig { partitions: 2, ..TopicConfig::default() });
@@ -430,7 +431,7 @@ fn check_level_3(mut driver: Driver, mut spec: duramen_types::RestoreSpec) {
     spec.name = "u~2".parse().unwrap();
     spec.extension.keep_new = Some(KeepNew { partitioner: Some(Partitioner::Librdkafka) });
     spec.extension.restores_cursors = true;
-    spec.extension.ancestors = vec![(Offset::new(5), stream)];
+    spec.extension.pieces = vec![duramen_types::Piece::new(stream, Offset::ZERO..Offset::new(5))];
     let mut heads = Vec::new();
     for op in [
         KafkaOp::AdoptPartition { stream, config: StreamConfig::default(), topic: topic.clone() }.into(),
@@ -449,6 +450,28 @@ fn check_level_3(mut driver: Driver, mut spec: duramen_types::RestoreSpec) {
     GOLDEN.assert_golden("level-3-heads.bin", &heads);
     let bytes = GOLDEN.assert_golden("state-level-3.bin", &driver.state.encode());
     assert_eq!(bytes[8], 6, "the version with downtime");
+    assert_eq!(assert_resists_damage(&bytes, ShardState::decode), driver.state);
+    assert_total_behind_checksums(&bytes, seal, ShardState::decode);
+    check_references(driver, plain);
+}
+
+/// Continues with a revert.
+fn check_references(mut driver: Driver, mut spec: duramen_types::RestoreSpec) {
+    use duramen_types::{RestoreMode, RestoreOp, Revert};
+    let live = driver.create(spec.tenant.as_str(), "reverted", StreamConfig::default());
+    driver.apply(EntryBody::Append(vec![header(live, 3, None)]));
+    spec.name = "reverted".parse().unwrap();
+    (spec.mode, spec.live, spec.topic) = (RestoreMode::Replace, Some(live), None);
+    (spec.base, spec.first, spec.end) = (Offset::ZERO, Offset::ZERO, Offset::new(3));
+    spec.extension.pieces = driver.state.pieces(live);
+    spec.extension.is_instant = true;
+    spec.extension.revert = Some(Revert { undoes_trims: true });
+    let id = StreamId::new(driver.state.end().get());
+    driver
+        .control(ControlOp::Restore(RestoreOp::Begin { spec: Box::new(spec), cursors: Default::default() }));
+    driver.control(ControlOp::Restore(RestoreOp::Finish(id)));
+    let bytes = GOLDEN.assert_golden("state-references.bin", &driver.state.encode());
+    assert_eq!(bytes[8], 9, "the version with references");
     assert_eq!(assert_resists_damage(&bytes, ShardState::decode), driver.state);
     assert_total_behind_checksums(&bytes, seal, ShardState::decode);
 }

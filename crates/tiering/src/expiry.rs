@@ -126,7 +126,7 @@ pub(crate) struct Expiry {
     pub report: Report,
     pub floor: Floor,
     pub was_hosted: bool,
-    /// It has every hold and branch that existed when `floor` was written.
+    /// It has every hold, branch and instant restore that existed when `floor` was written.
     pub inventory: Inventory,
     /// The changed notes. A dry run and the first run with a window don't write them.
     notes: Vec<Expired>,
@@ -172,7 +172,8 @@ pub(crate) async fn run(
         floor.write(store).await?;
         if (merges || last.is_some())
             && duramen_failpoint::applies("rule.list_after")
-            && inventory.has_grown(store).await?
+            && (inventory.has_grown(store).await?
+                || (floor.has_window() && Box::pin(inventory.has_new_references(store)).await?))
         {
             inventory = Inventory::take(store, Some(&floor), inventory.lost).await?;
             survey = survey.repeat(&inventory, &floor).await?;

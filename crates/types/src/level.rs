@@ -34,6 +34,8 @@ impl FeatureLevel {
     pub const TRANSACTIONS: Self = Self(3);
     /// The level from which groups may use the consumer protocol of KIP-848.
     pub const CONSUMER_PROTOCOL: Self = Self(3);
+    /// The level from which a restored stream may refer to the records of its predecessors.
+    pub const INSTANT_RESTORE: Self = Self(3);
     /// The highest level that this release supports.
     pub const NEWEST: Self = Self(3);
 

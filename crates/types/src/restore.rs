@@ -1,13 +1,15 @@
 //! Stream restores: the control operations of a restore job, and the names that every interface shares (ADR 28).
 
 mod extension;
+mod piece;
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
 use uuid::Uuid;
 
-pub use self::extension::{KeepNew, Partitioner, RestoreExtension};
+pub use self::extension::{KeepNew, Partitioner, RestoreExtension, Revert};
+pub use self::piece::Piece;
 use crate::choice::choice;
 use crate::kafka::{RestoreTotals, TopicRestore};
 use crate::op::name;
@@ -28,6 +30,16 @@ choice! {
         Untrim = "untrim",
         /// Copies a stream to a new name.
         Copy = "copy",
+        /// Rolls a stream back, and leaves a gap instead of reusing offsets. Responses report it as `replace`.
+        Revert = "revert",
+    }
+}
+
+impl RestoreMode {
+    /// Turns a revert into a replacement. Jobs and responses use this form, because released clients reject unknown modes.
+    #[must_use]
+    pub const fn released(self) -> Self {
+        if let Self::Revert = self { Self::Replace } else { self }
     }
 }
 
@@ -80,6 +92,7 @@ pub struct RestoreSpec {
     pub tenant: TenantName,
     /// The name that the restored stream gets.
     pub name: StreamName,
+    /// In its [released](RestoreMode::released) form.
     pub mode: RestoreMode,
     /// The stream that has that name now, and that the restore replaces.
     pub live: Option<StreamId>,
@@ -93,7 +106,8 @@ pub struct RestoreSpec {
     pub base: Offset,
     /// The first readable offset of the restored stream.
     pub first: Offset,
-    /// The tail of the restored stream. For an untrim, the state machine sets it to the live stream's tail. Kept records follow it.
+    /// The tail of the restored stream. For an untrim, the state machine sets it to the live stream's tail. Kept records follow it, and so
+    /// does the gap of a revert.
     pub end: Offset,
     /// The estimated size of the batches to copy.
     pub bytes: u64,
@@ -134,12 +148,21 @@ impl RestoreSpec {
         self.continues_live && !self.extension.restores_cursors
     }
 
+    pub const fn requested_mode(&self) -> RestoreMode {
+        if self.extension.revert.is_some() { RestoreMode::Revert } else { self.mode }
+    }
+
+    /// Whether the restored stream reuses no offset of the live one, so that Kafka consumers can keep their positions.
+    pub const fn keeps_positions(&self) -> bool {
+        matches!(self.requested_mode(), RestoreMode::Untrim | RestoreMode::Revert)
+    }
+
     /// Encodes the fields in the order of their declaration.
     pub fn encode(&self, out: &mut Writer) {
         out.short_bytes(self.tenant.as_str().as_bytes()).short_bytes(self.name.as_str().as_bytes());
         let mode = match self.mode {
             RestoreMode::Undelete => 1,
-            RestoreMode::Replace => 2,
+            RestoreMode::Replace | RestoreMode::Revert => 2,
             RestoreMode::Untrim => 3,
             RestoreMode::Copy => 4,
         };

@@ -130,14 +130,17 @@ pub enum StreamCommand {
     },
     /// Restore a stream to an earlier time, with its offsets, cursors and settings.
     ///
-    /// Without a time, this undoes the stream's last deletion, or its last trim with --untrim. The cluster copies the records, so the
-    /// restore continues if you interrupt this command. Appends to the stream are rejected until the restore has finished.
+    /// Without a time, this undoes the stream's last deletion, or its last trim with --untrim. Appends are rejected until the restore
+    /// has finished, which takes about a second at any size. Only --as and --rate copy the records. The restore continues if you interrupt
+    /// this command.
     #[command(alias = "undelete", after_help = examples![
         "# Undelete a stream",
         "duramenctl stream restore orders",
         "# Undelete a topic that running clients have created again",
         "duramenctl stream restore orders --keep-new",
-        "# Discard everything that was appended in the last 15 minutes",
+        "# Discard everything that was appended in the last 15 minutes, while clients keep running",
+        "duramenctl stream restore orders --as-of -15m --revert",
+        "# Discard the same records, and reuse their offsets",
         "duramenctl stream restore orders --as-of -15m --replace",
         "# Roll back the offsets of its consumer groups too",
         "duramenctl stream restore orders --as-of -15m --replace --restore-cursors",

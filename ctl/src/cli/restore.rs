@@ -6,9 +6,10 @@ use duramen_types::{Offset, Partitioner, RestorePointName, StreamName, TenantNam
 use super::config::one_of;
 
 /// The options that start a restore, which `--status` and `--cancel` reject.
-const START_OPTIONS: [&str; 14] = [
+const START_OPTIONS: [&str; 15] = [
     "as_of",
     "restore_point",
+    "revert",
     "replace",
     "untrim",
     "keep_new",
@@ -28,17 +29,21 @@ pub struct StreamRestoreArgs {
     /// Name of the stream.
     #[arg(value_parser = StreamName::parse, required_unless_present = "status")]
     pub stream: Option<StreamName>,
-    /// Roll the stream back, and discard its later records.
-    #[arg(long, group = "mode", requires = "time")]
+    /// Discard the later records and leave a gap, so that producers and consumers can keep running.
+    #[arg(long, groups = ["mode", "rollback"], requires = "time")]
+    #[arg(conflicts_with_all = ["restore_cursors", "partitioner", "from", "rate"])]
+    pub revert: bool,
+    /// Roll the stream back with its settings, and reuse the offsets of its later records.
+    #[arg(long, groups = ["mode", "rollback"], requires = "time")]
     pub replace: bool,
     /// Also give cursors and consumer groups their offsets of that time.
     #[arg(long, requires = "replace", conflicts_with_all = ["keep_new", "untrim", "new_name"])]
     pub restore_cursors: bool,
     /// Also roll back the topics and groups that Kafka transactions have linked to this topic since that time.
-    #[arg(long, requires = "replace", conflicts_with_all = ["keep_new", "untrim", "new_name", "from"])]
+    #[arg(long, requires = "rollback", conflicts_with_all = ["keep_new", "untrim", "new_name", "from"])]
     pub linked: bool,
     /// Roll back only this topic, although that takes back only a part of such transactions.
-    #[arg(long, requires = "replace", conflicts_with_all = ["keep_new", "untrim", "new_name", "linked"])]
+    #[arg(long, requires = "rollback", conflicts_with_all = ["keep_new", "untrim", "new_name", "linked"])]
     pub split_transactions: bool,
     /// Undelete a stream that clients have created again, and append its new records to the restored ones.
     #[arg(long, group = "mode")]
@@ -89,7 +94,7 @@ pub struct RestoreArgs {
     /// Restore point to restore, instead of a time.
     #[arg(long, value_name = "NAME", group = "time", value_parser = RestorePointName::parse)]
     pub restore_point: Option<RestorePointName>,
-    /// Maximum bytes to copy per second and stream, or `none` [default: 100MiB].
+    /// Maximum bytes to copy per second and stream, or `none`. A limit turns an instant restore into a copy [default: 100MiB].
     #[arg(long, value_name = "SIZE", value_parser = rate)]
     pub rate: Option<u64>,
     /// Print the plan, and change nothing.

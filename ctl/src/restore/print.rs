@@ -55,8 +55,8 @@ pub fn settings(config: &StreamConfig) -> String {
     if set.is_empty() { "default settings".to_owned() } else { set.join(", ") }
 }
 
-fn summary(restore: &StreamRestore) -> Vec<(&'static str, String)> {
-    let mode = match restore.mode {
+fn summary(restore: &StreamRestore, mode: RestoreMode) -> Vec<(&'static str, String)> {
+    let mode = match mode {
         RestoreMode::Copy => format!("copy of {}", restore.source),
         mode => mode.to_string(),
     };
@@ -78,7 +78,7 @@ fn summary(restore: &StreamRestore) -> Vec<(&'static str, String)> {
 
 pub fn plan(plan: &RestorePlan) -> Result {
     let restore = &plan.restore;
-    let mut fields = summary(&plan.restore);
+    let mut fields = summary(restore, if plan.revert { RestoreMode::Revert } else { restore.mode });
     for (label, names) in [("linked topics", &plan.linked_topics), ("linked groups", &plan.linked_groups)] {
         fields.extend((!names.is_empty()).then(|| (label, output::visible(&names.join(", ")))));
     }
@@ -107,6 +107,23 @@ pub fn plan(plan: &RestorePlan) -> Result {
             .map(|rescued| ("also restores", format!("{}: {}", rescued.stream, records(&rescued.offsets)))),
     );
     output::fields(fields)?;
+    output::line(&cost(plan))?;
+    plan.warnings.iter().try_for_each(|warning| output::line(warning))
+}
+
+fn cost(plan: &RestorePlan) -> String {
+    let restore = &plan.restore;
+    if plan.instant && plan.kept_records > 0 {
+        return format!(
+            "Only the new records are copied. Appends to {} are rejected meanwhile.",
+            restore.stream
+        );
+    } else if plan.instant {
+        return format!(
+            "No records are copied. Appends to {} are rejected only for a moment.",
+            restore.stream
+        );
+    }
     let duration = restore.rate.and_then(|rate| {
         let seconds = restore.bytes.checked_div(rate).filter(|seconds| *seconds > 0)?;
         Some(format!(
@@ -115,12 +132,11 @@ pub fn plan(plan: &RestorePlan) -> Result {
             ByteSize(rate)
         ))
     });
-    output::line(&format!(
+    format!(
         "Appends to {} are rejected during the copy{}. The archive stores the records again.",
         restore.stream,
         duration.unwrap_or_default()
-    ))?;
-    plan.warnings.iter().try_for_each(|warning| output::line(warning))
+    )
 }
 
 fn cursor_change(change: &CursorChange) -> String {
@@ -170,6 +186,8 @@ pub fn outcome(plan: &RestorePlan, args: &RestoreArgs, to: &Connection) -> Resul
             json!({ "partition": partition, "cursor": cursor, "before": before, "after": after })
         };
         document["partition_cursors"] = plan.partition_cursors.iter().map(with_partition).collect();
+        document["instant"] = json!(plan.instant);
+        document["revert"] = json!(plan.revert);
         document["kept_records"] = json!(plan.kept_records);
         document["linked_topics"] = json!(plan.linked_topics);
         document["linked_groups"] = json!(plan.linked_groups);
@@ -218,7 +236,7 @@ pub fn status(restore: &StreamRestore, as_json: bool) -> Result {
     if as_json {
         return output::json(&restore_json(restore));
     }
-    let mut fields = summary(restore);
+    let mut fields = summary(restore, restore.mode);
     fields.extend([("state", restore.state.to_string()), ("copied", percent_copied(restore))]);
     if restore.state == RestoreState::Cancelled && restore.partitions > 1 {
         // The totals of a cancelled topic are unknown.

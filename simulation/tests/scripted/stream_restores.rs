@@ -1,5 +1,8 @@
 //! Stream restores on a single node, combined with expiry, a missing segment, a full disk and restores of the whole node.
 
+mod instant;
+mod oracle;
+
 use std::ops::Range;
 use std::time::Duration;
 
@@ -212,10 +215,10 @@ fn nearly_full_disk_pauses_the_restore_but_not_other_writers() -> Result<()> {
     let disk = &machine.world.disk;
     disk.set_capacity(disk.used() + machine.config.wal.reserve.as_u64() + 40_000);
     machine.run(async |node| {
-        node.restore_stream(&undelete("other", 0)).await?;
+        node.restore_stream(&undelete("other", u64::MAX)).await?;
         wait_for(node, "other", RestoreState::Stalled).await?;
         append(node, "small", 0..1).await?;
-        node.restore_stream(&undelete("orders", 0)).await?;
+        node.restore_stream(&undelete("orders", u64::MAX)).await?;
         disk.set_capacity(u64::MAX);
         wait_for(node, "other", RestoreState::Finished).await?;
         wait_for(node, "orders", RestoreState::Finished).await?;

@@ -2,9 +2,10 @@
 
 use std::ops::RangeInclusive;
 
+use duramen_state::NeededOffsets;
 use duramen_types::Index;
 
-use super::{History, Result};
+use super::{History, Needs, Result};
 use crate::{SegmentError, ShardView};
 
 impl History {
@@ -19,6 +20,21 @@ impl History {
         view.retrying(move |view| async move { self.find_dropped(&view, cut, end).await }).await
     }
 
+    async fn needed_between(
+        &self,
+        view: &ShardView,
+        cut: Index,
+        end: Index,
+    ) -> Result<(NeededOffsets, Needs)> {
+        let offsets = NeededOffsets::of(&self.state_at(view, cut).await?);
+        if end == cut {
+            return Ok((offsets, self.needs(view, cut).await?));
+        }
+        let mut later = self.references_from(view, cut).await?.finished;
+        later.retain(|reference| reference.index < end);
+        Ok((offsets.with(&later), self.needs_from(view, cut).await?))
+    }
+
     async fn find_dropped(&self, view: &ShardView, cut: Index, end: Index) -> Result<()> {
         let mut known = None;
         let mut cursor = view.cursor(Index::ZERO, None);
@@ -26,9 +42,9 @@ impl History {
             if !segment.row.is_thinned() {
                 continue;
             }
-            let (state, needs) = match &known {
+            let (offsets, needs) = match &known {
                 Some(known) => known,
-                None => &*known.insert((self.state_at(view, cut).await?, self.needs(view, cut).await?)),
+                None => &*known.insert(Box::pin(self.needed_between(view, cut, end)).await?),
             };
             if !needs.has(&segment) {
                 continue;
@@ -40,10 +56,7 @@ impl History {
             for row in reader.all_stream_rows().await? {
                 let Some(index) = segment.dropped_at(&row).filter(|index| *index < end) else { continue };
                 // If the run continues past the first position, a branch from there would reuse its offsets, and find them dropped.
-                let is_readable = state
-                    .stream(row.stream)
-                    .is_some_and(|stream| row.end > state.compaction().first_needed(row.stream, stream));
-                if index >= cut || is_readable {
+                if index >= cut || offsets.overlaps(row.stream, &(row.first..row.end)) {
                     return Err(SegmentError::Dropped { object: segment.key().to_string(), index }.into());
                 }
             }

@@ -1,12 +1,13 @@
 //! Reads a stream through its [`Layout`], for tools that use only the archive.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 use std::ops::Range;
 
-use duramen_state::{Compaction, Layout, Piece, ShardState};
+use duramen_state::{Compaction, Layout, ShardState};
 use duramen_types::batch::{Batch, producer_of};
 use duramen_types::transaction::Page;
-use duramen_types::{Index, Offset, StreamId};
+use duramen_types::{HybridTime, Index, Offset, Piece};
 
 use super::{History, HistoryError, Result, StreamReader};
 use crate::{BlockBatch, Branch, Floor, ShardView};
@@ -16,9 +17,8 @@ use crate::{BlockBatch, Branch, Floor, ShardView};
 pub struct LayoutReader {
     history: History,
     view: ShardView,
-    parts: std::vec::IntoIter<(Piece, Range<Offset>)>,
     current: Option<(Piece, StreamReader)>,
-    start: Offset,
+    unread: Range<Offset>,
     layout: Layout,
     /// The pages of aborted ranges that the last batch has needed, by offset.
     pages: BTreeMap<Offset, Page>,
@@ -30,12 +30,31 @@ impl History {
         LayoutReader {
             history: self.clone(),
             view: view.clone(),
-            start: offsets.start,
-            parts: layout.split(offsets).into_iter(),
+            unread: offsets,
             current: None,
             layout: layout.clone(),
             pages: BTreeMap::new(),
         }
+    }
+
+    /// The first of `offsets` that has a later log time than `time`, or else their end.
+    pub async fn first_after(
+        &self,
+        view: &ShardView,
+        layout: &Layout,
+        offsets: Range<Offset>,
+        time: HybridTime,
+    ) -> Result<Offset> {
+        for (piece, part) in layout.split(offsets.clone()) {
+            let found = match piece.time {
+                Some(own) => (own > time).then_some(part.start),
+                None => self.first_later(&view.until(piece.until), piece.stream, part, time).await?,
+            };
+            if let Some(found) = found {
+                return Ok(found);
+            }
+        }
+        Ok(offsets.end)
     }
 
     /// The images of the uncompacted view at `state`, which are those at the branch's retention horizon. It costs no request if
@@ -63,12 +82,28 @@ impl LayoutReader {
     ///
     /// A gap takes the place of an aborted batch or a page.
     pub async fn next(&mut self) -> Result<Option<BlockBatch>> {
-        if self.current.as_ref().is_none_or(|(piece, reader)| reader.position() >= piece.end) {
-            let Some((piece, offsets)) = self.parts.next() else { return Ok(None) };
-            self.current = Some((piece, self.history.stream(&self.view, piece.stream, offsets)));
+        let base = self.unread.start;
+        let piece = self.layout.piece_at(base);
+        let part = base..piece.end.min(self.unread.end);
+        let Some(count) = NonZeroU64::new(part.end.since(base)) else { return Ok(None) };
+        if piece.is_gap() {
+            let gap = Batch::gap(count);
+            self.unread.start = base.plus(gap.span().into());
+            let time = piece.time.unwrap_or_default();
+            return Ok(Some(BlockBatch {
+                stream: piece.stream,
+                index: Index::ZERO,
+                time,
+                base,
+                records: gap.span(),
+                batch: gap.into_bytes(),
+            }));
         }
-        let (piece, reader) = self.current.as_mut().expect("a piece was opened above");
+        self.current.take_if(|(open, _)| *open != piece);
+        let open = || (piece, self.history.stream(&self.view.until(piece.until), piece.stream, part));
+        let (_, reader) = self.current.get_or_insert_with(open);
         let Some(mut found) = reader.next().await? else { return Ok(None) };
+        self.unread.start = found.end();
         found.time = piece.time.unwrap_or(found.time);
         if self.is_hidden(&found).await? {
             found.batch = Batch::gap_for(&found.batch).into_bytes();
@@ -87,10 +122,7 @@ impl LayoutReader {
         for at in aborted.pages_at(found.base) {
             let page = match loaded.remove(&at) {
                 Some(page) => page,
-                None => {
-                    Box::pin(read_page(&self.history, &self.view, self.layout.piece_at(at).stream, at))
-                        .await?
-                }
+                None => Box::pin(read_page(&self.history, &self.view, self.layout.piece_at(at), at)).await?,
             };
             self.pages.insert(at, page);
         }
@@ -98,14 +130,15 @@ impl LayoutReader {
     }
 
     /// The offset after the last returned batch.
-    pub fn position(&self) -> Offset {
-        self.current.as_ref().map_or(self.start, |(_, reader)| reader.position())
+    pub const fn position(&self) -> Offset {
+        self.unread.start
     }
 }
 
-async fn read_page(history: &History, view: &ShardView, stream: StreamId, offset: Offset) -> Result<Page> {
+async fn read_page(history: &History, view: &ShardView, piece: Piece, offset: Offset) -> Result<Page> {
+    let stream = piece.stream;
     let corrupt = |reason: &dyn ToString| HistoryError::Batch { stream, offset, reason: reason.to_string() };
-    let found = history.stream(view, stream, offset..offset.next()).next().await?;
+    let found = history.stream(&view.until(piece.until), stream, offset..offset.next()).next().await?;
     let found = found.ok_or_else(|| corrupt(&"the page of aborted ranges is missing"))?;
     let batch = Batch::from_trusted(found.batch).map_err(|error| corrupt(&error))?;
     Page::from_batch(&batch).map_err(|error| corrupt(&error))

@@ -1,17 +1,20 @@
 //! Determines which segments a restore position needs. A restore fetches these segments, and expiry keeps them.
 
-use duramen_types::{Index, Offset, RetentionPolicy};
+use duramen_state::Reference;
+use duramen_types::{HybridTime, Index, Offset, Piece, RetentionPolicy};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
+use super::references::running_in;
 use super::search::SegmentErrors;
 use super::{History, HistoryError, Result};
-use crate::{Branch, ShardView, StreamQuery, ViewRow};
+use crate::{Branch, Floor, ShardView, StreamQuery, ViewRow};
 
 const MAX_CONCURRENT_SEARCHES: usize = 8;
 
 /// The segments that a restore position needs on one shard. The default value needs all segments.
 ///
-/// A later position never needs a segment from before this position that this position does not need.
+/// A later position never needs a segment from before this position that this position does not need, except for the pieces of
+/// later instant restores. [`History::needs_from`] adds those.
 #[derive(Debug, Default)]
 pub struct Needs {
     /// The index of the snapshot from which the state is rebuilt. All segments after it are needed.
@@ -29,7 +32,38 @@ pub struct Need {
     pub name: String,
     pub has_retention: bool,
     from: Index,
+    until: Index,
     query: StreamQuery,
+}
+
+/// Who asks for the needs of a position.
+#[derive(Clone, Copy)]
+enum Purpose<'a> {
+    CompactedView,
+    BothViews(&'a Branch),
+    AllLaterPositions { with_running_jobs: bool },
+}
+
+/// Batches whose first segment must be searched for.
+struct Wanted {
+    piece: Piece,
+    name: String,
+    has_retention: bool,
+    /// Its job can still be cancelled, so it may have expired.
+    is_optional: bool,
+}
+
+impl Wanted {
+    fn of(references: &[Reference], is_optional: bool) -> impl Iterator<Item = Self> {
+        references.iter().flat_map(move |reference| {
+            reference.pieces().map(move |piece| Self {
+                piece: *piece,
+                name: format!("{}/{}", reference.tenant, reference.name),
+                has_retention: reference.has_retention,
+                is_optional,
+            })
+        })
+    }
 }
 
 impl Needs {
@@ -45,7 +79,7 @@ impl Needs {
     /// Returns the stream that reaches back furthest among those whose readers would open this segment.
     pub fn stream_in(&self, row: &ViewRow) -> Option<&Need> {
         let mut early = self.streams.iter().take_while(|need| need.from < row.visible.end);
-        early.find(|need| row.row.streams.may_contain(need.query))
+        early.find(|need| row.visible.start < need.until && row.row.streams.may_contain(need.query))
     }
 }
 
@@ -54,23 +88,33 @@ impl History {
     ///
     /// This rebuilds the state at `cut` and runs one search for each trimmed or compacted stream. Without a snapshot, it does neither.
     pub async fn needs(&self, view: &ShardView, cut: Index) -> Result<Needs> {
-        self.needs_avoiding_damage(None, view, cut).await
+        self.needs_avoiding_damage(Purpose::CompactedView, view, cut).await
     }
 
     /// Like [`Self::needs`], and also the segments of the uncompacted view, which begins with the images at the branch's horizon.
     pub async fn needs_of_both_views(&self, branch: &Branch, view: &ShardView, cut: Index) -> Result<Needs> {
-        self.needs_avoiding_damage(Some(branch), view, cut).await
+        self.needs_avoiding_damage(Purpose::BothViews(branch), view, cut).await
+    }
+
+    /// Like [`Self::needs`], for `cut` and every later position. These segments must exist.
+    pub async fn needs_from(&self, view: &ShardView, cut: Index) -> Result<Needs> {
+        self.needs_avoiding_damage(Purpose::AllLaterPositions { with_running_jobs: false }, view, cut).await
+    }
+
+    /// Like [`Self::needs_from`], and also the segments that the running restores refer to. These segments must not be deleted.
+    pub async fn needs_of_root(&self, view: &ShardView, cut: Index) -> Result<Needs> {
+        self.needs_avoiding_damage(Purpose::AllLaterPositions { with_running_jobs: true }, view, cut).await
     }
 
     async fn needs_avoiding_damage(
         &self,
-        branch: Option<&Branch>,
+        purpose: Purpose<'_>,
         view: &ShardView,
         cut: Index,
     ) -> Result<Needs> {
         let mut view = view.clone();
         loop {
-            let needs = match self.find_needs(branch, &view, cut).await {
+            let needs = match Box::pin(self.find_needs(purpose, &view, cut)).await {
                 Err(error) if error.is_damage() => Needs { doubt: Some(error), ..Needs::default() },
                 found => found?,
             };
@@ -80,43 +124,62 @@ impl History {
         }
     }
 
-    async fn find_needs(&self, branch: Option<&Branch>, view: &ShardView, cut: Index) -> Result<Needs> {
+    async fn find_needs(&self, purpose: Purpose<'_>, view: &ShardView, cut: Index) -> Result<Needs> {
         let mut state = self.nearest_state(view, cut).await?;
         let mut needs = Needs { replayed: state.end(), ..Needs::default() };
         if needs.replayed == Index::ZERO {
             return Ok(needs);
         }
         self.advance(view, &mut state, cut).await?;
-        let oldest_images = match branch {
-            Some(branch) => &Box::pin(self.oldest_images(branch, view, &state)).await?,
-            None => state.compaction(),
+        let oldest_images = match purpose {
+            Purpose::BothViews(branch) => &Box::pin(self.oldest_images(branch, view, &state)).await?,
+            _ => state.compaction(),
         };
-        let errors = &SegmentErrors::default();
-        let mut unreadable = None;
+        let mut wanted = Vec::new();
         // A stream that never had a record is included, because a read from offset 0 starts at the stream's creation.
-        let streams: Vec<_> = state
+        for (id, stream) in state
             .streams()
             .filter(|(_, stream)| stream.trimmed < stream.next || stream.trimmed == Offset::ZERO)
-            .flat_map(|(id, stream)| {
-                let has_retention = stream.config.retention != RetentionPolicy::default();
-                let layout = state.compaction().layout(id).with_image_of(&oldest_images.layout(id));
-                // A current image is listed as a stream of its own.
-                let pieces = layout
-                    .split(stream.trimmed..Offset::MAX)
-                    .into_iter()
-                    .filter(|(piece, _)| piece.stream == id || state.stream(piece.stream).is_none());
-                Vec::from_iter(pieces.map(|(piece, part)| {
-                    (piece.stream, part.start, format!("{}/{}", stream.tenant, stream.name), has_retention)
-                }))
-            })
-            .collect();
-        let searches = stream::iter(streams).map(|(id, first, name, has_retention)| async move {
-            let found = self.search(view, id, first, cut, errors).await?;
-            Ok::<_, HistoryError>((
-                Need { name, has_retention, from: found.position, query: id.into() },
-                found.unreadable,
-            ))
-        });
+        {
+            let parts =
+                state.layout(id).with_image_of(&oldest_images.layout(id)).split(stream.trimmed..Offset::MAX);
+            // A current image is listed as a stream of its own.
+            let is_listed = |piece: &Piece| piece.stream != id && state.stream(piece.stream).is_some();
+            let stored = parts.into_iter().filter(|(piece, _)| !piece.is_gap() && !is_listed(piece));
+            wanted.extend(stored.map(|(piece, part)| Wanted {
+                piece: piece.starting_at(part.start),
+                name: format!("{}/{}", stream.tenant, stream.name),
+                has_retention: stream.config.retention != RetentionPolicy::default(),
+                is_optional: false,
+            }));
+        }
+        match purpose {
+            Purpose::BothViews(branch) if !running_in(&state, HybridTime::ZERO).is_empty() => {
+                let kept = Floor::newest_readable(self.store()).await?.and_then(|floor| floor.kept(branch));
+                wanted.extend(Wanted::of(&running_in(&state, kept.unwrap_or_default().time), true));
+            }
+            Purpose::AllLaterPositions { with_running_jobs } => {
+                let later = self.references_from(view, cut).await?;
+                wanted.extend(Wanted::of(&later.finished, false));
+                wanted.extend(Wanted::of(&later.running, true).filter(|_| with_running_jobs));
+            }
+            _ => {}
+        }
+        // All segments from the position on are needed anyway.
+        wanted.retain(|wanted| wanted.piece.stream.get() < cut.get());
+
+        let errors = &SegmentErrors::default();
+        let mut unreadable = None;
+        let searches =
+            stream::iter(wanted).map(|Wanted { piece, name, has_retention, is_optional }| async move {
+                let found =
+                    self.search(view, piece.stream, piece.start, piece.until.unwrap_or(cut), errors).await?;
+                let until = piece.until.unwrap_or(Index::MAX);
+                Ok::<_, HistoryError>((
+                    Need { name, has_retention, from: found.position, until, query: piece.stream.into() },
+                    found.unreadable.filter(|_| !is_optional),
+                ))
+            });
         let mut searches = searches.buffered(MAX_CONCURRENT_SEARCHES);
         while let Some((need, row)) = searches.try_next().await? {
             unreadable = unreadable.or(row);

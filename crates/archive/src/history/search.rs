@@ -36,7 +36,7 @@ impl History {
         offset: Offset,
     ) -> Result<Index> {
         let errors = SegmentErrors::default();
-        let mut to = view.tip().end;
+        let mut to = view.search_end();
         let mut skipped = 0;
         loop {
             let SearchResult { position, unreadable } =
@@ -65,6 +65,7 @@ impl History {
     /// segment's directories are cached.
     ///
     /// The search continues after an unreadable segment, because a stream's retained records always come after its expired segments.
+    /// For a piece, that holds only up to its `until`.
     pub(super) async fn search(
         &self,
         view: &ShardView,

@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use duramen_types::{ArchiveId, BranchName, HybridTime, Index, ShardId, StreamId};
+use duramen_types::{ArchiveId, BranchName, FeatureLevel, HybridTime, Index, ShardId, StreamId};
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, StreamExt as _};
 
@@ -21,6 +21,8 @@ pub struct ShardView {
     parts: Arc<[BranchPart]>,
     tip: HistoryPoint,
     obstacle: Option<Error>,
+    /// Cursors return only the segments that start before it.
+    until: Index,
 }
 
 #[derive(Debug)]
@@ -149,7 +151,23 @@ impl ShardView {
             }
         }
         let tip = joined.last().map_or_else(|| HistoryPoint::genesis(shard), |part| part.rows.tip());
-        Ok(Self { shard, parts: joined.into(), tip, obstacle })
+        Ok(Self { shard, parts: joined.into(), tip, obstacle, until: Index::MAX })
+    }
+
+    /// The view in which to read a piece, given its [`until`](duramen_types::Piece::until).
+    #[must_use]
+    pub fn until(&self, until: Option<Index>) -> Self {
+        Self { until: until.unwrap_or(Index::MAX), ..self.clone() }
+    }
+
+    /// Where searches for a stream's batches end.
+    pub(crate) fn search_end(&self) -> Index {
+        self.tip.end.min(self.until)
+    }
+
+    /// An upper bound for the feature level anywhere in this history.
+    pub(crate) fn highest_level(&self) -> FeatureLevel {
+        self.parts.iter().map(|part| part.rows.log().level()).fold(FeatureLevel::BASE, Ord::max)
     }
 
     /// The rows of one branch of this history, including those after its part.
@@ -337,9 +355,10 @@ impl ViewCursor {
     /// The next segment; `None` at the end. Cancel-safe; after an error it may be called again.
     pub async fn next(&mut self) -> Result<Option<ViewRow>> {
         while let Some(part) = self.view.parts.get(self.part) {
-            if self.position < part.range.end {
+            let end = part.range.end.min(self.view.until);
+            if self.position < end {
                 let within = self.within.get_or_insert_with(|| part.rows.cursor(self.position, self.stream));
-                let row = within.next().await?.filter(|row| row.first < part.range.end);
+                let row = within.next().await?.filter(|row| row.first < end);
                 if let Some(row) = row {
                     let row = part.view(self.view.shard, row);
                     self.position = row.visible.end;

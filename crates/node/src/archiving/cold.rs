@@ -9,7 +9,7 @@ use duramen_archive::{BranchView, BytesBefore, History, HistoryError, ShardView,
 use duramen_replication::peers::REPLACE_ADVICE;
 use duramen_state::{Layout, ShardState};
 use duramen_types::batch::Batch;
-use duramen_types::{EntryId, HybridTime, Index, Offset, ShardId, StreamId};
+use duramen_types::{EntryId, HybridTime, Index, Offset, Piece, ShardId};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio::sync::OnceCell;
@@ -179,16 +179,16 @@ impl ColdReads {
         &self,
         shard: ShardId,
         name: &StreamRef,
-        stream: StreamId,
+        piece: Piece,
         offsets: Range<Offset>,
         purpose: ReadPurpose,
     ) -> Result<ColdReader> {
         let readable = self.readable().await?;
-        let view = self.view(&readable.view, shard).await?;
+        let view = self.view(&readable.view, shard).await?.until(piece.until);
         let position = offsets.start;
         let reader = match purpose {
-            ReadPurpose::Ordinary => readable.history.stream(&view, stream, offsets),
-            ReadPurpose::BulkCopy => readable.history.for_bulk_copy().stream(&view, stream, offsets),
+            ReadPurpose::Ordinary => readable.history.stream(&view, piece.stream, offsets),
+            ReadPurpose::BulkCopy => readable.history.for_bulk_copy().stream(&view, piece.stream, offsets),
         };
         Ok(ColdReader {
             reader,
@@ -203,14 +203,14 @@ impl ColdReads {
     pub(crate) async fn find_timestamp(
         &self,
         shard: ShardId,
-        stream: StreamId,
+        piece: Piece,
         from: Offset,
         end: Offset,
         timestamp: i64,
     ) -> Result<Option<Offset>> {
         let readable = self.readable().await?;
-        let view = self.view(&readable.view, shard).await?;
-        let found = readable.history.offset_at_timestamp(&view, stream, from..end, timestamp);
+        let view = self.view(&readable.view, shard).await?.until(piece.until);
+        let found = readable.history.offset_at_timestamp(&view, piece.stream, from..end, timestamp);
         match (self.within(&readable, found).await?, readable.rest) {
             // The record may be in the part that the restore didn't download.
             (None, Some(rest)) if !self.context.continues(shard, view.tip().end) => Err(rest),
@@ -222,13 +222,13 @@ impl ColdReads {
     pub(crate) async fn first_later(
         &self,
         shard: ShardId,
-        stream: StreamId,
+        piece: Piece,
         range: Range<Offset>,
         time: HybridTime,
     ) -> Result<Option<Offset>> {
         let opened = self.context.opened().await?;
-        let view = self.view(&opened.view, shard).await?;
-        self.context.bounded(opened.history.first_later(&view, stream, range, time)).await
+        let view = self.view(&opened.view, shard).await?.until(piece.until);
+        self.context.bounded(opened.history.first_later(&view, piece.stream, range, time)).await
     }
 
     /// The stream's first archived batch at or after `begin` that is preceded by at least `bytes` bytes. Searches forward from `known` if
@@ -236,19 +236,21 @@ impl ColdReads {
     pub(crate) async fn first_within(
         &self,
         shard: ShardId,
-        stream: StreamId,
+        piece: Piece,
         begin: Offset,
         known: Option<BytesBefore>,
         behind: BytesBefore,
         bytes: u64,
     ) -> Result<BytesBefore> {
         let opened = self.context.opened().await?;
-        let view = self.view(&opened.view, shard).await?;
+        let view = self.view(&opened.view, shard).await?.until(piece.until);
         let history = &opened.history;
         let find = async {
             match known {
-                Some(known) => history.forward_to_bytes(&view, stream, known, behind.offset, bytes).await,
-                None => history.back_to_bytes(&view, stream, begin, behind, bytes).await,
+                Some(known) => {
+                    history.forward_to_bytes(&view, piece.stream, known, behind.offset, bytes).await
+                }
+                None => history.back_to_bytes(&view, piece.stream, begin, behind, bytes).await,
             }
         };
         // The first search can be long and runs in the background, so only its individual requests have timeouts.

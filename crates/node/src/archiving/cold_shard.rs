@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use duramen_api::{Code, Error, Result};
 use duramen_archive::{Block, BlockSlice, HistoryError, Scan, ShardView};
-use duramen_types::{HybridTime, Index, Offset, StreamId};
+use duramen_types::{HybridTime, Index, Offset, Piece, StreamId};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
@@ -39,11 +39,13 @@ impl ColdShard {
     pub(crate) async fn scan(
         &self,
         stream: StreamId,
+        until: Option<Index>,
         offsets: Range<Offset>,
         from: Option<Index>,
         segments: usize,
     ) -> (Vec<BlockSlice>, Result<Option<Index>>) {
-        let scan = self.readable.history.scan(&self.view, stream, offsets, from, segments);
+        let view = self.view.until(until);
+        let scan = self.readable.history.scan(&view, stream, offsets, from, segments);
         let Ok(Scan { slices, next }) = timeout(STORE_TIMEOUT, scan).await else {
             return (Vec::new(), Err(self.context.store_timeout()));
         };
@@ -53,12 +55,13 @@ impl ColdShard {
     /// The base of the stream's first batch in `offsets` that was appended after `time`. Those offsets precede the entry at `end`.
     pub(crate) async fn first_later(
         &self,
-        stream: StreamId,
+        piece: Piece,
         offsets: Range<Offset>,
         time: HybridTime,
         end: Index,
     ) -> Result<Option<Offset>> {
-        let found = self.readable.history.first_later(&self.view, stream, offsets, time);
+        let view = self.view.until(piece.until);
+        let found = self.readable.history.first_later(&view, piece.stream, offsets, time);
         self.complete(timeout(STORE_TIMEOUT, found).await.map_err(|_| self.context.store_timeout())?, end)
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use duramen_api::{Result, StreamRef};
 use duramen_archive::BytesBefore;
 use duramen_state::ShardState;
-use duramen_types::{HybridTime, Index, Offset, ShardId, StreamId};
+use duramen_types::{HybridTime, Index, Offset, Piece, ShardId, StreamId};
 
 use super::{ArchiveTask, ColdReader, ReadPurpose};
 
@@ -35,7 +35,7 @@ impl ArchiveTask {
         end: Offset,
         timestamp: i64,
     ) -> Result<Option<Offset>> {
-        self.cold.find_timestamp(shard, stream, from, end, timestamp).await
+        self.cold.find_timestamp(shard, whole(stream), from, end, timestamp).await
     }
 
     /// The base of the stream's first archived batch in `range` that was appended later than `time`.
@@ -46,7 +46,7 @@ impl ArchiveTask {
         range: Range<Offset>,
         time: HybridTime,
     ) -> Result<Option<Offset>> {
-        self.cold.first_later(shard, stream, range, time).await
+        self.cold.first_later(shard, whole(stream), range, time).await
     }
 
     /// The stream's first archived batch at or after `begin` that is preceded by at least `bytes` bytes. Searches forward from `known` if
@@ -60,7 +60,7 @@ impl ArchiveTask {
         behind: BytesBefore,
         bytes: u64,
     ) -> Result<BytesBefore> {
-        self.cold.first_within(shard, stream, begin, known, behind, bytes).await
+        self.cold.first_within(shard, whole(stream), begin, known, behind, bytes).await
     }
 
     /// A reader of one stream's archived batches from `from` to before `end`.
@@ -72,6 +72,10 @@ impl ArchiveTask {
         from: Offset,
         end: Offset,
     ) -> Result<ColdReader> {
-        self.cold.open_reader(shard, name, stream, from..end, ReadPurpose::Ordinary).await
+        self.cold.open_reader(shard, name, whole(stream), from..end, ReadPurpose::Ordinary).await
     }
+}
+
+const fn whole(stream: StreamId) -> Piece {
+    Piece::new(stream, Offset::ZERO..Offset::MAX)
 }

@@ -28,7 +28,7 @@ impl HorizonImages {
         Self { context, horizon, shards: Mutex::default() }
     }
 
-    /// The layout that a stream had at the horizon, given its `current` one.
+    /// A layout with the image that a stream had at the horizon, given its `current` one.
     pub(super) fn layout<'a>(
         &'a self,
         cold: &'a ColdReads,
@@ -40,14 +40,14 @@ impl HorizonImages {
             // An older layout is never wrong. In an outage it still serves the local originals, and fails at any others.
             if self.context.is_known_to_be_unreachable() {
                 let known = loaded.try_lock().map(|loaded| loaded.1.layout(current.stream()));
-                return Ok(known.unwrap_or_else(|_| current.stream().into()));
+                return Ok(known.unwrap_or_default());
             }
             let end = self.horizon.kept_end(shard).await?;
             if end == Index::MAX {
                 return Ok(current.clone());
             }
             if current.first_image().is_none_or(|first| first.get() >= end.get()) {
-                return Ok(current.stream().into());
+                return Ok(Layout::default());
             }
             let mut loaded = loaded.lock().await;
             if loaded.0 < end {

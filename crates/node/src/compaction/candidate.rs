@@ -132,7 +132,7 @@ impl Candidate {
     }
 
     pub(super) fn dirty_start(&self) -> Offset {
-        self.offsets.start.max(self.layout.own_start())
+        self.offsets.start.max(self.layout.image_end())
     }
 
     /// The offset before which tombstones have expired.
@@ -219,11 +219,13 @@ impl Candidate {
         let (end, whole_entries_end) = self.pass_ends(reads).await?;
         let shard = Arc::clone(&self.shard);
         let Self { id, tail, appended_bytes, .. } = *self;
+        let layout = self.layout.clone();
         let measure = move || {
             let start = summary
                 .map_or_else(|| bytes_before(&shard, id, dirty.start..tail, appended_bytes), |_| clean_bytes);
-            let share = u128::from(appended_bytes.saturating_sub(start)) * u128::from(end.since(dirty.start));
-            let estimate = share.div_ceil(tail.since(dirty.start).into()) as u64;
+            let share =
+                u128::from(appended_bytes.saturating_sub(start)) * u128::from(layout.count(dirty.start..end));
+            let estimate = share.div_ceil(layout.count(dirty.start..tail).max(1).into()) as u64;
             let indexed =
                 indexed_bytes_before(&shard, id, end).filter(|before| *before > start && estimate > 0);
             start..indexed.unwrap_or(start + estimate)
@@ -258,8 +260,13 @@ impl Candidate {
         reads.range_in((&self.shard).into(), &self.name, layout, offsets)
     }
 
+    /// The layout in which aborted batches have their stored size.
+    pub(super) fn unfiltered(&self) -> Layout {
+        self.layout.clone().with_aborted(None)
+    }
+
     async fn batch_at(&self, reads: &Arc<Reads>, offset: Offset) -> Result<ReadBatch> {
-        let found = self.read(reads, self.id.into(), offset..offset.next()).next().await;
+        let found = self.read(reads, self.unfiltered(), offset..offset.next()).next().await;
         found.unwrap_or_else(|| Err(corrupt(&self.name, &format_args!("no batch has offset {offset}"))))
     }
 }

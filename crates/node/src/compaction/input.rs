@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use duramen_api::{Code, Error, Result, StreamRef};
 use duramen_archive::Blocking;
+use duramen_state::Layout;
 use duramen_types::batch::{self, Batch, Codec, RecordRef};
 use duramen_types::{HybridTime, Offset};
 
@@ -39,6 +40,7 @@ pub(super) struct Input {
     blocking: Blocking,
     dirty_start: Offset,
     dirty_records: u64,
+    layout: Layout,
     /// The batches that are read but not visited, each with its first offset.
     queue: VecDeque<(Offset, Batch)>,
     /// Its end moves back if there are too many dirty records.
@@ -59,6 +61,7 @@ impl Input {
             blocking: reads.local.blocking,
             dirty_start: stream.dirty_start(),
             dirty_records: 0,
+            layout: stream.layout.clone(),
             queue: VecDeque::new(),
             offsets,
             records: 0,
@@ -117,7 +120,10 @@ impl Input {
                 })?;
             let batch = stored_batch(&self.name, read.batch)?;
             if position >= self.dirty_start {
-                if self.dirty_records >= MAX_DIRTY_RECORDS && Some(read.time) > self.last_dirty_time {
+                // A restore may have given one log time to any number of records.
+                let may_end =
+                    Some(read.time) > self.last_dirty_time || self.layout.piece_at(position).time.is_some();
+                if self.dirty_records >= MAX_DIRTY_RECORDS && may_end {
                     self.offsets.end = position;
                     break;
                 }

@@ -193,7 +193,8 @@ impl Passes {
         };
         let previous_time = stream.image.as_ref().map(|image| image.summary.log_time);
         let end = input.offsets.end;
-        let splits_entry = whole_entries_end < end;
+        let splits_entry =
+            whole_entries_end < end || stream.layout.piece_at(end).time == input.last_dirty_time;
         Ok(Plan {
             end,
             whole_entries_end: whole_entries_end.min(end),
@@ -303,9 +304,11 @@ impl Passes {
             return Ok(bytes);
         }
         let mut bytes = stream.appended_bytes;
-        let mut later = stream.read(&self.reads, id.into(), end..stream.tail);
+        let mut later = stream.read(&self.reads, stream.unfiltered(), end..stream.tail);
         while let Some(read) = later.next().await.transpose()? {
-            bytes = bytes.saturating_sub(read.batch.len() as u64);
+            if !stream.layout.piece_at(read.from).is_gap() {
+                bytes = bytes.saturating_sub(read.batch.len() as u64);
+            }
             tokio::task::consume_budget().await;
         }
         Ok(bytes)

@@ -133,6 +133,7 @@ impl Source<'_> {
             shard: (&self.found.shard).into(),
             name: &self.partition.stream,
             key: self.key(),
+            until: self.found.layout.piece_at(self.from).until,
             offsets: from..self.end(),
             max_bytes: self.max_bytes,
             at_least_one: true,

@@ -161,9 +161,12 @@ async fn max_timestamp(
             timestamp,
         )
     };
-    let Some((_, mut highest)) = search(found.tail.previous().unwrap_or_default(), i64::MIN).await? else {
-        return Ok(None);
+    let known = match search(found.tail.previous().unwrap_or_default(), i64::MIN).await? {
+        // The partition may end with a gap.
+        None => search(found.first, i64::MIN).await?,
+        last => last,
     };
+    let Some((_, mut highest)) = known else { return Ok(None) };
     let mut step = 1_i64;
     while step > 0 && highest < i64::MAX {
         match search(found.first, highest.saturating_add(step)).await? {

@@ -451,7 +451,12 @@ pub(super) fn lag(lookup: &Lookup<'_>, group: &CursorName, topic: &StreamRef) ->
         if let Ok(found) = lookup.local(&partition)
             && let Some((commit, _)) = read_cursor(&found, group)
         {
-            total = Some(found.tail.since(commit.offset.max(found.first)).saturating_add(total.unwrap_or(0)));
+            total = Some(
+                found
+                    .layout
+                    .count(commit.offset.max(found.first)..found.tail)
+                    .saturating_add(total.unwrap_or(0)),
+            );
         }
     }
     total

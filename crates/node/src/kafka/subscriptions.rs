@@ -151,8 +151,9 @@ impl StreamQuery for Follow {
     fn evaluate(&self, state: &ShardState, stream: &StreamRef) -> Self::Response {
         let previous = self.0.stream;
         let current = state.stream_id(&stream.tenant, &stream.name).or(previous);
-        let is_replaced =
-            current.zip(previous).is_some_and(|(current, previous)| !is_untrim_of(state, current, previous));
+        let is_replaced = current
+            .zip(previous)
+            .is_some_and(|(current, previous)| !keeps_positions_of(state, current, previous));
         // A member may be waiting for an added partition, and would start at its tail.
         let later = state.journal().events().take_while(|event| event.time > self.0.time);
         let has_grown = later.filter_map(Event::cancelled_keep_new).any(|job| job.spec.live == current);
@@ -161,16 +162,15 @@ impl StreamQuery for Follow {
 }
 
 fn ends_positions(event: &Event) -> bool {
-    matches!(event.change, Change::Deleted)
-        || event.restored().is_some_and(|job| job.spec.mode != RestoreMode::Untrim)
+    matches!(event.change, Change::Deleted) || event.restored().is_some_and(|job| !job.spec.keeps_positions())
 }
 
-/// Whether `current` is `previous`, or has come from it through untrims alone.
-fn is_untrim_of(state: &ShardState, current: StreamId, previous: StreamId) -> bool {
-    let trimmed = |stream: &StreamId| {
-        state.journal().restore_of(*stream).filter(|job| job.spec.mode == RestoreMode::Untrim)?.spec.live
+/// Whether `current` is `previous`, or has come from it through untrims and reverts alone.
+fn keeps_positions_of(state: &ShardState, current: StreamId, previous: StreamId) -> bool {
+    let replaced = |stream: &StreamId| {
+        state.journal().restore_of(*stream).filter(|job| job.spec.keeps_positions())?.spec.live
     };
-    successors(Some(current), trimmed).any(|stream| stream == previous)
+    successors(Some(current), replaced).any(|stream| stream == previous)
 }
 
 /// Makes a client wait for the restore of one of its topics, unless the restore can handle its group.
@@ -180,7 +180,8 @@ pub(super) async fn check_may_join(
     names: &BTreeSet<StreamName>,
 ) -> KafkaResult<()> {
     // During a rollback, the member would read records that are about to be discarded.
-    let must_wait = |job: &Restore| job.spec.mode == RestoreMode::Replace || overlooks(job, &group.name);
+    let must_wait =
+        |job: &Restore| job.spec.requested_mode() == RestoreMode::Replace || overlooks(job, &group.name);
     let topics = Vec::from_iter(names.iter().map(|name| topic_of(group, name)));
     let mut lookup = new_lookup(directory);
     lookup.load_known(&topics).await;

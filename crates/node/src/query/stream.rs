@@ -1,12 +1,10 @@
 //! The queries about a stream that several modules ask.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use duramen_api::StreamRef;
-use duramen_state::{Restore, ShardState};
+use duramen_state::{Layout, Restore, ShardState};
 use duramen_types::kafka::Topic;
-use duramen_types::transaction::Aborted;
 use duramen_types::{CursorName, HybridTime, Offset, StreamId};
 
 use super::StreamQuery;
@@ -41,14 +39,14 @@ impl StreamQuery for BoundsOf {
     }
 }
 
-/// The stream's aborted ranges.
-pub(crate) struct AbortedOf;
+/// The layout of the stream's committed records, without its image.
+pub(crate) struct OriginalsOf;
 
-impl StreamQuery for AbortedOf {
-    type Response = Option<Arc<Aborted>>;
+impl StreamQuery for OriginalsOf {
+    type Response = Layout;
 
     fn evaluate(&self, state: &ShardState, stream: &StreamRef) -> Self::Response {
-        state.transactions().aborted.get(&state.stream_id(&stream.tenant, &stream.name)?).cloned()
+        LiveId.evaluate(state, stream).map(|id| state.layout(id).without_image()).unwrap_or_default()
     }
 }
 

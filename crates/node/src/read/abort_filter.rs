@@ -7,7 +7,7 @@ use duramen_api::{Result, StreamRef};
 use duramen_state::Layout;
 use duramen_types::batch::{self, Batch};
 use duramen_types::transaction::Page;
-use duramen_types::{HybridTime, Offset};
+use duramen_types::{HybridTime, Offset, Piece};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 
@@ -74,13 +74,15 @@ impl AbortFilter<'_> {
 
     fn page(&self, at: Offset) -> BoxFuture<'_, Result<Arc<Page>>> {
         Box::pin(async move {
-            let stream = self.layout.piece_at(at).stream;
+            let Piece { stream, until, .. } = self.layout.piece_at(at);
             let key = (at, (self.shard.id(), stream), self.reads.local.history.id().start);
             if let Some(page) = self.reads.pages.get(key) {
                 return Ok(page);
             }
-            let mut source =
-                self.reads.range_source(self.shard.clone(), self.name, stream.into(), at..at.next()).raw();
+            let mut source = self
+                .reads
+                .range_source(self.shard.clone(), self.name, Layout::stored(stream, until), at..at.next())
+                .raw();
             let stored = source.fetch(at.next()).await?.batch;
             let batch = Batch::from_trusted(stored).map_err(|error| corrupt(self.name, &error))?;
             let page = Arc::new(Page::from_batch(&batch).map_err(|error| corrupt(self.name, &error))?);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use duramen_api::{Result, StreamRef};
-use duramen_types::{HybridTime, Offset};
+use duramen_types::{HybridTime, Index, Offset};
 use tokio::time::{Instant, timeout_at};
 use tracing::Instrument as _;
 
@@ -50,6 +50,8 @@ pub(crate) struct Chunk<'a> {
     pub(crate) shard: ShardRef,
     pub(crate) name: &'a StreamRef,
     pub(crate) key: StreamKey,
+    /// That of the piece which has the offsets.
+    pub(crate) until: Option<Index>,
     pub(crate) offsets: Range<Offset>,
     pub(crate) max_bytes: usize,
     /// The first batch is returned even if it exceeds `max_bytes`.

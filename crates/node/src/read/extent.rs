@@ -4,9 +4,8 @@ use std::sync::Arc;
 
 use duramen_api::{Code, Error, Result, StreamRef};
 use duramen_replication::shard::{NotProposed, Shard};
-use duramen_state::{Change, ShardState};
-use duramen_types::transaction::Aborted;
-use duramen_types::{Offset, RestoreMode, StreamId};
+use duramen_state::{Change, Layout, ShardState};
+use duramen_types::{Offset, StreamId};
 use tokio::sync::Notify;
 
 use super::remote::RemoteTail;
@@ -43,11 +42,11 @@ impl Extent {
         Self { shard, name, stream, scope, start: Offset::ZERO }
     }
 
-    /// The aborted ranges in the local replica. They are complete within the [bounds](Self::bounds) of any earlier moment.
-    pub(super) fn live_aborted(&self) -> Result<Option<Arc<Aborted>>> {
+    /// The layout in the local replica. Its aborted ranges are complete within the [bounds](Self::bounds) of any earlier moment.
+    pub(super) fn live_layout(&self) -> Result<Layout> {
         let state = self.replica().local_state();
         state.stream(self.stream).ok_or_else(|| self.gone(&state))?;
-        Ok(state.transactions().aborted.get(&self.stream).cloned())
+        Ok(state.layout(self.stream))
     }
 
     /// The local replica, for the parts of a read that never run for a remote shard.
@@ -95,14 +94,13 @@ impl Extent {
         self.stream
     }
 
-    /// The error for a stream that was deleted or replaced during the read. It is retryable after an untrim.
+    /// The error for a stream that was deleted or replaced during the read. It is retryable after an untrim or a revert, and the
+    /// resumed read then checks its own position.
     fn gone(&self, state: &ShardState) -> Error {
         if let Some(successor) = state.restores().successor(self.stream) {
-            let old_tail = state.journal().events().find_map(|event| match &event.change {
-                Change::Restored(job)
-                    if job.spec.live == Some(self.stream) && job.spec.mode == RestoreMode::Untrim =>
-                {
-                    Some(job.live_tail)
+            let kept_end = state.journal().events().find_map(|event| match &event.change {
+                Change::Restored(job) if job.spec.live == Some(self.stream) && job.spec.keeps_positions() => {
+                    Some(job.spec.extension.first_undecided.unwrap_or(job.spec.end))
                 }
                 _ => None,
             });
@@ -111,7 +109,7 @@ impl Extent {
                 &self.name,
                 self.stream,
                 successor,
-                old_tail.unwrap_or(Offset::MAX),
+                kept_end.unwrap_or(Offset::MAX),
             )
             .err()
             .unwrap_or_else(|| restoring(&self.name));

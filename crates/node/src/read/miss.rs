@@ -1,7 +1,7 @@
 //! What a reader reports if a batch is not local, and the archive can't supply it either.
 
 use duramen_api::{Code, Error};
-use duramen_types::Offset;
+use duramen_types::{Index, Offset};
 
 use super::{Extent, Reads};
 
@@ -9,6 +9,8 @@ use super::{Extent, Reads};
 #[derive(Debug)]
 pub(crate) struct Miss {
     pub(super) extent: Extent,
+    /// That of the piece.
+    pub(super) until: Option<Index>,
     pub(super) corruption: Option<Error>,
 }
 

@@ -10,7 +10,7 @@ use duramen_replication::index::{Kept, Limit};
 use duramen_replication::shard::Shard;
 use duramen_state::Layout;
 use duramen_telemetry::ReadSource;
-use duramen_types::{HybridTime, Offset, ReadView, ShardId, StreamId};
+use duramen_types::{HybridTime, Offset, Piece, ReadView, ShardId, StreamId};
 
 use super::abort_filter::PageCache;
 use super::as_of::{self, AsOf, PastStream};
@@ -185,7 +185,7 @@ impl Reads {
     pub(crate) async fn uncompacted(&self, shard: ShardId, compacted: &Layout) -> Result<Layout> {
         let oldest = match self.local.archive.as_ref().filter(|_| compacted.first_image().is_some()) {
             Some(archive) => archive.cold.layout_at_horizon(shard, compacted).await?,
-            None => compacted.stream().into(),
+            None => Layout::default(),
         };
         Ok(compacted.with_image_of(&oldest))
     }
@@ -259,16 +259,11 @@ impl Reads {
                 (Some(own), _) if own > time => part.start,
                 (Some(_), _) => part.end,
                 (None, ShardRef::Local(shard)) => {
-                    self.first_stored_after(shard, name, piece.stream, part.clone(), time).await?
+                    self.first_stored_after(shard, name, piece, part.clone(), time).await?
                 }
                 (None, ShardRef::Remote(_)) => {
-                    let found = remote::find_offset(
-                        self,
-                        name,
-                        piece.stream,
-                        part.clone(),
-                        Target::After(time.as_micros()),
-                    );
+                    let found =
+                        remote::find_offset(self, name, piece, part.clone(), Target::After(time.as_micros()));
                     found.await?.map_or(part.end, |(offset, _)| offset)
                 }
             };
@@ -299,13 +294,14 @@ impl Reads {
         &self,
         shard: &Shard,
         name: &StreamRef,
-        stream: StreamId,
+        piece: Piece,
         offsets: Range<Offset>,
         time: HybridTime,
     ) -> Result<Offset> {
         let view = Arc::clone(&shard.view);
         let within = |offset: Offset| offset.clamp(offsets.start, offsets.end);
-        let kept = self.local.blocking.run(move || view.index.first_kept(stream, Limit::Later(time))).await;
+        let kept =
+            self.local.blocking.run(move || view.index.first_kept(piece.stream, Limit::Later(time))).await;
         let indexed =
             match kept.map_err(|error| corrupt(name, &error))?.map_err(|error| corrupt(name, &error))? {
                 Kept::From(row) => return Ok(within(row.base)),
@@ -317,7 +313,7 @@ impl Reads {
         }
         let search = async {
             let cold = self.archive_with(name, offsets.start)?.cold.open_shard(shard.id).await?;
-            cold.first_later(stream, offsets.start..indexed, time, shard.view.index.first()).await
+            cold.first_later(piece, offsets.start..indexed, time, shard.view.index.first()).await
         };
         Ok(Box::pin(search).await?.unwrap_or(indexed))
     }
@@ -398,7 +394,7 @@ impl Reads {
         stream: StreamId,
         offset: Offset,
     ) -> Result<Option<HybridTime>> {
-        let layout = state.get().compaction().layout(stream);
+        let layout = state.get().layout(stream);
         first_time(self.session(self.source(live_extent(state, name, stream), layout, offset))).await
     }
 
@@ -424,12 +420,12 @@ impl Reads {
         &self,
         shard: &Shard,
         name: &StreamRef,
-        stream: StreamId,
+        piece: Piece,
         from: Offset,
         end: Offset,
         purpose: ReadPurpose,
     ) -> Result<ColdReader> {
-        self.archive_with(name, from)?.cold.open_reader(shard.id, name, stream, from..end, purpose).await
+        self.archive_with(name, from)?.cold.open_reader(shard.id, name, piece, from..end, purpose).await
     }
 
     /// The archive, for an offset that is not in the WAL.
@@ -446,13 +442,13 @@ impl Reads {
     pub(super) async fn cold_timestamp(
         &self,
         shard: &Shard,
-        stream: StreamId,
+        piece: Piece,
         from: Offset,
         end: Offset,
         timestamp: i64,
     ) -> Result<Option<Offset>> {
         match &self.local.archive {
-            Some(archive) => archive.cold.find_timestamp(shard.id, stream, from, end, timestamp).await,
+            Some(archive) => archive.cold.find_timestamp(shard.id, piece, from, end, timestamp).await,
             None => Ok(None),
         }
     }
@@ -482,7 +478,7 @@ async fn first_time(mut session: ReadSession) -> Result<Option<HybridTime>> {
 impl ReadSession {
     /// A session begins with the compacted layout. The views differ only within its image, so a later start needs no archive.
     async fn select_view(&mut self, view: ReadView, start: Offset) -> Result<()> {
-        if view != ReadView::Compacted && start < self.source.layout().own_start() {
+        if view != ReadView::Compacted && start < self.source.layout().image_end() {
             let layout =
                 self.reads.uncompacted(self.source.extent().shard.id(), self.source.layout()).await?;
             self.source.set_layout(layout);
@@ -514,7 +510,7 @@ impl ReadSession {
             ReadFrom::Cursor(name) => match cursor {
                 // If a trim has passed the cursor, the read starts at the first remaining record.
                 Some(offset) => {
-                    self.skipped_records = first.since(offset);
+                    self.skipped_records = self.source.layout().count(offset..first);
                     offset.max(first)
                 }
                 None => {

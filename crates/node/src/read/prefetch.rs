@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use duramen_archive::Work;
+use duramen_state::Layout;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
@@ -34,10 +35,18 @@ pub(crate) struct Prefetched {
 impl Prefetched {
     /// The prefetched source that starts where `chunk` does, or else a new one.
     pub(super) fn source(&mut self, reads: &Arc<Reads>, chunk: &Chunk<'_>) -> BatchSource {
-        let found = self.sources.remove(&chunk.key).filter(|source| source.position() == chunk.offsets.start);
+        let found = self
+            .sources
+            .remove(&chunk.key)
+            .filter(|source| source.position() == chunk.offsets.start && source.piece().until == chunk.until);
         let mut source = found.unwrap_or_else(|| {
             reads
-                .range_source(chunk.shard.clone(), chunk.name, chunk.key.1.into(), chunk.offsets.clone())
+                .range_source(
+                    chunk.shard.clone(),
+                    chunk.name,
+                    Layout::stored(chunk.key.1, chunk.until),
+                    chunk.offsets.clone(),
+                )
                 .raw()
         });
         source.set_limits(u64::MAX, chunk.max_bytes as u64);

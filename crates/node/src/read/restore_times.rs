@@ -30,12 +30,19 @@ pub(crate) enum RestoreTime {
 
 impl RestoreTime {
     pub(crate) fn of(state: &ShardState, stream: StreamId, created: HybridTime) -> Self {
-        for event in state.journal().events().filter(|event| event.stream == stream) {
-            match event.change {
+        // A revert keeps the log times of its source.
+        let mut source = stream;
+        for event in state.journal().events() {
+            match &event.change {
+                _ if event.stream != source => {}
+                Change::Restored(job) if job.spec.extension.revert.is_some() => source = job.spec.source,
                 Change::Restored(_) => return Self::Known(event.time),
                 Change::Created(_) => return Self::Known(HybridTime::ZERO),
                 _ => {}
             }
+        }
+        if source != stream {
+            return Self::Known(state.journal().evicted().unwrap_or_default());
         }
         // A restored stream always has a topic, which keeps the creation time of the original.
         let is_original = state.stream(stream).is_some()

@@ -8,10 +8,18 @@ use duramen_types::{Offset, StreamId};
 
 /// The size of the batches before the one that holds `offset`, if the hot index has that batch.
 pub(crate) fn indexed_bytes_before(shard: &Shard, id: StreamId, offset: Offset) -> Option<u64> {
+    let layout = shard.local_state().layout(id).without_image();
+    let piece = layout.piece_at(offset);
+    let earlier = layout.bytes_of_pieces_before(offset);
+    if piece.is_gap() || offset == piece.start {
+        return Some(earlier);
+    }
     let mut rows = VecDeque::new();
     // Reads report a corrupt index file.
-    let _ = shard.view.index.locate(id, offset, None, &mut rows);
-    rows.front().filter(|row| row.base <= offset).map(|row| row.before)
+    let _ = shard.view.index.locate(piece.stream, offset, None, &mut rows);
+    rows.front()
+        .filter(|row| row.base <= offset)
+        .map(|row| earlier + row.before.saturating_sub(piece.start_bytes))
 }
 
 /// The size of the batches before `rest`, which ends at the stream's tail. If they end in the archive, their records are assumed to have
@@ -20,12 +28,16 @@ pub(crate) fn bytes_before(shard: &Shard, id: StreamId, rest: Range<Offset>, app
     if rest.is_empty() {
         return appended_bytes;
     }
-    // A restored stream has no bytes before its first copied batch.
-    let origin = shard.local_state().journal().restore_of(id).map_or(Offset::ZERO, |job| job.spec.base);
+    let layout = shard.local_state().layout(id);
+    // A restored stream has no bytes before its first restored batch.
+    let origin = match layout.pieces().first() {
+        Some(piece) => piece.start,
+        None => shard.local_state().journal().restore_of(id).map_or(Offset::ZERO, |job| job.spec.base),
+    };
     if rest.start <= origin {
         return 0;
     }
-    let estimate = u128::from(appended_bytes) * u128::from(rest.start.since(origin))
-        / u128::from(rest.end.since(origin));
+    let estimate = u128::from(appended_bytes) * u128::from(layout.count(origin..rest.start))
+        / u128::from(layout.count(origin..rest.end).max(1));
     indexed_bytes_before(shard, id, rest.start).unwrap_or(estimate as u64)
 }

@@ -1,17 +1,18 @@
 //! The batches of one stream, in order, from memory, the WAL, the archive or another node. Native and Kafka reads both use it.
 
 use std::collections::VecDeque;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_api::{Code, Error, ReadBatch, Result};
 use duramen_archive::Blocking;
 use duramen_replication::index::Row;
-use duramen_state::{Layout, Piece};
+use duramen_state::Layout;
 use duramen_telemetry::{ReadSource, traced_step};
 use duramen_types::batch::Batch;
 use duramen_types::transaction::Aborted;
-use duramen_types::{HybridTime, Index, Offset};
+use duramen_types::{HybridTime, Index, Offset, Piece};
 use futures::future::BoxFuture;
 use tracing::Instrument as _;
 
@@ -115,6 +116,10 @@ impl BatchSource {
         &self.layout
     }
 
+    pub(super) const fn piece(&self) -> &Piece {
+        &self.piece
+    }
+
     pub(super) fn set_layout(&mut self, layout: Layout) {
         self.layout = layout;
         self.seek(self.next);
@@ -139,7 +144,7 @@ impl BatchSource {
         self.seek(offset);
     }
 
-    pub(super) fn set_aborted(&mut self, aborted: Option<Arc<Aborted>>) {
+    fn set_aborted(&mut self, aborted: Option<Arc<Aborted>>) {
         self.layout = std::mem::take(&mut self.layout).with_aborted(aborted);
     }
 
@@ -147,7 +152,7 @@ impl BatchSource {
     pub(super) fn refresh_bounds(&mut self) -> Result<(Offset, Offset)> {
         let bounds = self.extent.bounds()?;
         if let Scope::Live(..) = self.extent.scope {
-            self.set_aborted(self.extent.live_aborted()?);
+            self.set_aborted(self.extent.live_layout()?.aborted().cloned());
         }
         Ok(bounds)
     }
@@ -160,11 +165,20 @@ impl BatchSource {
 
     /// Replaces the last fetched batch with a gap, unless it is committed.
     pub(super) async fn hide_aborted(&mut self, read: ReadBatch) -> Result<ReadBatch> {
+        self.hide_aborted_in(None, read).await
+    }
+
+    /// The same for a source that reads only one piece of `whole`, because a page may be in a later piece.
+    pub(super) async fn hide_aborted_in(
+        &mut self,
+        whole: Option<&Layout>,
+        read: ReadBatch,
+    ) -> Result<ReadBatch> {
         let filter = AbortFilter {
             reads: &self.reads,
             shard: &self.extent.shard,
             name: &self.extent.name,
-            layout: &self.layout,
+            layout: whole.unwrap_or(&self.layout),
         };
         if filter.hides(read.base, &read.batch).await? {
             return Ok(self.serve(Batch::gap_for(&read.batch), read.base, read.time, read.tail));
@@ -266,7 +280,10 @@ impl BatchSource {
         first: Offset,
         tail: Offset,
     ) -> Result<Option<(Offset, i64)>> {
-        for (_, part) in self.layout.split(first..tail) {
+        for (piece, part) in self.layout.split(first..tail) {
+            if piece.is_gap() {
+                continue;
+            }
             self.seek(part.start);
             let found = match self.extent.shard {
                 ShardRef::Local(_) => self.seek_timestamp_in_piece(timestamp, part.start, part.end).await?,
@@ -274,7 +291,7 @@ impl BatchSource {
                     remote::find_offset(
                         &self.reads,
                         &self.extent.name,
-                        self.piece.stream,
+                        piece,
                         part,
                         Target::Timestamp(timestamp),
                     )
@@ -302,13 +319,13 @@ impl BatchSource {
             })
             .await?;
             let hit = hit.map_err(|error| corrupt(&self.extent.name, &error))?;
-            let local = hit.first.map_or(tail, |row| row.base).max(first);
+            let local = hit.first.map_or(tail, |row| row.base).clamp(first, tail);
             let mut candidate = hit.found.map(|row| row.base.max(first));
             if local > first {
                 let shard = self.extent.replica();
                 loop {
                     let had_gap = shard.has_gap();
-                    match self.reads.cold_timestamp(shard, stream, first, local, timestamp).await? {
+                    match self.reads.cold_timestamp(shard, self.piece, first, local, timestamp).await? {
                         Some(cold) => candidate = Some(cold),
                         None if shard.has_gap() => return Err(not_indexed(&self.extent, first)),
                         // The unindexed entries were archived during the search, which may not have seen them.
@@ -407,7 +424,7 @@ impl BatchSource {
         self.rows.clear();
         self.batches.clear();
         corruption.iter().for_each(|corruption| self.reads.corruption.record(corruption));
-        Ok(Err(Miss { extent: self.extent.clone(), corruption }))
+        Ok(Err(Miss { extent: self.extent.clone(), until: self.piece.until, corruption }))
     }
 
     fn fetch_remote(&mut self, tail: Offset) -> BoxFuture<'_, Result<ReadBatch>> {
@@ -419,7 +436,7 @@ impl BatchSource {
             loop {
                 self.acquire_permit(self.tier()).await;
                 let wanted = remote::Wanted {
-                    stream: self.piece.stream,
+                    piece: self.piece,
                     offsets: self.next..tail.min(self.piece.end),
                     max_records: self.records_left,
                     max_bytes: self.bytes_left,
@@ -472,6 +489,10 @@ impl BatchSource {
 
     /// Discards what is before the position, and returns the batch at the position if it is fetched.
     fn next_fetched(&mut self, tail: Offset) -> Option<ReadBatch> {
+        if self.piece.is_gap() {
+            let gap = Batch::gap(NonZeroU64::new(tail.min(self.piece.end).since(self.next))?);
+            return Some(self.serve(gap, self.next, HybridTime::ZERO, tail));
+        }
         if let Some((base, batch, time)) = self.remote.at(self.next) {
             return Some(self.serve(batch, base, time, tail));
         }
@@ -491,7 +512,7 @@ impl BatchSource {
                 .cold_reader(
                     self.extent.replica(),
                     &self.extent.name,
-                    self.piece.stream,
+                    self.piece,
                     self.next,
                     tail.min(self.piece.end),
                     self.purpose,
@@ -542,7 +563,7 @@ impl BatchSource {
     }
 
     fn plan_read(&self, tail: Offset) -> WalRead {
-        let end = tail.min(self.next.plus(self.records_left));
+        let end = tail.min(self.piece.end).min(self.next.plus(self.records_left));
         WalRead::new(self.extent.replica().id, self.piece.stream, &self.rows, end, self.bytes_left)
     }
 

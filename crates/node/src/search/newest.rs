@@ -59,6 +59,10 @@ impl Unread {
 
     /// Reads the last `count` records, and returns the size of their batches.
     async fn read(&mut self, reads: &Arc<Reads>, count: u64, selection: &Mutex<Selection>) -> Result<u64> {
+        let last = self.span.layout.piece_at(self.end.offset.previous().unwrap_or_default());
+        if last.is_gap() {
+            self.end.offset = last.start.max(self.span.offsets.start);
+        }
         if !self.is_needed(selection) {
             return Ok(0);
         }

@@ -202,8 +202,17 @@ impl Scan {
         let ColdRequest { key, offsets, max_bytes } = request;
         let name = &source.span.stream.stream;
         let shard = self.reads.local.shards.route_stream(name);
-        let chunk =
-            Chunk { shard, name, key, offsets: offsets.clone(), max_bytes, at_least_one: true, deadline };
+        let until = source.span.layout.piece_at(offsets.start).until;
+        let chunk = Chunk {
+            shard,
+            name,
+            key,
+            until,
+            offsets: offsets.clone(),
+            max_bytes,
+            at_least_one: true,
+            deadline,
+        };
         let mut batches = Vec::new();
         let end =
             self.reads.read_chunk(chunk, &mut Prefetched::default(), |batch| batches.push(batch)).await?;

@@ -32,7 +32,10 @@ pub(super) struct Span {
 impl Span {
     /// Rejects an end that would leave out records only because a restore or compaction has given them later times.
     pub(super) fn check_has_times(&self, before: HybridTime) -> Result<()> {
-        if let Some(time) = self.layout.piece_at(self.offsets.start).time.filter(|time| before <= *time) {
+        let first = self.layout.piece_at(self.offsets.start);
+        if let Some(time) =
+            first.time.filter(|time| before <= *time && *time > self.restored && !first.is_gap())
+        {
             let message = format!(
                 "the compacted records of {} all have the log time {}; choose a later `before`",
                 self.stream.stream,

@@ -9,12 +9,13 @@ use std::time::Duration;
 
 use duramen_api::{Code, Error, ReadBatch, Result, StreamRef};
 use duramen_replication::shard::Shard;
+use duramen_state::Layout;
 use duramen_types::{
     AppendItem, BatchHeader, ControlOp, Offset, RestoreMode, RestoreOp, RestoreSpec, StreamId,
 };
 use tokio::time::{Instant, timeout};
 
-use super::{StreamRestores, lineage};
+use super::StreamRestores;
 use crate::access_control::Throttle;
 use crate::bulk_appends::{BulkAppends, InFlight, RateLimit, stored_batch};
 
@@ -87,6 +88,9 @@ impl Copier {
 
     /// Takes one turn. It can be cancelled.
     pub(super) async fn copy(&mut self, copy: StreamId, spec: &RestoreSpec, pace: &mut Pace) -> Result<Turn> {
+        if spec.extension.is_instant {
+            return Ok(Turn::Complete);
+        }
         let restores = self.restores.clone();
         let [source, target] = [&spec.source_name, &spec.name]
             .map(|name| StreamRef { tenant: spec.tenant.clone(), name: name.clone() });
@@ -95,7 +99,7 @@ impl Copier {
         // The source may be in a shard whose replica on this node is lagging.
         restores.states().sync(&restores.local.shards.route_stream(&source)).await?;
         let Some(start) = self.position(copy) else { return Ok(Turn::Paused) };
-        let mut session = restores.reads.range(&source, lineage::layout(spec), start..spec.end);
+        let mut session = restores.reads.range(&source, Layout::of_restore(spec), start..spec.end);
         let mut in_flight = InFlight::new(target.clone(), spec.bytes);
         let started = Instant::now();
         let read = async {

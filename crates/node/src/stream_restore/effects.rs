@@ -55,6 +55,7 @@ impl Effects<'_> {
         let cursors = cursor_changes(first).collect();
         let mut described = TopicRestorePlan::from(RestorePlan { restore, rescued: None, cursors, warnings });
         described.partition_cursors = listed;
+        described.instant = !self.any(|plan| !plan.spec.extension.is_instant);
         if let Some(keep) = first.spec.extension.keep_new {
             described.kept_records =
                 self.plans.iter().map(Plan::replaced_offsets).map(|kept| kept.end.since(kept.start)).sum();
@@ -100,6 +101,12 @@ impl Effects<'_> {
         }
         if self.any(|plan| plan.spec.extension.gaps_end > Offset::ZERO) {
             warnings.push("The records were compacted at that time, so the restored offsets have gaps, and the counts include them.".to_owned());
+        }
+        if self.any(|plan| plan.spec.extension.reverted_end > plan.spec.first) {
+            warnings.push(
+                "An earlier revert has left a gap in the restored offsets, and the counts include it."
+                    .to_owned(),
+            );
         }
         let continued = self.plans.iter().filter(|plan| plan.spec.continues_live);
         let trimmed: u64 = continued
@@ -162,6 +169,11 @@ impl Effects<'_> {
         if spec.extension.keep_new.is_some() && spec.live.is_some() {
             warnings.push("The kept records get new offsets, and consumers read them again. Restart Kafka consumers that have no group, \
                  and reset any offsets that consumers keep themselves.".to_owned());
+        } else if spec.extension.revert.is_some() {
+            warnings.push("The discarded offsets become a gap, so Kafka producers and consumers can keep running. Consumers are not told, \
+                 so reset any state that they have built from the discarded records, and rebuild the stream's tables.".to_owned());
+            warnings.push("The Rust client, `duramenctl` and the tables of release 0.3.0 or earlier can't read across a gap, so upgrade \
+                 them first. Other native readers must continue at `next_offset`, instead of counting records.".to_owned());
         } else if spec.mode == RestoreMode::Replace
             || (spec.mode == RestoreMode::Undelete && self.omitted > 0)
         {
@@ -229,7 +241,7 @@ impl Effects<'_> {
                 topic.jobs, topic.topic.config.partitions
             ));
         }
-        if spec.config.retention.age_seconds.is_some() {
+        if spec.config.retention.age_seconds.is_some() && spec.extension.revert.is_none() {
             warnings.push("Retention by age starts again for the restored records.".to_owned());
         }
         // All kept records may go to one partition.

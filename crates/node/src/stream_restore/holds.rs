@@ -1,4 +1,4 @@
-//! The holds that protect the sources of restores from archive expiry.
+//! The holds that protect the sources of copies from archive expiry.
 //!
 //! Nodes may not delete objects, so a hold is never released. It lapses a day after its last renewal.
 
@@ -6,14 +6,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_api::{Code, Error, More, Result};
+use duramen_api::{Code, Error, Result};
 use duramen_archive::{Floor, Hold};
-use duramen_replication::time::rfc3339;
 use duramen_types::{BranchName, HybridTime};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use uuid::Uuid;
 
+use super::horizon::check_retains;
 use crate::archiving::archive_error;
 use crate::local::LocalNode;
 
@@ -55,18 +55,7 @@ impl Holds {
             }
         };
         // Expiry writes its horizon and then lists the holds. In the opposite order here, at least one side sees the other's write.
-        let earliest = bounded(Floor::look(store))
-            .await?
-            .map(|floor| floor.kept(branch).map_or(floor.time, |kept| kept.time));
-        if let Some(earliest) = earliest.filter(|earliest| time < *earliest) {
-            let message = format!(
-                "{} has expired from the archive; the earliest available time is {}",
-                rfc3339(time),
-                rfc3339(earliest)
-            );
-            return Err(Error::new(Code::NotCovered, message)
-                .with_more(More { time: Some(earliest), ..More::default() }));
-        }
+        check_retains(bounded(Floor::look(store)).await?.as_ref(), branch, time)?;
         Ok(Some((branch.name.clone(), id)))
     }
 
@@ -93,7 +82,7 @@ impl Holds {
     }
 }
 
-async fn bounded<T>(request: impl Future<Output = duramen_archive::Result<T>>) -> Result<T> {
+pub(super) async fn bounded<T>(request: impl Future<Output = duramen_archive::Result<T>>) -> Result<T> {
     let error = match tokio::time::timeout(STORE_TIMEOUT, request).await {
         Ok(Ok(response)) => return Ok(response),
         Ok(Err(error)) => archive_error(&error.into()),
@@ -102,8 +91,5 @@ async fn bounded<T>(request: impl Future<Output = duramen_archive::Result<T>>) -
             format!("no response from the object store within {STORE_TIMEOUT:?}"),
         ),
     };
-    Err(Error::new(
-        error.code,
-        format!("cannot protect the restore from archive expiry with a hold: {error}"),
-    ))
+    Err(Error::new(error.code, format!("cannot protect the restore from archive expiry: {error}")))
 }

@@ -55,7 +55,7 @@ impl NewRecords {
     ) -> Self {
         let input = |job: &PartitionJob| Input {
             name: job.restore.stream.clone(),
-            layout: Layout::from(job.live.unwrap_or_default()).with_aborted(job.live_aborted.clone()),
+            layout: job.live.clone(),
             unread: job.replaced.clone(),
             read: VecDeque::new(),
         };

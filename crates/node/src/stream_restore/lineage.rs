@@ -3,7 +3,11 @@
 use std::iter::successors;
 
 use duramen_state::{Event, Layout};
-use duramen_types::{Offset, RestoreExtension, RestoreSpec, StreamId};
+use duramen_types::{HybridTime, Offset, RestoreMode, RestoreSpec, StreamId};
+
+/// The image and the earlier versions that have the first restored records, instead of the source. Each comes with the offset at which the
+/// next one takes over, in ascending order.
+pub(super) type Ancestors = Vec<(Offset, StreamId)>;
 
 /// The restores from which `stream` has its records, newest first.
 fn restores(events: &[Event], stream: StreamId) -> impl Iterator<Item = &RestoreSpec> {
@@ -22,7 +26,7 @@ pub(super) fn has_same_records(events: &[Event], live: StreamId, source: StreamI
             .any(|spec| spec.source == source)
 }
 
-/// The streams that have the records from `first` on which `live` lacks, in the form of `RestoreExtension::ancestors`.
+/// The streams that have the records from `first` on which `live` lacks.
 ///
 /// `past` is a stream that had the offset `first`. Returns `None` unless `live` descends from it.
 pub(super) fn ancestors(
@@ -30,7 +34,7 @@ pub(super) fn ancestors(
     live: StreamId,
     past: Option<StreamId>,
     first: Offset,
-) -> Option<Vec<(Offset, StreamId)>> {
+) -> Option<Ancestors> {
     let mut found = Vec::new();
     let mut oldest = live;
     let mut covered_from = Offset::MAX;
@@ -54,18 +58,21 @@ pub(super) fn ancestors(
     past.is_none_or(|past| past == oldest).then_some(found)
 }
 
-/// Makes a restore copy the image and the sparse batches of `past`, in place of any other version of those offsets.
-pub(super) fn start_with_gaps_of(extension: &mut RestoreExtension, past: &Layout, first: Offset) {
-    if past.gaps_end() > first {
-        extension.gaps_end = past.gaps_end();
-        extension.ancestors.retain(|(end, _)| *end > past.gaps_end());
-        let pieces =
-            past.split(first..past.gaps_end()).into_iter().map(|(piece, part)| (part.end, piece.stream));
-        extension.ancestors.splice(..0, pieces);
-    }
+/// Makes a restore take the image and the sparse batches of `past`, in place of any other version of those offsets.
+pub(super) fn start_with_gaps_of(ancestors: &mut Ancestors, past: &Layout) {
+    ancestors.retain(|(end, _)| *end > past.gaps_end());
+    let parts = past.split(Offset::ZERO..past.gaps_end());
+    ancestors.splice(..0, parts.into_iter().map(|(piece, part)| (part.end, piece.stream)));
 }
 
-/// Where the records that a job copies are stored.
-pub(super) fn layout(spec: &RestoreSpec) -> Layout {
-    Layout::new(spec.source, &spec.extension.ancestors)
+/// Whether only untrims, and reverts to `time` or later, have led from `past` to `live`. A revert would otherwise reuse offsets, or bring
+/// back records that consumers have passed.
+pub(super) fn may_revert(events: &[Event], live: StreamId, past: StreamId, time: HybridTime) -> bool {
+    let replaced = |stream: &StreamId| {
+        let spec = restores(events, *stream).next()?;
+        spec.live.filter(|_| {
+            spec.mode == RestoreMode::Untrim || (spec.extension.revert.is_some() && spec.as_of >= time)
+        })
+    };
+    successors(Some(live), replaced).any(|stream| stream == past)
 }

@@ -7,11 +7,11 @@ use duramen_api::{Code, Error, Result, StreamRef};
 use duramen_state::Layout;
 use duramen_types::{Offset, Partitioner};
 
+use super::StreamRestores;
 use super::plan::Plan;
-use super::{StreamRestores, lineage};
 use crate::bulk_appends::stored_batch;
 use crate::errors::corrupt;
-use crate::query::stream::StoredTopic;
+use crate::query::stream::{OriginalsOf, StoredTopic};
 
 /// A sample has the keys of the last records of the partitions that were appended to most.
 const SAMPLED_PARTITIONS: usize = 16;
@@ -52,7 +52,7 @@ pub(super) async fn choose(restores: &StreamRestores, plans: &[Plan]) -> Result<
         return Ok(Some(Partitioner::Unchanged));
     }
     let restored =
-        plans.iter().map(|plan| (lineage::layout(&plan.spec), plan.spec.first..plan.spec.end)).collect();
+        plans.iter().map(|plan| (Layout::of_restore(&plan.spec), plan.spec.first..plan.spec.end)).collect();
     if let Some(found) = infer(&sample(restores, &topic, restored).await?, partitions) {
         return Ok(Some(found));
     }
@@ -63,8 +63,8 @@ async fn has_new_keys(restores: &StreamRestores, plans: &[Plan]) -> Result<bool>
     let mut searched = 0;
     for plan in plans {
         let name = StreamRef { tenant: plan.spec.tenant.clone(), name: plan.spec.name.clone() };
-        let mut session =
-            restores.reads.range(&name, plan.spec.live.unwrap_or_default().into(), plan.replaced_offsets());
+        let layout = restores.states().query(&name, OriginalsOf).await?;
+        let mut session = restores.reads.range(&name, layout, plan.replaced_offsets());
         while searched < SEARCHED_BYTES
             && let Some(read) = session.next().await.transpose()?
         {

@@ -7,15 +7,16 @@ use std::sync::Arc;
 
 use duramen_api::{Code, Error, ReadBatch, RestoreRequest, Result, StreamRef, StreamRestore};
 use duramen_replication::time::rfc3339;
-use duramen_state::{Change, Event, ShardState, Stream};
+use duramen_state::{Change, Event, Layout, ShardState, Stream};
 use duramen_types::access::RESERVED_TENANT;
 use duramen_types::kafka::{Topic, TopicRestore};
 use duramen_types::{
-    CursorName, FeatureLevel, HybridTime, KeepNew, Offset, RestoreExtension, RestoreMode, RestoreOp,
+    CursorName, FeatureLevel, HybridTime, KeepNew, Offset, Piece, RestoreExtension, RestoreMode, RestoreOp,
     RestoreSpec, RetentionPolicy, StreamConfig, StreamId, TenantName,
 };
 
-use super::lineage;
+use super::pieces::PieceFinder;
+use super::{lineage, revert};
 use crate::errors::{missing_at, reject_system_stream};
 use crate::stream_history::{describe_spec, just_before, replaced_offsets};
 
@@ -43,6 +44,7 @@ pub(super) struct Plan {
     pub(super) undoes_compaction: bool,
     /// The most that the stream can grow to, if an untrim replaces its image with the original records.
     pub(super) expanded_bytes: Option<u64>,
+    pub(super) finder: PieceFinder,
 }
 
 fn invalid<T>(message: impl Into<String>) -> Result<T> {
@@ -86,8 +88,11 @@ pub(super) fn check_request(request: &RestoreRequest) -> Result<()> {
     if request.restore_cursors && mode != RestoreMode::Replace {
         return invalid("`restore_cursors` requires the mode `replace`");
     }
-    if (request.linked || request.split_transactions) && mode != RestoreMode::Replace {
-        return invalid("`linked` and `split_transactions` require the mode `replace`");
+    if (request.linked || request.split_transactions) && mode.released() != RestoreMode::Replace {
+        return invalid("`linked` and `split_transactions` require the mode `replace` or `revert`");
+    }
+    if mode == RestoreMode::Revert {
+        revert::check_request(request)?;
     }
     if request.linked && request.split_transactions {
         return invalid("`linked` can't be combined with `split_transactions`");
@@ -96,8 +101,8 @@ pub(super) fn check_request(request: &RestoreRequest) -> Result<()> {
         (RestoreMode::Copy, Some(_)) => reject_system_stream(&request.target()),
         (RestoreMode::Copy, None) => invalid("the mode `copy` requires `new_name`"),
         (mode, Some(_)) => invalid(format!("`new_name` can't be combined with the mode `{mode}`")),
-        (RestoreMode::Replace, None) if request.as_of.is_none() => {
-            invalid("the mode `replace` requires `as_of`")
+        (RestoreMode::Replace | RestoreMode::Revert, None) if request.as_of.is_none() => {
+            invalid(format!("the mode `{mode}` requires `as_of`"))
         }
         (_, None) => Ok(()),
     }
@@ -113,7 +118,7 @@ impl Plan {
         now: &ShardState,
         events: Vec<Event>,
     ) -> Result<Self> {
-        let mode = request.effective_mode();
+        let mode = request.effective_mode().released();
         let target = request.target();
         let live = find(now, &target);
         if live.is_some() && matches!(mode, RestoreMode::Undelete | RestoreMode::Copy) && !request.keep_new {
@@ -142,12 +147,21 @@ impl Plan {
             RestoreMode::Untrim => live.ok_or_else(|| cannot_untrim(&target, as_of))?,
             _ => (past_id, past),
         };
-        let mut layout = source.map_or_else(|| id.into(), |source| source.compaction().layout(past_id));
+        extension.is_instant = mode != RestoreMode::Copy
+            && request.rate.is_none_or(|rate| rate == 0)
+            && now.level() >= FeatureLevel::INSTANT_RESTORE;
+        extension.reverted_end = past_state.layout(past_id).reverted_end();
+        let mut finder = PieceFinder::new(&events);
+        finder.add_state(past_state, past_id);
+        let mut layout =
+            source.map_or_else(|| Layout::stored(id, None), |source| source.compaction().layout(past_id));
         let mut undoes_compaction = false;
         let mut expands_image = false;
         if mode == RestoreMode::Untrim {
             first = first.min(latest.trimmed);
-            extension.ancestors = lineage::ancestors(&events, id, source.map(|_| past_id), first)
+            extension.reverted_end = now.layout(id).reverted_end();
+            finder.add_state(now, id);
+            finder.ancestors = lineage::ancestors(&events, id, source.map(|_| past_id), first)
                 .ok_or_else(|| cannot_untrim(&target, as_of))?;
             let current = now.compaction().layout(id);
             let has_later_pass =
@@ -170,7 +184,7 @@ impl Plan {
                     ));
                 }
                 if first < readable || !is_past_usable {
-                    extension.ancestors.clear();
+                    finder.ancestors.clear();
                     layout = current;
                     expands_image = false;
                 }
@@ -178,11 +192,14 @@ impl Plan {
                 return Err(cannot_untrim(&target, as_of));
             }
         }
-        let ancestor_bytes = if extension.ancestors.is_empty() { 0 } else { past.appended_bytes };
+        let ancestor_bytes = if finder.ancestors.is_empty() { 0 } else { past.appended_bytes };
         let compacted_bytes =
             source.and_then(|source| source.compacted_bytes(past_id)).filter(|_| id == past_id);
         let removed_bytes = compacted_bytes.map_or(0, |bytes| past.appended_bytes.saturating_sub(bytes));
-        lineage::start_with_gaps_of(&mut extension, &layout, first);
+        if layout.gaps_end() > first {
+            extension.gaps_end = layout.gaps_end();
+            lineage::start_with_gaps_of(&mut finder.ancestors, &layout);
+        }
         // A partition may have acknowledged records between its topic's deletion and its own.
         let deletion =
             deletion_of(&events, id).filter(|deletion| topic.until_deletion && deletion.tail > latest.next);
@@ -231,7 +248,7 @@ impl Plan {
         };
         let expanded_bytes = expands_image.then_some(spec.bytes);
         let live = live.map(|(_, live)| live.clone());
-        Ok(Self { spec, cursors, live, events, undoes_compaction, expanded_bytes })
+        Ok(Self { spec, cursors, live, events, undoes_compaction, expanded_bytes, finder })
     }
 
     /// The plan for a partition that didn't exist at the restored time. `now` is the current state of its shard.
@@ -245,7 +262,9 @@ impl Plan {
         let target = request.target();
         let (id, live) = find(now, &target).unzip();
         let mut extension = parent.extension.clone();
-        extension.ancestors.clear();
+        extension.pieces.clear();
+        extension.is_instant &= now.level() >= FeatureLevel::INSTANT_RESTORE;
+        extension.reverted_end = Offset::ZERO;
         extension.gaps_end = Offset::ZERO;
         extension.aborted = None;
         extension.first_undecided = None;
@@ -272,7 +291,28 @@ impl Plan {
             events,
             undoes_compaction: false,
             expanded_bytes: None,
+            finder: PieceFinder::default(),
         })
+    }
+
+    /// Sets the job's pieces. It falls back to a copy if the restored stream can't refer to them.
+    pub(super) fn find_pieces(&mut self) -> Result<()> {
+        let spec = &mut self.spec;
+        if spec.source == StreamId::ZERO {
+            return Ok(());
+        }
+        let (mut pieces, are_usable) = self.finder.find(spec);
+        spec.extension.is_instant &= are_usable;
+        if spec.extension.is_instant {
+            spec.bytes = pieces.iter().map(Piece::bytes).sum();
+        } else if spec.extension.revert.is_some() {
+            return Err(revert::too_many_pieces(spec));
+        } else {
+            // A copy reads the source's own records without a piece, so that feature level 2 can run it.
+            pieces.pop();
+        }
+        spec.extension.pieces = pieces;
+        Ok(())
     }
 
     /// Gives the live stream's cursors and these groups an offset, unless the source has one for them. Without one, a consumer could start
@@ -371,8 +411,9 @@ fn restored_topic(request: &RestoreRequest, past: &Topic, live: Option<&Topic>) 
         );
         return Err(Error::new(Code::StreamExists, message));
     }
-    let mut topic = live.filter(|_| mode == RestoreMode::Untrim).unwrap_or(past).clone();
-    if !past.config.allows_deletion() {
+    let mut topic =
+        live.filter(|_| matches!(mode, RestoreMode::Untrim | RestoreMode::Revert)).unwrap_or(past).clone();
+    if mode != RestoreMode::Revert && !past.config.allows_deletion() {
         // An untrim must not keep the policy that has caused the trim.
         topic.config.settings.extend(past.config.settings.clone().remove_entry("cleanup.policy"));
     }

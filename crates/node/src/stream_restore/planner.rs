@@ -4,17 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use duramen_api::{Code, Error, RestoreRequest, Result, StreamRef, TopicRestorePlan};
-use duramen_state::{Change, Event, ShardState};
+use duramen_state::{Change, Event, Layout, ShardState};
 use duramen_types::kafka::TopicRestore;
 use duramen_types::{
-    CursorName, FeatureLevel, HybridTime, Index, KeepNew, Offset, RestoreMode, RestoreSpec, ShardId,
+    CursorName, FeatureLevel, HybridTime, Index, KeepNew, Offset, RestoreMode, RestoreSpec, Revert, ShardId,
     StreamId, Term, counted,
 };
 use futures::future::BoxFuture;
 
 use super::effects::{Effects, deletion_after};
 use super::plan::{Plan, Source, compaction_advice};
-use super::{StreamRestores, lineage, partitioner};
+use super::{StreamRestores, partitioner, revert};
 use crate::cluster::TopicStates;
 use crate::query::StreamQuery;
 use crate::query::stream::{BoundsOf, CursorOffsets, TopicOf};
@@ -85,7 +85,10 @@ impl<'a> Planner<'a> {
                 restores.states().sync_all().await?;
             }
             self.remember_compaction(&mut first).await?;
-            self.add_aborted(&mut first).await?;
+            if request.effective_mode() == RestoreMode::Revert {
+                revert::convert(&mut first, Revert { undoes_trims: request.linked })?;
+            }
+            self.locate_records(&mut first).await?;
             self.align(&mut first).await?;
             self.add_new_consumers(&mut first).await?;
             self.complete_restored_cursors(&mut first).await?;
@@ -141,7 +144,11 @@ impl<'a> Planner<'a> {
         } else {
             present.query(&request.target(), EmptyPlan { request: &request, parent, events: &events })?
         };
-        self.add_aborted(&mut plan).await?;
+        plan.spec.extension.is_instant &= parent.extension.is_instant;
+        if let Some(revert) = parent.extension.revert {
+            revert::convert(&mut plan, revert)?;
+        }
+        self.locate_records(&mut plan).await?;
         // Offset 0 always starts a batch, and reading it would cost a request to the archive for each partition.
         if plan.spec.first > Offset::ZERO {
             self.align(&mut plan).await?;
@@ -156,7 +163,7 @@ impl<'a> Planner<'a> {
             self.complete_restored_cursors(&mut plan).await?;
         }
         // The parent must not begin unless every partition can.
-        if !plan.spec.extension.ancestors.is_empty() {
+        if !plan.spec.extension.pieces.is_empty() && !plan.spec.extension.is_instant {
             self.restores.require_topic_recovery().await?;
         }
         Ok(plan)
@@ -216,12 +223,12 @@ impl<'a> Planner<'a> {
         Ok(())
     }
 
-    /// Makes the copy hide what was aborted or undecided when the source had its last copied record.
-    async fn add_aborted(&mut self, plan: &mut Plan) -> Result<()> {
+    /// Finds the pieces, and makes the job hide what was aborted or undecided when the source had its last restored record.
+    async fn locate_records(&mut self, plan: &mut Plan) -> Result<()> {
         let spec = &mut plan.spec;
         // Even a copy without records needs the ranges, for a later untrim.
         if spec.mode == RestoreMode::Untrim || spec.end == Offset::ZERO {
-            return Ok(());
+            return plan.find_pieces();
         }
         let name = StreamRef { tenant: spec.tenant.clone(), name: spec.source_name.clone() };
         let state = match spec.as_of == self.as_of {
@@ -230,15 +237,19 @@ impl<'a> Planner<'a> {
         };
         spec.extension.aborted = state.transactions().aborted.get(&spec.source).cloned();
         spec.extension.first_undecided = state.transactions().first_undecided.get(&spec.source).copied();
-        Ok(())
+        plan.finder.add_state(&state, spec.source);
+        plan.find_pieces()
     }
 
-    /// Makes the plan start with the whole batch that holds its first record.
+    /// Makes a copy start with the whole batch that holds its first record.
     async fn align(&self, plan: &mut Plan) -> Result<()> {
+        if plan.spec.extension.is_instant {
+            return Ok(());
+        }
         let name = StreamRef { tenant: plan.spec.tenant.clone(), name: plan.spec.source_name.clone() };
         let offsets = plan.spec.first..plan.spec.end;
         if let Some(batch) =
-            self.restores.reads.range(&name, lineage::layout(&plan.spec), offsets).next().await
+            self.restores.reads.range(&name, Layout::of_restore(&plan.spec), offsets).next().await
         {
             plan.align_with(&batch?);
         }

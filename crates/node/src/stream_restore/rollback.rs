@@ -9,7 +9,7 @@
 use duramen_api::{Code, Error, RestoreRequest, Result, StreamRef};
 use duramen_state::Selection;
 use duramen_types::transaction::{Footprint, Rollback, RollbackRole, Step};
-use duramen_types::{ControlOp, FeatureLevel, RestoreMode, RestoreSpec, StreamId, StreamName};
+use duramen_types::{ControlOp, FeatureLevel, HybridTime, RestoreMode, RestoreSpec, StreamId, StreamName};
 
 use super::linked_groups::LinkedGroups;
 use super::planner::Detail;
@@ -81,7 +81,8 @@ impl<'a> RollbackJob<'a> {
         };
         self.groups(rollback).set_blocked(true).await?;
         let mut own = RestoreRequest::new(self.topic.clone());
-        own.rate = Some(self.spec.rate.map_or(0, u64::from));
+        own.mode = Some(self.spec.requested_mode());
+        own.rate = self.spec.rate.filter(|_| !self.spec.extension.is_instant).map(u64::from);
         own.restore_cursors = self.spec.extension.restores_cursors;
         for topic in self.other_topics(rollback) {
             if self.member(&topic).await?.is_some() {
@@ -122,6 +123,23 @@ impl<'a> RollbackJob<'a> {
             }
             _ => Ok(true),
         }
+    }
+
+    /// The earliest time that the archive must still retain, if this job is about to decide on instant restores.
+    pub(super) async fn time_to_confirm(&self) -> Result<Option<HybridTime>> {
+        let RestoreSpec { topic, extension, as_of, .. } = self.spec;
+        if topic.as_ref().is_some_and(|topic| topic.parent.is_some() || topic.decided.is_some())
+            || matches!(extension.role, Some(RollbackRole::Member { .. }))
+            || !duramen_failpoint::applies("rule.confirm_horizon")
+        {
+            return Ok(None);
+        }
+        let mut times = Vec::from_iter(extension.is_instant.then_some(*as_of));
+        for topic in extension.rollback().map(|rollback| self.other_topics(rollback)).unwrap_or_default() {
+            let member = self.member(&topic).await?.map(|member| member.job.spec);
+            times.extend(member.filter(|spec| spec.extension.is_instant).map(|spec| spec.as_of));
+        }
+        Ok(times.into_iter().min())
     }
 
     async fn has_decided(&self, root: &StreamRef, job: StreamId) -> Result<bool> {

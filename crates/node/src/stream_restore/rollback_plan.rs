@@ -29,7 +29,7 @@ impl RollbackPlan {
         source: &mut Source,
     ) -> Result<Self> {
         let topic = &request.stream;
-        let mode = request.effective_mode();
+        let mode = request.effective_mode().released();
         if request.split_transactions || (mode == RestoreMode::Undelete && request.as_of.is_some()) {
             let found = links::find(restores, topic, source.time).await;
             let may_split = found
@@ -74,8 +74,10 @@ impl RollbackPlan {
                 );
                 return Err(Error::new(Code::StreamExists, message));
             }
-            active = active
-                .or(subscribed_group(&restores.directory, &member.stream).await?.map(|group| group.name));
+            if member.effective_mode() == RestoreMode::Replace {
+                active = active
+                    .or(subscribed_group(&restores.directory, &member.stream).await?.map(|group| group.name));
+            }
             member.dry_run = true;
             let discarded =
                 restores.start(&member, &source, Detail::TotalsOnly, None).await?.plan.restore.discarded;
@@ -176,7 +178,8 @@ pub(super) async fn member_request(
         source = restores.source_at_log_time(&topic, found.unwrap_or(time)).await?;
     }
     let mut request = RestoreRequest::new(topic);
-    request.mode = Some(RestoreMode::Replace);
+    request.mode = root.mode;
+    request.linked = true;
     request.as_of = Some(source.time);
     request.rate = root.rate;
     request.restore_cursors = root.restore_cursors;

@@ -16,7 +16,7 @@ use super::copier::{Copier, Pace, Turn};
 use super::keep_new::NewRecords;
 use super::rollback::RollbackJob;
 use super::topic::{Partitions, is_orphan};
-use super::{StreamRestores, audit_detail, describe_running, groups};
+use super::{StreamRestores, audit_detail, describe_running, groups, horizon};
 use crate::access_control::{Entry, Limit};
 
 /// How often the leadership and the jobs are checked, while the shard has jobs.
@@ -24,6 +24,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How often a copied partition checks whether its parent still exists, and how often a copied parent checks its partitions.
 const PARTITION_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const PARENT_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// For this long, the leader leaves it to the requesting node to start the partitions of an instant restore. That node has the past states,
+/// and loading them again would block the writers.
+const START_GRACE: Duration = Duration::from_secs(3);
 const HOLD_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The range of the delay before a failed job is retried. In between, the delay is the time since its first failure.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -36,6 +39,7 @@ const MAX_ERROR_CHARS: usize = 1000;
 #[derive(Debug)]
 struct JobState {
     pace: Pace,
+    first_turn: Instant,
     failing_since: Option<Instant>,
     /// The code of the error that this leader has reported. Messages vary, and each report is an entry in the Raft log.
     reported: Option<Code>,
@@ -126,6 +130,7 @@ impl Scheduler {
                 share_of_rate(&spec, self.restores.local.description.shards),
                 self.restores.access.quotas.throttle(&spec.tenant, Limit::AppendRate),
             ),
+            first_turn: Instant::now(),
             failing_since: None,
             reported: None,
             has_registered_groups: false,
@@ -140,6 +145,13 @@ impl Scheduler {
         }
         let mut partitions = Partitions::of(&self.restores, &spec);
         if let Some(partitions) = &mut partitions {
+            if spec.extension.is_instant
+                && job.first_turn.elapsed() < START_GRACE
+                && !partitions.have_begun(copy).await?
+            {
+                job.pace.rate.resume_at = Instant::now() + POLL_INTERVAL;
+                return Ok(Turn::Paused);
+            }
             partitions.start(copy).await?;
         }
         if !job.has_started_members {
@@ -160,8 +172,18 @@ impl Scheduler {
             Box::pin(groups::register(&self.restores, &spec)).await?;
             job.has_registered_groups = true;
         }
-        job.may_decide =
-            job.may_decide || (turn == Turn::Complete && Box::pin(rollback.may_decide()).await?);
+        if !job.may_decide && turn == Turn::Complete && Box::pin(rollback.may_decide()).await? {
+            if let Some(time) = rollback.time_to_confirm().await? {
+                Box::pin(horizon::flush(&self.restores, &spec)).await?;
+                match Box::pin(horizon::check(&self.restores, time)).await {
+                    Err(error) if error.code == Code::NotCovered => {
+                        return self.give_up(copy, &target, error).await;
+                    }
+                    checked => checked?,
+                }
+            }
+            job.may_decide = true;
+        }
         let pause = match (turn, partitions) {
             (Turn::Complete, _) if !job.may_decide => PARENT_POLL_INTERVAL,
             (Turn::Complete, Some(partitions))
@@ -181,6 +203,14 @@ impl Scheduler {
         job.failing_since = None;
         job.reported = None;
         self.copier.clear_error(copy, &target).await.map(|()| Turn::Paused)
+    }
+
+    /// Cancels a job whose records may have expired.
+    async fn give_up(&self, copy: StreamId, target: &StreamRef, error: Error) -> Result<Turn> {
+        tracing::error!(stream = %target, %error, "cancelling a stream restore");
+        let error = Some(error.message);
+        self.commit(RestoreOp::Report { copy, error }, target).await?;
+        Box::pin(self.restores.cancel(target, Some(copy))).await.map(|_| Turn::Paused)
     }
 
     async fn finish(&self, copy: StreamId) -> Result<()> {

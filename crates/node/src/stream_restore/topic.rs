@@ -8,13 +8,11 @@
 //! continues the restore, or has none of it (ADR 36).
 
 use std::ops::Range;
-use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_api::{Code, Error, Result, StreamRef, StreamRestore};
-use duramen_state::ShardState;
+use duramen_state::{Layout, ShardState};
 use duramen_types::kafka::{RestoreTotals, TopicRestore};
-use duramen_types::transaction::Aborted;
 use duramen_types::{ControlOp, Offset, RestoreOp, RestoreSpec, RestoreState, StreamId};
 use futures::future::{BoxFuture, join_all};
 
@@ -25,7 +23,7 @@ use super::planner::Planner;
 use crate::bulk_appends::archive_is_lagging;
 use crate::cluster::{StateRef, TopicStates};
 use crate::query::StreamQuery;
-use crate::query::stream::{AbortedOf, RunningJob, RunningRestore};
+use crate::query::stream::{OriginalsOf, RunningJob, RunningRestore};
 use crate::stream_history::{describe_job, replaced_offsets};
 
 /// How long a turn waits for the archive before it fails.
@@ -42,9 +40,8 @@ pub(super) struct PartitionJob {
     pub(super) source_end: Offset,
     pub(super) tail: Offset,
     /// The live stream, and its offsets that the source lacks.
-    pub(super) live: Option<StreamId>,
+    pub(super) live: Layout,
     pub(super) replaced: Range<Offset>,
-    pub(super) live_aborted: Option<Arc<Aborted>>,
 }
 
 /// The other partitions of one restore.
@@ -102,8 +99,7 @@ impl<'a> Partitions<'a> {
             restore: describe_job(copy, &job, tail),
             source_end: job.spec.end,
             tail,
-            live: job.spec.live,
-            live_aborted: states.query(&self.target(index), AbortedOf),
+            live: states.query(&self.target(index), OriginalsOf),
             replaced: replaced_offsets(&job.spec, job.live_first..job.live_tail),
         })
     }
@@ -148,6 +144,10 @@ impl<'a> Partitions<'a> {
                 _ => Ok(()),
             }
         })
+    }
+
+    pub(super) async fn have_begun(&self, id: StreamId) -> Result<bool> {
+        Ok(self.topic.decided.is_some() || self.has_all(&self.jobs(id).await?))
     }
 
     fn has_all(&self, jobs: &[PartitionJob]) -> bool {

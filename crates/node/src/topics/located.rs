@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use duramen_replication::shard::Shard;
 use duramen_state::{EpochHistory, Layout};
-use duramen_types::{Offset, RestoreMode, StreamId};
+use duramen_types::{Offset, StreamId};
 
 use super::{ErrorCode, KafkaResult};
 use crate::cluster::StateRef;
@@ -81,7 +81,7 @@ impl Located {
             return (known, end);
         }
         let state = self.state.get();
-        let restore = state.journal().restore_of(self.id).filter(|job| job.spec.mode != RestoreMode::Untrim);
+        let restore = state.journal().restore_of(self.id).filter(|job| !job.spec.keeps_positions());
         (known, restore.map_or(end, |job| end.max(job.spec.first)))
     }
 

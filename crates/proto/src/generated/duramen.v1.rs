@@ -938,7 +938,8 @@ pub struct RestoreStreamRequest {
     /// The first offset to restore. The default is the first readable offset at `as_of`.
     #[prost(uint64, optional, tag = "6")]
     pub from_offset: ::core::option::Option<u64>,
-    /// The maximum number of bytes to copy per second, or 0 for no limit. The default is 100 MiB.
+    /// The maximum number of bytes to copy per second, or 0 for no limit. The default is 100 MiB. A limit makes the restore copy the
+    /// records, even if it could be instant.
     #[prost(uint64, optional, tag = "7")]
     pub rate: ::core::option::Option<u64>,
     /// Only return the plan.
@@ -1057,6 +1058,9 @@ pub struct RestoreTopicRequest {
     /// For a rollback: takes back only this topic's part of such transactions. Without either option, they make the request fail.
     #[prost(bool, tag = "6")]
     pub split_transactions: bool,
+    /// Leave a gap instead of reusing the discarded offsets, so that producers and consumers can keep running. Only for REPLACE.
+    #[prost(bool, tag = "7")]
+    pub revert: bool,
 }
 /// A change to a cursor in one partition.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1089,6 +1093,12 @@ pub struct TopicRestorePlan {
     /// The groups that it takes back to their offsets of the restored time.
     #[prost(string, repeated, tag = "6")]
     pub linked_groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The restore copies no restored record, so its duration doesn't depend on their size.
+    #[prost(bool, tag = "7")]
+    pub instant: bool,
+    /// The restore is a revert.
+    #[prost(bool, tag = "8")]
+    pub revert: bool,
 }
 /// A request to undelete a tenant's missing streams.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -124,7 +124,7 @@ async fn noted_segments(
 ) -> Result<BTreeMap<BranchName, Vec<ViewRow>>> {
     let store = view.store();
     let rows = view.shard(shard).await?;
-    let needs = plan::history(view).needs(&rows, cut).await?;
+    let needs = plan::history(view).needs_of_root(&rows, cut).await?;
     if let Some(doubt) = &needs.doubt {
         check_not_expired(view, doubt).await?;
     }

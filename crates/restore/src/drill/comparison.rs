@@ -57,10 +57,7 @@ pub(super) async fn compare(
                 observer.tell(Step::Done { objects: 0, bytes: offsets * bytes_per_record });
             };
             comparison.records(&downloaded, &rows, count).await?;
-            let views = [
-                &oldest_images.layout(id).with_aborted(comparison.layout.aborted().cloned()),
-                &comparison.layout,
-            ];
+            let views = [&comparison.layout.with_image_of(&oldest_images.layout(id)), &comparison.layout];
             compare_views(&downloaded, &rows, &comparison.name, views, stream.trimmed).await?;
             report.streams += 1;
             // A restore to explicit positions may include a stream without its tenant, which can't be listed then.

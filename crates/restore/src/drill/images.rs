@@ -29,7 +29,7 @@ pub(super) async fn compare_views(
     if uncompacted.piece_at(first) == compacted.piece_at(first) {
         return Ok(());
     }
-    let offsets = first..compacted.own_start();
+    let offsets = first..compacted.image_end();
     let hash_key = blake3::hash(&history.store().random().bytes16()).into();
     let expected = sample(history, rows, uncompacted, &offsets, &hash_key).await?;
     let mut found = sample(history, rows, compacted, &offsets, &hash_key).await?;

@@ -3,12 +3,12 @@
 use std::num::NonZeroU64;
 
 use duramen_api::{
-    CursorChange, RestorePlan, RestoreRequest, Result, StreamEvent, StreamEvents, StreamRestore,
+    Code, CursorChange, Error, RestorePlan, RestoreRequest, Result, StreamEvent, StreamEvents, StreamRestore,
     TenantRestoreRequest,
 };
 use duramen_node::access::Guard;
 use duramen_proto::v1;
-use duramen_types::{HybridTime, Offset, StreamId, StreamName};
+use duramen_types::{HybridTime, Offset, RestoreMode, StreamId, StreamName};
 
 use super::calls::traced_stream;
 use super::{convert, page};
@@ -30,6 +30,9 @@ pub(super) async fn restore_topic(
     request.restore_cursors = message.restore_cursors;
     request.linked = message.linked;
     request.split_transactions = message.split_transactions;
+    if message.revert && request.mode.replace(RestoreMode::Revert) != Some(RestoreMode::Replace) {
+        return Err(Error::new(Code::InvalidArgument, "`revert` requires the mode REPLACE"));
+    }
     let topic = guard.restore_topic(&request).await?;
     let cursors = topic
         .partition_cursors
@@ -38,6 +41,8 @@ pub(super) async fn restore_topic(
     Ok(v1::TopicRestorePlan {
         plan: Some(plan(topic.plan)),
         partition_cursors: cursors.collect(),
+        instant: topic.instant,
+        revert: message.revert,
         kept_records: topic.kept_records,
         linked_topics: topic.linked_topics,
         linked_groups: topic.linked_groups,
@@ -157,7 +162,7 @@ fn restore(restore: StreamRestore) -> v1::StreamRestore {
         stream: restore.stream.name.into(),
         source: restore.source.into(),
         id: restore.id.map(StreamId::get),
-        mode: v1::RestoreMode::from(Some(restore.mode)).into(),
+        mode: v1::RestoreMode::from(Some(restore.mode.released())).into(),
         state: v1::RestoreState::from(Some(restore.state)).into(),
         as_of: restore.as_of.as_micros(),
         first_readable: restore.offsets.start.get(),

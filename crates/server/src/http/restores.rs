@@ -47,8 +47,8 @@ pub(super) fn parse_time(
 #[serde(default, deny_unknown_fields)]
 #[schema(example = json!(example(NewRestoreJson::EXAMPLE)))]
 pub(crate) struct NewRestoreJson {
-    /// The time to restore. The default is just before the stream's last deletion, or just before its last trim for `untrim`. The mode
-    /// `replace` has no default.
+    /// The time to restore. The default is just before the stream's last deletion, or just before its last trim for `untrim`. The modes
+    /// `replace` and `revert` have no default.
     as_of: Option<PointInTimeJson>,
     /// The default is `copy` if there is a `new_name`, and otherwise `undelete`.
     #[schema(value_type = Option<RestoreModeJson>)]
@@ -57,7 +57,8 @@ pub(crate) struct NewRestoreJson {
     new_name: Option<String>,
     /// The first offset to restore. The default is the first readable offset at `as_of`.
     from_offset: Option<u64>,
-    /// The maximum number of bytes to copy per second, or 0 for no limit. The default is 100 MiB.
+    /// The maximum number of bytes to copy per second, or 0 for no limit. The default is 100 MiB. A limit makes the restore copy the
+    /// records, even if it could be instant.
     rate: Option<u64>,
     /// Only return the plan.
     dry_run: bool,
@@ -89,6 +90,8 @@ pub(crate) struct RestoreJson {
     id: Option<u64>,
     #[schema(value_type = RestoreModeJson)]
     mode: RestoreMode,
+    /// The restore is a revert. Its `mode` is then `replace`, and its `tail` is the start of the gap.
+    revert: bool,
     #[schema(value_type = RestoreStateJson)]
     state: RestoreState,
     as_of: u64,
@@ -123,7 +126,8 @@ impl From<StreamRestore> for RestoreJson {
             stream: restore.stream.name.into(),
             source: restore.source.into(),
             id: restore.id.map(StreamId::get),
-            mode: restore.mode,
+            mode: restore.mode.released(),
+            revert: restore.mode == RestoreMode::Revert,
             state: restore.state,
             as_of: restore.as_of.as_micros(),
             first_readable: restore.offsets.start.get(),
@@ -179,6 +183,8 @@ pub(crate) struct RestorePlanJson {
     cursors: Vec<CursorChangeJson>,
     /// The changed cursors of all partitions. A warning says so if there are too many to list.
     partition_cursors: Vec<PartitionCursorJson>,
+    /// The restore copies no restored record, so its duration doesn't depend on their size.
+    instant: bool,
     /// The other topics that `linked` rolls back.
     linked_topics: Vec<String>,
     /// The groups that it takes back to their offsets of the restored time.
@@ -241,6 +247,7 @@ pub(super) async fn restore_stream(
         cursors: topic.plan.cursors.into_iter().map(Into::into).collect(),
         partition_cursors: cursors.collect(),
         kept_records: topic.kept_records,
+        instant: topic.instant,
         linked_topics: topic.linked_topics,
         linked_groups: topic.linked_groups,
         partitioner: topic.partitioner,

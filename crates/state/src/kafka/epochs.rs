@@ -186,7 +186,7 @@ impl Epochs {
         // No position in a stream with other records stays valid, not even one before the first restored offset.
         let unrelated = if level >= FeatureLevel::TOPIC_RECOVERY { Offset::ZERO } else { spec.base };
         match (spec.mode, spec.live, deleted) {
-            (RestoreMode::Untrim, live, _) => {
+            (_, live, _) if spec.keeps_positions() => {
                 self.by_stream.insert(copy, live.map(|live| self.of(live)).unwrap_or_default());
             }
             (mode, None, Some(deleted)) => {

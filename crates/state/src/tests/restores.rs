@@ -1,6 +1,6 @@
 use duramen_types::{
-    ControlOp, EntryBody, FeatureLevel, FencingToken, HybridTime, Offset, RescueOrigin, RescuePolicy,
-    RestoreMode, RestoreOp, RestoreSpec, StreamConfig, StreamId, Term,
+    ControlOp, EntryBody, FeatureLevel, FencingToken, HybridTime, Index, Offset, Piece, RescueOrigin,
+    RescuePolicy, RestoreMode, RestoreOp, RestoreSpec, Revert, StreamConfig, StreamId, Term,
 };
 
 use super::{Driver, at, header, produced, stream_name, tenant};
@@ -231,5 +231,53 @@ fn swap_never_discards_records_rescued_into_its_target() {
         rescue(&mut driver, origin, index);
         assert!(matches!(copy_and_finish(&mut driver, copy, 8), Err(Rejection::StreamExists(_))));
         step(&mut driver, RestoreOp::Cancel(copy)).unwrap();
+    }
+}
+
+/// An instant restore of the stream's offsets from 4 to its present tail.
+fn instant(driver: &Driver, mode: RestoreMode, live: StreamId) -> RestoreSpec {
+    let piece = driver.state.pieces(live)[0].starting_at(Offset::new(4));
+    let mut spec = RestoreSpec { source: live, base: piece.start, end: piece.end, ..spec(mode, Some(live)) };
+    spec.extension.is_instant = true;
+    spec.extension.pieces = vec![piece];
+    spec
+}
+
+#[test]
+fn instant_restore_needs_stored_pieces_for_every_offset() {
+    let (mut driver, live) = live_stream();
+    let flaws: [fn(&mut Piece); 4] = [
+        |piece| piece.start = piece.start.next(),
+        |piece| piece.end = piece.start,
+        |piece| piece.until = None,
+        |piece| piece.until = Some(Index::new(99)),
+    ];
+    for flaw in flaws {
+        let mut spec = instant(&driver, RestoreMode::Replace, live);
+        flaw(&mut spec.extension.pieces[0]);
+        assert!(matches!(begin(&mut driver, spec), Err(Rejection::OffsetMismatch { .. })));
+    }
+}
+
+#[test]
+fn untrim_and_revert_cover_the_changes_since_their_plan() {
+    for (revert, expected) in [(None, (4, 18, 14)), (Some(Revert { undoes_trims: false }), (6, 19, 9))] {
+        let (mut driver, live) = live_stream();
+        let mut spec = instant(&driver, revert.map_or(RestoreMode::Untrim, |_| RestoreMode::Replace), live);
+        spec.extension.revert = revert;
+        driver.append(header(live, 3));
+        driver.control(ControlOp::TrimStream { stream: live, to: Offset::new(6) }).unwrap();
+        let id = begin(&mut driver, spec).unwrap();
+        step(&mut driver, RestoreOp::Finish(id)).unwrap();
+        let stream = driver.state.stream(id).unwrap();
+        let layout = driver.state.layout(id);
+        assert_eq!(
+            (stream.trimmed.get(), stream.next.get(), layout.count(stream.trimmed..stream.next)),
+            expected
+        );
+        assert_eq!((layout.own_piece().start, stream.producers.len()), (stream.next, 2));
+
+        driver.control(ControlOp::DeleteStream { stream: id }).unwrap();
+        assert_eq!(driver.state.references().list().count(), 1);
     }
 }

@@ -6,7 +6,7 @@ use duramen_archive::{
     Blocking, Branch, BranchView, ClosedTimes, DeletionMarker, Floor, History, HistoryError, HistoryOptions,
     Hold, Identity, ObjectKey, SegmentCache, Store, Verdict, paths, uncommitted,
 };
-use duramen_types::{BranchName, FeatureLevel, HybridTime, ManifestNumber};
+use duramen_types::{BranchName, FeatureLevel, HybridTime, Index, ManifestNumber};
 
 use super::{AcceptedLosses, Error, Result};
 
@@ -33,6 +33,8 @@ pub(crate) struct BranchSummary {
     /// The highest feature level of the branch's own manifests, and the number of each shard's next one.
     pub level: FeatureLevel,
     manifests: Vec<ManifestNumber>,
+    /// Where each shard ended when the inventory was taken.
+    ends: Vec<Index>,
     /// Set if the branch is deleted, unless a later manifest has suspended the deletion.
     deletion: Option<Deletion>,
 }
@@ -123,6 +125,31 @@ impl Inventory {
         }
         Ok(false)
     }
+
+    /// Returns whether an instant restore has been archived since this inventory was taken. A later one sees the run's horizon.
+    pub(super) async fn has_new_references(&self, store: &Store) -> Result<bool> {
+        if !duramen_failpoint::applies("rule.refresh_references") {
+            return Ok(false);
+        }
+        let names = Vec::from_iter(self.branches.keys().cloned());
+        for (known, view) in self.branches.values().zip(BranchView::open_all(store, &names).await?) {
+            for shard in view.shard_ids() {
+                let known_end = known.ends[usize::from(shard.get())];
+                if view.end(shard).await?.end == known_end {
+                    continue;
+                }
+                let later = match self.history.references_from(&view.shard(shard).await?, known_end).await {
+                    // The next survey decides what the error means.
+                    Err(error) if error.is_damage() => return Ok(true),
+                    later => later?,
+                };
+                if later.finished.iter().chain(&later.running).any(|reference| reference.index >= known_end) {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
 }
 
 impl BranchSummary {
@@ -159,12 +186,14 @@ impl BranchSummary {
         };
         let mut level = FeatureLevel::BASE;
         let mut manifests = Vec::new();
+        let mut ends = Vec::new();
         for shard in view.shard_ids() {
             let log = view.log(shard).await?;
             level = level.max(log.level());
             manifests.push(log.next_number());
+            ends.push(log.tip().end);
         }
-        Ok(Self { view, latest: closed.latest(), written, level, manifests, deletion })
+        Ok(Self { view, latest: closed.latest(), written, level, manifests, ends, deletion })
     }
 }
 

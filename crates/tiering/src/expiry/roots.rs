@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use duramen_archive::{Floor, History, HistoryError, Kept, Needs, ShardView, ViewRow};
+use duramen_failpoint::applies;
 use duramen_types::{BranchName, Index, ShardId};
 
 use super::inventory::Inventory;
@@ -88,7 +89,7 @@ impl RetentionRoot {
     }
 }
 
-/// Returns the segments that `cut` needs, starting from the older of its last two snapshots.
+/// Returns the segments that `cut` and the later positions need, starting from the older of its last two snapshots.
 ///
 /// These two snapshots will be the only record of the state before them. They are therefore verified first, by replaying from the older to
 /// the newer.
@@ -105,7 +106,13 @@ async fn verified_needs(
         let reason = format!("replaying from {} gives a different state", older.key());
         return Err(HistoryError::Inconsistent { object: newer.key().to_string(), reason });
     }
-    let mut needs = history.needs(rows, cut).await?;
+    let mut needs = if !applies("rule.later_references") {
+        history.needs(rows, cut).await?
+    } else if !applies("rule.running_references") {
+        history.needs_from(rows, cut).await?
+    } else {
+        history.needs_of_root(rows, cut).await?
+    };
     needs.replayed = needs.replayed.min(older.row.index);
     needs.doubt.take().map_or(Ok(needs), Err)
 }

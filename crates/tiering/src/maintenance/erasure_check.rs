@@ -358,7 +358,8 @@ impl ShardCheck<'_> {
             let must_be_gone = match is_own {
                 // The records of an image are older than the entry that began it.
                 true if header.is_image => {
-                    !self.deletions.needs.reads(Index::new(header.stream.get()), place.as_ref())
+                    awaited.is_some()
+                        || !self.deletions.needs.reads(Index::new(header.stream.get()), place.as_ref())
                 }
                 true if is_later => {
                     late_rescue.is_some() || self.deletions.are_repeated_by(header, batch.fate)

@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use duramen_archive::{Branch, Floor, History, HistoryError, Kept, ShardView, StreamRow};
-use duramen_state::ShardState;
+use duramen_state::{NeededOffsets, ShardState};
 use duramen_types::access::{ACCESS_STREAM, RESERVED_TENANT};
 use duramen_types::{BranchName, Index, Offset, ShardId, StreamId};
 
@@ -32,8 +32,10 @@ pub(super) struct RootNeeds {
     cut: Index,
     /// The older of the last two snapshots before `cut`, or zero.
     replayed: Index,
-    /// The first needed offset of each stream that exists at `cut`.
-    streams: BTreeMap<StreamId, Offset>,
+    /// What the streams at `cut` and the later instant restores can read.
+    offsets: NeededOffsets,
+    /// What the running restores refer to. Some of it may be gone, and those jobs will be cancelled.
+    running: NeededOffsets,
 }
 
 impl RootNeeds {
@@ -44,24 +46,30 @@ impl RootNeeds {
             None => None,
         };
         history.advance(rows, &mut state, cut).await?;
-        Ok(Self { replayed: older.map_or(Index::ZERO, |snapshot| snapshot.row.index), ..Self::of(&state) })
+        let mut needs =
+            Self { replayed: older.map_or(Index::ZERO, |snapshot| snapshot.row.index), ..Self::of(&state) };
+        if cut > Index::ZERO && duramen_failpoint::applies("rule.thin_references") {
+            let later = history.references_from(rows, cut).await?;
+            needs.offsets = needs.offsets.with(&later.finished);
+            needs.running = needs.running.with(&later.running);
+        }
+        Ok(needs)
     }
 
+    /// The needs of one state, without those of later restores.
     pub(super) fn of(state: &ShardState) -> Self {
-        let streams = state.streams().map(|(id, stream)| {
+        let mut offsets = NeededOffsets::of(state);
+        for (id, stream) in state.streams() {
             // Restores and salvage read old token tables.
-            let is_access =
-                stream.tenant.as_str() == RESERVED_TENANT && stream.name.as_str() == ACCESS_STREAM;
-            (id, if is_access { Offset::ZERO } else { state.compaction().first_needed(id, stream) })
-        });
-        Self { cut: state.end(), replayed: Index::ZERO, streams: streams.collect() }
+            if stream.tenant.as_str() == RESERVED_TENANT && stream.name.as_str() == ACCESS_STREAM {
+                offsets.add(id, Offset::ZERO..Offset::MAX);
+            }
+        }
+        Self { cut: state.end(), offsets, ..Self::default() }
     }
 
     pub(super) fn reads(&self, index: Index, place: Option<&(StreamId, Range<Offset>)>) -> bool {
-        index >= self.cut
-            || place.is_some_and(|(stream, offsets)| {
-                self.streams.get(stream).is_some_and(|first| offsets.end > *first)
-            })
+        index >= self.cut || place.is_some_and(|(stream, offsets)| self.offsets.overlaps(*stream, offsets))
     }
 }
 
@@ -89,7 +97,10 @@ impl Root {
 
     /// Whether the root keeps a batch of its history.
     pub(super) fn keeps(&self, index: Index, place: Option<&(StreamId, Range<Offset>)>) -> bool {
-        self.needs.as_ref().is_none_or(|needs| needs.reads(index, place))
+        self.needs.as_ref().is_none_or(|needs| {
+            needs.reads(index, place)
+                || place.is_some_and(|(stream, offsets)| needs.running.overlaps(*stream, offsets))
+        })
     }
 }
 
@@ -214,18 +225,30 @@ impl Liveness {
         let place = (row.stream, row.first..row.end);
         let known =
             self.including(index).filter(|root| root.needs.is_some() || (is_cautious && root.is_revived));
-        known.filter(|root| root.keeps(index, Some(&place))).find_map(|root| root.branch.as_ref())
+        let mut readers =
+            known.filter(|root| root.needs.as_ref().is_none_or(|needs| needs.reads(index, Some(&place))));
+        readers.find_map(|root| root.branch.as_ref())
     }
 
     /// Estimates how many records of a stream row are dead, in a segment that begins at `first`.
     pub(super) fn dead_records(&self, first: Index, row: &StreamRow) -> u64 {
         // A stream's id is the index of the entry that created it.
         let earliest = first.max(Index::new(row.stream.get()));
-        let first_live = self.including(earliest).map(|root| match &root.needs {
-            Some(needs) if earliest < needs.cut => needs.streams.get(&row.stream).copied().unwrap_or(row.end),
-            _ => row.first,
-        });
-        first_live.fold(row.end, Ord::min).since(row.first)
+        let mut live = Vec::new();
+        for root in self.including(earliest) {
+            let Some(needs) = root.needs.as_ref().filter(|needs| earliest < needs.cut) else { return 0 };
+            live.extend(
+                needs.offsets.of_stream(row.stream).iter().chain(needs.running.of_stream(row.stream)),
+            );
+        }
+        live.sort_by_key(|offsets| offsets.start);
+        let mut dead = 0;
+        let mut next = row.first;
+        for offsets in live {
+            dead += offsets.start.min(row.end).since(next);
+            next = next.max(offsets.end);
+        }
+        dead + row.end.since(next)
     }
 
     pub(super) fn snapshot_use(&self, index: Index) -> SnapshotUse {
@@ -249,8 +272,9 @@ mod tests {
 
     /// A root whose history ends at `end`. At `cut`, the stream is trimmed to `trimmed`, or doesn't exist.
     fn root(end: u64, cut: u64, trimmed: Option<u64>) -> (Index, Arc<Root>) {
-        let streams = trimmed.map(|trimmed| (STREAM, Offset::new(trimmed))).into_iter().collect();
-        let needs = RootNeeds { cut: Index::new(cut), replayed: Index::new(cut / 2), streams };
+        let mut needs =
+            RootNeeds { cut: Index::new(cut), replayed: Index::new(cut / 2), ..RootNeeds::default() };
+        trimmed.into_iter().for_each(|first| needs.offsets.add(STREAM, Offset::new(first)..Offset::MAX));
         (
             Index::new(end),
             Arc::new(Root { ends: BTreeMap::new(), branch: None, is_revived: false, needs: Some(needs) }),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::choice::choice;
 use crate::transaction::{Aborted, Rollback, RollbackRole};
-use crate::{DecodeError, Offset, Reader, StreamId, Writer};
+use crate::{DecodeError, Offset, Piece, Reader, Writer};
 
 choice! {
     /// The rule that assigns a keyed record to a partition.
@@ -38,6 +38,13 @@ pub struct KeepNew {
     pub partitioner: Option<Partitioner>,
 }
 
+/// A rollback that continues after the live tail, so that the discarded offsets become a gap.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Revert {
+    /// A linked rollback brings trimmed records back, because its groups must process them again.
+    pub undoes_trims: bool,
+}
+
 /// The default describes a job that feature level 2 can run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -45,10 +52,14 @@ pub struct RestoreExtension {
     pub keep_new: Option<KeepNew>,
     /// The copy gets the job's cursors, even if it continues the live stream.
     pub restores_cursors: bool,
-    /// The image and the replaced streams from which the first records are copied, instead of the source. Each comes with the offset at
-    /// which the next one takes over, in ascending order.
-    pub ancestors: Vec<(Offset, StreamId)>,
-    /// The offset before which the copy may have gaps, or zero.
+    /// Where the restored records are stored. A job that copies reads any later offsets from the source itself.
+    pub pieces: Vec<Piece>,
+    /// The restored stream refers to the pieces, and none of them is copied.
+    pub is_instant: bool,
+    pub revert: Option<Revert>,
+    /// The end of the last gap that a revert has left in the records, or zero.
+    pub reverted_end: Offset,
+    /// The offset before which compaction may have left gaps, or zero.
     pub gaps_end: Offset,
     /// The source's aborted ranges, because batches are copied unfiltered. An untrim takes those of the live stream instead.
     pub aborted: Option<Arc<Aborted>>,
@@ -66,7 +77,10 @@ impl RestoreExtension {
     pub(crate) const fn is_empty(&self) -> bool {
         self.keep_new.is_none()
             && !self.restores_cursors
-            && self.ancestors.is_empty()
+            && self.pieces.is_empty()
+            && !self.is_instant
+            && self.revert.is_none()
+            && self.reverted_end.get() == 0
             && self.gaps_end.get() == 0
             && self.aborted.is_none()
             && self.first_undecided.is_none()
@@ -83,8 +97,9 @@ impl RestoreExtension {
             });
         });
         out.bool(self.restores_cursors);
-        out.list(&self.ancestors, |out, (end, stream)| out.u64(end.get()).u64(stream.get()));
-        out.u64(self.gaps_end.get());
+        Piece::encode_list(&self.pieces, out).bool(self.is_instant);
+        out.option(self.revert.as_ref(), |out, revert| _ = out.bool(revert.undoes_trims));
+        out.u64(self.reverted_end.get()).u64(self.gaps_end.get());
         out.option(self.aborted.as_ref(), |out, aborted| _ = aborted.encode(out));
         out.option(self.first_undecided.as_ref(), |out, offset| _ = out.u64(offset.get()));
         out.option(self.role.as_ref(), |out, role| role.encode(out));
@@ -101,10 +116,10 @@ impl RestoreExtension {
         let extension = Self {
             keep_new: partitioner.map(|partitioner| KeepNew { partitioner }),
             restores_cursors: reader.bool()?,
-            ancestors: reader
-                .sorted(|reader| Ok((Offset::new(reader.u64()?), StreamId::new(reader.u64()?))))?
-                .into_iter()
-                .collect(),
+            pieces: Piece::decode_list(reader)?,
+            is_instant: reader.bool()?,
+            revert: reader.option(Reader::bool)?.map(|undoes_trims| Revert { undoes_trims }),
+            reverted_end: Offset::new(reader.u64()?),
             gaps_end: Offset::new(reader.u64()?),
             aborted: reader.option(Aborted::decode)?.map(Arc::new),
             first_undecided: reader.option(Reader::u64)?.map(Offset::new),

@@ -254,7 +254,11 @@ impl<'a> Response<'a> {
         self.fetched.cold_reservation = reservation.map(|permit| shrunk(permit, self.fetched.cold_bytes));
     }
 
-    fn add(&mut self, position: usize, source: &Source<'_>, records: Records<'_>) {
+    fn add(&mut self, position: usize, source: &Source<'_>, mut records: Records<'_>) {
+        // No later record would take the consumer's position across this gap.
+        if let Some(end) = records.gap_end.filter(|end| *end >= source.limit()) {
+            records.last_hidden = end.previous();
+        }
         self.fetched.has_more |= source.end() < source.limit();
         self.hidden_bytes += records.hidden_bytes;
         if let Some(end) = records.gap_end.filter(|_| records.is_empty()) {

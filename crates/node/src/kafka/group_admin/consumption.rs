@@ -127,6 +127,7 @@ fn end_of_copy(state: &ShardState, stream: StreamId) -> Option<Range<Offset>> {
     let mut events = state.journal().events().filter(|event| event.stream == stream);
     match events.find_map(|event| Some((&event.restored()?.spec, event.tail))) {
         Some((spec, tail)) if spec.mode == RestoreMode::Copy => Some(spec.first..tail),
+        Some((spec, tail)) if spec.extension.revert.is_some() => Some(tail..tail),
         Some((spec, tail)) => Some(spec.end..tail),
         None => (state.journal().evicted() < Some(state.stream(stream)?.created)).then(Range::default),
     }

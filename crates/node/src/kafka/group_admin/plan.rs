@@ -111,8 +111,8 @@ impl Planner<'_> {
                 // A deleted group had read the records before its past offset.
                 let assumed = if earlier.is_empty() { Offset::ZERO } else { offset };
                 let next = position.offset().unwrap_or(assumed).max(position.found.first);
-                report.replayed_records += next.since(offset);
-                report.skipped_records += offset.since(next);
+                report.replayed_records += position.found.layout.count(offset..next);
+                report.skipped_records += position.found.layout.count(next..offset);
                 let before = position.offset().map(Offset::get);
                 report.partitions.push(OffsetChange {
                     topic: name.to_string(),

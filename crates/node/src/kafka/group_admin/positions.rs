@@ -32,7 +32,7 @@ impl Position {
     }
 
     pub(super) fn lag(&self) -> Option<u64> {
-        Some(self.found.tail.since(self.offset()?.max(self.found.first)))
+        Some(self.found.layout.count(self.offset()?.max(self.found.first)..self.found.tail))
     }
 }
 

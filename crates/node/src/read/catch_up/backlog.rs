@@ -104,8 +104,13 @@ impl Backlog {
         }
         self.segments_per_scan = self.segments_per_scan.min(max_segments);
         let stream = self.miss.extent.stream;
-        let request =
-            ScanRequest { stream, offsets: self.offsets.clone(), from, segments: self.segments_per_scan };
+        let request = ScanRequest {
+            stream,
+            until: self.miss.until,
+            offsets: self.offsets.clone(),
+            from,
+            segments: self.segments_per_scan,
+        };
         self.scanning = Scanning::Running(Pending::new());
         match &self.scanning {
             Scanning::Running(scan) => Some((request, scan)),

@@ -18,6 +18,7 @@ const MAX_CONCURRENT_SCANS: usize = 128;
 #[derive(Debug)]
 pub(super) struct ScanRequest {
     pub(super) stream: StreamId,
+    pub(super) until: Option<Index>,
     pub(super) offsets: Range<Offset>,
     pub(super) from: Option<Index>,
     pub(super) segments: usize,
@@ -56,8 +57,8 @@ pub(super) async fn run(
 
 async fn scan(shard: Arc<ColdShard>, request: ScanRequest, promise: Promise<Scanned>) {
     if promise.is_wanted() {
-        let ScanRequest { stream, offsets, from, segments } = request;
-        let (slices, next) = shard.scan(stream, offsets, from, segments).await;
+        let ScanRequest { stream, until, offsets, from, segments } = request;
+        let (slices, next) = shard.scan(stream, until, offsets, from, segments).await;
         promise.fulfil(Scanned { shard: Some(shard), slices, next });
         // With cached segments, a scan never waits.
         tokio::task::consume_budget().await;

@@ -8,9 +8,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use duramen_api::Result;
 use duramen_replication::shard::Shard;
+use duramen_state::Layout;
 use duramen_telemetry::ReadSource;
 use duramen_types::batch::Batch;
-use duramen_types::{HybridTime, Offset, ShardId, StreamId};
+use duramen_types::{HybridTime, Index, Offset, Piece, ShardId, StreamId};
 use futures::FutureExt as _;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
@@ -49,6 +50,8 @@ pub(super) struct FetchBatches {
     may_use_archive: bool,
     #[prost(bool, tag = "9")]
     is_bulk_copy: bool,
+    #[prost(uint64, optional, tag = "10")]
+    until: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -79,7 +82,7 @@ impl ShardCall for FetchBatches {
 }
 
 pub(in crate::read) struct Wanted {
-    pub stream: StreamId,
+    pub piece: Piece,
     pub offsets: Range<Offset>,
     pub max_records: u64,
     pub max_bytes: u64,
@@ -119,7 +122,8 @@ impl RemoteBatches {
         let start = wanted.offsets.start;
         let call = FetchBatches {
             name: (&extent.name).into(),
-            stream: wanted.stream.get(),
+            stream: wanted.piece.stream.get(),
+            until: wanted.piece.until.map(Index::get),
             offsets: wanted.offsets.into(),
             max_records: wanted.max_records,
             max_bytes: wanted.max_bytes,
@@ -149,27 +153,26 @@ impl RemoteBatches {
 
 pub(super) async fn serve(reads: Arc<Reads>, shard: Arc<Shard>, call: FetchBatches) -> Result<Fetched> {
     let name = call.name.parse()?;
-    let stream = StreamId::new(call.stream);
+    let layout = Layout::stored(StreamId::new(call.stream), call.until.map(Index::new));
     let offsets = Range::from(call.offsets);
     catch_up(&reads, &shard, call.seen).await?;
     let mut fetched = Fetched::default();
-    let mut aborted = None;
+    let mut whole = None;
     if let Some(live) = call.live.map(|id| Extent::live(&shard, name.clone(), StreamId::new(id))) {
         let bounds = live.bounds()?;
         if offsets.start < bounds.0 {
             return Err(below_trim(&name, offsets.start, bounds.0));
         }
         fetched.bounds = Some(wire_bounds(Ok(bounds)));
-        aborted = live.live_aborted()?;
+        whole = Some(live.live_layout()?.without_image());
     }
     fetched.applied = last_applied(&shard);
 
-    let paused = call.may_use_archive.then(|| reads.paused.take(shard.id, stream, offsets.start)).flatten();
+    let paused = call.may_use_archive.then(|| reads.paused.take(shard.id, &layout, offsets.start)).flatten();
     let mut source = paused.unwrap_or_else(|| {
-        let source = reads.range_source((&shard).into(), &name, stream.into(), offsets.clone()).raw();
+        let source = reads.range_source((&shard).into(), &name, layout, offsets.clone()).raw();
         if call.is_bulk_copy { source.for_bulk_copy() } else { source }
     });
-    source.set_aborted(aborted);
     source.set_limits(call.max_records, call.max_bytes.min(RESPONSE_BYTES));
     let mut next = match call.may_use_archive {
         true => Some(source.fetch(offsets.end).await?),
@@ -177,7 +180,7 @@ pub(super) async fn serve(reads: Arc<Reads>, shard: Arc<Shard>, call: FetchBatch
     };
     fetched.is_archived = next.is_none() || source.tier() == ReadSource::Archive;
     while let Some(batch) = next.take() {
-        let batch = source.hide_aborted(batch).await?;
+        let batch = source.hide_aborted_in(whole.as_ref(), batch).await?;
         source.advance(&batch);
         fetched.batches.push(WireBatch {
             bytes: batch.batch,
@@ -206,12 +209,11 @@ pub(in crate::read) struct PausedReads(Mutex<Weak<Mutex<VecDeque<PausedRead>>>>)
 type PausedRead = (Instant, BatchSource);
 
 impl PausedReads {
-    fn take(&self, shard: ShardId, stream: StreamId, offset: Offset) -> Option<BatchSource> {
+    fn take(&self, shard: ShardId, layout: &Layout, offset: Offset) -> Option<BatchSource> {
         let reads = self.0.lock().upgrade()?;
         let mut reads = reads.lock();
         let position = reads.iter().position(|(_, source)| {
-            let extent = source.extent();
-            (extent.shard.id(), extent.stream, source.position()) == (shard, stream, offset)
+            (source.extent().shard.id(), source.layout(), source.position()) == (shard, layout, offset)
         })?;
         reads.remove(position).map(|(_, source)| source)
     }

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use duramen_api::{Result, StreamRef};
 use duramen_replication::shard::Shard;
-use duramen_types::{HybridTime, Offset, StreamId};
+use duramen_state::Layout;
+use duramen_types::{HybridTime, Index, Offset, Piece, StreamId};
 
 use super::catch_up;
 use crate::read::Reads;
@@ -31,6 +32,8 @@ pub(super) struct FindOffset {
     offsets: WireOffsets,
     #[prost(oneof = "Target", tags = "4, 5")]
     target: Option<Target>,
+    #[prost(uint64, optional, tag = "6")]
+    until: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -46,32 +49,43 @@ impl ShardCall for FindOffset {
     type Response = FoundOffset;
 }
 
-/// The offset and the timestamp of the target, if it is among the `offsets` that are stored under this stream id.
+/// The offset and the timestamp of the target, if it is among the `offsets` of the piece.
 pub(in crate::read) async fn find_offset(
     reads: &Reads,
     name: &StreamRef,
-    stream: StreamId,
+    piece: Piece,
     offsets: Range<Offset>,
     target: Target,
 ) -> Result<Option<(Offset, i64)>> {
-    let call =
-        FindOffset { name: name.into(), stream: stream.get(), offsets: offsets.into(), target: Some(target) };
+    let call = FindOffset {
+        name: name.into(),
+        stream: piece.stream.get(),
+        until: piece.until.map(Index::get),
+        offsets: offsets.into(),
+        target: Some(target),
+    };
     let found = reads.cluster.call(reads.local.shards.id_of_stream(name), &call).await?;
     Ok(found.offset.map(|offset| (Offset::new(offset), found.timestamp)))
 }
 
 pub(super) async fn serve(reads: Arc<Reads>, shard: Arc<Shard>, call: FindOffset) -> Result<FoundOffset> {
     let name = call.name.parse()?;
-    let stream = StreamId::new(call.stream);
+    let layout = Layout::stored(StreamId::new(call.stream), call.until.map(Index::new));
     let offsets = Range::from(call.offsets);
     catch_up(&reads, &shard, None).await?;
     let found = match call.target.ok_or_else(|| malformed("it has no target"))? {
         Target::Timestamp(timestamp) => {
-            reads.find_timestamp((&shard).into(), &name, stream.into(), offsets, timestamp).await?
+            reads.find_timestamp((&shard).into(), &name, layout, offsets, timestamp).await?
         }
         Target::After(time) => {
             let offset = reads
-                .first_stored_after(&shard, &name, stream, offsets.clone(), HybridTime::from_micros(time))
+                .first_stored_after(
+                    &shard,
+                    &name,
+                    layout.own_piece(),
+                    offsets.clone(),
+                    HybridTime::from_micros(time),
+                )
                 .await?;
             offsets.contains(&offset).then_some((offset, 0))
         }

@@ -19,7 +19,9 @@ impl ShardWalk<'_> {
         };
         let needs = match self.needs.take() {
             Some(needs) => needs,
-            None => plan::history(self.view).needs(rows, kept.end(self.shard).min(rows.tip().end)).await?,
+            None => {
+                plan::history(self.view).needs_from(rows, kept.end(self.shard).min(rows.tip().end)).await?
+            }
         };
         let needs = self.needs.insert(needs);
         Ok(match &needs.doubt {

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use duramen_archive::{Fate, History, ShardView};
-use duramen_state::{Layout, Piece, ShardState};
-use duramen_types::{BatchHeader, HybridTime, Index, Offset, RestoreSpec, StreamId};
+use duramen_state::{Layout, ShardState};
+use duramen_types::{BatchHeader, HybridTime, Index, Offset, Piece, RestoreSpec, StreamId};
 
 use super::records::Records;
 use super::rescues::Rescues;
@@ -36,6 +36,9 @@ pub(super) struct Deletions {
     /// The streams that were trimmed, and that have or may get compacted batches.
     trims: BTreeMap<StreamId, Trim>,
     pub rescues: Rescues,
+    /// The restored streams, by the ids under which their pieces are stored.
+    owners: BTreeMap<StreamId, StreamId>,
+    restored: BTreeMap<StreamId, Layout>,
     /// The source and the end of the images that are known so far.
     pub images: BTreeMap<StreamId, (StreamId, Offset)>,
 }
@@ -61,10 +64,17 @@ impl Deletions {
                 Some(later) => retained.compaction().first_needed(id, later).min(dirty.end),
                 None => dirty.end,
             };
-            let end = tombstones_end(history, rows, id, readable..dirty.end, request.before).await?;
+            let end =
+                tombstones_end(history, rows, state.layout(id), readable..dirty.end, request.before).await?;
             if end > dirty.start {
                 tombstones.insert(id, Tombstones { name: format!("{}/{}", stream.tenant, stream.name), end });
             }
+        }
+        let layouts = state.streams().map(|(id, _)| (id, state.layout(id).without_image()));
+        let restored = BTreeMap::from_iter(layouts.filter(|(_, layout)| !layout.pieces().is_empty()));
+        let mut owners = BTreeMap::new();
+        for (id, layout) in &restored {
+            owners.extend(layout.pieces().iter().map(|piece| (piece.stream, *id)));
         }
         let images = images_of(state).chain(images_of(retained)).collect();
         Ok(Self {
@@ -73,6 +83,8 @@ impl Deletions {
             tombstones,
             trims: trims_of(state).collect(),
             rescues: Rescues::of(request, state),
+            owners,
+            restored,
             images,
         })
     }
@@ -82,8 +94,9 @@ impl Deletions {
         !self.tombstones.is_empty() || !self.trims.is_empty()
     }
 
-    /// Why a stream's own batch that starts at `base` may hold deleted records, even if it is readable.
+    /// Why a batch of a stream or of one of its pieces that starts at `base` may hold deleted records, even if it is readable.
     pub(super) fn in_batch(&self, stream: StreamId, base: Offset) -> Option<ErasureCause> {
+        let stream = self.owners.get(&stream).copied().unwrap_or(stream);
         let tombstones = self.tombstones.get(&stream).filter(|found| base < found.end);
         let trim = self.trims.get(&stream).filter(|trim| base < trim.to && trim.to < trim.copied_gaps_end);
         tombstones.map(Tombstones::cause).or(trim.map(Trim::cause)).or_else(|| self.rescues.in_stream(stream))
@@ -91,7 +104,9 @@ impl Deletions {
 
     /// The same for a batch of an image, whenever that was written. Its source is unknown if its first entry has expired.
     pub(super) fn in_image(&self, image: StreamId, base: Offset) -> impl Iterator<Item = ErasureCause> {
-        let known = self.images.get(&image);
+        // An image that has become a piece is judged by `in_batch`.
+        let known =
+            self.images.get(&image).or(self.owners.get(&image).map(|_| &(StreamId::ZERO, Offset::ZERO)));
         let tombstones = self
             .tombstones
             .iter()
@@ -106,12 +121,20 @@ impl Deletions {
     /// Whether a batch repeats or carries deleted records, whenever it was written. That is the late retry of a trimmed batch, or the
     /// rescue for a stream that was deleted or replaced.
     pub(super) fn are_repeated_by(&self, header: &BatchHeader, fate: Fate) -> bool {
-        let offsets = match fate {
-            Fate::Duplicate { base } => base..base.plus(header.records.into()),
-            Fate::Rejected(_) | Fate::Rescued { .. } => Offset::ZERO..Offset::MAX,
-            Fate::Appended { .. } => return false,
-        };
-        !self.has(header.stream, offsets)
+        match fate {
+            Fate::Duplicate { base } => {
+                let stream = self
+                    .restored
+                    .get(&header.stream)
+                    .map_or(header.stream, |layout| layout.piece_at(base).stream);
+                !self.has(stream, base..base.plus(header.records.into()))
+            }
+            Fate::Rejected(_) | Fate::Rescued { .. } => {
+                self.owners.contains_key(&header.stream)
+                    || !self.has(header.stream, Offset::ZERO..Offset::MAX)
+            }
+            Fate::Appended { .. } => false,
+        }
     }
 
     /// Whether the stream still had some of these offsets, or was created later.
@@ -121,15 +144,15 @@ impl Deletions {
     }
 
     pub(super) fn are_copied_by(&self, spec: &RestoreSpec) -> bool {
-        Layout::new(spec.source, &spec.extension.ancestors).split(spec.base..spec.end).into_iter().any(
-            |(Piece { stream, .. }, part)| {
-                let first = part.start.max(spec.first);
-                !self.has(stream, first..first.next())
-                    || self.in_batch(stream, part.start).is_some()
-                    || (part.start < spec.extension.gaps_end
-                        && self.in_image(stream, part.start).next().is_some())
-            },
-        )
+        let parts = Layout::of_restore(spec).split(spec.base..spec.end);
+        parts.into_iter().filter(|(piece, _)| !piece.is_gap()).any(|(Piece { stream, .. }, part)| {
+            let first = part.start.max(spec.first);
+            let last = part.end.previous().unwrap_or(first).max(first);
+            [first, last].iter().any(|offset| !self.has(stream, *offset..offset.next()))
+                || self.in_batch(stream, part.start).is_some()
+                || (part.start < spec.extension.gaps_end
+                    && self.in_image(stream, part.start).next().is_some())
+        })
     }
 }
 
@@ -183,12 +206,12 @@ fn images_of(state: &ShardState) -> impl Iterator<Item = (StreamId, (StreamId, O
 async fn tombstones_end(
     history: &History,
     rows: &ShardView,
-    stream: StreamId,
+    layout: Layout,
     offsets: Range<Offset>,
     time: HybridTime,
 ) -> Result<Offset> {
     let mut end = offsets.start;
-    let records = Records { rows: rows.clone(), stream, offsets, until: time };
+    let records = Records { rows: rows.clone(), layout, offsets, until: time };
     let scan = records.for_each(history, |record| {
         if record.is_tombstone() {
             end = record.offset.next();

@@ -46,7 +46,7 @@ impl KeyedTopics {
             keys.merge(readable.compaction().key_placement(id, later));
             let dirty = Records {
                 rows: rows.clone(),
-                stream: id,
+                layout: readable.layout(id),
                 offsets: readable.compaction().first_needed(id, later)..later.next.min(stream.next),
                 until: HybridTime::MAX,
             };

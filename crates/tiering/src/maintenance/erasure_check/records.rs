@@ -3,13 +3,15 @@
 use std::ops::Range;
 
 use duramen_archive::{History, HistoryError, ShardView};
+use duramen_state::Layout;
 use duramen_types::batch::{self, Batch, RecordRef};
-use duramen_types::{HybridTime, Offset, StreamId};
+use duramen_types::{HybridTime, Offset};
 
 /// Some offsets of one stream.
 pub(super) struct Records {
     pub rows: ShardView,
-    pub stream: StreamId,
+    /// Its aborted records are visited too.
+    pub layout: Layout,
     pub offsets: Range<Offset>,
     /// Batches with a later log time are left out.
     pub until: HybridTime,
@@ -21,10 +23,11 @@ impl Records {
         history: &History,
         mut visit: impl FnMut(&RecordRef<'_>),
     ) -> Result<(), HistoryError> {
-        let mut reader = history.read(&self.rows, &self.stream.into(), self.offsets.clone());
+        let mut reader =
+            history.read(&self.rows, &self.layout.clone().with_aborted(None), self.offsets.clone());
         while let Some(found) = reader.next().await?.filter(|found| found.time <= self.until) {
             let corrupt = |error: batch::Error| HistoryError::Batch {
-                stream: self.stream,
+                stream: found.stream,
                 offset: found.base,
                 reason: error.to_string(),
             };

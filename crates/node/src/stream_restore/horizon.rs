@@ -1,0 +1,49 @@
+//! Keeps archive expiry from deleting the records that an instant restore refers to (ADR 52).
+//!
+//! Expiry writes its horizon, and then looks for new jobs in the archive. A job waits until it is archived, and then reads the horizon. So
+//! at least one side sees the other.
+
+use duramen_api::{Code, Error, More, Result, StreamRef};
+use duramen_archive::{Branch, Floor};
+use duramen_replication::time::rfc3339;
+use duramen_types::{HybridTime, RestoreSpec};
+
+use super::StreamRestores;
+use super::holds::bounded;
+use super::topic::wait_for_archive;
+
+/// Waits until the archive has everything that is committed in the shards of the job's topic.
+pub(super) async fn flush(restores: &StreamRestores, spec: &RestoreSpec) -> Result<()> {
+    let topic = StreamRef { tenant: spec.tenant.clone(), name: spec.name.clone() };
+    let partitions = spec.topic.as_ref().map_or(1, |topic| topic.jobs);
+    if partitions > 1 {
+        restores.states().sync_all().await?;
+    }
+    wait_for_archive(restores, restores.states().known_of_topic(&topic, partitions).await?.by_shard.values())
+        .await
+}
+
+/// Fails with [`Code::NotCovered`] if the branch no longer retains `time`. It reads the horizon from the store, and never ignores it.
+pub(super) async fn check(restores: &StreamRestores, time: HybridTime) -> Result<()> {
+    // Without an archive, the WAL is complete.
+    let Some(archive) = &restores.local.archive else { return Ok(()) };
+    let (view, history) = archive.cold.history().await?;
+    let floor = bounded(Floor::newest(history.store())).await.map_err(|mut error| {
+        if error.code == Code::Corruption {
+            error.message += "; a restore with a `rate` (--rate) copies the records, and doesn't need the retention horizon";
+        }
+        error
+    })?;
+    check_retains(floor.as_ref(), view.branch(), time)
+}
+
+pub(super) fn check_retains(floor: Option<&Floor>, branch: &Branch, time: HybridTime) -> Result<()> {
+    let earliest = floor.map(|floor| floor.kept(branch).map_or(floor.time, |kept| kept.time));
+    let Some(earliest) = earliest.filter(|earliest| time < *earliest) else { return Ok(()) };
+    let message = format!(
+        "{} has expired from the archive; the earliest available time is {}",
+        rfc3339(time),
+        rfc3339(earliest)
+    );
+    Err(Error::new(Code::NotCovered, message).with_more(More { time: Some(earliest), ..More::default() }))
+}

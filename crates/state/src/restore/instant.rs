@@ -1,0 +1,69 @@
+//! Completes the pieces of an instant restore when it begins. Only then is the live stream's tail final.
+
+use duramen_types::{HybridTime, Index, Piece, RestoreMode, RestoreSpec, StreamId};
+
+use crate::{Rejection, ShardState, Stream};
+
+/// Checks and completes the pieces, and moves the empty `hidden` stream to their end. `index` and `time` are those of the entry.
+pub(super) fn begin(
+    state: &ShardState,
+    spec: &mut RestoreSpec,
+    hidden: &mut Stream,
+    index: Index,
+    time: HybridTime,
+) -> Result<(), Rejection> {
+    let live = spec.live.and_then(|id| state.streams.get_key_value(&id));
+    let pieces = &mut spec.extension.pieces;
+    if let Some((id, live)) = live.filter(|_| spec.mode == RestoreMode::Untrim)
+        && let Some(last) = pieces.last_mut().filter(|last| last.stream == *id)
+    {
+        last.end = live.next;
+        last.end_bytes = live.appended_bytes;
+        last.until = Some(index);
+    }
+    check_pieces(spec, index)?;
+    hidden.trimmed = spec.first;
+    hidden.next = spec.end;
+    hidden.appended_bytes = spec.extension.pieces.iter().map(Piece::bytes).fold(0, u64::saturating_add);
+    let Some(revert) = spec.extension.revert else {
+        // Retention by age starts again, or it would immediately repeat an undone trim.
+        spec.extension.pieces.iter_mut().for_each(|piece| piece.time = Some(time));
+        return Ok(());
+    };
+
+    let (id, live) = live.ok_or(Rejection::UnknownStream(StreamId::ZERO))?;
+    if live.next < spec.end {
+        return Err(Rejection::OffsetMismatch { expected: spec.end, tail: live.next });
+    }
+    // The extra offset rejects a `match_offset` from before the revert.
+    hidden.next = live.next.next();
+    spec.extension.pieces.push(Piece::gap(spec.end..hidden.next, time));
+    spec.extension.reverted_end = hidden.next;
+    if !revert.undoes_trims {
+        hidden.trimmed = hidden.trimmed.max(live.trimmed);
+    }
+    // The settings may have changed since the plan. The other partitions get theirs from partition 0.
+    if let Some(restore) = spec.topic.as_mut().filter(|restore| restore.parent.is_none()) {
+        restore.topic.config = state.kafka.topics.of(*id, live).config.clone();
+        spec.config = live.config.clone();
+        hidden.config = live.config.clone();
+    }
+    Ok(())
+}
+
+/// Fails unless the pieces cover every restored offset in order, with batches that precede the entry at `index`.
+fn check_pieces(spec: &RestoreSpec, index: Index) -> Result<(), Rejection> {
+    let pieces = &spec.extension.pieces;
+    if pieces.len() + usize::from(spec.extension.revert.is_some()) > Piece::MAX_PER_STREAM {
+        return Err(Rejection::TooMany { what: "pieces in the stream", limit: Piece::MAX_PER_STREAM });
+    }
+    let start = pieces.first().map_or(spec.base, |piece| piece.start);
+    let end = pieces.last().map_or(spec.base, |piece| piece.end);
+    let are_stored =
+        pieces.iter().all(|piece| piece.is_gap() || piece.until.is_some_and(|until| until <= index));
+    if (start..end) == (spec.base..spec.end) && are_stored && Piece::are_contiguous(pieces) {
+        Ok(())
+    } else {
+        Err(Rejection::OffsetMismatch { expected: spec.end, tail: end })
+    }
+}
