@@ -39,7 +39,7 @@ quick *arguments:
 # Run the full tier's simulations with seeds that the commit hash determines, because fixed seeds find nothing new
 sims-of-commit:
     DURAMEN_TESTS=full DURAMEN_SIM_FIRST=$((0x$(git rev-parse HEAD | cut -c1-7))) \
-        cargo test --workspace --test seeded -- histories clusters topics expiry merging compaction placement
+        cargo test --workspace --test seeded -- histories clusters topics expiry merging references compaction placement
 
 # Check the protocol models exhaustively
 models:
@@ -59,6 +59,11 @@ transactions seeds="5000":
     DURAMEN_TRANSACTION_SEEDS={{ seeds }} cargo test --release -p duramen-simulation --test seeded -- transactions
     cargo build --release
     flink=$(tests/kafka/flink/build) && FLINK=$flink tests/kafka/check target/release -k test_exactly_once
+
+# Simulate instant restores with many seeds, and compare them with copies
+references seeds="5000":
+    DURAMEN_REFERENCE_SEEDS={{ seeds }} DURAMEN_TESTS=full cargo test --release -p duramen-simulation --test seeded -- references
+    DURAMEN_ORACLE_SEEDS=100 cargo test --workspace --test scripted -- instant_restores_equal_copies
 
 # Simulate merging with many seeds, and then measure a year of one record a second
 merging seeds="3000":

@@ -9,6 +9,7 @@ mod horizons;
 pub mod merging;
 mod model;
 mod random;
+pub mod references;
 mod scenarios;
 
 use anyhow::{Context as _, Result};

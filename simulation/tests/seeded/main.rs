@@ -27,7 +27,7 @@ use duramen_types::{Clock as _, SystemClock};
 type Suite = (&'static str, fn() -> Result<()>);
 
 /// The suites that use one core come first, so that none of them runs alone at the end.
-const SUITES: [Suite; 13] = [
+const SUITES: [Suite; 14] = [
     ("corrupt_copies", corrupt_copies::run),
     ("corrupt_disk", corrupt_disk::run),
     ("store_faults", store_faults::run),
@@ -39,6 +39,7 @@ const SUITES: [Suite; 13] = [
     ("power_cuts", power_cuts::run),
     ("expiry", expiry::run),
     ("merging", expiry::merging::run),
+    ("references", expiry::references::run),
     ("histories", histories::run),
     ("clusters", clusters::run),
 ];
