@@ -6,7 +6,7 @@ import shlex
 
 import pytest
 from playwright.sync_api import expect
-from processes import wait_for
+from processes import wait_for, wait_until_equal
 
 from console import append, orders, restore_point
 
@@ -86,6 +86,22 @@ def test_read_only_token_sees_its_own_past_and_cannot_restore(console, node):
     console.enter("Access token", "wrong")
     console.shows("Signing in failed")
     console.review("sign-in")
+
+
+def test_reverted_stream_shows_the_records_around_its_gap(console, node):
+    node.append("rates", ["good"])
+    good = restore_point(node, "rates")
+    node.append("rates", ["bad"] * 100_000)
+    console.open(node, f"restore?name=rates&at={good}")
+    console.follow(re.compile("^Revert"))
+    console.shows("no records are copied", "can't read across a gap", "--revert")
+    console.review("revert-plan")
+    console.page.get_by_label("To confirm").fill("rates")
+    console.button("Start the restore").click()
+    console.shows("The restore has finished", "--revert")
+    node.append("rates", ["new"])
+    console.follow("Open the stream")
+    wait_until_equal(console.first_column, ["100,002", "0"])
 
 
 def test_rollback_by_keyboard_asks_again_if_the_plan_has_changed(console, node):

@@ -151,12 +151,13 @@ export interface RestorePoint {
   kept_until?: number | null;
 }
 
-export type RestoreMode = "undelete" | "replace" | "untrim" | "copy";
+export type RestoreMode = "undelete" | "replace" | "revert" | "untrim" | "copy";
 export interface Restore {
   id: number | null;
   stream: string;
   source: string;
   mode: RestoreMode;
+  revert: boolean;
   state: "planned" | "running" | "stalled" | "finished" | "cancelled";
   as_of: number;
   first_readable: number;
@@ -176,6 +177,7 @@ export interface RestorePlan {
   warnings: string[];
   partition_cursors: CursorChange[];
   kept_records: number;
+  instant: boolean;
   linked_topics: string[];
   linked_groups: string[];
   partitioner: string | null;

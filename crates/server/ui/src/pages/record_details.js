@@ -103,7 +103,8 @@ async function findOrigin(api, route, stream, offset) {
     list instanceof ApiError
       ? null
       : list.events.find(({ kind, id, tail }) => kind === "restored" && id === stream.id && offset < tail)?.restore;
-  if (!restore) return null;
+  // A revert keeps the log times.
+  if (!restore || restore.revert) return null;
   // An untrim also copies the records that were appended after its point in time.
   const then = restore.mode === "untrim" && (await unless(describe(api, route.tenant, restore.source, restore.as_of), "not_covered"));
   const at = then && offset >= then.streams[0].tail ? restore.started : restore.as_of;

@@ -15,7 +15,8 @@ import { equivalentCommand } from "./restore_progress.js";
 const MODES = {
   undelete: ["Undelete", "Brings the stream back with its offsets, consumers and settings, and keeps any new records."],
   untrim: ["Undo the trim", "Brings the trimmed records back, and keeps the records appended since."],
-  replace: ["Roll back", "Returns the stream to that time, and discards the records appended since."],
+  replace: ["Roll back", "Returns the stream to that time, and reuses the later offsets. Stop its consumers first."],
+  revert: ["Revert", "Discards the records appended since, and leaves a gap. Clients keep running."],
   copy: ["Copy", "Creates a new stream, and changes nothing else."],
 };
 
@@ -120,7 +121,7 @@ function possibleModes(past, current, wasRecreated = false) {
   if (!current) return ["undelete", "copy"];
   if (wasRecreated) return ["undelete", "replace", "copy"];
   const wasTrimmed = totals(current.streams).first > totals(past.streams).first;
-  return wasTrimmed ? ["untrim", "replace", "copy"] : ["replace", "copy"];
+  return wasTrimmed ? ["untrim", "replace", "revert", "copy"] : ["replace", "revert", "copy"];
 }
 
 /**

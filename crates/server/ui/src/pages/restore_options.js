@@ -31,10 +31,10 @@ const PARTITIONERS = [
  */
 export function chosenOptions(route, mode, current) {
   if (mode === "undelete" && current) return { keep_new: true, partitioner: route.query.partitioner || undefined };
-  if (mode !== "replace") return {};
+  if (mode !== "replace" && mode !== "revert") return {};
   const { cursors, transactions } = route.query;
   return {
-    restore_cursors: cursors === "restore" || undefined,
+    restore_cursors: (mode === "replace" && cursors === "restore") || undefined,
     linked: transactions === "linked" || undefined,
     split_transactions: transactions === "split" || undefined,
   };
@@ -53,5 +53,6 @@ export function optionControls(route, mode, past, options) {
       select(label, values, route.query[name] ?? "", (value) => route.with({ [name]: value || null }).go()),
     );
   if (mode === "replace") return [choice("Consumer offsets", CURSORS, "cursors"), choice("Transactions", TRANSACTIONS, "transactions")];
+  if (mode === "revert") return choice("Transactions", TRANSACTIONS, "transactions");
   return options.keep_new === true && past.streams.length > 1 && choice("Partitioner for the new records", PARTITIONERS, "partitioner");
 }

@@ -30,6 +30,8 @@ export function describePlan(route, plan, past, current) {
   const settings = Object.keys(config)
     .filter((name) => config[name] !== null)
     .map((name) => `${name} = ${setting(config, name)}`);
+  const copied = plan.instant ? kept_records > 0 && "new records" : "records";
+  const blocked = copied ? `until the ${copied} are copied` : "only for a moment, because no records are copied";
   return facts([
     ["Stream", h("code", {}, `${route.tenant}/${restore.stream}`)],
     ["As of", [exactTime(restore.as_of), muted(` · ${ago(restore.as_of)}`)]],
@@ -61,7 +63,7 @@ export function describePlan(route, plan, past, current) {
     ["Also restores", rescued?.stream],
     ["Also rolls back", plan.linked_topics.join(", ")],
     ["Resets the groups", plan.linked_groups.length > 0 && plan.linked_groups.map((name) => h("div", {}, h("bdi", {}, visible(name))))],
-    ["Meanwhile", `Appends to ${restore.stream} are rejected until the records are copied.`],
+    ["Meanwhile", `Appends to ${restore.stream} are rejected ${blocked}.`],
     ["Warnings", warnings.length > 0 && warnings.map((warning) => h("p", {}, badge("warning", "Warning"), sentence(warning)))],
   ]);
 }

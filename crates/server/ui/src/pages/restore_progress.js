@@ -27,14 +27,14 @@ export async function restoreProgress(api, route) {
     const result = await orError(new Api().send("DELETE", path, { id: restore.id }));
     if (result instanceof ApiError) alert(sentence(result.message));
   };
-  const bar = h("progress", { value: restore.state === "finished" ? 1 : copied / Math.max(1, total), "aria-label": "Copied records" });
+  const bar = h("progress", { value: restore.state === "finished" ? 1 : copied / Math.max(1, total), "aria-label": "Restored records" });
   const body = [
     heading(`Restore ${route.name}`),
     h("div", { role: "status" }, notice(...STATES[restore.state])),
     card(
       "Progress",
       facts([
-        ["Copied", restore.state !== "cancelled" && [`${number(copied)} of ${counted(total, "record")}`, bar]],
+        ["Restored", restore.state !== "cancelled" && [`${number(copied)} of ${counted(total, "record")}`, bar]],
         ["As of", exactTime(restore.as_of)],
         ["Started", restore.started !== null && dateTime(restore.started)],
         ["Discarded", restore.state === "finished" && restore.discarded_records > 0 && counted(restore.discarded_records, "record")],
@@ -55,7 +55,7 @@ export async function restoreProgress(api, route) {
           ),
       ),
     ),
-    equivalentCommand(route.tenant, restore, {
+    equivalentCommand(route.tenant, restore.revert ? { ...restore, mode: "revert" } : restore, {
       keep_new: "keep_new" in route.query,
       partitioner: route.query.partitioner,
       restore_cursors: "restore_cursors" in route.query,
@@ -74,7 +74,7 @@ export async function restoreProgress(api, route) {
 export function equivalentCommand(tenant, { mode, as_of, source, stream }, chosen) {
   const option = (/** @type {string} */ flag, /** @type {string} */ value) =>
     value.startsWith("-") ? [`${flag}=${value}`] : [flag, value];
-  const how = { undelete: [], replace: ["--replace"], untrim: ["--untrim"], copy: option("--as", stream) }[mode];
+  const how = { undelete: [], replace: ["--replace"], revert: ["--revert"], untrim: ["--untrim"], copy: option("--as", stream) }[mode];
   const options = [...option("--tenant", tenant), "--as-of", exactTime(as_of), ...how];
   if (chosen.keep_new) options.push("--keep-new");
   if (chosen.partitioner) options.push(...option("--partitioner", chosen.partitioner));
