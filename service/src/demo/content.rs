@@ -61,6 +61,10 @@ impl Content {
         while let Some(batch) =
             reader.next_batch().await.with_context(|| format!("cannot read stream {name}"))?
         {
+            if batch.batch().count() == 0 {
+                // This is the gap that the revert has left.
+                continue;
+            }
             self.records += batch.wanted().end.since(batch.wanted().start);
             let bytes = batch.batch().bytes().clone();
             self.bytes += u64::try_from(bytes.len()).unwrap_or(u64::MAX);

@@ -265,20 +265,22 @@ pub async fn play(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
     // With a single stream, the bad records have created it again.
     let undeleted = (deleted != polluted).then_some(&deleted);
     let undelete = undeleted.map(|stream| format!("duramenctl stream restore {}", shell::operand(stream)));
+    // A stream that was created again has reused its offsets, so it can only be replaced.
+    let mode = if undeleted.is_some() { RestoreMode::Revert } else { RestoreMode::Replace };
     let roll_back = format!(
-        "duramenctl stream restore --as-of {restore_time_text} --replace --yes {}",
+        "duramenctl stream restore --as-of {restore_time_text} --{mode} --yes {}",
         shell::operand(&polluted)
     );
     narrator
         .step(
-            "Undo the incident on the running node: undelete one stream, and roll the other back",
+            "Undo the incident on the running node: undelete one stream, and revert the bad records",
             undelete.into_iter().chain([roll_back]).collect(),
             async {
                 let mut options = RestoreOptions::default();
                 if let Some(stream) = undeleted {
                     restore_stream(&node, stream, &options).await?;
                 }
-                options.mode = Some(RestoreMode::Replace);
+                options.mode = Some(mode);
                 options.as_of = Some(restore_time);
                 restore_stream(&node, &polluted, &options).await?;
                 let content = Content::of(&node.client).await?;
@@ -286,7 +288,7 @@ pub async fn play(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
                 Ok((
                     (),
                     format!(
-                        "{} at their original offsets, identical to the original",
+                        "{} at their original offsets, identical to the original; nothing was copied",
                         counted(content.records, "record")
                     ),
                 ))
