@@ -34,7 +34,9 @@ class GroupConsumer:
         topic: str,
         settings: dict[str, Any] | None = None,
         forward: Callable[[Message], None] | None = None,
+        partitions: range | None = None,
     ) -> None:
+        """With `partitions`, it reads those without joining the group."""
         defaults = {
             "bootstrap.servers": addresses,
             "group.id": group,
@@ -51,7 +53,10 @@ class GroupConsumer:
         self._records: defaultdict[int, list[tuple[int, str]]] = defaultdict(list)
         self._forward, self._stop, self._thread = forward, threading.Event(), threading.Thread(target=self._poll, daemon=True)
         self._consumer = Consumer(defaults | (settings or {}))
-        self._consumer.subscribe([topic], on_assign=self._assigned, on_revoke=self._revoked)
+        if partitions:
+            self._consumer.assign([TopicPartition(topic, index) for index in partitions])
+        else:
+            self._consumer.subscribe([topic], on_assign=self._assigned, on_revoke=self._revoked)
 
     def __enter__(self) -> Self:
         self._thread.start()

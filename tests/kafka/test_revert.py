@@ -1,0 +1,192 @@
+"""Reverts under running clients, and the features that read the pieces of a restored topic."""
+
+import subprocess
+from contextlib import ExitStack
+
+import pytest
+from batches import batch, numbered
+from cluster import Cluster
+from compacted import EAGER, read, wait_for_pass, write
+from java_clients import JavaConsumer
+from librdkafka import GroupConsumer, new_producer
+from node import Node
+from processes import DEADLINE_SECONDS, ENVIRONMENT, CommandError, wait_for, wait_until_equal
+from python_client import PythonConsumer
+from raw import EARLIEST, LATEST, RawClient
+from store import Store
+from test_compaction import now, restore_tool
+from test_erasure import PLANTED, archiver, causes, holders, now_archived
+from test_transaction_restores import Application
+from transactional import RawProducer, fetch_committed, read_committed, values_of, wait_for_markers
+
+PARTITIONS = range(100)
+MAX_TIMESTAMP = -3
+
+
+def revert(node, topic, time, *options):
+    return node.ctl_json("stream", "restore", topic, "--revert", "--as-of", time, "--yes", *options)[0]
+
+
+class Kcat(ExitStack):
+    def __init__(self, output, addresses, *arguments):
+        super().__init__()
+        self.output = output
+        command = ["kcat", "-b", addresses, "-q", "-u", "-f", "%p %o %s\n", "-X", "auto.offset.reset=earliest", *arguments]
+        process = self.enter_context(subprocess.Popen(command, stdout=self.enter_context(output.open("w"))))
+        self.callback(process.kill)
+
+    def records(self, partition):
+        lines = (line.split() for line in self.output.read_text().split("\n")[:-1])
+        return [(int(offset), value) for index, offset, value in lines if int(index) == partition]
+
+
+def test_clients_keep_running_through_reverts(tmp_path, topic):
+    with Store() as store, Cluster(tmp_path, {"archive.url": store.url}) as cluster, ExitStack() as stack:
+        node, addresses = cluster.nodes[0], cluster.kafka
+        client = stack.enter_context(RawClient(addresses))
+        client.create(topic, len(PARTITIONS))
+        producer = stack.enter_context(new_producer(addresses, {"enable.idempotence": True}))
+        consumers = [
+            stack.enter_context(consumer)
+            for consumer in (
+                GroupConsumer(addresses, "librdkafka", topic),
+                GroupConsumer(addresses, "unjoined", topic, partitions=PARTITIONS),
+                JavaConsumer(tmp_path, addresses, topic, {"group.id": "java"}),
+                JavaConsumer(tmp_path, addresses, topic),
+                PythonConsumer(addresses, "python", topic),
+                PythonConsumer(addresses, None, topic),
+                Kcat(tmp_path / "member", addresses, "-G", "kcat", topic),
+                Kcat(tmp_path / "assigned", addresses, "-C", "-t", topic),
+            )
+        ]
+        sent = {index: [] for index in PARTITIONS}
+
+        def send(value, partitions=PARTITIONS):
+            def note(error, message):
+                sent[message.partition()].append((error or message.offset(), value))
+
+            for index in partitions:
+                producer.produce(topic, value, partition=index, on_delivery=note)
+            assert producer.flush(DEADLINE_SECONDS) == 0
+            for consumer in consumers:
+                wait_until_equal(lambda consumer=consumer: {index: consumer.records(index) for index in PARTITIONS}, sent)
+
+        send("good")
+        assignment_changes = consumers[0].assignment_changes
+        for value in "new", "newer":
+            good = now()
+            send("bad", PARTITIONS[::2])
+            assert (
+                revert(node, topic, good).items() >= {"mode": "replace", "revert": True, "instant": True, "discarded_records": 50}.items()
+            )
+            assert fetch_committed(client, topic, isolation_level=0)[-1] != "bad"
+            send(value)
+        assert consumers[0].assignment_changes == assignment_changes
+        assert sent[0] == [(0, "good"), (1, "bad"), (3, "new"), (4, "bad"), (6, "newer")]
+        assert read_committed(cluster.nodes[1], topic) == sorted(["good", "new", "newer"] * len(PARTITIONS))
+
+
+def test_revert_keeps_the_present_except_for_its_records(node, client, topic, group):
+    client.create(topic)
+    client.produce(topic, batch(numbered("good", 3), timestamp=7))
+    good = now()
+    repeated = batch(["bad"] * 5, producer=client.new_producer(), sequence=0)
+    client.produce(topic, repeated)
+    client.grow(topic, 2)
+    client.produce(topic, batch(["bad"]), 1)
+    client.configure(topic, {"retention.ms": "86400000"})
+    client.trim(topic, 1)
+    client.commit(group, topic, 2)
+    client.commit(group, topic, 0, 1)
+    epoch = client.epoch(topic)
+    bad = now()
+    revert(node, topic, good)
+
+    assert client.produce(topic, repeated) == 3
+    assert [client.offset(topic, query) for query in (EARLIEST, LATEST, MAX_TIMESTAMP, 99)] == [1, 9, 2, -1]
+    assert (client.epoch(topic), client.settings(topic)["retention.ms"]) == (epoch, "86400000")
+    assert client.committed(group) == {0: (2, ""), 1: (2, "")}
+    assert node.ctl_json("group", "describe", group)[0]["lag_records"] == node.ctl_json("cursor", "list", topic)[0]["lag_records"] == 1
+    assert read(node, topic, "--last", "2") == [1, 2]
+    assert values_of(node.ctl("--json", "search", topic, "", "--before", bad)) == numbered("good", 3)[1:]
+    assert read_committed(node, topic, "--as-of", bad).count("bad") == 6
+    with pytest.raises(CommandError, match="reverted to an earlier time"):
+        revert(node, topic, bad)
+
+    node.ctl("stream", "restore", topic, "--untrim", "--as-of", good)
+    node.ctl("stream", "restore", topic, "--as-of", now(), "--as", f"{topic}-copy")
+    for name in topic, f"{topic}-copy":
+        assert [fetch_committed(client, name, index) for index in (0, 1)] == [numbered("good", 3), []]
+    node.ctl("stream", "restore", topic, "--replace", "--as-of", bad, "--yes")
+    assert read_committed(node, topic).count("bad") == 6
+
+
+def test_revert_brings_back_what_bad_records_had_overwritten(node, client, topic):
+    client.create(topic, 1, EAGER)
+    write(node.kafka, topic, [("a", "old"), ("a", "good"), ("b", "good")])
+    wait_for_pass(node, topic, end=2)
+    good = now()
+    write(node.kafka, topic, [("a", None), ("b", "bad"), ("c", "bad")])
+    wait_for_pass(node, topic, end=5)
+    revert(node, topic, good)
+    assert fetch_committed(client, topic) == ["good", "good"]
+    write(node.kafka, topic, [("b", "new"), ("d", "last")])
+    wait_for_pass(node, topic, end=8)
+    assert fetch_committed(client, topic) == ["good", "new", "last"]
+
+
+def test_linked_revert_brings_back_a_trimmed_intermediate_topic(node, client, topic):
+    application = Application(node, client, topic)
+    application.process("first", 1).commit()
+    good = now()
+    application.process("bad", 2).commit().write(application.changelog, "open")
+    client.trim(application.changelog, 2)
+    with pytest.raises(CommandError, match="--linked"):
+        revert(node, application.output, good)
+    revert(node, application.output, good, "--linked")
+    application.assert_has(["first"])
+    assert client.offset(application.changelog, LATEST) == 4
+
+
+def test_pieces_are_read_remotely_and_after_a_cluster_restore(tmp_path, topic, monkeypatch):
+    monkeypatch.setitem(ENVIRONMENT, "FAILPOINTS", "shards.remote=return;transactions.small=return")
+    with Cluster(tmp_path, {}) as cluster, RawClient(cluster.kafka) as client:
+        node = cluster.nodes[0]
+        client.create(topic)
+        producer = RawProducer(client, topic)
+        # The page of the first aborted ranges is written after a revert, so it is in a later piece.
+        for value in "first", "second":
+            for _ in range(3):
+                producer.write(topic, "aborted").abort()
+            producer.write(topic, value).commit()
+            wait_for_markers(node)
+            wait_for("the page", lambda: client.offset(topic, LATEST) in (4, 11))
+            good = now()
+            client.produce(topic, batch(["bad"]))
+            revert(node, topic, good)
+        assert read_committed(node, topic) == ["first", "second"]
+        node.ctl("restore-point", "create", "reverted")
+        node.restore("reverted", "branch", cluster.nodes[1:])
+        cluster.start()
+        assert read_committed(node, topic) == fetch_committed(client, topic) == ["first", "second"]
+        monkeypatch.delitem(ENVIRONMENT, "FAILPOINTS")
+        assert values_of(restore_tool(node, "export", "--target-name", "reverted", topic)) == ["first", "second"]
+        restore_tool(node, "drill", "--scratch=drill", "--target-name", "reverted")
+
+
+def test_reverted_records_are_erased_and_the_piece_stays(tmp_path, topic):
+    with Node(tmp_path) as node, RawClient(node.kafka) as client:
+        node.ctl("stream", "create", topic, "--compression", "none")
+        client.produce(topic, batch(["kept"]))
+        good = now()
+        client.produce(topic, batch([PLANTED]))
+        revert(node, topic, good)
+        before = now_archived(node)
+        assert causes(node, before) == {"retention_window"}
+        archiver(node, 0, "expire", "--window", "30d", "--merge", "--delete", "--yes")
+        archiver(node, 0, "erase", "--before", before, "--yes")
+        archiver(node, 1, "expire", "--delete")
+        assert causes(node, before) == set()
+        assert "archive" not in holders(tmp_path)
+        assert values_of(restore_tool(node, "export", "--latest", topic)) == ["kept"]
+        restore_tool(node, "verify", "--full")
