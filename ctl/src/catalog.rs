@@ -24,11 +24,7 @@ pub const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
 pub async fn stream(client: &Client, command: &StreamCommand, to: &Connection) -> Result<(), CommandError> {
     let as_json = to.as_json;
     let show_changed = async |topic: TopicInfo, name: &StreamName| {
-        // The change is made, so this must not fail the command.
-        let status =
-            tokio::time::timeout(describe_timeout(to), compaction::describe(client, name, &topic, None))
-                .await;
-        show_topic(&topic, &status.ok().and_then(Result::ok).unwrap_or_default(), as_json)
+        show_topic(&topic, &try_describe_compaction(client, name, to).await, as_json)
     };
     match command {
         StreamCommand::Create { stream, config } => match config.topic() {
@@ -38,7 +34,7 @@ pub async fn stream(client: &Client, command: &StreamCommand, to: &Connection) -
         StreamCommand::Describe { stream, past } => {
             let time = past.time()?;
             let topic = topic::describe(client, stream, time).await?;
-            show_topic(&topic, &compaction::describe(client, stream, &topic, time).await?, as_json)
+            show_topic(&topic, &compaction::describe(client, stream, time).await?, as_json)
         }
         StreamCommand::Set { stream, change } => {
             // The topic is changed first, because the node is more likely to reject that part.
@@ -83,6 +79,8 @@ pub async fn stream(client: &Client, command: &StreamCommand, to: &Connection) -
 
 async fn delete(client: &Client, stream: &StreamName, to: &Connection) -> Result<(), CommandError> {
     let before = if to.as_json { None } else { try_describe(client, stream, to).await };
+    let statuses =
+        if before.is_some() { try_describe_compaction(client, stream, to).await } else { Vec::new() };
     let time = client.delete_stream(stream).await?;
     if to.as_json {
         return output::json(&with_time(json!({ "stream": stream.as_str(), "deleted": true }), time));
@@ -92,8 +90,11 @@ async fn delete(client: &Client, stream: &StreamName, to: &Connection) -> Result
         || format!("stream {stream}"),
         |before| {
             let totals = Totals::of(&before.streams);
-            let contents =
-                format!("{}, {}", counted(totals.records(), "record"), counted(totals.cursors, "cursor"));
+            let contents = format!(
+                "{}, {}",
+                counted(totals.records(&statuses), "record"),
+                counted(totals.cursors, "cursor")
+            );
             match before.partitions {
                 1 => format!("stream {stream} ({contents})"),
                 count => format!("topic {stream} ({count} partitions, {contents})"),
@@ -115,6 +116,16 @@ async fn delete(client: &Client, stream: &StreamName, to: &Connection) -> Result
 /// Describes a topic for the message of a change. Returns `None` after any error.
 pub async fn try_describe(client: &Client, stream: &StreamName, to: &Connection) -> Option<TopicInfo> {
     tokio::time::timeout(describe_timeout(to), topic::describe(client, stream, None)).await.ok()?.ok()
+}
+
+/// The same for its compaction status, which is empty after any error.
+pub async fn try_describe_compaction(
+    client: &Client,
+    stream: &StreamName,
+    to: &Connection,
+) -> Vec<PartitionCompaction> {
+    let statuses = tokio::time::timeout(describe_timeout(to), compaction::describe(client, stream, None));
+    statuses.await.ok().and_then(Result::ok).unwrap_or_default()
 }
 
 /// Leaves most of a short `--timeout` to the command itself.
@@ -329,7 +340,12 @@ pub async fn all_pages<T>(
     }
 }
 
-fn show_topic(topic: &TopicInfo, passes: &[PartitionCompaction], as_json: bool) -> Result<(), CommandError> {
+fn show_topic(
+    topic: &TopicInfo,
+    statuses: &[PartitionCompaction],
+    as_json: bool,
+) -> Result<(), CommandError> {
+    let passes = if compaction::is_relevant(topic, statuses) { statuses } else { &[] };
     let stream = &topic.streams[0];
     let totals = Totals::of(&topic.streams);
     if as_json {
@@ -337,7 +353,7 @@ fn show_topic(topic: &TopicInfo, passes: &[PartitionCompaction], as_json: bool) 
         let mut document = stream_json(stream);
         if topic.partitions > 1 || !topic.settings.is_empty() {
             document["partitions"] = topic.partitions.into();
-            document["records"] = totals.records().into();
+            document["records"] = totals.records(statuses).into();
             document["settings"] = json!(topic.settings);
             document["streams"] = topic.streams.iter().map(stream_json).collect();
         }
@@ -369,7 +385,7 @@ fn show_topic(topic: &TopicInfo, passes: &[PartitionCompaction], as_json: bool) 
         ],
         count => vec![
             ("partitions", count.to_string()),
-            (if passes.is_empty() { "records" } else { "offsets" }, totals.records().to_string()),
+            (if passes.is_empty() { "records" } else { "offsets" }, totals.records(statuses).to_string()),
         ],
     });
     fields.extend([

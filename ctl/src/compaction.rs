@@ -9,25 +9,25 @@ use serde_json::{Value, json};
 use crate::catalog::time_json;
 use crate::output;
 
-/// The status of each partition. It is empty if the topic has nothing to do with compaction.
+/// The status of each partition.
 pub async fn describe(
     client: &Client,
     name: &StreamName,
-    topic: &TopicInfo,
     as_of: Option<HybridTime>,
 ) -> Result<Vec<PartitionCompaction>, Error> {
-    let partitions = match client.describe_compaction(name, as_of).await {
+    match client.describe_compaction(name, as_of).await {
         // A node of an earlier release compacts nothing.
         Err(error) if matches!(error, Error::Protocol { .. }) || error.code() == ErrorCode::Unimplemented => {
-            Vec::new()
+            Ok(Vec::new())
         }
-        partitions => partitions?,
-    };
-    let has_policy =
-        TopicConfig { partitions: topic.partitions, settings: topic.settings.clone() }.is_compacted();
-    let is_relevant =
-        has_policy || partitions.iter().any(|status| status.is_enabled || status.end > Offset::ZERO);
-    Ok(if is_relevant { partitions } else { Vec::new() })
+        partitions => partitions,
+    }
+}
+
+/// Whether the topic has anything to do with compaction.
+pub fn is_relevant(topic: &TopicInfo, partitions: &[PartitionCompaction]) -> bool {
+    TopicConfig { partitions: topic.partitions, settings: topic.settings.clone() }.is_compacted()
+        || partitions.iter().any(|status| status.is_enabled || status.end > Offset::ZERO)
 }
 
 pub fn json(status: &PartitionCompaction) -> Value {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytesize::ByteSize;
-use duramen_client::{Client, Error, ErrorCode, StreamInfo, TopicInfo, when};
+use duramen_client::{Client, Error, ErrorCode, PartitionCompaction, StreamInfo, TopicInfo, when};
 use duramen_types::{HybridTime, StreamName};
 
 use crate::error::CommandError;
@@ -94,8 +94,10 @@ impl Totals {
         })
     }
 
-    pub const fn records(&self) -> u64 {
-        self.tail.saturating_sub(self.first)
+    /// The number of readable offsets outside the gaps of reverts.
+    pub fn records(&self, statuses: &[PartitionCompaction]) -> u64 {
+        let reverted = statuses.iter().map(|status| status.reverted_offsets).sum();
+        self.tail.saturating_sub(self.first).saturating_sub(reverted)
     }
 }
 

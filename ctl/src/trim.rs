@@ -9,7 +9,8 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::json;
 
 use crate::catalog::{
-    PAGE_SIZE, all_pages, as_of_just_before, describe_timeout, suggested, try_describe, with_time,
+    PAGE_SIZE, all_pages, as_of_just_before, describe_timeout, suggested, try_describe,
+    try_describe_compaction, with_time,
 };
 use crate::cli::TrimArgs;
 use crate::connection::Connection;
@@ -19,10 +20,15 @@ use crate::{output, topic};
 const CONCURRENT_PARTITIONS: usize = 16;
 
 pub async fn run(client: &Client, args: &TrimArgs, to: &Connection) -> Result<(), CommandError> {
+    let statuses = try_describe_compaction(client, &args.stream, to).await;
     match args.to {
-        Some(offset) if !args.all_partitions => trim(client, &args.stream, offset, to).await,
-        _ => trim_topic(client, args, to).await,
+        Some(offset) if !args.all_partitions => trim(client, &args.stream, offset, to).await?,
+        _ => trim_topic(client, args, to).await?,
     }
+    if statuses.iter().any(|status| status.reverted_offsets > 0) {
+        eprintln!("note: the counts may include offsets that a revert has left empty");
+    }
+    Ok(())
 }
 
 /// The offsets to delete in each partition that has any.

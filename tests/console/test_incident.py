@@ -102,6 +102,7 @@ def test_reverted_stream_shows_the_records_around_its_gap(console, node):
     node.append("rates", ["new"])
     console.follow("Open the stream")
     wait_until_equal(console.first_column, ["100,002", "0"])
+    console.shows(re.compile(r"(?<![\d,])2 records"))
 
 
 def test_rollback_by_keyboard_asks_again_if_the_plan_has_changed(console, node):

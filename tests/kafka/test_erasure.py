@@ -148,10 +148,10 @@ def test_old_branch_and_hydrated_files_keep_records_until_deleted(tmp_path):
         assert fetch_all(client, "trimmed") == [1]
 
 
-def erase_now(node, code=0):
+def erase_now(node):
     before = now_archived(node)
     archiver(node, 0, "expire", "--window", "30d", "--erase", "--delete", "--yes")
-    archiver(node, 0, "erase", "--before", before, "--yes", code=code)
+    archiver(node, 0, "erase", "--before", before, "--yes")
 
 
 def create_keyed(node, records):
@@ -201,8 +201,7 @@ def test_check_finds_later_restores_and_interrupted_uploads(tmp_path):
         before = now()
         client.trim("keyed", 1)
         node.ctl("stream", "restore", "keyed", "--untrim")
-        # The restore's hold has not lapsed yet.
-        erase_now(node, code=1)
+        erase_now(node)
         assert causes(node, before) >= {"restored", "stray_file"}
         archiver(node, 1, "expire", "--delete")
         assert "restored" in causes(node, before) and not upload.exists()

@@ -44,7 +44,7 @@ def test_check_finds_a_restore_whose_time_has_expired(tmp_path, later_events):
         erase_and_sweep(node, later)
         for day in range(6, 16, 2):
             archiver(node, day, "expire", "--delete")
-        assert holders(node.archive) and causes(node, before) in ({"restored"}, {"unknown_restores"})
+        assert holders(node.archive) and causes(node, before) - {"retention_window"} in ({"restored"}, {"unknown_restores"})
         assert causes(node, later) == set()
 
 
@@ -193,7 +193,7 @@ def test_erase_fails_while_a_hold_keeps_older_records(tmp_path):
     with Node(tmp_path) as node, RawClient(node.kafka) as client:
         plant(node, client)
         client.delete("kept")
-        node.ctl("stream", "restore", "kept")
+        node.ctl("stream", "restore", "kept", "--rate", "100MiB")
         before = delete(node, client)
         archiver(node, 0, "expire", "--window", "30d", "--erase", "--delete", "--yes")
         [hold] = json.loads(archiver(node, 0, "erase", "--before", before, "--yes", code=1).stdout)["merging"]["blocking_holds"]

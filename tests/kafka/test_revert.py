@@ -106,9 +106,11 @@ def test_revert_keeps_the_present_except_for_its_records(node, client, topic, gr
     assert [client.offset(topic, query) for query in (EARLIEST, LATEST, MAX_TIMESTAMP, 99)] == [1, 9, 2, -1]
     assert (client.epoch(topic), client.settings(topic)["retention.ms"]) == (epoch, "86400000")
     assert client.committed(group) == {0: (2, ""), 1: (2, "")}
-    assert node.ctl_json("group", "describe", group)[0]["lag_records"] == node.ctl_json("cursor", "list", topic)[0]["lag_records"] == 1
-    assert read(node, topic, "--last", "2") == [1, 2]
-    assert values_of(node.ctl("--json", "search", topic, "", "--before", bad)) == numbered("good", 3)[1:]
+    assert node.ctl_json("group", "describe", group)[0]["group"]["lag_records"] == 1
+    assert node.ctl_json("cursor", "list", topic)[0]["lag_records"] == 1
+    assert node.ctl_json("stream", "describe", topic)[0]["records"] == 2
+    assert read(node, topic, "--from", "-2") == [1, 2]
+    assert values_of(node.ctl("--json", "search", topic, "--before", bad)) == numbered("good", 3)[1:]
     assert read_committed(node, topic, "--as-of", bad).count("bad") == 6
     with pytest.raises(CommandError, match="reverted to an earlier time"):
         revert(node, topic, bad)
@@ -128,6 +130,7 @@ def test_revert_brings_back_what_bad_records_had_overwritten(node, client, topic
     good = now()
     write(node.kafka, topic, [("a", None), ("b", "bad"), ("c", "bad")])
     wait_for_pass(node, topic, end=5)
+    assert "read the stream again" in str(revert(node, topic, good, "--dry-run")["warnings"])
     revert(node, topic, good)
     assert fetch_committed(client, topic) == ["good", "good"]
     write(node.kafka, topic, [("b", "new"), ("d", "last")])
@@ -141,11 +144,56 @@ def test_linked_revert_brings_back_a_trimmed_intermediate_topic(node, client, to
     good = now()
     application.process("bad", 2).commit().write(application.changelog, "open")
     client.trim(application.changelog, 2)
+    (written,) = node.ctl_json("search", application.changelog, "--as-of", good)
     with pytest.raises(CommandError, match="--linked"):
         revert(node, application.output, good)
     revert(node, application.output, good, "--linked")
     application.assert_has(["first"])
     assert client.offset(application.changelog, LATEST) == 4
+    # Retention by age must not repeat the trim.
+    assert node.ctl_json("search", application.changelog)[0]["log_time"] > written["log_time"]
+
+
+def test_linked_revert_without_links_keeps_trims(node, client, topic):
+    node.append(topic, ["trimmed", "good"])
+    good = now()
+    client.trim(topic, 1)
+    revert(node, topic, good, "--linked")
+    assert read_committed(node, topic) == ["good"]
+
+
+def test_revert_keeps_the_age_from_a_later_untrim(node, client, topic):
+    node.append(topic, ["good"])
+    good = now()
+    client.trim(topic, 1)
+    assert "stay trimmed" in str(revert(node, topic, good, "--dry-run")["warnings"])
+    node.ctl("stream", "restore", topic, "--untrim")
+    untrimmed = node.ctl_json("search", topic)
+    revert(node, topic, good)
+    assert node.ctl_json("search", topic) == untrimmed
+
+
+def test_retention_keeps_the_offset_of_a_consumer_before_a_gap_valid(node, client, topic):
+    node.append(topic, ["x" * 1000])
+    revert(node, topic, now())
+    node.append(topic, ["y" * 1000])
+    node.ctl("stream", "set", topic, "--retention-bytes", "500")
+    assert wait_for("the trim", lambda: client.offset(topic, EARLIEST)) == 1
+
+
+def test_copied_gap_is_no_record_for_counts_or_retention(node, client, topic):
+    node.append(topic, ["old"])
+    client.delete(topic)
+    node.append(topic, ["x" * 1000])
+    revert(node, topic, now())
+    assert node.ctl_json("stream", "restore", topic, "--keep-new", "--dry-run")[0]["kept_records"] == 1
+    node.append(topic, ["y" * 1000])
+    revert(node, topic, now())
+    copy = f"{topic}-copy"
+    node.ctl("stream", "restore", topic, "--as-of", now(), "--as", copy)
+    node.ctl("stream", "set", copy, "--retention-bytes", "500")
+    wait_for("the trim", lambda: client.offset(copy, EARLIEST) > 0)
+    assert read_committed(node, copy) == ["y" * 1000]
 
 
 def test_pieces_are_read_remotely_and_after_a_cluster_restore(tmp_path, topic, monkeypatch):
@@ -190,3 +238,20 @@ def test_reverted_records_are_erased_and_the_piece_stays(tmp_path, topic):
         assert "archive" not in holders(tmp_path)
         assert values_of(restore_tool(node, "export", "--latest", topic)) == ["kept"]
         restore_tool(node, "verify", "--full")
+
+
+def test_erasure_check_finds_the_retry_of_a_reverted_batch_after_another_revert(tmp_path, topic):
+    with Node(tmp_path) as node, RawClient(node.kafka) as client:
+        node.append(topic, ["kept"])
+        good = now()
+        repeated = batch([PLANTED], producer=client.new_producer(), sequence=0)
+        client.produce(topic, repeated)
+        revert(node, topic, good)
+        before = now_archived(node)
+        revert(node, topic, now())
+        client.produce(topic, repeated)
+        now_archived(node)
+        archiver(node, 0, "expire", "--window", "30d", "--merge", "--delete", "--yes")
+        archiver(node, 0, "erase", "--before", before, "--yes")
+        archiver(node, 1, "expire", "--delete")
+        assert causes(node, before) == {"retention_window"}

@@ -3,6 +3,7 @@
 import json
 import random
 import shutil
+import socket
 from time import sleep
 
 import codes
@@ -12,7 +13,7 @@ from cluster import Cluster
 from codes import rejected
 from compacted import EAGER, fetch_all, write
 from member import StaticMember
-from node import Node
+from node import CLIENT_PORT, Node
 from processes import CommandError, wait_for, wait_until_equal
 from raw import LATEST, RawClient
 from store import Store
@@ -357,6 +358,7 @@ def test_restored_cluster_shows_no_part_of_a_commit_before_it_is_ready(tmp_path,
         cluster.restore("open")
         for each in cluster.nodes:
             each.spawn()
+        wait_for("the client port", lambda: socket.create_connection((node.host, CLIENT_PORT))).close()
         read = {
             "native": lambda: read_committed(node, topic),
             "kafka": lambda: fetch_committed(client, topic) + fetch_committed(client, topic, 1),

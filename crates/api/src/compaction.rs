@@ -25,4 +25,6 @@ pub struct PartitionCompaction {
     pub postponed_until: Option<u64>,
     /// The error that has stalled compaction.
     pub error: Option<String>,
+    /// The number of readable offsets that are in the gaps of reverts.
+    pub reverted_offsets: u64,
 }

@@ -26,6 +26,8 @@ pub struct PartitionCompaction {
     pub postponed_until: Option<HybridTime>,
     /// The error that has stalled compaction.
     pub error: Option<String>,
+    /// The number of readable offsets that are in the gaps of reverts.
+    pub reverted_offsets: u64,
 }
 
 impl Client {
@@ -54,6 +56,7 @@ impl Client {
             kept_bytes: status.kept_bytes,
             postponed_until: status.postponed_until.map(HybridTime::from_micros),
             error: status.error,
+            reverted_offsets: status.reverted_offsets,
         });
         Ok(partitions.collect())
     }

@@ -122,6 +122,9 @@ impl StreamRestores {
         };
         let mut source = before_swaps(self, &request.stream, source).await?;
         let rollback = Box::pin(RollbackPlan::new(self, request, &mut source)).await?;
+        // A linked revert undoes trims, which only a rewound application needs.
+        let request = &mut request.clone();
+        request.linked &= rollback.has_others();
         let existed = self.exists(&request.stream).await?;
         let mut effects =
             match self.start(request, &source, Detail::WithWarnings, rollback.role.clone()).await {

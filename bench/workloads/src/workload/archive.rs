@@ -100,7 +100,8 @@ pub async fn undelete(bench: &Bench, workload: Workload) -> Result<Vec<Measureme
     let client = target.connect().await?;
     let pid = target.pid.context("the node's process is unknown")?;
     let mut options = RestoreOptions::default();
-    options.rate = Some(0);
+    // A rate limit selects the copy.
+    options.rate = Some(u64::MAX);
     let idle = usage::memory(pid)?.resident;
     let running = Meter::begin(Some(&target));
     let restore =

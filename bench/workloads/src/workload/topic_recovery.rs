@@ -17,7 +17,7 @@ const JOBS: [(&str, &str, &[&str]); 5] = [
     ("drill", "duramen-restore", &["drill", "--latest", "--scratch", "."]),
     ("hydrate", "duramen-restore", &["hydrate", "--latest-per-shard", "--to", "data"]),
     ("table", "duramenctl", &["table", "follow", "table.db", "--stream", TOPIC, "--once"]),
-    ("undelete", "duramenctl", &["stream", "restore", TOPIC, "--rate", "none"]),
+    ("undelete", "duramenctl", &["stream", "restore", TOPIC, "--rate", "1TiB"]),
 ];
 
 pub async fn run(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> {

@@ -13,6 +13,8 @@ pub(crate) fn compaction_status(state: &ShardState, id: StreamId, stream: &Strea
     status.enabled = topic.config.has_compaction();
     status.running = status.enabled && compaction.pending(id).is_some();
     status.end = compaction.layout(id).gaps_end().get();
+    status.reverted_offsets =
+        stream.next.since(stream.trimmed) - state.layout(id).count(stream.trimmed..stream.next);
     if let Some(image) = compaction.image(id) {
         status.last_pass = Some(image.mark().finished.as_micros());
         status.kept_records = image.summary.records;

@@ -30,12 +30,18 @@ pub(crate) enum RestoreTime {
 
 impl RestoreTime {
     pub(crate) fn of(state: &ShardState, stream: StreamId, created: HybridTime) -> Self {
-        // A revert keeps the log times of its source.
+        // A revert keeps the log times of its source, unless a trim was undone.
         let mut source = stream;
         for event in state.journal().events() {
             match &event.change {
                 _ if event.stream != source => {}
-                Change::Restored(job) if job.spec.extension.revert.is_some() => source = job.spec.source,
+                Change::Restored(job) if job.spec.extension.revert.is_some() => {
+                    let first = job.spec.extension.pieces.first().filter(|piece| !piece.is_gap());
+                    match first.and_then(|piece| piece.time) {
+                        Some(time) if time > job.spec.as_of => return Self::Known(time),
+                        _ => source = job.spec.source,
+                    }
+                }
                 Change::Restored(_) => return Self::Known(event.time),
                 Change::Created(_) => return Self::Known(HybridTime::ZERO),
                 _ => {}

@@ -30,7 +30,7 @@ pub(super) struct LimitedStream {
     pub(super) id: StreamId,
     pub(super) name: StreamRef,
     pub(super) policy: RetentionPolicy,
-    /// The size limit was set through Kafka.
+    /// The size limit was set through Kafka, or the last batch is a copied gap, which must not displace the last records.
     size_is_minimum: bool,
     pub(super) trimmed: Offset,
     /// Retention spares the records that an open transaction keeps from their readers.
@@ -45,20 +45,27 @@ pub(super) struct LimitedStream {
 impl LimitedStream {
     pub(super) fn of(state: &ShardState, id: StreamId, stream: &Stream) -> Self {
         let image = state.compaction().image(id);
+        let layout = state.layout(id);
+        let has_copied_gap =
+            layout.reverted_end() >= stream.next && !layout.pieces().iter().any(Piece::is_gap);
         Self {
             id,
             name: StreamRef { tenant: stream.tenant.clone(), name: stream.name.clone() },
             policy: stream.config.retention,
-            size_is_minimum: is_size_limit_a_minimum(
-                &state.kafka().topics.of(id, stream).config,
-                &stream.config,
-            ),
+            size_is_minimum: has_copied_gap
+                || is_size_limit_a_minimum(&state.kafka().topics.of(id, stream).config, &stream.config),
             trimmed: stream.trimmed,
             stable: state.stable_offset(id, stream),
             bytes: stream.appended_bytes,
             pieces: state.pieces(id).into_iter().filter(|piece| piece.start < piece.end).collect(),
             image: image.and_then(|image| Some((image.clone(), state.pieces(image.id).pop()?))),
         }
+    }
+
+    /// A gap is trimmed only with the record after it. A consumer in the gap has missed nothing, so its offset must stay valid.
+    fn sparing_gaps(&self, to: Offset) -> Offset {
+        let gaps = self.pieces.iter().rev().filter(|piece| piece.is_gap());
+        gaps.fold(to, |to, gap| if to <= gap.end { to.min(gap.start) } else { to })
     }
 
     fn pieces_from(&self, first: Offset) -> &[Piece] {
@@ -81,7 +88,7 @@ impl TrimSearch<'_> {
             Some((image, batches)) => self.in_compacted(image, *batches, cutoff).await?,
             None => self.in_originals(stream.trimmed, stream.policy.bytes, cutoff).await?,
         };
-        Ok(to.min(stream.stable))
+        Ok(stream.sparing_gaps(to.min(stream.stable)))
     }
 
     /// The originals before the image's end don't count, and may have expired.

@@ -43,6 +43,7 @@ impl Effects<'_> {
         let mut warnings = Vec::from_iter(self.loss.map(|period| period.warning()));
         self.warn_about_records(&mut warnings);
         self.warn_about_consumers(&mut warnings);
+        self.warn_about_overwritten_keys(&mut warnings);
         self.warn_about_settings(&mut warnings);
         let mut changes = (0..)
             .zip(self.plans)
@@ -58,7 +59,7 @@ impl Effects<'_> {
         described.instant = !self.any(|plan| !plan.spec.extension.is_instant);
         if let Some(keep) = first.spec.extension.keep_new {
             described.kept_records =
-                self.plans.iter().map(Plan::replaced_offsets).map(|kept| kept.end.since(kept.start)).sum();
+                self.plans.iter().map(|plan| plan.live_layout.count(plan.replaced_offsets())).sum();
             described.partitioner = keep.partitioner;
         }
         described
@@ -102,11 +103,15 @@ impl Effects<'_> {
         if self.any(|plan| plan.spec.extension.gaps_end > Offset::ZERO) {
             warnings.push("The records were compacted at that time, so the restored offsets have gaps, and the counts include them.".to_owned());
         }
-        if self.any(|plan| plan.spec.extension.reverted_end > plan.spec.first) {
-            warnings.push(
-                "An earlier revert has left a gap in the restored offsets, and the counts include it."
-                    .to_owned(),
-            );
+        let replaces_gap = |plan: &Plan| {
+            let replaced = plan.replaced_offsets();
+            !replaced.is_empty() && plan.live_layout.reverted_end() > replaced.start
+        };
+        if self.any(|plan| plan.spec.extension.reverted_end > plan.spec.first || replaces_gap(plan)) {
+            warnings.push("An earlier revert has left a gap, which the counts of restored and discarded records include.".to_owned());
+        }
+        if self.any(|plan| plan.keeps_later_trim) {
+            warnings.push("Records that were trimmed since that time stay trimmed. To bring them back, untrim the stream after the revert.".to_owned());
         }
         let continued = self.plans.iter().filter(|plan| plan.spec.continues_live);
         let trimmed: u64 = continued
@@ -172,6 +177,10 @@ impl Effects<'_> {
         } else if spec.extension.revert.is_some() {
             warnings.push("The discarded offsets become a gap, so Kafka producers and consumers can keep running. Consumers are not told, \
                  so reset any state that they have built from the discarded records, and rebuild the stream's tables.".to_owned());
+            warnings.push(
+                "A producer with an open transaction on this topic is fenced, and must be restarted."
+                    .to_owned(),
+            );
             warnings.push("The Rust client, `duramenctl` and the tables of release 0.3.0 or earlier can't read across a gap, so upgrade \
                  them first. Other native readers must continue at `next_offset`, instead of counting records.".to_owned());
         } else if spec.mode == RestoreMode::Replace
@@ -224,6 +233,18 @@ impl Effects<'_> {
                 "These cursors are past the records that come back: {cursors}. Move a cursor back if its \
                  consumer has skipped them."
             ));
+        }
+    }
+
+    /// Even a consumer that has not reached the discarded records has missed the values that compaction removed because of them.
+    fn warn_about_overwritten_keys(&self, warnings: &mut Vec<String>) {
+        if self.any(|plan| {
+            plan.spec.mode == RestoreMode::Replace
+                && plan.spec.continues_live
+                && plan.live_layout.gaps_end() > plan.spec.end
+        }) {
+            warnings.push("Compaction has removed values that the discarded records had overwritten. They come back at their old offsets, \
+                 so consumers that need every key must read the stream again from its start.".to_owned());
         }
     }
 

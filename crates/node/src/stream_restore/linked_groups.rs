@@ -34,7 +34,7 @@ impl OffsetPlan {
     pub(super) fn describe(&self, group: &CursorName) -> String {
         let replay = match self.replayed.get(group) {
             None | Some(0) => String::new(),
-            Some(count) => format!(", and processes {} again", counted(*count, "input record")),
+            Some(count) => format!(", and processes up to {} again", counted(*count, "input record")),
         };
         let effect = format!("Group {:?} gets its offsets of that time{replay}.", group.as_str());
         match self.offsets.iter().filter(|((name, _), offset)| name == group && offset.is_none()).count() {

@@ -38,10 +38,13 @@ pub(super) struct Plan {
     pub(super) cursors: BTreeMap<CursorName, Offset>,
     /// The stream that the restore replaces.
     pub(super) live: Option<Stream>,
+    pub(super) live_layout: Layout,
     /// The events of the source's name, newest first.
     pub(super) events: Vec<Event>,
     /// An untrim brings back records that compaction has removed.
     pub(super) undoes_compaction: bool,
+    /// A revert omits records that were trimmed after the restored time.
+    pub(super) keeps_later_trim: bool,
     /// The most that the stream can grow to, if an untrim replaces its image with the original records.
     pub(super) expanded_bytes: Option<u64>,
     pub(super) finder: PieceFinder,
@@ -247,8 +250,19 @@ impl Plan {
             extension,
         };
         let expanded_bytes = expands_image.then_some(spec.bytes);
+        let live_layout = live.map(|(id, _)| now.layout(id)).unwrap_or_default();
         let live = live.map(|(_, live)| live.clone());
-        Ok(Self { spec, cursors, live, events, undoes_compaction, expanded_bytes, finder })
+        Ok(Self {
+            spec,
+            cursors,
+            live,
+            live_layout,
+            events,
+            undoes_compaction,
+            keeps_later_trim: false,
+            expanded_bytes,
+            finder,
+        })
     }
 
     /// The plan for a partition that didn't exist at the restored time. `now` is the current state of its shard.
@@ -288,8 +302,10 @@ impl Plan {
             spec,
             cursors: BTreeMap::new(),
             live: live.cloned(),
+            live_layout: id.map(|id| now.layout(id)).unwrap_or_default(),
             events,
             undoes_compaction: false,
+            keeps_later_trim: false,
             expanded_bytes: None,
             finder: PieceFinder::default(),
         })

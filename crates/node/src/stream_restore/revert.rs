@@ -18,7 +18,7 @@ pub(super) fn check_request(request: &RestoreRequest) -> Result<()> {
 
 /// The restored stream keeps the live stream's settings, cursors and trim point.
 pub(super) fn convert(plan: &mut Plan, revert: Revert) -> Result<()> {
-    let Plan { spec, live, events, cursors, .. } = plan;
+    let Plan { spec, live, events, cursors, keeps_later_trim, .. } = plan;
     let Some((id, live)) = spec.live.zip(live.as_ref()) else {
         return Err(rejected(spec, "is deleted; undelete it, or roll it back with `replace` (--replace)"));
     };
@@ -35,6 +35,7 @@ pub(super) fn convert(plan: &mut Plan, revert: Revert) -> Result<()> {
     if !revert.undoes_trims {
         // It stays before the gap even if that is trimmed, so that an untrim can't bring the reverted records back.
         spec.first = spec.first.max(live.trimmed.min(spec.end));
+        *keeps_later_trim = spec.base < spec.first;
         spec.base = spec.first;
     }
     let moved = |offset| if offset < spec.end { offset } else { live.next.next() };

@@ -97,6 +97,9 @@ impl RollbackPlan {
             format!("The input {name} was compacted since then, so only the latest record of each key is processed again.")
         }));
         if links::has_others(&footprint) {
+            if request.effective_mode() == RestoreMode::Revert {
+                warnings.push("Later trims of these topics are undone, and retention by age starts again in those partitions.".to_owned());
+            }
             warnings.push(
                 "Stop the applications first. Before they start again, delete the local state of Kafka Streams, and reset that of Flink.".to_owned(),
             );
@@ -113,6 +116,11 @@ impl RollbackPlan {
         }
         let rollback = Rollback { footprint, offsets: offsets.offsets, decided: None };
         Ok(Self { role: Some(RollbackRole::Root(Box::new(rollback))), warnings })
+    }
+
+    /// Whether other topics or groups are rolled back too.
+    pub(super) fn has_others(&self) -> bool {
+        matches!(&self.role, Some(RollbackRole::Root(rollback)) if links::has_others(&rollback.footprint))
     }
 
     pub(super) fn add_to(self, effects: &mut TopicRestorePlan) {

@@ -1423,6 +1423,9 @@ pub struct PartitionCompaction {
     /// The error that has stalled compaction.
     #[prost(string, optional, tag = "10")]
     pub error: ::core::option::Option<::prost::alloc::string::String>,
+    /// The number of readable offsets that are in the gaps of reverts.
+    #[prost(uint64, tag = "11")]
+    pub reverted_offsets: u64,
 }
 /// A record that a search has found.
 #[derive(Clone, PartialEq, ::prost::Message)]

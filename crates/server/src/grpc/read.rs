@@ -107,7 +107,7 @@ fn has_gaps(read: &ReadBatch) -> bool {
 
 fn gaps_not_accepted(offset: Offset) -> Error {
     let message = format!(
-        "compaction or an aborted transaction has left gaps in the offsets from {offset} on; upgrade the client to release 0.4.0 or \
+        "compaction, a revert or an aborted transaction has left gaps in the offsets from {offset} on; upgrade the client to release 0.4.0 or \
          newer, or send the header `{GAPS_HEADER}: 1` if it can handle them"
     );
     Error::new(Code::InvalidArgument, message)

@@ -40,6 +40,7 @@ pub(super) async fn describe_compaction(
         kept_bytes: status.kept_bytes,
         postponed_until: status.postponed_until,
         error: status.error,
+        reverted_offsets: status.reverted_offsets,
     });
     Ok(v1::CompactionInfo { partitions: partitions.collect() })
 }

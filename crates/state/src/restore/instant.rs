@@ -25,11 +25,12 @@ pub(super) fn begin(
     hidden.trimmed = spec.first;
     hidden.next = spec.end;
     hidden.appended_bytes = spec.extension.pieces.iter().map(Piece::bytes).fold(0, u64::saturating_add);
-    let Some(revert) = spec.extension.revert else {
-        // Retention by age starts again, or it would immediately repeat an undone trim.
+    // Like the log time of a copied record, it follows a state in which the job is running.
+    let time = time.next();
+    if let Some(time) = new_log_time(state, spec, time) {
         spec.extension.pieces.iter_mut().for_each(|piece| piece.time = Some(time));
-        return Ok(());
-    };
+    }
+    let Some(revert) = spec.extension.revert else { return Ok(()) };
 
     let (id, live) = live.ok_or(Rejection::UnknownStream(StreamId::ZERO))?;
     if live.next < spec.end {
@@ -49,6 +50,18 @@ pub(super) fn begin(
         hidden.config = live.config.clone();
     }
     Ok(())
+}
+
+/// Retention by age starts again `now`, or it would immediately repeat an undone trim. A revert that undoes none keeps the records' age,
+/// which an untrim may have reset since the restored time.
+fn new_log_time(state: &ShardState, spec: &RestoreSpec, now: HybridTime) -> Option<HybridTime> {
+    let Some((revert, live)) = spec.extension.revert.zip(spec.live) else { return Some(now) };
+    if revert.undoes_trims && state.stream(live)?.trimmed > spec.first {
+        return Some(now);
+    }
+    let layout = state.layout(live);
+    let kept = layout.pieces().iter().filter(|piece| !piece.is_gap() && piece.start < spec.end);
+    kept.filter_map(|piece| piece.time).max().filter(|time| *time > spec.as_of)
 }
 
 /// Fails unless the pieces cover every restored offset in order, with batches that precede the entry at `index`.

@@ -29,7 +29,7 @@ use futures::{StreamExt as _, TryStreamExt as _, future};
 use self::deletions::{Deletions, deletes_keys};
 use self::partitions::KeyedTopics;
 pub use self::report::{ErasureCause, ErasureFinding, ErasureReport};
-use self::restores::RestoreCheck;
+use self::restores::{RestoreCheck, later_restores};
 use super::liveness::Root;
 use super::{Observer, Progress, Result};
 use crate::expiry::{
@@ -141,7 +141,9 @@ pub async fn check_erasure(
             !stream.name.is_system() && deletes_keys(request, &state, *id) && !request.ignores(stream)
         });
         counted_topics.extend(counted.map(|(_, stream)| topic_of(stream)));
-        deletions.insert(shard, Box::pin(Deletions::at(history, &rows, request, &state, &retained)).await?);
+        let later = later_restores(&inventory, &rows, state.time().max(before), kept.end(shard)).await?;
+        deletions
+            .insert(shard, Box::pin(Deletions::at(history, &rows, request, &state, &retained, later)).await?);
         Box::pin(topics.add_shard(history, &rows, request, &state, &retained)).await?;
     }
     let own_writer = writer_at(summary.view.branch(), before);

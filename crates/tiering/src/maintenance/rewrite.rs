@@ -199,7 +199,7 @@ impl<'a> Rewrites<'a> {
         Ok(())
     }
 
-    /// The streams that have their own compression setting, at the end of the branch.
+    /// The streams that have their own compression setting, at the end of the branch. It also applies to their pieces.
     async fn compression(&mut self) -> Result<Arc<BTreeMap<StreamId, Compression>>> {
         if let Some(settings) = &self.compression {
             return Ok(Arc::clone(settings));
@@ -208,7 +208,12 @@ impl<'a> Rewrites<'a> {
         let settings = match self.inventory.history.state_at(&rows, rows.tip().end).await {
             Err(error) if error.is_damage() => BTreeMap::new(),
             state => {
-                state?.streams().filter_map(|(id, stream)| Some((id, stream.config.compression?))).collect()
+                let state = state?;
+                let own = state.streams().filter_map(|(id, stream)| Some((id, stream.config.compression?)));
+                own.flat_map(|(id, setting)| {
+                    state.pieces(id).into_iter().map(move |piece| (piece.stream, setting))
+                })
+                .collect()
             }
         };
         Ok(Arc::clone(self.compression.insert(Arc::new(settings))))

@@ -59,7 +59,7 @@ export async function stream(api, route) {
   const body = [
     heading(
       title,
-      summary(shown),
+      await summary(api, route, shown),
       at !== null && [
         h("span", {}, muted("Since then: "), differences(shown.streams, current?.streams ?? [])),
         linkButton(route.to("restore", { name, mode: obviousMode(shown, current) }), "Restore to this time…", "primary"),
@@ -100,11 +100,19 @@ async function restoreNotice(api, route) {
   );
 }
 
-/** @param {Topic} topic */
-function summary({ streams, settings }) {
+/**
+ * @param {Api} api
+ * @param {Route} route
+ * @param {Topic} topic
+ */
+async function summary(api, { tenant, name, at }, { streams, settings }) {
   const sums = totals(streams);
+  /** @type {{ partitions: { reverted_offsets: number }[] } | ApiError} */
+  const status = await orError(api.get(tenantPath(tenant, "topics", name, "compaction"), { as_of: at }));
+  const hasFailed = status instanceof ApiError;
+  for (const partition of hasFailed ? [] : status.partitions) sums.records = Math.max(0, sums.records - partition.reverted_offsets);
   const activity = sums.tail ? ["last append ", age(sums.lastAppend)] : ["created ", age(streams[0].created)];
-  const bound = sums.records && String(settings["cleanup.policy"]).includes("compact") ? "up to " : "";
+  const bound = sums.records && (hasFailed || String(settings["cleanup.policy"]).includes("compact")) ? "up to " : "";
   return muted([`${bound}${counted(sums.records, "record")} · ${size(sums.bytes)} appended · `, activity]);
 }
 

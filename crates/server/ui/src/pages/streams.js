@@ -27,7 +27,7 @@ export async function streams(api, route) {
     [
       ["Name", ({ name }) => link(route.to("stream", { name }), name), "name"],
       isPast && ["Since then", ({ shown, current }) => differences(shown, current)],
-      ["Records", total(({ records }) => number(records)), "number"],
+      ["Offsets", total(({ records }) => number(records)), "number"],
       ["Bytes appended", total(({ bytes }) => size(bytes)), "number.optional"],
       ["Partitions", ({ shown }) => (shown.length ? number(shown.length) : muted("–")), "number.optional"],
       [
@@ -97,7 +97,7 @@ export async function deletedStreams(api, route) {
   const list = table(events, [
     ["Name", ({ stream, just_before }) => link(route.to("stream", { name: stream, at: just_before }), stream), "name"],
     ["Deleted", ({ time }) => [dateTime(time), " · ", muted(age(time))]],
-    ["Records", ({ tail, first_readable }) => number(tail - first_readable), "number"],
+    ["Offsets", ({ tail, first_readable }) => number(tail - first_readable), "number"],
   ]);
   const none = state(
     "No deleted stream was found",

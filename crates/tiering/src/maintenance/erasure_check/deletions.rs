@@ -7,6 +7,7 @@ use duramen_archive::{Fate, History, ShardView};
 use duramen_state::{Layout, ShardState};
 use duramen_types::{BatchHeader, HybridTime, Index, Offset, Piece, RestoreSpec, StreamId};
 
+use super::past::LaterRestores;
 use super::records::Records;
 use super::rescues::Rescues;
 use super::{ErasureCause, ErasureRequest, topic_of};
@@ -39,6 +40,7 @@ pub(super) struct Deletions {
     /// The restored streams, by the ids under which their pieces are stored.
     owners: BTreeMap<StreamId, StreamId>,
     restored: BTreeMap<StreamId, Layout>,
+    later: LaterRestores,
     /// The source and the end of the images that are known so far.
     pub images: BTreeMap<StreamId, (StreamId, Offset)>,
 }
@@ -51,6 +53,7 @@ impl Deletions {
         request: &ErasureRequest,
         state: &ShardState,
         retained: &ShardState,
+        later: LaterRestores,
     ) -> Result<Self> {
         let mut tombstones = BTreeMap::new();
         for (id, stream) in state.streams() {
@@ -85,6 +88,7 @@ impl Deletions {
             rescues: Rescues::of(request, state),
             owners,
             restored,
+            later,
             images,
         })
     }
@@ -123,10 +127,8 @@ impl Deletions {
     pub(super) fn are_repeated_by(&self, header: &BatchHeader, fate: Fate) -> bool {
         match fate {
             Fate::Duplicate { base } => {
-                let stream = self
-                    .restored
-                    .get(&header.stream)
-                    .map_or(header.stream, |layout| layout.piece_at(base).stream);
+                let stream = self.predecessor_at(header.stream, base);
+                let stream = self.restored.get(&stream).map_or(stream, |layout| layout.piece_at(base).stream);
                 !self.has(stream, base..base.plus(header.records.into()))
             }
             Fate::Rejected(_) | Fate::Rescued { .. } => {
@@ -135,6 +137,17 @@ impl Deletions {
             }
             Fate::Appended { .. } => false,
         }
+    }
+
+    /// The version of a stream that had `offset` before the later restores, which have passed its producers on.
+    fn predecessor_at(&self, mut stream: StreamId, offset: Offset) -> StreamId {
+        while let Some(spec) = self.later.specs.get(&stream)
+            && let Some(live) = spec.live.filter(|live| spec.continues_live && *live < stream)
+            && (offset < spec.end || spec.extension.revert.is_some())
+        {
+            stream = live;
+        }
+        stream
     }
 
     /// Whether the stream still had some of these offsets, or was created later.

@@ -1,10 +1,11 @@
 //! Reads a shard's past states and restores, which may precede the retention horizon.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use duramen_archive::{History, HistoryError, ShardView};
 use duramen_state::{Change, ShardState};
-use duramen_types::{HybridTime, Index, RestoreSpec};
+use duramen_types::{HybridTime, Index, RestoreSpec, StreamId};
 
 /// The state at `time`, or the next one that has not expired. `kept` is the branch's earliest retained position.
 pub(super) async fn state_from(
@@ -30,7 +31,8 @@ pub(super) async fn state_from(
 
 /// The stream restores that have ended after some time, or that are still running. A cancelled one has left its partial copy in the log.
 pub(super) struct LaterRestores {
-    pub specs: Vec<RestoreSpec>,
+    /// The jobs by their id, which is also that of the restored stream.
+    pub specs: BTreeMap<StreamId, RestoreSpec>,
     /// No state that remains has the events up to this time, so `specs` may be incomplete.
     pub unknown_until: Option<HybridTime>,
 }
@@ -45,12 +47,12 @@ impl LaterRestores {
         kept: Index,
     ) -> Result<Self, HistoryError> {
         let mut state = history.state_at(rows, rows.tip().end).await?;
-        let mut specs = Vec::new();
+        let mut specs = BTreeMap::new();
         loop {
-            specs.extend(state.restores().jobs().values().map(|job| job.spec.clone()));
+            specs.extend(state.restores().jobs().iter().map(|(id, job)| (*id, job.spec.clone())));
             for event in state.journal().events().filter(|event| event.time > time) {
                 if let Change::Restored(job) | Change::RestoreCancelled(job) = &event.change {
-                    specs.push(job.spec.clone());
+                    specs.insert(event.stream, job.spec.clone());
                 }
             }
             let Some(evicted) = state.journal().evicted().filter(|evicted| *evicted > time) else {

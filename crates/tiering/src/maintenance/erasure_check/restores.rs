@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use duramen_archive::Floor;
-use duramen_types::{BranchName, HybridTime, RestoreSpec, ShardId, shard_of};
+use duramen_archive::{Floor, ShardView};
+use duramen_types::{BranchName, HybridTime, Index, RestoreSpec, ShardId, shard_of};
 
 use super::ErasureCause;
 use super::deletions::Deletions;
@@ -22,24 +22,14 @@ pub(super) struct RestoreCheck<'a> {
 impl RestoreCheck<'_> {
     /// The branch's history must include the checked time.
     pub(super) async fn causes_in(&self, branch: &BranchName) -> Result<Vec<ErasureCause>> {
-        let history = &self.inventory.history;
         let view = &self.inventory.branches[branch].view;
         let kept = self.floor.kept(view.branch());
         let mut causes = Vec::new();
         for shard in view.shard_ids() {
             let rows = view.shard(shard).await?;
-            let tip = rows.tip();
-            if tip.time <= self.before {
-                continue;
-            }
-            let kept = kept.as_ref().map_or(tip.end, |kept| kept.end(shard));
-            let restores = match Box::pin(LaterRestores::after(history, &rows, self.before, kept)).await {
-                Err(error) if self.inventory.is_expected_loss(&error).await? => {
-                    LaterRestores { specs: Vec::new(), unknown_until: Some(tip.time) }
-                }
-                restores => restores?,
-            };
-            let copying = restores.specs.iter().filter(|spec| self.copies_deleted_records(spec));
+            let kept = kept.as_ref().map_or(rows.tip().end, |kept| kept.end(shard));
+            let restores = later_restores(self.inventory, &rows, self.before, kept).await?;
+            let copying = restores.specs.values().filter(|spec| self.copies_deleted_records(spec));
             causes.extend(
                 copying
                     .map(|spec| ErasureCause::Restored { stream: format!("{}/{}", spec.tenant, spec.name) }),
@@ -52,5 +42,24 @@ impl RestoreCheck<'_> {
     fn copies_deleted_records(&self, spec: &RestoreSpec) -> bool {
         let source = shard_of(&spec.tenant, &spec.source_name, self.inventory.identity.shards);
         self.deletions[&source].are_copied_by(spec)
+    }
+}
+
+/// The restores of one shard after `time`. `kept` is the branch's earliest retained position.
+pub(super) async fn later_restores(
+    inventory: &Inventory,
+    rows: &ShardView,
+    time: HybridTime,
+    kept: Index,
+) -> Result<LaterRestores> {
+    let latest = rows.tip().time;
+    if latest <= time {
+        return Ok(LaterRestores { specs: BTreeMap::new(), unknown_until: None });
+    }
+    match Box::pin(LaterRestores::after(&inventory.history, rows, time, kept)).await {
+        Err(error) if inventory.is_expected_loss(&error).await? => {
+            Ok(LaterRestores { specs: BTreeMap::new(), unknown_until: Some(latest) })
+        }
+        restores => Ok(restores?),
     }
 }
