@@ -73,7 +73,7 @@ def test_check_counts_tombstones_after_an_undelete_to_before_compaction(tmp_path
     with Node(tmp_path) as node, RawClient(node.kafka) as client:
         node.ctl("stream", "create", "keyed", "--partitions", "100", "--compression", "none")
         write(node.kafka, "keyed", DELETION, [99])
-        earlier = now()
+        earlier = now_archived(node)
         node.ctl("stream", "set", "keyed", "--compact")
         client.delete("keyed")
         node.ctl("stream", "restore", "keyed", "--as-of", earlier, "--yes")
