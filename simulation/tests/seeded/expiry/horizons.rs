@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result, ensure};
 use duramen_archive::{
-    Expired, Floor, Identity, ObjectKey, Rewritten, RewrittenKind, SegmentIdentity, SegmentReader, Store,
-    StoreSource,
+    EntryRow, Expired, Floor, Identity, ObjectKey, Rewritten, RewrittenKind, SegmentIdentity, SegmentReader,
+    Store, StoreSource,
 };
 use duramen_types::{BranchName, HybridTime, Index, ShardId};
 use futures::FutureExt as _;
@@ -20,8 +20,8 @@ pub struct Horizons {
     store: Store,
     /// Each horizon, with its bases and every object that they list.
     known: BTreeMap<u64, (Floor, HashSet<ObjectKey>)>,
-    /// The entries without their batches, in each thinned segment.
-    dropped: HashMap<ObjectKey, Vec<Entry>>,
+    /// The entry and the offset of each dropped record, in each thinned segment. An entry may keep some of its batches.
+    dropped: HashMap<ObjectKey, Vec<(Entry, u64)>>,
     /// The horizon that was the newest when a hold was placed, until the hold is released.
     pub held: Option<u64>,
 }
@@ -101,7 +101,7 @@ impl Horizons {
         for moment in model.promised(now).map(|(_, moment)| moment).chain(&model.reading) {
             for record in moment.streams.values().flatten() {
                 ensure!(
-                    !dropped.contains(&record.location),
+                    !dropped.contains(&(record.location.clone(), record.offset)),
                     "horizon {} drops the needed batch at {:?}",
                     floor.number,
                     record.location
@@ -155,12 +155,10 @@ impl Horizons {
                 let reader = SegmentReader::open(source, self.store.size(key).await?, &identity).await?;
                 let dropped = self.dropped.entry(key.clone()).or_default();
                 for page in 0..reader.index().entry_pages() {
-                    let entries = reader
-                        .entry_page(page)
-                        .await?
-                        .into_iter()
-                        .filter(|entry| entry.batches.iter().any(|batch| batch.location.is_none()));
-                    dropped.extend(entries.map(|entry| (branch.clone(), shard, entry.id.index)));
+                    for entry in reader.entry_page(page).await? {
+                        let location = (branch.clone(), shard, entry.id.index);
+                        dropped.extend(dropped_offsets(&entry).map(|offset| (location.clone(), offset)));
+                    }
                 }
             }
             listed.insert(key.clone());
@@ -172,6 +170,14 @@ impl Horizons {
     async fn json(&self, key: &ObjectKey) -> Value {
         duramen_restore_core::show(&self.store, &key.to_string()).await.unwrap_or_default()
     }
+}
+
+fn dropped_offsets(entry: &EntryRow) -> impl Iterator<Item = u64> {
+    let batches = entry.head.body.batches().iter().zip(&entry.batches);
+    let dropped = batches.filter(|(_, batch)| batch.location.is_none());
+    dropped
+        .filter_map(|(header, batch)| batch.fate.offsets(header))
+        .flat_map(|(_, offsets)| offsets.start.get()..offsets.end.get())
 }
 
 fn items<'a>(object: &'a Value, name: &str) -> &'a [Value] {
