@@ -173,6 +173,7 @@ impl Search<'_> {
                 let options = format!("{} --replace --dry-run", as_of_just_before(first.time));
                 let command = suggested("stream restore", &self.args.topic, &options, self.to);
                 eprintln!("To plan a rollback to just before the first of them:\n  {command}");
+                eprintln!("With --revert instead of --replace, Kafka clients can keep running.");
                 let since = format!("--topic={} --since {}", self.args.topic, when::format(first.time));
                 eprintln!(
                     "To see who has consumed records from then on:\n  duramenctl group list {since}{}",

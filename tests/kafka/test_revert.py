@@ -4,7 +4,7 @@ import subprocess
 from contextlib import ExitStack
 
 import pytest
-from batches import batch, numbered
+from batches import batch, numbered, parse
 from cluster import Cluster
 from compacted import EAGER, read, wait_for_pass, write
 from java_clients import JavaConsumer
@@ -12,7 +12,7 @@ from librdkafka import GroupConsumer, new_producer
 from node import Node
 from processes import DEADLINE_SECONDS, ENVIRONMENT, CommandError, wait_for, wait_until_equal
 from python_client import PythonConsumer
-from raw import EARLIEST, LATEST, RawClient
+from raw import EARLIEST, LATEST, RawClient, fetch_request
 from store import Store
 from test_compaction import now, restore_tool
 from test_erasure import PLANTED, archiver, causes, holders, now_archived
@@ -179,6 +179,19 @@ def test_retention_keeps_the_offset_of_a_consumer_before_a_gap_valid(node, clien
     node.append(topic, ["y" * 1000])
     node.ctl("stream", "set", topic, "--retention-bytes", "500")
     assert wait_for("the trim", lambda: client.offset(topic, EARLIEST)) == 1
+
+
+def test_old_consumer_gets_no_marker_for_a_gap(node, client, topic):
+    def fetch():
+        found = client.call(**fetch_request(topic, {0: 1}) | {"version": 4}).responses[0].partitions[0]
+        return [record.offset for fetched in parse(found.records) for record in fetched]
+
+    node.append(topic, ["good"])
+    for _ in range(2):
+        revert(node, topic, now())
+        assert fetch() == []
+    node.append(topic, ["new"])
+    assert fetch() == [3]
 
 
 def test_copied_gap_is_no_record_for_counts_or_retention(node, client, topic):

@@ -123,7 +123,9 @@ pub(crate) fn check(
 }
 
 fn reused(name: &StreamRef, cause: &str) -> Error {
-    let message = format!("stream {name} {cause}, so offsets may have been reused; read again from a cursor");
+    let message = format!(
+        "stream {name} {cause}, so records may have been discarded, or offsets reused; read again from a cursor"
+    );
     Error::new(Code::UnknownStream, message)
 }
 

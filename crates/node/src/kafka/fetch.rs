@@ -10,6 +10,7 @@ mod watchlist;
 
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -155,6 +156,8 @@ pub(crate) struct FetchState {
     prefetch: PrefetchClient,
     turns: Mutex<Turns>,
     gaps: Gaps,
+    /// The consumer stays before a gap until a record follows it, instead of getting an abort marker.
+    pub(crate) waits_at_gaps: AtomicBool,
     redirects: Redirects,
     /// A request takes it out, so a request that fails or is cancelled ends it.
     pub(crate) session: Mutex<Option<Session>>,
@@ -188,6 +191,7 @@ impl Fetching {
             prefetch: self.prefetches.connect(),
             turns: Mutex::default(),
             gaps: Gaps::default(),
+            waits_at_gaps: AtomicBool::default(),
             redirects: Redirects::default(),
             session: Mutex::default(),
         }

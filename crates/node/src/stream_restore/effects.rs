@@ -108,7 +108,7 @@ impl Effects<'_> {
             !replaced.is_empty() && plan.live_layout.reverted_end() > replaced.start
         };
         if self.any(|plan| plan.spec.extension.reverted_end > plan.spec.first || replaces_gap(plan)) {
-            warnings.push("An earlier revert has left a gap, which the counts of restored and discarded records include.".to_owned());
+            warnings.push("An earlier revert has left a gap, which the counts and the offset ranges of this restore include.".to_owned());
         }
         if self.any(|plan| plan.keeps_later_trim) {
             warnings.push("Records that were trimmed since that time stay trimmed. To bring them back, untrim the stream after the revert.".to_owned());

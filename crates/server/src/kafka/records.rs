@@ -133,6 +133,8 @@ pub(super) async fn fetch(
     let max_wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or_default());
     let limits =
         FetchLimits { max_wait, min_bytes: size(request.min_bytes), max_bytes: size(request.max_bytes) };
+    // kafka-python 2.0.2 sends such requests, and passes control batches to the application.
+    client.set_waits_at_gaps(cx.version <= 4 && request.isolation_level == 0);
     let session = session_of(&request);
     let mut fetched = client
         .fetch_for_rack(

@@ -136,6 +136,11 @@ impl Client<'_> {
         Ok(fetched)
     }
 
+    /// Says whether the consumer may take a control batch for a record. If so, it gets none for a gap at the end of a partition.
+    pub fn set_waits_at_gaps(&self, waits: bool) {
+        self.session.fetches.waits_at_gaps.store(waits, Ordering::Relaxed);
+    }
+
     async fn check_after_restart(&self, positions: &Items<(FetchPosition, i32)>) -> KafkaResult<()> {
         let claims = Vec::from_iter(
             positions.iter().flatten().map(|(partition, (position, _))| (&partition.stream, position.offset)),

@@ -1,5 +1,7 @@
 //! Fills one fetch response with local records, and with the archived records that are ready.
 
+use std::sync::atomic::Ordering;
+
 use bytes::{Bytes, BytesMut};
 use duramen_state::EpochHistory;
 use duramen_types::batch::Shape;
@@ -256,7 +258,9 @@ impl<'a> Response<'a> {
 
     fn add(&mut self, position: usize, source: &Source<'_>, mut records: Records<'_>) {
         // No later record would take the consumer's position across this gap.
-        if let Some(end) = records.gap_end.filter(|end| *end >= source.limit()) {
+        if let Some(end) = records.gap_end.filter(|end| *end >= source.limit())
+            && !self.state.waits_at_gaps.load(Ordering::Relaxed)
+        {
             records.last_hidden = end.previous();
         }
         self.fetched.has_more |= source.end() < source.limit();
