@@ -138,7 +138,7 @@ pub enum StreamCommand {
         "duramenctl stream restore orders",
         "# Undelete a topic that running clients have created again",
         "duramenctl stream restore orders --keep-new",
-        "# Discard everything that was appended in the last 15 minutes, while clients keep running",
+        "# Discard the records of the last 15 minutes, while clients keep running",
         "duramenctl stream restore orders --as-of -15m --revert",
         "# Discard the same records, and reuse their offsets",
         "duramenctl stream restore orders --as-of -15m --replace",

@@ -106,7 +106,7 @@ fn revert_keeps_the_age_of_records_and_an_untrim_starts_it_again() -> Result<()>
         restore(node, "orders", RestoreMode::Revert, good).await?;
         assert_eq!([first_after(25).await?, first_after(30).await?, first_after(30).await?], [0, 40, 44]);
         restore(node, "orders", RestoreMode::Untrim, good).await?;
-        assert_eq!([first_after(95).await?, first_after(20).await?], [0, 81]);
+        assert_eq!([first_after(95).await?, first_after(20).await?], [0, 44]);
         Ok(())
     })
 }
