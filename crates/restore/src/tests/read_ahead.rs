@@ -105,7 +105,7 @@ async fn readers_share_the_read_ahead_budget() {
             let mut entries = history.entries(&slow.rows, Index::new(first)..Index::new(first + 30));
             while entries.next().await.unwrap().is_some() {}
         };
-        tokio::join!(read(1), read(31), read(61));
+        tokio::join!(read(2), read(32), read(62));
         let (total, peak) = slow.take_traffic("segments").total_and_peak();
         assert!(total == SEGMENTS && peaks.contains(&peak), "{total} requests, {peak} at once");
     }

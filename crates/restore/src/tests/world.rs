@@ -149,9 +149,9 @@ impl World {
     pub(super) fn create(&mut self, stream: &str) -> (ShardId, StreamId) {
         let stream = StreamName::parse(stream).unwrap();
         let shard = shard_of(&tenant(), &stream, SHARDS);
-        // A real log starts with an entry of Raft, so no stream has the id 0.
+        // A real log never starts with a creation, so no stream has the id 0.
         if self.states[usize::from(shard.get())].applied().is_none() {
-            self.push(usize::from(shard.get()), EntryBody::Blank, &[]);
+            self.push(usize::from(shard.get()), EntryBody::Tick, &[]);
         }
         let op = ControlOp::CreateStream { tenant: tenant(), name: stream, config: StreamConfig::default() };
         (shard, StreamId::new(self.control(shard, op).index.get()))
