@@ -29,7 +29,7 @@ def run(directory: Path, *command: str | Path, stdin: str = "") -> str:
     """Runs a command to completion, and returns its standard output."""
     result = subprocess.run(command, cwd=directory, env=ENVIRONMENT, input=stdin, capture_output=True, text=True, timeout=DEADLINE_SECONDS)
     if result.returncode != 0:
-        raise CommandError(f"exit code {result.returncode}: {result.stdout}{result.stderr}")
+        raise CommandError(f"exit code {result.returncode}: {result.stderr}{result.stdout}")
     return result.stdout
 
 

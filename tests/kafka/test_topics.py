@@ -5,7 +5,7 @@ from batches import batch
 from codes import rejected
 from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
 from node import Node
-from processes import DEADLINE_SECONDS, wait_until_equal
+from processes import DEADLINE_SECONDS, ENVIRONMENT, wait_until_equal
 from raw import EARLIEST, TOPIC_RESOURCE, RawClient
 
 
@@ -95,3 +95,12 @@ def test_log_directory_has_the_sizes_of_the_readable_batches(node, client, topic
     assert [client.sizes()[topic, index] for index in range(3)] == [0, 2 * len(small), 0]
     [found] = client.call("DescribeLogDirs", 4, topics=[]).results
     assert found.log_dir == str(node.data) and 0 < found.usable_bytes <= found.total_bytes
+
+
+def test_native_clients_wait_for_the_partitions_of_an_interrupted_creation(tmp_path, monkeypatch):
+    monkeypatch.setitem(ENVIRONMENT, "FAILPOINTS", "topics.propagate=return")
+    with Node(tmp_path) as node:
+        for topic, target in ("imported", ["imported", "--import"]), ("appended", ["appended~99"]):
+            node.ctl("topic", "create", topic, "--partitions=100")
+            node.ctl("append", *target, stdin='{"partition": 99, "value": "a"}')
+            assert len(node.ctl_json("read", topic, "--all-partitions")) == 1

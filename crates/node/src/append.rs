@@ -278,6 +278,7 @@ impl Appends {
         level: Option<Acknowledgement>,
     ) -> BoxFuture<'a, Result<(AppendTarget, Reservation)>> {
         Box::pin(async move {
+            self.catalog.check_not_pending(stream).await?;
             reject_system_stream(stream)?;
             self.catalog.check_tenant(&stream.tenant).await?;
             if !self.local.settings.auto_create_streams {

@@ -31,12 +31,13 @@ use self::producer_id::Allocation;
 use self::recent_streams::RecentStreams;
 use crate::cluster::{Cluster, StateRef};
 use crate::errors::{
-    not_proposed, reject_system_stream, rejected, rejected_in_meta, restoring, unknown_stream,
+    not_proposed, pending_partition, reject_system_stream, rejected, rejected_in_meta, restoring,
+    unknown_stream,
 };
 use crate::local::{LocalNode, Settings};
 use crate::query::compaction::compaction_status;
 use crate::query::meta::{self, HasRestorePoint, HasTenant, RestorePoints};
-use crate::query::stream::{LiveId, RestoreStart};
+use crate::query::stream::{LiveId, RestoreStart, TopicOf};
 use crate::query::topic::TopicSummary;
 use crate::query::{ShardQuery, StreamQuery};
 use crate::shard_map::ShardRef;
@@ -420,8 +421,21 @@ impl Catalog {
             return Ok((state, found));
         }
         self.check_tenant(&stream.tenant).await?;
+        self.check_not_pending(stream).await?;
         // If a restore is bringing the stream back, the client should retry.
         Err(state.query(stream, RestoreStart).map_or_else(|| unknown_stream(stream), |_| restoring(stream)))
+    }
+
+    /// Fails with a retriable error if a missing stream is a partition of a live topic. An election can interrupt the creation of the
+    /// partitions, which then continues in the background.
+    pub(crate) async fn check_not_pending(&self, stream: &StreamRef) -> Result<()> {
+        let Some((name, index)) = stream.name.as_partition() else { return Ok(()) };
+        let topic = StreamRef { tenant: stream.tenant.clone(), name };
+        let state = Box::pin(self.cluster.states().latest_of(&topic)).await?;
+        match state.query(&topic, TopicOf) {
+            Some(found) if index < found.config.partitions => Err(pending_partition(stream)),
+            _ => Ok(()),
+        }
     }
 
     /// Whether the stream exists, or did a moment ago.

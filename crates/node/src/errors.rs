@@ -210,3 +210,8 @@ pub fn restoring(stream: &StreamRef) -> Error {
     )
     .with_more(More { retry_after: Some(RESTORE_RETRY_DELAY), ..More::default() })
 }
+
+pub(crate) fn pending_partition(stream: &StreamRef) -> Error {
+    Error::new(Code::Unavailable, format!("partition {stream} is still being created; try again"))
+        .with_more(More { retry_after: Some(RESTORE_RETRY_DELAY), ..More::default() })
+}

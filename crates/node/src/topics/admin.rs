@@ -282,7 +282,9 @@ impl Topics {
 
     /// The change is committed, so a failure here must not fail the request. The shard's leader retries.
     async fn propagate(&self, name: &StreamRef) {
-        if let Err(error) = reconcile(&self.directory, name).await {
+        if duramen_failpoint::applies("topics.propagate")
+            && let Err(error) = reconcile(&self.directory, name).await
+        {
             tracing::warn!(topic = %name, %error, "failed to update the partitions of a topic; retrying in the background");
         }
     }
