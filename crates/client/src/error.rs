@@ -236,11 +236,12 @@ impl Error {
             | Code::PermissionDenied
             | Code::FailedPrecondition
             | Code::OutOfRange
-            | Code::Unimplemented
             | Code::DataLoss
             | Code::Unauthenticated => {
                 Self::Protocol { call, reason, may_have_had_effect: effect != Effect::None }
             }
+            // The node is too old for the call, so it has not run it.
+            Code::Unimplemented => Self::Protocol { call, reason, may_have_had_effect: false },
         }
     }
 
