@@ -14,6 +14,7 @@ from processes import run
 from raw import LATEST, RawClient
 from store import LATENCY_SECONDS, Store
 from test_compaction import now
+from transactional import RawProducer, wait_for_markers
 
 LARGE_MIB = int(os.environ.get("DURAMEN_RESTORED_MIB", 20 << 10))
 SETTINGS = {
@@ -44,13 +45,23 @@ def measure(store, node, client, topic, mode):
     """Returns how long writers were blocked, how long the command took, and by how much the archive grew."""
     good = now()
     client.produce(topic, batch(["bad"]))
-    if mode == "undelete":
+    command = ["stream", "restore", topic]
+    if mode == "tenant":
+        command = ["tenant", "restore", "default", "--prefix", topic, "--deleted-since", good]
+    elif mode != "undelete":
+        command += [*(f"--{option}" for option in mode.split()), "--as-of", good, "--yes"]
+    if "linked" in mode:
+        RawProducer(client, topic).write(topic, "bad").write(f"linked-{topic}", "bad").commit()
+        wait_for_markers(node)
+    elif "cursors" in mode:
+        client.commit(topic, topic, client.offset(topic, LATEST))
+    elif mode in ("undelete", "tenant"):
         client.delete(topic)
     elif mode == "untrim":
         client.trim(topic, client.offset(topic, LATEST))
     before = stored_bytes(store, node)
     start = time.monotonic()
-    [done] = node.ctl_json("stream", "restore", topic, *([] if mode == "undelete" else [f"--{mode}", "--as-of", good, "--yes"]))
+    [done] = node.ctl_json(*command)
     took = time.monotonic() - start
     blocked = datetime.fromisoformat(done["ended"]) - datetime.fromisoformat(done["started"])
     return blocked.total_seconds(), took, stored_bytes(store, node) - before
@@ -60,9 +71,10 @@ def measure(store, node, client, topic, mode):
 def test_blocked_time(system, topic, partitions, mebibytes):
     store, node, client = system
     client.create(topic, partitions)
+    client.create(f"linked-{topic}")
     for number in range(mebibytes):
         client.produce(topic, MEBIBYTE, number % partitions)
-    for mode in "undelete", "untrim", "replace", "revert":
+    for mode in "undelete", "untrim", "replace", "revert", "tenant", "replace restore-cursors", "replace linked":
         blocked, took, grown = zip(*(measure(store, node, client, topic, mode) for _ in range(3)), strict=True)
         print(
             f"{mebibytes} MiB in {partitions} partitions, {mode}: blocked {statistics.median(blocked):.2f} s (at most {max(blocked):.2f}), "
