@@ -12,14 +12,15 @@ use crate::catalog::{PAGE_SIZE, all_pages, time_json};
 use crate::connection::Connection;
 use crate::error::CommandError;
 use crate::output;
-use crate::restore::{records, records_of, restore_json, settings};
+use crate::restore::{Counts, restore_json, settings};
 
 pub async fn show(client: &Client, stream: &StreamName, to: &Connection) -> Result<(), CommandError> {
     let (mut events, since) =
         all_events(async |page| client.stream_history(stream, PAGE_SIZE, page.as_deref()).await).await?;
     events.reverse();
+    let counts = &Counts::look_up(client, events.iter().filter_map(|event| event.restore.as_ref()), to).await;
     if to.as_json {
-        return print_json(&events);
+        return print_json(&events, counts);
     }
     // A purge of a topic has one event for each partition.
     let changes = events.chunk_by(|one, next| one.kind == next.kind && one.just_before == next.just_before);
@@ -29,29 +30,29 @@ pub async fn show(client: &Client, stream: &StreamName, to: &Connection) -> Resu
         let can_undo =
             !matches!(event.kind, Some(StreamEventKind::Created | StreamEventKind::RestoreCancelled));
         let before = if can_undo { when::format(event.just_before) } else { "-".to_owned() };
-        vec![when::format(event.time), kind, before, summary(stream, events)]
+        vec![when::format(event.time), kind, before, summary(stream, events, counts)]
     };
     print_table(&["time", "event", "just before", "details"], changes.map(row).collect(), since)
 }
 
 /// Describes the events of one change, which may concern several partitions.
-fn summary(stream: &StreamName, events: &[StreamEvent]) -> String {
+fn summary(stream: &StreamName, events: &[StreamEvent], counts: &Counts) -> String {
     match events {
-        [only] if only.stream == stream.as_str() => details(only),
-        [only] => format!("{} in {}", details(only), output::visible(&only.stream)),
+        [only] if only.stream == stream.as_str() => details(only, counts),
+        [only] => format!("{} in {}", details(only, counts), output::visible(&only.stream)),
         _ => {
             let partitions: BTreeSet<_> = events.iter().map(|event| &event.stream).collect();
             format!(
                 "{} in {}",
-                counted(events.iter().map(removed_records).sum::<u64>(), "record"),
+                counted(events.iter().map(removed_offsets).sum::<u64>(), "offset"),
                 counted(partitions.len() as u64, "partition")
             )
         }
     }
 }
 
-/// The number of records that a trim or a deletion has removed.
-fn removed_records(event: &StreamEvent) -> u64 {
+/// The number of offsets that a trim or a deletion has removed. The history doesn't know which of them were in gaps.
+fn removed_offsets(event: &StreamEvent) -> u64 {
     let Range { start, end } = event.offsets;
     event.trimmed_from.map_or(end.since(start), |from| start.since(from))
 }
@@ -61,12 +62,12 @@ pub async fn list_deleted(client: &Client, prefix: &str, to: &Connection) -> Res
         all_events(async |page| client.list_deleted_streams(prefix, PAGE_SIZE, page.as_deref()).await)
             .await?;
     let row = |event: &StreamEvent| {
-        vec![output::visible(&event.stream), removed_records(event).to_string(), when::format(event.time)]
+        vec![output::visible(&event.stream), removed_offsets(event).to_string(), when::format(event.time)]
     };
     if to.as_json {
-        return print_json(&events);
+        return print_json(&events, &Counts::default());
     }
-    print_table(&["stream", "records", "deleted"], events.iter().map(row).collect(), since)
+    print_table(&["stream", "offsets", "deleted"], events.iter().map(row).collect(), since)
 }
 
 /// Returns the events of all pages, and the time since which they are complete.
@@ -82,8 +83,8 @@ async fn all_events(
     Ok((all_pages(page).await?, since.get()))
 }
 
-fn print_json(events: &[StreamEvent]) -> Result<(), CommandError> {
-    events.iter().try_for_each(|event| output::json(&event_json(event)))
+fn print_json(events: &[StreamEvent], counts: &Counts) -> Result<(), CommandError> {
+    events.iter().try_for_each(|event| output::json(&event_json(event, counts)))
 }
 
 fn print_table(headings: &[&str], rows: Vec<Vec<String>>, since: HybridTime) -> Result<(), CommandError> {
@@ -92,22 +93,22 @@ fn print_table(headings: &[&str], rows: Vec<Vec<String>>, since: HybridTime) -> 
     Ok(())
 }
 
-fn details(event: &StreamEvent) -> String {
+fn details(event: &StreamEvent, counts: &Counts) -> String {
     match (&event.config, event.trimmed_from, &event.restore) {
         (Some(config), ..) => settings(config),
-        (_, Some(from), _) => records(&(from..event.offsets.start)),
+        (_, Some(from), _) => format!("offsets {from} to {}", event.offsets.start.get().saturating_sub(1)),
         (.., Some(restore)) => format!(
             "{} of {} as of {}: {}",
             restore.mode,
             restore.source,
             when::format(restore.as_of),
-            records_of(restore, &restore.offsets)
+            counts.describe(restore)
         ),
-        _ => counted(removed_records(event), "record"),
+        _ => counted(removed_offsets(event), "offset"),
     }
 }
 
-fn event_json(event: &StreamEvent) -> Value {
+fn event_json(event: &StreamEvent, counts: &Counts) -> Value {
     json!({
         "stream": event.stream,
         "id": event.id,
@@ -118,6 +119,6 @@ fn event_json(event: &StreamEvent) -> Value {
         "tail": event.offsets.end,
         "trimmed_from": event.trimmed_from,
         "config": event.config,
-        "restore": event.restore.as_ref().map(restore_json),
+        "restore": event.restore.as_ref().map(|restore| restore_json(restore, counts)),
     })
 }

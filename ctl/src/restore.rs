@@ -1,5 +1,6 @@
 //! `stream restore` and `tenant restore`.
 
+mod counts;
 mod print;
 mod progress;
 
@@ -8,7 +9,9 @@ use duramen_client::{
 };
 use duramen_types::{HybridTime, RestoreMode, RestoreState, StreamName, counted};
 
-pub use self::print::{records, records_of, restore_json, settings};
+pub use self::counts::Counts;
+use self::counts::discarded;
+pub use self::print::{restore_json, settings};
 use self::progress::Progress;
 use crate::catalog::{PAGE_SIZE, all_pages, suggested};
 use crate::cli::{RestoreArgs, StreamRestoreArgs, TenantRestoreArgs};
@@ -24,7 +27,8 @@ pub async fn stream(client: &Client, args: &StreamRestoreArgs, to: &Connection) 
         let list = all_pages(async |page: Option<String>| {
             client.list_stream_restores(PAGE_SIZE, page.as_deref()).await
         });
-        return print::list(&request(to, false, list).await?, to.as_json);
+        let running = request(to, false, list).await?;
+        return print::list(&running, &Counts::look_up(client, &running, to).await, to.as_json);
     };
     let restore = match (args.status, args.cancel) {
         (true, _) => request(to, false, client.stream_restore(stream, None)).await,
@@ -32,10 +36,8 @@ pub async fn stream(client: &Client, args: &StreamRestoreArgs, to: &Connection) 
         _ => return start(client, stream, args, to).await,
     };
     let advice = "list the running restores with `duramenctl stream restore --status`; a copy is listed under its new name";
-    print::status(
-        &restore.map_err(|error| error.with_advice_for(ErrorCode::UnknownStream, advice))?,
-        to.as_json,
-    )
+    let restore = restore.map_err(|error| error.with_advice_for(ErrorCode::UnknownStream, advice))?;
+    print::status(&restore, &Counts::look_up(client, [&restore], to).await, to.as_json)
 }
 
 async fn start(client: &Client, stream: &StreamName, args: &StreamRestoreArgs, to: &Connection) -> Result {
@@ -64,7 +66,7 @@ async fn start(client: &Client, stream: &StreamName, args: &StreamRestoreArgs, t
     };
     let mut plan = send(&options).await?;
     if !to.as_json {
-        print::plan(&plan)?;
+        print::plan(&plan, &Counts::of_plan(client, &plan, to).await)?;
     }
     if !args.common.dry_run {
         if plan.restore.state == RestoreState::Planned {
@@ -72,17 +74,17 @@ async fn start(client: &Client, stream: &StreamName, args: &StreamRestoreArgs, t
                 "restore",
                 &format!(
                     "Roll stream {stream} back and discard {}{}?",
-                    records_of(&plan.restore, &plan.restore.discarded),
+                    discarded(&plan.restore),
                     if print::is_linked(&plan) { ", with the linked topics and groups" } else { "" }
                 ),
             )?;
-            let discarded = send(&options).await?.restore.discarded;
-            if discarded != plan.restore.discarded {
+            let latest = send(&options).await?.restore;
+            if latest.discarded != plan.restore.discarded {
                 confirm(
                     "restore",
                     &format!(
                         "The stream has changed meanwhile. Discard {}, and any further ones?",
-                        records_of(&plan.restore, &discarded)
+                        discarded(&latest)
                     ),
                 )?;
             }
@@ -93,7 +95,7 @@ async fn start(client: &Client, stream: &StreamName, args: &StreamRestoreArgs, t
             wait(client, [&mut plan.restore].into_iter().chain(&mut plan.rescued).collect(), to).await?;
         }
     }
-    print::outcome(&plan, &args.common, to)?;
+    print::outcome(&plan, &Counts::of_plan(client, &plan, to).await, &args.common, to)?;
     [&plan.restore].into_iter().chain(&plan.rescued).try_for_each(|restore| check_state(restore, to))
 }
 
@@ -135,7 +137,7 @@ pub async fn tenant(client: &Client, args: &TenantRestoreArgs, to: &Connection) 
     if !args.common.dry_run && !all.restores.is_empty() {
         if must_confirm {
             if !to.as_json {
-                print::tenant(&all, false)?;
+                print::tenant(&all, &Counts::look_up(client, &all.restores, to).await, false)?;
             }
             confirm("restore", &format!("Undelete {}?", counted(all.restores.len() as u64, "stream")))?;
             options.dry_run = false;
@@ -145,7 +147,7 @@ pub async fn tenant(client: &Client, args: &TenantRestoreArgs, to: &Connection) 
             wait(client, all.restores.iter_mut().collect(), to).await?;
         }
     }
-    print::tenant(&all, to.as_json)?;
+    print::tenant(&all, &Counts::look_up(client, &all.restores, to).await, to.as_json)?;
     if args.common.dry_run && !to.as_json {
         output::line(print::DRY_RUN_NOTICE)?;
     }

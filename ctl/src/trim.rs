@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use duramen_client::{Client, CursorInfo, SearchOptions};
-use duramen_types::{Clock as _, HybridTime, Offset, StreamName, SystemClock, counted};
+use duramen_types::{Clock as _, Gaps, HybridTime, Offset, StreamName, SystemClock, counted};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::json;
 
@@ -21,14 +21,16 @@ const CONCURRENT_PARTITIONS: usize = 16;
 
 pub async fn run(client: &Client, args: &TrimArgs, to: &Connection) -> Result<(), CommandError> {
     let statuses = try_describe_compaction(client, &args.stream, to).await;
+    let gaps = Vec::from_iter(statuses.into_iter().map(|status| status.reverted));
     match args.to {
-        Some(offset) if !args.all_partitions => trim(client, &args.stream, offset, to).await?,
-        _ => trim_topic(client, args, to).await?,
+        Some(offset) if !args.all_partitions => trim(client, &args.stream, offset, &gaps, to).await,
+        _ => trim_topic(client, args, &gaps, to).await,
     }
-    if statuses.iter().any(|status| status.reverted_offsets > 0) {
-        eprintln!("note: the counts may include offsets that a revert has left empty");
-    }
-    Ok(())
+}
+
+/// The number of `offsets` of a partition that are outside its gaps.
+fn count_records(gaps: &[Gaps], index: u32, offsets: Range<Offset>) -> u64 {
+    gaps.get(index as usize).cloned().unwrap_or_default().count_outside(offsets)
 }
 
 /// The offsets to delete in each partition that has any.
@@ -59,7 +61,12 @@ async fn plan(client: &Client, args: &TrimArgs) -> Result<Vec<(u32, Range<Offset
     Ok(plan)
 }
 
-async fn trim_topic(client: &Client, args: &TrimArgs, to: &Connection) -> Result<(), CommandError> {
+async fn trim_topic(
+    client: &Client,
+    args: &TrimArgs,
+    gaps: &[Gaps],
+    to: &Connection,
+) -> Result<(), CommandError> {
     let topic = &args.stream;
     let plan = plan(client, args).await?;
     let trim = async |(index, offsets): &(u32, Range<Offset>)| {
@@ -77,24 +84,26 @@ async fn trim_topic(client: &Client, args: &TrimArgs, to: &Connection) -> Result
         }
     })?;
     let mut missed = BTreeMap::<&str, u64>::new();
-    for ((_, offsets), (_, cursors)) in plan.iter().zip(&results) {
-        cursors
-            .iter()
-            .for_each(|cursor| *missed.entry(&cursor.name).or_default() += offsets.end.since(cursor.offset));
+    for ((index, offsets), (_, cursors)) in plan.iter().zip(&results) {
+        for cursor in cursors {
+            *missed.entry(&cursor.name).or_default() +=
+                count_records(gaps, *index, cursor.offset..offsets.end);
+        }
     }
-    report(args, &plan, results.iter().filter_map(|(time, _)| *time).min(), &missed, to)
+    report(args, &plan, gaps, results.iter().filter_map(|(time, _)| *time).min(), &missed, to)
 }
 
 /// `time` is that of the first trim, and `missed` has the number of unread records for each cursor.
 fn report(
     args: &TrimArgs,
     plan: &[(u32, Range<Offset>)],
+    gaps: &[Gaps],
     time: Option<HybridTime>,
     missed: &BTreeMap<&str, u64>,
     to: &Connection,
 ) -> Result<(), CommandError> {
     let topic = &args.stream;
-    let records: u64 = plan.iter().map(|(_, offsets)| offsets.end.since(offsets.start)).sum();
+    let records: u64 = plan.iter().map(|(index, offsets)| count_records(gaps, *index, offsets.clone())).sum();
     if to.as_json {
         let partitions = plan
             .iter()
@@ -130,6 +139,7 @@ async fn trim(
     client: &Client,
     stream: &StreamName,
     offset: Offset,
+    gaps: &[Gaps],
     to: &Connection,
 ) -> Result<(), CommandError> {
     let before = try_describe(client, stream, to).await;
@@ -145,20 +155,21 @@ async fn trim(
         }
         return output::json(&with_time(trimmed, time));
     }
-    let count = before.map(|before| first.since(before.streams[0].first_readable));
-    if count == Some(0) {
+    let trimmed = before.map(|before| before.streams[0].first_readable..first);
+    if trimmed.as_ref().is_some_and(Range::is_empty) {
         return output::line(&format!(
             "nothing to trim: the first readable offset of {stream} is already {first}"
         ));
     }
     for cursor in &passed {
         let name = output::visible(&cursor.name);
-        let missed = counted(first.since(cursor.offset), "record");
+        let missed = counted(count_records(gaps, 0, cursor.offset..first), "record");
         eprintln!(
             "warning: cursor {name} is at offset {}, so its consumer will miss {missed}",
             cursor.offset
         );
     }
+    let count = trimmed.map(|offsets| count_records(gaps, 0, offsets));
     let records = count.map_or_else(|| "the records".to_owned(), |count| counted(count, "record"));
     let restored = stream.as_partition().map_or_else(|| stream.clone(), |(topic, _)| topic);
     let limit = count.map(|count| format!(" --limit {count}")).unwrap_or_default();

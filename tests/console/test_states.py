@@ -147,7 +147,7 @@ def test_demo_leaves_a_node_with_mistakes_to_undo(console, tmp_path):
         console.review("demo")
         console.follow("ci", "Restore to this time…")
         console.enter("To confirm", "ci")
-        console.shows("The restore has finished", "386 of 386 records")
+        console.shows("The restore has finished", "386 of 386 offsets")
         console.visit("stream?name=shop-orders")
         expect(console.page.locator(".activity .busy").nth(20)).to_be_visible()
         console.review("demo-topic")

@@ -1,7 +1,9 @@
 """Reverts under running clients, and the features that read the pieces of a restored topic."""
 
+import json
 import subprocess
 from contextlib import ExitStack
+from urllib.request import urlopen
 
 import pytest
 from batches import batch, numbered, parse
@@ -9,7 +11,8 @@ from cluster import Cluster
 from compacted import EAGER, read, wait_for_pass, write
 from java_clients import JavaConsumer
 from librdkafka import GroupConsumer, new_producer
-from node import Node
+from node import CLIENT_PORT, Node
+from placed import PlacedCluster
 from processes import DEADLINE_SECONDS, ENVIRONMENT, CommandError, wait_for, wait_until_equal
 from python_client import PythonConsumer
 from raw import EARLIEST, LATEST, RawClient, fetch_request
@@ -209,6 +212,60 @@ def test_copied_gap_is_no_record_for_counts_or_retention(node, client, topic):
     assert read_committed(node, copy) == ["y" * 1000]
 
 
+@pytest.fixture
+def alone(tmp_path):
+    """A node whose metrics have room for the test's cursor."""
+    with Node(tmp_path) as node, RawClient(node.kafka) as client:
+        yield node, client
+
+
+@pytest.mark.parametrize(("partitions", "is_copied"), [(1, False), (1, True), (3, False)])
+def test_counts_omit_gaps(alone, topic, group, partitions, is_copied):
+    node, client = alone
+
+    def append(*values):
+        for index in range(partitions):
+            client.produce(topic, batch(values), index)
+        return now()
+
+    def counts(*options):
+        [found] = node.ctl_json("stream", "restore", topic, *options)
+        return found["records"] / partitions, found["discarded_records"] / partitions
+
+    client.create(topic, partitions)
+    first, good, _ = append("a"), append("b"), append(*["bad"] * 50)
+    revert(node, topic, good)
+    last = append("c", "d")
+    if is_copied:
+        assert counts("--replace", "--as-of", last, "--rate=1GiB", "--yes") == (4, 0)
+        last = now()
+    assert counts("--replace", "--as-of", first, "--dry-run") == (1, 3)
+    append("bad")
+    assert counts("--revert", "--as-of", last, "--yes") == counts("--status") == (4, 1)
+    records = 4 * partitions
+    assert node.ctl_json("stream", "history", topic)[-1]["restore"]["records"] == records
+    search = f"http://{node.host}:{CLIENT_PORT}/v1/tenants/default/topics/{topic}/search?contains=a"
+    with urlopen(search, timeout=DEADLINE_SECONDS) as response:
+        assert json.load(response)["total_records"] == records
+    assert node.ctl_json("stream", "trim", topic, "--all-partitions", "--before=now", "--dry-run")[0]["records"] == records
+    client.commit(group, topic, 0)
+    assert node.ctl_json("group", "list", "--topic", topic)[0]["lag_records"] == 4
+    wait_until_equal(lambda: node.metric("duramen_cursor_lag_records", cursor=group), [4])
+    client.delete(topic)
+    assert [found["records"] for found in node.ctl_json("tenant", "restore", "default", "--prefix", topic, "--dry-run")] == [records]
+
+
+def test_keep_new_reports_the_tail_after_a_gap_in_the_new_stream(node, client, topic):
+    node.append(topic, ["a", "b", "c"])
+    client.delete(topic)
+    node.append(topic, ["d", "e"])
+    good = now()
+    node.append(topic, ["bad"])
+    revert(node, topic, good)
+    node.append(topic, ["f"])
+    assert node.ctl_json("stream", "restore", topic, "--keep-new")[0]["tail"] == client.offset(topic, LATEST) == 6
+
+
 def test_pieces_are_read_remotely_and_after_a_cluster_restore(tmp_path, topic, monkeypatch):
     monkeypatch.setitem(ENVIRONMENT, "FAILPOINTS", "shards.remote=return;transactions.small=return")
     with Cluster(tmp_path, {}) as cluster, RawClient(cluster.kafka) as client:
@@ -235,10 +292,36 @@ def test_pieces_are_read_remotely_and_after_a_cluster_restore(tmp_path, topic, m
         restore_tool(node, "drill", "--scratch=drill", "--target-name", "reverted")
 
 
+@pytest.mark.slow
+def test_reverted_topic_moves_to_new_nodes_and_is_reverted_again(tmp_path, topic):
+    with Store() as store, PlacedCluster(tmp_path, {"archive.url": store.url}) as cluster, RawClient(cluster.kafka) as client:
+        cluster.start(cluster.nodes[:3])
+        client.create(topic, len(PARTITIONS))
+
+        def append(value):
+            for index in PARTITIONS:
+                client.produce(topic, batch([value]), index)
+            return now()
+
+        good, _ = append("first"), append("bad")
+        revert(cluster.nodes[0], topic, good)
+        cluster.start(cluster.nodes[3:])
+        wait_for("the moves", lambda: cluster.shard_counts() == [4] * 6, 5 * DEADLINE_SECONDS)
+        cluster.settle()
+        good, _ = append("second"), append("bad")
+        assert revert(cluster.nodes[5], topic, good).items() >= {"instant": True, "records": 200, "discarded_records": 100}.items()
+        append("third")
+        assert [fetch_committed(client, topic, index) for index in PARTITIONS] == [["first", "second", "third"]] * len(PARTITIONS)
+        for node in cluster.nodes:
+            values = node.ctl("read", topic, "--all-partitions", "--format", "value").split()
+            assert sorted(values) == sorted(["first", "second", "third"] * len(PARTITIONS))
+
+
 def test_reverted_records_are_erased_and_the_piece_stays(tmp_path, topic):
     with Node(tmp_path) as node, RawClient(node.kafka) as client:
         node.ctl("stream", "create", topic, "--compression", "none")
-        client.produce(topic, batch(["kept"]))
+        kept = "kept" * 2000
+        client.produce(topic, batch([kept]))
         good = now()
         client.produce(topic, batch([PLANTED]))
         revert(node, topic, good)
@@ -249,7 +332,9 @@ def test_reverted_records_are_erased_and_the_piece_stays(tmp_path, topic):
         archiver(node, 1, "expire", "--delete")
         assert causes(node, before) == set()
         assert "archive" not in holders(tmp_path)
-        assert values_of(restore_tool(node, "export", "--latest", topic)) == ["kept"]
+        # The rewritten piece has the stream's setting, so it is not compressed.
+        assert any(kept.encode() in path.read_bytes() for path in tmp_path.glob("archive/**/merged/*"))
+        assert values_of(restore_tool(node, "export", "--latest", topic)) == [kept]
         restore_tool(node, "verify", "--full")
 
 

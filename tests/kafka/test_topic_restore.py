@@ -178,7 +178,7 @@ def test_history_covers_every_partition(node, client, topic):
     values = fill(client, topic, "kept", 3)
     for partition in reversed(range(PARTITIONS)):
         client.trim(topic, 3, partition)
-    assert "12 records in 4 partitions" in node.ctl("stream", "history", topic)
+    assert "12 offsets in 4 partitions" in node.ctl("stream", "history", topic)
     [before] = {event["just_before"] for event in node.ctl_json("stream", "history", topic) if event["kind"] == "trimmed"}
     # The console's "Previous event" goes to this time.
     timeline = json.loads(node.admin(f"/v1/tenants/default/timeline?stream={topic}"))["events"]

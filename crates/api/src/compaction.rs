@@ -27,4 +27,6 @@ pub struct PartitionCompaction {
     pub error: Option<String>,
     /// The number of readable offsets that are in the gaps of reverts.
     pub reverted_offsets: u64,
+    /// The first offset of each gap and the offset after it, even if the gap is trimmed.
+    pub reverted_ranges: Vec<[u64; 2]>,
 }

@@ -104,7 +104,7 @@ pub struct StreamRestore {
     /// the totals of all partitions.
     pub partitions: u32,
     pub bytes: u64,
-    /// The offsets of the replaced stream that are discarded.
+    /// The offsets of the replaced stream that are discarded. Its length is the number of records, so gaps of reverts shorten it.
     pub discarded: Range<Offset>,
     pub rate: Option<NonZeroU64>,
     pub config: StreamConfig,
@@ -140,6 +140,8 @@ pub struct TopicRestorePlan {
     /// Each change with the number of its partition.
     pub partition_cursors: Vec<(u32, CursorChange)>,
     pub kept_records: u64,
+    /// How many of a single partition's restored offsets are in the gaps of earlier reverts. The totals of a topic omit them already.
+    pub reverted_offsets: u64,
     /// No restored record is copied.
     pub instant: bool,
     /// The other topics and the groups that are rolled back too.
@@ -155,6 +157,7 @@ impl From<RestorePlan> for TopicRestorePlan {
             plan,
             partition_cursors,
             kept_records: 0,
+            reverted_offsets: 0,
             instant: false,
             linked_topics: Vec::new(),
             linked_groups: Vec::new(),

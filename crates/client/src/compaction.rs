@@ -1,7 +1,7 @@
 //! The compaction status of a topic.
 
 use duramen_proto::v1;
-use duramen_types::{HybridTime, Offset, StreamName};
+use duramen_types::{Gaps, HybridTime, Offset, StreamName};
 
 use crate::retry::Effect;
 use crate::{Client, Error};
@@ -28,6 +28,8 @@ pub struct PartitionCompaction {
     pub error: Option<String>,
     /// The number of readable offsets that are in the gaps of reverts.
     pub reverted_offsets: u64,
+    /// Those gaps, even if they are trimmed.
+    pub reverted: Gaps,
 }
 
 impl Client {
@@ -57,6 +59,11 @@ impl Client {
             postponed_until: status.postponed_until.map(HybridTime::from_micros),
             error: status.error,
             reverted_offsets: status.reverted_offsets,
+            reverted: status
+                .reverted_ranges
+                .iter()
+                .map(|gap| Offset::new(gap.start)..Offset::new(gap.end))
+                .collect(),
         });
         Ok(partitions.collect())
     }

@@ -85,6 +85,8 @@ pub struct StreamRestore {
     /// The size of the batches. It is an estimate until the restore has finished.
     pub bytes: u64,
     /// The offsets of the replaced stream that are discarded. They stay readable as of [`started`](Self::started).
+    ///
+    /// The length is the number of records. If a revert has left a gap between them, read from the start of the range to the tail.
     pub discarded: Range<Offset>,
     /// The maximum number of bytes copied per second.
     pub rate: Option<u64>,
@@ -130,6 +132,8 @@ pub struct RestorePlan {
     pub linked_groups: Vec<String>,
     /// The number of [new records](RestoreOptions::keep_new) when the restore was planned. The restore's offsets include them.
     pub kept_records: u64,
+    /// How many of a single partition's restored offsets are in the gaps of earlier reverts. The totals of a topic omit them already.
+    pub reverted_offsets: u64,
     /// The partitioner for those records.
     pub partitioner: Option<Partitioner>,
     /// Consequences that a person should know about.
@@ -330,6 +334,7 @@ impl RestorePlan {
                 .filter_map(|item| Some(cursor(item.partition, item.change?)))
                 .collect(),
             kept_records: topic.kept_records,
+            reverted_offsets: topic.reverted_offsets,
             instant: topic.instant,
             revert: topic.revert,
             linked_topics: topic.linked_topics,

@@ -124,8 +124,8 @@ impl Gauges {
     fn cursor_lag(&self, id: &CursorId) -> Option<u64> {
         let stream = StreamRef { tenant: id.tenant.clone(), name: id.stream.clone() };
         let state = self.local.shards.serving(self.local.shards.id_of_stream(&stream))?.local_state();
-        let found = state.stream(state.stream_id(&stream.tenant, &stream.name)?)?;
-        found.cursors.get(&id.cursor).map(|cursor| found.next.since(cursor.offset))
+        let (stream, found) = state.find(&stream.tenant, &stream.name)?;
+        found.cursors.get(&id.cursor).map(|cursor| state.layout(stream).count(cursor.offset..found.next))
     }
 }
 

@@ -211,7 +211,7 @@ impl ReadSession {
         let layout = self.source.layout();
         layout
             .gaps_end()
-            .max(layout.reverted_end())
+            .max(layout.reverted().end())
             .max(layout.aborted().map_or(Offset::ZERO, |aborted| aborted.end()))
     }
 

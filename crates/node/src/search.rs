@@ -99,7 +99,7 @@ impl Searches {
         };
         let result = scan.fill(&mut page.records, request.limit, &mut throttle).await;
         page.total_records = token.total_records;
-        page.searched_records = token.total_records.saturating_sub(scan.merge.remaining_records());
+        page.searched_records = token.total_records.saturating_sub(scan.remaining_records());
         // An unchanged token still finds this scan after a load balancer has tried the other nodes.
         let has_moved = scan.is_under_way() || !page.records.is_empty();
         let next = scan
@@ -157,7 +157,7 @@ impl Searches {
         }
         let images = token::images(&spans);
         let scan = Scan::new(self, &request.topic, spans, bounds.start, filter);
-        let total_records = scan.merge.remaining_records();
+        let total_records = scan.remaining_records();
         Ok((
             PageToken {
                 position: bounds.start,

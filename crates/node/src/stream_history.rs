@@ -327,6 +327,7 @@ fn describe_event(event: &Event) -> StreamEvent {
 pub(crate) fn describe_job(id: StreamId, job: &Restore, position: Offset) -> StreamRestore {
     let planned = describe_spec(&job.spec, job.live_first..job.live_tail);
     let is_copied = job.spec.topic.as_ref().is_some_and(|topic| topic.decided.is_some());
+    let position = if planned.partitions > 1 { without_gaps(&job.spec, position) } else { position };
     StreamRestore {
         id: Some(id),
         state: if job.error.is_some() { RestoreState::Stalled } else { RestoreState::Running },
@@ -350,7 +351,11 @@ pub(crate) fn replaced_offsets(spec: &RestoreSpec, live: Range<Offset>) -> Range
 /// Describes a restore that has not begun, given the offsets of the stream that it would replace.
 pub(crate) fn describe_spec(spec: &RestoreSpec, live: Range<Offset>) -> StreamRestore {
     let others = decided(spec);
-    let mut discarded = replaced_offsets(spec, live);
+    let replaced = replaced_offsets(spec, live);
+    let mut discarded =
+        replaced.start..replaced.start.plus(spec.extension.live_reverted.count_outside(replaced));
+    let partitions = spec.topic.as_ref().filter(|topic| topic.parent.is_none()).map_or(1, |topic| topic.jobs);
+    let end = if partitions > 1 { without_gaps(spec, spec.end) } else { spec.end };
     let kept =
         if spec.extension.keep_new.is_some() { std::mem::take(&mut discarded) } else { Range::default() };
     StreamRestore {
@@ -360,8 +365,8 @@ pub(crate) fn describe_spec(spec: &RestoreSpec, live: Range<Offset>) -> StreamRe
         mode: spec.requested_mode(),
         state: RestoreState::Planned,
         as_of: spec.as_of,
-        offsets: spec.first..spec.end.plus(kept.end.since(kept.start)).plus(others.records),
-        partitions: spec.topic.as_ref().filter(|topic| topic.parent.is_none()).map_or(1, |topic| topic.jobs),
+        offsets: spec.first..end.plus(kept.end.since(kept.start)).plus(others.records),
+        partitions,
         position: spec.first,
         bytes: spec.bytes.saturating_add(others.bytes),
         discarded: discarded.start..discarded.end.plus(others.discarded),
@@ -372,6 +377,18 @@ pub(crate) fn describe_spec(spec: &RestoreSpec, live: Range<Offset>) -> StreamRe
         error: None,
         fencing_token: None,
     }
+}
+
+/// Turns the offsets of a partition's restore into its share of the topic's totals.
+pub(crate) fn as_totals(spec: &RestoreSpec, mut restore: StreamRestore) -> StreamRestore {
+    restore.offsets.end = without_gaps(spec, restore.offsets.end);
+    restore.position = without_gaps(spec, restore.position);
+    restore
+}
+
+/// Where an offset would be if earlier reverts had left no gaps between the restored records.
+fn without_gaps(spec: &RestoreSpec, offset: Offset) -> Offset {
+    Offset::new(offset.get() - spec.extension.reverted.count_within(spec.first..offset.min(spec.end)))
 }
 
 /// The journal has only the numbers of partition 0 for a cancelled restore of a topic, so it reports that nothing was restored.

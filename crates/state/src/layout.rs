@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use duramen_types::transaction::Aborted;
-use duramen_types::{Index, Offset, Piece, RestoreSpec, StreamId};
+use duramen_types::{Gaps, Index, Offset, Piece, RestoreSpec, StreamId};
 
 /// The pieces that a restore has given to a stream, followed by its own batches. Its image replaces both, up to the image's end.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -16,7 +16,7 @@ pub struct Layout {
     pub(crate) image: Option<Piece>,
     pub(crate) pieces: Option<Arc<[Piece]>>,
     pub(crate) gaps_end: Offset,
-    pub(crate) reverted_end: Offset,
+    pub(crate) reverted: Gaps,
     pub(crate) first_image: Option<StreamId>,
     pub(crate) aborted: Option<Arc<Aborted>>,
 }
@@ -83,9 +83,8 @@ impl Layout {
         self.gaps_end
     }
 
-    /// No revert has left a gap from this offset on.
-    pub const fn reverted_end(&self) -> Offset {
-        self.reverted_end
+    pub const fn reverted(&self) -> &Gaps {
+        &self.reverted
     }
 
     /// The first of the images that have led to the current one. No position before its id has a readable image.
@@ -121,9 +120,6 @@ impl Layout {
 
     /// The number of `offsets` outside the gaps of reverts.
     pub fn count(&self, offsets: Range<Offset>) -> u64 {
-        let gaps = self.pieces().iter().filter(|piece| piece.is_gap());
-        let reverted: u64 =
-            gaps.map(|gap| gap.end.min(offsets.end).since(gap.start.max(offsets.start))).sum();
-        offsets.end.since(offsets.start) - reverted
+        self.reverted.count_outside(offsets)
     }
 }

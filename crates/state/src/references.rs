@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use duramen_types::{
-    DecodeError, Index, Offset, Piece, Reader, RestoreSpec, RetentionPolicy, StreamId, StreamName,
-    TenantName, Writer,
+    DecodeError, Gaps, Index, Piece, Reader, RestoreSpec, RetentionPolicy, StreamId, StreamName, TenantName,
+    Writer,
 };
 
 use crate::Layout;
@@ -52,7 +52,7 @@ impl Reference {
 struct RestoredRecords {
     /// It is empty if they were copied. Trims leave it unchanged, because an untrim needs it.
     pieces: Arc<[Piece]>,
-    reverted_end: Offset,
+    reverted: Gaps,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -75,17 +75,17 @@ impl References {
 
     pub(crate) fn add_to(&self, layout: Layout) -> Layout {
         let Some(restored) = self.by_stream.get(&layout.stream) else { return layout };
-        Layout { pieces: Some(Arc::clone(&restored.pieces)), reverted_end: restored.reverted_end, ..layout }
+        Layout { pieces: Some(Arc::clone(&restored.pieces)), reverted: restored.reverted.clone(), ..layout }
     }
 
     /// Describes the stream that the entry at `index` swaps in.
     pub(crate) fn swap_in(&mut self, stream: StreamId, index: Index, spec: &RestoreSpec) {
         let extension = &spec.extension;
         let pieces = if extension.is_instant { extension.pieces.as_slice() } else { &[] };
-        if !pieces.is_empty() || extension.reverted_end > Offset::ZERO {
+        if !pieces.is_empty() || !extension.reverted.is_empty() {
             self.by_stream.insert(
                 stream,
-                RestoredRecords { pieces: pieces.into(), reverted_end: extension.reverted_end },
+                RestoredRecords { pieces: pieces.into(), reverted: extension.reverted.clone() },
             );
         }
         self.list.extend(Reference::of(index, spec));
@@ -111,7 +111,7 @@ impl References {
 
     pub(crate) fn encode(&self, out: &mut Writer) {
         out.list(&self.by_stream, |out, (stream, restored)| {
-            Piece::encode_list(&restored.pieces, out.u64(stream.get())).u64(restored.reverted_end.get())
+            restored.reverted.encode(Piece::encode_list(&restored.pieces, out.u64(stream.get())))
         });
         out.list(&self.list, |out, reference| {
             out.u64(reference.index.get()).text(reference.tenant.as_str()).text(reference.name.as_str());
@@ -124,7 +124,7 @@ impl References {
         let by_stream = reader.sorted(|reader| {
             let stream = StreamId::new(reader.u64()?);
             let pieces = Piece::decode_list(reader)?.into();
-            Ok((stream, RestoredRecords { pieces, reverted_end: Offset::new(reader.u64()?) }))
+            Ok((stream, RestoredRecords { pieces, reverted: Gaps::decode(reader)? }))
         })?;
         let list: Vec<_> = reader.list(|reader| {
             Ok(Reference {

@@ -47,7 +47,7 @@ pub use op::{
 };
 pub use plural::counted;
 pub use restore::{
-    KeepNew, Partitioner, Piece, RestoreExtension, RestoreMode, RestoreOp, RestoreSpec, RestoreState, Revert,
-    StreamEventKind,
+    Gaps, KeepNew, Partitioner, Piece, RestoreExtension, RestoreMode, RestoreOp, RestoreSpec, RestoreState,
+    Revert, StreamEventKind,
 };
 pub use time::{Clock, HybridTime, SystemClock};

@@ -1,6 +1,7 @@
 //! Stream restores: the control operations of a restore job, and the names that every interface shares (ADR 28).
 
 mod extension;
+mod gaps;
 mod piece;
 
 use std::collections::BTreeMap;
@@ -9,6 +10,7 @@ use std::num::NonZeroU64;
 use uuid::Uuid;
 
 pub use self::extension::{KeepNew, Partitioner, RestoreExtension, Revert};
+pub use self::gaps::Gaps;
 pub use self::piece::Piece;
 use crate::choice::choice;
 use crate::kafka::{RestoreTotals, TopicRestore};

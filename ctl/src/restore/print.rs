@@ -10,6 +10,7 @@ use duramen_types::{Offset, RestoreMode, RestoreState, StreamConfig, counted};
 use serde_json::{Value, json};
 
 use super::Result;
+use super::counts::{Counts, discarded};
 use crate::catalog::{as_of_just_before, suggested, time_json};
 use crate::cli::RestoreArgs;
 use crate::connection::Connection;
@@ -18,25 +19,6 @@ use crate::output;
 pub const DRY_RUN_NOTICE: &str = "This was a dry run, and nothing was changed.";
 /// A plan lists this many cursors. `--json` lists all of them.
 const MAX_LISTED_CURSORS: usize = 20;
-
-/// Describes a range of offsets, as in "60 records (offsets 40 to 99)".
-pub fn records(offsets: &Range<Offset>) -> String {
-    match offsets.end.since(offsets.start) {
-        0 => "no records".to_owned(),
-        1 => format!("1 record (offset {})", offsets.start),
-        count => {
-            format!("{} (offsets {} to {})", counted(count, "record"), offsets.start, offsets.end.get() - 1)
-        }
-    }
-}
-
-/// Describes one of the offset ranges of a restore. For a topic, only the length of the range is meaningful.
-pub fn records_of(restore: &StreamRestore, offsets: &Range<Offset>) -> String {
-    match restore.partitions {
-        1 => records(offsets),
-        _ => counted(offsets.end.since(offsets.start), "record"),
-    }
-}
 
 /// Describes the settings that were set explicitly.
 pub fn settings(config: &StreamConfig) -> String {
@@ -55,7 +37,7 @@ pub fn settings(config: &StreamConfig) -> String {
     if set.is_empty() { "default settings".to_owned() } else { set.join(", ") }
 }
 
-fn summary(restore: &StreamRestore, mode: RestoreMode) -> Vec<(&'static str, String)> {
+fn summary(restore: &StreamRestore, counts: &Counts, mode: RestoreMode) -> Vec<(&'static str, String)> {
     let mode = match mode {
         RestoreMode::Copy => format!("copy of {}", restore.source),
         mode => mode.to_string(),
@@ -63,22 +45,22 @@ fn summary(restore: &StreamRestore, mode: RestoreMode) -> Vec<(&'static str, Str
     let mut fields = vec![
         ("stream", format!("{} ({mode})", restore.stream)),
         ("as of", when::format(restore.as_of)),
-        ("restores", format!("{}, about {}", records_of(restore, &restore.offsets), ByteSize(restore.bytes))),
+        ("restores", format!("{}, about {}", counts.describe(restore), ByteSize(restore.bytes))),
     ];
     if restore.partitions > 1 {
         fields.insert(1, ("partitions", restore.partitions.to_string()));
     }
     if restore.mode == RestoreMode::Replace {
-        fields.push(("discards", records_of(restore, &restore.discarded)));
+        fields.push(("discards", discarded(restore)));
     }
     let kafka = if restore.partitions > 1 { ", and the topic's Kafka settings" } else { "" };
     fields.push(("settings", settings(&restore.config) + kafka));
     fields
 }
 
-pub fn plan(plan: &RestorePlan) -> Result {
+pub fn plan(plan: &RestorePlan, counts: &Counts) -> Result {
     let restore = &plan.restore;
-    let mut fields = summary(restore, if plan.revert { RestoreMode::Revert } else { restore.mode });
+    let mut fields = summary(restore, counts, if plan.revert { RestoreMode::Revert } else { restore.mode });
     for (label, names) in [("linked topics", &plan.linked_topics), ("linked groups", &plan.linked_groups)] {
         fields.extend((!names.is_empty()).then(|| (label, output::visible(&names.join(", ")))));
     }
@@ -104,7 +86,7 @@ pub fn plan(plan: &RestorePlan) -> Result {
     fields.extend(
         plan.rescued
             .iter()
-            .map(|rescued| ("also restores", format!("{}: {}", rescued.stream, records(&rescued.offsets)))),
+            .map(|rescued| ("also restores", format!("{}: {}", rescued.stream, counts.describe(rescued)))),
     );
     output::fields(fields)?;
     output::line(&cost(plan))?;
@@ -164,14 +146,14 @@ fn cursor_changes(changes: &[&CursorChange]) -> String {
     }
     let describe = |(effect, (partitions, records))| match records {
         0 => format!("{effect} in {}", counted(partitions, "partition")),
-        _ => format!("{effect} by {} in {}", counted(records, "record"), counted(partitions, "partition")),
+        _ => format!("{effect} by {} in {}", counted(records, "offset"), counted(partitions, "partition")),
     };
     let effects: Vec<_> = totals.into_iter().map(describe).collect();
     format!("{} {}", output::visible(&changes[0].cursor), effects.join(", and "))
 }
 
 /// Prints what has become of a plan.
-pub fn outcome(plan: &RestorePlan, args: &RestoreArgs, to: &Connection) -> Result {
+pub fn outcome(plan: &RestorePlan, counts: &Counts, args: &RestoreArgs, to: &Connection) -> Result {
     let restore = &plan.restore;
     let stream = &plan.restore.stream;
     if to.as_json {
@@ -179,7 +161,7 @@ pub fn outcome(plan: &RestorePlan, args: &RestoreArgs, to: &Connection) -> Resul
             .cursors
             .iter()
             .map(|change| json!({ "cursor": change.cursor, "before": change.before, "after": change.after }));
-        let mut document = restore_json(restore);
+        let mut document = restore_json(restore, counts);
         document["cursors"] = cursors.collect();
         let with_partition = |change: &CursorChange| {
             let CursorChange { partition, cursor, before, after, .. } = change;
@@ -193,7 +175,7 @@ pub fn outcome(plan: &RestorePlan, args: &RestoreArgs, to: &Connection) -> Resul
         document["linked_groups"] = json!(plan.linked_groups);
         document["partitioner"] = json!(plan.partitioner);
         document["warnings"] = json!(plan.warnings);
-        document["rescued"] = plan.rescued.as_ref().map(restore_json).into();
+        document["rescued"] = plan.rescued.as_ref().map(|rescued| restore_json(rescued, counts)).into();
         return output::json(&document);
     }
     match (restore.state, restore.ended) {
@@ -203,7 +185,7 @@ pub fn outcome(plan: &RestorePlan, args: &RestoreArgs, to: &Connection) -> Resul
             suggested("stream restore", stream, "--status", to)
         )),
         (RestoreState::Finished, Some(ended)) => {
-            output::line(&format!("restored stream {stream}: {}", records_of(restore, &restore.offsets)))?;
+            output::line(&format!("restored stream {stream}: {}", counts.describe(restore)))?;
             if let Some(token) = &restore.fencing_token {
                 output::line(&format!("Its new fencing token is {token}"))?;
             }
@@ -224,7 +206,7 @@ pub fn outcome(plan: &RestorePlan, args: &RestoreArgs, to: &Connection) -> Resul
             let each = if restore.partitions > 1 { " in each partition" } else { "" };
             output::line(&format!(
                 "Discarded {}. Within the recovery window, you can read them{each}, or undo this restore:\n  {}\n  {undo}",
-                records_of(restore, &restore.discarded),
+                discarded(restore),
                 suggested("read", stream, &format!("{as_of}{from}"), to),
             ))
         }
@@ -232,11 +214,11 @@ pub fn outcome(plan: &RestorePlan, args: &RestoreArgs, to: &Connection) -> Resul
     }
 }
 
-pub fn status(restore: &StreamRestore, as_json: bool) -> Result {
+pub fn status(restore: &StreamRestore, counts: &Counts, as_json: bool) -> Result {
     if as_json {
-        return output::json(&restore_json(restore));
+        return output::json(&restore_json(restore, counts));
     }
-    let mut fields = summary(restore, restore.mode);
+    let mut fields = summary(restore, counts, restore.mode);
     fields.extend([("state", restore.state.to_string()), ("copied", percent_copied(restore))]);
     if restore.state == RestoreState::Cancelled && restore.partitions > 1 {
         // The totals of a cancelled topic are unknown.
@@ -249,9 +231,9 @@ pub fn status(restore: &StreamRestore, as_json: bool) -> Result {
     output::fields(fields)
 }
 
-pub fn list(restores: &[StreamRestore], as_json: bool) -> Result {
+pub fn list(restores: &[StreamRestore], counts: &Counts, as_json: bool) -> Result {
     if as_json {
-        return restores.iter().try_for_each(|restore| output::json(&restore_json(restore)));
+        return restores.iter().try_for_each(|restore| output::json(&restore_json(restore, counts)));
     }
     let has_topics = restores.iter().any(|restore| restore.partitions > 1);
     let row = |restore: &StreamRestore| {
@@ -268,7 +250,7 @@ pub fn list(restores: &[StreamRestore], as_json: bool) -> Result {
             percent_copied(restore),
         ];
         if has_topics {
-            row.extend([restore.partitions.to_string(), end.since(start).to_string()]);
+            row.extend([restore.partitions.to_string(), counts.records(restore).to_string()]);
         }
         row
     };
@@ -288,11 +270,11 @@ pub fn list(restores: &[StreamRestore], as_json: bool) -> Result {
     Ok(())
 }
 
-pub fn tenant(all: &TenantRestore, as_json: bool) -> Result {
+pub fn tenant(all: &TenantRestore, counts: &Counts, as_json: bool) -> Result {
     if !as_json && all.restores.is_empty() && all.skipped.is_empty() {
         return output::line("no deleted streams were found");
     }
-    list(&all.restores, as_json)?;
+    list(&all.restores, counts, as_json)?;
     all.skipped.iter().try_for_each(|skipped| match as_json {
         true => output::json(&json!({ "stream": skipped.stream, "state": "skipped", "code": skipped.code, "error": skipped.message })),
         false => output::line(&format!("skipped {}: {}", skipped.stream, output::escaped(&skipped.message))),
@@ -305,7 +287,7 @@ fn percent_copied(restore: &StreamRestore) -> String {
     format!("{}%", (100 * copied).checked_div(total).unwrap_or(if restore.id.is_some() { 100 } else { 0 }))
 }
 
-pub fn restore_json(restore: &StreamRestore) -> Value {
+pub fn restore_json(restore: &StreamRestore, counts: &Counts) -> Value {
     json!({
         "stream": restore.stream,
         "source": restore.source,
@@ -317,7 +299,8 @@ pub fn restore_json(restore: &StreamRestore) -> Value {
         "tail": restore.offsets.end,
         "position": restore.position,
         "partitions": restore.partitions,
-        "records": restore.offsets.end.since(restore.offsets.start),
+        "records": counts.records(restore),
+        "reverted_offsets": counts.reverted_offsets(restore),
         "bytes": restore.bytes,
         "discarded_from": restore.discarded.start,
         "discarded_records": restore.discarded.end.since(restore.discarded.start),

@@ -21,7 +21,7 @@ impl Progress {
     pub fn new(total: u64, as_json: bool) -> Self {
         let bar = ProgressBar::new(total).with_finish(ProgressFinish::AndClear);
         if let Ok(style) =
-            ProgressStyle::with_template("{msg} {wide_bar} {human_pos}/{human_len} records, ETA {eta}")
+            ProgressStyle::with_template("{msg} {wide_bar} {human_pos}/{human_len} offsets, ETA {eta}")
         {
             bar.set_style(style);
         }
@@ -36,7 +36,7 @@ impl Progress {
         self.bar.set_position(copied);
         if let Some(due) = self.next_line.as_mut().filter(|due| elapsed >= **due) {
             *due = elapsed + REPORT_INTERVAL;
-            eprintln!("copied {copied} of {} records after {} s", self.total, elapsed.as_secs());
+            eprintln!("copied {copied} of {} offsets after {} s", self.total, elapsed.as_secs());
         }
     }
 

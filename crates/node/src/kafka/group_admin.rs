@@ -184,7 +184,9 @@ fn summarise(group: &LiveGroup, positions: &[Position]) -> GroupInfo {
         uncommitted_partitions: positions.iter().filter(is_unread).count() as u64,
         trimmed_records: positions
             .iter()
-            .filter_map(|position| Some(position.found.first.since(position.offset()?)))
+            .filter_map(|position| {
+                Some(position.found.layout.count(position.offset()?..position.found.first))
+            })
             .sum(),
         consumed_records: None,
     }

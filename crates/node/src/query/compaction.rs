@@ -13,8 +13,10 @@ pub(crate) fn compaction_status(state: &ShardState, id: StreamId, stream: &Strea
     status.enabled = topic.config.has_compaction();
     status.running = status.enabled && compaction.pending(id).is_some();
     status.end = compaction.layout(id).gaps_end().get();
-    status.reverted_offsets =
-        stream.next.since(stream.trimmed) - state.layout(id).count(stream.trimmed..stream.next);
+    let layout = state.layout(id);
+    status.reverted_offsets = layout.reverted().count_within(stream.trimmed..stream.next);
+    status.reverted_ranges =
+        layout.reverted().ranges().iter().map(|gap| [gap.start.get(), gap.end.get()]).collect();
     if let Some(image) = compaction.image(id) {
         status.last_pass = Some(image.mark().finished.as_micros());
         status.kept_records = image.summary.records;

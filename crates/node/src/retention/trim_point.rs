@@ -47,7 +47,7 @@ impl LimitedStream {
         let image = state.compaction().image(id);
         let layout = state.layout(id);
         let has_copied_gap =
-            layout.reverted_end() >= stream.next && !layout.pieces().iter().any(Piece::is_gap);
+            layout.reverted().end() >= stream.next && !layout.pieces().iter().any(Piece::is_gap);
         Self {
             id,
             name: StreamRef { tenant: stream.tenant.clone(), name: stream.name.clone() },

@@ -3,6 +3,7 @@
 //! A partition's *frontier* is a lower bound for its matches that were not returned yet. A match is returned when it is the lowest frontier.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 
 use duramen_api::{FoundRecord, TopicPosition};
 use duramen_types::Offset;
@@ -69,8 +70,9 @@ impl Merge {
         self.frontiers.first().copied()
     }
 
-    pub(super) fn remaining_records(&self) -> u64 {
-        self.partitions.values().map(|partition| partition.end.since(partition.frontier().offset)).sum()
+    /// The offsets after the frontier of each unfinished partition.
+    pub(super) fn remaining(&self) -> impl Iterator<Item = (u32, Range<Offset>)> {
+        self.partitions.iter().map(|(index, partition)| (*index, partition.frontier().offset..partition.end))
     }
 
     /// How many bytes of matches one partition may get at once.

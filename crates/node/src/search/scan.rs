@@ -88,6 +88,10 @@ impl Scan {
         self.merge.frontier().is_none_or(|frontier| self.sources[&frontier.partition].is_searched)
     }
 
+    pub(super) fn remaining_records(&self) -> u64 {
+        self.merge.remaining().map(|(index, offsets)| self.sources[&index].span.layout.count(offsets)).sum()
+    }
+
     /// Why a match before the frontier may be missing.
     pub(super) fn incompleteness(&self) -> Option<String> {
         let (position, error) = self.first_unchecked.as_ref()?;

@@ -10,7 +10,7 @@ use duramen_types::{CursorName, HybridTime, Offset, RestoreMode, StreamName, cou
 use super::plan::Plan;
 use super::topic::add_partition;
 use crate::placement::LostPeriod;
-use crate::stream_history::just_before;
+use crate::stream_history::{as_totals, just_before};
 
 /// This limit keeps a plan below the default size limit of a gRPC message.
 const MAX_LISTED_CURSORS: usize = 10_000;
@@ -37,7 +37,7 @@ impl Effects<'_> {
         let first = &self.plans[0];
         let mut restore = first.describe();
         for plan in &self.plans[1..] {
-            add_partition(&mut restore, &plan.describe());
+            add_partition(&mut restore, &as_totals(&plan.spec, plan.describe()));
         }
         restore.bytes = restore.bytes.saturating_add(self.kept_bytes());
         let mut warnings = Vec::from_iter(self.loss.map(|period| period.warning()));
@@ -56,6 +56,10 @@ impl Effects<'_> {
         let cursors = cursor_changes(first).collect();
         let mut described = TopicRestorePlan::from(RestorePlan { restore, rescued: None, cursors, warnings });
         described.partition_cursors = listed;
+        if described.plan.restore.partitions == 1 {
+            described.reverted_offsets =
+                first.spec.extension.reverted.count_within(first.spec.first..first.spec.end);
+        }
         described.instant = !self.any(|plan| !plan.spec.extension.is_instant);
         if let Some(keep) = first.spec.extension.keep_new {
             described.kept_records =
@@ -103,20 +107,15 @@ impl Effects<'_> {
         if self.any(|plan| plan.spec.extension.gaps_end > Offset::ZERO) {
             warnings.push("The records were compacted at that time, so the restored offsets have gaps, and the counts include them.".to_owned());
         }
-        let replaces_gap = |plan: &Plan| {
-            let replaced = plan.replaced_offsets();
-            !replaced.is_empty() && plan.live_layout.reverted_end() > replaced.start
-        };
-        if self.any(|plan| plan.spec.extension.reverted_end > plan.spec.first || replaces_gap(plan)) {
-            warnings.push("An earlier revert has left a gap, which the counts and the offset ranges of this restore include.".to_owned());
-        }
         if self.any(|plan| plan.keeps_later_trim) {
             warnings.push("Records that were trimmed since that time stay trimmed. To bring them back, untrim the stream after the revert.".to_owned());
         }
         let continued = self.plans.iter().filter(|plan| plan.spec.continues_live);
         let trimmed: u64 = continued
             .filter_map(|plan| {
-                plan.live.as_ref().map(|live| plan.spec.first.min(live.next).since(live.trimmed))
+                plan.live
+                    .as_ref()
+                    .map(|live| plan.live_layout.count(live.trimmed..plan.spec.first.min(live.next)))
             })
             .sum();
         if trimmed > 0 {
@@ -135,9 +134,11 @@ impl Effects<'_> {
         let own = deletion_after(events, spec.as_of).map(|deletion| deletion.time);
         let other = events.iter().find(|event| event.change == Change::Deleted && Some(event.time) != own);
         if let Some(other) = other.filter(|_| spec.mode == RestoreMode::Undelete) {
-            let deletions =
-                self.plans.iter().filter_map(|plan| deletion_after(&plan.events, just_before(other.time)));
-            let records: u64 = deletions.map(|deletion| deletion.tail.since(deletion.first)).sum();
+            let deletions = self.plans.iter().filter_map(|plan| {
+                Some((&plan.events, deletion_after(&plan.events, just_before(other.time))?))
+            });
+            let records: u64 =
+                deletions.map(|(events, deletion)| count_deleted(events, deletion, deletion.first)).sum();
             let is_later = Some(other.time) > own;
             let is_kept = events
                 .iter()
@@ -290,6 +291,14 @@ impl Effects<'_> {
 /// The first deletion after `time`. The events are those of one name, newest first.
 pub(super) fn deletion_after(events: &[Event], time: HybridTime) -> Option<&Event> {
     events.iter().rfind(|event| event.change == Change::Deleted && event.time > time)
+}
+
+/// The number of records that a deletion has removed from an offset on. The events are those of its name.
+pub(super) fn count_deleted(events: &[Event], deletion: &Event, from: Offset) -> u64 {
+    let restore = events.iter().filter(|event| event.stream == deletion.stream).find_map(Event::restored);
+    restore.map_or(deletion.tail.since(from), |job| {
+        job.spec.extension.reverted.count_outside(from..deletion.tail)
+    })
 }
 
 /// The trims by clients whose records an untrim doesn't bring back.

@@ -169,7 +169,7 @@ impl LinkedGroups<'_> {
                     plan.compacted.insert(stream.name.topic());
                 }
                 *plan.replayed.entry(group.clone()).or_default() +=
-                    current.map_or(0, |current| current.offset.since(start));
+                    current.map_or(0, |current| present.layout(id).count(start..current.offset));
             }
             plan.offsets.insert((group.clone(), stream.name.clone()), restored);
         }

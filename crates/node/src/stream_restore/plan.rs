@@ -11,8 +11,8 @@ use duramen_state::{Change, Event, Layout, ShardState, Stream};
 use duramen_types::access::RESERVED_TENANT;
 use duramen_types::kafka::{Topic, TopicRestore};
 use duramen_types::{
-    CursorName, FeatureLevel, HybridTime, KeepNew, Offset, Piece, RestoreExtension, RestoreMode, RestoreOp,
-    RestoreSpec, RetentionPolicy, StreamConfig, StreamId, TenantName,
+    CursorName, FeatureLevel, Gaps, HybridTime, KeepNew, Offset, Piece, RestoreExtension, RestoreMode,
+    RestoreOp, RestoreSpec, RetentionPolicy, StreamConfig, StreamId, TenantName,
 };
 
 use super::pieces::PieceFinder;
@@ -153,7 +153,9 @@ impl Plan {
         extension.is_instant = mode != RestoreMode::Copy
             && request.rate.is_none_or(|rate| rate == 0)
             && now.level() >= FeatureLevel::INSTANT_RESTORE;
-        extension.reverted_end = past_state.layout(past_id).reverted_end();
+        let live_layout = live.map(|(id, _)| now.layout(id)).unwrap_or_default();
+        extension.live_reverted = live_layout.reverted().clone();
+        extension.reverted = past_state.layout(past_id).reverted().clone();
         let mut finder = PieceFinder::new(&events);
         finder.add_state(past_state, past_id);
         let mut layout =
@@ -162,7 +164,7 @@ impl Plan {
         let mut expands_image = false;
         if mode == RestoreMode::Untrim {
             first = first.min(latest.trimmed);
-            extension.reverted_end = now.layout(id).reverted_end();
+            extension.reverted = extension.live_reverted.clone();
             finder.add_state(now, id);
             finder.ancestors = lineage::ancestors(&events, id, source.map(|_| past_id), first)
                 .ok_or_else(|| cannot_untrim(&target, as_of))?;
@@ -250,7 +252,6 @@ impl Plan {
             extension,
         };
         let expanded_bytes = expands_image.then_some(spec.bytes);
-        let live_layout = live.map(|(id, _)| now.layout(id)).unwrap_or_default();
         let live = live.map(|(_, live)| live.clone());
         Ok(Self {
             spec,
@@ -278,7 +279,9 @@ impl Plan {
         let mut extension = parent.extension.clone();
         extension.pieces.clear();
         extension.is_instant &= now.level() >= FeatureLevel::INSTANT_RESTORE;
-        extension.reverted_end = Offset::ZERO;
+        let live_layout = id.map(|id| now.layout(id)).unwrap_or_default();
+        extension.live_reverted = live_layout.reverted().clone();
+        extension.reverted = Gaps::default();
         extension.gaps_end = Offset::ZERO;
         extension.aborted = None;
         extension.first_undecided = None;
@@ -302,7 +305,7 @@ impl Plan {
             spec,
             cursors: BTreeMap::new(),
             live: live.cloned(),
-            live_layout: id.map(|id| now.layout(id)).unwrap_or_default(),
+            live_layout,
             events,
             undoes_compaction: false,
             keeps_later_trim: false,

@@ -12,7 +12,7 @@ use duramen_types::{
 };
 use futures::future::BoxFuture;
 
-use super::effects::{Effects, deletion_after};
+use super::effects::{Effects, count_deleted, deletion_after};
 use super::plan::{Plan, Source, compaction_advice};
 use super::{StreamRestores, partitioner, revert};
 use crate::cluster::TopicStates;
@@ -312,7 +312,7 @@ impl<'a> Planner<'a> {
         else {
             return Ok(0);
         };
-        let mut omitted = deleted.tail.since(first.spec.end);
+        let mut omitted = count_deleted(&first.events, deleted, first.spec.end);
         if self.topic.name.is_system() || deleted.time == self.as_of.next() {
             return Ok(omitted);
         }
@@ -320,8 +320,8 @@ impl<'a> Planner<'a> {
         for index in 1..state.kafka().topics.get(deleted.stream).map_or(1, |topic| topic.config.partitions) {
             let events = self.events_of(&Partition::new(&self.topic, index).stream).await?;
             let restored = plans.get(index as usize).map_or(Offset::ZERO, |plan| plan.spec.end);
-            omitted +=
-                deletion_after(&events, deleted.time).map_or(0, |deletion| deletion.tail.since(restored));
+            omitted += deletion_after(&events, deleted.time)
+                .map_or(0, |deletion| count_deleted(&events, deletion, restored));
         }
         Ok(omitted)
     }

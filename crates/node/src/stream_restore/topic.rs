@@ -24,7 +24,7 @@ use crate::bulk_appends::archive_is_lagging;
 use crate::cluster::{StateRef, TopicStates};
 use crate::query::StreamQuery;
 use crate::query::stream::{OriginalsOf, RunningJob, RunningRestore};
-use crate::stream_history::{describe_job, replaced_offsets};
+use crate::stream_history::{as_totals, describe_job, replaced_offsets};
 
 /// How long a turn waits for the archive before it fails.
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -93,10 +93,11 @@ impl<'a> Partitions<'a> {
     /// A partition's running job.
     fn job(&self, states: &TopicStates<'_>, index: u32) -> Option<PartitionJob> {
         let RunningJob { copy, job, tail } = states.query(&self.target(index), RunningRestore)?;
+        let restore = describe_job(copy, &job, tail);
         Some(PartitionJob {
             copy,
             parent: job.spec.topic.as_ref()?.parent.unwrap_or(copy),
-            restore: describe_job(copy, &job, tail),
+            restore: if index == 0 { restore } else { as_totals(&job.spec, restore) },
             source_end: job.spec.end,
             tail,
             live: states.query(&self.target(index), OriginalsOf),

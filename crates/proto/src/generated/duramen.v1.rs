@@ -1099,6 +1099,9 @@ pub struct TopicRestorePlan {
     /// The restore is a revert.
     #[prost(bool, tag = "8")]
     pub revert: bool,
+    /// How many of a single partition's restored offsets are in the gaps of earlier reverts. The totals of a topic omit them already.
+    #[prost(uint64, tag = "9")]
+    pub reverted_offsets: u64,
 }
 /// A request to undelete a tenant's missing streams.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1391,7 +1394,7 @@ pub struct CompactionInfo {
     pub partitions: ::prost::alloc::vec::Vec<PartitionCompaction>,
 }
 /// The compaction status of one partition. Times are in microseconds since 1970.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PartitionCompaction {
     /// The partition's number.
     #[prost(uint32, tag = "1")]
@@ -1426,6 +1429,19 @@ pub struct PartitionCompaction {
     /// The number of readable offsets that are in the gaps of reverts.
     #[prost(uint64, tag = "11")]
     pub reverted_offsets: u64,
+    /// The gaps, even if they are trimmed.
+    #[prost(message, repeated, tag = "12")]
+    pub reverted_ranges: ::prost::alloc::vec::Vec<RevertedRange>,
+}
+/// Offsets that a revert has left empty.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevertedRange {
+    /// The first offset.
+    #[prost(uint64, tag = "1")]
+    pub start: u64,
+    /// The offset after the last one.
+    #[prost(uint64, tag = "2")]
+    pub end: u64,
 }
 /// A record that a search has found.
 #[derive(Clone, PartialEq, ::prost::Message)]

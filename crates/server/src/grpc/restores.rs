@@ -44,6 +44,7 @@ pub(super) async fn restore_topic(
         instant: topic.instant,
         revert: message.revert,
         kept_records: topic.kept_records,
+        reverted_offsets: topic.reverted_offsets,
         linked_topics: topic.linked_topics,
         linked_groups: topic.linked_groups,
         partitioner: v1::Partitioner::from(topic.partitioner).into(),

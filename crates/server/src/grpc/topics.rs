@@ -41,6 +41,11 @@ pub(super) async fn describe_compaction(
         postponed_until: status.postponed_until,
         error: status.error,
         reverted_offsets: status.reverted_offsets,
+        reverted_ranges: status
+            .reverted_ranges
+            .iter()
+            .map(|&[start, end]| v1::RevertedRange { start, end })
+            .collect(),
     });
     Ok(v1::CompactionInfo { partitions: partitions.collect() })
 }

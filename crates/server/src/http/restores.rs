@@ -191,6 +191,8 @@ pub(crate) struct RestorePlanJson {
     linked_groups: Vec<String>,
     /// The number of new records that `keep_new` appends, when the restore was planned. The restore's offsets include them.
     kept_records: u64,
+    /// How many of a single partition's restored offsets are in the gaps of earlier reverts. The totals of a topic omit them already.
+    reverted_offsets: u64,
     /// The partitioner for those records.
     #[schema(value_type = Option<PartitionerJson>)]
     partitioner: Option<Partitioner>,
@@ -247,6 +249,7 @@ pub(super) async fn restore_stream(
         cursors: topic.plan.cursors.into_iter().map(Into::into).collect(),
         partition_cursors: cursors.collect(),
         kept_records: topic.kept_records,
+        reverted_offsets: topic.reverted_offsets,
         instant: topic.instant,
         linked_topics: topic.linked_topics,
         linked_groups: topic.linked_groups,

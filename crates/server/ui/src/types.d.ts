@@ -177,6 +177,7 @@ export interface RestorePlan {
   warnings: string[];
   partition_cursors: CursorChange[];
   kept_records: number;
+  reverted_offsets: number;
   instant: boolean;
   linked_topics: string[];
   linked_groups: string[];

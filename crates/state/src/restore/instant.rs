@@ -39,7 +39,8 @@ pub(super) fn begin(
     // The extra offset rejects a `match_offset` from before the revert.
     hidden.next = live.next.next();
     spec.extension.pieces.push(Piece::gap(spec.end..hidden.next, time));
-    spec.extension.reverted_end = hidden.next;
+    let earlier = spec.extension.reverted.ranges().iter().cloned();
+    spec.extension.reverted = earlier.chain(std::iter::once(spec.end..hidden.next)).collect();
     if !revert.undoes_trims {
         hidden.trimmed = hidden.trimmed.max(live.trimmed);
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::choice::choice;
 use crate::transaction::{Aborted, Rollback, RollbackRole};
-use crate::{DecodeError, Offset, Piece, Reader, Writer};
+use crate::{DecodeError, Gaps, Offset, Piece, Reader, Writer};
 
 choice! {
     /// The rule that assigns a keyed record to a partition.
@@ -57,8 +57,9 @@ pub struct RestoreExtension {
     /// The restored stream refers to the pieces, and none of them is copied.
     pub is_instant: bool,
     pub revert: Option<Revert>,
-    /// The end of the last gap that a revert has left in the records, or zero.
-    pub reverted_end: Offset,
+    /// The gaps that reverts have left in the restored stream, and in the stream that it replaces.
+    pub reverted: Gaps,
+    pub live_reverted: Gaps,
     /// The offset before which compaction may have left gaps, or zero.
     pub gaps_end: Offset,
     /// The source's aborted ranges, because batches are copied unfiltered. An untrim takes those of the live stream instead.
@@ -80,7 +81,8 @@ impl RestoreExtension {
             && self.pieces.is_empty()
             && !self.is_instant
             && self.revert.is_none()
-            && self.reverted_end.get() == 0
+            && self.reverted.is_empty()
+            && self.live_reverted.is_empty()
             && self.gaps_end.get() == 0
             && self.aborted.is_none()
             && self.first_undecided.is_none()
@@ -99,7 +101,8 @@ impl RestoreExtension {
         out.bool(self.restores_cursors);
         Piece::encode_list(&self.pieces, out).bool(self.is_instant);
         out.option(self.revert.as_ref(), |out, revert| _ = out.bool(revert.undoes_trims));
-        out.u64(self.reverted_end.get()).u64(self.gaps_end.get());
+        self.reverted.encode(out);
+        self.live_reverted.encode(out).u64(self.gaps_end.get());
         out.option(self.aborted.as_ref(), |out, aborted| _ = aborted.encode(out));
         out.option(self.first_undecided.as_ref(), |out, offset| _ = out.u64(offset.get()));
         out.option(self.role.as_ref(), |out, role| role.encode(out));
@@ -119,7 +122,8 @@ impl RestoreExtension {
             pieces: Piece::decode_list(reader)?,
             is_instant: reader.bool()?,
             revert: reader.option(Reader::bool)?.map(|undoes_trims| Revert { undoes_trims }),
-            reverted_end: Offset::new(reader.u64()?),
+            reverted: Gaps::decode(reader)?,
+            live_reverted: Gaps::decode(reader)?,
             gaps_end: Offset::new(reader.u64()?),
             aborted: reader.option(Aborted::decode)?.map(Arc::new),
             first_undecided: reader.option(Reader::u64)?.map(Offset::new),

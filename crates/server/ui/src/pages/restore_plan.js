@@ -35,14 +35,14 @@ export function describePlan(route, plan, past, current) {
   return facts([
     ["Stream", h("code", {}, `${route.tenant}/${restore.stream}`)],
     ["As of", [exactTime(restore.as_of), muted(` · ${ago(restore.as_of)}`)]],
-    ["Restores", `${counted(tail - first, "record")}${where}, about ${size(restore.bytes)}`],
+    ["Restores", `${counted(tail - first - plan.reverted_offsets, "record")}${where}, about ${size(restore.bytes)}`],
     ["Keeps", kept_records > 0 && `${counted(kept_records, "new record")}, included above`],
     ["Partitioner", partitions > 1 && partitioner],
-    ["Untrims", restore.mode === "untrim" && untrimmed > 0 && `${counted(untrimmed, "record")} of that time`],
+    ["Untrims", restore.mode === "untrim" && untrimmed > 0 && `${counted(untrimmed, "offset")} of that time`],
     [
       "Trims",
       restore.mode === "replace" &&
-        trimmed > 0 && [badge("danger", counted(trimmed, "record")), "at the start, as the stream was trimmed at that time."],
+        trimmed > 0 && [badge("danger", counted(trimmed, "offset")), "at the start, as the stream was trimmed at that time."],
     ],
     [
       "Discards",
@@ -127,7 +127,7 @@ export async function omittedRecords(api, route, shown) {
     omitted > 0 &&
     notice(
       "warning",
-      `This plan leaves out ${counted(omitted, "record")}.`,
+      `This plan leaves out ${isSame ? "" : "up to "}${counted(omitted, "record")}.`,
       why,
       link(route.atTime(deletion.just_before), "Restore to just before the deletion"),
     )

@@ -34,7 +34,7 @@ export async function restoreProgress(api, route) {
     card(
       "Progress",
       facts([
-        ["Restored", restore.state !== "cancelled" && [`${number(copied)} of ${counted(total, "record")}`, bar]],
+        ["Restored", restore.state !== "cancelled" && [`${number(copied)} of ${counted(total, "offset")}`, bar]],
         ["As of", exactTime(restore.as_of)],
         ["Started", restore.started !== null && dateTime(restore.started)],
         ["Discarded", restore.state === "finished" && restore.discarded_records > 0 && counted(restore.discarded_records, "record")],

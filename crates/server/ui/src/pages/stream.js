@@ -184,10 +184,10 @@ async function history(api, route, name) {
     ["Time", ({ time }) => [dateTime(time), " · ", muted(age(time))]],
     ["Event", ({ kind }) => badge(kind === "deleted" ? "danger" : kind === "trimmed" ? "warning" : "neutral", kind.replace("_", " "))],
     [
-      "Records",
+      "Offsets",
       ({ stream, trimmed_from, first_readable, tail }) =>
         trimmed_from === null
-          ? counted(tail - first_readable, "record")
+          ? number(tail - first_readable)
           : `${number(first_readable - trimmed_from)} removed${stream === name ? "" : ` from partition ${partitionOf(stream)[1]}`}`,
     ],
     ["Go to", view, "number"],
