@@ -23,18 +23,37 @@ pub const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub async fn stream(client: &Client, command: &StreamCommand, to: &Connection) -> Result<(), CommandError> {
     let as_json = to.as_json;
+    // Only the text for several partitions needs this. A node of an earlier release lacks the call.
+    let was_mirrored = async |topic: &TopicInfo, name: &StreamName, time| {
+        let copy = tokio::time::timeout(describe_timeout(to), client.topic_copy(name, time));
+        !as_json
+            && topic.partitions > 1
+            && matches!(copy.await, Ok(Ok(Some(copy))) if copy.topic.config.mirror_source().is_some())
+    };
     let show_changed = async |topic: TopicInfo, name: &StreamName| {
-        show_topic(&topic, &try_describe_compaction(client, name, to).await, as_json)
+        show_topic(
+            &topic,
+            &try_describe_compaction(client, name, to).await,
+            was_mirrored(&topic, name, None).await,
+            as_json,
+        )
     };
     match command {
         StreamCommand::Create { stream, config } => match config.topic() {
             Some(new) => show_changed(client.create_topic(stream, &new).await?, stream).await,
-            None => show_topic(&client.create_stream(stream, &config.config()).await?.into(), &[], as_json),
+            None => {
+                show_topic(&client.create_stream(stream, &config.config()).await?.into(), &[], false, as_json)
+            }
         },
         StreamCommand::Describe { stream, past } => {
             let time = past.time()?;
             let topic = topic::describe(client, stream, time).await?;
-            show_topic(&topic, &compaction::describe(client, stream, time).await?, as_json)
+            show_topic(
+                &topic,
+                &compaction::describe(client, stream, time).await?,
+                was_mirrored(&topic, stream, time).await,
+                as_json,
+            )
         }
         StreamCommand::Set { stream, change } => {
             // The topic is changed first, because the node is more likely to reject that part.
@@ -343,6 +362,7 @@ pub async fn all_pages<T>(
 fn show_topic(
     topic: &TopicInfo,
     statuses: &[PartitionCompaction],
+    was_mirrored: bool,
     as_json: bool,
 ) -> Result<(), CommandError> {
     let passes = if compaction::is_relevant(topic, statuses) { statuses } else { &[] };
@@ -374,6 +394,7 @@ fn show_topic(
         }
         _ => mark(text_of(&json!(effective.rescue)), set.rescue.is_none()),
     };
+    let may_have_gaps = !passes.is_empty() || was_mirrored;
     let mut fields =
         vec![("stream", output::visible(&stream.name)), ("tenant", output::visible(&stream.tenant))];
     fields.extend(match topic.partitions {
@@ -385,7 +406,7 @@ fn show_topic(
         ],
         count => vec![
             ("partitions", count.to_string()),
-            (if passes.is_empty() { "records" } else { "offsets" }, totals.records(statuses).to_string()),
+            (if may_have_gaps { "offsets" } else { "records" }, totals.records(statuses).to_string()),
         ],
     });
     fields.extend([

@@ -5,6 +5,7 @@ mod catalog;
 mod config;
 mod context;
 mod group;
+mod mirror;
 mod placement;
 mod records;
 mod restore;
@@ -25,6 +26,7 @@ pub use self::catalog::{
 };
 pub use self::context::{AddContextArgs, ContextCommand};
 pub use self::group::{GroupCommand, ResetArgs};
+pub use self::mirror::{AcceptArgs, MirrorCommand, MirrorRestoreArgs, PromoteArgs};
 pub use self::placement::PlacementCommand;
 pub use self::records::{AppendArgs, ReadArgs, ReadFormat};
 pub use self::restore::{RestoreArgs, StreamRestoreArgs, TenantRestoreArgs};
@@ -211,6 +213,16 @@ pub enum Command {
         tenant: TenantArg,
         #[command(subcommand)]
         command: TransactionCommand,
+    },
+    /// Back up a Kafka cluster, restore its topics, or fail over from it.
+    #[command(after_help = examples!["duramenctl mirror run prod.toml", "duramenctl mirror status"])]
+    Mirror {
+        #[command(flatten)]
+        endpoint: EndpointArg,
+        #[command(flatten)]
+        tenant: TenantArg,
+        #[command(subcommand)]
+        command: MirrorCommand,
     },
     /// Manage cursors, the committed offsets of consumers.
     #[command(after_help = examples![

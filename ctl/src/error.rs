@@ -331,6 +331,9 @@ fn advice(error: &Error) -> String {
         ErrorCode::OffsetMismatch => {
             return format!("read the new records, then retry{}", known("the tail", error.tail()));
         }
+        ErrorCode::Fenced if error.to_string().contains("mirrors a Kafka topic") => {
+            "see `duramenctl mirror status`"
+        }
         ErrorCode::Fenced | ErrorCode::ProducerFenced => {
             "another writer has taken over the stream; find it, and stop one of the two writers"
         }

@@ -21,8 +21,10 @@ mod health;
 mod history;
 mod input;
 mod local_node;
+mod mirror;
 mod output;
 mod placement;
+mod progress;
 mod read;
 #[cfg(test)]
 mod released_client_api;
@@ -137,6 +139,7 @@ async fn run(cli: &Cli, to: &Connection) -> Result<(), CommandError> {
             wait_for_response(waiter, is_change, catalog::cursor(&client, command, to)).await
         }
         Command::Transaction { command, .. } => transaction::run(&connect(to).await?, command, to).await,
+        Command::Mirror { command, .. } => Box::pin(mirror::run(command, to)).await,
         Command::Group { command, .. } => group::run(&connect(to).await?, command, to).await,
         Command::Tenant { command, .. } => {
             let new = match command {

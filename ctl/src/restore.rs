@@ -2,7 +2,6 @@
 
 mod counts;
 mod print;
-mod progress;
 
 use duramen_client::{
     Client, ErrorCode, RestoreOptions, StreamRestore, TenantRestore, TenantRestoreOptions, when,
@@ -11,13 +10,13 @@ use duramen_types::{HybridTime, RestoreMode, RestoreState, StreamName, counted};
 
 pub use self::counts::Counts;
 use self::counts::discarded;
-pub use self::print::{restore_json, settings};
-use self::progress::Progress;
+pub use self::print::{DRY_RUN_NOTICE, restore_json, settings};
 use crate::catalog::{PAGE_SIZE, all_pages, suggested};
 use crate::cli::{RestoreArgs, StreamRestoreArgs, TenantRestoreArgs};
 use crate::confirm::confirm;
 use crate::connection::Connection;
 use crate::error::CommandError;
+use crate::progress::Progress;
 use crate::{output, read, request};
 
 type Result<T = ()> = std::result::Result<T, CommandError>;
@@ -210,18 +209,21 @@ async fn target_time(client: &Client, args: &RestoreArgs, to: &Connection) -> Re
 
 /// Shows the progress until no restore is running, and updates each restore.
 async fn wait(client: &Client, restores: Vec<&mut StreamRestore>, to: &Connection) -> Result {
-    let mut progress = Progress::new(
-        restores.iter().map(|restore| restore.offsets.end.since(restore.offsets.start)).sum(),
-        to.as_json,
-    );
+    let progress = Progress::new("copied", "offsets", to.as_json);
+    let total = restores.iter().map(|restore| restore.offsets.end.since(restore.offsets.start)).sum();
+    let mut completed = 0;
     let advice = format!(
         "the cluster continues the restore; check it with `duramenctl stream restore --status --tenant {}`, or end it with --cancel",
         client.tenant()
     );
     let watch = async {
         for restore in restores {
-            *restore = client.wait_for_restore(restore, |restore| progress.show(restore)).await?;
-            progress.complete(restore);
+            progress.set_label(restore.stream.to_string());
+            let show = |restore: &StreamRestore| {
+                progress.show(completed + restore.position.since(restore.offsets.start), total)
+            };
+            *restore = client.wait_for_restore(restore, show).await?;
+            completed += restore.offsets.end.since(restore.offsets.start);
         }
         Ok(())
     };

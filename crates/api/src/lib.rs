@@ -6,6 +6,7 @@ mod compaction;
 mod encoder;
 mod erasure;
 mod error;
+mod mirrors;
 pub mod placement;
 mod requests;
 mod restores;
@@ -19,6 +20,7 @@ pub use compaction::PartitionCompaction;
 pub use encoder::{Encoder, NO_TIMESTAMP};
 pub use erasure::{ClusterErasure, NodeErasure, OldFile};
 pub use error::{Code, Error, More, Result, invalid_batch};
+pub use mirrors::{MirrorList, TopicFilter};
 pub use requests::{
     AppendPayload, AppendRequest, Appended, CursorInfo, ReadBatch, ReadFrom, ReadRequest, RestorePointInfo,
     StreamConfigPatch, StreamInfo, StreamPage, StreamRef, TenantInfo,

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use duramen_text::encoding::{read_small, read_small_bytes};
+use duramen_text::encoding::{read_file_or_variable, read_small};
 use duramen_tls::{CertificateFile, Pinning};
 use duramen_types::access::{Secret, redacted};
 use rustls::ClientConfig;
@@ -74,7 +74,7 @@ impl Credentials {
     /// Trusts the certificate authorities in a PEM file instead of the system's. If the file contains a node's own certificate, that
     /// certificate is pinned: its names and validity period are not checked.
     pub fn trusting(mut self, file: &Path) -> Result<Self, Error> {
-        let bytes = read_small_bytes(file).map_err(|error| unusable(file, &error))?;
+        let bytes = read_file_or_variable(file).map_err(|error| unusable(file, &error))?;
         let parsed = CertificateFile::parse(&bytes).map_err(|error| unusable(file, &error))?;
         for label in parsed.unused {
             tracing::warn!(file = %file.display(), label, "ignoring a PEM block that is not a certificate");

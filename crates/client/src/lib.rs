@@ -62,6 +62,7 @@ mod error;
 mod groups;
 mod history;
 mod leaders;
+mod mirrors;
 mod model;
 mod nodes;
 mod past;
@@ -95,6 +96,7 @@ pub use groups::{
     ResetOptions, ResetTarget,
 };
 pub use history::{StreamEvent, StreamEvents};
+pub use mirrors::MirrorList;
 pub use model::{ConfigChange, CursorInfo, Page, RestorePoint, StreamInfo, TenantInfo};
 pub use past::Past;
 pub use reader::{ReadBatch, ReadFrom, ReadOptions, ReadRecord, Reader};

@@ -358,7 +358,7 @@ impl Appends {
         }
     }
 
-    async fn take_budget(&self, bytes: usize, wait: bool) -> Result<OwnedSemaphorePermit> {
+    pub(crate) async fn take_budget(&self, bytes: usize, wait: bool) -> Result<OwnedSemaphorePermit> {
         if wait {
             return Ok(Arc::clone(&self.budget)
                 .acquire_many_owned(self.permits(bytes))

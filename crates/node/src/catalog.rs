@@ -267,7 +267,7 @@ impl Catalog {
         Ok(self.outcome(&what, outcome).await?.applied.time)
     }
 
-    async fn meta(&self, op: ControlOp, what: &str) -> Result<(Outcome, ControlResult)> {
+    pub(crate) async fn meta(&self, op: ControlOp, what: &str) -> Result<(Outcome, ControlResult)> {
         self.commit(self.local.shards.meta(), op, what, |rejection| rejected_in_meta(what, rejection)).await
     }
 
@@ -309,8 +309,8 @@ impl Catalog {
         match self.local.shards.route_stream(stream) {
             ShardRef::Local(shard) => self.append_own_here(&shard, items, stream).await,
             ShardRef::Remote(id) => {
-                for item in items {
-                    self.cluster.call(id, &Commit::of_batch(item, stream)).await?;
+                for call in Commit::of_batches(items, stream) {
+                    self.cluster.call(id, &call).await?;
                 }
                 Ok(())
             }

@@ -31,6 +31,7 @@ pub fn rejected(stream: &StreamRef, rejection: &Rejection) -> Error {
             ),
         )
         .with_tail(*tail),
+        _ if *rejection == Rejection::mirrored() => mirrored(stream),
         Rejection::Fenced { current } => error(
             Code::Fenced,
             match current {
@@ -117,6 +118,7 @@ pub fn rejected_in_meta(what: &str, rejection: &Rejection) -> Error {
         Rejection::UnknownRestorePoint => Code::UnknownRestorePoint,
         Rejection::TooMany { .. } => Code::LimitReached,
         Rejection::StaleCoordinator => Code::Unavailable,
+        Rejection::Fenced { .. } => Code::Fenced,
         _ => Code::Internal,
     };
     let failure = match rejection {
@@ -214,4 +216,12 @@ pub fn restoring(stream: &StreamRef) -> Error {
 pub(crate) fn pending_partition(stream: &StreamRef) -> Error {
     Error::new(Code::Unavailable, format!("partition {stream} is still being created; try again"))
         .with_more(More { retry_after: Some(RESTORE_RETRY_DELAY), ..More::default() })
+}
+
+pub(crate) fn mirrored(stream: &StreamRef) -> Error {
+    let message = format!(
+        "stream {stream} mirrors a Kafka topic, so only its mirror's current process may change it or its mirrored \
+         cursors; promote the topic first, or restore a copy under another name"
+    );
+    Error::new(Code::Fenced, message)
 }

@@ -67,6 +67,8 @@ impl Gauges {
         if let Some(status) = self.local.archive.as_ref().map(ArchiveTask::status) {
             metrics.archive_lag(status.lag_entries, status.lag_bytes, status.lag_seconds);
         }
+        let now = self.local.clock.cluster_time();
+        metrics.kafka().sample_mirrors(self.local.shards.meta().local_state().mirrors().statuses(), now);
         let observed = metrics.observed();
         observed.process();
         let mut restores = 0;

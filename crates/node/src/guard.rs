@@ -4,6 +4,7 @@ mod admin;
 mod catalog;
 mod groups;
 pub(crate) mod kafka;
+mod mirrors;
 mod records;
 mod recovery_file;
 mod restores;

@@ -47,6 +47,7 @@ mod health;
 mod history;
 pub mod kafka;
 mod local;
+mod mirror;
 mod node;
 mod pin;
 mod placement;

@@ -208,6 +208,9 @@ impl ReadSession {
 
     /// The offset before which the stream may have gaps, or zero.
     pub fn gaps_end(&self) -> Offset {
+        if self.source.layout().was_mirrored() {
+            return Offset::new(i64::MAX.cast_unsigned());
+        }
         let layout = self.source.layout();
         layout
             .gaps_end()

@@ -154,6 +154,7 @@ impl Retention {
                     && stream.config.retention != RetentionPolicy::default()
                     && !stream.name.is_hidden()
                     && state.restores().of_live(*id).is_none()
+                    && state.mirrors().partition(*id).is_none()
                     && state.kafka().topics.of(*id, stream).config.allows_deletion()
             });
             limited.map(|(id, stream)| LimitedStream::of(&state, id, stream)).collect()

@@ -29,7 +29,7 @@ impl Mechanism {
         }
     }
 
-    const fn algorithms(self) -> (hmac::Algorithm, pbkdf2::Algorithm) {
+    pub(crate) const fn algorithms(self) -> (hmac::Algorithm, pbkdf2::Algorithm) {
         match self {
             Self::Sha256 => (hmac::HMAC_SHA256, pbkdf2::PBKDF2_HMAC_SHA256),
             Self::Sha512 => (hmac::HMAC_SHA512, pbkdf2::PBKDF2_HMAC_SHA512),

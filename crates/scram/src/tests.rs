@@ -60,3 +60,13 @@ fn unusable_first_message_is_explained() {
         assert_eq!(Exchange::start(Mechanism::Sha512, message.as_bytes()).err(), expected, "{message}");
     }
 }
+
+#[test]
+fn client_follows_the_rfc_vector_and_checks_the_nonce() {
+    let mut client = crate::ClientExchange::new(Mechanism::Sha256, "user");
+    let challenge = rfc_exchange().challenge();
+    assert_eq!(client.respond(challenge.as_bytes(), "pencil"), Err(Error::Replayed));
+    client.nonce = "rOprNGfwEbeRWgbNEkqO".to_owned();
+    assert_eq!(client.respond(challenge.as_bytes(), "pencil").unwrap().0, FINAL);
+    assert_eq!(client.respond(format!("{challenge}000").as_bytes(), "pencil"), Err(Error::Malformed));
+}

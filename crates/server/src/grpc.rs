@@ -4,6 +4,7 @@ mod calls;
 mod convert;
 mod framing;
 mod groups;
+mod mirrors;
 mod page;
 mod read;
 mod restores;
@@ -42,12 +43,14 @@ const THROTTLE_NOTICE_INTERVAL: Duration = Duration::from_secs(1);
 const WHOLE_SERVER: &str = "";
 
 /// Every method that a client can call, sorted. These are the values of the endpoint label in metrics.
-const CALLS: [&str; 43] = [
+const CALLS: [&str; 47] = [
     "duramen.v1.Log/AbortTransaction",
     "duramen.v1.Log/AllocateProducer",
     "duramen.v1.Log/Append",
+    "duramen.v1.Log/AppendMirrored",
     "duramen.v1.Log/AppendSession",
     "duramen.v1.Log/CancelStreamRestore",
+    "duramen.v1.Log/ChangeMirror",
     "duramen.v1.Log/CommitCursor",
     "duramen.v1.Log/ConfigureStream",
     "duramen.v1.Log/ConfigureTopic",
@@ -61,8 +64,10 @@ const CALLS: [&str; 43] = [
     "duramen.v1.Log/DeleteStream",
     "duramen.v1.Log/DescribeCompaction",
     "duramen.v1.Log/DescribeGroup",
+    "duramen.v1.Log/DescribeMirrors",
     "duramen.v1.Log/DescribeStream",
     "duramen.v1.Log/DescribeTopic",
+    "duramen.v1.Log/DescribeTopicCopies",
     "duramen.v1.Log/GetCursor",
     "duramen.v1.Log/GetStreamHistory",
     "duramen.v1.Log/GetStreamRestore",

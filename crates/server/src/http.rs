@@ -12,6 +12,7 @@ mod history;
 mod json;
 mod json_errors;
 mod layer;
+mod mirrors;
 mod producers;
 mod query;
 mod read;
@@ -120,6 +121,7 @@ fn parts() -> (Router<Arc<Edge>>, utoipa::openapi::OpenApi) {
         .routes(routes!(groups::list_groups))
         .routes(routes!(groups::describe_group, groups::delete_group))
         .routes(routes!(groups::reset_group))
+        .routes(routes!(mirrors::list_mirrors))
         .routes(routes!(transactions::list_transactions))
         .routes(routes!(transactions::abort_transaction))
         .split_for_parts()

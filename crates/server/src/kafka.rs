@@ -7,7 +7,6 @@ mod context;
 mod fetch_response;
 mod groups;
 mod handshake;
-mod layout;
 mod log_dirs;
 mod metadata;
 mod offsets;

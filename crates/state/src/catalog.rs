@@ -7,13 +7,21 @@ use duramen_types::{
 
 use crate::{
     Change, ControlResult, Cursor, Event, MAX_CURSORS_PER_STREAM, MAX_RESTORE_POINTS, MAX_STREAMS_PER_SHARD,
-    MAX_TENANTS, Rejection, ShardState, Stream, compaction, kafka, restore, transactions,
+    MAX_TENANTS, Rejection, ShardState, Stream, compaction, kafka, mirror, restore, transactions,
 };
 
 type Result = std::result::Result<ControlResult, Rejection>;
 
 impl ShardState {
     pub(crate) fn control(&mut self, id: EntryId, time: HybridTime, op: &ControlOp) -> Result {
+        if let ControlOp::ConfigureStream { stream, .. }
+        | ControlOp::TrimStream { stream, .. }
+        | ControlOp::RetentionTrim { stream, .. }
+        | ControlOp::DeleteStream { stream }
+        | ControlOp::SetFencingToken { stream, .. } = op
+        {
+            self.mirrors.check_ordinary(*stream)?;
+        }
         match op {
             ControlOp::CreateStream { tenant, name, config } => {
                 self.require_data_shard()?;
@@ -34,23 +42,15 @@ impl ShardState {
                 }
                 Ok(ControlResult::Done)
             }
-            ControlOp::TrimStream { stream: id, to } | ControlOp::RetentionTrim { stream: id, to } => {
-                let stream = self.unblocked_stream(*id)?;
-                check_within_tail(stream, *to)?;
-                let from = stream.trimmed;
-                stream.trimmed = from.max(*to);
-                compaction::trim(self, *id, from.max(*to));
-                if *to > from && matches!(op, ControlOp::TrimStream { .. }) {
-                    self.record(time, *id, Change::Trimmed { since: time, from });
-                }
-                Ok(ControlResult::Trimmed(from.max(*to)))
-            }
+            ControlOp::TrimStream { stream, to } => self.trim_stream(time, *stream, *to, true),
+            ControlOp::RetentionTrim { stream, to } => self.trim_stream(time, *stream, *to, false),
             ControlOp::DeleteStream { stream } => self.delete_stream(time, *stream),
             ControlOp::Restore(op) => {
                 self.require_data_shard()?;
                 restore::apply(self, StreamId::new(id.index.get()), time, op)
             }
             ControlOp::Compaction(op) => compaction::apply(self, StreamId::new(id.index.get()), time, op),
+            ControlOp::Mirror(op) => mirror::apply(self, StreamId::new(id.index.get()), time, op),
             ControlOp::SetPlacement { placement, .. } => {
                 let current = self.placement.as_ref().map_or(0, |current| current.version);
                 if placement.version.checked_sub(1) != Some(current) {
@@ -154,6 +154,24 @@ impl ShardState {
         Ok(())
     }
 
+    pub(crate) fn trim_stream(
+        &mut self,
+        time: HybridTime,
+        id: StreamId,
+        to: Offset,
+        is_journaled: bool,
+    ) -> Result {
+        let stream = self.unblocked_stream(id)?;
+        check_within_tail(stream, to)?;
+        let from = stream.trimmed;
+        stream.trimmed = from.max(to);
+        compaction::trim(self, id, from.max(to));
+        if to > from && is_journaled {
+            self.record(time, id, Change::Trimmed { since: time, from });
+        }
+        Ok(ControlResult::Trimmed(from.max(to)))
+    }
+
     pub(crate) fn commit_cursor(
         &mut self,
         time: HybridTime,
@@ -175,6 +193,17 @@ impl ShardState {
         offset: Offset,
         metadata: &str,
     ) -> std::result::Result<(), Rejection> {
+        self.mirrors.check_ordinary_cursor(id, cursor)?;
+        self.check_cursor_limits(id, cursor, offset, metadata)
+    }
+
+    pub(crate) fn check_cursor_limits(
+        &mut self,
+        id: StreamId,
+        cursor: &CursorName,
+        offset: Offset,
+        metadata: &str,
+    ) -> std::result::Result<(), Rejection> {
         let stream = self.stream_mut(id)?;
         check_within_tail(stream, offset)?;
         if !stream.cursors.contains_key(cursor) {
@@ -188,6 +217,7 @@ impl ShardState {
         id: StreamId,
         cursor: &CursorName,
     ) -> std::result::Result<Option<Cursor>, Rejection> {
+        self.mirrors.check_ordinary_cursor(id, cursor)?;
         let deleted = self.stream_mut(id)?.cursors.remove(cursor);
         self.kafka.metadata.set(id, cursor, "");
         Ok(deleted)
@@ -201,6 +231,7 @@ impl ShardState {
         self.kafka.forget(id);
         self.transactions.forget(id);
         self.references.forget(id);
+        self.mirrors.forget(id);
         compaction::forget(self, id);
         if self.level < FeatureLevel::TOPIC_RECOVERY {
             self.forget_deleted(id);
@@ -268,16 +299,16 @@ impl ShardState {
         self.stream_mut(id)
     }
 
-    fn require_meta_shard(&self) -> std::result::Result<(), Rejection> {
+    pub(crate) fn require_meta_shard(&self) -> std::result::Result<(), Rejection> {
         if self.shard == ShardId::META { Ok(()) } else { Err(Rejection::WrongShard("meta")) }
     }
 
-    fn require_data_shard(&self) -> std::result::Result<(), Rejection> {
+    pub(crate) fn require_data_shard(&self) -> std::result::Result<(), Rejection> {
         if self.shard == ShardId::META { Err(Rejection::WrongShard("data")) } else { Ok(()) }
     }
 }
 
-fn check_within_tail(stream: &Stream, offset: Offset) -> std::result::Result<(), Rejection> {
+pub(crate) fn check_within_tail(stream: &Stream, offset: Offset) -> std::result::Result<(), Rejection> {
     if offset > stream.next { Err(Rejection::BeyondTail { offset, tail: stream.next }) } else { Ok(()) }
 }
 

@@ -169,6 +169,7 @@ impl ShardState {
                 ids.insert(*copy);
             }
         }
+        excerpt.mirrors = self.mirrors.excerpt(&ids);
         excerpt.references = self.references.excerpt(&ids);
         excerpt.compaction = self.compaction.excerpt(&ids);
         ids.extend(excerpt.compaction.hidden_streams());

@@ -4,7 +4,7 @@ mod commit_metadata;
 mod epochs;
 mod groups;
 mod producers;
-mod topics;
+pub(crate) mod topics;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,12 +14,12 @@ use duramen_types::{
 };
 
 pub use self::commit_metadata::CommitMetadata;
-pub(crate) use self::epochs::epoch_at;
 pub use self::epochs::{EpochHistory, Epochs};
+pub(crate) use self::epochs::{MAX_SOURCE_EPOCH, epoch_at};
 pub use self::groups::{Groups, StoredGroup};
 pub use self::producers::KafkaProducers;
 pub use self::topics::Topics;
-use crate::{ControlResult, Rejection, Selection, ShardState, Stream};
+use crate::{ControlResult, Rejection, Selection, ShardState, Stream, mirror};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -128,6 +128,7 @@ pub(crate) fn apply(
             );
         }
         KafkaOp::ConfigureTopic { stream, version, expected, config, topic } => {
+            state.mirrors.check_ordinary(*stream)?;
             topics::configure(state, *stream, time, (*version, expected), config, topic)?;
         }
         KafkaOp::SyncPartition { tenant, name, config, topic } => {
@@ -147,6 +148,7 @@ pub(crate) fn apply(
             if state.kafka.topics.get(*stream).is_some_and(|stored| stored.version < topic.version) {
                 state.unblocked_stream(*stream)?.config = config.clone();
                 state.kafka.topics.by_stream.insert(*stream, topic.clone());
+                mirror::follow_settings(state, *stream, time);
             }
         }
         KafkaOp::AddGroupTopic { group, topic } => {

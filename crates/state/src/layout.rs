@@ -17,6 +17,7 @@ pub struct Layout {
     pub(crate) pieces: Option<Arc<[Piece]>>,
     pub(crate) gaps_end: Offset,
     pub(crate) reverted: Gaps,
+    pub(crate) was_mirrored: bool,
     pub(crate) first_image: Option<StreamId>,
     pub(crate) aborted: Option<Arc<Aborted>>,
 }
@@ -81,6 +82,11 @@ impl Layout {
     /// Compaction has removed no record from this offset on.
     pub const fn gaps_end(&self) -> Offset {
         self.gaps_end
+    }
+
+    /// A mirror may have left gaps at any offset.
+    pub const fn was_mirrored(&self) -> bool {
+        self.was_mirrored
     }
 
     pub const fn reverted(&self) -> &Gaps {

@@ -17,6 +17,7 @@ mod journal;
 mod kafka;
 mod layout;
 mod limits;
+mod mirror;
 mod needed_offsets;
 mod outcome;
 mod references;
@@ -44,6 +45,7 @@ pub use limits::{
     MAX_STREAMS_PER_SHARD, MAX_TENANTS, MAX_TRANSACTIONAL_IDS_PER_SHARD, PRODUCER_EXPIRY,
     PRODUCERS_FORGOTTEN_AT_ONCE, REMEMBERED_BATCHES,
 };
+pub use mirror::{MirroredPartition, Mirrors};
 pub use needed_offsets::NeededOffsets;
 pub use outcome::{Applied, ApplyError, BatchOutcome, ControlResult, Rejection};
 pub use references::{Reference, References};

@@ -40,3 +40,7 @@ pub const MAX_TRANSACTIONAL_IDS_PER_SHARD: usize = 200_000;
 pub(crate) const MAX_LINKS_PER_SHARD: usize = 100_000;
 /// How long a transaction's ticket is valid, measured in entry time.
 pub(crate) const TICKET_LIFETIME: Duration = Duration::from_secs(60);
+/// The maximum number of mirrors in a tenant.
+pub(crate) const MAX_MIRRORS_PER_TENANT: usize = 100;
+/// The maximum length of each list in a mirror's status.
+pub(crate) const MAX_MIRROR_ITEMS: usize = 50_000;

@@ -100,6 +100,15 @@ pub enum Rejection {
     RestoreDecided,
 }
 
+impl Rejection {
+    /// A stream or a cursor belongs to a mirror, or no longer to the mirror's process that has sent the request.
+    ///
+    /// This enum is released and can't get a variant, so a reserved token stands for that.
+    pub fn mirrored() -> Self {
+        Self::Fenced { current: FencingToken::parse("duramen mirror").ok() }
+    }
+}
+
 /// An entry doesn't continue this shard's log. This indicates corruption or a bug in the caller.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ApplyError {

@@ -54,7 +54,9 @@ impl ShardState {
         if self.term_at(origin.index) == Some(origin.term) || self.rescued.contains(&key) {
             return all(BatchOutcome::Duplicate { base: found.tail, time });
         }
-        let may_append = current == origin_stream && self.restores.check_writable(origin_stream).is_ok();
+        let may_append = current == origin_stream
+            && self.restores.check_writable(origin_stream).is_ok()
+            && self.mirrors.partition(origin_stream).is_none();
         let target = self.rescue_target(id, time, found, may_append);
         let Some(stream) = self.streams.get_mut(&target) else {
             return all(BatchOutcome::Rejected(Rejection::UnknownStream(target)));

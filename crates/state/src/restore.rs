@@ -188,6 +188,7 @@ fn begin(
     if let Some(other) = state.restores.of_name(&spec.tenant, &spec.name) {
         return Err(Rejection::Restoring(other));
     }
+    spec.live.map_or(Ok(()), |live| state.mirrors.check_ordinary(live))?;
     let (live_first, live_tail) =
         expected_live(state, spec)?.map(|live| (live.trimmed, live.next)).unwrap_or_default();
     check_limit(state.streams.len(), "streams in the shard", MAX_STREAMS_PER_SHARD)?;

@@ -9,10 +9,10 @@ use duramen_types::{
 };
 
 use crate::journal::Change;
-use crate::kafka::epoch_at;
+use crate::kafka::{MAX_SOURCE_EPOCH, epoch_at};
 use crate::{
-    Applied, ApplyError, BatchOutcome, Compaction, Downtime, Journal, KafkaState, Layout, References,
-    Rejection, Restores, Stream, Transactions, Window,
+    Applied, ApplyError, BatchOutcome, Compaction, Downtime, Journal, KafkaState, Layout, Mirrors,
+    References, Rejection, Restores, Stream, Transactions, Window,
 };
 
 /// A shard's state after a prefix of its log.
@@ -40,6 +40,7 @@ pub struct ShardState {
     pub(crate) downtime: Downtime,
     pub(crate) compaction: Compaction,
     pub(crate) transactions: Transactions,
+    pub(crate) mirrors: Mirrors,
     pub(crate) placement: Option<StoredPlacement>,
 }
 
@@ -67,6 +68,7 @@ impl ShardState {
             downtime: Downtime::default(),
             compaction: Compaction::default(),
             transactions: Transactions::default(),
+            mirrors: Mirrors::default(),
             placement: None,
         }
     }
@@ -121,7 +123,9 @@ impl ShardState {
     }
 
     fn append(&mut self, time: HybridTime, batch: &BatchHeader) -> BatchOutcome {
-        if let Err(rejection) = self.restores.check_writable(batch.stream) {
+        if let Err(rejection) =
+            self.restores.check_writable(batch.stream).and_then(|()| self.mirrors.check_batch(batch))
+        {
             return BatchOutcome::Rejected(rejection);
         }
         let Some(stream) = self.streams.get_mut(&batch.stream) else {
@@ -129,6 +133,9 @@ impl ShardState {
         };
         let producers = stream.producers.len();
         let outcome = self.transactions.append(stream, time, batch);
+        if let BatchOutcome::Appended { .. } = outcome {
+            self.mirrors.note_appended(batch);
+        }
         if let Some(newest) = batch.producer.filter(|_| stream.producers.len() > producers)
             && !self.kafka.producers.evict(&mut self.streams, batch, time)
             && let Some(stream) = self.streams.get_mut(&batch.stream)
@@ -209,6 +216,15 @@ impl ShardState {
         &self.references
     }
 
+    pub const fn mirrors(&self) -> &Mirrors {
+        &self.mirrors
+    }
+
+    /// Whether a mirror has written the stream's first records, so that their offsets may have gaps.
+    fn was_mirrored(&self, id: StreamId) -> bool {
+        self.kafka.topics.get(id).is_some_and(|topic| topic.config.mirror_source().is_some())
+    }
+
     pub const fn compaction(&self) -> &Compaction {
         &self.compaction
     }
@@ -226,7 +242,7 @@ impl ShardState {
     /// The compacted view of a stream's committed records. It is valid up to [`Self::stable_offset`].
     pub fn layout(&self, id: StreamId) -> Layout {
         self.references
-            .add_to(self.compaction.layout(id))
+            .add_to(Layout { was_mirrored: self.was_mirrored(id), ..self.compaction.layout(id) })
             .with_aborted(self.transactions.aborted.get(&id).cloned())
     }
 
@@ -270,9 +286,9 @@ impl ShardState {
     }
 
     /// Whether a restart has begun the leader epoch in this history, or the journal shows that a creation or a restore under the stream's
-    /// name has.
+    /// name has. The epochs of a mirror's source count too.
     pub fn has_begun_epoch(&self, id: StreamId, epoch: i32) -> bool {
-        if self.kafka.epochs.is_restart(epoch) {
+        if self.kafka.epochs.is_restart(epoch) || (epoch < MAX_SOURCE_EPOCH && self.was_mirrored(id)) {
             return true;
         }
         let Some(stream) = self.stream(id) else { return false };

@@ -5,6 +5,7 @@ mod excerpts;
 mod history;
 mod journal;
 mod kafka;
+mod mirrors;
 mod model;
 mod properties;
 mod rescues;
@@ -41,6 +42,7 @@ fn header(stream: StreamId, records: u32) -> BatchHeader {
         fencing_token: None,
         any_sequence: false,
         is_image: false,
+        mirror: None,
         transaction: None,
     }
 }

@@ -63,6 +63,7 @@ fn header(stream: StreamId, records: u32, producer: Option<(u64, u32)>) -> Batch
         fencing_token: None,
         any_sequence: false,
         is_image: false,
+        mirror: None,
         transaction: None,
     }
 }
@@ -474,4 +475,84 @@ fn check_references(mut driver: Driver, mut spec: duramen_types::RestoreSpec) {
     assert_eq!(bytes[8], 9, "the version with references");
     assert_eq!(assert_resists_damage(&bytes, ShardState::decode), driver.state);
     assert_total_behind_checksums(&bytes, seal, ShardState::decode);
+}
+
+#[test]
+fn mirror_entries_and_states_match_golden_files() {
+    use duramen_types::kafka::{CommittedOffset, TopicConfig};
+    use duramen_types::mirror::*;
+
+    let name: StreamName = "t".parse().unwrap();
+    let time = HybridTime::from_micros(1_700_000_000_000_001);
+    let id = StreamId::new(2);
+    let entry = |step| {
+        let op = MirrorOp {
+            tenant: "acme".parse().unwrap(),
+            mirror: "prod".parse().unwrap(),
+            generation: Some(time),
+            step,
+        };
+        EntryBody::Control(ControlOp::Mirror(Box::new(op)))
+    };
+    let texts = || [(TopicConfig::MIRROR.to_owned(), "prod".to_owned())].into();
+    let change = PendingChange {
+        since: time,
+        sync_point: Some(time),
+        detail: "why".to_owned(),
+        trims: [(1, Offset::new(2))].into(),
+        settings: texts(),
+    };
+    let status = [
+        StatusStep::Acquire(Registration { cluster_id: "kafka".to_owned(), filters: 7, interval_ms: 10_000 }),
+        StatusStep::SyncPoint(time),
+        StatusStep::Heartbeat { delay: "slow".to_owned() },
+        StatusStep::Raise(name.clone(), ChangeKind::Trim, change),
+        StatusStep::Clear(name.clone(), ChangeKind::Loss),
+        StatusStep::Skip(texts()),
+        StatusStep::Lose { stream: name.clone(), id, offsets: Offset::new(1)..Offset::new(3) },
+        StatusStep::Promote { topics: ["other".parse().unwrap()].into(), is_all: false },
+        StatusStep::Release,
+        StatusStep::Reset,
+        StatusStep::Resume,
+    ];
+    let define = TopicStep::Define {
+        existing: None,
+        config: StreamConfig::default(),
+        topic: TopicConfig { partitions: 1, settings: texts() },
+    };
+    let stamp = MirrorStamp {
+        generation: time,
+        follows: Some(SourceMark::default()),
+        mark: SourceMark { epoch: Some(4), checksum: Some(5) },
+    };
+    let set = CursorUpdate::Set(CommittedOffset { offset: Offset::new(2), metadata: "state".to_owned() });
+    let cursors = [("a", set), ("b", CursorUpdate::Delete), ("c", CursorUpdate::Release)]
+        .map(|(name, update)| (name.parse().unwrap(), update));
+    let data = vec![
+        entry(Step::Claim),
+        entry(Step::Topic(name.clone(), define)),
+        EntryBody::Append(vec![BatchHeader { mirror: Some(Box::new(stamp)), ..header(id, 3, None) }]),
+        entry(Step::Sync(vec![PartitionSync {
+            stream: name.clone(),
+            id,
+            trim: Offset::new(1),
+            cursors: cursors.into(),
+        }])),
+        entry(Step::Topic(name, TopicStep::Delete(StreamId::ZERO))),
+        entry(Step::Topic("other".parse().unwrap(), TopicStep::Promote)),
+    ];
+    for (shard, bodies) in [(0, Vec::from(status.map(Step::Status).map(entry))), (1, data)] {
+        let mut driver = Driver { state: ShardState::new(ShardId::new(shard)), term: 1 };
+        driver.control(ControlOp::SetLevel(duramen_types::FeatureLevel::MIRRORING));
+        for body in bodies {
+            let head = EntryHead { time, body };
+            assert_eq!(EntryHead::decode(&head.encode()).as_ref(), Ok(&head));
+            driver.apply(head.body);
+        }
+        // The state's chain value covers the bytes of the entries.
+        let bytes = GOLDEN.assert_golden(&format!("state-mirror-{shard}.bin"), &driver.state.encode());
+        assert_eq!(bytes[8], 10, "the version with mirrors");
+        assert_eq!(assert_resists_damage(&bytes, ShardState::decode), driver.state);
+        assert_total_behind_checksums(&bytes, seal, ShardState::decode);
+    }
 }

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_types::StreamName;
 use duramen_types::kafka::GroupId;
 use duramen_types::transaction::TransactionalId;
+use duramen_types::{HybridTime, StreamName};
 use metrics::{Counter, Histogram};
 use parking_lot::Mutex;
 
 use super::metrics::{ConnectionMetrics, Registry};
-use super::{exposition, names};
+use super::{exposition, mirrors, names};
 
 /// The maximum number of series of each metric that has a `group` label. The groups with the highest lag are reported.
 const MAX_GROUP_SERIES: usize = 1000;
@@ -48,6 +48,8 @@ pub struct KafkaMetrics {
     /// Ordered by descending lag.
     groups: Mutex<Vec<GroupSample>>,
     transactions: Mutex<TransactionAges>,
+    /// In the exposition format.
+    mirrors: Mutex<String>,
 }
 
 impl std::fmt::Debug for KafkaMetrics {
@@ -66,6 +68,7 @@ impl KafkaMetrics {
             early_evictions: registry.counter(names::KAFKA_EARLY_EVICTIONS, &[]),
             groups: Mutex::default(),
             transactions: Mutex::default(),
+            mirrors: Mutex::new(mirrors::render(&BTreeMap::new(), HybridTime::ZERO)),
             registry,
         }
     }
@@ -112,6 +115,10 @@ impl KafkaMetrics {
         *self.transactions.lock() = ages;
     }
 
+    pub fn sample_mirrors(&self, statuses: &mirrors::Statuses, now: HybridTime) {
+        *self.mirrors.lock() = mirrors::render(statuses, now);
+    }
+
     fn write_transactions(&self, text: &mut String) {
         let transactions = self.transactions.lock();
         let mut oldest = Vec::from_iter(transactions.iter());
@@ -127,6 +134,7 @@ impl KafkaMetrics {
 
     pub(super) fn write(&self, text: &mut String) {
         self.write_transactions(text);
+        text.push_str(&self.mirrors.lock());
         let groups = self.groups.lock();
         let mut states = BTreeMap::from([("Empty", 0.0), ("Stable", 0.0)]);
         groups.iter().for_each(|group| *states.entry(group.state).or_default() += 1.0);

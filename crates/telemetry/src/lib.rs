@@ -10,6 +10,7 @@ mod json_lines;
 mod kafka;
 mod logs;
 mod metrics;
+mod mirrors;
 mod moved_targets;
 mod names;
 mod placement;

@@ -40,6 +40,7 @@ const PEER: (&str, &str) = ("peer", "the peer's node number");
 
 const API: (&str, &str) = ("api", "the name of the Kafka API, such as `Produce`");
 
+const MIRROR: (&str, &str) = ("mirror", "the mirror's name");
 const GROUP: (&str, &str) = ("group", "the consumer group's id");
 
 const PROTOCOL: (&str, &str) = ("protocol", "`http` or `grpc`");
@@ -188,6 +189,15 @@ metrics! {
     KAFKA_EARLY_EVICTIONS = "duramen_kafka_early_producer_evictions_total", MetricType::Counter, "", [],
         "Idempotent producers that were forgotten within 15 minutes of their last batch, because a shard had more than 500,000. A \
          retry of such a producer may be appended twice. Every node reports the cluster's total, which survives restarts.";
+    MIRROR_SYNC_AGE = "duramen_mirror_sync_point_age_seconds", MetricType::Gauge, "seconds", [("tenant", "the tenant's name"), MIRROR],
+        "Age of a mirror's sync point, or the time for which it has had none. Every node reports the mirrors that are not promoted.";
+    MIRROR_PENDING = "duramen_mirror_pending_changes", MetricType::Gauge, "",
+        [("tenant", "the tenant's name"), MIRROR, ("kind", "the kind of change, such as `deleted`, `trim` or `loss`")],
+        "Changes on the source that wait for `duramenctl mirror accept`.";
+    MIRROR_SKIPPED = "duramen_mirror_skipped", MetricType::Gauge, "", [("tenant", "the tenant's name"), MIRROR],
+        "Topics and groups that a mirror can't copy.";
+    MIRROR_LOST = "duramen_mirror_lost_offsets_total", MetricType::Counter, "", [("tenant", "the tenant's name"), MIRROR],
+        "Offsets that the source removed before they were copied. The total survives restarts.";
 
     WAL_FSYNC_DURATION = "duramen_wal_fsync_duration_seconds", MetricType::Histogram(LATENCY_BUCKETS), "seconds", [],
         "Duration of the fsync of a WAL group commit. It is not measured if `wal.fsync` is `interval`.";

@@ -73,6 +73,19 @@ pub fn read_small_bytes(path: &Path) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
+/// The variable that a path of the form `env:NAME` stands for. Some container platforms can provide variables, but no files.
+pub fn variable_of(path: &Path) -> Option<&str> {
+    path.to_str()?.strip_prefix("env:")
+}
+
+/// Like [`read_small_bytes`], but the path may stand for [a variable](variable_of).
+pub fn read_file_or_variable(path: &Path) -> io::Result<Vec<u8>> {
+    let Some(name) = variable_of(path).filter(|_| !path.exists()) else { return read_small_bytes(path) };
+    let value = std::env::var_os(name)
+        .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the variable is not set"))?;
+    Ok(value.into_encoded_bytes())
+}
+
 /// Decodes UTF-16 whose byte order mark has been removed. `unit` converts two bytes to a code unit. Returns `None` for invalid UTF-16.
 pub fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Option<String> {
     let (pairs, odd) = bytes.as_chunks::<2>();

@@ -34,6 +34,7 @@
 mod builder;
 mod compression;
 mod error;
+mod fetched;
 mod header;
 mod record;
 mod transactional;
@@ -51,6 +52,7 @@ use bytes::{Bytes, BytesMut};
 pub use builder::{BatchBuilder, Options};
 pub use compression::{Codec, MAX_UNCOMPRESSED_BYTES};
 pub use error::Error;
+pub use fetched::FetchedBatch;
 use header::Header;
 pub use header::{Shape, TimestampType, producer_of};
 pub use record::{Headers, Iter, Place, Record, RecordRef, Records};

@@ -11,8 +11,8 @@
 //!   5 tick        -
 //!   6 archived    manifest u64 | end u64
 //! batch header = stream u64 | records u32 | bytes u32 | base timestamp i64 | max timestamp i64 | hash 32
-//!              | flags u8 (1 producer, 2 match_offset, 4 fencing token, 8 any sequence, 16 ticket, 32 page, 64 image)
-//!              | id u64, epoch u16, sequence u32 | match_offset u64 | fencing token text | ticket or page header
+//!              | flags u8 (1 producer, 2 match_offset, 4 fencing token, 8 any sequence, 16 ticket, 32 page, 64 image, 128 mirror)
+//!              | id u64, epoch u16, sequence u32 | match_offset u64 | fencing token text | ticket or page header | mirror stamp
 //! ```
 //!
 //! Integers are little-endian. The head is enough to replay the state and to extend the hash chain, so neither needs to decode a batch.
@@ -24,6 +24,7 @@ use bytes::Bytes;
 
 pub use self::batch_locator::BatchLocator;
 use crate::batch::Batch;
+use crate::mirror::{MirrorStamp, SourceMark};
 use crate::transaction::{BatchRole, PageHeader, Ticket};
 use crate::{
     ControlOp, DecodeError, EntryId, FeatureLevel, FencingToken, Hash, HybridTime, Index, ManifestNumber,
@@ -66,6 +67,8 @@ pub struct BatchHeader {
     pub is_image: bool,
     /// It requires [`FeatureLevel::TRANSACTIONS`]. Such a batch has no offset condition or fencing token.
     pub transaction: Option<Box<BatchRole>>,
+    /// It requires [`FeatureLevel::MIRRORING`]. Such a batch has an offset condition, and may be sparse.
+    pub mirror: Option<Box<MirrorStamp>>,
 }
 
 impl BatchHeader {
@@ -96,6 +99,7 @@ impl BatchHeader {
             fencing_token: None,
             any_sequence: false,
             is_image: false,
+            mirror: None,
             transaction: None,
         }
     }
@@ -294,7 +298,8 @@ impl BatchHeader {
             | (u8::from(self.match_offset.is_some()) << 1)
             | (u8::from(self.fencing_token.is_some()) << 2)
             | (u8::from(self.any_sequence) << 3)
-            | (u8::from(self.is_image) << 6);
+            | (u8::from(self.is_image) << 6)
+            | (u8::from(self.mirror.is_some()) << 7);
         out.u8(match self.transaction.as_deref() {
             Some(BatchRole::Write(_)) => flags | 16,
             Some(BatchRole::Page(_)) => flags | 32,
@@ -314,6 +319,10 @@ impl BatchHeader {
             Some(BatchRole::Page(page)) => page.encode(out),
             None => out,
         };
+        if let Some(stamp) = &self.mirror {
+            out.time(stamp.generation).option(stamp.follows.as_ref(), |out, mark| _ = mark.encode(out));
+            stamp.mark.encode(out);
+        }
     }
 
     fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -324,7 +333,7 @@ impl BatchHeader {
         let max_timestamp = reader.i64()?;
         let hash = Hash::from_bytes(reader.array()?);
         let flags = reader.u8()?;
-        if flags & 128 != 0 || flags & 48 == 48 {
+        if flags & 48 == 48 {
             return reader.invalid(format!("unknown batch header flags {flags:#04x}"));
         }
         if records == 0 || bytes == 0 {
@@ -365,6 +374,14 @@ impl BatchHeader {
                 16 => Some(Box::new(BatchRole::Write(Ticket::decode(reader)?))),
                 32 => Some(Box::new(BatchRole::Page(PageHeader::decode(reader)?))),
                 _ => None,
+            },
+            mirror: match flags & 128 {
+                0 => None,
+                _ => Some(Box::new(MirrorStamp {
+                    generation: reader.time()?,
+                    follows: reader.option(SourceMark::decode)?,
+                    mark: SourceMark::decode(reader)?,
+                })),
             },
         })
     }

@@ -4,6 +4,7 @@
 
 mod consumer;
 mod group;
+pub mod layout;
 mod op;
 mod topic;
 

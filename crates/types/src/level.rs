@@ -36,6 +36,8 @@ impl FeatureLevel {
     pub const CONSUMER_PROTOCOL: Self = Self(3);
     /// The level from which a restored stream may refer to the records of its predecessors.
     pub const INSTANT_RESTORE: Self = Self(3);
+    /// The level from which topics may mirror those of a Kafka cluster.
+    pub const MIRRORING: Self = Self(3);
     /// The highest level that this release supports.
     pub const NEWEST: Self = Self(3);
 

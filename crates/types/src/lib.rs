@@ -23,6 +23,7 @@ pub mod access;
 pub mod batch;
 pub mod compaction;
 pub mod kafka;
+pub mod mirror;
 pub mod transaction;
 
 pub use buffer_pool::{BufferPool, READ_BUFFERS};

@@ -121,6 +121,11 @@ name!(
     |name| check("token", name, 63, "", |_| true).and_then(|()| check_kafka_like("token", name))
 );
 name!(
+    /// A mirror's name: 1 to 63 of `[A-Za-z0-9._-]`.
+    MirrorName,
+    |name| check("mirror", name, 63, "", |_| true).and_then(|()| check_kafka_like("mirror", name))
+);
+name!(
     /// A consumer's cursor: 1 to 255 bytes of UTF-8 without control characters.
     CursorName,
     |name| check_text("cursor", name, 255)

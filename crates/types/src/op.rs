@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::choice::choice;
 use crate::compaction::CompactionOp;
 use crate::kafka::{HistoryId, KafkaOp};
+use crate::mirror::MirrorOp;
 use crate::placement::StoredPlacement;
 use crate::transaction::Step;
 use crate::{
@@ -161,6 +162,7 @@ pub enum ControlOp {
         /// It only ends transactions that a cluster restore has left open, so it is not a user entry (ADR 15).
         is_cleanup: bool,
     },
+    Mirror(Box<MirrorOp>),
 }
 
 /// A state change of a provisional window: a term in which the leader acknowledges `local` appends before they are committed.
@@ -236,6 +238,7 @@ impl ControlOp {
             Self::Compaction(_) => "compaction",
             Self::SetPlacement { .. } => "set_placement",
             Self::Transactions { .. } => "transactions",
+            Self::Mirror(_) => "mirror",
         }
     }
 
@@ -265,6 +268,7 @@ impl ControlOp {
             Self::Compaction(_) => FeatureLevel::COMPACTION,
             Self::SetPlacement { .. } => FeatureLevel::PLACEMENT,
             Self::Transactions { .. } => FeatureLevel::TRANSACTIONS,
+            Self::Mirror(_) => FeatureLevel::MIRRORING,
         }
     }
 
@@ -340,6 +344,7 @@ impl ControlOp {
             Self::Transactions { steps, is_cleanup } => {
                 out.u8(24).list(steps, |out, step| step.encode(out)).bool(*is_cleanup);
             }
+            Self::Mirror(op) => op.encode(out.u8(25)),
         }
     }
 
@@ -397,6 +402,7 @@ impl ControlOp {
                 changes_factor: reader.bool()?,
             },
             24 => Self::Transactions { steps: reader.list(Step::decode)?, is_cleanup: reader.bool()? },
+            25 => Self::Mirror(Box::new(MirrorOp::decode(reader)?)),
             other => return reader.invalid(format!("unknown control operation {other}")),
         })
     }

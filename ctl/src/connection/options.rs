@@ -174,6 +174,7 @@ impl Command {
             | Self::Search { endpoint, tenant, .. }
             | Self::Read { endpoint, tenant, .. }
             | Self::Transaction { endpoint, tenant, .. }
+            | Self::Mirror { endpoint, tenant, .. }
             | Self::Cursor { endpoint, tenant, .. } => (Some(endpoint), Some(tenant), None),
             #[cfg(feature = "table")]
             Self::Table { endpoint, tenant, .. } => (Some(endpoint), Some(tenant), None),

@@ -168,13 +168,7 @@ impl Content {
 
 /// Copies a range of a batch's records into a builder, to be encoded again.
 pub(super) fn copy_records(encoded: &Batch, range: Range<u32>) -> Result<BatchBuilder, batch::Error> {
-    let limits = Limits {
-        max_batch_bytes: usize::MAX,
-        max_record_bytes: usize::MAX,
-        max_records: u32::MAX,
-        max_uncompressed_bytes: usize::MAX,
-    };
-    let mut records = BatchBuilder::new(limits);
+    let mut records = BatchBuilder::new(Limits::NONE);
     let all = encoded.records(duramen_types::Offset::ZERO)?;
     for (_, record) in (0..range.end).zip(all.iter()).filter(|(index, _)| *index >= range.start) {
         let record = record?;

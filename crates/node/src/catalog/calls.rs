@@ -13,6 +13,7 @@ use crate::router::{Method, ShardCall, WireName, malformed};
 
 /// The leader stamps the entry again.
 const UNSTAMPED: HybridTime = HybridTime::from_micros(1);
+const MAX_PACKED_BYTES: usize = 1 << 20;
 
 /// Commits a control operation, a tick, or batches that the node itself has built.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -30,8 +31,23 @@ impl Commit {
         Self { entry: entry.payload().clone(), stream: stream.map(Into::into).unwrap_or_default() }
     }
 
-    pub(super) fn of_batch(item: AppendItem, stream: &StreamRef) -> Self {
-        Self { entry: Entry::append(UNSTAMPED, vec![item]).payload().clone(), stream: stream.into() }
+    /// Packs the batches into calls, in order.
+    pub(super) fn of_batches(items: Vec<AppendItem>, stream: &StreamRef) -> Vec<Self> {
+        let mut items = items.into_iter().peekable();
+        let mut calls = Vec::new();
+        while let Some(first) = items.next() {
+            let mut bytes = first.batch.len();
+            let mut packed = vec![first];
+            while let Some(next) = items.next_if(|next| bytes + next.batch.len() <= MAX_PACKED_BYTES) {
+                bytes += next.batch.len();
+                packed.push(next);
+            }
+            calls.push(Self {
+                entry: Entry::append(UNSTAMPED, packed).payload().clone(),
+                stream: stream.into(),
+            });
+        }
+        calls
     }
 }
 

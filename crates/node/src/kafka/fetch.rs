@@ -319,8 +319,13 @@ async fn locate<'a>(
         found = lookup.latest(partition).await?.in_replica()?;
     }
     let found = found.in_epoch(position.leader_epoch)?;
+    // Kafka's epochs start at 0, and a consumer from a mirror's source may fetch before it has refreshed its metadata.
+    let is_from_source = |epoch: i32| epoch == 0 && found.state.get().layout(found.id).was_mirrored();
+    if is_from_source(position.leader_epoch) {
+        return Err(ErrorCode::FencedLeaderEpoch.into());
+    }
     // The client has learned the new epoch, but has not checked its position. This error makes it do so.
-    if *last_epoch >= 1
+    if (*last_epoch >= 1 || is_from_source(*last_epoch))
         && *last_epoch != found.epochs.current()
         && from > found.restored_end_of_epoch(*last_epoch).1
     {

@@ -392,6 +392,11 @@ impl GroupOffsets {
         {
             return Err(ErrorCode::NonEmptyGroup.into());
         }
+        let mirrored =
+            found.iter().find(|(_, found)| found.state.get().mirrors().owns_cursor(found.id, &id.name));
+        if let Some((partition, _)) = mirrored {
+            return Err(crate::errors::mirrored(&partition.stream).into());
+        }
         let commits = found.iter().filter_map(|(_, found)| Some(read_cursor(found, &id.name)?.1));
         if commits.chain(group.stored(&View::Live, |stored| stored.updated)).any(|time| time > cutoff) {
             return Ok(false);

@@ -9,7 +9,7 @@ use duramen_api::{Code, Error, ReadBatch, RestoreRequest, Result, StreamRef, Str
 use duramen_replication::time::rfc3339;
 use duramen_state::{Change, Event, Layout, ShardState, Stream};
 use duramen_types::access::RESERVED_TENANT;
-use duramen_types::kafka::{Topic, TopicRestore};
+use duramen_types::kafka::{Topic, TopicConfig, TopicRestore};
 use duramen_types::{
     CursorName, FeatureLevel, Gaps, HybridTime, KeepNew, Offset, Piece, RestoreExtension, RestoreMode,
     RestoreOp, RestoreSpec, RetentionPolicy, StreamConfig, StreamId, TenantName,
@@ -17,7 +17,7 @@ use duramen_types::{
 
 use super::pieces::PieceFinder;
 use super::{lineage, revert};
-use crate::errors::{missing_at, reject_system_stream};
+use crate::errors::{mirrored, missing_at, reject_system_stream};
 use crate::stream_history::{describe_spec, just_before, replaced_offsets};
 
 /// The default limit of a restore, in bytes per second.
@@ -124,6 +124,9 @@ impl Plan {
         let mode = request.effective_mode().released();
         let target = request.target();
         let live = find(now, &target);
+        if live.is_some_and(|(id, _)| now.mirrors().partition(id).is_some()) {
+            return Err(mirrored(&target));
+        }
         if live.is_some() && matches!(mode, RestoreMode::Undelete | RestoreMode::Copy) && !request.keep_new {
             return Err(name_taken(&target));
         }
@@ -432,6 +435,7 @@ fn restored_topic(request: &RestoreRequest, past: &Topic, live: Option<&Topic>) 
     }
     let mut topic =
         live.filter(|_| matches!(mode, RestoreMode::Untrim | RestoreMode::Revert)).unwrap_or(past).clone();
+    topic.config.settings.remove(TopicConfig::MIRROR);
     if mode != RestoreMode::Revert && !past.config.allows_deletion() {
         // An untrim must not keep the policy that has caused the trim.
         topic.config.settings.extend(past.config.settings.clone().remove_entry("cleanup.policy"));

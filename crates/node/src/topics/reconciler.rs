@@ -187,7 +187,7 @@ pub(super) async fn reconcile_outdated(directory: &Directory) -> KafkaResult<()>
 /// Deletes the remaining partitions of a deleted topic of this name. Call it after a read barrier, before the name gets more partitions.
 ///
 /// A native client would otherwise take such a partition for one of the new topic, and its appends would be deleted with it.
-pub(super) async fn finish_deletion(directory: &Directory, name: &StreamRef) -> KafkaResult<()> {
+pub(crate) async fn finish_deletion(directory: &Directory, name: &StreamRef) -> KafkaResult<()> {
     if directory.states().query(name, TargetOf).await?.is_some_and(|target| target.tombstone.is_some()) {
         reconcile(directory, name).await?;
     }

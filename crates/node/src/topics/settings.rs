@@ -256,6 +256,20 @@ pub(super) fn settle_compaction(
     Ok(())
 }
 
+/// Keeps the valid settings of a mirrored topic, and returns its stream's configuration. Vendors add settings of their own.
+pub(crate) fn adopt(topic: &mut TopicConfig, before: &TopicConfig) -> KafkaResult<StreamConfig> {
+    let is_kept = |name: &str| [TopicConfig::MIRROR_SOURCE, TopicConfig::REPLICATION_FACTOR].contains(&name);
+    topic.settings.retain(|name, value| {
+        let rule = DEFINITIONS.iter().find(|(known, ..)| known == name).map(|(_, rule, _)| *rule);
+        rule.or(is_kept(name).then_some(Text)).is_some_and(|rule| rule.violation(value).is_none())
+    });
+    for name in [TopicConfig::COMPACTION, TopicConfig::WAS_COMPACTED] {
+        topic.settings.extend(before.settings.get(name).map(|value| (name.to_owned(), value.clone())));
+    }
+    settle_compaction(topic, before, false, FeatureLevel::MIRRORING)?;
+    Ok(stream_config(&topic.settings, &StreamConfig::default()))
+}
+
 /// The value of a numeric setting that has a default.
 pub(crate) fn number<T: FromStr + Default>(topic: &TopicConfig, name: &str) -> T {
     let default = || DEFINITIONS.iter().find(|(known, ..)| *known == name).and_then(|(.., default)| *default);
@@ -288,7 +302,7 @@ pub(super) fn stream_config(values: &Values, config: &StreamConfig) -> StreamCon
 }
 
 /// A topic's explicit settings, including changes that were made through the native interfaces.
-pub(super) fn explicit(topic: &TopicConfig, config: &StreamConfig) -> Values {
+pub(crate) fn explicit(topic: &TopicConfig, config: &StreamConfig) -> Values {
     let mut values = topic.settings.clone();
     let implied = stream_config(&topic.settings, config);
     let number = |number: u64| number.min(i64::MAX.cast_unsigned()).to_string();

@@ -1824,6 +1824,121 @@ pub struct TransactionPartition {
     #[prost(uint64, tag = "4")]
     pub held_records: u64,
 }
+/// A request for a tenant's mirrors.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeMirrorsRequest {
+    /// The tenant's name. Empty means `default`.
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    /// Describe them as they were at this hybrid time.
+    #[prost(uint64, optional, tag = "2")]
+    pub as_of: ::core::option::Option<u64>,
+}
+/// A tenant's mirrors.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeMirrorsResponse {
+    /// A list of names, each with its status.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub mirrors: ::prost::bytes::Bytes,
+    /// The cluster's hybrid time, or the requested one.
+    #[prost(uint64, tag = "2")]
+    pub time: u64,
+    /// The hybrid time to which the cluster was last restored or repaired, or 0.
+    #[prost(uint64, tag = "3")]
+    pub history_start: u64,
+}
+/// A request for the topics of a mirror, or for one topic.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeTopicCopiesRequest {
+    /// The tenant's name. Empty means `default`.
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    /// Describe them as they were at this hybrid time.
+    #[prost(uint64, optional, tag = "2")]
+    pub as_of: ::core::option::Option<u64>,
+    /// The mirror's name. It applies if `topic` is empty.
+    #[prost(string, tag = "3")]
+    pub mirror: ::prost::alloc::string::String,
+    /// The topic's name.
+    #[prost(string, tag = "4")]
+    pub topic: ::prost::alloc::string::String,
+}
+/// The selected topics.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeTopicCopiesResponse {
+    /// A list of names, each with its topic.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub topics: ::prost::bytes::Bytes,
+}
+/// A request to change a mirror or its topics.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangeMirrorRequest {
+    /// The operation, which names the tenant. It has at most 4 MiB.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub operation: ::prost::bytes::Bytes,
+}
+/// The result of a mirror's step.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangeMirrorResponse {
+    /// A hybrid time that is not before the step. After an acquisition, it is the generation.
+    #[prost(uint64, tag = "1")]
+    pub time: u64,
+}
+/// A request to append the result of a fetch.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AppendMirroredRequest {
+    /// The tenant's name. Empty means `default`.
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    /// The mirror's name.
+    #[prost(string, tag = "2")]
+    pub mirror: ::prost::alloc::string::String,
+    /// The generation that the process has acquired.
+    #[prost(uint64, tag = "3")]
+    pub generation: u64,
+    /// Each partition succeeds or fails separately.
+    #[prost(message, repeated, tag = "4")]
+    pub partitions: ::prost::alloc::vec::Vec<MirroredBatches>,
+}
+/// The fetched batches of one partition.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MirroredBatches {
+    /// The name of the partition's stream.
+    #[prost(string, tag = "1")]
+    pub stream: ::prost::alloc::string::String,
+    /// The stream's id.
+    #[prost(uint64, tag = "2")]
+    pub stream_id: u64,
+    /// The stream's tail.
+    #[prost(uint64, tag = "3")]
+    pub first_offset: u64,
+    /// Its new tail. Offsets without a record become gaps.
+    #[prost(uint64, tag = "4")]
+    pub next_offset: u64,
+    /// The committed batches in order, as Kafka has served them.
+    #[prost(bytes = "bytes", repeated, tag = "5")]
+    pub batches: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// The leader epoch of the source's batch that ends at `next_offset`.
+    #[prost(uint32, optional, tag = "6")]
+    pub source_epoch: ::core::option::Option<u32>,
+    /// That batch's checksum.
+    #[prost(uint32, optional, tag = "7")]
+    pub source_checksum: ::core::option::Option<u32>,
+}
+/// The outcome of a mirror's append.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AppendMirroredResponse {
+    /// In the order of the request.
+    #[prost(message, repeated, tag = "1")]
+    pub outcomes: ::prost::alloc::vec::Vec<MirroredOutcome>,
+}
+/// The outcome for one partition.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MirroredOutcome {
+    /// If it is present, any prefix of the batches may have been appended.
+    #[prost(message, optional, tag = "1")]
+    pub error: ::core::option::Option<Error>,
+}
 /// The format in which a read returns records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -3084,6 +3199,107 @@ pub mod log_client {
                 .insert(GrpcMethod::new("duramen.v1.Log", "AbortTransaction"));
             self.inner.unary(req, path, codec).await
         }
+        /// Describes a tenant's mirrors. This call and the next three are for `duramenctl mirror`. Their bytes have the stored encodings,
+        /// which docs/internals/format/mirrors.md specifies. Other programs can use `GET /v1/tenants/{tenant}/mirrors`.
+        pub async fn describe_mirrors(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DescribeMirrorsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeMirrorsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.Log/DescribeMirrors",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.Log", "DescribeMirrors"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Describes the partitions and cursors of a mirror's topics, or of any one topic.
+        pub async fn describe_topic_copies(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DescribeTopicCopiesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeTopicCopiesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.Log/DescribeTopicCopies",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.Log", "DescribeTopicCopies"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Commits one step of a mirror.
+        pub async fn change_mirror(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ChangeMirrorRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ChangeMirrorResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.Log/ChangeMirror",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.Log", "ChangeMirror"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Appends fetched Kafka batches to mirrored partitions, at their original offsets.
+        pub async fn append_mirrored(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AppendMirroredRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AppendMirroredResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.Log/AppendMirrored",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.Log", "AppendMirrored"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -3472,6 +3688,47 @@ pub mod log_server {
             request: tonic::Request<super::AbortTransactionRequest>,
         ) -> std::result::Result<
             tonic::Response<super::TransactionInfo>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Describes a tenant's mirrors. This call and the next three are for `duramenctl mirror`. Their bytes have the stored encodings,
+        /// which docs/internals/format/mirrors.md specifies. Other programs can use `GET /v1/tenants/{tenant}/mirrors`.
+        async fn describe_mirrors(
+            &self,
+            request: tonic::Request<super::DescribeMirrorsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeMirrorsResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Describes the partitions and cursors of a mirror's topics, or of any one topic.
+        async fn describe_topic_copies(
+            &self,
+            request: tonic::Request<super::DescribeTopicCopiesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeTopicCopiesResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Commits one step of a mirror.
+        async fn change_mirror(
+            &self,
+            request: tonic::Request<super::ChangeMirrorRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ChangeMirrorResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Appends fetched Kafka batches to mirrored partitions, at their original offsets.
+        async fn append_mirrored(
+            &self,
+            request: tonic::Request<super::AppendMirroredRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AppendMirroredResponse>,
             tonic::Status,
         > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
@@ -5271,6 +5528,184 @@ pub mod log_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AbortTransactionSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/duramen.v1.Log/DescribeMirrors" => {
+                    #[allow(non_camel_case_types)]
+                    struct DescribeMirrorsSvc<T: Log>(pub Arc<T>);
+                    impl<
+                        T: Log,
+                    > tonic::server::UnaryService<super::DescribeMirrorsRequest>
+                    for DescribeMirrorsSvc<T> {
+                        type Response = super::DescribeMirrorsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DescribeMirrorsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Log>::describe_mirrors(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DescribeMirrorsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/duramen.v1.Log/DescribeTopicCopies" => {
+                    #[allow(non_camel_case_types)]
+                    struct DescribeTopicCopiesSvc<T: Log>(pub Arc<T>);
+                    impl<
+                        T: Log,
+                    > tonic::server::UnaryService<super::DescribeTopicCopiesRequest>
+                    for DescribeTopicCopiesSvc<T> {
+                        type Response = super::DescribeTopicCopiesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DescribeTopicCopiesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Log>::describe_topic_copies(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DescribeTopicCopiesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/duramen.v1.Log/ChangeMirror" => {
+                    #[allow(non_camel_case_types)]
+                    struct ChangeMirrorSvc<T: Log>(pub Arc<T>);
+                    impl<T: Log> tonic::server::UnaryService<super::ChangeMirrorRequest>
+                    for ChangeMirrorSvc<T> {
+                        type Response = super::ChangeMirrorResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ChangeMirrorRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Log>::change_mirror(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ChangeMirrorSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/duramen.v1.Log/AppendMirrored" => {
+                    #[allow(non_camel_case_types)]
+                    struct AppendMirroredSvc<T: Log>(pub Arc<T>);
+                    impl<
+                        T: Log,
+                    > tonic::server::UnaryService<super::AppendMirroredRequest>
+                    for AppendMirroredSvc<T> {
+                        type Response = super::AppendMirroredResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AppendMirroredRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Log>::append_mirrored(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AppendMirroredSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

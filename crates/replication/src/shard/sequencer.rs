@@ -97,6 +97,7 @@ fn kept(op: &ControlOp) -> Keep {
         | ControlOp::AllocateProducer
         | ControlOp::Restore(RestoreOp::Begin { .. }) => Keep::All,
         ControlOp::CommitCursor { .. } => Keep::Half,
+        ControlOp::Mirror(op) if op.generation.is_some() => Keep::Half,
         ControlOp::Kafka(op) => match **op {
             KafkaOp::CreateTopic { .. } => Keep::All,
             KafkaOp::CommitCursors { .. } | KafkaOp::ChangeGroup { .. } => Keep::Half,
@@ -119,6 +120,7 @@ fn kept(op: &ControlOp) -> Keep {
         | ControlOp::Restore(_)
         | ControlOp::RetentionTrim { .. }
         | ControlOp::Compaction(_)
+        | ControlOp::Mirror(_)
         | ControlOp::SetPlacement { .. }
         | ControlOp::Transactions { .. }
         | ControlOp::SetLevel(_) => Keep::Quarter,

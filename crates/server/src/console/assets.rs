@@ -38,6 +38,7 @@ const FILES: &[(&str, &str)] = files![
     "pages/group.js",
     "pages/group_reset.js",
     "pages/groups.js",
+    "pages/mirrors.js",
     "pages/overview.js",
     "pages/placement.js",
     "pages/record_details.js",

@@ -239,6 +239,10 @@ calls! {
     DeleteGroup: delete_group(v1::GroupRequest) -> v1::DeleteGroupResponse, Mutation;
     ListTransactions: list_transactions(v1::ListTransactionsRequest) -> v1::ListTransactionsResponse, ReadOnly;
     AbortTransaction: abort_transaction(v1::AbortTransactionRequest) -> v1::TransactionInfo, Mutation;
+    DescribeMirrors: describe_mirrors(v1::DescribeMirrorsRequest) -> v1::DescribeMirrorsResponse, ReadOnly;
+    DescribeTopicCopies: describe_topic_copies(v1::DescribeTopicCopiesRequest) -> v1::DescribeTopicCopiesResponse, ReadOnly;
+    ChangeMirror: change_mirror(v1::ChangeMirrorRequest) -> v1::ChangeMirrorResponse, Mutation;
+    AppendMirrored: append_mirrored(v1::AppendMirroredRequest) -> v1::AppendMirroredResponse, Mutation;
     CreateTopic: create_topic(v1::CreateTopicRequest) -> v1::TopicInfo, Mutation;
     DescribeTopic: describe_topic(v1::DescribeStreamRequest) -> v1::TopicInfo, ReadOnly;
     DescribeCompaction: describe_compaction(v1::DescribeStreamRequest) -> v1::CompactionInfo, ReadOnly;

@@ -3,11 +3,11 @@
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
+use duramen_types::kafka::layout::Field::{self, Blob, Fixed, Since, Structs, Text, Until, Values};
 use kafka_protocol::messages::{self, ApiKey};
 use kafka_protocol::protocol::Decodable as _;
 
 use super::ProtocolError;
-use super::layout::Field::{self, Blob, Fixed, Since, Structs, Text, Until, Values};
 
 #[derive(Debug)]
 pub(crate) struct Api {

@@ -119,9 +119,11 @@ pub(super) async fn fetch(
     let mut positions = Vec::new();
     for topic in &request.topics {
         positions.extend(topic.partitions.iter().map(|wanted| {
+            // Some older clients send 0 if they don't track epochs.
+            let is_untracked = cx.version < 12 && wanted.current_leader_epoch == 0;
             let position = FetchPosition {
                 offset: wanted.fetch_offset,
-                leader_epoch: wanted.current_leader_epoch,
+                leader_epoch: if is_untracked { -1 } else { wanted.current_leader_epoch },
                 max_bytes: size(wanted.partition_max_bytes),
             };
             (

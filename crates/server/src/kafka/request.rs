@@ -2,11 +2,11 @@
 
 use bytes::{Buf as _, Bytes};
 use duramen_node::kafka::ErrorCode;
+use duramen_types::kafka::layout::Walker;
 use kafka_protocol::messages::ApiKey;
 use kafka_protocol::protocol::Decodable;
 
 use super::Api;
-use super::layout::Walker;
 
 /// The memory that one item of a request is assumed to take while the request is handled, including its part of the response.
 const ITEM_BYTES: usize = 512;

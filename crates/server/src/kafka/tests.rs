@@ -1,11 +1,11 @@
 //! Checks the layouts against the codec, and fuzzes the two together.
 
 use bytes::{BufMut as _, Bytes};
+use duramen_types::kafka::layout::Field;
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 
 use super::apis::APIS;
-use super::layout::Field;
 use super::{Api, Request, decodes};
 
 /// Generates random requests from a layout.
@@ -44,6 +44,7 @@ impl Generator {
             Field::Fixed(size) => self.out.put_bytes(0xfe, size),
             Field::Text => (0..self.length(2)).for_each(|_| self.out.push(b'a')),
             Field::Blob => (0..self.length(4)).for_each(|_| self.out.push(0xfe)),
+            Field::Integers => self.field(&Field::Values(&Field::Fixed(4))),
             Field::Values(item) => (0..self.length(4)).for_each(|_| self.field(item)),
             Field::Structs(fields) => (0..self.length(4)).for_each(|_| self.structure(fields)),
             Field::Since(first, field) if self.version >= first => self.field(field),

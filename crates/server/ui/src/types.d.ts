@@ -109,6 +109,17 @@ export interface RecordPage {
   tail: number;
 }
 
+export interface Mirror {
+  name: string;
+  state: string;
+  sync_point: number | null;
+  waiting_for: string | null;
+  topics: string[];
+  pending: { topic: string; kind: string; since: number; detail: string }[];
+  skipped: Record<string, string>;
+  lost_offsets: number;
+}
+
 export interface Transaction {
   transactional_id: string;
   state: string;

@@ -19,6 +19,8 @@ use crate::excerpt::items_of;
 
 /// The epoch before any restore. It is not 0, because some clients send 0 if they don't track epochs.
 const FIRST_EPOCH: i32 = 1;
+/// Kafka counts elections, so its epochs stay below this one. Ours have been above it since April 2026.
+pub(crate) const MAX_SOURCE_EPOCH: i32 = 10_000_000;
 /// 2026-01-01T00:00:00Z.
 const EPOCH_ORIGIN: HybridTime = HybridTime::from_micros(1_767_225_600_000_000);
 /// How many epochs of restarts a shard remembers. A consumer that holds an older one may be told to read again.
@@ -204,6 +206,11 @@ impl Epochs {
     /// Gives `stream` the epochs of the stream that had its name before, and a new one from the offset at which their records differ.
     pub(crate) fn follow(&mut self, previous: StreamId, stream: StreamId, start: Offset, time: HybridTime) {
         self.extend(self.of(previous), stream, start, time);
+    }
+
+    /// Ends all earlier epochs at the tail of a promoted mirror, including those that consumers have from its source.
+    pub(crate) fn promote(&mut self, stream: StreamId, tail: Offset, time: HybridTime) {
+        self.extend(EpochHistory::default(), stream, tail, time);
     }
 
     fn extend(&mut self, mut epochs: EpochHistory, stream: StreamId, start: Offset, time: HybridTime) {

@@ -12,7 +12,7 @@ use duramen_types::{
 
 use super::stream_id;
 use crate::excerpt::items_of;
-use crate::{Change, ControlResult, Rejection, Selection, ShardState, Stream};
+use crate::{Change, ControlResult, Rejection, Selection, ShardState, Stream, mirror};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Topics {
@@ -106,7 +106,7 @@ impl Topics {
     }
 }
 
-pub(super) fn create(
+pub(crate) fn create(
     state: &mut ShardState,
     id: StreamId,
     stream: Stream,
@@ -117,10 +117,11 @@ pub(super) fn create(
     state.create_stream(id, stream)?;
     state.record(time, id, event);
     state.kafka.topics.by_stream.insert(id, Topic::new(time, topic.clone()));
+    mirror::follow_settings(state, id, time);
     Ok(ControlResult::Created(id))
 }
 
-pub(super) fn configure(
+pub(crate) fn configure(
     state: &mut ShardState,
     id: StreamId,
     time: HybridTime,
@@ -137,6 +138,7 @@ pub(super) fn configure(
     stream.config = config.clone();
     state.kafka.topics.by_stream.insert(id, Topic { id: current.id, version: time, config: topic.clone() });
     state.record(time, id, Change::Configured(config.clone()));
+    mirror::follow_settings(state, id, time);
     Ok(())
 }
 
@@ -147,6 +149,7 @@ pub(super) fn sync_partition(
     wanted: Stream,
     topic: &Topic,
 ) -> Result<(), Rejection> {
+    let time = wanted.created;
     let existing = state.stream_id(&wanted.tenant, &wanted.name);
     match existing.map(|id| (id, state.kafka.topics.get(id))) {
         None => state.create_stream(new, wanted)?,
@@ -158,5 +161,6 @@ pub(super) fn sync_partition(
         Some((id, _)) => return Err(Rejection::StreamExists(id)),
     }
     state.kafka.topics.by_stream.insert(existing.unwrap_or(new), topic.clone());
+    mirror::follow_settings(state, existing.unwrap_or(new), time);
     Ok(())
 }

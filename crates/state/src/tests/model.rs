@@ -329,6 +329,7 @@ impl Model {
             | ControlOp::Kafka(_)
             | ControlOp::BeginEpoch(_)
             | ControlOp::Compaction(_)
+            | ControlOp::Mirror(_)
             | ControlOp::SetPlacement { .. }
             | ControlOp::Transactions { .. }
             | ControlOp::Restart => {

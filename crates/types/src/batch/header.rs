@@ -5,13 +5,13 @@ use crate::{Producer, ProducerId};
 
 pub(super) const BASE_OFFSET: usize = 0;
 pub(super) const LEADER_EPOCH: usize = 12;
-const CHECKSUM: usize = 17;
+pub(super) const CHECKSUM: usize = 17;
 /// The checksum covers everything from this position to the end.
-const ATTRIBUTES: usize = 21;
+pub(super) const ATTRIBUTES: usize = 21;
 const LAST_OFFSET_DELTA: usize = 23;
 const MAX_TIMESTAMP: usize = 35;
-const PRODUCER_ID: usize = 43;
-const COUNT: usize = 57;
+pub(super) const PRODUCER_ID: usize = 43;
+pub(super) const COUNT: usize = 57;
 /// The header's length: where the records begin.
 pub(super) const LEN: usize = 61;
 
@@ -19,14 +19,14 @@ pub(super) const NORMAL_BASE_OFFSET: i64 = 0;
 pub(super) const NORMAL_LEADER_EPOCH: i32 = -1;
 /// The most offsets that one batch can span.
 pub(super) const MAX_SPAN: u32 = i32::MAX.unsigned_abs();
-const MAGIC: i8 = 2;
+pub(super) const MAGIC: i8 = 2;
 const NO_PRODUCER: i64 = -1;
 
 const CODEC_BITS: u16 = 0b111;
 const ARRIVAL_BIT: u16 = 1 << 3;
 pub(super) const TRANSACTIONAL_BIT: u16 = 1 << 4;
 pub(super) const CONTROL_BIT: u16 = 1 << 5;
-const DELETE_HORIZON_BIT: u16 = 1 << 6;
+pub(super) const DELETE_HORIZON_BIT: u16 = 1 << 6;
 
 /// The source of a batch's timestamps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

@@ -37,6 +37,14 @@ impl Default for Limits {
 }
 
 impl Limits {
+    /// For records that were admitted before.
+    pub const NONE: Self = Self {
+        max_batch_bytes: usize::MAX,
+        max_record_bytes: usize::MAX,
+        max_records: u32::MAX,
+        max_uncompressed_bytes: usize::MAX,
+    };
+
     /// The effective limit on decompressed bytes.
     pub(super) fn uncompressed(&self) -> usize {
         self.max_uncompressed_bytes.min(MAX_UNCOMPRESSED_BYTES)
@@ -113,6 +121,6 @@ pub fn normalise(bytes: Bytes) -> Result<(Offset, Bytes), Error> {
     Ok((Offset::new(base_offset), bytes.freeze()))
 }
 
-fn field<const N: usize>(head: &[u8; header::LEN], at: usize) -> [u8; N] {
+pub(super) fn field<const N: usize>(head: &[u8; header::LEN], at: usize) -> [u8; N] {
     *head.get(at..).and_then(|tail| tail.first_chunk()).expect("the fields lie inside the header")
 }

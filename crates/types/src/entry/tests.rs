@@ -20,6 +20,7 @@ fn header(stream: u64, bytes: u32) -> BatchHeader {
         fencing_token: None,
         any_sequence: false,
         is_image: false,
+        mirror: None,
         transaction: None,
     }
 }

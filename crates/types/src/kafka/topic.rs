@@ -33,10 +33,24 @@ impl TopicConfig {
     pub const WAS_COMPACTED: &str = "duramen.was.compacted";
     /// The replication factor that the topic's creation has asked for. Clients can't change it.
     pub const REPLICATION_FACTOR: &str = "replication.factor";
+    /// The name of the mirror that owns the topic. It is present until the promotion.
+    pub const MIRROR: &str = "duramen.mirror";
+    /// The id of the Kafka topic that this one is or was a mirror of.
+    pub const MIRROR_SOURCE: &str = "duramen.mirror.source";
 
     /// Whether this is stored like a setting, but is none of Kafka's. Descriptions omit it.
     pub fn is_internal(setting: &str) -> bool {
-        [Self::COMPACTION, Self::WAS_COMPACTED, Self::REPLICATION_FACTOR].contains(&setting)
+        [Self::COMPACTION, Self::WAS_COMPACTED, Self::REPLICATION_FACTOR, Self::MIRROR, Self::MIRROR_SOURCE]
+            .contains(&setting)
+    }
+
+    /// The mirror that alone may change the topic.
+    pub fn mirror(&self) -> Option<&str> {
+        self.settings.get(Self::MIRROR).map(String::as_str)
+    }
+
+    pub fn mirror_source(&self) -> Option<&str> {
+        self.settings.get(Self::MIRROR_SOURCE).map(String::as_str)
     }
 
     /// Whether the node compacts the topic.
@@ -74,11 +88,11 @@ impl TopicConfig {
             .any(|item| item.trim() == policy)
     }
 
-    pub(super) fn encode(&self, out: &mut Writer) {
+    pub(crate) fn encode(&self, out: &mut Writer) {
         out.u32(self.partitions).list(&self.settings, |out, (name, value)| out.text(name).text(value));
     }
 
-    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         Ok(Self {
             partitions: partition_count(reader)?,
             settings: reader.sorted(|reader| Ok((reader.parsed()?, reader.parsed()?)))?,

@@ -22,6 +22,10 @@ fn allowed(call: &str) -> Result<&'static str> {
         "createrestorepoint" | "listrestorepoints" | "deleterestorepoint" => "",
         // These need both `read` and `admin`.
         "restorestream" | "restoretenant" | "restoretopic" => "",
+        // This needs both `append` and `admin`.
+        "appendmirrored" => "",
+        "changemirror" => "admin",
+        "listmirrors" | "describemirrors" | "describetopiccopies" => "read admin",
         "getactivity" | "listgroups" | "describegroup" | "listtransactions" => "read admin",
         "cancelstreamrestore" | "resetgroup" | "deletegroup" | "aborttransaction" => "admin",
         "getstreamrestore" | "liststreamrestores" | "getstreamhistory" | "listdeletedstreams" => "read admin",
@@ -57,7 +61,9 @@ fn message(file: &prost_types::FileDescriptorProto, name: &str) -> Vec<u8> {
     let described = file.message_type.iter().find(|message| name.rsplit('.').next() == Some(message.name()));
     for field in described.iter().flat_map(|message| &message.field) {
         let value = match field.name() {
-            "tenant" | "stream" | "cursor" | "name" => b"acme".to_vec(),
+            "tenant" | "stream" | "cursor" | "name" | "mirror" => b"acme".to_vec(),
+            // A step that resumes the mirror `m`.
+            "operation" => b"\x04\0acme\x01\0m\0\x01\x0b".to_vec(),
             "patch" | "encoded_batch" => Vec::new(),
             "append" | "restore" => message(file, field.type_name()),
             "start" if name.ends_with("ResetGroupRequest") => {

@@ -155,6 +155,10 @@ pub(super) async fn commit_entry(
 
 /// A retry looks its stream and its transaction up again, and then gets the exact error.
 fn rejected_step(rejection: &Rejection) -> Error {
-    let is_final = matches!(rejection, Rejection::TooMany { .. });
-    Error::new(if is_final { Code::LimitReached } else { Code::Unavailable }, rejection.to_string())
+    let code = match rejection {
+        Rejection::TooMany { .. } => Code::LimitReached,
+        _ if *rejection == Rejection::mirrored() => Code::Fenced,
+        _ => Code::Unavailable,
+    };
+    Error::new(code, rejection.to_string())
 }

@@ -48,6 +48,7 @@ fn append(id: EntryId, content: u8) -> Entry {
         fencing_token: None,
         any_sequence: false,
         is_image: false,
+        mirror: None,
         transaction: None,
     };
     let head = EntryHead { time: time_of(id.index.get()), body: EntryBody::Append(vec![header]) };

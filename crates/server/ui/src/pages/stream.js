@@ -9,6 +9,7 @@ import { h } from "../dom.js";
 import { counted, dateTime, number, size } from "../format.js";
 import { describeBoth, differences, partitionOf, runningRestore, setting, totals } from "../topics.js";
 import { consumers } from "./consumers.js";
+import { loadMirrors, mirrorNotices, mirrorOf } from "./mirrors.js";
 import { records } from "./records.js";
 import { obviousMode } from "./restore.js";
 import { isSearching, search } from "./search.js";
@@ -56,16 +57,18 @@ export async function stream(api, route) {
       key === tab,
     ]),
   );
+  const mirror = mirrorOf(await loadMirrors(api, route), name);
   const body = [
     heading(
       title,
-      await summary(api, route, shown),
+      await summary(api, route, shown, Boolean(mirror)),
       at !== null && [
         h("span", {}, muted("Since then: "), differences(shown.streams, current?.streams ?? [])),
         linkButton(route.to("restore", { name, mode: obviousMode(shown, current) }), "Restore to this time…", "primary"),
       ],
     ),
     running,
+    mirror && mirrorNotices(mirror, name),
     card(
       "",
       h(
@@ -104,15 +107,17 @@ async function restoreNotice(api, route) {
  * @param {Api} api
  * @param {Route} route
  * @param {Topic} topic
+ * @param {boolean} isMirrored
  */
-async function summary(api, { tenant, name, at }, { streams, settings }) {
+async function summary(api, { tenant, name, at }, { streams, settings }, isMirrored) {
   const sums = totals(streams);
   /** @type {{ partitions: { reverted_offsets: number }[] } | ApiError} */
   const status = await orError(api.get(tenantPath(tenant, "topics", name, "compaction"), { as_of: at }));
   const hasFailed = status instanceof ApiError;
   for (const partition of hasFailed ? [] : status.partitions) sums.records = Math.max(0, sums.records - partition.reverted_offsets);
   const activity = sums.tail ? ["last append ", age(sums.lastAppend)] : ["created ", age(streams[0].created)];
-  const bound = sums.records && (hasFailed || String(settings["cleanup.policy"]).includes("compact")) ? "up to " : "";
+  const mayHaveGaps = hasFailed || isMirrored || String(settings["cleanup.policy"]).includes("compact");
+  const bound = sums.records && mayHaveGaps ? "up to " : "";
   return muted([`${bound}${counted(sums.records, "record")} · ${size(sums.bytes)} appended · `, activity]);
 }
 

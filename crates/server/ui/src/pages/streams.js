@@ -5,10 +5,11 @@
 /** @import { Page, Route } from "../route.js" */
 /** @import { EventList, Stream, StreamList } from "../types.js" */
 import { tenantPath } from "../api.js";
-import { age, card, command, heading, link, muted, pager, state, table, tabs } from "../components.js";
+import { age, badge, card, command, heading, link, muted, pager, state, table, tabs } from "../components.js";
 import { control, h } from "../dom.js";
 import { dateTime, number, size } from "../format.js";
 import { describe, differences, partitionOf, totals } from "../topics.js";
+import { loadMirrors, mirrorOf, mirrorsCard } from "./mirrors.js";
 
 const PAGE_SIZE = 100;
 
@@ -17,6 +18,7 @@ const PAGE_SIZE = 100;
 /** @type {Page} */
 export async function streams(api, route) {
   const { rows, next } = await loadRows(api, route);
+  const mirrors = await loadMirrors(api, route);
   const isPast = route.at !== null;
   const total =
     (/** @type {(sums: ReturnType<typeof totals>) => Child} */ cell) =>
@@ -25,7 +27,11 @@ export async function streams(api, route) {
   const list = table(
     rows,
     [
-      ["Name", ({ name }) => link(route.to("stream", { name }), name), "name"],
+      [
+        "Name",
+        ({ name }) => [link(route.to("stream", { name }), name), mirrorOf(mirrors, name) && [" ", badge("info", "Mirrored")]],
+        "name",
+      ],
       isPast && ["Since then", ({ shown, current }) => differences(shown, current)],
       ["Offsets", total(({ records }) => number(records)), "number"],
       ["Bytes appended", total(({ bytes }) => size(bytes)), "number.optional"],
@@ -39,7 +45,7 @@ export async function streams(api, route) {
     ],
     { key: ({ name }) => name },
   );
-  return { body: frame(route, rows.length ? list : noStreams(route), next), refreshMs: 5000 };
+  return { body: frame(route, rows.length ? list : noStreams(route), next, mirrorsCard(route, mirrors)), refreshMs: 5000 };
 }
 
 /** @param {Route} route */
@@ -110,8 +116,9 @@ export async function deletedStreams(api, route) {
  * @param {Route} route
  * @param {Child} list
  * @param {string | null} next
+ * @param {ReturnType<typeof mirrorsCard>} [above]
  */
-function frame(route, list, next) {
+function frame(route, list, next, above) {
   const { prefix } = route.query;
   const search = h("input.search", {
     type: "search",
@@ -130,5 +137,5 @@ function frame(route, list, next) {
     ],
     "segments",
   );
-  return [heading("Streams and topics", search, kinds), card("", list, pager(route, next))];
+  return [heading("Streams and topics", search, kinds), above, card("", list, pager(route, next))];
 }

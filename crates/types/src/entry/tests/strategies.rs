@@ -112,6 +112,7 @@ fn item(stream: impl Strategy<Value = StreamId>) -> impl Strategy<Value = Append
                 match_offset: conditions.1,
                 fencing_token: conditions.2,
                 is_image: records % 3 == 0,
+                mirror: None,
                 transaction: None,
                 any_sequence: conditions.0.is_some_and(|producer| producer.sequence % 2 == 1),
             },

@@ -45,6 +45,7 @@ fn rescued_batches_are_indexed_in_the_rescue_stream() {
         fencing_token: None,
         any_sequence: false,
         is_image: false,
+        mirror: None,
         transaction: None,
     };
     let rescue = |index: u64| {

@@ -1,16 +1,16 @@
-//! Checks the counts in a request before it is decoded.
+//! Checks the counts in a request or a response of the Kafka protocol before it is decoded.
 //!
-//! `kafka-protocol` allocates each array by the count that the client has sent, so a request of a few bytes could abort the process. This
-//! walks the request without allocating, and accepts it only if every counted item is really there.
+//! `kafka-protocol` allocates each array by the count that the peer has sent, so a message of a few bytes could abort the process. This
+//! walks the message without allocating, and accepts it only if every counted item is really there.
 
 use bytes::Buf as _;
 
-/// The maximum number of array items and tagged fields in a request. An item of two bytes takes about a hundred once it is decoded.
+/// The maximum number of array items and tagged fields in a message. An item of two bytes takes about a hundred once it is decoded.
 const MAX_ITEMS: usize = 500_000;
 
 /// A part of a message. Adjacent fields of a fixed size are merged.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Field {
+pub enum Field {
     Fixed(usize),
     /// A string, or null.
     Text,
@@ -18,6 +18,8 @@ pub(super) enum Field {
     Blob,
     /// An array of primitive values, or null.
     Values(&'static Field),
+    /// An array of 32-bit integers, whose items are not counted.
+    Integers,
     /// An array of structures, or null.
     Structs(&'static [Field]),
     /// A field that exists from this version on.
@@ -28,16 +30,16 @@ pub(super) enum Field {
 
 /// Each method returns `None` if the bytes are truncated or have too many items.
 #[derive(Debug)]
-pub(super) struct Walker<'a> {
-    pub(super) rest: &'a [u8],
-    pub(super) version: i16,
+pub struct Walker<'a> {
+    pub rest: &'a [u8],
+    pub version: i16,
     /// Lengths are varints, and each structure ends with tagged fields (KIP-482).
-    pub(super) is_flexible: bool,
-    pub(super) items: usize,
+    pub is_flexible: bool,
+    pub items: usize,
 }
 
 impl Walker<'_> {
-    pub(super) fn structure(&mut self, fields: &[Field]) -> Option<()> {
+    pub fn structure(&mut self, fields: &[Field]) -> Option<()> {
         fields.iter().try_for_each(|field| self.field(field))?;
         if self.is_flexible {
             let tagged = self.varint()?;
@@ -55,6 +57,7 @@ impl Walker<'_> {
             Field::Fixed(size) => self.skip(size),
             Field::Text => self.length(2).and_then(|size| self.skip(size)),
             Field::Blob => self.length(4).and_then(|size| self.skip(size)),
+            Field::Integers => self.length(4).and_then(|count| self.skip(count.checked_mul(4)?)),
             Field::Values(item) => {
                 self.length(4).and_then(|count| self.repeat(count, |this| this.field(item)))
             }

@@ -1,0 +1,100 @@
+//! Applies a topic's pending changes to its copy. It needs neither the source nor a running mirror.
+
+use std::collections::BTreeMap;
+
+use duramen_types::mirror::{
+    ChangeKind, PartitionSync, PendingChange, StatusStep, Step, TopicCopy, TopicStep,
+};
+use duramen_types::{HybridTime, StreamName};
+
+use crate::{Error, Mirror, Result};
+
+/// The changes that were pending when it was planned. Later ones stay pending, or are raised again.
+#[derive(Debug)]
+pub struct Acceptance {
+    pub topic: StreamName,
+    pub changes: BTreeMap<ChangeKind, PendingChange>,
+    /// A time at which the copy is still unchanged.
+    pub undo_as_of: HybridTime,
+    /// An interrupted acceptance may have deleted it already.
+    copy: Option<TopicCopy>,
+}
+
+impl Acceptance {
+    /// With `only`, the other kinds of changes stay pending.
+    pub async fn plan(mirror: &Mirror, topic: &StreamName, only: Option<ChangeKind>) -> Result<Self> {
+        // The copy is read first, so that it can't be the successor of the one that the changes concern.
+        let copy = mirror
+            .client
+            .topic_copy(topic, None)
+            .await?
+            .filter(|copy| copy.topic.config.mirror() == Some(mirror.name.as_str()));
+        let status = mirror.status(None).await?;
+        // All changes of a copy end with its deletion.
+        let only = only.filter(|only| Some(*only) != status.stored.freeze_of(topic));
+        let selected =
+            status.stored.pending_of(topic).filter(|(kind, _)| only.is_none_or(|only| only == *kind));
+        let changes = BTreeMap::from_iter(selected.map(|(kind, change)| (kind, change.clone())));
+        if changes.is_empty() {
+            return Err(Error::rejected(
+                format!("topic {topic} has no such pending change"),
+                "see `duramenctl mirror status`",
+            ));
+        }
+        Ok(Self { topic: topic.clone(), changes, undo_as_of: status.time, copy })
+    }
+
+    pub fn deletes_copy(&self) -> bool {
+        self.changes.keys().any(|kind| kind.freezes())
+    }
+
+    /// The number of offsets that it removes from the copy at once.
+    pub fn removed_offsets(&self) -> u64 {
+        let trims = self.changes.get(&ChangeKind::Trim).map(|change| &change.trims);
+        let partitions = self.copy.iter().flat_map(|copy| &copy.partitions);
+        let removed = partitions.filter_map(|(index, partition)| {
+            let end = if self.deletes_copy() { partition.offsets.end } else { *trims?.get(index)? };
+            Some(end.since(partition.offsets.start))
+        });
+        removed.sum()
+    }
+
+    pub async fn apply(&self, mirror: &Mirror) -> Result {
+        mirror.client.note_seen(self.undo_as_of);
+        if let Some(copy) = &self.copy {
+            self.change_copy(mirror, copy).await?;
+        }
+        // The freeze is cleared last, so that no change of the old copy is pending for the new one.
+        for kind in self.changes.keys().rev() {
+            mirror.note(StatusStep::Clear(self.topic.clone(), *kind)).await?;
+        }
+        Ok(())
+    }
+
+    async fn change_copy(&self, mirror: &Mirror, copy: &TopicCopy) -> Result {
+        let id = copy.partitions.get(&0).map(|first| first.id).unwrap_or_default();
+        if self.deletes_copy() {
+            mirror.note(StatusStep::Reset).await?;
+            return mirror.change(Step::Topic(self.topic.clone(), TopicStep::Delete(id))).await.map(drop);
+        }
+        if let Some(change) = self.changes.get(&ChangeKind::Settings) {
+            let mut topic = copy.topic.config.clone();
+            topic.settings.extend(change.settings.clone());
+            let step = TopicStep::Define { existing: Some(id), config: Default::default(), topic };
+            mirror.change(Step::Topic(self.topic.clone(), step)).await?;
+        }
+        if let Some(change) = self.changes.get(&ChangeKind::Trim) {
+            let trims = copy.partitions.iter().filter_map(|(index, partition)| {
+                let trim = partition.offsets.end.min(*change.trims.get(index)?);
+                Some(PartitionSync {
+                    stream: self.topic.partition(*index),
+                    id: partition.id,
+                    trim,
+                    cursors: BTreeMap::new(),
+                })
+            });
+            mirror.change(Step::Sync(trims.collect())).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,238 @@
+//! A mirror's configuration file.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use duramen_client::text::{read_file_or_variable, to_text, variable_of};
+use duramen_types::mirror::MirrorName;
+use serde::{Deserialize, Deserializer};
+use wildmatch::WildMatch;
+
+use crate::restore::PROGRESS_GROUP_PREFIX;
+use crate::{Error, Result};
+
+/// The brokers' own topics. One of them is mirrored only if `topics` has its exact name.
+const INTERNAL_PREFIXES: [&str; 3] = ["__", "_confluent", "_redpanda"];
+const SYNC_INTERVALS: std::ops::RangeInclusive<Duration> =
+    Duration::from_millis(100)..=Duration::from_secs(60);
+
+#[derive(Debug, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Config {
+    name: Option<MirrorName>,
+    topics: Patterns,
+    exclude_topics: Patterns,
+    groups: Patterns,
+    exclude_groups: Patterns,
+    auto_accept: Patterns,
+    #[serde(deserialize_with = "duration")]
+    pub(crate) sync_interval: Duration,
+    pub(crate) kafka: KafkaConfig,
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        let only = |pattern| Patterns(vec![WildMatch::new(pattern)]);
+        Self {
+            name: None,
+            topics: only("*"),
+            exclude_topics: Patterns::default(),
+            groups: only("*"),
+            exclude_groups: Patterns::default(),
+            auto_accept: only("*-repartition"),
+            sync_interval: Duration::from_secs(10),
+            kafka: KafkaConfig::default(),
+        }
+    }
+}
+
+/// The files are read again for each connection, so credentials can be rotated.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct KafkaConfig {
+    pub(crate) bootstrap: Vec<String>,
+    pub(crate) cluster_id: Option<String>,
+    pub(crate) tls: bool,
+    pub(crate) ca_file: Option<PathBuf>,
+    pub(crate) cert_file: Option<PathBuf>,
+    pub(crate) key_file: Option<PathBuf>,
+    pub(crate) sasl: Option<Sasl>,
+    pub(crate) username: Option<String>,
+    pub(crate) password_file: Option<PathBuf>,
+    pub(crate) token_file: Option<PathBuf>,
+    pub(crate) token_url: Option<String>,
+    pub(crate) scope: Option<String>,
+    pub(crate) extensions: std::collections::BTreeMap<String, String>,
+    pub(crate) region: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Sasl {
+    #[serde(alias = "PLAIN")]
+    Plain,
+    #[serde(rename = "scram-sha-256", alias = "SCRAM-SHA-256")]
+    ScramSha256,
+    #[serde(rename = "scram-sha-512", alias = "SCRAM-SHA-512")]
+    ScramSha512,
+    #[serde(alias = "OAUTHBEARER")]
+    Oauthbearer,
+    MskIam,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(from = "Vec<String>")]
+struct Patterns(Vec<WildMatch>);
+
+impl From<Vec<String>> for Patterns {
+    fn from(patterns: Vec<String>) -> Self {
+        Self(patterns.iter().map(|pattern| WildMatch::new(pattern)).collect())
+    }
+}
+
+impl Patterns {
+    fn matches(&self, name: &str) -> bool {
+        self.0.iter().any(|pattern| pattern.matches(name))
+    }
+
+    fn texts(&self) -> Vec<String> {
+        self.0.iter().map(ToString::to_string).collect()
+    }
+}
+
+fn duration<'de, D: Deserializer<'de>>(deserializer: D) -> std::result::Result<Duration, D::Error> {
+    humantime::parse_duration(&String::deserialize(deserializer)?).map_err(serde::de::Error::custom)
+}
+
+impl Config {
+    /// Relative paths in the file start at its directory.
+    pub fn read(file: &Path) -> Result<Self> {
+        let invalid = |reason| Error::Config(format!("{}: {reason}", file.display()));
+        let text = read_text(file)?;
+        // The parser's own message would quote the line, which may have a misplaced password.
+        let mut config: Self = toml::from_str(&text).map_err(|error| {
+            let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
+            invalid(format!("line {}: {}", before.split('\n').count(), error.message()))
+        })?;
+        let mistakes = config.mistakes();
+        if !mistakes.is_empty() {
+            return Err(invalid(mistakes.join("; ")));
+        }
+        let KafkaConfig { ca_file, cert_file, key_file, password_file, token_file, .. } = &mut config.kafka;
+        for path in [ca_file, cert_file, key_file, password_file, token_file].into_iter().flatten() {
+            if variable_of(path).is_none() {
+                *path = file.parent().unwrap_or(file).join(&path);
+            }
+        }
+        Ok(config)
+    }
+
+    fn mistakes(&self) -> Vec<&'static str> {
+        let kafka = &self.kafka;
+        let is_address = |address: &String| {
+            address.rsplit_once(':').is_some_and(|(host, port)| {
+                !host.is_empty() && !host.contains([',', '/']) && port.parse::<u16>().is_ok()
+            })
+        };
+        let is_oauth = kafka.sasl == Some(Sasl::Oauthbearer);
+        let needs_password = kafka.token_url.is_some()
+            || matches!(kafka.sasl, Some(Sasl::Plain | Sasl::ScramSha256 | Sasl::ScramSha512));
+        let tokens = usize::from(kafka.token_file.is_some()) + usize::from(kafka.token_url.is_some());
+        let topic_patterns =
+            [&self.topics, &self.exclude_topics, &self.auto_accept].map(Patterns::texts).concat().concat();
+        let rules = [
+            (!self.topics.0.is_empty(), "topics must not be empty"),
+            (
+                topic_patterns.chars().all(|c| c.is_ascii_alphanumeric() || "._-*?".contains(c)),
+                "a topic pattern is a name with the wildcards * and ?, and not a regular expression",
+            ),
+            (SYNC_INTERVALS.contains(&self.sync_interval), "sync_interval must be from 100ms to 1m"),
+            (
+                !kafka.bootstrap.is_empty() && kafka.bootstrap.iter().all(is_address),
+                "kafka.bootstrap must be a list such as [\"kafka-1:9092\"]",
+            ),
+            (
+                kafka.tls || (kafka.ca_file.is_none() && kafka.cert_file.is_none()),
+                "kafka.ca_file and kafka.cert_file require kafka.tls = true",
+            ),
+            (
+                kafka.cert_file.is_some() == kafka.key_file.is_some(),
+                "kafka.cert_file and kafka.key_file require each other",
+            ),
+            (
+                !needs_password || (kafka.username.is_some() && kafka.password_file.is_some()),
+                "this kafka.sasl requires kafka.username and kafka.password_file",
+            ),
+            (
+                needs_password || (kafka.username.is_none() && kafka.password_file.is_none()),
+                "kafka.username and its password require a kafka.sasl that uses them",
+            ),
+            (
+                tokens == usize::from(is_oauth),
+                "kafka.sasl = \"oauthbearer\" goes with either token_file or token_url",
+            ),
+            (kafka.scope.is_none() || kafka.token_url.is_some(), "kafka.scope requires kafka.token_url"),
+            (
+                kafka.extensions.is_empty() || is_oauth,
+                "kafka.extensions requires kafka.sasl = \"oauthbearer\"",
+            ),
+            (
+                kafka.region.is_some() == (kafka.sasl == Some(Sasl::MskIam)),
+                "kafka.sasl = \"msk-iam\" and kafka.region require each other",
+            ),
+        ];
+        rules.into_iter().filter(|(holds, _)| !holds).map(|(_, mistake)| mistake).collect()
+    }
+
+    /// Only a restore needs no name.
+    pub fn name(&self) -> Result<&MirrorName> {
+        self.name.as_ref().ok_or_else(|| {
+            Error::Config("the file needs a name before [kafka], such as name = \"prod\"".to_owned())
+        })
+    }
+
+    pub(crate) fn includes_topic(&self, name: &str) -> bool {
+        let is_internal = INTERNAL_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
+        let is_selected = if is_internal {
+            self.topics.texts().iter().any(|pattern| pattern == name)
+        } else {
+            self.topics.matches(name)
+        };
+        is_selected && !self.exclude_topics.matches(name)
+    }
+
+    /// The items of `topics` that match none of these names.
+    pub(crate) fn unused_patterns(&self, names: &[&str]) -> Vec<String> {
+        let unused = self.topics.0.iter().filter(|pattern| !names.iter().any(|name| pattern.matches(name)));
+        unused.map(ToString::to_string).collect()
+    }
+
+    pub(crate) fn includes_group(&self, name: &str) -> bool {
+        self.groups.matches(name)
+            && !self.exclude_groups.matches(name)
+            && !name.starts_with(PROGRESS_GROUP_PREFIX)
+    }
+
+    pub(crate) fn accepts_changes_of(&self, topic: &str) -> bool {
+        self.auto_accept.matches(topic)
+    }
+
+    pub(crate) fn digest_of_filters(&self) -> u64 {
+        let filters = [&self.topics, &self.exclude_topics, &self.groups, &self.exclude_groups]
+            .map(|patterns| patterns.texts().join("\n"));
+        let hash = blake3::hash(filters.join("\0").as_bytes());
+        u64::from_le_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes"))
+    }
+}
+
+pub(crate) fn read_bytes(file: &Path) -> Result<Vec<u8>> {
+    read_file_or_variable(file).map_err(|error| unusable(file, error))
+}
+
+pub(crate) fn read_text(file: &Path) -> Result<String> {
+    to_text(read_bytes(file)?).ok_or_else(|| unusable(file, "it is not text; save it as UTF-8"))
+}
+
+pub(crate) fn unusable(file: &Path, reason: impl std::fmt::Display) -> Error {
+    Error::Config(format!("can't use {}: {reason}", file.display()))
+}

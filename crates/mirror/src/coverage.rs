@@ -1,0 +1,157 @@
+//! How complete the copy of one topic is. The mirror's sync point doesn't cover every topic.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use duramen_client::{Client, ReadFrom, ReadOptions, when};
+use duramen_types::kafka::CommittedOffset;
+use duramen_types::mirror::{ChangeKind, TopicCopy};
+use duramen_types::{CursorName, HybridTime, StreamName};
+
+use crate::{Result, Status};
+
+/// How many records of one millisecond are searched for the original of a restored one.
+const MAX_SEARCHED_RECORDS: u64 = 10_000;
+/// A sync point of a running mirror is late after this many intervals.
+const INTERVALS_UNTIL_LATE: u32 = 3;
+
+/// `status` must not be older than `copy`.
+pub(crate) struct Coverage<'a> {
+    pub(crate) status: &'a Status,
+    pub(crate) name: &'a StreamName,
+    pub(crate) copy: &'a TopicCopy,
+}
+
+impl Coverage<'_> {
+    /// The time up to which the copy is complete, or the reason why there is none.
+    pub(crate) fn sync_point(&self) -> std::result::Result<HybridTime, String> {
+        let Status { stored, history_start, time, .. } = self.status;
+        let freeze = stored.pending_of(self.name).find(|(kind, _)| kind.freezes());
+        let point = freeze.map_or(stored.sync_point, |(_, change)| change.sync_point);
+        let reason = match (stored.skipped.get(&format!("topic {}", self.name)), point) {
+            (Some(reason), _) => format!("it is skipped ({reason})"),
+            (_, None) => format!(
+                "it has had no sync point since the mirror was created or changed at {}",
+                when::format(stored.reset)
+            ),
+            (_, Some(point)) if self.copy.partitions.values().all(|partition| partition.created > point) => {
+                "its first copy has not reached a sync point".to_owned()
+            }
+            // Some shards may have been taken further back than the one that stores the sync point.
+            (_, Some(point)) if (point..*time).contains(history_start) => {
+                format!(
+                    "it has had no sync point since Duramen was restored or repaired at {}",
+                    when::format(*history_start)
+                )
+            }
+            (_, Some(point)) => return Ok(point),
+        };
+        Err(format!("the copy of {} may be incomplete, because {reason}", self.name))
+    }
+
+    /// The partitions in which Kafka has removed records before they were copied.
+    pub(crate) fn lossy_partitions(&self) -> impl Iterator<Item = u32> {
+        let lossy = self.copy.partitions.iter().filter(|(index, partition)| {
+            let loss = self.status.stored.losses.get(&self.name.partition(**index));
+            loss.is_some_and(|loss| loss.stream == partition.id && loss.end > partition.offsets.start)
+        });
+        lossy.map(|(index, _)| *index)
+    }
+
+    /// Starts the topic's groups in the partitions that are newer than the sync point. Their consumers might otherwise skip to the end.
+    pub(crate) fn missing_cursors(&self) -> BTreeMap<(u32, CursorName), CommittedOffset> {
+        let cursors = self.copy.partitions.values().flat_map(|partition| &partition.cursors);
+        let groups =
+            BTreeSet::from_iter(cursors.filter(|(_, cursor)| cursor.is_mirrored).map(|(name, _)| name));
+        let point = self.sync_point().unwrap_or_default();
+        let mut missing = BTreeMap::new();
+        for (index, partition) in
+            self.copy.partitions.iter().filter(|(_, partition)| partition.created > point)
+        {
+            for &group in groups.iter().filter(|group| !partition.cursors.contains_key(**group)) {
+                missing.insert(
+                    (*index, group.clone()),
+                    CommittedOffset { offset: partition.offsets.start, metadata: String::new() },
+                );
+            }
+        }
+        missing
+    }
+
+    /// Why the copy is not a usable state of the topic, if it isn't.
+    pub(crate) async fn defect(&self, client: &Client) -> Result<Option<String>> {
+        if self.has_restored_records(client).await? {
+            return Ok(Some(format!(
+                "the copy of {} has records twice, because they were restored into Kafka and their trim is still pending",
+                self.name
+            )));
+        }
+        Ok(self.sync_point().err())
+    }
+
+    /// Whether the first record after a pending trim repeats an earlier one, or is older than all of them.
+    async fn has_restored_records(&self, client: &Client) -> Result<bool> {
+        let pending = self.status.stored.pending.get(&(self.name.clone(), ChangeKind::Trim));
+        for (&index, &start) in pending.into_iter().flat_map(|change| &change.trims) {
+            if self.copy.partitions.get(&index).is_none_or(|partition| !partition.offsets.contains(&start)) {
+                continue;
+            }
+            let read = |from, limit| {
+                let options = ReadOptions {
+                    from,
+                    as_of: Some(self.status.time),
+                    limit_records: Some(limit),
+                    ..ReadOptions::default()
+                };
+                client.reader(&self.name.partition(index), options)
+            };
+            let Some(next) = read(ReadFrom::Offset(start), 1).next().await?.map(|next| next.record) else {
+                continue;
+            };
+            if read(ReadFrom::Earliest, 1)
+                .next()
+                .await?
+                .is_some_and(|first| first.record.timestamp > next.timestamp)
+            {
+                return Ok(true);
+            }
+            let mut earlier = read(ReadFrom::Timestamp(next.timestamp.max(0)), MAX_SEARCHED_RECORDS);
+            while let Some(found) = earlier.next().await?.filter(|found| found.offset < start) {
+                if found.record == next {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let name = self.name;
+        let pending = self.status.stored.pending_of(name);
+        let mut warnings = Vec::from_iter(
+            pending.map(|(_, change)| format!("topic {name} has a pending change: {}", change.detail)),
+        );
+        if self.lossy_partitions().next().is_some() {
+            warnings
+                .push(format!("the copy of {name} lacks records that Kafka removed before they were copied"));
+        }
+        warnings
+    }
+}
+
+/// The warnings that concern every topic of a mirror.
+pub(crate) fn mirror_warnings(status: &Status) -> Vec<String> {
+    let stored = &status.stored;
+    let groups = stored.skipped.iter().filter(|(what, _)| what.starts_with("group "));
+    let mut warnings =
+        Vec::from_iter(groups.map(|(what, reason)| format!("{what} is not mirrored: {reason}")));
+    let age = stored.sync_age(status.time);
+    if !status.is_running()
+        || age > Duration::from_millis(stored.registration.interval_ms.into()) * INTERVALS_UNTIL_LATE
+    {
+        let state = if status.is_running() { "late" } else { status.state };
+        let age = when::format_duration(Duration::from_secs(age.as_secs() + 1));
+        warnings.push(format!("the mirror is {state}, so the records of the last {age} may be missing"));
+    }
+    warnings
+}

@@ -1,0 +1,158 @@
+//! Signs a connection in with PLAIN, SCRAM or OAUTHBEARER (RFC 7628), which MSK IAM uses too.
+
+use std::error::Error as StdError;
+use std::time::Duration;
+
+use duramen_scram::{ClientExchange, Mechanism};
+use kafka_protocol::messages::{SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest};
+use serde_json::Value;
+use url::form_urlencoded::Serializer;
+
+use super::{Connection, msk, text, tls};
+use crate::config::{KafkaConfig, Sasl, read_text};
+use crate::{Error, Result};
+
+const TOKEN_TIMEOUT: Duration = Duration::from_secs(20);
+const MAX_TOKEN_RESPONSE_BYTES: usize = 1 << 20;
+
+pub(super) type TokenResult = std::result::Result<String, Box<dyn StdError>>;
+
+/// Returns the session's lifetime, if the broker limits it.
+pub(super) async fn authenticate(
+    connection: &mut Connection,
+    config: &KafkaConfig,
+) -> Result<Option<Duration>> {
+    let mut login = Login { connection, config };
+    let last = match config.sasl {
+        None => return Ok(None),
+        Some(Sasl::Plain) => login.plain().await?,
+        Some(Sasl::ScramSha256) => login.scram(Mechanism::Sha256).await?,
+        Some(Sasl::ScramSha512) => login.scram(Mechanism::Sha512).await?,
+        Some(Sasl::Oauthbearer | Sasl::MskIam) => login.bearer().await?,
+    };
+    Ok(u64::try_from(last.session_lifetime_ms).ok().filter(|millis| *millis > 0).map(Duration::from_millis))
+}
+
+struct Login<'a> {
+    connection: &'a mut Connection,
+    config: &'a KafkaConfig,
+}
+
+impl Login<'_> {
+    fn failed(&self, reason: impl std::fmt::Display) -> Error {
+        Error::Authentication {
+            address: self.connection.address.clone(),
+            reason: format!("{:.500}", reason.to_string()),
+        }
+    }
+
+    fn user(&self) -> &str {
+        self.config.username.as_deref().unwrap_or_default()
+    }
+
+    fn password(&self) -> Result<String> {
+        let password = self.config.password_file.as_deref().map(read_text).transpose()?.unwrap_or_default();
+        Ok(password.trim_end_matches(['\r', '\n']).to_owned())
+    }
+
+    async fn select(&mut self, mechanism: &str) -> Result {
+        let response =
+            self.connection.call(&SaslHandshakeRequest::default().with_mechanism(text(mechanism))).await?;
+        let offered = Vec::from_iter(response.mechanisms.iter().map(|name| name.as_str()));
+        match response.error_code {
+            0 => Ok(()),
+            _ if offered.is_empty() => Err(self.failed("this listener doesn't use SASL")),
+            _ => {
+                Err(self
+                    .failed(format!("this listener offers {}, but not {mechanism}", offered.join(" and "))))
+            }
+        }
+    }
+
+    async fn send(&mut self, message: String) -> Result<SaslAuthenticateResponse> {
+        let response =
+            self.connection.call(&SaslAuthenticateRequest::default().with_auth_bytes(message.into())).await?;
+        match response.error_code {
+            0 => Ok(response),
+            _ => {
+                Err(self.failed(response.error_message.as_deref().unwrap_or("the credentials were rejected")))
+            }
+        }
+    }
+
+    async fn plain(&mut self) -> Result<SaslAuthenticateResponse> {
+        self.select("PLAIN").await?;
+        self.send(format!("\0{}\0{}", self.user(), self.password()?)).await
+    }
+
+    async fn scram(&mut self, mechanism: Mechanism) -> Result<SaslAuthenticateResponse> {
+        self.select(mechanism.name()).await?;
+        let exchange = ClientExchange::new(mechanism, self.user());
+        let challenge = self.send(exchange.first_message()).await?.auth_bytes;
+        let (proof, expected) =
+            exchange.respond(&challenge, &self.password()?).map_err(|error| self.failed(error))?;
+        let last = self.send(proof).await?;
+        match last.auth_bytes.starts_with(expected.as_bytes()) {
+            true => Ok(last),
+            false => Err(self.failed("the broker has not proved that it knows the password")),
+        }
+    }
+
+    async fn bearer(&mut self) -> Result<SaslAuthenticateResponse> {
+        let token = tokio::time::timeout(TOKEN_TIMEOUT, self.token())
+            .await
+            .unwrap_or_else(|elapsed| Err(elapsed.into()));
+        let token = token.map_err(|error| {
+            let causes = Vec::from_iter(
+                std::iter::successors(Some(&*error), |&error| error.source()).map(ToString::to_string),
+            );
+            self.failed(format!("can't get a token: {}", causes.join(": ")))
+        })?;
+        self.select("OAUTHBEARER").await?;
+        let extensions =
+            Vec::from_iter(self.config.extensions.iter().map(|(name, value)| format!("{name}={value}\x01")));
+        let response =
+            self.send(format!("n,,\x01auth=Bearer {}\x01{}\x01", token.trim(), extensions.concat())).await?;
+        // A rejection arrives as a further challenge.
+        if response.auth_bytes.is_empty() {
+            Ok(response)
+        } else {
+            Err(self.failed(String::from_utf8_lossy(&response.auth_bytes)))
+        }
+    }
+
+    async fn token(&self) -> TokenResult {
+        match (&self.config.token_file, &self.config.token_url) {
+            (Some(file), _) => Ok(read_text(file)?),
+            (_, Some(url)) => self.request_token(url).await,
+            _ => Box::pin(msk::token(self.config.region.as_deref().unwrap_or_default())).await,
+        }
+    }
+
+    /// The client credentials grant of OAuth 2.
+    async fn request_token(&self, url: &str) -> TokenResult {
+        let scope = self.config.scope.iter().map(|scope| ("scope", scope));
+        let form = Serializer::new(String::new())
+            .append_pair("grant_type", "client_credentials")
+            .extend_pairs(scope)
+            .finish();
+        let client = reqwest::Client::builder()
+            .tls_backend_preconfigured(tls::for_token_endpoint(self.config)?)
+            .build()?;
+        let request = client.post(url).basic_auth(self.user(), Some(self.password()?));
+        let mut response = request
+            .header("content-type", "application/x-www-form-urlencoded")
+            .body(form)
+            .send()
+            .await?
+            .error_for_status()?;
+        let mut body = Vec::new();
+        while body.len() < MAX_TOKEN_RESPONSE_BYTES
+            && let Some(chunk) = response.chunk().await?
+        {
+            body.extend(chunk);
+        }
+        let document: Value = serde_json::from_slice(&body)?;
+        Ok(document["access_token"].as_str().ok_or("the response has no access_token")?.to_owned())
+    }
+}

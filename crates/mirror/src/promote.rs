@@ -1,0 +1,299 @@
+//! Turns mirrored topics into ordinary ones.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use duramen_client::Client;
+use duramen_types::mirror::{
+    ChangeKind, CursorUpdate, PartitionSync, StatusStep, Step, TopicCopy, TopicStep,
+};
+use duramen_types::{HybridTime, Offset, StreamName};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use tokio::time::{Instant, sleep};
+
+use crate::check::records::{Comparison, Extent};
+use crate::coverage::{Coverage, mirror_warnings};
+use crate::error::retry;
+use crate::kafka::groups::{self, GroupOffsets};
+use crate::kafka::offsets::{self, Bound, Offsets};
+use crate::kafka::{Kafka, Partition};
+use crate::run::group_label;
+use crate::settings::{RETENTION_BYTES, RETENTION_MS, UNLIMITED_RETENTION};
+use crate::{Config, Error, Mirror, Result, Status};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const CONCURRENT_TOPICS: usize = 32;
+
+#[derive(Debug)]
+pub struct Promotion<'a> {
+    config: &'a Config,
+    mirror: Mirror,
+    pub topics: BTreeSet<StreamName>,
+    pub status: Status,
+    pub warnings: Vec<String>,
+    is_all: bool,
+    copies: BTreeMap<StreamName, TopicCopy>,
+    /// The state that the copies have, unless the promotion is forced.
+    source: Option<SourceState>,
+}
+
+/// Everything that clients can still change in the source's topics.
+#[derive(Debug, PartialEq)]
+struct SourceState {
+    ends: Offsets,
+    groups: BTreeMap<String, GroupOffsets>,
+}
+
+impl<'a> Promotion<'a> {
+    /// Without names, it covers the whole mirror.
+    pub async fn plan(client: &Client, config: &'a Config, names: &[StreamName]) -> Result<Self> {
+        let mirror = Mirror::new(client, config.name()?);
+        let mut copies = mirror.topics(None).await?;
+        let status = mirror.status(None).await?;
+        if let Some(name) =
+            names.iter().find(|name| !copies.contains_key(*name) && !status.stored.promoted.contains(*name))
+        {
+            return Err(Error::rejected(
+                format!("mirror {} has no topic {name}", mirror.name),
+                "see `duramenctl mirror status`",
+            ));
+        }
+        let is_all = names.is_empty();
+        copies.retain(|name, _| is_all || names.contains(name));
+        let mut warnings = mirror_warnings(&status);
+        let skipped = status.stored.skipped.keys().filter(|what| is_all && what.starts_with("topic "));
+        warnings.extend(skipped.map(|what| format!("{what} is not mirrored")));
+        for (name, copy) in &copies {
+            let coverage = Coverage { status: &status, name, copy };
+            warnings.extend(coverage.defect(client).await?.into_iter().chain(coverage.warnings()));
+            warnings.extend(
+                has_only_copy(&status, name).then(|| format!("topic {name} gets unlimited retention")),
+            );
+        }
+        let topics = copies.keys().chain(names).cloned().collect();
+        Ok(Self { config, mirror, topics, status, warnings, is_all, copies, source: None })
+    }
+
+    fn is_decided(&self) -> bool {
+        self.status.stored.has_ended || (!self.is_all && self.topics.is_subset(&self.status.stored.promoted))
+    }
+
+    /// Waits until the source has been idle from before a sync point until after it. `report` gets what it is waiting for.
+    pub async fn wait_until_exact(&mut self, longest: Duration, report: &dyn Fn(&str)) -> Result {
+        if self.is_decided() {
+            return Ok(());
+        }
+        let start = Instant::now();
+        let kafka = Kafka::connect(&self.config.kafka).await?;
+        self.status.check_cluster(kafka.cluster_id())?;
+        let mut idle = None::<(SourceState, HybridTime)>;
+        loop {
+            self.status = self.mirror.status(None).await?;
+            self.check_can_be_exact()?;
+            let (state, active) = retry(async || self.source_state(&kafka).await).await?;
+            let reason = match (&idle, &active) {
+                (_, Some(group)) => format!("group {group:?} still has members on Kafka"),
+                (Some((earlier, _)), _) if *earlier != state => {
+                    "clients still write to the topics on Kafka".to_owned()
+                }
+                (Some((_, since)), _) if self.status.stored.sync_point > Some(*since) => {
+                    self.source = Some(state);
+                    self.reload().await?;
+                    self.check_can_be_exact()?;
+                    return self.compare_deleted_keys(&kafka).await;
+                }
+                _ => format!("the mirror has not reached a new sync point. {}", self.status.stored.delay)
+                    .trim_end_matches(['.', ' '])
+                    .to_owned(),
+            };
+            if idle.as_ref().is_none_or(|(earlier, _)| *earlier != state) {
+                idle = Some((state, self.mirror.status(None).await?.time));
+            }
+            if start.elapsed() >= longest {
+                return Err(Error::rejected(
+                    format!("nothing was promoted, because {reason}"),
+                    "stop the clients, raise --wait, or use --force",
+                ));
+            }
+            report(&reason);
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn reload(&mut self) -> Result {
+        self.copies = self.mirror.topics(None).await?;
+        self.copies.retain(|name, _| self.is_all || self.topics.contains(name));
+        self.topics.extend(self.copies.keys().cloned());
+        self.status = self.mirror.status(None).await?;
+        Ok(())
+    }
+
+    /// The records that a compacted copy has missed may include tombstones.
+    async fn compare_deleted_keys(&self, kafka: &Kafka) -> Result {
+        for (name, copy) in self.copies.iter().filter(|(_, copy)| copy.topic.config.is_or_was_compacted()) {
+            let coverage = Coverage { status: &self.status, name, copy };
+            for index in coverage.lossy_partitions() {
+                let end = copy.partitions[&index].offsets.end;
+                let comparison = Comparison {
+                    client: &self.mirror.client,
+                    kafka,
+                    partition: Partition::new(name, index),
+                    end,
+                    time: self.status.time,
+                    is_compacted: true,
+                };
+                if let (_, Some(difference)) = Box::pin(comparison.run(Extent::Whole)).await? {
+                    return Err(Error::rejected(
+                        format!("the copy can't be exact, because of {difference}"),
+                        "to copy the topic again, exclude it, accept that, and include it again; or use --force",
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if waiting can't help.
+    pub fn check_can_be_exact(&self) -> Result {
+        let stored = &self.status.stored;
+        let partitions = self.copies.values().flat_map(|copy| copy.partitions.values());
+        let mut groups = BTreeSet::from_iter(
+            partitions.flat_map(|partition| partition.cursors.keys()).map(|name| name.as_str()),
+        );
+        groups.extend(self.source.iter().flat_map(|source| source.groups.keys()).map(String::as_str));
+        let groups = BTreeSet::from_iter(groups.into_iter().map(group_label));
+        let is_relevant = |what: &&String| {
+            self.is_all
+                || groups.contains(*what)
+                || what.strip_prefix("topic ").is_some_and(|name| self.topics.contains(name))
+        };
+        let what = if self.is_decided() {
+            return Ok(());
+        } else if let Some((topic, kind)) =
+            stored.pending.keys().find(|(topic, _)| self.is_all || self.topics.contains(topic))
+        {
+            format!("topic {topic} has a pending change ({kind})")
+        } else if let Some(what) = stored.skipped.keys().find(is_relevant) {
+            format!("{what} is not mirrored")
+        } else if !self.status.is_running() {
+            format!("the mirror is {}", self.status.state)
+        } else {
+            return Ok(());
+        };
+        Err(Error::rejected(
+            format!("the copy can't be exact, because {what}"),
+            "see `duramenctl mirror status`, or use --force to promote the copy as it is",
+        ))
+    }
+
+    /// Also returns a group whose members may be reading the topics.
+    async fn source_state(&self, kafka: &Kafka) -> Result<(SourceState, Option<String>)> {
+        let metadata = kafka.metadata(None).await?;
+        let mut names = self.topics.clone();
+        names.extend(
+            metadata
+                .topics
+                .keys()
+                .filter(|name| self.is_all && self.config.includes_topic(name.as_str()))
+                .cloned(),
+        );
+        names.retain(|name| !self.status.stored.promoted.contains(name));
+        let ends =
+            offsets::list(kafka, &metadata, &metadata.partitions(&names)?, Bound::HighWatermark).await?;
+        let mut state = SourceState { ends, groups: Default::default() };
+        let mut active = None;
+        let mut listed = groups::list(kafka, &metadata).await?;
+        listed.retain(|group| self.config.includes_group(&group.name));
+        for (group, offsets) in listed.iter().zip(groups::offsets_of(&listed).await) {
+            let mut offsets = offsets?;
+            let may_read = self.is_all || offsets.is_empty();
+            offsets.retain(|partition, _| names.contains(&partition.topic));
+            if group.has_members().await?
+                && (!offsets.is_empty() || group.reads_any(&names).await?.unwrap_or(may_read))
+            {
+                active = Some(group.name.clone());
+            }
+            if !offsets.is_empty() {
+                state.groups.insert(group.name.clone(), offsets);
+            }
+        }
+        Ok((state, active))
+    }
+
+    /// It can be repeated after any error.
+    pub async fn apply(&mut self) -> Result {
+        self.reload().await?;
+        // The decision clears the pending changes, so a repeated command could not do this any more.
+        for (name, copy) in
+            self.copies.iter().filter(|(name, _)| !self.status.stored.promoted.contains(*name))
+        {
+            self.settle_cursors(name, copy).await?;
+            if has_only_copy(&self.status, name) {
+                self.suspend_retention(name, copy).await?;
+            }
+        }
+        self.mirror.note(StatusStep::Promote { topics: self.topics.clone(), is_all: self.is_all }).await?;
+        if self.is_all {
+            self.topics.extend(self.mirror.topics(None).await?.into_keys());
+        }
+        let promote = async |name: &StreamName| {
+            self.mirror.change(Step::Topic(name.clone(), TopicStep::Promote)).await.map(drop)
+        };
+        stream::iter(&self.topics).map(Ok).try_for_each_concurrent(CONCURRENT_TOPICS, promote).await
+    }
+
+    /// An exact copy drops the cursors that Kafka has lost. Any other one gets those that it may have missed.
+    async fn settle_cursors(&self, name: &StreamName, copy: &TopicCopy) -> Result {
+        let mut updates = BTreeMap::<_, BTreeMap<_, _>>::new();
+        if let Some(source) = &self.source {
+            for (&index, stored) in &copy.partitions {
+                let partition = Partition::new(name, index);
+                for (group, _) in stored.cursors.iter().filter(|(group, cursor)| {
+                    cursor.is_mirrored && self.config.includes_group(group.as_str())
+                }) {
+                    if source
+                        .groups
+                        .get(group.as_str())
+                        .is_none_or(|offsets| !offsets.contains_key(&partition))
+                    {
+                        updates.entry(index).or_default().insert(group.clone(), CursorUpdate::Delete);
+                    }
+                }
+            }
+        } else {
+            for ((index, group), committed) in
+                (Coverage { status: &self.status, name, copy }).missing_cursors()
+            {
+                updates.entry(index).or_default().insert(group, CursorUpdate::Set(committed));
+            }
+        }
+        let sync = |(index, cursors)| PartitionSync {
+            stream: name.partition(index),
+            id: copy.partitions[&index].id,
+            trim: Offset::ZERO,
+            cursors,
+        };
+        self.mirror.sync(updates.into_iter().map(sync).collect()).await
+    }
+
+    async fn suspend_retention(&self, name: &StreamName, copy: &TopicCopy) -> Result {
+        let mut topic = copy.topic.config.clone();
+        topic.settings.extend(
+            [RETENTION_MS, RETENTION_BYTES]
+                .map(|setting| (setting.to_owned(), UNLIMITED_RETENTION.to_owned())),
+        );
+        let existing = copy.partitions.get(&0).map(|first| first.id);
+        self.mirror
+            .change(Step::Topic(
+                name.clone(),
+                TopicStep::Define { existing, config: Default::default(), topic },
+            ))
+            .await
+            .map(drop)
+    }
+}
+
+/// Whether the copy has records that Kafka has lost. Retention must not remove them just because it was promoted.
+fn has_only_copy(status: &Status, topic: &StreamName) -> bool {
+    status.stored.pending_of(topic).any(|(kind, _)| kind.freezes() || kind == ChangeKind::Trim)
+}

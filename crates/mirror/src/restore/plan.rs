@@ -1,0 +1,352 @@
+//! Decides what a restore does, and rejects one that would lose or mix records.
+
+use std::collections::BTreeMap;
+
+use duramen_client::{Client, ErrorCode, ReadOptions, when};
+use duramen_types::kafka::{CommittedOffset, TopicConfig};
+use duramen_types::mirror::{CursorCopy, TopicCopy};
+use duramen_types::{Offset, ReadView, StreamName, counted};
+use uuid::Uuid;
+
+use super::target::{Phase, Progress, Target};
+use super::{Restore, RestoreOptions, RestorePlan};
+use crate::coverage::{Coverage, mirror_warnings};
+use crate::error::retry;
+use crate::kafka::groups::{self, GroupOffsets};
+use crate::kafka::{Kafka, Partition, is_same_id};
+use crate::settings::{self, CLEANUP_POLICY, RETENTION_BYTES, RETENTION_MS, Settings};
+use crate::{Config, Error, Mirror, Result};
+
+const DEFAULT_REPLICATION_FACTOR: u64 = 3;
+/// Duramen's defaults, where the target's might delete records.
+const DEFAULTS: [(&str, &str); 3] =
+    [(CLEANUP_POLICY, "delete"), (RETENTION_MS, "-1"), (RETENTION_BYTES, "-1")];
+/// Kafka 4 rejects these, and they have no effect on restored records.
+const OBSOLETE: [&str; 2] = ["message.format.version", "message.downconversion.enable"];
+
+pub(super) async fn prepare(
+    client: &Client,
+    config: &Config,
+    source: &StreamName,
+    options: &RestoreOptions,
+) -> Result<Restore> {
+    let name = options.new_name.clone().unwrap_or_else(|| source.clone());
+    if name.is_system() {
+        return Err(Error::rejected(
+            format!("{name} is not a valid name for a Kafka topic"),
+            "name a whole topic, or use --as",
+        ));
+    }
+    let now = client.describe_mirrors(None).await?.time;
+    let target = Target { kafka: Kafka::connect(&config.kafka).await?, name };
+    let id = target.find().await?;
+    let request = describe_request(client, source, options);
+    let mut interrupted = if let Some(id) = id { target.load(id).await? } else { None };
+    if let Some(other) = interrupted.as_ref().filter(|other| other.request != request && !options.truncate) {
+        let what = format!("topic {} has an unfinished restore of {}", target.name, other.request);
+        return Err(Error::rejected(
+            what,
+            "repeat that command to continue it, or add --truncate to start again",
+        ));
+    }
+    // An interrupted restore has replaced the topic's own settings.
+    let earlier_settings = interrupted.as_ref().map(|progress| progress.settings.clone());
+    interrupted.take_if(|other| other.request != request);
+    let is_first_attempt = earlier_settings.is_none();
+    let is_resumed = interrupted.is_some();
+    let as_of = options.as_of.as_ref().map_or(now, |(time, _)| *time);
+    let progress = interrupted.unwrap_or_else(|| Progress { request, as_of, ..Progress::default() });
+
+    let missing = || {
+        Error::rejected(
+            format!("Duramen has no topic {source} at that time"),
+            "see `duramenctl stream history`, and use --as-of",
+        )
+    };
+    let copy = client
+        .topic_copy(source, Some(progress.as_of))
+        .await?
+        .filter(TopicCopy::is_complete)
+        .ok_or_else(missing)?;
+    let plan = RestorePlan {
+        source: source.clone(),
+        topic: target.name.clone(),
+        cluster_id: target.kafka.cluster_id().to_owned(),
+        as_of: progress.as_of,
+        sync_point: None,
+        partitions: copy.topic.config.partitions,
+        offsets: copy
+            .partitions
+            .values()
+            .map(|partition| partition.offsets.end.since(partition.offsets.start))
+            .sum(),
+        replication_factor: None,
+        truncated_offsets: 0,
+        is_resumed,
+        settings: earlier_settings.unwrap_or_default(),
+        groups: Vec::new(),
+        warnings: Vec::new(),
+        mirror_of_target: None,
+    };
+    let restore = Restore {
+        client: client.clone(),
+        target,
+        copy,
+        before_timestamp: options.before_timestamp,
+        keeps_retention: options.settings.contains_key(RETENTION_MS),
+        groups: BTreeMap::new(),
+        progress,
+        plan,
+    };
+    let mut planner = Planner { restore, config, options };
+    planner.check_mirror().await?;
+    planner.check_records().await?;
+    match id {
+        Some(_) => planner.use_existing_topic().await?,
+        None => planner.use_new_topic().await?,
+    }
+    planner.check_target_is_copied(id.filter(|_| is_first_attempt)).await?;
+    planner.choose_settings()?;
+    retry(async || planner.choose_groups().await).await?;
+    let restore = planner.restore;
+    restore.target.create(&restore.plan, true).await?;
+    Ok(restore)
+}
+
+fn describe_request(client: &Client, source: &StreamName, options: &RestoreOptions) -> String {
+    let as_of = options.as_of.as_ref().map(|(_, text)| format!(" --as-of {text}"));
+    let before =
+        options.before_timestamp.map(|millis| format!(" --before-timestamp {}", when::format_millis(millis)));
+    format!("{}/{source}{}{}", client.tenant(), as_of.unwrap_or_default(), before.unwrap_or_default())
+}
+
+struct Planner<'a> {
+    restore: Restore,
+    config: &'a Config,
+    options: &'a RestoreOptions,
+}
+
+impl Planner<'_> {
+    /// Fails, unless the operator has accepted the risk.
+    fn require_force(&mut self, what: String, advice: &'static str) -> Result {
+        if !self.options.force && !self.restore.plan.is_resumed {
+            return Err(Error::rejected(what, advice));
+        }
+        self.restore.plan.warnings.push(what);
+        Ok(())
+    }
+
+    /// Checks that a mirrored topic is complete, and gives it only the cursors of Kafka's groups.
+    async fn check_mirror(&mut self) -> Result {
+        let Restore { client, copy, plan, .. } = &mut self.restore;
+        if plan.source.as_str() == "_schemas" {
+            plan.warnings.push("a schema registry reuses the ids of the schemas that are not restored, and Redpanda's ignores records whose offsets have changed".to_owned());
+        }
+        let Some(name) = copy.topic.config.mirror().and_then(|name| name.parse().ok()) else {
+            return Ok(());
+        };
+        copy.partitions
+            .values_mut()
+            .for_each(|partition| partition.cursors.retain(|_, cursor| cursor.is_mirrored));
+        let status = Mirror::new(client, &name).status(Some(plan.as_of)).await?;
+        let coverage = Coverage { status: &status, name: &plan.source, copy };
+        let defect = coverage.defect(client).await?;
+        plan.sync_point = coverage.sync_point().ok();
+        plan.warnings.extend(coverage.warnings().into_iter().chain(mirror_warnings(&status)));
+        for ((index, group), committed) in coverage.missing_cursors() {
+            copy.partitions.entry(index).and_modify(|partition| {
+                _ = partition.cursors.insert(group, CursorCopy { committed, is_mirrored: true })
+            });
+        }
+        defect.map_or(Ok(()), |what| {
+            self.require_force(what, "choose an earlier time with --as-of, or add --force")
+        })
+    }
+
+    /// A restore without records is usually a mistake.
+    async fn check_records(&mut self) -> Result {
+        let Restore { client, plan, .. } = &mut self.restore;
+        if plan.offsets == 0 {
+            plan.warnings
+                .push("the topic is empty at that time; an earlier --as-of may find its records".to_owned());
+            return Ok(());
+        }
+        let Some(before) = self.options.before_timestamp else { return Ok(()) };
+        for index in 0..plan.partitions {
+            let options =
+                ReadOptions { as_of: Some(plan.as_of), limit_records: Some(1), ..ReadOptions::default() };
+            let first = client
+                .reader(&plan.source.partition(index), options)
+                .with_view(ReadView::Compacted)
+                .next()
+                .await?;
+            if first.is_some_and(|first| first.record.timestamp < before) {
+                return Ok(());
+            }
+        }
+        let what =
+            format!("no partition starts before {}, so no record is restored", when::format_millis(before));
+        self.require_force(
+            what,
+            "correct --before-timestamp, where a number is in milliseconds, or add --force",
+        )
+    }
+
+    /// If the target is itself mirrored, a truncation must not delete the only copy of a record. `truncated` is the id of its topic.
+    async fn check_target_is_copied(&mut self, truncated: Option<Uuid>) -> Result {
+        let Restore { client, target, plan, .. } = &mut self.restore;
+        let copy = match client.topic_copy(&plan.topic, None).await {
+            // A token may cover only the source's name.
+            Err(error) if error.code() == ErrorCode::PermissionDenied => None,
+            copy => copy?,
+        };
+        let Some(copy) = copy else { return Ok(()) };
+        let Some(name) = copy.topic.config.mirror().and_then(|name| name.parse().ok()) else { return Ok(()) };
+        let status = Mirror::new(client, &name).status(None).await?;
+        if status.check_cluster(&plan.cluster_id).is_err() {
+            return Ok(());
+        }
+        plan.mirror_of_target = Some(name);
+        let Some(id) = truncated else { return Ok(()) };
+        let is_followed = is_same_id(id, settings::source_id(&copy.topic.config))
+            && status.stored.freeze_of(&plan.topic).is_none();
+        let mut uncopied = 0_u64;
+        for (partition, offsets) in target.bounds().await? {
+            let tail = copy
+                .partitions
+                .get(&partition.index)
+                .filter(|_| is_followed)
+                .map(|stored| stored.offsets.end);
+            uncopied =
+                uncopied.saturating_add(offsets.end.since(offsets.start.max(tail.unwrap_or_default())));
+        }
+        if uncopied == 0 {
+            return Ok(());
+        }
+        let what =
+            format!("--truncate deletes {} that the mirror has not copied", counted(uncopied, "offset"));
+        self.require_force(
+            what,
+            "let the mirror catch up, restore under another name with --as, or add --force",
+        )
+    }
+
+    async fn use_new_topic(&mut self) -> Result {
+        let Restore { target, copy, plan, progress, .. } = &mut self.restore;
+        let brokers = target.retry(async |metadata| Ok(metadata.brokers.len() as u64)).await?;
+        let stored = settings::limit(&copy.topic.config.settings, TopicConfig::REPLICATION_FACTOR);
+        if let Some(stored) =
+            stored.filter(|stored| *stored > brokers && self.options.replication_factor.is_none())
+        {
+            let what = format!("the topic had {stored} replicas, but Kafka has only {brokers} brokers");
+            return Err(Error::rejected(what, "start the other brokers, or use --replication-factor"));
+        }
+        let factor = stored.unwrap_or(DEFAULT_REPLICATION_FACTOR.min(brokers)).try_into().unwrap_or(u16::MAX);
+        plan.replication_factor = Some(self.options.replication_factor.unwrap_or(factor));
+        progress.bases =
+            (0..plan.partitions).map(|index| (Partition::new(&plan.topic, index), Offset::ZERO)).collect();
+        Ok(())
+    }
+
+    async fn use_existing_topic(&mut self) -> Result {
+        let Restore { target, plan, progress, .. } = &mut self.restore;
+        let bounds = target.bounds().await?;
+        if bounds.len() != plan.partitions as usize
+            || (plan.is_resumed && !bounds.keys().eq(progress.bases.keys()))
+        {
+            let what = format!(
+                "topic {} has {} on Kafka, but the restored one has {}",
+                plan.topic,
+                counted(bounds.len(), "partition"),
+                plan.partitions
+            );
+            return Err(Error::rejected(what, "delete it on Kafka, or restore under another name with --as"));
+        }
+        let factor =
+            target.retry(async |metadata| Ok(metadata.topic(&plan.topic)?.replication_factor)).await?;
+        if self.options.replication_factor.is_some_and(|wanted| usize::from(wanted) != factor) {
+            return Err(Error::rejected(
+                format!("topic {} exists with {factor} replicas", plan.topic),
+                "omit --replication-factor",
+            ));
+        }
+        if plan.is_resumed {
+            return Ok(());
+        }
+        plan.truncated_offsets = bounds.values().map(|offsets| offsets.end.since(offsets.start)).sum();
+        if plan.truncated_offsets > 0 && !self.options.truncate {
+            let what = format!("topic {} has records on Kafka", plan.topic);
+            return Err(Error::rejected(
+                what,
+                "restore under another name with --as, or delete those records with --truncate",
+            ));
+        }
+        progress.bases = bounds.into_iter().map(|(partition, offsets)| (partition, offsets.end)).collect();
+        if plan.settings.is_empty() {
+            plan.settings = target
+                .retry(async |metadata| target.settings_at(&metadata.origin, |_, is_own| is_own).await)
+                .await?;
+        }
+        Ok(())
+    }
+
+    fn choose_settings(&mut self) -> Result {
+        let Restore { copy, plan, progress, .. } = &mut self.restore;
+        if !plan.is_resumed {
+            let mut restored =
+                Settings::from(DEFAULTS.map(|(name, value)| (name.to_owned(), value.to_owned())));
+            restored.extend(
+                settings::of_kafka(&copy.topic.config)
+                    .into_iter()
+                    .filter(|(name, _)| !OBSOLETE.contains(&name.as_str())),
+            );
+            plan.settings.extend(restored);
+        }
+        plan.settings.extend(self.options.settings.clone());
+        plan.settings.retain(|name, _| self.options.settings.get(name).is_none_or(|value| !value.is_empty()));
+        progress.settings = plan.settings.clone();
+        match settings::limit(&plan.settings, "min.insync.replicas").zip(plan.replication_factor) {
+            Some((required, factor)) if required > factor.into() => Err(Error::rejected(
+                format!("min.insync.replicas is {required}, but the replication factor is {factor}"),
+                "lower it with --set",
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    async fn choose_groups(&mut self) -> Result {
+        let Restore { target, copy, plan, progress, groups: restored, .. } = &mut self.restore;
+        let is_restored = |name: &str| self.config.includes_group(name) && !self.options.skips_groups;
+        *restored = BTreeMap::<_, GroupOffsets>::new();
+        for (index, partition) in &copy.partitions {
+            for (name, cursor) in partition.cursors.iter().filter(|(name, _)| is_restored(name.as_str())) {
+                restored
+                    .entry(name.to_string())
+                    .or_default()
+                    .insert(Partition::new(&plan.topic, *index), cursor.committed.clone());
+            }
+        }
+        let mut listed = groups::list(&target.kafka, &target.kafka.metadata(Some(&[])).await?).await?;
+        listed.retain(|group| is_restored(&group.name) && progress.phase == Phase::Records);
+        if plan.replication_factor.is_none() {
+            // The other offsets in the topic would be out of range, and their consumers might skip to the end.
+            for (group, offsets) in listed.iter().zip(groups::offsets_of(&listed).await) {
+                for partition in
+                    offsets?.into_keys().filter(|partition| progress.bases.contains_key(partition))
+                {
+                    let start = CommittedOffset { offset: Offset::ZERO, metadata: String::new() };
+                    restored.entry(group.name.clone()).or_default().entry(partition).or_insert(start);
+                }
+            }
+        }
+        for group in listed.iter().filter(|group| restored.contains_key(&group.name)) {
+            if group.has_members().await? {
+                let what =
+                    format!("group {:?} has members on Kafka, so its offsets can't be restored", group.name);
+                return Err(Error::rejected(what, "stop its consumers, or add --no-groups"));
+            }
+        }
+        plan.groups = restored.keys().cloned().collect();
+        Ok(())
+    }
+}

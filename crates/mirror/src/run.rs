@@ -1,0 +1,243 @@
+//! The mirror's process. A *session* lasts while it holds the mirror's generation, and runs three jobs.
+//!
+//! | Job | Modules |
+//! | --- | --- |
+//! | It copies the records of the assigned partitions. | `copier`, `divergence`, `positions` |
+//! | It follows the source's topics, and reaches sync points. | `cycle`, `discovery`, `cursors`, `trims` |
+//! | It sends heartbeats. | this one |
+
+mod copier;
+mod cursors;
+mod cycle;
+mod discovery;
+mod divergence;
+mod positions;
+mod trims;
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::time::Duration;
+
+use duramen_client::{Client, ErrorCode};
+use duramen_types::mirror::{Registration, StatusStep, Step};
+use duramen_types::{HybridTime, StreamName};
+use serde::Serialize;
+use tokio::time::{sleep, timeout};
+
+pub(crate) use self::cursors::{SourceGroups, group_label};
+use self::cycle::Cycles;
+use self::positions::Positions;
+use crate::error::retry;
+use crate::kafka::{Kafka, groups, topics};
+use crate::{Config, Error, Mirror, Result};
+
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// What a running mirror reports.
+#[derive(Debug, Clone)]
+pub enum Event {
+    /// `kind` is `started`, `waiting`, `topic`, `setting`, `pending`, `accepted`, `skipped` or `promoted`.
+    Notice { kind: &'static str, message: String },
+    /// The bytes are those of this session.
+    SyncPoint { time: HybridTime, partitions: usize, copied_bytes: u64 },
+}
+
+/// The topics and groups that a configuration selects.
+#[derive(Debug, Serialize)]
+#[non_exhaustive]
+pub struct Selection {
+    pub cluster_id: String,
+    /// Each with its number of partitions.
+    pub topics: BTreeMap<StreamName, u32>,
+    pub groups: Vec<String>,
+}
+
+/// Asks Kafka what [`run`] would copy.
+pub async fn select(config: &Config) -> Result<Selection> {
+    let kafka = Kafka::connect(&config.kafka).await?;
+    retry(async || {
+        let metadata = kafka.metadata(None).await?;
+        let names = metadata.topics.keys().filter(|name| config.includes_topic(name.as_str()));
+        let topics = names
+            .map(|name| Ok((name.clone(), metadata.topic(name)?.partitions())))
+            .collect::<Result<BTreeMap<_, _>>>()?;
+        let names = Vec::from_iter(topics.keys().cloned());
+        if let Some(pattern) =
+            config.unused_patterns(&Vec::from_iter(names.iter().map(StreamName::as_str))).first()
+        {
+            return Err(Error::rejected(
+                format!("Kafka lists no topic {pattern}"),
+                "correct `topics`, or grant the permission Describe",
+            ));
+        }
+        for settings in topics::settings(&kafka, &metadata.origin, &names, |_, _| false).await?.into_values()
+        {
+            settings?;
+        }
+        let mut groups =
+            Vec::from_iter(groups::list(&kafka, &metadata).await?.into_iter().map(|group| group.name));
+        groups.retain(|name| config.includes_group(name));
+        groups.sort_unstable();
+        Ok(Selection { cluster_id: kafka.cluster_id().to_owned(), topics, groups })
+    })
+    .await
+}
+
+/// Runs the mirror until `stop` completes or the mirror is promoted. Once it has connected, it outlasts any outage on either side.
+///
+/// With `once`, it returns at its first sync point, and fails if anything needs an operator.
+pub async fn run(
+    client: &Client,
+    config: &Config,
+    once: bool,
+    report: &dyn Fn(Event),
+    stop: impl Future<Output = ()>,
+) -> Result {
+    let mirror = Mirror::new(client, config.name()?);
+    let kafka = Kafka::connect(&config.kafka).await?;
+    if mirror.find(None).await?.is_some_and(|status| status.stored.has_ended) {
+        return Err(Error::rejected(
+            format!("mirror {} is promoted", mirror.name),
+            "remove this process, or run `duramenctl mirror resume`",
+        ));
+    }
+    let stopped = || {
+        if once {
+            Err(Error::NotReady("the mirror was stopped before its sync point".to_owned()))
+        } else {
+            Ok(())
+        }
+    };
+    let mut stop = pin!(stop);
+    loop {
+        let mut session = Session {
+            config,
+            kafka: &kafka,
+            mirror: mirror.clone(),
+            once,
+            report,
+            positions: Positions::default(),
+            delay: RefCell::default(),
+        };
+        session.mirror.generation = tokio::select! {
+            generation = session.acquire() => generation?,
+            () = &mut stop => return stopped(),
+        };
+        if session.mirror.generation.is_none() {
+            session.notice(
+                "promoted",
+                format!("mirror {} is promoted, so nothing is left to copy", mirror.name),
+            );
+            return stopped();
+        }
+        session.notice(
+            "started",
+            format!("mirror {} copies the Kafka cluster {}", mirror.name, kafka.cluster_id()),
+        );
+        session.delay.take();
+        let result = tokio::select! {
+            result = Box::pin(Cycles::new(&session).run()) => result,
+            never = Box::pin(copier::run(&session)) => match never {},
+            () = session.hold() => continue,
+            () = &mut stop => stopped(),
+        };
+        // If this fails, the next process waits for the lease to end.
+        let _ = timeout(RELEASE_TIMEOUT, session.release(result.as_ref().err())).await;
+        return result;
+    }
+}
+
+struct Session<'a> {
+    config: &'a Config,
+    kafka: &'a Kafka,
+    mirror: Mirror,
+    once: bool,
+    report: &'a dyn Fn(Event),
+    positions: Positions,
+    /// What the next sync point is waiting for.
+    delay: RefCell<String>,
+}
+
+impl Session<'_> {
+    fn notice(&self, kind: &'static str, message: String) {
+        (self.report)(Event::Notice { kind, message });
+    }
+
+    fn set_delay(&self, reason: &str) {
+        let reason = format!("{reason:.1000}");
+        if self.delay.replace(reason.clone()) != reason {
+            self.notice("waiting", reason);
+        }
+    }
+
+    /// The pause between two attempts at anything.
+    fn retry_delay(&self) -> Duration {
+        (self.config.sync_interval / 10).max(Duration::from_millis(100))
+    }
+
+    /// Waits until this process has the mirror, and returns its generation. It is `None` if the mirror is promoted.
+    async fn acquire(&self) -> Result<Option<HybridTime>> {
+        if self.once {
+            return retry(async || self.try_acquire().await).await;
+        }
+        loop {
+            match self.try_acquire().await {
+                Err(error) if error.is_transient() => self.set_delay(&error.to_string()),
+                result => return result,
+            }
+            sleep(self.retry_delay()).await;
+        }
+    }
+
+    async fn try_acquire(&self) -> Result<Option<HybridTime>> {
+        if let Some(status) = self.mirror.find(None).await? {
+            if self.config.kafka.cluster_id.is_none() {
+                status.check_cluster(self.kafka.cluster_id())?;
+            }
+            if status.stored.has_ended {
+                return Ok(None);
+            } else if status.is_paused {
+                let what = "the mirror is paused, because Duramen was restored";
+                let advice = "when Kafka is right again, run `duramenctl mirror resume`";
+                return Err(if self.once {
+                    Error::rejected(what, advice)
+                } else {
+                    Error::NotReady(format!("{what}; {advice}"))
+                });
+            } else if status.is_running() {
+                return Err(Error::NotReady(
+                    "another process holds the mirror, or has died moments ago".to_owned(),
+                ));
+            }
+        }
+        let registration = Registration {
+            cluster_id: self.kafka.cluster_id().to_owned(),
+            filters: self.config.digest_of_filters(),
+            interval_ms: self.config.sync_interval.as_millis().try_into().unwrap_or(u32::MAX),
+        };
+        self.mirror.change(Step::Status(StatusStep::Acquire(registration))).await.map(Some)
+    }
+
+    /// Sends heartbeats, and returns when the generation is no longer valid.
+    async fn hold(&self) {
+        loop {
+            sleep(self.config.sync_interval).await;
+            let delay = self.delay.borrow().clone();
+            if self
+                .mirror
+                .note(StatusStep::Heartbeat { delay })
+                .await
+                .is_err_and(|error| error.has_code(ErrorCode::Fenced))
+            {
+                return;
+            }
+        }
+    }
+
+    async fn release(&self, error: Option<&Error>) -> Result {
+        let delay = error.map(|error| format!("{:.1000}", error.to_string())).unwrap_or_default();
+        self.mirror.note(StatusStep::Heartbeat { delay }).await?;
+        self.mirror.note(StatusStep::Release).await
+    }
+}

@@ -1,0 +1,204 @@
+//! Turns the offsets of the source's groups into mirrored cursors.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use duramen_types::kafka::CommittedOffset;
+use duramen_types::mirror::{CursorUpdate, PartitionSync, TopicCopy};
+use duramen_types::{CursorName, HybridTime, Offset, StreamName};
+
+use crate::kafka::groups::{self, Group, GroupOffsets};
+use crate::kafka::offsets::Offsets;
+use crate::kafka::{Kafka, Metadata, Partition};
+use crate::{Config, Result};
+
+/// How long a cursor stays after the source has lost it, which may have been an accident.
+const MISSING_CURSOR_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
+
+type Topics = BTreeMap<StreamName, TopicCopy>;
+
+#[derive(Debug, Default)]
+pub(crate) struct SourceGroups {
+    pub(crate) offsets: BTreeMap<CursorName, GroupOffsets>,
+    /// Each as "group NAME", with the reason.
+    pub(crate) skipped: BTreeMap<String, String>,
+}
+
+impl SourceGroups {
+    pub(crate) async fn read(
+        kafka: &Kafka,
+        config: &Config,
+        metadata: &Metadata,
+        topics: &Topics,
+    ) -> Result<Self> {
+        let cursors = || {
+            topics.values().flat_map(|copy| copy.partitions.values()).flat_map(|partition| &partition.cursors)
+        };
+        let names = |is_mirrored| {
+            BTreeSet::from_iter(
+                cursors()
+                    .filter(|(_, cursor)| cursor.is_mirrored == is_mirrored)
+                    .map(|(name, _)| name.as_str()),
+            )
+        };
+        let mut found = Self::default();
+        let mut listed = groups::list(kafka, metadata).await?;
+        listed.retain(|group| config.includes_group(&group.name));
+
+        // The list silently omits a group whose permission was withdrawn, or whose coordinator is moving.
+        let mut unlisted = names(true);
+        listed.iter().for_each(|group| _ = unlisted.remove(group.name.as_str()));
+        for name in unlisted.into_iter().filter(|name| config.includes_group(name)) {
+            match Group::find(kafka, metadata, name).await {
+                Err(error) if error.is_denied() => found.skip(name, error),
+                group => listed.push(group?),
+            }
+        }
+
+        let local = names(false);
+        for (Group { name, .. }, offsets) in listed.iter().zip(groups::offsets_of(&listed).await) {
+            let mut offsets = match offsets {
+                Err(error) if !error.is_transient() => {
+                    found.skip(name, error);
+                    continue;
+                }
+                offsets => offsets?,
+            };
+            offsets.retain(|partition, _| config.includes_topic(partition.topic.as_str()));
+            match CursorName::parse(name) {
+                _ if offsets.is_empty() => {}
+                Ok(_) if local.contains(name.as_str()) => {
+                    found.skip(name, "Duramen has a local group or cursor of this name; delete that one, or use exclude_groups")
+                }
+                Ok(name) => _ = found.offsets.insert(name, offsets),
+                Err(error) => found.skip(name, error),
+            }
+        }
+        Ok(found)
+    }
+
+    fn skip(&mut self, name: &str, reason: impl ToString) {
+        self.skipped.insert(group_label(name), format!("{:.500}", reason.to_string()));
+    }
+}
+
+pub(crate) fn group_label(group: &str) -> String {
+    format!("group {group:.300}")
+}
+
+/// A restart begins the retention of missing cursors again.
+#[derive(Debug, Default)]
+pub(super) struct CursorPlanner {
+    missing_since: BTreeMap<(Partition, CursorName), HybridTime>,
+}
+
+impl CursorPlanner {
+    /// The updates for the partitions that have a watermark.
+    pub(super) fn plan(
+        &mut self,
+        config: &Config,
+        groups: &SourceGroups,
+        topics: &Topics,
+        watermarks: &Offsets,
+        now: HybridTime,
+    ) -> Vec<PartitionSync> {
+        let mut by_partition = BTreeMap::<_, BTreeMap<_, _>>::new();
+        for (name, offsets) in &groups.offsets {
+            for (partition, committed) in offsets {
+                by_partition.entry(partition).or_default().insert(name, committed);
+            }
+        }
+        let missing_before = std::mem::take(&mut self.missing_since);
+        let mut updates = Vec::new();
+        for (partition, end) in watermarks {
+            let Some(stored) =
+                topics.get(&partition.topic).and_then(|copy| copy.partitions.get(&partition.index))
+            else {
+                continue;
+            };
+            let source = by_partition.remove(partition).unwrap_or_default();
+            let mut cursors = BTreeMap::new();
+            for (&name, committed) in &source {
+                // Kafka accepts an offset beyond the end.
+                let wanted = CommittedOffset {
+                    offset: committed.offset.min(*end),
+                    metadata: committed.metadata.clone(),
+                };
+                if stored.cursors.get(name).is_none_or(|cursor| cursor.committed != wanted) {
+                    cursors.insert(name.clone(), CursorUpdate::Set(wanted));
+                }
+            }
+            for (name, _) in stored
+                .cursors
+                .iter()
+                .filter(|(name, cursor)| cursor.is_mirrored && !source.contains_key(name))
+            {
+                if !config.includes_group(name.as_str()) {
+                    cursors.insert(name.clone(), CursorUpdate::Release);
+                } else if !groups.skipped.contains_key(&group_label(name.as_str())) {
+                    let key = (partition.clone(), name.clone());
+                    let since = missing_before.get(&key).copied().unwrap_or(now);
+                    self.missing_since.insert(key, since);
+                    cursors.extend(
+                        (now.since(since) >= MISSING_CURSOR_RETENTION)
+                            .then(|| (name.clone(), CursorUpdate::Delete)),
+                    );
+                }
+            }
+            if !cursors.is_empty() {
+                updates.push(PartitionSync {
+                    stream: partition.stream(),
+                    id: stored.id,
+                    trim: Offset::ZERO,
+                    cursors,
+                });
+            }
+        }
+        updates
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use duramen_types::kafka::Topic;
+    use duramen_types::mirror::{CursorCopy, PartitionCopy};
+
+    use super::*;
+
+    #[test]
+    fn missing_cursor_is_deleted_after_a_week_unless_it_is_unreadable() {
+        let partition = Partition::new(&"t".parse().unwrap(), 0);
+        let committed = CommittedOffset { offset: Offset::ZERO, metadata: String::new() };
+        let cursors = [("gone", true), ("denied", true), ("local", false)].map(|(name, is_mirrored)| {
+            (name.parse().unwrap(), CursorCopy { committed: committed.clone(), is_mirrored })
+        });
+        let start = HybridTime::ZERO;
+        let stored = PartitionCopy {
+            id: Default::default(),
+            created: start,
+            offsets: Default::default(),
+            mark: Default::default(),
+            cursors: cursors.into(),
+        };
+        let topics = [(
+            partition.topic.clone(),
+            TopicCopy { topic: Topic::new(start, Default::default()), partitions: [(0, stored)].into() },
+        )]
+        .into();
+        let watermarks = [(partition, Offset::ZERO)].into();
+        let mut groups = SourceGroups::default();
+        groups.skip("denied", "no permission");
+        let mut planner = CursorPlanner::default();
+        let mut plan = |days: u32| {
+            planner.plan(
+                &Config::default(),
+                &groups,
+                &topics,
+                &watermarks,
+                start.after(Duration::from_secs(86_400) * days),
+            )
+        };
+        assert_eq!([plan(10), plan(16)], [[], []]);
+        assert_eq!(plan(17)[0].cursors, [("gone".parse().unwrap(), CursorUpdate::Delete)].into());
+    }
+}

@@ -1,0 +1,408 @@
+//! Makes the mirrored topics follow the source's, and assigns their partitions. A change that would remove records becomes pending.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use duramen_client::ErrorCode;
+use duramen_types::kafka::{MAX_PARTITIONS, TopicConfig};
+use duramen_types::mirror::{
+    ChangeKind, MirrorStatus, PendingChange, StatusStep, Step, TopicCopy, TopicStep,
+};
+use duramen_types::{StreamName, counted};
+use futures::future::join_all;
+use futures::{StreamExt as _, stream};
+use kafka_protocol::ResponseError;
+use tokio::time::Instant;
+
+use super::Session;
+use super::positions::{Position, TopicFacts, Validation};
+use crate::kafka::{Metadata, Partition, SourceTopic, is_same_id, topics};
+use crate::settings::{self, DELETE_RETENTION_MS, Settings};
+use crate::stored::pending_change;
+use crate::{Acceptance, Error, Result};
+
+const CONCURRENT_TOPICS: usize = 8;
+/// The number of sync intervals for which a topic must be unknown before it counts as deleted.
+const INTERVALS_UNTIL_DELETED: u32 = 6;
+
+/// The source and the copy at one refresh.
+#[derive(Debug, Default)]
+pub(super) struct View {
+    pub(super) status: MirrorStatus,
+    pub(super) metadata: Metadata,
+    /// The topics that are being copied.
+    pub(super) topics: BTreeMap<StreamName, TopicCopy>,
+    pub(super) skipped: BTreeMap<String, String>,
+    /// Why the source may have records that are not being copied. It prevents a sync point.
+    pub(super) obstacle: Option<Error>,
+}
+
+enum Outcome {
+    Copied(TopicFacts),
+    Skipped(String),
+    /// It is frozen, and the mirror has nothing to copy under its name.
+    Retained,
+}
+
+pub(super) struct Discovery<'a> {
+    session: &'a Session<'a>,
+    unknown_since: RefCell<BTreeMap<StreamName, Instant>>,
+    /// The settings that Duramen has not stored, with their values.
+    unsupported: RefCell<BTreeSet<(String, String)>>,
+    reported: BTreeSet<(StreamName, ChangeKind)>,
+    has_defined: Cell<bool>,
+}
+
+impl<'a> Discovery<'a> {
+    pub(super) fn new(session: &'a Session<'a>) -> Self {
+        Self {
+            session,
+            unknown_since: RefCell::default(),
+            unsupported: RefCell::default(),
+            reported: BTreeSet::new(),
+            has_defined: Cell::default(),
+        }
+    }
+
+    pub(super) async fn refresh(&mut self) -> Result<View> {
+        let Session { config, kafka, mirror, positions, .. } = self.session;
+        positions.needs_refresh.set(false);
+        if !positions.is_claimed.get() {
+            mirror.change(Step::Claim).await?;
+            positions.is_claimed.set(true);
+        }
+        let tails = positions.tails();
+        // An acceptance deletes a copy before it ends the freeze, so this order never finds that copy without its freeze.
+        let status = self.review_pending().await?;
+        let topics = mirror.topics(None).await?;
+        let mut view = View { status, topics, metadata: kafka.metadata(None).await?, ..View::default() };
+        self.unknown_since
+            .get_mut()
+            .retain(|name, _| view.topics.contains_key(name) && view.metadata.topic(name).is_err());
+
+        let included = Vec::from_iter(
+            view.metadata.topics.keys().filter(|name| config.includes_topic(name.as_str())).cloned(),
+        );
+        let settings = topics::settings(kafka, &view.metadata.origin, &included, settings::is_copied).await?;
+        let names = BTreeSet::from_iter(
+            included.iter().chain(view.topics.keys()).chain(&view.status.promoted).cloned(),
+        );
+        let follow =
+            async |name: &StreamName| (name.clone(), self.follow(&view, name, settings.get(name)).await);
+        let outcomes: Vec<_> = stream::iter(names.difference(&view.status.promoted))
+            .map(follow)
+            .buffered(CONCURRENT_TOPICS)
+            .collect()
+            .await;
+        if self.has_defined.take() {
+            view.topics = mirror.topics(None).await?;
+        }
+        for pattern in config.unused_patterns(&Vec::from_iter(names.iter().map(StreamName::as_str))) {
+            view.skipped.insert(
+                format!("topic {pattern:.300}"),
+                "Kafka lists no such topic, or hides it for lack of the permission Describe".to_owned(),
+            );
+        }
+
+        let mut copies = std::mem::take(&mut view.topics);
+        let mut assigned = BTreeMap::new();
+        for (name, outcome) in outcomes {
+            match (outcome, copies.remove(&name).filter(TopicCopy::is_complete)) {
+                (Ok(Outcome::Copied(facts)), Some(copy)) => {
+                    assigned.extend(positions_of(&view, &name, &copy, facts));
+                    view.topics.insert(name, copy);
+                }
+                (Ok(Outcome::Copied(_)), None) => {
+                    _ = view.obstacle.get_or_insert(Error::NotReady(format!("topic {name} is being created")))
+                }
+                (Ok(Outcome::Skipped(reason)), _) => _ = view.skipped.insert(format!("topic {name}"), reason),
+                (Ok(Outcome::Retained), _) => {}
+                (Err(error), _) => {
+                    positions.note_error(&error);
+                    view.obstacle = view.obstacle.filter(|earlier| !earlier.is_transient()).or(Some(error));
+                }
+            }
+        }
+        positions.assign(assigned, &tails);
+        // The decisions about trims need the changes that were raised just now.
+        view.status = mirror.status(None).await?.stored;
+        Ok(view)
+    }
+
+    /// Accepts the pending changes of the topics in `auto_accept`, and reports the new ones of other topics.
+    pub(super) async fn review_pending(&mut self) -> Result<MirrorStatus> {
+        let Session { config, mirror, .. } = self.session;
+        let mut status = mirror.status(None).await?.stored;
+        let mut accepted = BTreeSet::from_iter(status.pending.keys().map(|(topic, _)| topic.clone()));
+        accepted.retain(|topic| {
+            config.accepts_changes_of(topic.as_str()) && status.freeze_of(topic) != Some(ChangeKind::Excluded)
+        });
+        for topic in &accepted {
+            let acceptance = Acceptance::plan(mirror, topic, None).await?;
+            acceptance.apply(mirror).await?;
+            for change in acceptance.changes.values() {
+                self.session.notice("accepted", format!("topic {topic}: {}", change.detail));
+            }
+        }
+        if !accepted.is_empty() {
+            status = mirror.status(None).await?.stored;
+        }
+        for ((topic, _), change) in status.pending.iter().filter(|(key, _)| !self.reported.contains(key)) {
+            self.session.notice("pending", format!("topic {topic}: {}", change.detail));
+        }
+        self.reported = status.pending.keys().cloned().collect();
+        Ok(status)
+    }
+
+    async fn follow(
+        &self,
+        view: &View,
+        name: &StreamName,
+        settings: Option<&Result<Settings>>,
+    ) -> Result<Outcome> {
+        let mirror = &self.session.mirror;
+        let freeze = view.status.freeze_of(name);
+        let copy = view.topics.get(name);
+        if !self.session.config.includes_topic(name.as_str()) {
+            if freeze.is_none() {
+                mirror
+                    .set_pending(
+                        &view.status,
+                        name,
+                        ChangeKind::Excluded,
+                        Some(pending_change("the mirror's filters exclude it")),
+                    )
+                    .await?;
+            }
+            return Ok(Outcome::Retained);
+        }
+        let Some(settings) = settings else { return self.follow_missing(view, name).await };
+        let source = view.metadata.topic(name)?;
+        if let Some(copy) = copy {
+            self.check_same_topic(view, name, copy, source).await?;
+        }
+        match freeze {
+            // The same topic is back, and the last sync point may not cover it.
+            Some(kind @ (ChangeKind::Deleted | ChangeKind::Excluded)) if copy.is_some() => {
+                mirror.note(StatusStep::Reset).await?;
+                mirror.set_pending(&view.status, name, kind, None).await?
+            }
+            Some(kind) => return Err(self.frozen(name, kind)),
+            None => {}
+        }
+        if source.partitions() > MAX_PARTITIONS {
+            return Ok(Outcome::Skipped(format!("it has more than {MAX_PARTITIONS} partitions")));
+        }
+        let wanted = TopicConfig { partitions: source.partitions(), settings: settings.clone()? };
+        if settings::is_being_restored(&wanted.settings) {
+            return Ok(Outcome::Skipped("a restore into it has not finished".to_owned()));
+        }
+        let may_be_compacted =
+            wanted.is_compacted() || copy.is_some_and(|copy| copy.topic.config.is_or_was_compacted());
+        let retention =
+            Duration::from_millis(settings::limit(&wanted.settings, DELETE_RETENTION_MS).unwrap_or(u64::MAX));
+        match self.define(view, name, source, wanted).await {
+            Err(error) if error.has_code(ErrorCode::StreamExists) => {
+                Ok(Outcome::Skipped("Duramen has another stream of this name".to_owned()))
+            }
+            result => result.map(|()| {
+                Outcome::Copied(TopicFacts {
+                    id: source.id,
+                    tombstone_retention: may_be_compacted.then_some(retention),
+                })
+            }),
+        }
+    }
+
+    fn frozen(&self, name: &StreamName, kind: ChangeKind) -> Error {
+        let what =
+            format!("topic {name} is frozen ({kind}), so Kafka's topic of that name is not being copied");
+        if self.session.config.accepts_changes_of(name.as_str()) {
+            return Error::NotReady(what);
+        }
+        Error::rejected(what, "restore what you need from the copy, and then run `duramenctl mirror accept`")
+    }
+
+    /// What each reachable broker says about a topic. A single one may have stale metadata.
+    async fn ask_all_brokers(&self, view: &View, name: &StreamName) -> Result<Vec<Result<SourceTopic>>> {
+        let ask = async |broker: &String| {
+            self.session.kafka.metadata_at(broker, Some(std::slice::from_ref(name))).await
+        };
+        let responses = join_all(view.metadata.brokers.iter().map(ask)).await.into_iter().flatten();
+        let found = Vec::from_iter(responses.map(|metadata| metadata.topic(name).cloned()));
+        if found.is_empty() { Err(Error::NotReady("no broker is reachable".to_owned())) } else { Ok(found) }
+    }
+
+    /// For a copy whose topic is not in the source's list. That list also omits the topics for which a permission is missing.
+    async fn follow_missing(&self, view: &View, name: &StreamName) -> Result<Outcome> {
+        if view.status.freeze_of(name).is_some_and(|kind| kind != ChangeKind::Excluded) {
+            return Ok(Outcome::Retained);
+        }
+        let since = self.unknown_since.borrow_mut().remove(name).unwrap_or_else(Instant::now);
+        for found in self.ask_all_brokers(view, name).await? {
+            match found {
+                Err(error) if error.is(ResponseError::UnknownTopicOrPartition) => {}
+                found => return found.and(Err(disagreement(name))),
+            }
+        }
+        self.unknown_since.borrow_mut().insert(name.clone(), since);
+        if since.elapsed() < self.session.config.sync_interval * INTERVALS_UNTIL_DELETED {
+            return Err(Error::NotReady(format!("topic {name} has disappeared from Kafka")));
+        }
+        let change = pending_change(format!("it was deleted on Kafka; {}", completeness(&view.status)));
+        self.session
+            .mirror
+            .set_pending(&view.status, name, ChangeKind::Deleted, Some(change))
+            .await
+            .map(|()| Outcome::Retained)
+    }
+
+    async fn check_same_topic(
+        &self,
+        view: &View,
+        name: &StreamName,
+        copy: &TopicCopy,
+        source: &SourceTopic,
+    ) -> Result {
+        let freeze = view.status.freeze_of(name);
+        let has_shrunk = |found: &SourceTopic| found.partitions() < copy.topic.config.partitions;
+        let is_new = |found: &SourceTopic| match found.id.is_nil() {
+            true => has_shrunk(found) || freeze == Some(ChangeKind::Deleted),
+            false => !is_same_id(found.id, settings::source_id(&copy.topic.config)),
+        };
+        if !is_new(source) {
+            return if has_shrunk(source) { Err(disagreement(name)) } else { Ok(()) };
+        }
+        if freeze != Some(ChangeKind::Recreated) {
+            if !self.ask_all_brokers(view, name).await?.iter().all(|found| found.as_ref().is_ok_and(is_new)) {
+                return Err(disagreement(name));
+            }
+            let earlier = view
+                .status
+                .pending_of(name)
+                .find(|(kind, _)| kind.freezes())
+                .map(|(_, change)| change.detail.clone());
+            let earlier =
+                earlier.unwrap_or_else(|| format!("it was deleted on Kafka; {}", completeness(&view.status)));
+            let change = pending_change(format!("{earlier}; Kafka now has a new topic of this name"));
+            self.session.mirror.set_pending(&view.status, name, ChangeKind::Recreated, Some(change)).await?;
+        }
+        Err(self.frozen(name, ChangeKind::Recreated))
+    }
+
+    /// Creates or changes the copy, unless it is up to date.
+    async fn define(
+        &self,
+        view: &View,
+        name: &StreamName,
+        source: &SourceTopic,
+        mut wanted: TopicConfig,
+    ) -> Result {
+        let mirror = &self.session.mirror;
+        let copy = view.topics.get(name);
+        wanted
+            .settings
+            .retain(|name, value| !self.unsupported.borrow().contains(&(name.clone(), value.clone())));
+        let factor = source.replication_factor.max(1).to_string();
+        if let Some(copy) = copy {
+            let stored = &copy.topic.config;
+            self.defer_settings(view, name, &stored.settings, &mut wanted.settings).await?;
+            let is_current = wanted
+                == TopicConfig { partitions: stored.partitions, settings: settings::of_kafka(stored) }
+                && stored.settings.get(TopicConfig::REPLICATION_FACTOR) == Some(&factor)
+                && settings::source_id(stored) == source.id;
+            if is_current {
+                return Ok(());
+            }
+        }
+        wanted.settings.insert(TopicConfig::REPLICATION_FACTOR.to_owned(), factor);
+        wanted.settings.insert(TopicConfig::MIRROR_SOURCE.to_owned(), source.id.to_string());
+        let existing = copy.and_then(|copy| Some(copy.partitions.get(&0)?.id));
+        mirror
+            .change(Step::Topic(
+                name.clone(),
+                TopicStep::Define { existing, config: Default::default(), topic: wanted.clone() },
+            ))
+            .await?;
+        self.has_defined.set(true);
+        if copy.is_none() {
+            self.session.notice(
+                "topic",
+                format!("copying topic {name} with {}", counted(u64::from(wanted.partitions), "partition")),
+            );
+        }
+        if let Some(stored) = mirror.client.topic_copy(name, None).await? {
+            for (setting, value) in wanted
+                .settings
+                .into_iter()
+                .filter(|(setting, _)| !stored.topic.config.settings.contains_key(setting))
+            {
+                self.session.notice("setting", format!("topic {name}: {setting}={value:.200} is not copied, because Duramen doesn't support it"));
+                self.unsupported.borrow_mut().insert((setting, value));
+            }
+        }
+        Ok(())
+    }
+
+    /// Replaces the destructive ones of the `wanted` settings, and makes them pending.
+    async fn defer_settings(
+        &self,
+        view: &View,
+        name: &StreamName,
+        ours: &Settings,
+        wanted: &mut Settings,
+    ) -> Result {
+        let mut deferred = Settings::new();
+        let mut changes = Vec::new();
+        for (setting, substitute) in settings::substitutes(ours, wanted) {
+            changes.push(format!("{setting} is {} on Kafka, but {substitute} in the copy", wanted[&setting]));
+            deferred.extend(wanted.insert(setting.clone(), substitute).map(|value| (setting, value)));
+        }
+        let detail = format!("Kafka's retention or cleanup policy has changed; {}", changes.join("; "));
+        let change = PendingChange { settings: deferred, ..pending_change(detail) };
+        self.session
+            .mirror
+            .set_pending(&view.status, name, ChangeKind::Settings, (!changes.is_empty()).then_some(change))
+            .await
+    }
+}
+
+fn disagreement(name: &StreamName) -> Error {
+    Error::NotReady(format!("the brokers disagree about topic {name}"))
+}
+
+/// Later sync points don't cover a frozen topic.
+fn completeness(status: &MirrorStatus) -> String {
+    match status.sync_point {
+        Some(time) => format!("the copy is complete up to {}", duramen_client::when::format(time)),
+        None => "the copy may be incomplete".to_owned(),
+    }
+}
+
+/// The stored positions of the partitions that have a leader.
+fn positions_of(
+    view: &View,
+    name: &StreamName,
+    copy: &TopicCopy,
+    topic: TopicFacts,
+) -> Vec<(Partition, Position)> {
+    let positions = copy.partitions.iter().filter_map(|(index, stored)| {
+        let partition = Partition::new(name, *index);
+        let position = Position {
+            stream: stored.id,
+            topic,
+            leader: view.metadata.leader(&partition).ok()?.clone(),
+            tail: stored.offsets.end,
+            mark: stored.mark,
+            is_initial: view.status.sync_point.is_none() && stored.created > view.status.reset,
+            validation: Validation::Epoch,
+            confirmed: None,
+            caught_up: view.status.sync_point.unwrap_or_default().max(stored.created),
+            is_suspended: false,
+            error: None,
+        };
+        Some((partition, position))
+    });
+    positions.collect()
+}

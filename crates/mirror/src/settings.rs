@@ -1,0 +1,122 @@
+//! Which topic settings are copied, and which changes wait for an operator. There is no I/O here.
+
+use std::collections::BTreeMap;
+
+use duramen_types::kafka::TopicConfig;
+use uuid::Uuid;
+
+pub(crate) type Settings = BTreeMap<String, String>;
+
+pub(crate) const CLEANUP_POLICY: &str = "cleanup.policy";
+pub(crate) const RETENTION_MS: &str = "retention.ms";
+pub(crate) const RETENTION_BYTES: &str = "retention.bytes";
+pub(crate) const DELETE_RETENTION_MS: &str = "delete.retention.ms";
+pub(crate) const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
+pub(crate) const TIMESTAMP_TYPE: &str = "message.timestamp.type";
+const MIN_COMPACTION_LAG_MS: &str = "min.compaction.lag.ms";
+pub(crate) const UNLIMITED_RETENTION: &str = "-1";
+/// The `retention.bytes` of a topic that a restore is writing. It removes nothing, and tells a mirror that the settings are temporary.
+pub(crate) const RESTORING_MARK: &str = "9000000000000000053";
+
+/// These decide which records a topic has, so they are copied even if the value is the broker's.
+const ALWAYS_COPIED: [&str; 11] = [
+    CLEANUP_POLICY,
+    DELETE_RETENTION_MS,
+    "max.compaction.lag.ms",
+    MAX_MESSAGE_BYTES,
+    "min.cleanable.dirty.ratio",
+    MIN_COMPACTION_LAG_MS,
+    RETENTION_BYTES,
+    RETENTION_MS,
+    "segment.bytes",
+    "segment.ms",
+    TIMESTAMP_TYPE,
+];
+
+/// The lists of throttled replicas name brokers, and exist only during a reassignment.
+pub(crate) fn is_copied(name: &str, is_set_on_topic: bool) -> bool {
+    ALWAYS_COPIED.contains(&name)
+        || (is_set_on_topic && !name.ends_with(".throttled.replicas") && !TopicConfig::is_internal(name))
+}
+
+/// The settings of a copy that Kafka has too.
+pub(crate) fn of_kafka(topic: &TopicConfig) -> Settings {
+    let mut settings = topic.settings.clone();
+    settings.retain(|name, _| !TopicConfig::is_internal(name));
+    settings
+}
+
+pub(crate) fn source_id(topic: &TopicConfig) -> Uuid {
+    topic.mirror_source().and_then(|id| id.parse().ok()).unwrap_or_default()
+}
+
+/// It is `None` if there is no limit.
+pub(crate) fn limit(settings: &Settings, name: &str) -> Option<u64> {
+    settings.get(name)?.parse().ok()
+}
+
+pub(crate) fn has_policy(settings: &Settings, policy: &str) -> bool {
+    settings.get(CLEANUP_POLICY).map_or("delete", String::as_str).split(',').any(|own| own.trim() == policy)
+}
+
+pub(crate) fn is_being_restored(settings: &Settings) -> bool {
+    settings.get(RETENTION_BYTES).is_some_and(|value| value == RESTORING_MARK)
+}
+
+/// The values that the copy uses instead of the source's new ones. With them, it keeps every record that either side would keep.
+pub(crate) fn substitutes(ours: &Settings, theirs: &Settings) -> Settings {
+    let mut substitutes = Settings::new();
+    let mut keep = |name: &str, value: &str| _ = substitutes.insert(name.to_owned(), value.to_owned());
+    let starts_compaction = has_policy(theirs, "compact") && !has_policy(ours, "compact");
+    if starts_compaction {
+        keep(CLEANUP_POLICY, "delete");
+    } else if has_policy(theirs, "compact")
+        && limit(theirs, MIN_COMPACTION_LAG_MS) < limit(ours, MIN_COMPACTION_LAG_MS)
+    {
+        keep(MIN_COMPACTION_LAG_MS, &ours[MIN_COMPACTION_LAG_MS]);
+    }
+    if starts_compaction || has_policy(theirs, "delete") {
+        for name in [RETENTION_MS, RETENTION_BYTES] {
+            let [old, new] =
+                [ours, theirs].map(|side| limit(side, name).filter(|_| has_policy(side, "delete")));
+            let longest = old.zip(new).map(|(old, new)| old.max(new));
+            if longest != limit(theirs, name) {
+                keep(name, longest.map(|value| value.to_string()).as_deref().unwrap_or(UNLIMITED_RETENTION));
+            }
+        }
+    }
+    substitutes.retain(|name, _| theirs.contains_key(name));
+    substitutes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn copy_keeps_what_either_side_would_keep() {
+        let parse = |text: &str| {
+            let names = [CLEANUP_POLICY, RETENTION_MS, MIN_COMPACTION_LAG_MS].map(str::to_owned);
+            Settings::from_iter(names.into_iter().zip(text.split(' ').map(str::to_owned)))
+        };
+        for case in [
+            ["delete 9", "delete 5", "delete 9"],
+            ["delete -1", "delete 5", "delete -1"],
+            ["delete 5", "delete 9", "delete 9"],
+            ["delete 5", "delete -1", "delete -1"],
+            ["compact 5", "delete 5", "delete -1"],
+            ["delete 5", "compact 5", "delete -1"],
+            ["delete 5", "compact,delete 5", "delete 5"],
+            ["compact 5", "compact,delete 5", "compact,delete -1"],
+            ["compact,delete 9", "compact 5", "compact 5"],
+            ["compact 5 70", "compact 5 0", "compact 5 70"],
+        ] {
+            let [ours, theirs, expected] = case.map(parse);
+            // The next refresh starts from the result.
+            for ours in [&ours, &expected] {
+                let found = Settings::from_iter(theirs.clone().into_iter().chain(substitutes(ours, &theirs)));
+                assert_eq!(found, expected, "{case:?}");
+            }
+        }
+    }
+}

@@ -1,0 +1,75 @@
+// The mirrors of Kafka clusters, as parts of the pages for streams.
+
+/** @import { Api } from "../api.js" */
+/** @import { Route } from "../route.js" */
+/** @import { Mirror } from "../types.js" */
+import { ApiError, orError, tenantPath } from "../api.js";
+import { age, badge, card, link, notice, table } from "../components.js";
+import { h } from "../dom.js";
+import { counted, dateTime, sentence, visible } from "../format.js";
+
+const SHOWN_CHANGES = 20;
+
+/**
+ * The mirrors at the route's time. A token that covers only some streams sees none.
+ * @param {Api} api
+ * @param {Route} route
+ */
+export async function loadMirrors(api, { tenant, at }) {
+  /** @type {{ mirrors: Mirror[] } | ApiError} */
+  const list = await orError(api.get(tenantPath(tenant, "mirrors"), { as_of: at }));
+  return list instanceof ApiError ? [] : list.mirrors.filter(({ state, topics }) => state !== "promoted" || topics.length);
+}
+
+/**
+ * @param {Mirror[]} mirrors
+ * @param {string} name
+ */
+export function mirrorOf(mirrors, name) {
+  return mirrors.find(({ topics }) => topics.includes(name));
+}
+
+/** @param {Mirror} mirror */
+function syncPoint({ sync_point }) {
+  return sync_point === null ? "none" : [dateTime(sync_point), " · ", age(sync_point)];
+}
+
+/**
+ * @param {Route} route
+ * @param {Mirror[]} mirrors
+ */
+export function mirrorsCard(route, mirrors) {
+  const problems = (/** @type {Mirror} */ { pending, skipped, waiting_for, lost_offsets }) => {
+    const lines = [
+      ...pending.map(({ topic, kind }) => [link(route.to("stream", { name: topic }), topic), " ", badge("danger", kind)]),
+      ...Object.entries(skipped).map(([what, reason]) => visible(`Skipped ${what}: ${reason}`)),
+    ];
+    return [
+      waiting_for && h("div", {}, visible(sentence(waiting_for))),
+      lost_offsets > 0 && h("div", {}, `Never copied: ${counted(lost_offsets, "offset")}`),
+      lines.slice(0, SHOWN_CHANGES).map((line) => h("div", {}, line)),
+      lines.length > SHOWN_CHANGES && `and ${lines.length - SHOWN_CHANGES} more`,
+    ];
+  };
+  const rows = table(mirrors, [
+    ["Mirror", ({ name }) => name, "name"],
+    ["State", ({ state }) => badge(state === "running" ? "neutral" : "warning", state)],
+    ["Sync point", syncPoint, "wrap"],
+    ["Pending changes and delays", problems, "wrap"],
+  ]);
+  return mirrors.length > 0 && card("Mirrors of Kafka", rows);
+}
+
+/**
+ * @param {Mirror} mirror
+ * @param {string} name
+ */
+export function mirrorNotices(mirror, name) {
+  const accept = () => h("code", {}, `duramenctl mirror accept ${mirror.name} ${name}`);
+  return [
+    notice("info", `This topic belongs to the mirror ${mirror.name}, and is read-only.`, "Sync point: ", syncPoint(mirror)),
+    ...mirror.pending
+      .filter(({ topic }) => topic === name)
+      .map(({ kind, detail }) => notice("warning", `Pending change: ${kind}`, visible(sentence(detail)), " To apply it, run ", accept())),
+  ];
+}

@@ -1,0 +1,105 @@
+//! The steps of a mirror in shard 0.
+
+use std::collections::BTreeMap;
+
+use duramen_types::mirror::{MirrorStatus, PendingChange, StatusStep};
+use duramen_types::{HybridTime, Offset};
+
+use super::{MirrorId, require};
+use crate::Rejection;
+use crate::catalog::check_limit;
+use crate::limits::{MAX_MIRROR_ITEMS, MAX_MIRRORS_PER_TENANT};
+
+pub(super) fn apply(
+    statuses: &mut BTreeMap<MirrorId, MirrorStatus>,
+    mirror: MirrorId,
+    generation: Option<HybridTime>,
+    time: HybridTime,
+    step: &StatusStep,
+) -> Result<(), Rejection> {
+    if let Some(status) = statuses.get_mut(&mirror) {
+        require(generation.is_none_or(|generation| generation == status.generation))?;
+        return change(status, time, step);
+    }
+    require(matches!(step, StatusStep::Acquire(_)))?;
+    let others = statuses.keys().filter(|(tenant, _)| *tenant == mirror.0).count();
+    check_limit(others, "mirrors in the tenant", MAX_MIRRORS_PER_TENANT)?;
+    let status = statuses.entry(mirror).or_default();
+    status.resumed = time;
+    status.reset = time;
+    change(status, time, step)
+}
+
+fn change(status: &mut MirrorStatus, time: HybridTime, step: &StatusStep) -> Result<(), Rejection> {
+    match step {
+        StatusStep::Acquire(registration) => {
+            require(!status.is_running(time) && !status.has_ended)?;
+            let earlier = std::mem::replace(&mut status.registration, registration.clone());
+            if earlier.filters != registration.filters || earlier.cluster_id != registration.cluster_id {
+                reset(status, time);
+            }
+            status.generation = time;
+            status.heartbeat = time;
+        }
+        StatusStep::Heartbeat { delay } => {
+            status.heartbeat = time;
+            status.delay.clone_from(delay);
+        }
+        StatusStep::Release => release(status),
+        StatusStep::SyncPoint(point) if (status.reset..=time).contains(point) => {
+            status.sync_point = status.sync_point.max(Some(*point));
+            status.delay.clear();
+        }
+        StatusStep::SyncPoint(_) => {}
+        StatusStep::Reset => reset(status, time),
+        StatusStep::Raise(topic, ..) if status.promoted.contains(topic) => {}
+        StatusStep::Raise(topic, kind, change) => {
+            check_limit(status.pending.len(), "pending changes", MAX_MIRROR_ITEMS)?;
+            let replaced = status.freeze_of(topic).filter(|_| kind.freezes()).unwrap_or(*kind);
+            let earlier = status.pending.remove(&(topic.clone(), replaced));
+            let (since, sync_point) =
+                earlier.map_or((time, status.sync_point), |earlier| (earlier.since, earlier.sync_point));
+            status
+                .pending
+                .insert((topic.clone(), *kind), PendingChange { since, sync_point, ..change.clone() });
+        }
+        StatusStep::Clear(topic, kind) => _ = status.pending.remove(&(topic.clone(), *kind)),
+        StatusStep::Skip(skipped) => status.skipped.clone_from(skipped),
+        StatusStep::Lose { stream, id, offsets } => {
+            check_limit(status.losses.len(), "partitions with losses", MAX_MIRROR_ITEMS)?;
+            let loss = status.losses.entry(stream.clone()).or_default();
+            let counted_end = if loss.stream == *id { loss.end } else { Offset::ZERO };
+            loss.offsets = loss.offsets.saturating_add(offsets.end.since(offsets.start.max(counted_end)));
+            loss.stream = *id;
+            loss.end = counted_end.max(offsets.end);
+        }
+        StatusStep::Promote { topics, is_all } => {
+            check_limit(status.promoted.len(), "promoted topics", MAX_MIRROR_ITEMS)?;
+            status.pending.retain(|(topic, _), _| !topics.contains(topic));
+            status.promoted.extend(topics.iter().cloned());
+            if *is_all {
+                status.has_ended = true;
+                release(status);
+            }
+        }
+        StatusStep::Resume => {
+            if std::mem::take(&mut status.has_ended) {
+                status.promoted.clear();
+                reset(status, time);
+            }
+            status.resumed = time;
+            release(status);
+        }
+    }
+    Ok(())
+}
+
+const fn reset(status: &mut MirrorStatus, time: HybridTime) {
+    status.sync_point = None;
+    status.reset = time;
+}
+
+const fn release(status: &mut MirrorStatus) {
+    status.generation = HybridTime::ZERO;
+    status.heartbeat = HybridTime::ZERO;
+}

@@ -1,0 +1,17 @@
+//! The stored records of mirrors, which copy the topics of a Kafka cluster (ADR 53).
+//!
+//! The mirror's calls carry the same encodings, which `docs/internals/format/mirrors.md` specifies.
+
+mod copy;
+mod op;
+mod status;
+
+pub use self::copy::{CopiedBatches, CursorCopy, MirrorStamp, PartitionCopy, SourceMark, TopicCopy};
+pub use self::op::{CursorUpdate, MirrorOp, PartitionSync, StatusStep, Step, TopicStep};
+pub use self::status::{ChangeKind, Loss, MirrorStatus, PendingChange, Registration};
+pub use crate::names::MirrorName;
+use crate::{DecodeError, Offset, Reader};
+
+fn offset(reader: &mut Reader<'_>) -> Result<Offset, DecodeError> {
+    reader.u64().map(Offset::new)
+}
