@@ -113,6 +113,10 @@ kafka *arguments:
     cargo build --release --locked --workspace --bins
     DURAMEN_KAFKA_KILLS="${DURAMEN_KAFKA_KILLS:-50}" tests/kafka/check "${CARGO_TARGET_DIR:-target}/release" {{ arguments }}
 
+# Test mirrors against Apache Kafka on an optimised build, with 100 kills
+mirrors:
+    DURAMEN_KAFKA_KILLS=100 just kafka -k test_mirror -o faulthandler_timeout=3600
+
 # Run the recovery tests and the simulations with encrypted archives: `just encrypted`, or `just encrypted 100` for fewer seeds
 encrypted seeds="1000":
     #!/usr/bin/env bash

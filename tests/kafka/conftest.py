@@ -4,7 +4,10 @@ import re
 from collections.abc import Iterator
 
 import pytest
+from batches import batch, numbered
+from brokers import ApacheKafka
 from certificates import secure
+from mirrored import Mirror
 from node import Node
 from raw import RawClient
 from tenant import Tenant
@@ -44,3 +47,24 @@ def secure_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
 def tenant(secure_node: Node) -> Iterator[Tenant]:
     with Tenant(secure_node) as tenant:
         yield tenant
+
+
+@pytest.fixture(scope="module")
+def kafka(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ApacheKafka]:
+    with ApacheKafka(tmp_path_factory.mktemp("kafka")) as kafka:
+        yield kafka
+
+
+@pytest.fixture
+def mirror(node: Node, kafka: ApacheKafka, topic: str) -> Mirror:
+    return Mirror(node, kafka.addresses, topic)
+
+
+@pytest.fixture
+def copied(kafka, mirror, topic, group):
+    """A topic with ten records and a group, and its stopped mirror."""
+    kafka.client.create(topic)
+    kafka.client.produce(topic, batch(numbered("old", 10)))
+    kafka.client.commit(group, topic, 4)
+    mirror.once()
+    return numbered("old", 10)

@@ -13,7 +13,7 @@ from typing import Any, Self
 from urllib.request import Request, urlopen
 
 import trustme
-from processes import DEADLINE_SECONDS, run, start, wait_for
+from processes import DEADLINE_SECONDS, peak_memory, run, start, wait_for
 
 BINARIES = Path(os.environ["BINARIES"])
 # Each node has its own loopback address. These ports are below the ephemeral range, so they stay free while a node is down.
@@ -113,7 +113,5 @@ class Node:
         return int(Path(f"/proc/{self.process.pid}/io").read_text().split()[1])
 
     def peak_memory(self) -> int:
-        """The highest resident set size so far, in bytes."""
         assert self.process
-        [kibibytes] = re.findall(r"VmHWM:\s*(\d+)", Path(f"/proc/{self.process.pid}/status").read_text())
-        return int(kibibytes) << 10
+        return peak_memory(self.process)

@@ -1,6 +1,7 @@
 """Runs commands and waits for conditions."""
 
 import os
+import re
 import subprocess
 import time
 from collections.abc import Callable
@@ -39,6 +40,12 @@ def start(log: Path, *command: str | Path, **options: Any) -> subprocess.Popen[s
         return subprocess.Popen(
             ["setpriv", "--pdeathsig", "KILL", *command], cwd=log.parent, env=ENVIRONMENT, stderr=output, text=True, **options
         )
+
+
+def peak_memory(process: subprocess.Popen[str]) -> int:
+    """The highest resident set size so far, in bytes."""
+    [kibibytes] = re.findall(r"VmHWM:\s*(\d+)", Path(f"/proc/{process.pid}/status").read_text())
+    return int(kibibytes) << 10
 
 
 def wait_for(what: str, condition: Callable[[], T | None], seconds: float = DEADLINE_SECONDS) -> T:

@@ -100,7 +100,10 @@ def test_log_directory_has_the_sizes_of_the_readable_batches(node, client, topic
 def test_native_clients_wait_for_the_partitions_of_an_interrupted_creation(tmp_path, monkeypatch):
     monkeypatch.setitem(ENVIRONMENT, "FAILPOINTS", "topics.propagate=return")
     with Node(tmp_path) as node:
-        for topic, target in ("imported", ["imported", "--import"]), ("appended", ["appended~99"]):
+        # The background job runs every second, so it may come first in any one round.
+        for number in range(6):
+            topic = f"t{number}"
+            target = [topic, "--import"] if number % 2 else [f"{topic}~99"]
             node.ctl("topic", "create", topic, "--partitions=100")
             node.ctl("append", *target, stdin='{"partition": 99, "value": "a"}')
             assert len(node.ctl_json("read", topic, "--all-partitions")) == 1

@@ -1,0 +1,18 @@
+"""A mirror whose source is another node's Kafka port."""
+
+from mirrored import Mirror
+from node import Node
+from processes import wait_until_equal
+
+
+def test_mirrored_topic_shows_its_sync_point_and_pending_change(console, node, tmp_path):
+    with Node(tmp_path) as source, Mirror(node, source.kafka, "orders", name="prod") as mirror:
+        source.append("orders", ["kept"])
+        mirror.sync()
+        source.ctl("stream", "trim", "orders", "1")
+        wait_until_equal(mirror.pending, ["trim"])
+        console.open(node, "streams")
+        console.shows("Mirrored", "Sync point", "trim")
+        console.review("mirrors")
+        console.open(node, "stream?name=orders")
+        console.shows("belongs to the mirror prod", "Pending change: trim", "kept", "up to 1 record")

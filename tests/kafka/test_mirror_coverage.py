@@ -1,0 +1,171 @@
+"""Restores and promotions of copies that are incomplete, or that differ from Kafka."""
+
+import time
+
+import pytest
+from batches import batch, numbered
+from librdkafka import GroupConsumer, deliver
+from mirrored import Mirror
+from node import Node
+from processes import DEADLINE_SECONDS, CommandError, wait_for, wait_until_equal
+from raw import EARLIEST, LATEST
+from test_compaction import now
+from test_mirror import begin
+
+pytestmark = pytest.mark.slow
+DAY_MS = 86_400_000
+
+
+def fails(complaint, action, *arguments):
+    with pytest.raises(CommandError, match=complaint):
+        action(*arguments)
+
+
+def has_warning(result, text):
+    return any(text in warning for warning in result["warnings"])
+
+
+@pytest.mark.parametrize(("old", "new"), [("compact", "delete"), ("delete", "compact")])
+def test_copy_removes_nothing_while_another_policy_is_pending(kafka, client, mirror, topic, old, new):
+    kafka.client.create(topic, settings={"cleanup.policy": old})
+    mirror.once()
+    kafka.client.configure(topic, {"cleanup.policy": new})
+    wait_until_equal(lambda: kafka.client.settings(topic)["cleanup.policy"], new)
+    for _ in range(2):
+        fails("pending", mirror.once)
+        assert client.settings(topic).items() >= {"cleanup.policy": "delete", "retention.ms": "-1"}.items()
+    mirror.ctl("accept", topic, "--yes")
+    assert mirror.differences() == []
+
+
+def test_restore_ignores_a_local_group(kafka, client, mirror, topic, group, copied):
+    client.commit(f"{group}-both", topic, 10)
+    kafka.client.commit(f"{group}-both", topic, 2)
+    kafka.client.create(f"{topic}-unrelated")
+    with mirror:
+        mirror.sync()
+        assert has_warning(mirror.ctl("restore", topic, "--dry-run", "--truncate"), "is not mirrored")
+        fails("is not mirrored", mirror.ctl, "promote", topic, "--yes")
+        mirror.ctl("promote", f"{topic}-unrelated", "--yes")
+    mirror.ctl("restore", topic, "--truncate", "--yes")
+    assert kafka.client.committed(f"{group}-both") == {0: (10, "")}
+
+
+def test_retention_covers_the_oldest_restored_record(kafka, client, mirror, topic):
+    client.create(topic, settings={"retention.ms": str(DAY_MS)})
+    client.produce(topic, batch(["old"], timestamp=int(time.time()) * 1000 - 5 * DAY_MS))
+    mirror.ctl("restore", topic)
+    wait_until_equal(lambda: int(kafka.client.settings(topic)["retention.ms"]) // DAY_MS, 6)
+    assert has_warning(mirror.ctl("restore", topic, "--as", f"{topic}-short", "--set=retention.ms=1000"), "will delete")
+
+
+def test_cut_off_reports_what_it_omits(client, mirror, topic):
+    client.create(topic)
+    for timestamp in 1000, 9000, 2000, 3000:
+        client.produce(topic, batch(["x"], timestamp=timestamp))
+    fails("no record is restored", mirror.ctl, "restore", topic, "--before-timestamp=5")
+    assert has_warning(mirror.ctl("restore", topic, "--before-timestamp=5000"), "omitted 2 records")
+
+
+def test_sync_point_does_not_cover_a_later_copy_or_partition(kafka, client, mirror, topic, group, copied):
+    late = f"{topic}-late"
+    kafka.client.create(late)
+    kafka.client.grow(topic, 2)
+    blocker = begin(kafka, topic)
+    deliver(blocker, late, ["open"])
+    kafka.client.produce(topic, batch(["unread"]), 1)
+    with mirror:
+        wait_for("the delay", lambda: "open transaction" in (mirror.status()["waiting_for"] or ""))
+        wait_until_equal(lambda: client.offset(topic, LATEST, 1), 1)
+    blocker.abort_transaction(DEADLINE_SECONDS)
+    fails("may be incomplete", mirror.ctl, "restore", late, "--as", f"new-{late}")
+    mirror.ctl("restore", topic, "--truncate", "--yes")
+    assert kafka.client.committed(group) == {0: (14, ""), 1: (1, "")}
+    assert has_warning(mirror.ctl("promote", "--all", "--force", "--yes"), "may be incomplete")
+    assert client.committed(group) == {0: (4, ""), 1: (0, "")}
+
+
+def test_sync_point_does_not_survive_a_cluster_restore(kafka, tmp_path, topic):
+    kafka.client.create(topic)
+    kafka.client.produce(topic, batch(["kept"]))
+    with Node(tmp_path) as node:
+        mirror = Mirror(node, kafka.addresses, topic)
+        mirror.once()
+        good = now()
+        node.ctl("restore-point", "create", "good")
+        node.restore("good", "branch")
+        node.start()
+        fails("restored or repaired", mirror.ctl, "restore", topic, "--as", f"new-{topic}")
+        assert mirror.ctl("restore", topic, "--as", f"new-{topic}", "--as-of", good)["records"] == 1
+
+
+def test_restore_in_place_is_pending_for_a_compacted_copy(kafka, client, mirror, topic):
+    kafka.client.create(topic, settings={"cleanup.policy": "compact"})
+    kafka.client.produce(topic, batch(["good"], key=b"a"))
+    mirror.once()
+    good = now()
+    kafka.client.produce(topic, batch(["bad"], key=b"b"))
+    mirror.once()
+    mirror.ctl("restore", topic, "--truncate", "--yes", "--as-of", good)
+    wait_until_equal(lambda: kafka.client.settings(topic)["cleanup.policy"], "compact")
+    fails("pending", mirror.once)
+    fails("records twice", mirror.ctl, "restore", topic, "--as", f"new-{topic}")
+    mirror.ctl("accept", topic, "--yes")
+    assert (client.offset(topic, EARLIEST), mirror.differences()) == (2, [])
+
+
+def test_truncation_needs_a_copy_of_the_records(kafka, mirror, topic, copied):
+    kafka.client.produce(topic, batch(numbered("uncopied", 3)))
+    fails("3 offsets that the mirror has not copied", mirror.ctl, "restore", topic, "--truncate", "--yes")
+    assert has_warning(mirror.ctl("restore", topic, "--truncate", "--yes", "--force"), "the mirror is stopped")
+
+
+def test_unfinished_restore_deletes_nothing_and_is_not_mirrored(kafka, client, mirror, topic, copied):
+    kafka.client.produce(topic, batch(["x" * 5000]))
+    mirror.once()
+    fails("exit code 3", mirror.ctl, "restore", topic, "--truncate", "--yes", "--set=max.message.bytes=1000")
+    fails("has not finished", mirror.once)
+    assert (kafka.client.offset(topic, EARLIEST), client.settings(topic)["retention.ms"]) == (0, str(7 * DAY_MS))
+
+
+def test_frozen_copy_keeps_its_sync_point_and_its_records(kafka, client, mirror, topic, copied):
+    other = f"{topic}-other"
+    kafka.client.create(other)
+    mirror.once()
+    for name in topic, other:
+        kafka.client.delete(name)
+    with mirror:
+        wait_until_equal(mirror.pending, ["deleted"] * 2)
+    mirror.ctl("accept", other, "--yes")
+    assert mirror.ctl("restore", topic)["records"] == 10
+    mirror.ctl("promote", "--all", "--force", "--yes")
+    assert client.settings(topic)["retention.ms"] == "-1"
+
+
+def test_purge_is_pending_even_without_a_sync_point(kafka, mirror, topic, copied):
+    other = f"{topic}-other"
+    kafka.client.create(other)
+    mirror.once()
+    kafka.client.delete(other)
+    kafka.client.create(other)
+    kafka.client.trim(topic, 10)
+    with mirror:
+        wait_until_equal(mirror.pending, ["trim", "recreated"])
+
+
+@pytest.mark.parametrize("protocol", ["classic", "consumer"])
+def test_promotion_waits_for_a_member_without_offsets(kafka, mirror, topic, group, copied, protocol):
+    settings = {"auto.offset.reset": "latest", "group.protocol": protocol}
+    with mirror, GroupConsumer(kafka.addresses, f"{group}-new", topic, settings) as consumer:
+        wait_for("the member", lambda: consumer.assignment)
+        mirror.sync()
+        fails("still has members", mirror.ctl, "promote", topic, "--yes", "--wait=0s")
+
+
+def test_exact_promotion_drops_a_deleted_group(kafka, client, mirror, topic, group, copied):
+    kafka.client.delete_group(group)
+    with mirror:
+        mirror.sync()
+        assert client.committed(group) == {0: (4, "")}
+        mirror.ctl("promote", topic, "--yes")
+    assert client.committed(group) == {}

@@ -1,0 +1,226 @@
+"""Mirrors under kills, elections and a failover with running clients."""
+
+import os
+import random
+import shutil
+import socket
+import socketserver
+import threading
+import time
+from contextlib import ExitStack, suppress
+
+import pytest
+from batches import batch, numbered
+from brokers import ApacheKafka, Client, read_all
+from cluster import Cluster
+from java_clients import JavaConsumer, JavaProducer
+from librdkafka import GroupConsumer, deliver, new_producer
+from mirrored import Mirror
+from placed import PlacedCluster
+from processes import DEADLINE_SECONDS, wait_for, wait_until_equal
+from raw import LATEST, RawClient
+from store import Store
+from test_mirror import begin, fill
+from traffic import PARTITIONS, Traffic
+from transactional import values_of
+
+pytestmark = pytest.mark.slow
+KILLS = int(os.environ.get("DURAMEN_KAFKA_KILLS") or 10)
+
+
+def test_copy_is_exact_after_kills_of_the_mirror_its_nodes_and_the_brokers(tmp_path, topic):
+    with ExitStack() as stack:
+        kafka = stack.enter_context(ApacheKafka(tmp_path, 3, {"min.insync.replicas": 2}))
+        store = stack.enter_context(Store())
+        cluster = stack.enter_context(Cluster(tmp_path, {"archive.url": store.url, "cluster.lease": "2s"}))
+        fill(kafka, topic, PARTITIONS)
+        kafka.client.create(f"{topic}-busy", PARTITIONS)
+        mirror = Mirror(cluster.nodes[0], kafka.addresses, topic)
+        mirror.nodes = cluster.nodes
+        stack.enter_context(mirror)
+        with Traffic(kafka.addresses, f"{topic}-busy", 0.005) as traffic:
+            for number in range(KILLS):
+                time.sleep(random.uniform(0.5, 3.5))
+                if number % 10 == 9:
+                    broker = random.choice(kafka.brokers)
+                    broker.kill()
+                    kafka.start(broker)
+                elif number % 3 == 1:
+                    with cluster.without(random.choice(cluster.nodes).kafka):
+                        pass
+                else:
+                    assert mirror.process.poll() is None, mirror.log.read_text()[-2000:]
+                    mirror.process.kill()
+                    mirror.process.wait()
+                    mirror.process = mirror.spawn("run")
+            mirror.sync(3 * DEADLINE_SECONDS)
+            assert mirror.differences() == []
+        mirror.sync()
+        assert mirror.differences() == []
+        assert read_all(cluster.kafka, topic, PARTITIONS) == read_all(kafka.addresses, topic, PARTITIONS)
+        copied = enumerate(read_all(cluster.kafka, f"{topic}-busy", PARTITIONS))
+        found = {(index, offset, value.decode()) for index, records in copied for offset, (_, value, *_) in records.items()}
+        assert found == set(traffic.acknowledged)
+        print(f"{len(found)} records through {KILLS} kills")
+
+
+def test_unclean_election_freezes_the_topic(tmp_path, node, client, topic):
+    counts = {f"{topic}-longer": 30, f"{topic}-shorter": 1}
+    with ApacheKafka(tmp_path, 2, {"unclean.leader.election.enable": "true"}) as kafka:
+        mirror = Mirror(node, kafka.addresses, topic)
+        for name in counts:
+            kafka.client.create(name)
+            kafka.client.produce(name, batch(["shared"]))
+        survivor, lost = kafka.brokers
+        survivor.kill()
+        with Client(lost.address) as source:
+            for name in counts:
+                wait_until_equal(lambda name=name: source.describe(name).partitions[0].isr_nodes, [lost.number])
+                source.produce(name, batch(numbered("lost", 9)))
+        mirror.once()
+        lost.kill()
+        kafka.start(survivor)
+        for name, count in counts.items():
+            assert kafka.client.produce(name, batch(numbered("other", count))) == 1
+        with mirror:
+            wait_until_equal(mirror.pending, ["diverged"] * 2)
+            assert [client.values(name) for name in counts] == [["shared", *numbered("lost", 9)]] * 2
+            mirror.ctl("accept", *counts, "--yes")
+            mirror.sync()
+            assert mirror.differences() == []
+
+
+def test_broker_from_a_disk_snapshot_freezes_the_topic(tmp_path, node, topic):
+    """Both histories have the same leader epochs, so only their records differ."""
+    with ApacheKafka(tmp_path, settings={"broker.session.timeout.ms": 6000}) as kafka:
+        [broker], mirror = kafka.brokers, Mirror(node, kafka.addresses, topic)
+        names = [topic, f"{topic}-compacted", f"{topic}-transactional"]
+        for name, policy in zip(names, ["delete", "compact", "delete"], strict=True):
+            kafka.client.create(name, settings={"cleanup.policy": policy})
+
+        def write(value):
+            for name in names[:2]:
+                kafka.client.produce(name, batch([value], key=value.encode()))
+            producer = begin(kafka, topic)
+            [offset] = deliver(producer, names[2], [value])
+            producer.commit_transaction(DEADLINE_SECONDS)
+            wait_until_equal(lambda: kafka.client.offset(names[2], LATEST), offset + 2)
+
+        broker.kill()
+        shutil.copytree(broker.data, tmp_path / "snapshot")
+        kafka.start(broker)
+        write("first history")
+        mirror.once()
+        broker.kill()
+        shutil.rmtree(broker.data)
+        shutil.copytree(tmp_path / "snapshot", broker.data)
+        kafka.start(broker)
+        write("second history")
+        write("more")
+        with mirror:
+            wait_until_equal(mirror.pending, ["diverged"] * 3)
+    assert [values_of(node.ctl("read", name, "--json")) for name in names] == [["first history"]] * 3
+
+
+def test_killed_restore_has_each_record_once(kafka, mirror, topic, group):
+    values = numbered("x" * 100, 50 * KILLS)
+    kafka.client.create(topic, PARTITIONS)
+    for index in range(PARTITIONS):
+        kafka.client.produce(topic, batch(values), index)
+        kafka.client.commit(group, topic, index, index)
+    mirror.once()
+    kafka.client.delete(topic)
+    wait_for("the deletion", lambda: topic not in kafka.client.topics())
+
+    def size():
+        return sum(path.stat().st_size for path in kafka.brokers[0].data.glob(f"{topic}-*[0-9]/*.log"))
+
+    for _ in range(KILLS):
+        before, process = size(), mirror.spawn("restore", topic, "--set=max.message.bytes=1000")
+        wait_for("some records", lambda before=before, process=process: size() > before or process.poll() is not None)
+        assert process.poll() is None, mirror.log.read_text()[-2000:]
+        process.kill()
+        process.wait()
+    assert mirror.ctl("restore", topic, "--set=max.message.bytes=1000000")["is_resumed"]
+    assert all(kafka.client.values(topic, index) == values for index in range(PARTITIONS))
+    assert kafka.client.committed(group) == {index: (index, "") for index in range(PARTITIONS)}
+
+
+class Forwarder(socketserver.ThreadingTCPServer):
+    """Takes over a broker's address, as a change of its DNS name would."""
+
+    allow_reuse_address = daemon_threads = True
+    block_on_close = False
+
+    def __init__(self, address, target):
+        (host, port), self.target = address.split(":"), target.split(":")
+        super().__init__((host, int(port)), None)
+        threading.Thread(target=self.serve_forever, daemon=True).start()
+
+    def __exit__(self, *_):
+        self.shutdown()
+        self.server_close()
+
+    def finish_request(self, request, _):
+        def pump(source, sink):
+            with suppress(OSError):
+                while data := source.recv(1 << 16):
+                    sink.sendall(data)
+                sink.shutdown(socket.SHUT_RDWR)
+
+        with socket.create_connection(self.target) as target:
+            threading.Thread(target=pump, args=(target, request), daemon=True).start()
+            pump(request, target)
+
+
+def test_running_clients_skip_nothing_after_a_forced_promotion(tmp_path, node, client, topic):
+    with ApacheKafka(tmp_path) as kafka, ExitStack() as stack:
+        mirror, busy = Mirror(node, kafka.addresses, topic), f"{topic}-busy"
+        kafka.client.create(topic)
+        kafka.client.create(busy)
+        producer = stack.enter_context(new_producer(kafka.addresses, {"enable.idempotence": True, "reconnect.backoff.max.ms": 500}))
+        java_producer = stack.enter_context(JavaProducer(tmp_path, kafka.addresses, busy))
+        committing = {"group.id": f"{topic}-java", "enable.auto.commit": "true", "auto.commit.interval.ms": 200}
+        consumers = [
+            stack.enter_context(consumer)
+            for consumer in (
+                GroupConsumer(kafka.addresses, f"{topic}-librdkafka", topic),
+                GroupConsumer(kafka.addresses, "unjoined", topic, partitions=range(1)),
+                JavaConsumer(tmp_path, kafka.addresses, topic, committing),
+                JavaConsumer(tmp_path, kafka.addresses, topic),
+            )
+        ]
+
+        def wait_for_consumers(values):
+            wait_until_equal(lambda: [len(set(values) - {value for _, value in one.records()}) for one in consumers], [0] * 4)
+
+        deliver(producer, topic, numbered("copied", 80))
+        wait_for_consumers(numbered("copied", 80))
+        wait_for("the Java producer", lambda: java_producer.acknowledgements(0))
+        mirror.once()
+        deliver(producer, topic, numbered("uncopied", 20))
+        wait_for_consumers(numbered("uncopied", 20))
+        kafka.brokers[0].kill()
+        mirror.ctl("promote", "--all", "--force", "--yes")
+        # The consumers' old position is valid again before they arrive.
+        assert client.produce(topic, batch(numbered("new", 40))) == 80
+        with Forwarder(kafka.addresses, node.kafka):
+            moved = time.time() * 1000
+            assert deliver(producer, topic, ["last"]) == [120]
+            wait_for_consumers([*numbered("new", 40), "last"])
+            wait_for("the Java producer", lambda: java_producer.has_delivered_since(0, moved))
+            java_producer.finish()
+
+
+def test_mirror_works_through_a_node_that_lacks_shards(kafka, tmp_path, topic, group):
+    fill(kafka, topic, PARTITIONS)
+    kafka.client.commit(group, topic, 3, 77)
+    with PlacedCluster(tmp_path) as cluster, RawClient(cluster.kafka) as client:
+        cluster.start(cluster.nodes)
+        with Mirror(cluster.nodes[5], kafka.addresses, topic, sync_interval="2s") as mirror:
+            mirror.sync()
+            assert mirror.differences() == []
+            mirror.ctl("promote", "--all", "--yes")
+        assert read_all(cluster.kafka, topic, PARTITIONS) == read_all(kafka.addresses, topic, PARTITIONS)
+        assert client.committed(group) == {77: (3, "")}
+        assert {client.produce(topic, batch(["new"]), index) for index in range(PARTITIONS)} == {kafka.client.offset(topic, LATEST)}
