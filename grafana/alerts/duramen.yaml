@@ -436,6 +436,50 @@ groups:
             has held readers back for {{ $value | humanizeDuration }}
           runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#transaction-stuck
 
+      - alert: DuramenMirrorBehind
+        expr: min by (cluster, tenant, mirror) (duramen_mirror_sync_point_age_seconds) > 300
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: >-
+            The mirror {{ $labels.mirror }} of tenant {{ $labels.tenant }}{{ with $labels.cluster }} in cluster {{ . }}{{ end }}
+            has had no sync point for over five minutes
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#mirror-behind
+
+      - alert: DuramenMirrorLostRecords
+        expr: max by (cluster, tenant, mirror) (duramen_mirror_pending_changes{kind="loss"}) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: >-
+            The mirror {{ $labels.mirror }} of tenant {{ $labels.tenant }}{{ with $labels.cluster }} in cluster {{ . }}{{ end }}
+            has missed records that Kafka has removed
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#mirror-change-pending
+
+      - alert: DuramenMirrorChangePending
+        expr: max by (cluster, tenant, mirror) (duramen_mirror_pending_changes{kind!="loss"}) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: >-
+            The mirror {{ $labels.mirror }} of tenant {{ $labels.tenant }}{{ with $labels.cluster }} in cluster {{ . }}{{ end }}
+            has a change that waits for an operator
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#mirror-change-pending
+
+      - alert: DuramenMirrorSkips
+        expr: max by (cluster, tenant, mirror) (duramen_mirror_skipped) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            The mirror {{ $labels.mirror }} of tenant {{ $labels.tenant }}{{ with $labels.cluster }} in cluster {{ . }}{{ end }}
+            can't copy some topics or groups
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#mirror-behind
+
       - alert: DuramenTableDown
         expr: up{job="duramen-table"} == 0
         for: 5m

@@ -303,6 +303,7 @@ EXPECTATIONS: dict[str, list[Expectation]] = {
     "overview/Slowest cursor by tenant": [slowest_cursors],
     # These clusters have no replication factor, and no table followers.
     **{f"overview/{title}": [no_series] for title in ["Shards per node", "Leaders per node", "Shard moves"]},
+    **{f"log/Mirror {title}": [no_series] for title in ["sync point age", "skips", "changes", "losses"]},
     **{f"log/Table {title}": [no_series] for title in ["state", "lag", "backlog", "size"]},
     "log/Applied records": [no_series],
     "log/Rejected records": [no_series],

@@ -81,12 +81,13 @@ fn is_kafka_query(query: &str) -> bool {
     query.contains("duramen_kafka_") || query.contains("port=\"kafka\"")
 }
 
-/// Whether the query only has data on nodes with certificates, tokens, days of archive maintenance or encryption.
+/// Whether the query only has data on nodes with certificates, tokens, mirrors, days of archive maintenance or encryption.
 fn is_optional(query: &str) -> bool {
     [
         "duramen_certificate_",
         "duramen_token_",
         "duramen_audit_",
+        "duramen_mirror_",
         "duramen_archive_floor_",
         "duramen_archive_maintenance_",
         "duramen_archive_objects",
@@ -252,7 +253,7 @@ fn alert_rules_are_valid_tested_and_linked_to_the_runbook() -> Result<()> {
     let rules = text("grafana/alerts/duramen.yaml");
     let names: Vec<_> = rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
     assert!(names.len() >= 11, "{names:?}");
-    let files = ["duramen.yaml", "ages.yaml", "replicas.yaml", "tables.yaml", "weeks.yaml"];
+    let files = ["duramen.yaml", "ages.yaml", "mirrors.yaml", "replicas.yaml", "tables.yaml", "weeks.yaml"];
     let cases = files.map(|file| text(&format!("grafana/alerts/tests/{file}"))).concat();
     for name in &names {
         for how in ["fires", "is silent"] {
