@@ -250,3 +250,17 @@ def test_table_follower_runs_as_the_manual_says(node: Machine) -> None:
     assert "200 OK" in node.run(r"""bash -c 'exec 3<>/dev/tcp/127.0.0.1/7703; printf "GET /live HTTP/1.0\r\n\r\n" >&3; cat <&3'""")
     node.run("systemctl disable --now duramen-table@users")
     assert node.show("Result", "duramen-table@users") == "success"
+
+
+def test_mirror_runs_as_the_manual_says(node: Machine) -> None:
+    """A second node stands in for Kafka."""
+    ports = "--set listen.clients=127.0.0.1:7800 --set listen.admin=127.0.0.1:7802 --kafka-listen 127.0.0.1:9192"
+    node.run(f"systemd-run --unit source duramen serve --data /var/tmp/source {ports}")
+    node.run(
+        "duramenctl health --wait --admin http://127.0.0.1:7802; echo copied | duramenctl append mirrored --endpoint http://127.0.0.1:7800"
+    )
+    node.run("""printf 'name = "prod"\\nkafka.bootstrap = ["127.0.0.1:9192"]' > /var/tmp/prod.toml""")
+    node.run("cd /var/tmp\n" + code_blocks("docs/operations/mirror-service.md")["systemd"][0])
+    wait_until("the record is copied", lambda: "copied" in node.run("duramenctl read mirrored 2>/dev/null || true"))
+    node.run("systemctl disable --now duramen-mirror@prod; systemctl stop source")
+    assert "stopped" in node.run("duramenctl mirror status prod")

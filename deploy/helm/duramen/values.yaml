@@ -138,6 +138,19 @@ tables: {}
 #    resources: {}                 # The default is jobResources.
 #    extraContainers: []           # Your readers, which mount the volume "table".
 
+# Mirrors of Kafka clusters, each with its own Deployment. See docs/operations/mirror-service.md.
+mirrors: {}
+#  prod:
+#    config: ""                     # The text of the mirror's configuration file.
+#    kafkaSecret: ""                # Its keys become files in /etc/duramen/kafka.
+#    tenant: default
+#    tokenSecret: mirror-token      # Key: token.
+#    certificateSecret: ""          # A client certificate for Duramen. Keys: tls.crt, tls.key.
+#    caSecret: duramen-server-tls   # The CA of Duramen's server certificate. Key: ca.crt.
+#    serviceAccountAnnotations: {}  # For the role of MSK IAM.
+#    replicas: 1
+#    resources: {}                  # The default is jobResources.
+
 restore:
   # If set, the release runs `duramen-restore` with these arguments instead of the nodes. The first node's volume is at /var/lib/duramen.
   args: []

@@ -203,3 +203,16 @@ variable "archive_key_id" {
     error_message = "The value must be 32 hexadecimal digits, or none for a plain archive. It is not the ID of the KMS key."
   }
 }
+
+variable "mirrors" {
+  description = "Mirrors of Kafka clusters, by name. `config` is the text of the configuration file, and `secrets` maps variables to the ARNs of their values. See docs/operations/mirror-service.md."
+  type = map(object({
+    config      = string
+    kafka_ports = list(number)
+    tenant      = optional(string, "default")
+    environment = optional(map(string), {})
+    secrets     = optional(map(string), {})
+    policy_arns = optional(map(string), {})
+  }))
+  default = {}
+}

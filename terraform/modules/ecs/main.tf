@@ -70,7 +70,7 @@ locals {
     readonlyRootFilesystem = true
     linuxParameters        = { capabilities = { drop = ["ALL"], add = [] }, initProcessEnabled = false }
   }
-  secret_arns = concat(values(var.secrets), values(try(var.expiry.secrets, {})))
+  secret_arns = concat(values(var.secrets), values(try(var.expiry.secrets, {})), flatten([for mirror in var.mirrors : values(mirror.secrets)]))
   # Expiry has its own secrets, because the node's credentials must not allow deletes.
   with_archive = { secrets = [for name, arn in var.secrets : { name = name, valueFrom = arn }] }
   # Only the node and the hydrate task mount the data directory.
@@ -91,7 +91,7 @@ locals {
     ])
   }
   # Log configuration by log stream prefix.
-  logs = { for prefix in concat([for number, _ in var.nodes : "node-${number}"], ["hydrate", "verify", "drill", "expire", "check"]) : prefix => {
+  logs = { for prefix in concat([for number, _ in var.nodes : "node-${number}"], ["hydrate", "verify", "drill", "expire", "check", "mirror"]) : prefix => {
     logConfiguration = {
       logDriver = "awslogs"
       options = {
@@ -102,6 +102,7 @@ locals {
     }
   } }
   cpu_architecture = var.architecture == "arm64" ? "ARM64" : "X86_64"
+  endpoints        = { for number, _ in var.nodes : number => format("%s://node-%s.%s:7700", local.secure ? "https" : "http", number, var.namespace) }
   subnets          = distinct([for node in var.nodes : node.subnet_id])
 
   # Only ECS tasks in this account may assume the task roles.

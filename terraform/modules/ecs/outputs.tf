@@ -5,7 +5,7 @@ output "cluster_name" {
 
 output "endpoints" {
   description = "Endpoint for clients in the VPC, by node number."
-  value       = { for number, _ in var.nodes : number => format("%s://node-%s.%s:7700", local.secure ? "https" : "http", number, var.namespace) }
+  value       = local.endpoints
 }
 
 output "load_balancer_dns_name" {
@@ -31,4 +31,9 @@ output "rolling_restart_command" {
 output "kafka_bootstrap_servers" {
   description = "Value of `bootstrap.servers` for Kafka clients. It is null without `kafka`."
   value       = var.kafka ? join(",", values(local.kafka_addresses)) : null
+}
+
+output "mirror_security_group_ids" {
+  description = "Security group of each mirror, which the Kafka brokers must admit."
+  value       = { for name, group in aws_security_group.mirror : name => group.id }
 }

@@ -406,3 +406,16 @@ variable "kafka" {
   type        = bool
   default     = false
 }
+
+variable "mirrors" {
+  description = "Mirrors of Kafka clusters, by name. `config` is the text of the configuration file, and `secrets` maps variables to the ARNs of their values. See docs/operations/mirror-service.md."
+  type = map(object({
+    config      = string
+    kafka_ports = list(number)
+    tenant      = optional(string, "default")
+    environment = optional(map(string), {})
+    secrets     = optional(map(string), {})
+    policy_arns = optional(map(string), {})
+  }))
+  default = {}
+}

@@ -15,6 +15,7 @@ mod instances;
 mod kafka;
 mod lifecycle;
 mod lost_volume;
+mod mirror;
 mod network;
 mod policies;
 mod roles;

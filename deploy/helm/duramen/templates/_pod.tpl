@@ -42,6 +42,23 @@ envFrom:
 {{- end }}
 {{- end }}
 
+{{/* How `duramenctl` reaches the nodes. Takes `root`, and the values of a table or a mirror as `client`. */}}
+{{- define "duramen.clientEnv" -}}
+{{- $values := .root.Values -}}
+- name: DURAMEN_ENDPOINT
+  value: http{{ if $values.tls.serverSecret }}s{{ end }}://{{ include "duramen.name" .root }}.{{ .root.Release.Namespace }}.svc.{{ $values.clusterDomain }}:7700
+{{- if .client.tokenSecret }}
+- { name: DURAMEN_TOKEN_FILE, value: /etc/duramen/token/token }
+{{- end }}
+{{- if .client.certificateSecret }}
+- { name: DURAMEN_CERT, value: /etc/duramen/client-tls/tls.crt }
+- { name: DURAMEN_CERT_KEY, value: /etc/duramen/client-tls/tls.key }
+{{- end }}
+{{- if .client.caSecret }}
+- { name: DURAMEN_CA, value: /etc/duramen/server-ca/ca.crt }
+{{- end }}
+{{- end }}
+
 {{- define "duramen.sharedEnv" -}}
 - { name: DURAMEN_ARCHIVE, value: {{ quote .Values.archive.url }} }
 {{- with .Values.archive.restoredBranch }}

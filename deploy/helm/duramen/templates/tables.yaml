@@ -50,20 +50,9 @@ spec:
           resources: {{ .resources | default $.Values.jobResources | toJson }}
           # These are variables, so that they also apply to `kubectl exec`.
           env:
-            - name: DURAMEN_ENDPOINT
-              value: http{{ if $.Values.tls.serverSecret }}s{{ end }}://{{ $cluster }}.{{ $.Release.Namespace }}.svc.{{ $.Values.clusterDomain }}:7700
+            {{- include "duramen.clientEnv" (dict "root" $ "client" $table) | nindent 12 }}
             # The root file system is read-only.
             - { name: SQLITE_TMPDIR, value: /var/lib/duramen }
-            {{- if .tokenSecret }}
-            - { name: DURAMEN_TOKEN_FILE, value: /etc/duramen/token/token }
-            {{- end }}
-            {{- if .certificateSecret }}
-            - { name: DURAMEN_CERT, value: /etc/duramen/client-tls/tls.crt }
-            - { name: DURAMEN_CERT_KEY, value: /etc/duramen/client-tls/tls.key }
-            {{- end }}
-            {{- if .caSecret }}
-            - { name: DURAMEN_CA, value: /etc/duramen/server-ca/ca.crt }
-            {{- end }}
           ports:
             - { name: table-metrics, containerPort: 7703 }
           readinessProbe:
