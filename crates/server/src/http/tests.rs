@@ -28,7 +28,7 @@ fn every_operation_documents_the_standard_error_body() {
             operations.insert(operation["operationId"].as_str().unwrap().to_owned());
         }
     }
-    assert_eq!(operations.len(), 40, "operation ids are unique: {operations:?}");
+    assert_eq!(operations.len(), 41, "operation ids are unique: {operations:?}");
 }
 
 #[test]
