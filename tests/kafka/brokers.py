@@ -3,6 +3,7 @@
 import os
 import random
 import secrets
+from contextlib import ExitStack, suppress
 
 import codes
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, TopicPartition
@@ -55,6 +56,7 @@ class ApacheKafka:
             "broker.session.timeout.ms": 6000 if count > 1 else 60_000,
             "default.replication.factor": count,
             "group.initial.rebalance.delay.ms": 0,
+            "initial.broker.registration.timeout.ms": 300_000,
             "log.cleaner.backoff.ms": 200,
             "log.cleaner.dedupe.buffer.size": 16 << 20,
             "log.index.size.max.bytes": 1 << 18,
@@ -70,7 +72,10 @@ class ApacheKafka:
             broker.file.write_text("".join(f"{name}={value}\n" for name, value in (self.settings | broker.settings).items()))
             run(self.directory, *COMMAND, "kafka.tools.StorageTool", "format", "-t", self.id, "-c", broker.file, *self.format_options)
         self.client = Client(self.addresses)
-        self.start(*self.processes)
+        with ExitStack() as stack:
+            stack.push(self)
+            self.start(*self.processes)
+            stack.pop_all()
         return self
 
     def __exit__(self, *_):
@@ -83,13 +88,15 @@ class ApacheKafka:
             broker.spawn()
         for broker in set(processes) & set(self.brokers):
             with Client(broker.address) as client:
-                wait_for("Kafka", lambda broker=broker, client=client: client.lists(broker), 3 * DEADLINE_SECONDS)
+                wait_for("Kafka", lambda broker=broker, client=client: client.lists(broker), 5 * DEADLINE_SECONDS)
 
 
 class Client(RawClient):
     def lists(self, broker):
         assert broker.process.poll() is None, broker.log.read_text()[-3000:]
-        return broker.number in [found.node_id for found in self.call("Metadata", 12, topics=[]).brokers]
+        # On a busy machine, Kafka's start outlasts the deadline of one call.
+        with suppress(AssertionError):
+            return broker.number in [found.node_id for found in self.call("Metadata", 12, topics=[]).brokers]
 
     def call(self, api, version, **fields):
         """Brokers learn of a new topic only after its creation has returned."""
