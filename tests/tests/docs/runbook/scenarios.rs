@@ -111,8 +111,11 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     ),
 ];
 
-/// The sections whose commands are run by `recovery/disasters.rs`, `cluster.rs`, `tables/service.rs` or `tests/kafka/test_placement.py`.
+/// The sections whose commands are run by `recovery/disasters.rs`, `cluster.rs`, `tables/service.rs`, `tests/kafka/test_placement.py` or
+/// `tests/kafka/test_mirror.py`.
 const RUN_BY_OTHER_TESTS: &[(&str, &str)] = &[
+    (RUNBOOK, "Mirror behind"),
+    (RUNBOOK, "Mirror change pending"),
     (RUNBOOK, "Shard majority lost"),
     (RUNBOOK, "Shard moves blocked"),
     (RUNBOOK, "Table unhealthy"),
