@@ -6,7 +6,8 @@ from processes import wait_until_equal
 
 
 def test_mirrored_topic_shows_its_sync_point_and_pending_change(console, node, tmp_path):
-    with Node(tmp_path) as source, Mirror(node, source.kafka, "orders", name="prod") as mirror:
+    source = Node(tmp_path, {"archive.url": tmp_path / "source"})
+    with source, Mirror(node, source.kafka, "orders", name="prod") as mirror:
         source.append("orders", ["kept"])
         mirror.sync()
         source.ctl("stream", "trim", "orders", "1")

@@ -205,12 +205,12 @@ fn units_are_valid_hardened_and_use_packaged_paths() -> Result<()> {
             let words: Vec<_> = command.split(' ').filter(|word| !word.starts_with('$')).collect();
             ensure!(installed.contains(words[0]), "{name}: the package doesn't install {}", words[0]);
             check_command(name, &words)?;
-            for path in words.iter().filter(|word| word.starts_with("/etc/")) {
+            // The operator writes each instance's files.
+            for path in words.iter().filter(|word| word.starts_with("/etc/") && !word.contains("%i")) {
                 ensure!(installed.contains(*path), "{name}: the package doesn't install {path}");
             }
         }
         let files = directives(&unit, "EnvironmentFile").into_iter().map(|path| path.trim_start_matches('-'));
-        // The operator writes each instance's file.
         for path in files.filter(|path| !path.contains("%i")) {
             ensure!(installed.contains(path), "{name}: the package doesn't install {path}");
         }

@@ -16,9 +16,15 @@ const SHOWN_CHANGES = 20;
  * @param {Route} route
  */
 export async function loadMirrors(api, { tenant, at }) {
-  /** @type {{ mirrors: Mirror[] } | ApiError} */
-  const list = await orError(api.get(tenantPath(tenant, "mirrors"), { as_of: at }));
-  return list instanceof ApiError ? [] : list.mirrors.filter(({ state, topics }) => state !== "promoted" || topics.length);
+  const load = async (/** @type {Route["at"]} */ time) => {
+    /** @type {{ mirrors: Mirror[] } | ApiError} */
+    const list = await orError(api.get(tenantPath(tenant, "mirrors"), { as_of: time }));
+    return list instanceof ApiError ? [] : list.mirrors;
+  };
+  // Reading the past is expensive. Mirrors are never removed, so a tenant that has none now never had one.
+  const current = await load(null);
+  const mirrors = at !== null && current.length ? await load(at) : current;
+  return mirrors.filter(({ state, topics }) => state !== "promoted" || topics.length);
 }
 
 /**
