@@ -215,4 +215,9 @@ variable "mirrors" {
     policy_arns = optional(map(string), {})
   }))
   default = {}
+
+  validation {
+    condition     = alltrue([for name, mirror in var.mirrors : can(regex("^[a-z0-9][a-z0-9-]*$", name)) && length(mirror.kafka_ports) > 0])
+    error_message = "Each mirror needs at least one Kafka port, and a name of lower-case letters, digits and hyphens."
+  }
 }
