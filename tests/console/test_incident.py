@@ -207,7 +207,7 @@ def test_bad_append_is_undone_after_a_trim_and_its_restore(console, node):
     console.shows("no longer possible", "Choose the kind of restore")
     console.review("restore-choice")
     console.visit(f"restore?name=mixed&at={trimmed}&mode=replace")
-    expect(console.page.locator("#plan .danger")).to_have_text("4 records")
+    expect(console.page.locator("#plan .danger")).to_have_text("4 offsets")
 
     console.visit("stream?name=mixed&record=10")
     console.follow("View the original record", "View just before this append", "Restore to this time…", re.compile("^Roll back"))
