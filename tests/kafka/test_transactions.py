@@ -102,7 +102,7 @@ def test_aborted_producer_is_fenced(node, client, topic, version, cause):
     if cause == "takeover":
         assert RawProducer(client, topic).epoch == 1
     elif cause == "operator":
-        with pytest.raises(CommandError, match=r"(?s)Ongoing.*--yes"):
+        with pytest.raises(CommandError, match=r"(?s)--yes.*Ongoing"):
             node.ctl("transaction", "abort", topic)
         assert len(node.ctl_json("transaction", "abort", topic, "--yes")[0]["partitions"]) == 3
     elif cause == "markers":
