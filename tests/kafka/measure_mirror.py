@@ -1,4 +1,4 @@
-"""Prints the figures of "Mirrors" in docs/reference/benchmarks.md, which has the command. It is not part of the test suite."""
+"""Measures a mirror: `tests/kafka/check target/release -s -o python_files=measure_mirror.py`. It is not part of the test suite."""
 
 import statistics
 import time

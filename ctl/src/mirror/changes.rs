@@ -112,7 +112,7 @@ pub async fn promote(args: &PromoteArgs, to: &Connection) -> Result {
     }
     if !args.dry_run {
         if !args.yes {
-            confirm("promotion", "Stop copying these topics for good, and make them writable?")?;
+            confirm("promotion", "Permanently stop copying these topics and make them writable?")?;
         }
         if !args.force {
             let last = RefCell::new(String::new());
