@@ -185,7 +185,7 @@ def test_running_restore_shows_progress_and_can_be_cancelled(console, node):
     console.open(node, "stream?name=large")
     console.review("stream-missing")
     console.follow("Show the progress")
-    console.shows("The restore is running", "of 8 records")
+    console.shows("The restore is running", "of 8 offsets")
     console.review("restore-running")
     console.page.once("dialog", lambda dialog: dialog.accept())
     console.button("Cancel the restore").click()

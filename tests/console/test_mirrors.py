@@ -2,7 +2,7 @@
 
 from mirrored import Mirror
 from node import Node
-from processes import wait_until_equal
+from processes import wait_for, wait_until_equal
 
 
 def test_mirrored_topic_shows_its_sync_point_and_pending_change(console, node, tmp_path):
@@ -17,3 +17,11 @@ def test_mirrored_topic_shows_its_sync_point_and_pending_change(console, node, t
         console.review("mirrors")
         console.open(node, "stream?name=orders")
         console.shows("belongs to the mirror prod", "Pending change: trim", "kept", "up to 1 record")
+        source.kill()
+        wait_for("the outage", lambda: source.kafka in (mirror.status()["waiting_for"] or ""))
+        mirror.process.kill()
+    mirror.process = None
+    wait_for("the end of the lease", lambda: mirror.status()["state"] != "running")
+    console.open(node, "streams")
+    console.shows(source.kafka, mirror.status()["state"])
+    console.review("mirrors-stopped")

@@ -65,13 +65,17 @@ fn is_placement_query(query: &str) -> bool {
     query.contains("duramen_placement_shards") || query.contains("duramen_placement_moves")
 }
 
+fn is_mirror_query(query: &str) -> bool {
+    query.contains("duramen_mirror_")
+}
+
 fn is_table_query(query: &str) -> bool {
     query.contains("duramen_table_") || query.contains("duramen-table")
 }
 
 /// Whether the query has data on any node.
 fn is_basic_query(query: &str) -> bool {
-    ![is_cluster_query, is_kafka_query, is_optional, is_placement_query, is_table_query]
+    ![is_cluster_query, is_kafka_query, is_mirror_query, is_optional, is_placement_query, is_table_query]
         .iter()
         .any(|needs_more| needs_more(query))
 }
@@ -81,13 +85,12 @@ fn is_kafka_query(query: &str) -> bool {
     query.contains("duramen_kafka_") || query.contains("port=\"kafka\"")
 }
 
-/// Whether the query only has data on nodes with certificates, tokens, mirrors, days of archive maintenance or encryption.
+/// Whether the query only has data on nodes with certificates, tokens, days of archive maintenance or encryption.
 fn is_optional(query: &str) -> bool {
     [
         "duramen_certificate_",
         "duramen_token_",
         "duramen_audit_",
-        "duramen_mirror_",
         "duramen_archive_floor_",
         "duramen_archive_maintenance_",
         "duramen_archive_objects",
