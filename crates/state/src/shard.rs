@@ -299,9 +299,11 @@ impl ShardState {
             .filter(|event| matches!(event.change, Change::Created(_) | Change::Restored(_)))
             .map(|event| epoch_at(event.time))
             .collect();
-        // An epoch is later than its time if the previous one began in the same second.
+        // An epoch is later than its time if the previous one, which may be a restart's, began in the same second.
         let mut begun = starts.iter().rev().scan(0, |previous: &mut i32, start| {
-            *previous = previous.saturating_add(1).max(*start);
+            let lowest = previous.saturating_add(1).max(*start);
+            let is_free = |epoch: &i32| *previous == 0 || !self.kafka.epochs.is_restart(*epoch);
+            *previous = (lowest..i32::MAX).find(is_free).unwrap_or(i32::MAX);
             Some(*start..=*previous)
         });
         begun.any(|epochs| epochs.contains(&epoch)) && !self.downtime().covers_epoch(epoch)

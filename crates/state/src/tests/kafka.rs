@@ -192,6 +192,25 @@ fn restart_keeps_members_and_every_position() {
 }
 
 #[test]
+fn epoch_that_began_in_the_second_of_a_restart_stays_known() {
+    let mut driver = Driver::with_journal();
+    run(&mut driver, ControlOp::SetLevel(duramen_types::FeatureLevel::TOPIC_RECOVERY)).unwrap();
+    let mut stream = driver.create("s");
+    let mut epochs = Vec::new();
+    for second in [1_800_000_000, 1_800_000_010] {
+        driver.apply_at(HybridTime::from_micros(second * 1_000_000), EntryBody::Tick);
+        run(&mut driver, ControlOp::Restart).unwrap();
+        driver.control(ControlOp::DeleteStream { stream }).unwrap();
+        stream = driver.create("s");
+        epochs.push(driver.state.kafka().epochs.of(stream).current());
+    }
+    assert_eq!(
+        [epochs[0], epochs[0] + 1].map(|epoch| driver.state.has_begun_epoch(stream, epoch)),
+        [true, false]
+    );
+}
+
+#[test]
 fn many_restarts_never_extend_an_epoch() {
     let mut driver = Driver::with_journal();
     run(&mut driver, ControlOp::SetLevel(duramen_types::FeatureLevel::TOPIC_RECOVERY)).unwrap();
