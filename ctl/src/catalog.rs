@@ -23,11 +23,10 @@ pub const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub async fn stream(client: &Client, command: &StreamCommand, to: &Connection) -> Result<(), CommandError> {
     let as_json = to.as_json;
-    // Only the text for several partitions needs this. A node of an earlier release lacks the call.
+    // Only the count of records needs this. A node of an earlier release lacks the call.
     let was_mirrored = async |topic: &TopicInfo, name: &StreamName, time| {
         let copy = tokio::time::timeout(describe_timeout(to), client.topic_copy(name, time));
-        !as_json
-            && topic.partitions > 1
+        (topic.partitions > 1 || !topic.settings.is_empty())
             && matches!(copy.await, Ok(Ok(Some(copy))) if copy.topic.config.mirror_source().is_some())
     };
     let show_changed = async |topic: TopicInfo, name: &StreamName| {
@@ -368,12 +367,16 @@ fn show_topic(
     let passes = if compaction::is_relevant(topic, statuses) { statuses } else { &[] };
     let stream = &topic.streams[0];
     let totals = Totals::of(&topic.streams);
+    let may_have_gaps = !passes.is_empty() || was_mirrored;
     if as_json {
         // The fields of a stream describe partition 0.
         let mut document = stream_json(stream);
         if topic.partitions > 1 || !topic.settings.is_empty() {
             document["partitions"] = topic.partitions.into();
             document["records"] = totals.records(statuses).into();
+            if may_have_gaps {
+                document["records_is_upper_bound"] = true.into();
+            }
             document["settings"] = json!(topic.settings);
             document["streams"] = topic.streams.iter().map(stream_json).collect();
         }
@@ -394,7 +397,6 @@ fn show_topic(
         }
         _ => mark(text_of(&json!(effective.rescue)), set.rescue.is_none()),
     };
-    let may_have_gaps = !passes.is_empty() || was_mirrored;
     let mut fields =
         vec![("stream", output::visible(&stream.name)), ("tenant", output::visible(&stream.tenant))];
     fields.extend(match topic.partitions {

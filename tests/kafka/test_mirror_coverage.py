@@ -1,16 +1,20 @@
 """Restores and promotions of copies that are incomplete, or that differ from Kafka."""
 
 import time
+from contextlib import ExitStack
 
 import pytest
 from batches import batch, numbered
+from brokers import ApacheKafka
+from java_clients import JavaProgram
 from librdkafka import GroupConsumer, deliver
 from mirrored import Mirror
 from node import Node
 from processes import DEADLINE_SECONDS, CommandError, wait_for, wait_until_equal
-from raw import EARLIEST, LATEST
+from raw import EARLIEST, LATEST, RawClient
 from test_compaction import now
 from test_mirror import begin
+from transactional import values_of
 
 pytestmark = pytest.mark.slow
 DAY_MS = 86_400_000
@@ -169,3 +173,73 @@ def test_exact_promotion_drops_a_deleted_group(kafka, client, mirror, topic, gro
         assert client.committed(group) == {0: (4, "")}
         mirror.ctl("promote", topic, "--yes")
     assert client.committed(group) == {}
+
+
+def test_promotion_keeps_the_positions_of_a_replaced_copy_invalid(kafka, client, mirror, topic, copied):
+    replaced = client.epoch(topic)
+    kafka.client.delete(topic)
+    wait_for("the deletion", lambda: topic not in kafka.client.topics())
+    kafka.client.create(topic)
+    kafka.client.produce(topic, batch(numbered("other", 20)))
+    with mirror:
+        wait_until_equal(mirror.pending, ["recreated"])
+        mirror.ctl("accept", topic, "--yes")
+        mirror.sync()
+    epochs = [replaced, client.epoch(topic), 0, 7]
+    assert [client.end_of_epoch(topic, epoch) for epoch in epochs] == [0, 20, 20, 20]
+    mirror.ctl("promote", topic, "--force", "--yes")
+    client.produce(topic, batch(["new"]))
+    assert [client.end_of_epoch(topic, epoch) for epoch in epochs] == [0, 20, 20, 20]
+
+
+def test_promotion_keeps_the_positions_of_a_deleted_local_topic_invalid(kafka, client, mirror, topic):
+    client.create(topic)
+    client.produce(topic, batch(["local"]))
+    deleted = client.epoch(topic)
+    client.delete(topic)
+    kafka.client.create(topic)
+    kafka.client.produce(topic, batch(numbered("copied", 5)))
+    mirror.once()
+    mirror.ctl("promote", topic, "--force", "--yes")
+    assert client.end_of_epoch(topic, deleted) == 0
+
+
+@pytest.mark.parametrize(("policy", "is_running"), [("delete", True), ("compact", False)])
+def test_revert_on_a_duramen_source_freezes_the_copy(tmp_path, node, client, topic, policy, is_running):
+    with Node(tmp_path) as source, RawClient(source.kafka) as writer, ExitStack() as stack:
+        mirror = stack.enter_context(Mirror(node, source.kafka, topic))
+        writer.create(topic, settings={"cleanup.policy": policy})
+        writer.produce(topic, batch(["good"], key=b"a"))
+        source.ctl("restore-point", "create", "good")
+        writer.produce(topic, batch(["bad"], key=b"b"))
+        mirror.sync()
+        if not is_running:
+            stack.close()
+        source.ctl("stream", "restore", topic, "--restore-point", "good", "--revert", "--yes")
+        writer.produce(topic, batch(["new"], key=b"c"))
+        if not is_running:
+            stack.enter_context(mirror)
+        wait_until_equal(mirror.pending, ["diverged"])
+        assert client.values(topic) == ["good", "bad"]
+        mirror.ctl("accept", topic, "--yes")
+        mirror.sync()
+        assert (mirror.differences(), values_of(node.ctl("read", topic, "--json"))) == ([], ["good", "new"])
+
+
+def test_count_of_a_copy_is_marked_as_an_upper_bound(node, topic, copied):
+    assert node.ctl_json("stream", "describe", topic)[-1]["records_is_upper_bound"]
+
+
+def test_share_group_is_reported(tmp_path, node, topic, group):
+    settings = {"group.share.enable": "true", "share.coordinator.state.topic.replication.factor": 1}
+    with ApacheKafka(tmp_path, settings=settings) as kafka:
+        mirror = Mirror(node, kafka.addresses, topic)
+        kafka.client.create(topic)
+        with JavaProgram(tmp_path, "ShareMember", topic, {"bootstrap.servers": kafka.addresses, "group.id": group}):
+            wait_for("the group", lambda: group in kafka.client.groups())
+        fails("share group", mirror.once)
+        with mirror:
+            mirror.sync()
+            fails("is not mirrored", mirror.ctl, "promote", topic, "--yes")
+        mirror.configure(exclude_groups=[group])
+        mirror.once()

@@ -16,8 +16,8 @@ from cluster import Cluster
 from java_clients import JavaConsumer, JavaProducer
 from librdkafka import GroupConsumer, deliver, new_producer
 from mirrored import Mirror
-from placed import PlacedCluster
-from processes import DEADLINE_SECONDS, wait_for, wait_until_equal
+from placed import PlacedCluster, number_of, retry
+from processes import DEADLINE_SECONDS, CommandError, wait_for, wait_until_equal
 from raw import LATEST, RawClient
 from store import Store
 from test_mirror import begin, fill
@@ -173,10 +173,13 @@ class Forwarder(socketserver.ThreadingTCPServer):
             pump(request, target)
 
 
-def test_running_clients_skip_nothing_after_a_forced_promotion(tmp_path, node, client, topic):
-    with ApacheKafka(tmp_path) as kafka, ExitStack() as stack:
-        mirror, busy = Mirror(node, kafka.addresses, topic), f"{topic}-busy"
-        kafka.client.create(topic)
+def test_running_clients_skip_nothing_after_a_forced_promotion(tmp_path, topic):
+    partitions = range(PARTITIONS)
+    with ApacheKafka(tmp_path) as kafka, Store() as store, ExitStack() as stack:
+        cluster = stack.enter_context(Cluster(tmp_path, {"archive.url": store.url}))
+        client = stack.enter_context(RawClient(cluster.kafka))
+        mirror, busy = Mirror(cluster.nodes[0], kafka.addresses, topic, sync_interval="2s"), f"{topic}-busy"
+        kafka.client.create(topic, PARTITIONS)
         kafka.client.create(busy)
         producer = stack.enter_context(new_producer(kafka.addresses, {"enable.idempotence": True, "reconnect.backoff.max.ms": 500}))
         java_producer = stack.enter_context(JavaProducer(tmp_path, kafka.addresses, busy))
@@ -185,29 +188,35 @@ def test_running_clients_skip_nothing_after_a_forced_promotion(tmp_path, node, c
             stack.enter_context(consumer)
             for consumer in (
                 GroupConsumer(kafka.addresses, f"{topic}-librdkafka", topic),
-                GroupConsumer(kafka.addresses, "unjoined", topic, partitions=range(1)),
+                GroupConsumer(kafka.addresses, "unjoined", topic, partitions=partitions),
                 JavaConsumer(tmp_path, kafka.addresses, topic, committing),
                 JavaConsumer(tmp_path, kafka.addresses, topic),
             )
         ]
 
         def wait_for_consumers(values):
-            wait_until_equal(lambda: [len(set(values) - {value for _, value in one.records()}) for one in consumers], [0] * 4)
+            def count_missing(consumer):
+                return sum(len(set(values) - {value for _, value in consumer.records(index)}) for index in partitions)
 
-        deliver(producer, topic, numbered("copied", 80))
-        wait_for_consumers(numbered("copied", 80))
+            wait_until_equal(lambda: list(map(count_missing, consumers)), [0] * 4)
+
+        def write(values):
+            offsets = {deliver(producer, topic, values, index)[0] for index in partitions}
+            wait_for_consumers(values)
+            return offsets
+
+        write(numbered("copied", 80))
         wait_for("the Java producer", lambda: java_producer.acknowledgements(0))
         mirror.once()
-        deliver(producer, topic, numbered("uncopied", 20))
-        wait_for_consumers(numbered("uncopied", 20))
+        write(numbered("uncopied", 20))
         kafka.brokers[0].kill()
         mirror.ctl("promote", "--all", "--force", "--yes")
         # The consumers' old position is valid again before they arrive.
-        assert client.produce(topic, batch(numbered("new", 40))) == 80
-        with Forwarder(kafka.addresses, node.kafka):
+        assert {client.produce(topic, batch(numbered("new", 40)), index) for index in partitions} == {80}
+        with Forwarder(kafka.addresses, cluster.nodes[1].kafka):
             moved = time.time() * 1000
-            assert deliver(producer, topic, ["last"]) == [120]
-            wait_for_consumers([*numbered("new", 40), "last"])
+            assert write(["last"]) == {120}
+            wait_for_consumers(numbered("new", 40))
             wait_for("the Java producer", lambda: java_producer.has_delivered_since(0, moved))
             java_producer.finish()
 
@@ -224,3 +233,33 @@ def test_mirror_works_through_a_node_that_lacks_shards(kafka, tmp_path, topic, g
         assert read_all(cluster.kafka, topic, PARTITIONS) == read_all(kafka.addresses, topic, PARTITIONS)
         assert client.committed(group) == {77: (3, "")}
         assert {client.produce(topic, batch(["new"]), index) for index in range(PARTITIONS)} == {kafka.client.offset(topic, LATEST)}
+
+
+def test_recovery_from_a_stale_replica_voids_the_sync_point(kafka, tmp_path, topic):
+    kafka.client.create(topic, 8)
+    settings = {"archive.segment_age": "5m", "cluster.replace_after": "30m", "cluster.lease": None, "cluster.shards": 4}
+    with PlacedCluster(tmp_path, settings) as cluster:
+        cluster.start(cluster.nodes)
+        *lost, stale = cluster.holders(1)
+        other = next(node for node in cluster.nodes if node not in [*lost, stale])
+        mirror = Mirror(other, kafka.addresses, topic, sync_interval="2s")
+
+        def copy(value):
+            for index in range(8):
+                kafka.client.produce(topic, batch([value]), index)
+            mirror.once()
+
+        copy("kept")
+        retry(other, "archive", "flush")
+        stale.kill()
+        copy("lost")
+        for node in lost:
+            node.kill()
+        stale.spawn()
+        retry(other, "cluster", "recover", "--lost", ",".join(map(number_of, lost)), "--yes")
+        with pytest.raises(CommandError, match="--force"):
+            mirror.ctl("restore", topic, "--as", f"restored-{topic}")
+        mirror.ctl("resume")
+        mirror.once()
+        assert mirror.differences() == []
+        assert mirror.ctl("restore", topic, "--as", f"restored-{topic}")["records"] == 16

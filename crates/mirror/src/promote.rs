@@ -213,7 +213,8 @@ impl<'a> Promotion<'a> {
             {
                 active = Some(group.name.clone());
             }
-            if !offsets.is_empty() {
+            // A share group's topics are unknown.
+            if !offsets.is_empty() || group.is_share_group {
                 state.groups.insert(group.name.clone(), offsets);
             }
         }

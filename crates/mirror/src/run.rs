@@ -75,8 +75,8 @@ pub async fn select(config: &Config) -> Result<Selection> {
         {
             settings?;
         }
-        let mut groups =
-            Vec::from_iter(groups::list(&kafka, &metadata).await?.into_iter().map(|group| group.name));
+        let listed = groups::list(&kafka, &metadata).await?.into_iter();
+        let mut groups = Vec::from_iter(listed.filter(|group| !group.is_share_group).map(|group| group.name));
         groups.retain(|name| config.includes_group(name));
         groups.sort_unstable();
         Ok(Selection { cluster_id: kafka.cluster_id().to_owned(), topics, groups })

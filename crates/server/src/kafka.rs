@@ -53,6 +53,9 @@ async fn dispatch(
     request: Request,
 ) -> Result<Pending, ProtocolError> {
     let client = session.client(&request.client_id);
+    if request.client_id == duramen_types::mirror::COPIER_CLIENT_ID {
+        client.mark_as_mirror();
+    }
     // Each handler is boxed, so that an idle connection doesn't hold the memory of the largest one.
     macro_rules! respond {
         ($handler:path $(, $argument:expr)?) => {{

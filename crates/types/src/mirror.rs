@@ -12,6 +12,10 @@ pub use self::status::{ChangeKind, Loss, MirrorStatus, PendingChange, Registrati
 pub use crate::names::MirrorName;
 use crate::{DecodeError, Offset, Reader};
 
+/// The Kafka client id with which a mirror copies records. A node rejects its fetch within a revert's gap with `POLICY_VIOLATION`, because
+/// nothing else would tell it that copied records were removed.
+pub const COPIER_CLIENT_ID: &str = "duramen-mirror-copier";
+
 fn offset(reader: &mut Reader<'_>) -> Result<Offset, DecodeError> {
     reader.u64().map(Offset::new)
 }

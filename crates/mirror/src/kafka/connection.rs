@@ -33,6 +33,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Debug> Socket for T {}
 #[derive(Debug)]
 pub(crate) struct Connection {
     pub(super) address: String,
+    pub(crate) client_id: &'static str,
     socket: Box<dyn Socket>,
     versions: BTreeMap<i16, RangeInclusive<i16>>,
     correlation_id: i32,
@@ -62,6 +63,7 @@ impl Connection {
         };
         let mut connection = Self {
             address: address.to_owned(),
+            client_id: "duramen-mirror",
             socket,
             versions: BTreeMap::new(),
             correlation_id: 0,
@@ -95,7 +97,7 @@ impl Connection {
             .with_request_api_key(R::KEY)
             .with_request_api_version(version)
             .with_correlation_id(self.correlation_id)
-            .with_client_id(Some(text("duramen-mirror")));
+            .with_client_id(Some(text(self.client_id)));
         let mut frame = vec![0; 4];
         let encoded = header
             .encode(&mut frame, R::header_version(version))

@@ -32,6 +32,8 @@ pub(crate) struct Group<'a> {
     coordinator: String,
     /// It is empty unless the list of groups has it.
     state: String,
+    /// Its progress is not stored as offsets. Only the list of groups tells.
+    pub(crate) is_share_group: bool,
 }
 
 /// Asks every broker, because each one knows only the groups that it coordinates.
@@ -53,6 +55,7 @@ pub(crate) async fn list<'a>(kafka: &'a Kafka, metadata: &Metadata) -> Result<Ve
             name: listed.group_id.to_string(),
             coordinator: address.clone(),
             state: listed.group_state.to_string(),
+            is_share_group: listed.protocol_type.as_str() == "share",
         })))
     };
     Ok(try_join_all(metadata.brokers.iter().map(list_at)).await?.into_iter().flatten().collect())
@@ -74,6 +77,7 @@ impl<'a> Group<'a> {
             name: name.to_owned(),
             coordinator: address(&found.host, found.port),
             state: String::new(),
+            is_share_group: false,
         })
     }
 

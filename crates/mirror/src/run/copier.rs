@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use duramen_client::ErrorCode;
 use duramen_types::batch::MAX_BATCH_BYTES;
-use duramen_types::mirror::{ChangeKind, CopiedBatches, SourceMark, StatusStep};
+use duramen_types::mirror::{COPIER_CLIENT_ID, ChangeKind, CopiedBatches, SourceMark, StatusStep};
 use duramen_types::{Clock as _, Offset, SystemClock};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
@@ -103,6 +103,7 @@ impl Lane<'_> {
                 self.session.kafka.open(&self.id.0).await?
             }
         };
+        connection.client_id = COPIER_CLIENT_ID;
         let mut findings = validate_epochs(&mut connection, partitions).await?;
         self.fetch(&mut connection, partitions, &mut findings).await?;
         self.connection = Some(connection);
@@ -143,6 +144,8 @@ impl Lane<'_> {
             let finding = match response.remove(partition) {
                 None => continue,
                 Some(Err(error)) if error.is(ResponseError::OffsetOutOfRange) => Ok(Finding::OutOfRange),
+                // The source is Duramen, and has reverted copied records.
+                Some(Err(error)) if error.is(ResponseError::PolicyViolation) => Ok(Finding::Diverged),
                 Some(Err(error)) => Err(error),
                 Some(Ok(fetched)) => {
                     if fetched.end().is_some() {
@@ -160,7 +163,7 @@ impl Lane<'_> {
         &self,
         partition: &Partition,
         position: &Position,
-        fetched: Fetched,
+        mut fetched: Fetched,
     ) -> Result<Finding> {
         if position.validation != Validation::LastBatch {
             return Ok(Finding::Fetched(fetched));
@@ -180,6 +183,8 @@ impl Lane<'_> {
                 is_compacted: true,
             };
             is_continued = Box::pin(comparison.run(Extent::End)).await?.1.is_none();
+            // Only a fetch at the tail itself detects a revert of the last record.
+            fetched.batches.clear();
         }
         Ok(if is_continued { Finding::Fetched(fetched) } else { Finding::Diverged })
     }

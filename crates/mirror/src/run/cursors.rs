@@ -55,6 +55,10 @@ impl SourceGroups {
             }
         }
 
+        for group in listed.extract_if(.., |group| group.is_share_group) {
+            found.skip(&group.name, "Duramen has no share groups; use exclude_groups");
+        }
+
         let local = names(false);
         for (Group { name, .. }, offsets) in listed.iter().zip(groups::offsets_of(&listed).await) {
             let mut offsets = match offsets {

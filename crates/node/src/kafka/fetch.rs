@@ -8,9 +8,10 @@ mod send_budget;
 mod sessions;
 mod watchlist;
 
+use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -158,6 +159,8 @@ pub(crate) struct FetchState {
     gaps: Gaps,
     /// The consumer stays before a gap until a record follows it, instead of getting an abort marker.
     pub(crate) waits_at_gaps: AtomicBool,
+    /// The consumer is a mirror, which must learn of reverts.
+    pub(crate) is_mirror: AtomicBool,
     redirects: Redirects,
     /// A request takes it out, so a request that fails or is cancelled ends it.
     pub(crate) session: Mutex<Option<Session>>,
@@ -192,6 +195,7 @@ impl Fetching {
             turns: Mutex::default(),
             gaps: Gaps::default(),
             waits_at_gaps: AtomicBool::default(),
+            is_mirror: AtomicBool::default(),
             redirects: Redirects::default(),
             session: Mutex::default(),
         }
@@ -333,6 +337,12 @@ async fn locate<'a>(
     }
     if !(found.first..=found.tail).contains(&from) {
         return Err(ErrorCode::OffsetOutOfRange.into());
+    }
+    let has_read_reverted = |gap: &Range<Offset>| gap.start.max(found.first) < from && from < gap.end;
+    if state.is_mirror.load(Ordering::Relaxed)
+        && found.layout.reverted().ranges().iter().any(has_read_reverted)
+    {
+        return Err(ErrorCode::PolicyViolation.into());
     }
     if routing.isolation == Isolation::ReadCommitted {
         lookup.require_settled(partition, &found)?;

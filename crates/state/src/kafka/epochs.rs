@@ -27,6 +27,9 @@ const EPOCH_ORIGIN: HybridTime = HybridTime::from_micros(1_767_225_600_000_000);
 const MAX_RESTARTS: usize = 1024;
 
 /// The first offset of each epoch of one stream, except the first epoch.
+///
+/// A mirror's copy also has an entry for `MAX_SOURCE_EPOCH`, with the offset at which all epochs of its source end. No record has that
+/// epoch, because a later one starts at offset 0.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct EpochHistory(BTreeMap<i32, Offset>);
 
@@ -48,13 +51,17 @@ impl EpochHistory {
 
     /// The later epochs with their first offsets, in order.
     pub fn after(&self, epoch: i32) -> impl Iterator<Item = (i32, Offset)> {
-        self.0.iter().map(|(later, start)| (*later, *start)).filter(move |(later, _)| *later > epoch)
+        let later =
+            self.0.iter().map(|(later, start)| (*later, *start)).filter(move |(later, _)| *later > epoch);
+        // The source's epochs have no end until the promotion.
+        later.take_while(|(_, start)| *start != Offset::MAX)
     }
 
     /// Starts an epoch of at least `lowest` at `start`.
     fn begin(&mut self, lowest: i32, start: Offset) {
         let epoch = lowest.max(self.current().saturating_add(1));
-        self.0.retain(|_, earlier| *earlier < start);
+        self.0.entry(MAX_SOURCE_EPOCH).and_modify(|end| *end = start.min(*end));
+        self.0.retain(|earlier, first| *first < start || *earlier == MAX_SOURCE_EPOCH);
         self.0.insert(epoch, start);
     }
 
@@ -208,9 +215,24 @@ impl Epochs {
         self.extend(self.of(previous), stream, start, time);
     }
 
-    /// Ends all earlier epochs at the tail of a promoted mirror, including those that consumers have from its source.
+    /// Gives a mirror's new copy an epoch that its source can't have, so that its consumers differ from the source's.
+    pub(crate) fn begin_copy(&mut self, stream: StreamId, time: HybridTime) {
+        let mut epochs = self.of(stream);
+        // The consumers of an ordinary stream that had this name may hold `FIRST_EPOCH`, which the source has too.
+        let follows_ordinary =
+            self.by_stream.contains_key(&stream) && !epochs.0.contains_key(&MAX_SOURCE_EPOCH);
+        if epochs.current() <= MAX_SOURCE_EPOCH {
+            epochs.begin(epoch_at(time).max(MAX_SOURCE_EPOCH + 1), Offset::ZERO);
+        }
+        if !follows_ordinary {
+            epochs.0.insert(MAX_SOURCE_EPOCH, Offset::MAX);
+        }
+        self.store(stream, epochs);
+    }
+
+    /// Ends the current epoch and the source's epochs at the tail of a promoted copy.
     pub(crate) fn promote(&mut self, stream: StreamId, tail: Offset, time: HybridTime) {
-        self.extend(EpochHistory::default(), stream, tail, time);
+        self.extend(self.of(stream), stream, tail, time);
     }
 
     fn extend(&mut self, mut epochs: EpochHistory, stream: StreamId, start: Offset, time: HybridTime) {

@@ -1,5 +1,7 @@
 //! The steps of a mirror in the data shards.
 
+use std::collections::btree_map::Entry;
+
 use duramen_types::kafka::TopicConfig;
 use duramen_types::mirror::{CursorUpdate, PartitionSync, TopicStep};
 use duramen_types::{HybridTime, StreamId, StreamName};
@@ -18,11 +20,10 @@ pub(crate) fn follow_settings(state: &mut ShardState, id: StreamId, time: Hybrid
     let Some(stream) = state.streams.get_mut(&id) else { return };
     if let Some(name) = state.kafka.topics.get(id).and_then(|topic| topic.config.mirror()?.parse().ok()) {
         let mirror = (stream.tenant.clone(), name);
-        state.mirrors.partitions.entry(id).or_insert(MirroredPartition {
-            mirror,
-            mark: Default::default(),
-            cursors: Default::default(),
-        });
+        if let Entry::Vacant(entry) = state.mirrors.partitions.entry(id) {
+            entry.insert(MirroredPartition { mirror, mark: Default::default(), cursors: Default::default() });
+            state.kafka.epochs.begin_copy(id, time);
+        }
     } else if state.mirrors.partitions.remove(&id).is_some() {
         stream.cursors.values_mut().for_each(|cursor| cursor.committed = time);
         state.kafka.epochs.promote(id, stream.next, time);

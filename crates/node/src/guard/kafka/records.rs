@@ -141,6 +141,11 @@ impl Client<'_> {
         self.session.fetches.waits_at_gaps.store(waits, Ordering::Relaxed);
     }
 
+    /// Makes the connection's fetches fail at a position within a revert's gap.
+    pub fn mark_as_mirror(&self) {
+        self.session.fetches.is_mirror.store(true, Ordering::Relaxed);
+    }
+
     async fn check_after_restart(&self, positions: &Items<(FetchPosition, i32)>) -> KafkaResult<()> {
         let claims = Vec::from_iter(
             positions.iter().flatten().map(|(partition, (position, _))| (&partition.stream, position.offset)),
