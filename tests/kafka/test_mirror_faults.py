@@ -253,10 +253,11 @@ def test_recovery_from_a_stale_replica_voids_the_sync_point(kafka, tmp_path, top
         retry(other, "archive", "flush")
         stale.kill()
         copy("lost")
+        numbers = ",".join(map(number_of, lost))
         for node in lost:
             node.kill()
         stale.spawn()
-        retry(other, "cluster", "recover", "--lost", ",".join(map(number_of, lost)), "--yes")
+        retry(other, "cluster", "recover", "--lost", numbers, "--yes")
         with pytest.raises(CommandError, match="--force"):
             mirror.ctl("restore", topic, "--as", f"restored-{topic}")
         mirror.ctl("resume")
