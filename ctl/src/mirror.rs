@@ -77,6 +77,9 @@ async fn list_selection(config: &Config, to: &Connection) -> Result {
         selection.topics.iter().map(|(name, partitions)| vec![name.to_string(), partitions.to_string()]);
     output::table(&["topic", "partitions"], rows.collect())?;
     output::table(&["group"], selection.groups.iter().map(|name| vec![output::visible(name)]).collect())?;
+    for (what, reason) in &selection.skipped {
+        output::line(&output::visible(&format!("Skipped {what}: {reason}")))?;
+    }
     output::line(
         "This was a dry run. Kafka hides the topics and groups for which the permission Describe is missing.",
     )

@@ -237,6 +237,7 @@ def test_share_group_is_reported(tmp_path, node, topic, group):
         kafka.client.create(topic)
         with JavaProgram(tmp_path, "ShareMember", topic, {"bootstrap.servers": kafka.addresses, "group.id": group}):
             wait_for("the group", lambda: group in kafka.client.groups())
+        assert "share group" in mirror.ctl("run", "--dry-run")["skipped"][f"group {group}"]
         fails("share group", mirror.once)
         with mirror:
             mirror.sync()

@@ -29,7 +29,7 @@ pub(crate) use self::cursors::{SourceGroups, group_label};
 use self::cycle::Cycles;
 use self::positions::Positions;
 use crate::error::retry;
-use crate::kafka::{Kafka, groups, topics};
+use crate::kafka::{Kafka, topics};
 use crate::{Config, Error, Mirror, Result};
 
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -50,7 +50,10 @@ pub struct Selection {
     pub cluster_id: String,
     /// Each with its number of partitions.
     pub topics: BTreeMap<StreamName, u32>,
+    /// Those that have offsets in the topics.
     pub groups: Vec<String>,
+    /// The selected groups that can't be copied, each with the reason.
+    pub skipped: BTreeMap<String, String>,
 }
 
 /// Asks Kafka what [`run`] would copy.
@@ -75,11 +78,9 @@ pub async fn select(config: &Config) -> Result<Selection> {
         {
             settings?;
         }
-        let listed = groups::list(&kafka, &metadata).await?.into_iter();
-        let mut groups = Vec::from_iter(listed.filter(|group| !group.is_share_group).map(|group| group.name));
-        groups.retain(|name| config.includes_group(name));
-        groups.sort_unstable();
-        Ok(Selection { cluster_id: kafka.cluster_id().to_owned(), topics, groups })
+        let found = SourceGroups::read(&kafka, config, &metadata, &BTreeMap::new()).await?;
+        let groups = found.offsets.keys().map(ToString::to_string).collect();
+        Ok(Selection { cluster_id: kafka.cluster_id().to_owned(), topics, groups, skipped: found.skipped })
     })
     .await
 }

@@ -12,9 +12,12 @@ pub use self::status::{ChangeKind, Loss, MirrorStatus, PendingChange, Registrati
 pub use crate::names::MirrorName;
 use crate::{DecodeError, Offset, Reader};
 
-/// The Kafka client id with which a mirror copies records. A node rejects its fetch within a revert's gap with `POLICY_VIOLATION`, because
-/// nothing else would tell it that copied records were removed.
+/// The Kafka client id with which a mirror copies records. A node rejects its fetch within a revert's gap with [`RECORDS_REVERTED`],
+/// because nothing else would tell it that copied records were removed.
 pub const COPIER_CLIENT_ID: &str = "duramen-mirror-copier";
+
+/// An error code far beyond Kafka's own, so that no other broker's error is mistaken for a revert.
+pub const RECORDS_REVERTED: i16 = 17_490;
 
 fn offset(reader: &mut Reader<'_>) -> Result<Offset, DecodeError> {
     reader.u64().map(Offset::new)

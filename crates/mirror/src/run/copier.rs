@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use duramen_client::ErrorCode;
 use duramen_types::batch::MAX_BATCH_BYTES;
-use duramen_types::mirror::{COPIER_CLIENT_ID, ChangeKind, CopiedBatches, SourceMark, StatusStep};
+use duramen_types::mirror::{
+    COPIER_CLIENT_ID, ChangeKind, CopiedBatches, RECORDS_REVERTED, SourceMark, StatusStep,
+};
 use duramen_types::{Clock as _, Offset, SystemClock};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
@@ -144,8 +146,7 @@ impl Lane<'_> {
             let finding = match response.remove(partition) {
                 None => continue,
                 Some(Err(error)) if error.is(ResponseError::OffsetOutOfRange) => Ok(Finding::OutOfRange),
-                // The source is Duramen, and has reverted copied records.
-                Some(Err(error)) if error.is(ResponseError::PolicyViolation) => Ok(Finding::Diverged),
+                Some(Err(Error::Kafka { code: RECORDS_REVERTED, .. })) => Ok(Finding::Diverged),
                 Some(Err(error)) => Err(error),
                 Some(Ok(fetched)) => {
                     if fetched.end().is_some() {

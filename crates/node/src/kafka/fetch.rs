@@ -342,7 +342,7 @@ async fn locate<'a>(
     if state.is_mirror.load(Ordering::Relaxed)
         && found.layout.reverted().ranges().iter().any(has_read_reverted)
     {
-        return Err(ErrorCode::PolicyViolation.into());
+        return Err(ErrorCode::RecordsReverted.into());
     }
     if routing.isolation == Isolation::ReadCommitted {
         lookup.require_settled(partition, &found)?;

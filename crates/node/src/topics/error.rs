@@ -75,6 +75,8 @@ pub enum ErrorCode {
     UnsupportedAssignor = 112,
     StaleMemberEpoch = 113,
     InvalidRegularExpression = 128,
+    /// Only a mirror gets this code, which is not one of Kafka's.
+    RecordsReverted = duramen_types::mirror::RECORDS_REVERTED,
 }
 
 impl ErrorCode {
