@@ -8,12 +8,12 @@ from processes import DEADLINE_SECONDS, CommandError, start, wait_for
 
 
 class Mirror:
-    """It selects the topics and groups whose names start with `prefix`. Its process runs for the duration of a `with` block."""
+    """It selects the topics whose names start with `prefix`. Its process runs for the duration of a `with` block."""
 
     def __init__(self, node, addresses, prefix, kafka=None, **options):
         self.node, self.nodes, self.name, self.process = node, [node], prefix[-63:], None
         self.file, self.log = (node.directory / f"{prefix}.{suffix}" for suffix in ("toml", "log"))
-        self.options = {"name": self.name, "topics": [f"{prefix}*"], "groups": [f"{prefix}*"], "sync_interval": "500ms"}
+        self.options = {"name": self.name, "topics": [f"{prefix}*"], "sync_interval": "500ms"}
         self.kafka = {"bootstrap": addresses.split(",")} | (kafka or {})
         self.configure(**options)
 

@@ -92,6 +92,7 @@ def test_copy_is_read_only_except_for_local_groups(kafka, node, client, mirror, 
         ["topic", "set", topic, "--partitions=2"],
         ["stream", "restore", topic, "--replace", "--as-of", now(), "--yes"],
         ["group", "delete", group],
+        ["group", "reset", group, "--to-end", "--dry-run"],
     ):
         with pytest.raises(CommandError, match="fenced"):
             node.ctl(*command, stdin="local\n")
@@ -226,12 +227,14 @@ def test_deleted_topic_is_restored_with_its_groups(kafka, mirror, topic, group, 
         wait_until_equal(mirror.pending, ["deleted"])
         mirror.sync()
         assert mirror.ctl("restore", topic, "--dry-run")["groups"] == [group] and topic not in kafka.client.topics()
+        with pytest.raises(CommandError, match="is not a map"):
+            mirror.ctl("restore", topic, "--map", mirror.file)
         assert mirror.ctl("restore", topic, "--map", tmp_path / "map")["records"] == 23 * 14
     assert read_all(kafka.addresses, topic, 23) == [dict(enumerate(records.values())) for records in original]
     assert kafka.client.committed(group) == {index: (sum(offset < index for offset in original[index]), "state") for index in range(23)}
     assert 86_400_000 < int(kafka.client.settings(topic)["retention.ms"]) < 90_000_000
     rows = [row[1:] for row in csv.reader((tmp_path / "map").read_text().splitlines()) if row[0] == "7"]
-    assert rows == [["2", "0", "12"], ["16", "12", "2"]]
+    assert rows == [["2", "0", "12"], ["16", "12", "2"], ["22", "14", "0"]]
 
 
 def test_restore_replaces_records_only_on_request(kafka, node, client, mirror, topic, group):
@@ -247,8 +250,8 @@ def test_restore_replaces_records_only_on_request(kafka, node, client, mirror, t
     with GroupConsumer(kafka.addresses, group, topic) as consumer:
         wait_for("the member", lambda: consumer.assignment)
         with pytest.raises(CommandError, match="has members"):
-            mirror.ctl("restore", topic, "--truncate", "--yes")
-    mirror.ctl("restore", topic, "--truncate", "--yes", "--before-timestamp=1970-01-01T00:00:03Z")
+            mirror.ctl("restore", topic, "--truncate", "--force", "--yes")
+    mirror.ctl("restore", topic, "--truncate", "--force", "--yes", "--before-timestamp=1970-01-01T00:00:03Z")
     assert read_all(kafka.addresses, topic) == [{5: (b"1", b"v1", None, 1000), 6: (b"2", b"v2", None, 2000)}]
     assert [kafka.client.committed(name)[0][0] for name in (group, f"{group}-other")] == [6, 5]
     wait_until_equal(lambda: kafka.client.settings(topic)["message.timestamp.before.max.ms"], "3600000")
@@ -283,6 +286,9 @@ def test_promotion_waits_for_the_clients_to_leave(kafka, node, client, mirror, t
         mirror.ctl("promote", topic, "--yes")
         kafka.client.produce(topic, batch(["ignored"]))
         mirror.sync()
+        assert "after its promotion" in mirror.status()["skipped"][f"topic {topic}"]
+        kafka.client.delete(topic)
+        wait_until_equal(lambda: mirror.status()["skipped"], {})
         assert client.produce(topic, batch(["first"])) == 11
         assert (client.values(topic), client.committed(group)) == ([*copied, "last", "first"], {0: (10, "")})
         assert [client.end_of_epoch(topic, epoch) for epoch in (0, 7)] == [11, 11]

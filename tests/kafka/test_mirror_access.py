@@ -138,9 +138,13 @@ def test_missing_permission_is_reported_and_is_no_deletion(kafka, node, topic, g
             with pytest.raises(CommandError, match=complaint):
                 mirror.ctl("run", "--dry-run")
         set_access(kafka, topic, [granted])
-    set_access(kafka, topic, ["DESCRIBE"], "GROUP")
+    for name in topic, f"duramen-restore-{topic}":
+        set_access(kafka, name, ["DESCRIBE"], "GROUP")
+    kafka.client.produce(topic, batch(["a"]))
     with mirror:
         mirror.sync()
+        with pytest.raises(CommandError, match="the permission Delete"):
+            mirror.ctl("restore", topic, "--truncate", "--dry-run")
         set_access(kafka, topic, ["ALL"], "GROUP", "DENY")
         wait_for("the skipped group", lambda: f"group {group}" in mirror.status()["skipped"])
         set_access(kafka, topic, ["ALL"], permission="DENY")

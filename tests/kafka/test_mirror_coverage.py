@@ -244,3 +244,49 @@ def test_share_group_is_reported(tmp_path, node, topic, group):
             fails("is not mirrored", mirror.ctl, "promote", topic, "--yes")
         mirror.configure(exclude_groups=[group])
         mirror.once()
+
+
+def test_mistake_in_the_group_filter_is_reported_and_reversible(kafka, client, mirror, topic, group, copied):
+    mirror.configure(groups=[f"{group}.*"])
+    kafka.client.commit(group, topic, 7)
+    fails("is skipped", mirror.once)
+    assert set(mirror.status()["skipped"]) == {f"group {group}", f"group {group}.*"}
+    assert client.committed(group) == {0: (4, "")}
+    mirror.configure(groups=[f"{group}*"])
+    mirror.once()
+    assert client.committed(group) == {0: (7, "")}
+
+
+def test_promotion_waits_for_a_slow_producer(kafka, mirror, topic, copied):
+    mirror.configure(sync_interval="3s")
+    with mirror:
+        mirror.sync()
+        promotion = mirror.spawn("promote", topic, "--yes", "--wait=20s")
+        while promotion.poll() is None:
+            kafka.client.produce(topic, batch(["rare"]))
+            time.sleep(7)
+    assert promotion.returncode == 1 and f"because clients still write to {topic}" in mirror.log.read_text()
+
+
+def test_ordinary_stream_is_not_taken_for_a_copy(node, mirror, topic, copied):
+    node.append(f"{topic}-native", ["native"])
+    fails("is an ordinary stream", mirror.ctl, "restore", f"{topic}-native")
+    assert mirror.ctl("restore", f"{topic}-native", "--force")["records"] == 1
+
+
+def test_continued_restore_still_skips_the_groups(kafka, mirror, topic, copied):
+    kafka.client.produce(topic, batch(["x" * 5000]))
+    mirror.once()
+    fails("exit code 3", mirror.ctl, "restore", topic, "--as", f"new-{topic}", "--no-groups", "--set=max.message.bytes=1000")
+    assert mirror.ctl("restore", topic, "--as", f"new-{topic}", "--set=max.message.bytes=100000")["groups"] == []
+
+
+def test_untrim_on_a_duramen_source_is_reported(tmp_path, node, topic):
+    with Node(tmp_path) as source:
+        mirror = Mirror(node, source.kafka, topic)
+        source.append(topic, numbered("old", 5))
+        source.ctl("stream", "trim", topic, "3")
+        mirror.once()
+        source.ctl("stream", "restore", topic, "--untrim", "--yes")
+        fails("before the start of its copy", mirror.once)
+        assert len(mirror.differences()) == 1

@@ -36,8 +36,9 @@ impl Acceptance {
             status.stored.pending_of(topic).filter(|(kind, _)| only.is_none_or(|only| only == *kind));
         let changes = BTreeMap::from_iter(selected.map(|(kind, change)| (kind, change.clone())));
         if changes.is_empty() {
+            let kind = only.map(|kind| format!(" of the kind {kind}")).unwrap_or_default();
             return Err(Error::rejected(
-                format!("topic {topic} has no such pending change"),
+                format!("mirror {} has no pending change{kind} for topic {topic}", mirror.name),
                 "see `duramenctl mirror status`",
             ));
         }

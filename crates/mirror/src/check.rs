@@ -96,6 +96,9 @@ pub async fn check(
         .keys()
         .filter(|name| after.settings.contains_key(*name) && status.stored.freeze_of(name).is_none())
     {
+        if skipped.contains_key(&format!("topic {name}")) {
+            continue;
+        }
         let source = before.metadata.topic(name)?;
         let Some(copy) =
             copies.get(name).filter(|copy| is_same_id(settings::source_id(&copy.topic.config), source.id))

@@ -95,6 +95,11 @@ impl Patterns {
         self.0.iter().any(|pattern| pattern.matches(name))
     }
 
+    fn unused(&self, names: &[&str]) -> Vec<String> {
+        let unused = self.0.iter().filter(|pattern| !names.iter().any(|name| pattern.matches(name)));
+        unused.map(ToString::to_string).collect()
+    }
+
     fn texts(&self) -> Vec<String> {
         self.0.iter().map(ToString::to_string).collect()
     }
@@ -203,8 +208,16 @@ impl Config {
 
     /// The items of `topics` that match none of these names.
     pub(crate) fn unused_patterns(&self, names: &[&str]) -> Vec<String> {
-        let unused = self.topics.0.iter().filter(|pattern| !names.iter().any(|name| pattern.matches(name)));
-        unused.map(ToString::to_string).collect()
+        self.topics.unused(names)
+    }
+
+    pub(crate) fn excludes_group(&self, name: &str) -> bool {
+        self.exclude_groups.matches(name)
+    }
+
+    /// The items of `groups` that match none of these names. The default also suits a cluster without groups.
+    pub(crate) fn unused_group_patterns(&self, names: &[&str]) -> Vec<String> {
+        self.groups.unused(names).into_iter().filter(|pattern| pattern != "*").collect()
     }
 
     pub(crate) fn includes_group(&self, name: &str) -> bool {

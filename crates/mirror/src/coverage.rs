@@ -40,8 +40,9 @@ impl Coverage<'_> {
             // Some shards may have been taken further back than the one that stores the sync point.
             (_, Some(point)) if (point..*time).contains(history_start) => {
                 format!(
-                    "it has had no sync point since Duramen was restored or repaired at {}",
-                    when::format(*history_start)
+                    "it has had no sync point since Duramen was restored or repaired at {}; its last one was {}",
+                    when::format(*history_start),
+                    when::format(point)
                 )
             }
             (_, Some(point)) => return Ok(point),
@@ -82,7 +83,7 @@ impl Coverage<'_> {
     pub(crate) async fn defect(&self, client: &Client) -> Result<Option<String>> {
         if self.has_restored_records(client).await? {
             return Ok(Some(format!(
-                "the copy of {} has records twice, because they were restored into Kafka and their trim is still pending",
+                "the copy of {} has records twice, because they were restored into Kafka and their trim still needs `duramenctl mirror accept --only trim`",
                 self.name
             )));
         }
@@ -131,12 +132,24 @@ impl Coverage<'_> {
         let mut warnings = Vec::from_iter(
             pending.map(|(_, change)| format!("topic {name} has a pending change: {}", change.detail)),
         );
+        if let Some(change) = self.status.stored.pending.get(&(name.clone(), ChangeKind::Settings)) {
+            warnings.push(format!(
+                "the settings of {name} combine Kafka's old and new ones, so check its cleanup.policy and retention; `duramenctl stream describe {name} --as-of {}` shows the old ones",
+                when::format(change.since)
+            ));
+        }
         if self.lossy_partitions().next().is_some() {
             warnings
-                .push(format!("the copy of {name} lacks records that Kafka removed before they were copied"));
+                .push(format!("the copy of {name} lacks records that Kafka removed before they were copied, which may include deletions of keys"));
         }
         warnings
     }
+}
+
+/// Whether the mirror has stopped, or its sync point is overdue.
+pub(crate) fn is_late(status: &Status) -> bool {
+    let interval = Duration::from_millis(status.stored.registration.interval_ms.into());
+    !status.is_running() || status.stored.sync_age(status.time) > interval * INTERVALS_UNTIL_LATE
 }
 
 /// The warnings that concern every topic of a mirror.
@@ -146,9 +159,7 @@ pub(crate) fn mirror_warnings(status: &Status) -> Vec<String> {
     let mut warnings =
         Vec::from_iter(groups.map(|(what, reason)| format!("{what} is not mirrored: {reason}")));
     let age = stored.sync_age(status.time);
-    if !status.is_running()
-        || age > Duration::from_millis(stored.registration.interval_ms.into()) * INTERVALS_UNTIL_LATE
-    {
+    if is_late(status) {
         let state = if status.is_running() { "late" } else { status.state };
         let age = when::format_duration(Duration::from_secs(age.as_secs() + 1));
         warnings.push(format!("the mirror is {state}, so the records of the last {age} may be missing"));

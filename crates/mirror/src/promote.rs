@@ -12,16 +12,19 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::time::{Instant, sleep};
 
 use crate::check::records::{Comparison, Extent};
-use crate::coverage::{Coverage, mirror_warnings};
+use crate::coverage::{Coverage, is_late, mirror_warnings};
 use crate::error::retry;
 use crate::kafka::groups::{self, GroupOffsets};
 use crate::kafka::offsets::{self, Bound, Offsets};
 use crate::kafka::{Kafka, Partition};
 use crate::run::group_label;
-use crate::settings::{RETENTION_BYTES, RETENTION_MS, UNLIMITED_RETENTION};
+use crate::settings::{RETENTION_BYTES, RETENTION_MS, UNLIMITED_RETENTION, limit};
 use crate::{Config, Error, Mirror, Result, Status};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Kafka doesn't show whether a producer is running, so its topics must be idle for this many sync intervals, or twice as many once
+/// the promotion has seen a write.
+const IDLE_INTERVALS: u32 = 3;
 const CONCURRENT_TOPICS: usize = 32;
 
 #[derive(Debug)]
@@ -38,10 +41,18 @@ pub struct Promotion<'a> {
 }
 
 /// Everything that clients can still change in the source's topics.
-#[derive(Debug, PartialEq)]
+#[derive(Debug, Clone, PartialEq)]
 struct SourceState {
     ends: Offsets,
     groups: BTreeMap<String, GroupOffsets>,
+}
+
+impl SourceState {
+    fn written_since(&self, earlier: &Self) -> Option<StreamName> {
+        let (partition, _) =
+            self.ends.iter().find(|(partition, end)| earlier.ends.get(partition) != Some(end))?;
+        Some(partition.topic.clone())
+    }
 }
 
 impl<'a> Promotion<'a> {
@@ -67,7 +78,8 @@ impl<'a> Promotion<'a> {
             let coverage = Coverage { status: &status, name, copy };
             warnings.extend(coverage.defect(client).await?.into_iter().chain(coverage.warnings()));
             warnings.extend(
-                has_only_copy(&status, name).then(|| format!("topic {name} gets unlimited retention")),
+                needs_unlimited_retention(&status, name, copy)
+                    .then(|| format!("topic {name} gets unlimited retention")),
             );
         }
         let topics = copies.keys().chain(names).cloned().collect();
@@ -87,14 +99,25 @@ impl<'a> Promotion<'a> {
         let kafka = Kafka::connect(&self.config.kafka).await?;
         self.status.check_cluster(kafka.cluster_id())?;
         let mut idle = None::<(SourceState, HybridTime)>;
+        let mut written = None;
         loop {
             self.status = self.mirror.status(None).await?;
             self.check_can_be_exact()?;
             let (state, active) = retry(async || self.source_state(&kafka).await).await?;
+            if idle.as_ref().is_none_or(|(earlier, _)| *earlier != state) {
+                written = idle.and_then(|(earlier, _)| state.written_since(&earlier)).or(written);
+                idle = Some((state.clone(), self.mirror.status(None).await?.time));
+            }
+            let required = self.config.sync_interval * IDLE_INTERVALS * if written.is_some() { 2 } else { 1 };
             let reason = match (&idle, &active) {
                 (_, Some(group)) => format!("group {group:?} still has members on Kafka"),
-                (Some((earlier, _)), _) if *earlier != state => {
-                    "clients still write to the topics on Kafka".to_owned()
+                (Some((_, since)), _) if self.status.time < since.after(required) => {
+                    let cause = written.as_ref().map(|topic| format!("clients still write to {topic}, and "));
+                    format!(
+                        "{}the topics must be idle on Kafka for {}",
+                        cause.unwrap_or_default(),
+                        humantime::format_duration(required)
+                    )
                 }
                 (Some((_, since)), _) if self.status.stored.sync_point > Some(*since) => {
                     self.source = Some(state);
@@ -106,9 +129,6 @@ impl<'a> Promotion<'a> {
                     .trim_end_matches(['.', ' '])
                     .to_owned(),
             };
-            if idle.as_ref().is_none_or(|(earlier, _)| *earlier != state) {
-                idle = Some((state, self.mirror.status(None).await?.time));
-            }
             if start.elapsed() >= longest {
                 return Err(Error::rejected(
                     format!("nothing was promoted, because {reason}"),
@@ -229,7 +249,7 @@ impl<'a> Promotion<'a> {
             self.copies.iter().filter(|(name, _)| !self.status.stored.promoted.contains(*name))
         {
             self.settle_cursors(name, copy).await?;
-            if has_only_copy(&self.status, name) {
+            if needs_unlimited_retention(&self.status, name, copy) {
                 self.suspend_retention(name, copy).await?;
             }
         }
@@ -294,7 +314,13 @@ impl<'a> Promotion<'a> {
     }
 }
 
-/// Whether the copy has records that Kafka has lost. Retention must not remove them just because it was promoted.
-fn has_only_copy(status: &Status, topic: &StreamName) -> bool {
-    status.stored.pending_of(topic).any(|(kind, _)| kind.freezes() || kind == ChangeKind::Trim)
+/// Whether the copy has records that Kafka has lost, or that have aged while nobody could consume them. Retention must not remove them
+/// just because it was promoted.
+fn needs_unlimited_retention(status: &Status, topic: &StreamName, copy: &TopicCopy) -> bool {
+    let config = &copy.topic.config;
+    let retention = limit(&config.settings, RETENTION_MS).filter(|_| config.allows_deletion());
+    let age = status.stored.sync_age(status.time);
+    let has_aged = retention.is_some_and(|retention| age > Duration::from_millis(retention) / 10);
+    (has_aged && is_late(status))
+        || status.stored.pending_of(topic).any(|(kind, _)| kind.freezes() || kind == ChangeKind::Trim)
 }

@@ -20,7 +20,7 @@ use self::target::{Phase, Progress, Target};
 use self::writer::PartitionWriter;
 use crate::kafka::Partition;
 use crate::kafka::groups::GroupOffsets;
-use crate::settings::{RETENTION_MS, Settings, has_policy, limit};
+use crate::settings::{RETENTION_BYTES, RETENTION_MS, Settings, has_policy, limit};
 use crate::{Config, Error, Result};
 
 const CONCURRENT_PARTITIONS: usize = 16;
@@ -65,13 +65,13 @@ pub struct RestorePlan {
     pub is_resumed: bool,
     pub settings: Settings,
     pub groups: Vec<String>,
-    /// The restore may add to these, and may raise `retention.ms` in the settings.
+    /// The restore may add to these, and may raise the retention in the settings.
     pub warnings: Vec<String>,
     /// The mirror for which the restore becomes a pending change.
     pub mirror_of_target: Option<MirrorName>,
 }
 
-/// Records with consecutive offsets.
+/// Records with consecutive offsets. A partition's last range is empty, and maps its end.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct MappedRange {
@@ -88,8 +88,8 @@ pub struct Restore {
     target: Target,
     copy: TopicCopy,
     before_timestamp: Option<i64>,
-    /// The operator has chosen `retention.ms`.
-    keeps_retention: bool,
+    /// The operator's own settings, which the restore never raises.
+    chosen_settings: Settings,
     /// The offsets to commit, as offsets of the source.
     groups: BTreeMap<String, GroupOffsets>,
     progress: Progress,
@@ -144,6 +144,7 @@ impl Restore {
             self.target.save(&self.progress).await?;
         }
         self.fit_retention(written.values().filter_map(|written| written.oldest_timestamp).min());
+        self.fit_size_limit(written.values().map(|written| written.bytes).max().unwrap_or_default());
         let omitted: u64 = written.values().map(|written| written.omitted).sum();
         if omitted > 0 {
             self.plan.warnings.push(format!(
@@ -156,6 +157,23 @@ impl Restore {
         Ok(written.values().map(|written| written.offsets.end.since(written.offsets.start)).sum())
     }
 
+    /// A copy with a pending trim can exceed its size limit, and Kafka would then delete the oldest records at once.
+    fn fit_size_limit(&mut self, largest_partition: u64) {
+        let RestorePlan { settings, warnings, .. } = &mut self.plan;
+        let size_limit = limit(settings, RETENTION_BYTES).filter(|_| has_policy(settings, "delete"));
+        let Some(size_limit) = size_limit.filter(|size_limit| *size_limit < largest_partition) else {
+            return;
+        };
+        if self.chosen_settings.contains_key(RETENTION_BYTES) {
+            warnings
+                .push("Kafka may delete the oldest restored records, because of retention.bytes".to_owned());
+        } else {
+            let needed = largest_partition + size_limit;
+            settings.insert(RETENTION_BYTES.to_owned(), needed.to_string());
+            warnings.push(format!("retention.bytes is raised to {needed}, so that all restored records stay; set it back to {size_limit} later"));
+        }
+    }
+
     /// Kafka's retention goes by record timestamps, so it could delete the restored records at once.
     fn fit_retention(&mut self, oldest_timestamp: Option<u64>) {
         let RestorePlan { settings, warnings, .. } = &mut self.plan;
@@ -163,7 +181,7 @@ impl Restore {
         let Some((retention, oldest)) = retention.zip(oldest_timestamp) else { return };
         let age = (SystemClock::new().now().as_micros() / 1000).saturating_sub(oldest);
         let needed = age + GRACE_MS;
-        if self.keeps_retention {
+        if self.chosen_settings.contains_key(RETENTION_MS) {
             warnings.extend((age > retention).then(|| {
                 "Kafka will delete the restored records that are older than retention.ms".to_owned()
             }));

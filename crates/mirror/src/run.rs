@@ -3,7 +3,7 @@
 //! | Job | Modules |
 //! | --- | --- |
 //! | It copies the records of the assigned partitions. | `copier`, `divergence`, `positions` |
-//! | It follows the source's topics, and reaches sync points. | `cycle`, `discovery`, `cursors`, `trims` |
+//! | It follows the source's topics, and reaches sync points. | `cycle`, `discovery`, `cursors`, `trims`, `promoted` |
 //! | It sends heartbeats. | this one |
 
 mod copier;
@@ -12,6 +12,7 @@ mod cycle;
 mod discovery;
 mod divergence;
 mod positions;
+mod promoted;
 mod trims;
 
 use std::cell::RefCell;
@@ -208,7 +209,7 @@ impl Session<'_> {
                 });
             } else if status.is_running() {
                 return Err(Error::NotReady(
-                    "another process holds the mirror, or has died moments ago".to_owned(),
+                    "another process holds the mirror, or has died moments ago; `duramenctl mirror status` shows its progress".to_owned(),
                 ));
             }
         }

@@ -13,6 +13,7 @@ pub(crate) const RETENTION_BYTES: &str = "retention.bytes";
 pub(crate) const DELETE_RETENTION_MS: &str = "delete.retention.ms";
 pub(crate) const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
 pub(crate) const TIMESTAMP_TYPE: &str = "message.timestamp.type";
+const MAX_COMPACTION_LAG_MS: &str = "max.compaction.lag.ms";
 const MIN_COMPACTION_LAG_MS: &str = "min.compaction.lag.ms";
 pub(crate) const UNLIMITED_RETENTION: &str = "-1";
 /// The `retention.bytes` of a topic that a restore is writing. It removes nothing, and tells a mirror that the settings are temporary.
@@ -22,7 +23,7 @@ pub(crate) const RESTORING_MARK: &str = "9000000000000000053";
 const ALWAYS_COPIED: [&str; 11] = [
     CLEANUP_POLICY,
     DELETE_RETENTION_MS,
-    "max.compaction.lag.ms",
+    MAX_COMPACTION_LAG_MS,
     MAX_MESSAGE_BYTES,
     "min.cleanable.dirty.ratio",
     MIN_COMPACTION_LAG_MS,
@@ -70,10 +71,17 @@ pub(crate) fn substitutes(ours: &Settings, theirs: &Settings) -> Settings {
     let starts_compaction = has_policy(theirs, "compact") && !has_policy(ours, "compact");
     if starts_compaction {
         keep(CLEANUP_POLICY, "delete");
-    } else if has_policy(theirs, "compact")
-        && limit(theirs, MIN_COMPACTION_LAG_MS) < limit(ours, MIN_COMPACTION_LAG_MS)
-    {
-        keep(MIN_COMPACTION_LAG_MS, &ours[MIN_COMPACTION_LAG_MS]);
+    } else if has_policy(theirs, "compact") {
+        // Each setting has a lower bound in the copy. A maximum below the minimum would be invalid.
+        for (name, bound) in [
+            (DELETE_RETENTION_MS, DELETE_RETENTION_MS),
+            (MIN_COMPACTION_LAG_MS, MIN_COMPACTION_LAG_MS),
+            (MAX_COMPACTION_LAG_MS, MIN_COMPACTION_LAG_MS),
+        ] {
+            if limit(theirs, name) < limit(ours, bound) {
+                keep(name, &ours[bound]);
+            }
+        }
     }
     if starts_compaction || has_policy(theirs, "delete") {
         for name in [RETENTION_MS, RETENTION_BYTES] {

@@ -65,7 +65,7 @@ pub enum MirrorCommand {
     },
     /// Make mirrored topics writable, and stop copying them.
     ///
-    /// It waits until the topics' producers and consumers have left Kafka, and the copy is exact.
+    /// It waits until the topics have been idle on Kafka for three sync intervals, and the copy is exact.
     #[command(after_help = examples![
         "duramenctl mirror promote prod.toml orders payments",
         "# Kafka is lost",

@@ -2,7 +2,8 @@
 
 use std::cell::{Cell, RefCell};
 use std::fs::File;
-use std::io::{self, BufWriter, Write};
+use std::io::{self, BufWriter, Read as _, Write};
+use std::path::Path;
 
 use duramen_client::when;
 use duramen_mirror::{Config, Error, MappedRange, Restore, RestoreOptions, RestorePlan};
@@ -63,6 +64,20 @@ pub async fn run(args: &MirrorRestoreArgs, to: &Connection) -> Result {
     ))
 }
 
+const MAP_HEADER: &str = "partition,source_offset,target_offset,records";
+
+/// A repeated command replaces its earlier map, but no other file.
+fn create_map(path: &Path) -> io::Result<File> {
+    let mut start = Vec::new();
+    if path.is_file() {
+        File::open(path)?.take(MAP_HEADER.len() as u64).read_to_end(&mut start)?;
+    }
+    if !MAP_HEADER.as_bytes().starts_with(&start) {
+        return Err(io::Error::other("it exists, and is not a map"));
+    }
+    File::create(path)
+}
+
 async fn write(restore: &mut Restore, args: &MirrorRestoreArgs, to: &Connection) -> Result<u64> {
     let unwritable = |error: io::Error| {
         Error::rejected(
@@ -71,12 +86,10 @@ async fn write(restore: &mut Restore, args: &MirrorRestoreArgs, to: &Connection)
         )
     };
     let mut map: Box<dyn Write> = match &args.map {
-        Some(path) => Box::new(BufWriter::new(File::create(path).map_err(unwritable)?)),
+        Some(path) => Box::new(BufWriter::new(create_map(path).map_err(unwritable)?)),
         None => Box::new(io::sink()),
     };
-    writeln!(map, "partition,source_offset,target_offset,records")
-        .and_then(|()| map.flush())
-        .map_err(unwritable)?;
+    writeln!(map, "{MAP_HEADER}").and_then(|()| map.flush()).map_err(unwritable)?;
     let map = RefCell::new(map);
     let progress = Progress::new("restored", "records at most", to.as_json);
     let done = Cell::new(0);

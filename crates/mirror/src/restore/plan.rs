@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use duramen_client::{Client, ErrorCode, ReadOptions, when};
 use duramen_types::kafka::{CommittedOffset, TopicConfig};
-use duramen_types::mirror::{CursorCopy, TopicCopy};
-use duramen_types::{Offset, ReadView, StreamName, counted};
+use duramen_types::mirror::{CursorCopy, MirrorName, TopicCopy};
+use duramen_types::{HybridTime, Offset, ReadView, StreamName, counted};
 use uuid::Uuid;
 
-use super::target::{Phase, Progress, Target};
+use super::target::{PROGRESS_GROUP_PREFIX, Phase, Progress, Target};
 use super::{Restore, RestoreOptions, RestorePlan};
 use crate::coverage::{Coverage, mirror_warnings};
 use crate::error::retry;
@@ -37,7 +37,6 @@ pub(super) async fn prepare(
             "name a whole topic, or use --as",
         ));
     }
-    let now = client.describe_mirrors(None).await?.time;
     let target = Target { kafka: Kafka::connect(&config.kafka).await?, name };
     let id = target.find().await?;
     let request = describe_request(client, source, options);
@@ -52,10 +51,14 @@ pub(super) async fn prepare(
     // An interrupted restore has replaced the topic's own settings.
     let earlier_settings = interrupted.as_ref().map(|progress| progress.settings.clone());
     interrupted.take_if(|other| other.request != request);
-    let is_first_attempt = earlier_settings.is_none();
     let is_resumed = interrupted.is_some();
-    let as_of = options.as_of.as_ref().map_or(now, |(time, _)| *time);
-    let progress = interrupted.unwrap_or_else(|| Progress { request, as_of, ..Progress::default() });
+    let mut warnings = Vec::new();
+    let as_of = match &options.as_of {
+        Some((time, _)) => *time,
+        None => default_time(client, source, &mut warnings).await?,
+    };
+    let mut progress = interrupted.unwrap_or_else(|| Progress { request, as_of, ..Progress::default() });
+    progress.skips_groups |= options.skips_groups;
 
     let missing = || {
         Error::rejected(
@@ -85,7 +88,7 @@ pub(super) async fn prepare(
         is_resumed,
         settings: earlier_settings.unwrap_or_default(),
         groups: Vec::new(),
-        warnings: Vec::new(),
+        warnings,
         mirror_of_target: None,
     };
     let restore = Restore {
@@ -93,7 +96,7 @@ pub(super) async fn prepare(
         target,
         copy,
         before_timestamp: options.before_timestamp,
-        keeps_retention: options.settings.contains_key(RETENTION_MS),
+        chosen_settings: options.settings.clone(),
         groups: BTreeMap::new(),
         progress,
         plan,
@@ -105,12 +108,46 @@ pub(super) async fn prepare(
         Some(_) => planner.use_existing_topic().await?,
         None => planner.use_new_topic().await?,
     }
-    planner.check_target_is_copied(id.filter(|_| is_first_attempt)).await?;
+    planner.check_target_is_copied(id.filter(|_| !is_resumed)).await?;
     planner.choose_settings()?;
     retry(async || planner.choose_groups().await).await?;
+    retry(async || planner.check_other_groups().await).await?;
     let restore = planner.restore;
     restore.target.create(&restore.plan, true).await?;
     Ok(restore)
+}
+
+/// The present, or the time at which a compacted copy was frozen. Later passes remove tombstones that no group on Kafka could read.
+async fn default_time(
+    client: &Client,
+    source: &StreamName,
+    warnings: &mut Vec<String>,
+) -> Result<HybridTime> {
+    let now = client.describe_mirrors(None).await?.time;
+    let copy = client.topic_copy(source, None).await?.filter(|copy| copy.topic.config.is_compacted());
+    let Some((name, copy)) = copy.and_then(with_mirror) else { return Ok(now) };
+    let status = Mirror::new(client, &name).status(None).await?;
+    let Some((_, freeze)) = status.stored.pending_of(source).find(|(kind, _)| kind.freezes()) else {
+        return Ok(now);
+    };
+    let then = match client.topic_copy(source, Some(freeze.since)).await {
+        Err(error) if error.code() == ErrorCode::NotCovered => None,
+        then => then?,
+    };
+    let offsets =
+        |copy: &TopicCopy| Vec::from_iter(copy.partitions.values().map(|stored| stored.offsets.clone()));
+    if freeze.since > status.history_start && then.is_some_and(|then| offsets(&then) == offsets(&copy)) {
+        return Ok(freeze.since);
+    }
+    warnings.push(
+        "compaction has continued since the copy was frozen, so lagging groups may miss deletions of keys"
+            .to_owned(),
+    );
+    Ok(now)
+}
+
+fn with_mirror(copy: TopicCopy) -> Option<(MirrorName, TopicCopy)> {
+    Some((copy.topic.config.mirror()?.parse().ok()?, copy))
 }
 
 fn describe_request(client: &Client, source: &StreamName, options: &RestoreOptions) -> String {
@@ -143,7 +180,7 @@ impl Planner<'_> {
             plan.warnings.push("a schema registry reuses the ids of the schemas that are not restored, and Redpanda's ignores records whose offsets have changed".to_owned());
         }
         let Some(name) = copy.topic.config.mirror().and_then(|name| name.parse().ok()) else {
-            return Ok(());
+            return self.check_ordinary_source().await;
         };
         copy.partitions
             .values_mut()
@@ -163,21 +200,37 @@ impl Planner<'_> {
         })
     }
 
+    /// A stream may have kept the mirror from copying Kafka's topic of the same name.
+    async fn check_ordinary_source(&mut self) -> Result {
+        let Restore { client, plan, .. } = &self.restore;
+        let Ok(name) = self.config.name() else { return Ok(()) };
+        let status = Mirror::new(client, name).find(None).await?;
+        if status.is_none_or(|status| status.stored.promoted.contains(&plan.source)) {
+            return Ok(());
+        }
+        let what =
+            format!("{} is an ordinary stream, and not a copy that mirror {name} has made", plan.source);
+        self.require_force(what, "choose another time with --as-of, or add --force")
+    }
+
     /// A restore without records is usually a mistake.
     async fn check_records(&mut self) -> Result {
-        let Restore { client, plan, .. } = &mut self.restore;
+        let Restore { client, copy, plan, .. } = &mut self.restore;
         if plan.offsets == 0 {
             plan.warnings
                 .push("the topic is empty at that time; an earlier --as-of may find its records".to_owned());
             return Ok(());
         }
         let Some(before) = self.options.before_timestamp else { return Ok(()) };
+        if copy.topic.config.is_or_was_compacted() {
+            plan.warnings.push("a key that was overwritten after --before-timestamp is missing if Kafka had compacted it before it was copied, or if the archive has expired it".to_owned());
+        }
         for index in 0..plan.partitions {
             let options =
                 ReadOptions { as_of: Some(plan.as_of), limit_records: Some(1), ..ReadOptions::default() };
             let first = client
                 .reader(&plan.source.partition(index), options)
-                .with_view(ReadView::Compacted)
+                .with_view(ReadView::Uncompacted)
                 .next()
                 .await?;
             if first.is_some_and(|first| first.record.timestamp < before) {
@@ -192,31 +245,32 @@ impl Planner<'_> {
         )
     }
 
-    /// If the target is itself mirrored, a truncation must not delete the only copy of a record. `truncated` is the id of its topic.
-    async fn check_target_is_copied(&mut self, truncated: Option<Uuid>) -> Result {
-        let Restore { client, target, plan, .. } = &mut self.restore;
+    /// Notes the target's mirror, and returns its copy unless that is frozen.
+    async fn find_copy_of_target(&mut self) -> Result<Option<TopicCopy>> {
+        let Restore { client, plan, .. } = &mut self.restore;
         let copy = match client.topic_copy(&plan.topic, None).await {
             // A token may cover only the source's name.
             Err(error) if error.code() == ErrorCode::PermissionDenied => None,
             copy => copy?,
         };
-        let Some(copy) = copy else { return Ok(()) };
-        let Some(name) = copy.topic.config.mirror().and_then(|name| name.parse().ok()) else { return Ok(()) };
+        let Some((name, copy)) = copy.and_then(with_mirror) else { return Ok(None) };
         let status = Mirror::new(client, &name).status(None).await?;
         if status.check_cluster(&plan.cluster_id).is_err() {
-            return Ok(());
+            return Ok(None);
         }
         plan.mirror_of_target = Some(name);
+        Ok(status.stored.freeze_of(&plan.topic).is_none().then_some(copy))
+    }
+
+    /// A truncation must not delete the only copy of a record. `truncated` is the id of its topic.
+    async fn check_target_is_copied(&mut self, truncated: Option<Uuid>) -> Result {
+        let copy = self.find_copy_of_target().await?;
         let Some(id) = truncated else { return Ok(()) };
-        let is_followed = is_same_id(id, settings::source_id(&copy.topic.config))
-            && status.stored.freeze_of(&plan.topic).is_none();
+        let copy = copy.filter(|copy| is_same_id(id, settings::source_id(&copy.topic.config)));
+        let copied = copy.map(|copy| copy.partitions).unwrap_or_default();
         let mut uncopied = 0_u64;
-        for (partition, offsets) in target.bounds().await? {
-            let tail = copy
-                .partitions
-                .get(&partition.index)
-                .filter(|_| is_followed)
-                .map(|stored| stored.offsets.end);
+        for (partition, offsets) in self.restore.target.bounds().await? {
+            let tail = copied.get(&partition.index).map(|stored| stored.offsets.end);
             uncopied =
                 uncopied.saturating_add(offsets.end.since(offsets.start.max(tail.unwrap_or_default())));
         }
@@ -255,12 +309,19 @@ impl Planner<'_> {
             || (plan.is_resumed && !bounds.keys().eq(progress.bases.keys()))
         {
             let what = format!(
-                "topic {} has {} on Kafka, but the restored one has {}",
+                "topic {} has {} in {} on Kafka, but the restored one has {}",
                 plan.topic,
+                counted(
+                    bounds.values().map(|offsets| offsets.end.since(offsets.start)).sum::<u64>(),
+                    "offset"
+                ),
                 counted(bounds.len(), "partition"),
-                plan.partitions
+                counted(u64::from(plan.partitions), "partition")
             );
-            return Err(Error::rejected(what, "delete it on Kafka, or restore under another name with --as"));
+            return Err(Error::rejected(
+                what,
+                "restore under another name with --as, or let the mirror copy those records (`mirror accept` and `mirror check`), delete the topic on Kafka, and restore with --as-of",
+            ));
         }
         let factor =
             target.retry(async |metadata| Ok(metadata.topic(&plan.topic)?.replication_factor)).await?;
@@ -280,6 +341,9 @@ impl Planner<'_> {
                 what,
                 "restore under another name with --as, or delete those records with --truncate",
             ));
+        }
+        if plan.truncated_offsets > 0 {
+            target.check_may_delete().await?;
         }
         progress.bases = bounds.into_iter().map(|(partition, offsets)| (partition, offsets.end)).collect();
         if plan.settings.is_empty() {
@@ -316,7 +380,7 @@ impl Planner<'_> {
 
     async fn choose_groups(&mut self) -> Result {
         let Restore { target, copy, plan, progress, groups: restored, .. } = &mut self.restore;
-        let is_restored = |name: &str| self.config.includes_group(name) && !self.options.skips_groups;
+        let is_restored = |name: &str| self.config.includes_group(name) && !progress.skips_groups;
         *restored = BTreeMap::<_, GroupOffsets>::new();
         for (index, partition) in &copy.partitions {
             for (name, cursor) in partition.cursors.iter().filter(|(name, _)| is_restored(name.as_str())) {
@@ -343,10 +407,47 @@ impl Planner<'_> {
             if group.has_members().await? {
                 let what =
                     format!("group {:?} has members on Kafka, so its offsets can't be restored", group.name);
-                return Err(Error::rejected(what, "stop its consumers, or add --no-groups"));
+                return Err(Error::rejected(what, "stop its consumers, or use --as with --no-groups"));
             }
         }
         plan.groups = restored.keys().cloned().collect();
+        let overtaken = copy.partitions.values().find_map(|partition| {
+            partition.cursors.iter().find(|(name, cursor)| {
+                is_restored(name.as_str()) && cursor.committed.offset < partition.offsets.start
+            })
+        });
+        plan.warnings.extend(overtaken.map(|(name, _)| {
+            format!(
+                "records were removed before group {name} had read them; an earlier --as-of may find them"
+            )
+        }));
         Ok(())
+    }
+
+    /// A truncation puts the offsets that are not restored out of range, and most consumers then skip to the end.
+    async fn check_other_groups(&mut self) -> Result {
+        let Restore { target, plan, progress, groups: restored, .. } = &self.restore;
+        if progress.phase != Phase::Records || progress.bases.values().all(|base| *base == Offset::ZERO) {
+            return Ok(());
+        }
+        let mut listed = groups::list(&target.kafka, &target.kafka.metadata(Some(&[])).await?).await?;
+        listed.retain(|group| {
+            !restored.contains_key(&group.name) && !group.name.starts_with(PROGRESS_GROUP_PREFIX)
+        });
+        let is_lost = |(partition, committed): (&Partition, &CommittedOffset)| {
+            progress.bases.get(partition).is_some_and(|base| committed.offset < *base)
+        };
+        let mut lost = None;
+        for (group, offsets) in listed.iter().zip(groups::offsets_of(&listed).await) {
+            if offsets?.iter().any(is_lost) {
+                lost = Some(group.name.clone());
+            }
+        }
+        let Some(name) = lost else { return Ok(()) };
+        let what = format!(
+            "group {name:?} is not restored, so its offsets in {} will be out of range, and it may skip records",
+            plan.topic
+        );
+        self.require_force(what, "omit --no-groups and the file's group filters, or add --force")
     }
 }

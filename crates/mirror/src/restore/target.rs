@@ -55,6 +55,7 @@ pub(super) struct Progress {
     pub(super) producer_id: u64,
     pub(super) producer_epoch: u16,
     pub(super) settings: Settings,
+    pub(super) skips_groups: bool,
     pub(super) phase: Phase,
     #[serde(skip)]
     pub(super) bases: Offsets,
@@ -181,6 +182,22 @@ impl Target {
     pub(super) async fn configure(&self, settings: &Settings) -> Result {
         self.retry(async |metadata| {
             topics::configure(&self.kafka, &metadata.origin, &self.name, settings, false).await
+        })
+        .await
+    }
+
+    /// Deletes nothing. Without the permission, a truncation would fail only after it has appended every record.
+    pub(super) async fn check_may_delete(&self) -> Result {
+        let partition = Partition::new(&self.name, 0);
+        self.retry(async |metadata| {
+            let leader = metadata.leader(&partition)?;
+            match topics::delete_records(&self.kafka, &leader.address, &partition, Offset::ZERO).await {
+                Err(error) if error.is_denied() => {
+                    Err(Error::rejected(error.to_string(), "grant the permission Delete on the topic"))
+                }
+                Err(error) if error.is_transient() => Err(error),
+                _ => Ok(()),
+            }
         })
         .await
     }

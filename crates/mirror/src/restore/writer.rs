@@ -32,6 +32,8 @@ pub(super) struct Written {
     /// The translated offsets of the cursors that precede a restored record.
     cursors: BTreeMap<Offset, Offset>,
     pub(super) oldest_timestamp: Option<u64>,
+    /// About their size before compression.
+    pub(super) bytes: u64,
     /// The records that are older than `--before-timestamp`, but follow one that isn't.
     pub(super) omitted: u64,
 }
@@ -70,10 +72,11 @@ impl<'a> PartitionWriter<'a> {
     ) -> Self {
         let base = restore.progress.bases[partition];
         let options = ReadOptions { as_of: Some(restore.plan.as_of), ..ReadOptions::default() };
-        let source = restore
-            .client
-            .reader(&restore.plan.source.partition(partition.index), options)
-            .with_view(ReadView::Compacted);
+        // Records behind the cut-off may have overwritten the values that it must keep.
+        let view =
+            if restore.before_timestamp.is_some() { ReadView::Uncompacted } else { ReadView::Compacted };
+        let source =
+            restore.client.reader(&restore.plan.source.partition(partition.index), options).with_view(view);
         // Compression can enlarge a batch.
         let limits = [MAX_MESSAGE_BYTES, "segment.bytes"]
             .map(|name| limit(&restore.plan.settings, name).map(|bytes| bytes / 2));
@@ -105,6 +108,9 @@ impl<'a> PartitionWriter<'a> {
             };
             self.pass(count)?;
         }
+        let partition = self.partition.index;
+        let end = self.restore.copy.partitions[&partition].offsets.end;
+        (self.report)(MappedRange { partition, source: end..end, target: self.written.offsets.end })?;
         Ok(self.written)
     }
 
@@ -126,6 +132,7 @@ impl<'a> PartitionWriter<'a> {
                 let timestamps = [self.written.oldest_timestamp, read.record.timestamp.try_into().ok()];
                 self.written.oldest_timestamp = timestamps.into_iter().flatten().min();
                 self.queued_bytes += weight(&read);
+                self.written.bytes += weight(&read) as u64;
                 self.queue.push_back((read, batch.batch().compression()));
             }
         }

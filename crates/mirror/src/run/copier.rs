@@ -313,6 +313,9 @@ impl Lane<'_> {
         if start == position.tail {
             return Ok((position, None));
         }
+        if self.session.config.accepts_changes_of(partition.topic.as_str()) {
+            self.session.positions.accepted_losses.update(|count| count + 1);
+        }
         // The loss is stored before its gap, so that a crash can't hide it.
         if position.tail > Offset::ZERO || !position.is_initial {
             let offsets = position.tail..start;

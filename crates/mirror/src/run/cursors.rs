@@ -14,6 +14,8 @@ use crate::{Config, Result};
 
 /// How long a cursor stays after the source has lost it, which may have been an accident.
 const MISSING_CURSOR_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
+/// In each partition. Short-lived groups would otherwise use up the stream's cursors.
+const MAX_MISSING_CURSORS: usize = 1000;
 
 type Topics = BTreeMap<StreamName, TopicCopy>;
 
@@ -43,6 +45,23 @@ impl SourceGroups {
         };
         let mut found = Self::default();
         let mut listed = groups::list(kafka, metadata).await?;
+        let known = Vec::from_iter(listed.iter().map(|group| group.name.as_str()).chain(names(true)));
+        for pattern in config.unused_group_patterns(&known) {
+            found.skip(
+                &pattern,
+                "Kafka lists no such group; an item of `groups` has only the wildcards * and ?",
+            );
+        }
+        // A release can't be undone, so a mistake in `groups` must not cause one.
+        for name in names(true)
+            .into_iter()
+            .filter(|name| !config.includes_group(name) && !config.excludes_group(name))
+        {
+            found.skip(
+                name,
+                "it has copied offsets, but `groups` doesn't match it; correct that, or use exclude_groups",
+            );
+        }
         listed.retain(|group| config.includes_group(&group.name));
 
         // The list silently omits a group whose permission was withdrawn, or whose coordinator is moving.
@@ -72,7 +91,7 @@ impl SourceGroups {
             match CursorName::parse(name) {
                 _ if offsets.is_empty() => {}
                 Ok(_) if local.contains(name.as_str()) => {
-                    found.skip(name, "Duramen has a local group or cursor of this name; delete that one, or use exclude_groups")
+                    found.skip(name, "Duramen has a local group or cursor of this name; remove it with `duramenctl group delete` or `cursor delete`, or use exclude_groups")
                 }
                 Ok(name) => _ = found.offsets.insert(name, offsets),
                 Err(error) => found.skip(name, error),
@@ -97,7 +116,7 @@ pub(super) struct CursorPlanner {
 }
 
 impl CursorPlanner {
-    /// The updates for the partitions that have a watermark.
+    /// The deletions and the other updates for the partitions that have a watermark. The deletions make room, so store them first.
     pub(super) fn plan(
         &mut self,
         config: &Config,
@@ -105,7 +124,7 @@ impl CursorPlanner {
         topics: &Topics,
         watermarks: &Offsets,
         now: HybridTime,
-    ) -> Vec<PartitionSync> {
+    ) -> [Vec<PartitionSync>; 2] {
         let mut by_partition = BTreeMap::<_, BTreeMap<_, _>>::new();
         for (name, offsets) in &groups.offsets {
             for (partition, committed) in offsets {
@@ -113,7 +132,7 @@ impl CursorPlanner {
             }
         }
         let missing_before = std::mem::take(&mut self.missing_since);
-        let mut updates = Vec::new();
+        let mut updates = [Vec::new(), Vec::new()];
         for (partition, end) in watermarks {
             let Some(stored) =
                 topics.get(&partition.topic).and_then(|copy| copy.partitions.get(&partition.index))
@@ -132,30 +151,35 @@ impl CursorPlanner {
                     cursors.insert(name.clone(), CursorUpdate::Set(wanted));
                 }
             }
+            let mut missing = Vec::new();
             for (name, _) in stored
                 .cursors
                 .iter()
                 .filter(|(name, cursor)| cursor.is_mirrored && !source.contains_key(name))
             {
-                if !config.includes_group(name.as_str()) {
+                if config.excludes_group(name.as_str()) {
                     cursors.insert(name.clone(), CursorUpdate::Release);
                 } else if !groups.skipped.contains_key(&group_label(name.as_str())) {
                     let key = (partition.clone(), name.clone());
                     let since = missing_before.get(&key).copied().unwrap_or(now);
                     self.missing_since.insert(key, since);
-                    cursors.extend(
-                        (now.since(since) >= MISSING_CURSOR_RETENTION)
-                            .then(|| (name.clone(), CursorUpdate::Delete)),
-                    );
+                    missing.push((since, name));
                 }
             }
-            if !cursors.is_empty() {
-                updates.push(PartitionSync {
-                    stream: partition.stream(),
-                    id: stored.id,
-                    trim: Offset::ZERO,
-                    cursors,
-                });
+            missing.sort_unstable();
+            let expired = missing.partition_point(|(since, _)| now.since(*since) >= MISSING_CURSOR_RETENTION);
+            missing.truncate(expired.max(missing.len().saturating_sub(MAX_MISSING_CURSORS)));
+            let deletions =
+                missing.into_iter().map(|(_, name)| (name.clone(), CursorUpdate::Delete)).collect();
+            for (list, cursors) in updates.iter_mut().zip([deletions, cursors]) {
+                if !cursors.is_empty() {
+                    list.push(PartitionSync {
+                        stream: partition.stream(),
+                        id: stored.id,
+                        trim: Offset::ZERO,
+                        cursors,
+                    });
+                }
             }
         }
         updates
@@ -194,13 +218,15 @@ mod tests {
         groups.skip("denied", "no permission");
         let mut planner = CursorPlanner::default();
         let mut plan = |days: u32| {
-            planner.plan(
-                &Config::default(),
-                &groups,
-                &topics,
-                &watermarks,
-                start.after(Duration::from_secs(86_400) * days),
-            )
+            planner
+                .plan(
+                    &Config::default(),
+                    &groups,
+                    &topics,
+                    &watermarks,
+                    start.after(Duration::from_secs(86_400) * days),
+                )
+                .concat()
         };
         assert_eq!([plan(10), plan(16)], [[], []]);
         assert_eq!(plan(17)[0].cursors, [("gone".parse().unwrap(), CursorUpdate::Delete)].into());

@@ -31,9 +31,13 @@ const MAX_SKIPPED: usize = 1000;
 struct Cycle {
     time: HybridTime,
     starts: Offsets,
+    /// The topics that start earlier than their copies, as skipped items.
+    untrimmed: BTreeMap<String, String>,
     groups: SourceGroups,
     watermarks: Offsets,
     watermarks_read: Instant,
+    /// Their number before the watermarks were read.
+    accepted_losses: u64,
     /// The copies that the offsets refer to.
     topics: BTreeMap<StreamName, TopicId>,
 }
@@ -130,6 +134,10 @@ impl<'a> Cycles<'a> {
         if !cycle.is_valid_in(&self.view) {
             return Err(Error::NotReady("the topics have changed".to_owned()));
         }
+        // Kafka Streams purges a record once it has written its output, which may be beyond this cycle's watermarks.
+        if cycle.accepted_losses != positions.accepted_losses.get() {
+            return Err(Error::NotReady("records were purged before they were copied".to_owned()));
+        }
         if let Some(delay) = positions.delay(&cycle.watermarks, cycle.watermarks_read) {
             return Ok(Progress::Waiting(delay));
         }
@@ -186,6 +194,7 @@ impl<'a> Cycles<'a> {
         let read = async {
             let starts = self.list(Bound::Start).await?;
             Ok::<_, Error>((
+                trims::find_undone(self.session, &self.view, &starts),
                 starts,
                 SourceGroups::read(kafka, config, &self.view.metadata, &self.view.topics).await?,
             ))
@@ -194,11 +203,21 @@ impl<'a> Cycles<'a> {
         let read = read.await;
         self.refresh().await?;
         self.view.obstacle.clone().map_or(Ok(()), Err)?;
-        let (starts, groups) = read?;
+        let (untrimmed, starts, groups) = read?;
+        let accepted_losses = self.session.positions.accepted_losses.get();
         let watermarks = self.list(Bound::HighWatermark).await?;
         let mut topics = ids_of(&self.view);
         topics.extend(known);
-        Ok(Cycle { time, starts, groups, watermarks, watermarks_read: Instant::now(), topics })
+        Ok(Cycle {
+            time,
+            starts,
+            untrimmed,
+            groups,
+            watermarks,
+            watermarks_read: Instant::now(),
+            accepted_losses,
+            topics,
+        })
     }
 
     async fn list(&self, bound: Bound) -> Result<Offsets> {
@@ -208,13 +227,21 @@ impl<'a> Cycles<'a> {
 
     async fn finish(&mut self, cycle: Cycle) -> Result<MirrorStatus> {
         let Session { config, mirror, positions, .. } = self.session;
-        let cursors =
-            self.cursors.plan(config, &cycle.groups, &self.view.topics, &cycle.watermarks, cycle.time);
-        mirror.sync(cursors).await?;
+        for updates in
+            self.cursors.plan(config, &cycle.groups, &self.view.topics, &cycle.watermarks, cycle.time)
+        {
+            mirror.sync(updates).await?;
+        }
         mirror.sync(trims::plan(self.session, &self.view, &cycle.starts, &cycle.watermarks).await?).await?;
 
         let skipped = BTreeMap::from_iter(
-            self.view.skipped.clone().into_iter().chain(cycle.groups.skipped).take(MAX_SKIPPED),
+            self.view
+                .skipped
+                .clone()
+                .into_iter()
+                .chain(cycle.untrimmed)
+                .chain(cycle.groups.skipped)
+                .take(MAX_SKIPPED),
         );
         if skipped != self.view.status.skipped {
             for (what, reason) in

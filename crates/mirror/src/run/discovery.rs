@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use super::Session;
 use super::positions::{Position, TopicFacts, Validation};
+use super::promoted::PromotedTopics;
 use crate::kafka::{Metadata, Partition, SourceTopic, is_same_id, topics};
 use crate::settings::{self, DELETE_RETENTION_MS, Settings};
 use crate::stored::pending_change;
@@ -52,6 +53,7 @@ pub(super) struct Discovery<'a> {
     unsupported: RefCell<BTreeSet<(String, String)>>,
     reported: BTreeSet<(StreamName, ChangeKind)>,
     has_defined: Cell<bool>,
+    promoted: PromotedTopics,
 }
 
 impl<'a> Discovery<'a> {
@@ -62,6 +64,7 @@ impl<'a> Discovery<'a> {
             unsupported: RefCell::default(),
             reported: BTreeSet::new(),
             has_defined: Cell::default(),
+            promoted: PromotedTopics::default(),
         }
     }
 
@@ -98,6 +101,7 @@ impl<'a> Discovery<'a> {
         if self.has_defined.take() {
             view.topics = mirror.topics(None).await?;
         }
+        view.skipped = self.promoted.find_written(self.session, &view, &tails).await;
         for pattern in config.unused_patterns(&Vec::from_iter(names.iter().map(StreamName::as_str))) {
             view.skipped.insert(
                 format!("topic {pattern:.300}"),

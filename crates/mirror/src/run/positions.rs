@@ -74,6 +74,8 @@ pub(super) struct Positions {
     pub(super) needs_refresh: Cell<bool>,
     /// No shard has rejected the generation since it was last claimed.
     pub(super) is_claimed: Cell<bool>,
+    /// The number of losses that no operator will see, because of `auto_accept`.
+    pub(super) accepted_losses: Cell<u64>,
     pub(super) copied_bytes: Cell<u64>,
 }
 

@@ -73,6 +73,17 @@ pub(super) async fn plan(
     Ok(trims)
 }
 
+/// The topics that start earlier than their copies, as after an untrim on a Duramen source. `starts` must be newer than `view`.
+pub(super) fn find_undone(session: &Session<'_>, view: &View, starts: &Offsets) -> BTreeMap<String, String> {
+    const REASON: &str = "Kafka has records before the start of its copy; to copy it again, exclude it, accept that, and include it again";
+    let undone = starts.iter().filter(|(Partition { topic, index }, start)| {
+        let stored = view.topics.get(topic).and_then(|copy| copy.partitions.get(index));
+        stored.is_some_and(|stored| **start < stored.offsets.start)
+            && !session.config.accepts_changes_of(topic.as_str())
+    });
+    undone.map(|(partition, _)| (format!("topic {}", partition.topic), REASON.to_owned())).collect()
+}
+
 async fn decide(
     session: &Session<'_>,
     view: &View,

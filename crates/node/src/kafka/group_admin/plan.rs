@@ -11,7 +11,7 @@ use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 
 use super::positions::{JUST_BEFORE, Position, Positions, partitions_before};
 use super::{CheckTopics, GroupReset, OffsetChange, ResetRequest, ResetTarget, unknown_group};
-use crate::errors::restoring;
+use crate::errors::{mirrored, restoring};
 use crate::kafka::offsets::{ResetOffset, topic_of};
 use crate::positions::shared_end;
 use crate::read::Reads;
@@ -91,6 +91,12 @@ impl Planner<'_> {
             let positions = live.of_group(id, &[name.clone()].into())?;
             if let Some(index) = request.partitions.last().filter(|last| **last as usize >= positions.len()) {
                 return Err(invalid(format!("topic {name} has no partition {index}")));
+            }
+            // Only the partitions with a mirrored cursor would reject their commits.
+            for Position { partition, found, .. } in &positions {
+                if found.state.get().mirrors().owns_cursor(found.id, &id.name) {
+                    return Err(mirrored(&partition.stream));
+                }
             }
             let choices = self.choose(&positions, request.to, &earlier).await?;
             let mut warnings = BTreeMap::<_, u64>::new();
