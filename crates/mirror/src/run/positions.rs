@@ -170,7 +170,7 @@ impl Positions {
         let position = &all[partition];
         let reason = match (&position.error, position.confirmed) {
             (Some(error), _) => format!("{partition} is stalled at offset {}: {error}", position.tail),
-            (_, Some((_, stable))) if lag > 0 && stable <= position.tail => {
+            (_, Some((time, stable))) if time >= read && lag > 0 && stable <= position.tail => {
                 format!("{partition} has an open transaction at offset {stable}")
             }
             _ if lag == 0 => format!("{partition} is being compared with Kafka"),
