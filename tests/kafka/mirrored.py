@@ -1,6 +1,7 @@
 """A mirror's configuration file and its process."""
 
 import json
+import subprocess
 from datetime import UTC, datetime
 
 from node import BINARIES, CLIENT_PORT
@@ -30,10 +31,11 @@ class Mirror:
         self.process.terminate()
         self.process.wait(DEADLINE_SECONDS)
 
-    def spawn(self, command, *arguments):
+    def spawn(self, command, *arguments, stdout=None):
         endpoints = ",".join(f"http://{node.host}:{CLIENT_PORT}" for node in self.nodes)
         with self.log.open("a") as log:
-            return start(self.log, BINARIES / "duramenctl", "mirror", "--endpoint", endpoints, command, self.file, *arguments, stdout=log)
+            program = [BINARIES / "duramenctl", "mirror", "--endpoint", endpoints]
+            return start(self.log, *program, command, self.file, *arguments, stdout=stdout or log)
 
     def ctl(self, command, *arguments):
         return self.node.ctl_json("mirror", command, self.file, *arguments)[-1]
@@ -57,7 +59,10 @@ class Mirror:
         return [change["kind"] for change in self.status()["pending"]]
 
     def differences(self):
-        try:
-            return self.ctl("check", "--full")["differences"]
-        except CommandError as error:
-            return json.loads(str(error).removeprefix("exit code 1: "))["differences"]
+        """The comparison after a long test outlasts the deadline of other commands."""
+        process = self.spawn("check", "--full", "--json", stdout=subprocess.PIPE)
+        report, _ = process.communicate(timeout=10 * DEADLINE_SECONDS)
+        assert report, self.log.read_text()[-3000:]
+        differences = json.loads(report)["differences"]
+        assert process.returncode == bool(differences)
+        return differences
