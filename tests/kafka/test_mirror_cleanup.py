@@ -73,6 +73,7 @@ def test_frozen_copy_is_restored_with_its_unread_tombstone(kafka, node, mirror, 
         kafka.client.delete(topic)
         wait_until_equal(mirror.pending, ["deleted"])
     wait_until_equal(lambda: values(node.kafka, topic), [b"1"])
+    assert has_warning(mirror.ctl("promote", topic, "--force", "--dry-run"), "may miss deletions")
     mirror.ctl("restore", topic, "--set=cleanup.policy=delete")
     assert values(kafka.addresses, topic)[kafka.client.committed(group)[0][0] :] == [None, b"1"]
 
@@ -144,3 +145,19 @@ def test_restore_reports_a_group_whose_next_record_is_gone(kafka, mirror, topic,
     mirror.configure(auto_accept=[topic])
     mirror.once()
     assert has_warning(mirror.ctl("restore", topic, "--as", f"new-{topic}", "--dry-run"), f"before group {group} had read them")
+
+
+def test_records_of_a_topic_that_clients_have_recreated_are_kept_too(kafka, mirror, topic, copied):
+    kafka.client.delete(topic)
+    kafka.client.create(topic, 2)
+    kafka.client.produce(topic, batch(["new"]))
+    with mirror:
+        wait_until_equal(mirror.pending, ["recreated"])
+        fails("has 1 offset in 2 partitions", mirror.ctl, "restore", topic)
+        before = mirror.ctl("accept", topic, "--yes")["undo_as_of"]
+        assert mirror.differences() == []
+        kafka.client.delete(topic)
+        wait_for("the deletion", lambda: topic not in kafka.client.topics())
+        mirror.ctl("restore", topic, "--as-of", before)
+        mirror.ctl("restore", topic, "--as", f"new-{topic}")
+    assert [values(kafka.addresses, name) for name in (topic, f"new-{topic}")] == [[value.encode() for value in copied], [b"new"]]

@@ -146,6 +146,12 @@ impl Coverage<'_> {
     }
 }
 
+pub(crate) fn compacted_while_frozen(topic: &StreamName) -> String {
+    format!(
+        "compaction has continued since the copy of {topic} was frozen, so lagging groups may miss deletions of keys"
+    )
+}
+
 /// Whether the mirror has stopped, or its sync point is overdue.
 pub(crate) fn is_late(status: &Status) -> bool {
     let interval = Duration::from_millis(status.stored.registration.interval_ms.into());

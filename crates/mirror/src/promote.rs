@@ -12,7 +12,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::time::{Instant, sleep};
 
 use crate::check::records::{Comparison, Extent};
-use crate::coverage::{Coverage, is_late, mirror_warnings};
+use crate::coverage::{Coverage, compacted_while_frozen, is_late, mirror_warnings};
 use crate::error::retry;
 use crate::kafka::groups::{self, GroupOffsets};
 use crate::kafka::offsets::{self, Bound, Offsets};
@@ -77,6 +77,9 @@ impl<'a> Promotion<'a> {
         for (name, copy) in &copies {
             let coverage = Coverage { status: &status, name, copy };
             warnings.extend(coverage.defect(client).await?.into_iter().chain(coverage.warnings()));
+            if copy.topic.config.is_compacted() && status.stored.freeze_of(name).is_some() {
+                warnings.push(compacted_while_frozen(name));
+            }
             warnings.extend(
                 needs_unlimited_retention(&status, name, copy)
                     .then(|| format!("topic {name} gets unlimited retention")),

@@ -10,7 +10,7 @@ use uuid::Uuid;
 
 use super::target::{PROGRESS_GROUP_PREFIX, Phase, Progress, Target};
 use super::{Restore, RestoreOptions, RestorePlan};
-use crate::coverage::{Coverage, mirror_warnings};
+use crate::coverage::{Coverage, compacted_while_frozen, mirror_warnings};
 use crate::error::retry;
 use crate::kafka::groups::{self, GroupOffsets};
 use crate::kafka::{Kafka, Partition, is_same_id};
@@ -139,10 +139,7 @@ async fn default_time(
     if freeze.since > status.history_start && then.is_some_and(|then| offsets(&then) == offsets(&copy)) {
         return Ok(freeze.since);
     }
-    warnings.push(
-        "compaction has continued since the copy was frozen, so lagging groups may miss deletions of keys"
-            .to_owned(),
-    );
+    warnings.push(compacted_while_frozen(source));
     Ok(now)
 }
 
