@@ -117,6 +117,11 @@ kafka *arguments:
 mirrors:
     DURAMEN_KAFKA_KILLS=100 just kafka -k test_mirror -o faulthandler_timeout=3600
 
+# Compare six real nodes with a model through faults and restores (needs root): `just checker --minutes 60`
+checker *arguments:
+    cargo build --release --locked --workspace --bins
+    tests/checker/run "${CARGO_TARGET_DIR:-target}/release" {{ arguments }}
+
 # Run the recovery tests and the simulations with encrypted archives: `just encrypted`, or `just encrypted 100` for fewer seeds
 encrypted seeds="1000":
     #!/usr/bin/env bash

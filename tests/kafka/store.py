@@ -18,9 +18,9 @@ class Store(ThreadingHTTPServer):
 
     request_queue_size = 512
 
-    def __init__(self) -> None:
-        super().__init__(("127.0.0.1", 0), Handler)
-        self.url = f"s3:/{BUCKET}archive?endpoint=http://127.0.0.1:{self.server_port}&path_style=true&allow_http=true"
+    def __init__(self, host: str = "127.0.0.1") -> None:
+        super().__init__((host, 0), Handler)
+        self.url = f"s3:/{BUCKET}archive?endpoint=http://{host}:{self.server_port}&path_style=true&allow_http=true"
         self.objects: dict[str, bytes] = {}
         # The size of each response with a part of a segment.
         self.reads: list[int] = []
@@ -37,6 +37,9 @@ class Store(ThreadingHTTPServer):
     def __exit__(self, *_: object) -> None:
         self.shutdown()
         self.socket.close()
+
+    def modified(self, key: str) -> float:
+        return time.time()
 
     def segments(self) -> dict[str, bytes]:
         return {key: value for key, value in self.objects.copy().items() if "/segments/" in key}
@@ -110,13 +113,17 @@ class Handler(BaseHTTPRequestHandler):
             if "delimiter" in query and (end := key.find("/", len(prefix))) >= 0:
                 folders[f"<CommonPrefixes><Prefix>{key[: end + 1]}</Prefix></CommonPrefixes>"] = None
             else:
-                modified = time.strftime("<LastModified>%Y-%m-%dT%H:%M:%SZ</LastModified>", time.gmtime())
+                modified = time.strftime("<LastModified>%Y-%m-%dT%H:%M:%SZ</LastModified>", time.gmtime(self.server.modified(key)))
                 files.append(f"<Contents><Key>{key}</Key><Size>{len(body)}</Size>{modified}</Contents>")
         return "".join(["<ListBucketResult>", *files, *folders, "</ListBucketResult>"]).encode()
 
     def reply(self, status: int, body: bytes = b"", headers: dict[str, str] | None = None) -> None:
         self.send_response(status)
-        common = {"Content-Length": str(len(body)), "ETag": '"constant"', "Last-Modified": formatdate(usegmt=True)}
+        common = {
+            "Content-Length": str(len(body)),
+            "ETag": '"constant"',
+            "Last-Modified": formatdate(self.server.modified(self.key), usegmt=True),
+        }
         for name, value in (common | (headers or {})).items():
             self.send_header(name, value)
         self.end_headers()

@@ -1,0 +1,103 @@
+"""Steps that rebuild the cluster on a new branch, while the groups and the mirror keep running."""
+
+import shutil
+
+from deployment import SHARDS, ToolError
+from faults import one_zone
+from model import copy_of
+from readers import timestamp
+from workload import AUDIT, COMPACTED, MIRRORED
+
+
+def rebuild(sequence, command, *options):
+    """Call this when all data directories are gone."""
+    deployment, branch = sequence.deployment, f"step-{sequence.step}"
+    deployment.store.blocked = []
+    target = [branch] if command == "branch" else ["--to", deployment.nodes[0].data, "--new-branch", branch]
+    try:
+        deployment.tool("duramen-restore", command, *target, *options)
+    except ToolError as error:
+        # A salvage reports a known loss in this way.
+        if (command, error.exit_code) != ("salvage", 3):
+            raise
+    deployment.branch = branch
+    deployment.start(deployment.nodes)
+    deployment.settle()
+    sequence.workload.restart()
+    sequence.stale_tables |= COMPACTED
+
+
+def resume_mirror(sequence):
+    sequence.ctl("mirror", "resume", sequence.source.file)
+    sequence.topics[MIRRORED] = sequence.source.topic.copy()
+    sequence.check_present()
+
+
+def point_in_time(sequence):
+    """The point may be on an abandoned branch, which undoes an earlier restore."""
+    points = [point for point in sequence.all_points if sequence.is_retained(point) and point.topics.keys() == sequence.topics.keys()]
+    point = sequence.random.choice(points[-12:])
+    sequence.ctl("archive", "flush")
+    sequence.deployment.destroy(sequence.deployment.nodes)
+    rebuild(sequence, sequence.random.choice(["hydrate", "branch"]), "--branch", point.branch, "--target-time", timestamp(point.time))
+    sequence.topics, sequence.last_point = copy_of(point.topics), point
+    sequence.check_present(is_mirror_paused=True)
+    resume_mirror(sequence)
+
+
+def outrun_archive(sequence):
+    """Writes while the shards stop archiving, one after another. Returns a time through which the archive is complete."""
+    with sequence.load():
+        flushed = sequence.clock.now()
+        sequence.ctl("archive", "flush")
+        sequence.pause(0, 1)
+    with sequence.load(without=[AUDIT]):
+        for shard in sequence.random.sample(range(SHARDS + 1), SHARDS + 1):
+            sequence.pause(0, 1)
+            sequence.deployment.store.blocked.append(f"/shard-{shard:04}/")
+    return flushed
+
+
+def check_survivors(sequence, flushed, keeps_archived):
+    def is_required(write):
+        topic = (write.records or write.commits)[0][0]
+        return (topic == AUDIT and keeps_archived) or (topic != MIRRORED and write.acknowledged < flushed)
+
+    sequence.check_present(is_required, is_mirror_paused=True)
+    resume_mirror(sequence)
+
+
+def lose_all_disks(sequence):
+    flushed = outrun_archive(sequence)
+    sequence.deployment.destroy(sequence.deployment.nodes)
+    command, target = sequence.random.choice([("hydrate", "--latest-per-shard")] * 2 + [("hydrate", "--latest"), ("branch", "--latest")])
+    rebuild(sequence, command, target)
+    check_survivors(sequence, flushed, keeps_archived=target == "--latest-per-shard")
+
+
+def salvage(sequence):
+    deployment, flushed = sequence.deployment, outrun_archive(sequence)
+    deployment.kill(deployment.nodes)
+    survivors = one_zone(sequence)[: sequence.random.randint(1, 2)]
+    copies = [shutil.copytree(node.data, deployment.directory / f"survivor-{sequence.step}-{node}") for node in survivors]
+    deployment.destroy(deployment.nodes)
+    rebuild(sequence, "salvage", *["--no-download"] * (sequence.random.random() < 0.5), "--from", *copies)
+    check_survivors(sequence, flushed, keeps_archived=True)
+    for directory in copies:
+        shutil.rmtree(directory)
+
+
+def delete_old_branches(sequence):
+    """Otherwise they would keep most segments from expiring."""
+    for branch in sorted({point.branch for point in sequence.all_points} - {sequence.deployment.branch}):
+        sequence.deployment.tool("duramen-restore", "branch", "delete", branch, "--confirm", branch)
+        sequence.all_points = [point for point in sequence.all_points if point.branch != branch]
+
+
+def drill(sequence):
+    sequence.ctl("archive", "flush")
+    sequence.deployment.tool("duramen-restore", "verify", "--full")
+    sequence.deployment.tool("duramen-restore", "drill", "--latest", "--scratch", f"drill-{sequence.step}")
+
+
+STEPS = {point_in_time: 2, lose_all_disks: 2, salvage: 2, delete_old_branches: 2, drill: 1}

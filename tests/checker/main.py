@@ -1,0 +1,86 @@
+"""Runs seeded sequences of faults and restores, and compares the cluster with a model after each step."""
+
+import argparse
+import itertools
+import logging
+import os
+import random
+import shutil
+import sys
+import tempfile
+import time
+import traceback
+from pathlib import Path
+
+import cluster_restores
+import faults
+import stream_restores
+from deployment import Deployment
+from machines import create_network
+from sequence import Sequence
+from source import Source
+
+WEIGHTS = faults.STEPS | stream_restores.STEPS | cluster_restores.STEPS
+STEPS = {step.__name__: step for step in WEIGHTS}
+
+
+def parse_arguments():
+    parser = argparse.ArgumentParser(prog="tests/checker/run BINARIES", description=__doc__)
+    parser.add_argument("--seed", type=int, default=random.randrange(10**6), help="the first sequence's seed (default: random)")
+    parser.add_argument("--length", type=int, default=40, help="the number of steps in a sequence (default: 40)")
+    parser.add_argument("--minutes", type=float, help="run sequences for this long (default: run one)")
+    parser.add_argument("--steps", nargs="+", choices=STEPS, metavar="STEP", help=f"run these steps in order: {', '.join(STEPS)}")
+    parser.add_argument("--hold", type=float, default=0, metavar="MINUTES", help="keep a failed cluster running for this long")
+    return parser.parse_args()
+
+
+def run_steps(sequence, steps, seed, deadline):
+    sequence.begin()
+    for step in itertools.takewhile(lambda _: time.monotonic() < deadline, steps):
+        sequence.step += 1
+        # Timing affects how many random numbers a step takes, but must not affect the next step's choices.
+        sequence.random.seed(f"{seed}/step {sequence.step}")
+        sequence.deployment.note(f"== step {sequence.step}: {step.__name__}")
+        began = time.monotonic()
+        print(f"{sequence.step:4} {step.__name__:24}", end="")
+        step(sequence)
+        sequence.check_tables()
+        sequence.check_past()
+        print(f"{time.monotonic() - began:4.0f} s")
+    sequence.deployment.tool("duramen-restore", "verify", "--full")
+    sequence.resize_groups(0)
+
+
+def run_sequence(seed, options, deadline):
+    directory, began = Path(tempfile.mkdtemp(prefix=f"duramen-checker-{seed}.")), time.monotonic()
+    logging.basicConfig(filename=directory / "clients.log", level=logging.INFO, format="%(asctime)s %(message)s", force=True)
+    steps = [STEPS[name] for name in options.steps or []] or random.Random(seed).choices([*WEIGHTS], WEIGHTS.values(), k=options.length)
+    print(f"seed {seed} runs in {directory}")
+    with Deployment(directory) as deployment, Source(deployment) as source:
+        try:
+            deployment.create()
+            sequence = Sequence(deployment, source, seed)
+            run_steps(sequence, steps, seed, deadline)
+        except Exception:
+            print(f"\n{traceback.format_exc()}seed {seed} FAILED; the logs, disks and archive are in {directory}", file=sys.stderr)
+            deployment.store.save(directory)
+            time.sleep(60 * options.hold)
+            # Clients may be blocked. The namespaces take everything with them.
+            os._exit(1)
+    shutil.rmtree(directory)
+    counts = ", ".join(f"{count} {name}" for name, count in sequence.counts.items())
+    print(f"seed {seed} passed in {time.monotonic() - began:.0f} s: {sequence.step} steps, {counts}")
+
+
+def main():
+    options = parse_arguments()
+    create_network()
+    deadline = time.monotonic() + 60 * (options.minutes or float("inf"))
+    for seed in itertools.count(options.seed):
+        run_sequence(seed, options, deadline)
+        if not options.minutes or time.monotonic() > deadline:
+            return
+
+
+if __name__ == "__main__":
+    main()
