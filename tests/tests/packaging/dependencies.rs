@@ -198,9 +198,9 @@ fn failpoints_are_enabled_only_in_test_builds() {
     assert!(tested.contains("fail"));
 }
 
-/// The layers of the diagram in `docs/internals/architecture.md`, from the top, each with its crates' directories.
+/// The layers of the diagram in `docs/internals/code-map.md`, from the top, each with its crates' directories.
 fn documented_layers() -> Vec<Vec<String>> {
-    let page = duramen_tests::text("docs/internals/architecture.md");
+    let page = duramen_tests::text("docs/internals/code-map.md");
     let diagram = page.split("```").nth(1).unwrap();
     let directories = |line: &str| {
         line.split_whitespace()
