@@ -88,7 +88,7 @@ def move_shards(sequence, deployment):
 @under_load
 def store_outage(sequence, deployment):
     deployment.store.is_down, deployment.store.blocked = True, [""]
-    sequence.pause(1, 4)
+    sequence.pause(1, 12)
     nodes = some_nodes(sequence)
     deployment.kill(nodes)
     deployment.start(nodes)
