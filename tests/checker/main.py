@@ -18,6 +18,7 @@ import stream_restores
 from deployment import Deployment
 from machines import create_network
 from sequence import Sequence
+from soak import SOURCE_SETTINGS, Soak
 from source import Source
 
 WEIGHTS = faults.STEPS | stream_restores.STEPS | cluster_restores.STEPS
@@ -30,11 +31,13 @@ def parse_arguments():
     parser.add_argument("--length", type=int, default=40, help="the number of steps in a sequence (default: 40)")
     parser.add_argument("--minutes", type=float, help="run sequences for this long (default: run one)")
     parser.add_argument("--steps", nargs="+", choices=STEPS, metavar="STEP", help=f"run these steps in order: {', '.join(STEPS)}")
+    parser.add_argument("--soak", type=float, metavar="MINUTES", help="instead, check that the use of resources levels off under load")
     parser.add_argument("--hold", type=float, default=0, metavar="MINUTES", help="keep a failed cluster running for this long")
     return parser.parse_args()
 
 
-def run_steps(sequence, steps, seed, deadline):
+def run_steps(sequence, seed, options, deadline):
+    steps = [STEPS[name] for name in options.steps or []] or random.Random(seed).choices([*WEIGHTS], WEIGHTS.values(), k=options.length)
     sequence.begin()
     for step in itertools.takewhile(lambda _: time.monotonic() < deadline, steps):
         sequence.step += 1
@@ -49,18 +52,20 @@ def run_steps(sequence, steps, seed, deadline):
         print(f"{time.monotonic() - began:4.0f} s")
     sequence.deployment.tool("duramen-restore", "verify", "--full")
     sequence.resize_groups(0)
+    return ", ".join(f"{count} {name}" for name, count in [("steps", sequence.step), *sequence.counts.items()])
 
 
 def run_sequence(seed, options, deadline):
     directory, began = Path(tempfile.mkdtemp(prefix=f"duramen-checker-{seed}.")), time.monotonic()
     logging.basicConfig(filename=directory / "clients.log", level=logging.INFO, format="%(asctime)s %(message)s", force=True)
-    steps = [STEPS[name] for name in options.steps or []] or random.Random(seed).choices([*WEIGHTS], WEIGHTS.values(), k=options.length)
     print(f"seed {seed} runs in {directory}")
-    with Deployment(directory) as deployment, Source(deployment) as source:
+    with Deployment(directory) as deployment, Source(deployment, SOURCE_SETTINGS if options.soak else {}) as source:
         try:
             deployment.create()
-            sequence = Sequence(deployment, source, seed)
-            run_steps(sequence, steps, seed, deadline)
+            if options.soak:
+                summary = Soak(deployment, source, seed).run(options.soak)
+            else:
+                summary = run_steps(Sequence(deployment, source, seed), seed, options, deadline)
         except Exception:
             print(f"\n{traceback.format_exc()}seed {seed} FAILED; the logs, disks and archive are in {directory}", file=sys.stderr)
             deployment.store.save(directory)
@@ -68,8 +73,7 @@ def run_sequence(seed, options, deadline):
             # Clients may be blocked. The namespaces take everything with them.
             os._exit(1)
     shutil.rmtree(directory)
-    counts = ", ".join(f"{count} {name}" for name, count in sequence.counts.items())
-    print(f"seed {seed} passed in {time.monotonic() - began:.0f} s: {sequence.step} steps, {counts}")
+    print(f"seed {seed} passed in {time.monotonic() - began:.0f} s: {summary}")
 
 
 def main():

@@ -12,11 +12,11 @@ from workload import MIRRORED, PARTITIONS
 
 
 class Source(ExitStack):
-    def __init__(self, deployment):
+    def __init__(self, deployment, settings):
         super().__init__()
         self.deployment, self.process = deployment, None
         self.file, self.log = deployment.directory / "mirror.toml", deployment.directory / "mirror.log"
-        self.kafka = self.enter_context(ApacheKafka(deployment.directory, settings={"log.retention.ms": -1}))
+        self.kafka = self.enter_context(ApacheKafka(deployment.directory, settings={"log.retention.ms": -1} | settings))
         self.kafka.client.create(MIRRORED, PARTITIONS[MIRRORED])
         self.file.write_text(f'name = "kafka"\ntopics = ["{MIRRORED}"]\nsync_interval = "1s"\nkafka.bootstrap = ["{self.kafka.addresses}"]')
         # What Kafka has, whatever happens to the copy.

@@ -39,11 +39,27 @@ def new_record(generator, topic):
     return key, f"{next(SERIAL_NUMBERS)}:{generator.randbytes(generator.choice([4] * 30 + [8000])).hex()}"
 
 
+def infer_offsets(writes):
+    """If a later batch succeeds, librdkafka acknowledges one that had timed out, without its offsets.
+
+    This assumes that no other producer has written between them. Otherwise the comparison fails, so it logs each guess.
+    """
+    following = {}
+    for write in reversed(writes):
+        [(topic, index, offset, record)] = write.records
+        if offset is None:
+            offset = following[topic, index] - 1
+            logging.info("inferred offset %s of %s~%s", offset, topic, index)
+            write.records = [(topic, index, offset, record)]
+        following[topic, index] = offset
+
+
 class Writer:
     """An idempotent producer that never gives up, and a group that commits some of its offsets."""
 
-    def __init__(self, addresses, clock, generator, topics, group=None):
+    def __init__(self, addresses, clock, generator, records_per_turn, topics, group=None):
         self.addresses, self.clock, self.random, self.topics, self.group = addresses, clock, generator, topics, group
+        self.records_per_turn = records_per_turn
         self.committer = group and Consumer(client_settings(addresses) | {"group.id": group, "enable.auto.commit": False})
         self.producer = None
 
@@ -70,16 +86,17 @@ class Writer:
             self.producer.produce(topic, record[1], record[0], self.random.randrange(PARTITIONS[topic]), on_delivery=note)
 
         for delay in pace(stop):
-            for topic in self.random.choices(topics, k=3 * len(topics) if len(self.producer) < 300 else 0):
+            for topic in self.random.choices(topics, k=self.records_per_turn * len(topics) if len(self.producer) < 300 else 0):
                 send(topic)
             self.producer.poll(delay)
             if self.group and delivered and self.random.random() < 0.1:
                 self.commit(*delivered[-1].records[0][:3], writes)
         assert self.producer.flush(PATIENCE_SECONDS) == 0 and not errors, f"deliveries to {topics} have failed: {errors[:3]}"
+        infer_offsets(delivered)
         writes += delivered
 
     def commit(self, topic, index, offset, writes):
-        if topic not in GROUPS[self.group]:
+        if offset is None or topic not in GROUPS[self.group]:
             return
         write = Write(self.clock.now(), commits=[(topic, index, self.group, offset + 1)])
         try:
@@ -166,13 +183,13 @@ def pace(stop):
 
 
 class Workload:
-    def __init__(self, addresses, source_addresses, clock, seed):
+    def __init__(self, addresses, source_addresses, clock, seed, records_per_turn=3):
         generators = (random.Random(f"{seed}/{number}") for number in itertools.count())
         self.processors = [Processor(addresses, clock, next(generators), index) for index in range(PARTITIONS[AUDIT])]
         self.writers = [
-            Writer(addresses, clock, next(generators), [EVENTS, PRICES, LEDGER], "bookmarks"),
-            Writer(addresses, clock, next(generators), [AUDIT]),
-            Writer(source_addresses, clock, next(generators), [MIRRORED], "source-readers"),
+            Writer(addresses, clock, next(generators), records_per_turn, [EVENTS, PRICES, LEDGER], "bookmarks"),
+            Writer(addresses, clock, next(generators), records_per_turn, [AUDIT]),
+            Writer(source_addresses, clock, next(generators), records_per_turn, [MIRRORED], "source-readers"),
             *self.processors,
         ]
 
