@@ -133,6 +133,19 @@ def test_continued_search_sees_the_topic_of_its_first_page(node, topic, change):
         assert search([node], topic, page) == records[222:]
 
 
+def test_pages_have_every_record_of_an_undeleted_topic(node, topic):
+    create(node, topic, 30, 3)
+    node.ctl("stream", "delete", topic)
+    node.ctl("stream", "restore", topic)
+    records = search([node], topic)
+    page = get(node, f"topics/{topic}/search", limit=2)["next_page"]
+    # The first request takes the paused scan, and the second must open the topic again.
+    for _ in range(2):
+        assert search([node], topic, page) == records[2:]
+    assert search([node], topic, since=records[0]["time"]) == records
+    assert get(node, f"topics/{topic}/newest", before="-".join(map(str, position(records[2]))))["records"] == records[:2]
+
+
 def test_bad_searches_are_rejected(node, topic):
     node.append(topic, ["a" * 100_000 + "b"] * 2)
     assert search([node], topic, regex="^(a+)+$") == []

@@ -30,7 +30,7 @@ use tokio::time::{Instant, sleep};
 
 use self::filter::Filter;
 use self::scan::Scan;
-use self::span::{Bounds, index_of, start_of};
+use self::span::{Bounds, index_of, last_time, start_of};
 use self::token::{PageToken, fingerprint};
 use crate::access_control::Throttle;
 use crate::catalog::PartitionInfo;
@@ -139,8 +139,8 @@ impl Searches {
         let bounds = Bounds::of(&request.query)?;
         let partitions = describe(request.query.as_of).await?;
         let local = &self.reads.local;
-        let last_appends = partitions.iter().map(|partition| partition.stream.last_append);
-        let now = last_appends.fold(local.clock.cluster_time(), HybridTime::max);
+        let last_times = partitions.iter().map(|partition| last_time(&partition.stream, &partition.layout));
+        let now = last_times.fold(local.clock.cluster_time(), HybridTime::max);
         let as_of = request.query.as_of.unwrap_or(now);
         let before = request.query.before.unwrap_or(HybridTime::MAX).min(as_of.next());
         let fingerprint = fingerprint(&partitions, request.query.compacted);

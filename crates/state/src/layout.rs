@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use duramen_types::transaction::Aborted;
-use duramen_types::{Gaps, Index, Offset, Piece, RestoreSpec, StreamId};
+use duramen_types::{Gaps, HybridTime, Index, Offset, Piece, RestoreSpec, StreamId};
 
 /// The pieces that a restore has given to a stream, followed by its own batches. Its image replaces both, up to the image's end.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -67,6 +67,11 @@ impl Layout {
     /// The end of the image, or zero.
     pub fn image_end(&self) -> Offset {
         self.image.map_or(Offset::ZERO, |image| image.end)
+    }
+
+    /// The latest log time of the image and the pieces, or zero. It may be later than the stream's last append.
+    pub fn last_assigned_time(&self) -> HybridTime {
+        self.image.iter().chain(self.pieces()).filter_map(|piece| piece.time).max().unwrap_or_default()
     }
 
     /// The batches that a reader must skip.

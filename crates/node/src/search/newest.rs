@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 use super::PAGE_BYTES;
 use super::filter::{copy, weight};
-use super::span::{CONCURRENT_PARTITIONS, Span};
+use super::span::{CONCURRENT_PARTITIONS, Span, last_time};
 use crate::access_control::Throttle;
 use crate::errors::corrupt;
 use crate::read::Reads;
@@ -96,7 +96,7 @@ pub(super) async fn read(
     let selection = Mutex::new(Selection { limit, ..Selection::default() });
     let whole = |span: Arc<Span>| {
         let end = TopicPosition {
-            time: span.stream.last_append,
+            time: last_time(&span.stream, &span.layout),
             partition: span.partition,
             offset: span.offsets.end,
         };

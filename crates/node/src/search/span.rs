@@ -145,6 +145,11 @@ pub(super) fn index_of(stream: &StreamInfo) -> u32 {
     stream.stream.name.as_partition().map_or(0, |(_, index)| index)
 }
 
+/// No record of the partition has a later log time. An instant restore appends nothing, but gives its records a later time.
+pub(super) fn last_time(stream: &StreamInfo, layout: &Layout) -> HybridTime {
+    stream.last_append.max(layout.last_assigned_time())
+}
+
 /// The position before all records of a time.
 pub(super) fn start_of(time: HybridTime) -> TopicPosition {
     TopicPosition { time, ..TopicPosition::default() }
@@ -164,7 +169,7 @@ async fn offset_at(
         async move {
             match time {
                 HybridTime::ZERO => Ok(offsets.start),
-                _ if time >= stream.last_append || offsets.is_empty() => Ok(offsets.end),
+                _ if time >= last_time(stream, layout) || offsets.is_empty() => Ok(offsets.end),
                 _ => {
                     reads
                         .first_after(
