@@ -19,6 +19,7 @@ from raw import EARLIEST, LATEST, RawClient, fetch_request
 from store import Store
 from test_compaction import now, restore_tool
 from test_erasure import PLANTED, archiver, causes, holders, now_archived
+from test_search import search
 from test_transaction_restores import Application
 from transactional import RawProducer, fetch_committed, read_committed, values_of, wait_for_markers
 
@@ -139,6 +140,17 @@ def test_revert_brings_back_what_bad_records_had_overwritten(node, client, topic
     write(node.kafka, topic, [("b", "new"), ("d", "last")])
     wait_for_pass(node, topic, end=8)
     assert fetch_committed(client, topic) == ["good", "new", "last"]
+
+
+def test_search_marks_the_compacted_records_of_a_revert_as_restored(node, client, topic):
+    client.create(topic, 1, EAGER)
+    for key in "abc":
+        client.produce(topic, batch([key], key=key.encode()))
+    wait_for_pass(node, topic, end=2)
+    revert(node, topic, now())
+    client.produce(topic, batch(["d"], key=b"d"))
+    restored = {record["value"]: record["restored"] for record in search([node], topic)}
+    assert restored.items() >= {"a": True, "b": True, "d": False}.items()
 
 
 def test_linked_revert_brings_back_a_trimmed_intermediate_topic(node, client, topic):

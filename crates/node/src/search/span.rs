@@ -25,7 +25,7 @@ pub(super) struct Span {
     pub(super) layout: Layout,
     pub(super) partition: u32,
     pub(super) offsets: Range<Offset>,
-    /// When the restore that has made the stream ended, or zero if none is known.
+    /// A restore may have given the records up to this time their log times. It is zero if no restore is known.
     pub(super) restored: HybridTime,
 }
 
@@ -99,17 +99,22 @@ impl<'a> Bounds<'a> {
                 ));
             }
         }
-        let spans =
-            Vec::from_iter(partitions.into_iter().map(|stream| self.span(reads, stream, restored).boxed()));
+        // A record with a replaced time may be older than any earlier match, even one in another partition.
+        let replaced = partitions.iter().filter_map(last_replaced_time).max().unwrap_or_default();
+        let spans = Vec::from_iter(
+            partitions.into_iter().map(|stream| self.span(reads, stream, restored, replaced).boxed()),
+        );
         stream::iter(spans).buffered(CONCURRENT_PARTITIONS).try_collect().await
     }
 
-    /// `topic_restored` is the time of partition 0, which a restore swaps in last.
+    /// `topic_restored` is the time of partition 0, which a restore swaps in last. `replaced` is the latest
+    /// [`last_replaced_time`] of the searched partitions.
     async fn span(
         self,
         reads: &Reads,
         found: PartitionInfo,
         topic_restored: HybridTime,
+        replaced: HybridTime,
     ) -> Result<Arc<Span>> {
         let PartitionInfo { stream, mut layout, stable, .. } = found;
         if !self.is_compacted {
@@ -137,8 +142,16 @@ impl<'a> Bounds<'a> {
             RestoreTime::Known(time) => time,
             RestoreTime::AtMost(bound) => bound.min(topic_restored),
         };
+        let restored = restored.max(replaced);
         Ok(Arc::new(Span { stream, layout, partition, offsets: start..end.min(stable).max(start), restored }))
     }
+}
+
+/// The latest log time that a restore has given to a readable record. Even a revert does that, if it takes compacted records.
+fn last_replaced_time(found: &PartitionInfo) -> Option<HybridTime> {
+    let pieces = found.layout.pieces().iter();
+    let readable = pieces.filter(|piece| !piece.is_gap() && piece.end > found.stream.first);
+    readable.filter_map(|piece| piece.time).max()
 }
 
 pub(super) fn index_of(stream: &StreamInfo) -> u32 {
