@@ -196,6 +196,21 @@ def test_retention_keeps_the_offset_of_a_consumer_before_a_gap_valid(node, clien
     assert wait_for("the trim", lambda: client.offset(topic, EARLIEST)) == 1
 
 
+def test_size_limit_keeps_the_batch_of_a_restored_image(node, client, topic):
+    node.ctl("stream", "create", topic, "--compact", "--compression", "none", "--setting", "max.compaction.lag.ms=100")
+    write(node.kafka, topic, [(key, "x" * 100) for key in numbered("key", 101)])
+    wait_for_pass(node, topic, end=100)
+    node.ctl("stream", "set", topic, "--retention-bytes", "10000", "--setting", "max.compaction.lag.ms=604800000")
+    revert(node, topic, now())
+    # The second trim shows that retention has checked every stream since the revert.
+    witness = f"{topic}-witness"
+    node.ctl("stream", "create", witness, "--retention-age", "1s")
+    for tail in 1, 2:
+        node.append(witness, ["old"])
+        wait_until_equal(lambda: client.offset(witness, EARLIEST), tail)
+    assert len(read(node, topic)) == 101
+
+
 def test_old_consumer_gets_no_marker_for_a_gap(node, client, topic):
     def fetch():
         found = client.call(**fetch_request(topic, {0: 1}) | {"version": 4}).responses[0].partitions[0]

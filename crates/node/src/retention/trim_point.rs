@@ -30,7 +30,8 @@ pub(super) struct LimitedStream {
     pub(super) id: StreamId,
     pub(super) name: StreamRef,
     pub(super) policy: RetentionPolicy,
-    /// The size limit was set through Kafka, or the last batch is a copied gap, which must not displace the last records.
+    /// The size limit was set through Kafka, or the last batch is a copied gap, which must not displace the last records. Or the
+    /// first batches are those of a restored image, and may be much larger than the limit.
     size_is_minimum: bool,
     pub(super) trimmed: Offset,
     /// Retention spares the records that an open transaction keeps from their readers.
@@ -48,11 +49,13 @@ impl LimitedStream {
         let layout = state.layout(id);
         let has_copied_gap =
             layout.reverted().end() >= stream.next && !layout.pieces().iter().any(Piece::is_gap);
+        let has_restored_image = stream.trimmed < state.compaction().copied_gaps_end(id);
         Self {
             id,
             name: StreamRef { tenant: stream.tenant.clone(), name: stream.name.clone() },
             policy: stream.config.retention,
             size_is_minimum: has_copied_gap
+                || has_restored_image
                 || is_size_limit_a_minimum(&state.kafka().topics.of(id, stream).config, &stream.config),
             trimmed: stream.trimmed,
             stable: state.stable_offset(id, stream),
