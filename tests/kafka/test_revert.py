@@ -188,6 +188,16 @@ def test_revert_keeps_the_age_from_a_later_untrim(node, client, topic):
     assert node.ctl_json("search", topic) == untrimmed
 
 
+def test_revert_keeps_the_age_from_an_untrim_that_has_copied(node, client, topic):
+    node.append(topic, ["good"])
+    good = now()
+    client.trim(topic, 1)
+    node.ctl("stream", "restore", topic, "--untrim", "--rate=1GiB")
+    [untrimmed] = search([node], topic)
+    revert(node, topic, good)
+    assert search([node], topic)[0]["time"] >= untrimmed["time"]
+
+
 def test_retention_keeps_the_offset_of_a_consumer_before_a_gap_valid(node, client, topic):
     node.append(topic, ["x" * 1000])
     revert(node, topic, now())

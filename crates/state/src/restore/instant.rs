@@ -61,8 +61,17 @@ fn new_log_time(state: &ShardState, spec: &RestoreSpec, now: HybridTime) -> Opti
         return Some(now);
     }
     let layout = state.layout(live);
-    let kept = layout.pieces().iter().filter(|piece| !piece.is_gap() && piece.start < spec.end);
-    kept.filter_map(|piece| piece.time).max().filter(|time| *time > spec.as_of)
+    let pieces = layout.pieces().iter().copied().chain([layout.own_piece()]);
+    let kept = pieces.filter(|piece| !piece.is_gap() && piece.start < spec.end);
+    let times = kept.filter_map(|piece| piece.time.or_else(|| copy_time(state, piece.stream)));
+    times.max().filter(|time| *time > spec.as_of)
+}
+
+/// When a restore finished copying records into the stream, if the journal has that event.
+fn copy_time(state: &ShardState, stream: StreamId) -> Option<HybridTime> {
+    let mut events = state.journal.events().filter(|event| event.stream == stream);
+    let copy = events.find(|event| event.restored().is_some_and(|job| !job.spec.extension.is_instant))?;
+    Some(copy.time)
 }
 
 /// Fails unless the pieces cover every restored offset in order, with batches that precede the entry at `index`.
