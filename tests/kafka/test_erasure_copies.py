@@ -169,6 +169,20 @@ def test_check_finds_a_late_rescue_into_a_restored_topic(tmp_path):
         assert holders(node.archive) and causes(node, before) == {"retention_window"}
 
 
+def test_undelete_names_the_missing_rescued_stream_of_a_partition(tmp_path):
+    rescued = "orders~1~rescued"
+    with Cluster(tmp_path, LONG_PROVISIONAL_WINDOW) as cluster, RawClient(cluster.kafka) as client:
+        client.create("orders", 2)
+        leader, node = displace_planted_records(cluster, client, ["orders", "orders~1"])
+        leader.start()
+        wait_for("the rescue", lambda: rescued in node.ctl("--json", "stream", "list"))
+        for name in "orders", rescued:
+            node.ctl("stream", "delete", name)
+        assert rescued in str(node.ctl_json("stream", "restore", "orders", "--dry-run")[0]["warnings"])
+        node.ctl("stream", "restore", rescued)
+        assert PLANTED in node.ctl("read", rescued)
+
+
 def test_check_counts_tombstones_after_compaction_was_switched_off(tmp_path):
     with Node(tmp_path) as node:
         create_keyed(node, [("person", PLANTED), ("other", "kept"), ("person", None)])

@@ -29,6 +29,8 @@ pub(super) struct Effects<'a> {
     pub(super) rewound: &'a BTreeSet<CursorName>,
     /// The `~rescued` streams that have received records after the restored time.
     pub(super) rescued: Vec<StreamName>,
+    /// The `~rescued` streams of further partitions that existed at the restored time, and that the restored topic lacks.
+    pub(super) omitted_rescued: Vec<StreamName>,
     pub(super) loss: Option<LostPeriod>,
 }
 
@@ -166,6 +168,11 @@ impl Effects<'_> {
         if let Some(streams) = list(self.rescued.iter().map(ToString::to_string)) {
             warnings.push(format!(
                 "Records that were rescued after that time are not restored. They are in {streams}."
+            ));
+        }
+        if let Some(streams) = list(self.omitted_rescued.iter().map(ToString::to_string)) {
+            warnings.push(format!(
+                "The rescued records in {streams} are not restored. Restore each such stream separately."
             ));
         }
     }

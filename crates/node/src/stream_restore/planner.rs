@@ -8,7 +8,7 @@ use duramen_state::{Change, Event, Layout, ShardState};
 use duramen_types::kafka::TopicRestore;
 use duramen_types::{
     CursorName, FeatureLevel, HybridTime, Index, KeepNew, Offset, RestoreMode, RestoreSpec, Revert, ShardId,
-    StreamId, Term, counted,
+    StreamId, StreamName, Term, counted,
 };
 use futures::future::BoxFuture;
 
@@ -114,10 +114,20 @@ impl<'a> Planner<'a> {
                     )
                 })
                 .collect();
+            let omitted_rescued =
+                plans[1..].iter().filter_map(|plan| self.omitted_rescued(&sources, &plan.spec)).collect();
             let dropped = self.count_dropped(&sources, &plans);
             let loss = restores.local.shards.loss_at(self.as_of, |shard| self.states.contains_key(&shard));
-            let effects =
-                Effects { plans: &plans, omitted, dropped, rewound: &self.rewound, rescued, loss }.describe();
+            let effects = Effects {
+                plans: &plans,
+                omitted,
+                dropped,
+                rewound: &self.rewound,
+                rescued,
+                omitted_rescued,
+                loss,
+            }
+            .describe();
             Ok((plans.swap_remove(0), effects))
         })
     }
@@ -336,6 +346,15 @@ impl<'a> Planner<'a> {
             by_window.extend(sources.query(&name, query));
         }
         by_window.values().sum()
+    }
+
+    /// The partition's `~rescued` stream at the restored time, if the restored partition has none. Only partition 0 gets its own back.
+    fn omitted_rescued(&self, sources: &TopicStates<'_>, spec: &RestoreSpec) -> Option<StreamName> {
+        let stream = StreamRef { tenant: spec.tenant.clone(), name: spec.source_name.rescued()? };
+        let past = self.states.get(&self.restores.local.shards.id_of_stream(&stream))?;
+        past.stream_id(&stream.tenant, &stream.name)?;
+        let is_missing = spec.mode == RestoreMode::Copy || sources.query(&stream, BoundsOf).is_none();
+        is_missing.then_some(stream.name)
     }
 
     fn has_later_records(&self, sources: &TopicStates<'_>, stream: &StreamRef) -> bool {
