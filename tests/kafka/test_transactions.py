@@ -257,6 +257,20 @@ def test_pass_over_archived_records_leaves_held_bytes_dirty(tmp_path, topic):
         assert client.sizes()[topic, 0] > len(held)
 
 
+def test_aborted_records_make_a_pass_worth_writing(node, client, topic):
+    client.create(topic, settings={"segment.ms": "1"})
+    producer = RawProducer(client, topic)
+    # The image is too large to be exempt.
+    for key in "ab":
+        producer.write(topic, "x" * 600_000, key=key).commit()
+    for _ in range(8):
+        producer.write(topic, "x" * 800_000, key="a")
+    producer.abort().write(topic, "last", key="c").commit()
+    wait_for_markers(node)
+    node.ctl("stream", "set", topic, "--compact")
+    wait_for_pass(node, topic, end=10, kept_records=2)
+
+
 def test_paged_aborts_stay_hidden_in_every_tier_and_copy(tmp_path, topic):
     with Node(tmp_path) as node, RawClient(node.kafka) as client:
         client.create(topic)

@@ -231,6 +231,11 @@ impl ReadSession {
         self.skipped_records
     }
 
+    /// The stored size of the aborted batches and pages that the read has passed.
+    pub(crate) const fn hidden_bytes(&self) -> u64 {
+        self.source.hidden_bytes()
+    }
+
     /// What the read may see of its stream.
     pub const fn extent(&self) -> &Extent {
         self.source.extent()

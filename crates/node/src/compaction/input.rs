@@ -74,6 +74,11 @@ impl Input {
         self.queue.is_empty() && self.session.position() >= self.offsets.end
     }
 
+    /// The stored size of the aborted batches and pages so far. No visitor gets their records.
+    pub(super) const fn hidden_bytes(&self) -> u64 {
+        self.session.hidden_bytes()
+    }
+
     /// Visits the next records.
     pub(super) async fn step<V: Visitor>(&mut self, mut visitor: V) -> Result<V> {
         if self.queue.is_empty() {

@@ -199,7 +199,11 @@ impl Passes {
             end,
             whole_entries_end: whole_entries_end.min(end),
             records: input.records,
-            savings: Savings { removed_bytes: removed.bytes, ..scanner.savings },
+            savings: Savings {
+                input_bytes: scanner.savings.input_bytes + input.hidden_bytes(),
+                removed_bytes: removed.bytes + input.hidden_bytes(),
+                ..scanner.savings
+            },
             removed,
             log_time: input
                 .last_dirty_time

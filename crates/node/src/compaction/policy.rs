@@ -46,7 +46,7 @@ pub(super) struct Backlog {
     pub(super) age: Duration,
 }
 
-/// What a scan has found. Sizes are uncompressed.
+/// What a scan has found. Sizes are uncompressed, except those of aborted batches, which count as removed.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Savings {
     pub(super) input_bytes: u64,

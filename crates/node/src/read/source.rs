@@ -41,6 +41,8 @@ pub(super) struct BatchSource {
     next: Offset,
     /// The number of requested records in the last fetched batch.
     fetched_records: u64,
+    /// The stored size of the batches that were replaced with gaps.
+    hidden_bytes: u64,
     records_left: u64,
     bytes_left: u64,
     served: bool,
@@ -68,6 +70,7 @@ impl BatchSource {
             piece: layout.piece_at(next),
             layout,
             fetched_records: 0,
+            hidden_bytes: 0,
             next,
             records_left: u64::MAX,
             bytes_left: u64::MAX,
@@ -110,6 +113,10 @@ impl BatchSource {
 
     pub(super) const fn position(&self) -> Offset {
         self.next
+    }
+
+    pub(super) const fn hidden_bytes(&self) -> u64 {
+        self.hidden_bytes
     }
 
     pub(super) const fn layout(&self) -> &Layout {
@@ -181,6 +188,7 @@ impl BatchSource {
             layout: whole.unwrap_or(&self.layout),
         };
         if filter.hides(read.base, &read.batch).await? {
+            self.hidden_bytes = self.hidden_bytes.saturating_add(read.batch.len() as u64);
             return Ok(self.serve(Batch::gap_for(&read.batch), read.base, read.time, read.tail));
         }
         Ok(read)
