@@ -82,6 +82,21 @@ def test_past_has_commits_behind_an_open_transaction(node, client, application):
     assert values_of(restore_tool(node, "export", "--target-time", time, application.output)) == ["first"] * 3
 
 
+def test_consecutive_exports_have_each_committed_record_once(node, client, topic):
+    def count(name, *options):
+        return json.loads(restore_tool(node, "export", topic, "--output", f"{topic}-{name}.parquet", "--json", *options))["records"]
+
+    client.create(topic, len(PARTITIONS))
+    committed = RawProducer(client, topic).write(topic, "early", PARTITIONS).commit().write(topic, "spanning", PARTITIONS)
+    aborted = RawProducer(client, f"{topic}-other").write(topic, "aborted", PARTITIONS)
+    client.produce(topic, batch(["plain"]))
+    time = now()
+    committed.write(topic, "late").commit()
+    aborted.abort()
+    node.ctl("archive", "flush")
+    assert [count("first", "--target-time", time), count("second", "--since", time), count("whole")] == [4, 4, 8]
+
+
 @pytest.mark.parametrize("command", ["hydrate", "branch"])
 def test_restored_cluster_aborts_and_fences_what_was_open(alone, command):
     node = alone.node

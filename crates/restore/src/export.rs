@@ -3,6 +3,7 @@
 mod json_lines;
 mod parquet;
 mod topics;
+mod undecided;
 
 use std::collections::BTreeSet;
 use std::io::{self, Write};
@@ -22,6 +23,7 @@ use serde::Serialize;
 use self::json_lines::JsonLinesWriter;
 use self::parquet::ParquetWriter;
 use self::topics::Topics;
+use self::undecided::{EarlierStates, Undecided};
 use crate::transactions::SettledStates;
 use crate::{Error, Observer, Plan, Result, Step, Target, expiry, plan};
 
@@ -65,7 +67,7 @@ pub struct ParquetOptions {
     pub text: bool,
     /// Whether to omit the records that compaction has removed.
     pub compacted: bool,
-    /// The earliest log time to export.
+    /// The earliest log time to export. A transaction that has committed since then also brings its earlier records.
     pub since: Option<HybridTime>,
     /// The maximum number of records to write.
     pub limit: Option<u64>,
@@ -190,6 +192,7 @@ async fn write(
     if let Some(cutoff) = states.cutoff {
         tracing::warn!("{}", cutoff.describe());
     }
+    let before_period = settings.since.map(|since| since.before(Duration::from_micros(1)));
     let mut export = Export {
         history,
         states,
@@ -197,7 +200,8 @@ async fn write(
         plan: &plan,
         topics: Topics::default(),
         observer: settings.observer,
-        since: settings.since,
+        before_period,
+        earlier: before_period.map(|time| EarlierStates::new(&view, time)),
         read_view: settings.view,
         remaining: settings.limit.unwrap_or(u64::MAX),
         report: ExportReport { branch: branch.clone(), time: plan.time, streams: 0, records: 0 },
@@ -276,7 +280,9 @@ struct Export<'a> {
     history: History,
     states: SettledStates<'a>,
     read_view: ReadView,
-    since: Option<HybridTime>,
+    /// The latest log time that `since` excludes, and the states at that time.
+    before_period: Option<HybridTime>,
+    earlier: Option<EarlierStates<'a>>,
     observer: &'a Observer,
     /// How many records may still be written.
     remaining: u64,
@@ -323,6 +329,10 @@ impl Export<'_> {
             ReadView::Compacted => state.compaction().clone(),
             _ => Box::pin(self.history.oldest_images(self.view.branch(), &rows, &state)).await?,
         };
+        let earlier = match &mut self.earlier {
+            Some(states) if !state.transactions().is_empty() => Box::pin(states.load(shard)).await?,
+            _ => None,
+        };
         let layout = |id| state.layout(id).with_image_of(&images.layout(id));
         let is_listed =
             |stream: &Stream| !is_reserved(&stream.tenant, &stream.name) && !stream.name.is_hidden();
@@ -343,12 +353,12 @@ impl Export<'_> {
                     .filter(|_| !is_table)
                     .ok_or_else(|| self.unknown(&state, tenant, stream))?;
                 out.begin(tenant, stream, None);
-                return self.stream(&rows, &layout(id), found, out).await;
+                return self.stream(&rows, &layout(id), found, earlier.as_ref(), out).await;
             }
         };
         for (id, stream) in streams {
             if self.remaining > 0 && self.begin(&state, id, stream, out).await? {
-                self.stream(&rows, &layout(id), stream, out).await?;
+                self.stream(&rows, &layout(id), stream, earlier.as_ref(), out).await?;
             }
         }
         Ok(())
@@ -419,18 +429,24 @@ impl Export<'_> {
         rows: &ShardView,
         layout: &Layout,
         stream: &Stream,
+        earlier: Option<&ShardState>,
         out: &mut Output<'_>,
     ) -> Result<()> {
-        let mut range = stream.trimmed..stream.next;
-        if let Some(since) = self.since {
-            let earlier = since.before(Duration::from_micros(1));
-            range.start = self.history.first_after(rows, layout, range.clone(), earlier).await?;
-        }
+        let period_start = match self.before_period {
+            Some(time) => self.history.first_after(rows, layout, stream.trimmed..stream.next, time).await?,
+            None => stream.trimmed,
+        };
+        let undecided = earlier.and_then(|state| Undecided::of(state, stream));
+        let first_undecided = undecided.as_ref().map_or(Offset::MAX, |undecided| undecided.first);
+        let range = first_undecided.max(stream.trimmed).min(period_start)..stream.next;
         let mut reader = self.history.read(rows, layout, range.clone());
         while self.remaining > 0
             && let Some(found) = reader.next().await?
         {
-            self.batch(stream, &found, &range, out)?;
+            let was_undecided = undecided.as_ref().is_some_and(|undecided| undecided.contains(&found));
+            if found.end() > period_start || was_undecided {
+                self.batch(stream, &found, &range, out)?;
+            }
         }
         if self.remaining > 0 && reader.position() < range.end {
             return Err(Error::Batch {
