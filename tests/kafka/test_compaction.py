@@ -253,6 +253,16 @@ def test_undo_is_rejected_if_the_size_limit_could_trim_a_live_key(node, client, 
     assert fetch_all(client, topic, 99) == list(range(25))
 
 
+@pytest.mark.parametrize("limit", ["--setting=retention.bytes=10000", "--retention-bytes=10000"])
+def test_import_omits_a_size_limit_that_could_trim_a_live_key(node, client, topic, limit):
+    node.ctl("stream", "create", topic, "--compact", "--retention-age=1h", limit)
+    client.produce(topic, batch(["only value"], key=b"once"))
+    node.ctl("archive", "flush")
+    node.ctl("append", f"{topic}-copy", "--import", stdin=restore_tool(node, "export", topic))
+    assert client.settings(f"{topic}-copy") == client.settings(topic) | {"retention.bytes": "-1"}
+    assert status(node, f"{topic}-copy")[0]["enabled"]
+
+
 def test_undo_skips_no_partition_that_was_trimmed_at_that_time(node, client, topic):
     client.create(topic, 2, EAGER | {"cleanup.policy": "delete"})
     write(node.kafka, topic, RECORDS, range(2))

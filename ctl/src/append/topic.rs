@@ -7,6 +7,8 @@ use duramen_types::kafka::TopicConfig;
 
 use crate::error::CommandError;
 
+const RETENTION_BYTES: &str = "retention.bytes";
+
 /// Creates the topic unless it exists. An existing topic keeps its settings, and must have enough partitions.
 pub async fn ensure_topic(
     client: &Client,
@@ -32,12 +34,19 @@ pub async fn ensure_topic(
     }
 }
 
-async fn create(client: &Client, name: &StreamName, wanted: TopicDefinition) -> Result<(), CommandError> {
+async fn create(client: &Client, name: &StreamName, mut wanted: TopicDefinition) -> Result<(), CommandError> {
+    let size_option = take_size_limit(&mut wanted);
     let mut new = NewTopic::default();
     new.partitions = Some(wanted.partitions);
     new.settings = wanted.settings;
     new.config = wanted.config.clone().unwrap_or_default();
     let created = create_without_opting_in(client, name, &new).await?;
+    if let Some(option) = size_option {
+        eprintln!(
+            "warning: topic {name} was created without its size limit, which could trim the latest record of a key before the import is \
+             compacted. After the first pass, set it with `duramenctl stream set` and {option}"
+        );
+    }
     // The Kafka settings take precedence in a creation, but a later native change may have overridden them in the exported topic.
     if let Some(config) = wanted.config.filter(|config| *config != created.streams[0].config) {
         let change = ConfigChange {
@@ -49,6 +58,23 @@ async fn create(client: &Client, name: &StreamName, wanted: TopicDefinition) -> 
         client.configure_stream(name, change).await?;
     }
     Ok(())
+}
+
+/// Removes the size limit of a compacted topic, and returns the option that sets it again.
+///
+/// An export has the overwritten records too. They had stopped counting against the limit, and count again until the first pass.
+fn take_size_limit(definition: &mut TopicDefinition) -> Option<String> {
+    let topic = TopicConfig { settings: definition.settings.clone(), ..TopicConfig::default() };
+    if !(topic.has_compaction() && topic.allows_deletion()) {
+        return None;
+    }
+    let setting = topic.settings.get(RETENTION_BYTES).and_then(|value| value.parse::<u64>().ok());
+    let bytes = definition.config.as_mut().map_or(setting, |config| config.retention.bytes.take())?;
+    definition.settings.remove(RETENTION_BYTES);
+    Some(match setting == Some(bytes) {
+        true => format!("--setting {RETENTION_BYTES}={bytes}"),
+        false => format!("--retention-bytes {bytes}"),
+    })
 }
 
 /// The policy `compact` would switch compaction on, although the exported topic kept every record.
