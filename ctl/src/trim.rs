@@ -45,8 +45,14 @@ async fn plan(client: &Client, args: &TrimArgs) -> Result<Vec<(u32, Range<Offset
     let mut options = SearchOptions::default();
     options.before = args.before;
     options.limit = Some(0);
+    // This comes first, so that it has every transaction that still holds the search back.
+    let held = held_offsets(client, &args.stream).await?;
     let mut plan = Vec::from_iter((0..).zip(client.search(&args.stream, &options).await?.offsets));
     for (index, offsets) in &mut plan {
+        let reaches_held = held.get(&*index).is_some_and(|first| *first <= offsets.end);
+        if let Some(before) = args.before.filter(|_| reaches_held) {
+            return Err(held_back(*index, before));
+        }
         if args.to > Some(offsets.end) {
             let what = format!("partition {index} ends at offset {}, so nothing was trimmed", offsets.end);
             return Err(CommandError::failed(
@@ -59,6 +65,32 @@ async fn plan(client: &Client, args: &TrimArgs) -> Result<Vec<(u32, Range<Offset
     }
     plan.retain(|(_, offsets)| !offsets.is_empty());
     Ok(plan)
+}
+
+/// The last stable offset of each partition in which an open transaction holds records back. A search ends there.
+async fn held_offsets(client: &Client, name: &StreamName) -> Result<BTreeMap<u32, Offset>, CommandError> {
+    let streams = Box::pin(topic::describe(client, name, None)).await?.streams;
+    let mut options = SearchOptions::default();
+    options.limit = Some(0);
+    let searched = client.search(name, &options).await?.offsets;
+    let held = streams.iter().filter_map(|stream| {
+        let (_, index) = topic::partition_of(stream);
+        let stable = searched.get(index as usize)?.end;
+        (stable < stream.tail).then_some((index, stable))
+    });
+    Ok(held.collect())
+}
+
+fn held_back(partition: u32, before: HybridTime) -> CommandError {
+    CommandError::failed(
+        "unavailable",
+        format!("an open transaction holds back records of partition {partition} that may be older than --before, so nothing was trimmed"),
+        format!(
+            "wait until `duramenctl transaction list` no longer shows it, and run the command again with --before {}",
+            duramen_client::when::format(before)
+        ),
+    )
+    .with_retryable(true)
 }
 
 async fn trim_topic(

@@ -244,6 +244,27 @@ def test_compaction_and_retention_stop_at_an_open_transaction(node, client, topi
     assert read_committed(node, topic) == ["old", "kept", "other"]
 
 
+def test_trim_by_time_leaves_no_record_behind_an_open_transaction(node, client, topic):
+    def trim(time):
+        return node.ctl_json("stream", "trim", topic, "--all-partitions", "--before", time)[0]["records"]
+
+    client.create(topic, 2)
+    client.produce(topic, batch(["old"]), 1)
+    early = now()
+    client.produce(topic, batch(["recent"]), 1)
+    producer = RawProducer(client, topic).write(topic, "open", [1])
+    client.produce(topic, batch(["held"]), 1)
+    late = now()
+    assert trim(early) == 1
+    with pytest.raises(CommandError, match="unavailable"):
+        trim(late)
+    assert read_committed(node, topic) == ["recent"]
+    producer.abort()
+    wait_for_markers(node)
+    assert trim(late) == 3
+    assert read_committed(node, topic) == []
+
+
 def test_pass_over_archived_records_leaves_held_bytes_dirty(tmp_path, topic):
     with Node(tmp_path, {"local_retention.age": "1s"}) as node, RawClient(node.kafka) as client:
         client.create(topic)
