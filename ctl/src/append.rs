@@ -242,6 +242,13 @@ impl AppendRun<'_> {
             Some((named, LineContent::Record(record))) => (named, record),
             Some((named, LineContent::Topic(definition))) => {
                 let topic = self.plan.topic(named, self.client.tenant())?;
+                if self.router.is_some() && definition.partitions > 1 {
+                    eprintln!(
+                        "warning: the export of {} is ordered by partition, so --partitioner can put an old record or tombstone last if its \
+                         key is in several partitions. That is so if partitions were added",
+                        topic.1
+                    );
+                }
                 return Box::pin(self.create_topic(topic, definition)).await.map(|()| None);
             }
         };

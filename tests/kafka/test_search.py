@@ -218,6 +218,15 @@ def test_import_with_a_partitioner_fits_fewer_partitions(node, topic):
     assert places(search([node], topic)) == [(2, 0, "no key")]
 
 
+def test_import_with_a_partitioner_warns_of_the_export_order(node, topic, tmp_path):
+    export = tmp_path / "export.jsonl"
+    export.write_text('{"topic":{"partitions":2}}\n{"partition":1,"key":"a","value":"b"}\n')
+    with spawn_ctl(node, tmp_path / "log", "append", topic, "--import", "--partitioner=java", export) as process:
+        process.stdout.read()
+    assert process.returncode == 0
+    assert "--partitioner" in (tmp_path / "log").read_text()
+
+
 def test_interrupted_search_prints_a_token(node, topic, tmp_path):
     node.ctl("tenant", "create", "slow")
     node.ctl("append", topic, "--tenant=slow", "--batch-records=1", stdin="".join(f"{number:10000}\n" for number in range(300)))
