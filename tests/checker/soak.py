@@ -47,7 +47,9 @@ def find_growth(samples):
     """Compares the median of each figure in the last third of the samples with that in the middle third."""
     third, growth = len(samples) // 3, []
     for name, unit in samples[0]:
-        middle, last = (statistics.median(sample[name, unit] for sample in part) for part in (samples[-2 * third : -third], samples[-third:]))
+        middle, last = (
+            statistics.median(sample[name, unit] for sample in part) for part in (samples[-2 * third : -third], samples[-third:])
+        )
         print(f"{name:24} {middle:9.1f} -> {last:9.1f} {unit}")
         if last > 1.1 * middle + TOLERANCE[unit]:
             growth.append(name)

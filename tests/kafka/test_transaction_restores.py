@@ -11,11 +11,11 @@ import pytest
 from batches import batch, numbered
 from cluster import Cluster
 from codes import rejected
-from compacted import EAGER, fetch_all, write
+from compacted import EAGER, fetch_all, status, write
 from member import StaticMember
 from node import CLIENT_PORT, Node
 from processes import CommandError, wait_for, wait_until_equal
-from raw import LATEST, RawClient
+from raw import EARLIEST, LATEST, RawClient
 from store import Store
 from test_compaction import now, restore_tool
 from test_restore import start_on, take_snapshot
@@ -143,6 +143,33 @@ def test_uneven_restore_fails_if_an_incomplete_commit_was_copied(alone):
     lagging = node.ctl_json("stream", "describe", alone.changelog)[0]["shard"] % 3 + 1
     with pytest.raises(CommandError, match="a stream restore may have copied"):
         restore_tool(node, "export", alone.changelog, *position(archived_ends(node) | {lagging: early[lagging]}))
+
+
+def test_size_limit_waits_for_the_passes_that_a_restore_has_undone(tmp_path):
+    with Node(tmp_path) as node, RawClient(node.kafka) as client:
+        client.create("state", 1, EAGER | {"cleanup.policy": "compact,delete", "retention.bytes": "10000"})
+        client.create("out", 3)
+        client.create("witness", 3)
+        client.produce("state", batch(["only value"], key=b"once"))
+        for partition in [*range(3)] * 2:
+            client.produce("witness", batch(["x" * 200]), partition)
+        producer = RawProducer(client, "app")
+        early = archived_ends(node)
+        producer.write("out", "value", range(3)).commit()
+        for end in 12, 24, 36:
+            for _ in range(12):
+                client.produce("state", batch(["x" * 500], key=b"often"))
+            wait_until_equal(lambda: status(node, "state")[0]["end"], end)
+        client.configure("state", {"min.compaction.lag.ms": "3600000", "max.compaction.lag.ms": "3600000"})
+        lagging = node.ctl_json("stream", "describe", "state")[0]["shard"] % 3 + 1
+        target = position(archived_ends(node) | {lagging: early[lagging]})
+        node.kill()
+        shutil.rmtree(node.data)
+        restore_tool(node, "hydrate", "--to", node.data, "--new-branch", "whole", *target)
+        node.start({"archive.branch": "whole"})
+        client.configure("witness", {"retention.bytes": "100"})
+        wait_for("retention in every shard", lambda: all(client.offset("witness", EARLIEST, partition) for partition in range(3)))
+        assert client.offset("state", EARLIEST) == 0
 
 
 @pytest.mark.parametrize("lagging", [1, 2, 3])

@@ -15,7 +15,7 @@ use std::time::Duration;
 use duramen_api::Result;
 use duramen_replication::shard::Shard;
 use duramen_replication::time::Age;
-use duramen_state::Downtime;
+use duramen_state::{Downtime, ShardState};
 use duramen_types::{ControlOp, FeatureLevel, HybridTime, Offset, RetentionPolicy, ShardId, StreamId};
 use parking_lot::Mutex;
 
@@ -30,6 +30,8 @@ use crate::read::Reads;
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The first pause between two checks for a restored shard that this node has begun to lead.
 const MIN_EPOCH_PAUSE: Duration = Duration::from_millis(50);
+/// How long the size limit of a compacted stream waits for the first pass after a cluster restore.
+const MAX_WAIT_FOR_PASS: Duration = Duration::from_secs(24 * 3600);
 
 /// The last results for each stream that has a size limit.
 type SearchPositions = HashMap<StreamId, SearchPosition>;
@@ -146,6 +148,7 @@ impl Retention {
         if self.local.shards.is_being_recovered(shard.id) {
             return;
         }
+        let is_just_restored = shard.view.pending_epoch().is_some();
         let limited: Vec<LimitedStream> = {
             let state = shard.local_state();
             found.retain(|stream, _| state.stream(*stream).is_some());
@@ -157,7 +160,15 @@ impl Retention {
                     && state.mirrors().partition(*id).is_none()
                     && state.kafka().topics.of(*id, stream).config.allows_deletion()
             });
-            limited.map(|(id, stream)| LimitedStream::of(&state, id, stream)).collect()
+            let mut limited =
+                Vec::from_iter(limited.map(|(id, stream)| LimitedStream::of(&state, id, stream)));
+            let now = age.now();
+            for stream in &mut limited {
+                if awaits_pass(&state, stream.id, is_just_restored, now) {
+                    stream.policy.bytes = None;
+                }
+            }
+            limited
         };
         let downtime = self.downtime(shard);
         if let Some(end) = downtime.as_ref().and_then(Downtime::end).filter(|end| *end > age.now()) {
@@ -202,6 +213,19 @@ impl Retention {
         }
         Ok(())
     }
+}
+
+/// Whether a compacted stream has had no pass since a recent cluster restore.
+///
+/// A restore may undo passes. The records that those had removed then count against the size limit again, and would displace the latest
+/// records of other keys.
+fn awaits_pass(state: &ShardState, id: StreamId, is_just_restored: bool, now: HybridTime) -> bool {
+    if !state.kafka().topics.get(id).is_some_and(|topic| topic.config.has_compaction()) {
+        return false;
+    }
+    let last_pass = state.compaction().image(id).map(|image| image.mark().finished);
+    let recent_restore = state.downtime().end().filter(|end| now.since(*end) < MAX_WAIT_FOR_PASS);
+    is_just_restored || last_pass < recent_restore
 }
 
 /// Names each cursor once, when it falls behind the first readable offset.

@@ -76,7 +76,7 @@ impl Cutoff {
             ""
         };
         format!(
-            "a shard lacks a part of a transaction that was decided at {}, so the restore aborts {} from that time on, and undoes later trims{exception}",
+            "a shard lacks a part of a transaction that was decided at {}, so the restore aborts {} from that time on, and undoes later trims and compactions{exception}",
             when::format(self.time),
             counted(self.aborted_commits, "committed transaction")
         )
