@@ -161,3 +161,25 @@ def test_records_of_a_topic_that_clients_have_recreated_are_kept_too(kafka, mirr
         mirror.ctl("restore", topic, "--as-of", before)
         mirror.ctl("restore", topic, "--as", f"new-{topic}")
     assert [values(kafka.addresses, name) for name in (topic, f"new-{topic}")] == [[value.encode() for value in copied], [b"new"]]
+
+
+def test_promotion_keeps_needed_records_that_are_beyond_the_limits(kafka, client, mirror, topic, group):
+    size = {"retention.bytes": "10000"}
+    cases = {
+        f"{topic}-aged": ({"retention.ms": "1000"}, 2),
+        f"{topic}-keyed": (size | {"cleanup.policy": "compact,delete"}, 30),
+        f"{topic}-large": (size, 2),
+        f"{topic}-read": (size, 29),
+    }
+    # Kafka goes by these timestamps, so it keeps the records.
+    timestamp = int(time.time() * 1000) + 600_000
+    for name, (settings, offset) in cases.items():
+        kafka.client.create(name, settings=settings)
+        for _ in range(30):
+            kafka.client.produce(name, batch(["x" * 1000], key=b"a", timestamp=timestamp))
+        kafka.client.commit(group, name, offset)
+    with mirror:
+        mirror.sync()
+        result = mirror.ctl("promote", "--all", "--yes")
+    assert [has_warning(result, f"{name} gets unlimited retention") for name in cases] == [True, True, True, False]
+    assert [client.settings(name)["retention.ms"] == "-1" for name in cases] == [True, True, True, False]

@@ -1,24 +1,25 @@
 //! Turns mirrored topics into ordinary ones.
 
+mod retention;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use duramen_client::Client;
-use duramen_types::mirror::{
-    ChangeKind, CursorUpdate, PartitionSync, StatusStep, Step, TopicCopy, TopicStep,
-};
+use duramen_types::mirror::{CursorUpdate, PartitionSync, StatusStep, Step, TopicCopy, TopicStep};
 use duramen_types::{HybridTime, Offset, StreamName};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::time::{Instant, sleep};
 
+use self::retention::needs_unlimited_retention;
 use crate::check::records::{Comparison, Extent};
-use crate::coverage::{Coverage, compacted_while_frozen, is_late, mirror_warnings};
+use crate::coverage::{Coverage, compacted_while_frozen, mirror_warnings};
 use crate::error::retry;
 use crate::kafka::groups::{self, GroupOffsets};
 use crate::kafka::offsets::{self, Bound, Offsets};
 use crate::kafka::{Kafka, Partition};
 use crate::run::group_label;
-use crate::settings::{RETENTION_BYTES, RETENTION_MS, UNLIMITED_RETENTION, limit};
+use crate::settings::{RETENTION_BYTES, RETENTION_MS, UNLIMITED_RETENTION};
 use crate::{Config, Error, Mirror, Result, Status};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -80,13 +81,34 @@ impl<'a> Promotion<'a> {
             if copy.topic.config.is_compacted() && status.stored.freeze_of(name).is_some() {
                 warnings.push(compacted_while_frozen(name));
             }
-            warnings.extend(
-                needs_unlimited_retention(&status, name, copy)
-                    .then(|| format!("topic {name} gets unlimited retention")),
-            );
         }
         let topics = copies.keys().chain(names).cloned().collect();
-        Ok(Self { config, mirror, topics, status, warnings, is_all, copies, source: None })
+        let mut promotion = Self { config, mirror, topics, status, warnings, is_all, copies, source: None };
+        promotion.review_retention().await;
+        Ok(promotion)
+    }
+
+    /// Returns the topics that need unlimited retention, and adds their warnings.
+    async fn review_retention(&mut self) -> Vec<StreamName> {
+        let Self { mirror, status, copies, .. } = &*self;
+        let review = async |name: &StreamName| {
+            let is_needed =
+                Box::pin(needs_unlimited_retention(&mirror.client, status, name, &copies[name])).await;
+            is_needed.then(|| name.clone())
+        };
+        let undecided = Vec::from_iter(copies.keys().filter(|name| !status.stored.promoted.contains(*name)));
+        let reviewed: Vec<_> =
+            stream::iter(undecided).map(review).buffered(CONCURRENT_TOPICS).collect().await;
+        let names = Vec::from_iter(reviewed.into_iter().flatten());
+        for name in &names {
+            let warning = format!(
+                "topic {name} gets unlimited retention; set its limits again when its records are no longer needed"
+            );
+            if !self.warnings.contains(&warning) {
+                self.warnings.push(warning);
+            }
+        }
+        names
     }
 
     fn is_decided(&self) -> bool {
@@ -244,7 +266,7 @@ impl<'a> Promotion<'a> {
         Ok((state, active))
     }
 
-    /// It can be repeated after any error.
+    /// It can be repeated after any error, and may add to the warnings.
     pub async fn apply(&mut self) -> Result {
         self.reload().await?;
         // The decision clears the pending changes, so a repeated command could not do this any more.
@@ -252,9 +274,11 @@ impl<'a> Promotion<'a> {
             self.copies.iter().filter(|(name, _)| !self.status.stored.promoted.contains(*name))
         {
             self.settle_cursors(name, copy).await?;
-            if needs_unlimited_retention(&self.status, name, copy) {
-                self.suspend_retention(name, copy).await?;
-            }
+        }
+        // The settled cursors decide which records are unread.
+        self.reload().await?;
+        for name in self.review_retention().await {
+            self.suspend_retention(&name, &self.copies[&name]).await?;
         }
         self.mirror.note(StatusStep::Promote { topics: self.topics.clone(), is_all: self.is_all }).await?;
         if self.is_all {
@@ -315,15 +339,4 @@ impl<'a> Promotion<'a> {
             .await
             .map(drop)
     }
-}
-
-/// Whether the copy has records that Kafka has lost, or that have aged while nobody could consume them. Retention must not remove them
-/// just because it was promoted.
-fn needs_unlimited_retention(status: &Status, topic: &StreamName, copy: &TopicCopy) -> bool {
-    let config = &copy.topic.config;
-    let retention = limit(&config.settings, RETENTION_MS).filter(|_| config.allows_deletion());
-    let age = status.stored.sync_age(status.time);
-    let has_aged = retention.is_some_and(|retention| age > Duration::from_millis(retention) / 10);
-    (has_aged && is_late(status))
-        || status.stored.pending_of(topic).any(|(kind, _)| kind.freezes() || kind == ChangeKind::Trim)
 }

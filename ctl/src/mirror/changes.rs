@@ -123,7 +123,13 @@ pub async fn promote(args: &PromoteArgs, to: &Connection) -> Result {
             };
             promotion.wait_until_exact(args.wait, &report).await?;
         }
-        promotion.apply().await.map_err(unfinished)?;
+        let shown_warnings = promotion.warnings.len();
+        let result = promotion.apply().await;
+        // A repeated command can't tell that this one has changed a topic's retention.
+        if !to.as_json {
+            print_warnings(&promotion.warnings[shown_warnings..])?;
+        }
+        result.map_err(unfinished)?;
     }
     if to.as_json {
         let sync_point = promotion.status.stored.sync_point.map(when::format);
