@@ -290,3 +290,18 @@ def test_untrim_on_a_duramen_source_is_reported(tmp_path, node, topic):
         source.ctl("stream", "restore", topic, "--untrim", "--yes")
         fails("before the start of its copy", mirror.once)
         assert len(mirror.differences()) == 1
+
+
+@pytest.mark.parametrize("key", ["exclude_topics", "exclude_groups"])
+def test_promotion_needs_the_filters_of_the_process(kafka, client, mirror, topic, copied, key):
+    other = f"{topic}-other"
+    kafka.client.create(other)
+    kafka.client.commit(other, topic, 3)
+    mirror.configure(**{key: [other]})
+    with mirror:
+        mirror.sync()
+        mirror.configure(**{key: []})
+        fails("other filters", mirror.ctl, "promote", "--all", "--yes")
+        assert has_warning(mirror.ctl("promote", "--all", "--force", "--dry-run"), "other filters")
+    mirror.once()
+    assert other in client.topics() and client.committed(other) == {0: (3, "")}

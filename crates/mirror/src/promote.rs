@@ -27,6 +27,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// the promotion has seen a write.
 const IDLE_INTERVALS: u32 = 3;
 const CONCURRENT_TOPICS: usize = 32;
+const OTHER_FILTERS: &str = "the mirror was started with other filters than those in the file";
 
 #[derive(Debug)]
 pub struct Promotion<'a> {
@@ -73,6 +74,7 @@ impl<'a> Promotion<'a> {
         let is_all = names.is_empty();
         copies.retain(|name, _| is_all || names.contains(name));
         let mut warnings = mirror_warnings(&status);
+        warnings.extend(has_other_filters(config, &status).then(|| OTHER_FILTERS.to_owned()));
         let skipped = status.stored.skipped.keys().filter(|what| is_all && what.starts_with("topic "));
         warnings.extend(skipped.map(|what| format!("{what} is not mirrored")));
         for (name, copy) in &copies {
@@ -214,6 +216,11 @@ impl<'a> Promotion<'a> {
         };
         let what = if self.is_decided() {
             return Ok(());
+        } else if has_other_filters(self.config, &self.status) {
+            return Err(Error::rejected(
+                format!("the copy can't be exact, because {OTHER_FILTERS}"),
+                "restart the mirror with this file, or use the mirror's own file",
+            ));
         } else if let Some((topic, kind)) =
             stored.pending.keys().find(|(topic, _)| self.is_all || self.topics.contains(topic))
         {
@@ -339,4 +346,9 @@ impl<'a> Promotion<'a> {
             .await
             .map(drop)
     }
+}
+
+/// The file's filters decide what a promotion watches on Kafka, but a sync point covers only what the process's filters select.
+fn has_other_filters(config: &Config, status: &Status) -> bool {
+    status.stored.registration.filters != config.digest_of_filters()
 }
