@@ -305,3 +305,12 @@ def test_promotion_needs_the_filters_of_the_process(kafka, client, mirror, topic
         assert has_warning(mirror.ctl("promote", "--all", "--force", "--dry-run"), "other filters")
     mirror.once()
     assert other in client.topics() and client.committed(other) == {0: (3, "")}
+
+
+def test_copy_of_another_cluster_is_not_taken_for_the_backup(tmp_path, node, mirror, topic):
+    with Node(tmp_path) as staging:
+        staging.append(topic, ["staging"])
+        Mirror(node, staging.kafka, f"{topic}-staging", topics=[topic]).once()
+    fails("is skipped", mirror.once)
+    fails("not a copy that mirror", mirror.ctl, "restore", topic)
+    assert mirror.ctl("restore", topic, "--force")["records"] == 1

@@ -15,7 +15,7 @@ use crate::error::retry;
 use crate::kafka::groups::{self, GroupOffsets};
 use crate::kafka::{Kafka, Partition, is_same_id};
 use crate::settings::{self, CLEANUP_POLICY, RETENTION_BYTES, RETENTION_MS, Settings};
-use crate::{Config, Error, Mirror, Result};
+use crate::{Config, Error, Mirror, Result, Status};
 
 const DEFAULT_REPLICATION_FACTOR: u64 = 3;
 /// Duramen's defaults, where the target's might delete records.
@@ -192,9 +192,26 @@ impl Planner<'_> {
                 _ = partition.cursors.insert(group, CursorCopy { committed, is_mirrored: true })
             });
         }
+        self.check_source_cluster(&name, &status).await?;
         defect.map_or(Ok(()), |what| {
             self.require_force(what, "choose an earlier time with --as-of, or add --force")
         })
+    }
+
+    /// The copy of another cluster's topic may have kept the file's mirror from copying the topic of the same name.
+    async fn check_source_cluster(&mut self, owner: &MirrorName, owner_status: &Status) -> Result {
+        let Restore { client, plan, .. } = &self.restore;
+        let Some(name) = self.config.name().ok().filter(|name| *name != owner) else { return Ok(()) };
+        let cluster_id = &owner_status.stored.registration.cluster_id;
+        let status = Mirror::new(client, name).find(None).await?;
+        if status.is_none_or(|status| status.check_cluster(cluster_id).is_ok()) {
+            return Ok(());
+        }
+        let what = format!(
+            "{} is mirror {owner}'s copy from the Kafka cluster {cluster_id}, and not a copy that mirror {name} has made",
+            plan.source
+        );
+        self.require_force(what, "choose another time with --as-of, or add --force")
     }
 
     /// A stream may have kept the mirror from copying Kafka's topic of the same name.
