@@ -314,3 +314,20 @@ def test_copy_of_another_cluster_is_not_taken_for_the_backup(tmp_path, node, mir
     fails("is skipped", mirror.once)
     fails("not a copy that mirror", mirror.ctl, "restore", topic)
     assert mirror.ctl("restore", topic, "--force")["records"] == 1
+
+
+def test_group_starts_at_the_first_record_of_an_idle_partition(kafka, client, mirror, topic, group, copied):
+    kafka.client.grow(topic, 2)
+    kafka.client.offset(topic, LATEST, 1)
+    mirror.once()
+    blocker = begin(kafka, topic)
+    deliver(blocker, topic, ["open"])
+    kafka.client.produce(topic, batch(["unread"]), 1)
+    with mirror:
+        wait_until_equal(lambda: client.offset(topic, LATEST, 1), 1)
+    blocker.abort_transaction(DEADLINE_SECONDS)
+    kafka.client.delete(topic)
+    wait_for("the deletion", lambda: topic not in kafka.client.topics())
+    mirror.ctl("restore", topic)
+    mirror.ctl("promote", topic, "--force", "--yes")
+    assert [side.committed(group) for side in (kafka.client, client)] == [{0: (4, ""), 1: (0, "")}] * 2

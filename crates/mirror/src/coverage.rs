@@ -59,15 +59,20 @@ impl Coverage<'_> {
         lossy.map(|(index, _)| *index)
     }
 
-    /// Starts the topic's groups in the partitions that are newer than the sync point. Their consumers might otherwise skip to the end.
+    /// Starts the topic's groups in the partitions where they have no offset. Their consumers might otherwise skip to the end.
+    ///
+    /// librdkafka commits a partition's offset only after it has read a record there, so old partitions need this too.
     pub(crate) fn missing_cursors(&self) -> BTreeMap<(u32, CursorName), CommittedOffset> {
         let cursors = self.copy.partitions.values().flat_map(|partition| &partition.cursors);
         let groups =
             BTreeSet::from_iter(cursors.filter(|(_, cursor)| cursor.is_mirrored).map(|(name, _)| name));
         let point = self.sync_point().unwrap_or_default();
         let mut missing = BTreeMap::new();
-        for (index, partition) in
-            self.copy.partitions.iter().filter(|(_, partition)| partition.created > point)
+        for (index, partition) in self
+            .copy
+            .partitions
+            .iter()
+            .filter(|(_, partition)| partition.created > point || !partition.offsets.is_empty())
         {
             for &group in groups.iter().filter(|group| !partition.cursors.contains_key(**group)) {
                 missing.insert(
