@@ -64,14 +64,18 @@ def test_earlier_compaction_is_pending_while_copying_continues(kafka, client, mi
     assert client.settings(topic).items() >= change.items()
 
 
-def test_frozen_copy_is_restored_with_its_unread_tombstone(kafka, node, mirror, topic, group):
+@pytest.mark.parametrize("is_frozen", [True, False])
+def test_idle_copy_is_restored_with_its_unread_tombstone(kafka, node, mirror, topic, group, is_frozen):
     kafka.client.create(topic, settings=COMPACTED | {"min.compaction.lag.ms": "15000", "delete.retention.ms": "10000"})
     write(kafka.addresses, topic, [("a", "1"), ("a", None), ("b", "1")])
     kafka.client.commit(group, topic, 1)
     with mirror:
         mirror.sync()
+        if is_frozen:
+            kafka.client.delete(topic)
+            wait_until_equal(mirror.pending, ["deleted"])
+    if not is_frozen:
         kafka.client.delete(topic)
-        wait_until_equal(mirror.pending, ["deleted"])
     wait_until_equal(lambda: values(node.kafka, topic), [b"1"])
     assert has_warning(mirror.ctl("promote", topic, "--force", "--dry-run"), "may miss deletions")
     mirror.ctl("restore", topic, "--set=cleanup.policy=delete")

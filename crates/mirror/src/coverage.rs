@@ -8,6 +8,7 @@ use duramen_types::kafka::CommittedOffset;
 use duramen_types::mirror::{ChangeKind, TopicCopy};
 use duramen_types::{CursorName, HybridTime, StreamName};
 
+use crate::settings::{DELETE_RETENTION_MS, limit};
 use crate::{Result, Status};
 
 /// How many records of one millisecond are searched for the original of a restored one.
@@ -57,6 +58,16 @@ impl Coverage<'_> {
             loss.is_some_and(|loss| loss.stream == partition.id && loss.end > partition.offsets.start)
         });
         lossy.map(|(index, _)| *index)
+    }
+
+    /// Whether compaction has continued in the copy while the groups on Kafka may have been unable to read its tombstones.
+    pub(crate) fn may_lack_tombstones(&self) -> bool {
+        let Status { stored, time, .. } = self.status;
+        let config = &self.copy.topic.config;
+        let retention =
+            Duration::from_millis(limit(&config.settings, DELETE_RETENTION_MS).unwrap_or_default());
+        let is_stalled = is_late(self.status) && stored.sync_age(*time) > retention / 10;
+        config.is_compacted() && (is_stalled || stored.freeze_of(self.name).is_some())
     }
 
     /// Starts the topic's groups in the partitions where they have no offset. Their consumers might otherwise skip to the end.
@@ -151,9 +162,9 @@ impl Coverage<'_> {
     }
 }
 
-pub(crate) fn compacted_while_frozen(topic: &StreamName) -> String {
+pub(crate) fn missed_tombstones(topic: &StreamName) -> String {
     format!(
-        "compaction has continued since the copy of {topic} was frozen, so lagging groups may miss deletions of keys"
+        "compaction has continued since the mirror last followed {topic}, so lagging groups may miss deletions of keys"
     )
 }
 

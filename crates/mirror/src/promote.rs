@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use self::retention::needs_unlimited_retention;
 use crate::check::records::{Comparison, Extent};
-use crate::coverage::{Coverage, compacted_while_frozen, mirror_warnings};
+use crate::coverage::{Coverage, mirror_warnings, missed_tombstones};
 use crate::error::retry;
 use crate::kafka::groups::{self, GroupOffsets};
 use crate::kafka::offsets::{self, Bound, Offsets};
@@ -80,8 +80,8 @@ impl<'a> Promotion<'a> {
         for (name, copy) in &copies {
             let coverage = Coverage { status: &status, name, copy };
             warnings.extend(coverage.defect(client).await?.into_iter().chain(coverage.warnings()));
-            if copy.topic.config.is_compacted() && status.stored.freeze_of(name).is_some() {
-                warnings.push(compacted_while_frozen(name));
+            if coverage.may_lack_tombstones() {
+                warnings.push(missed_tombstones(name));
             }
         }
         let topics = copies.keys().chain(names).cloned().collect();

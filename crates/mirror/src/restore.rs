@@ -87,6 +87,8 @@ pub struct Restore {
     client: Client,
     target: Target,
     copy: TopicCopy,
+    /// The copy had the same offsets at this time, but compaction may have removed fewer of its records.
+    records_as_of: HybridTime,
     before_timestamp: Option<i64>,
     /// The operator's own settings, which the restore never raises.
     chosen_settings: Settings,

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use duramen_client::{Client, ErrorCode, ReadOptions, when};
 use duramen_types::kafka::{CommittedOffset, TopicConfig};
 use duramen_types::mirror::{CursorCopy, MirrorName, TopicCopy};
-use duramen_types::{HybridTime, Offset, ReadView, StreamName, counted};
+use duramen_types::{Offset, ReadView, StreamName, counted};
 use uuid::Uuid;
 
 use super::target::{PROGRESS_GROUP_PREFIX, Phase, Progress, Target};
 use super::{Restore, RestoreOptions, RestorePlan};
-use crate::coverage::{Coverage, compacted_while_frozen, mirror_warnings};
+use crate::coverage::{Coverage, mirror_warnings, missed_tombstones};
 use crate::error::retry;
 use crate::kafka::groups::{self, GroupOffsets};
 use crate::kafka::{Kafka, Partition, is_same_id};
@@ -52,10 +52,9 @@ pub(super) async fn prepare(
     let earlier_settings = interrupted.as_ref().map(|progress| progress.settings.clone());
     interrupted.take_if(|other| other.request != request);
     let is_resumed = interrupted.is_some();
-    let mut warnings = Vec::new();
     let as_of = match &options.as_of {
         Some((time, _)) => *time,
-        None => default_time(client, source, &mut warnings).await?,
+        None => client.describe_mirrors(None).await?.time,
     };
     let mut progress = interrupted.unwrap_or_else(|| Progress { request, as_of, ..Progress::default() });
     progress.skips_groups |= options.skips_groups;
@@ -88,13 +87,14 @@ pub(super) async fn prepare(
         is_resumed,
         settings: earlier_settings.unwrap_or_default(),
         groups: Vec::new(),
-        warnings,
+        warnings: Vec::new(),
         mirror_of_target: None,
     };
     let restore = Restore {
         client: client.clone(),
         target,
         copy,
+        records_as_of: progress.as_of,
         before_timestamp: options.before_timestamp,
         chosen_settings: options.settings.clone(),
         groups: BTreeMap::new(),
@@ -115,32 +115,6 @@ pub(super) async fn prepare(
     let restore = planner.restore;
     restore.target.create(&restore.plan, true).await?;
     Ok(restore)
-}
-
-/// The present, or the time at which a compacted copy was frozen. Later passes remove tombstones that no group on Kafka could read.
-async fn default_time(
-    client: &Client,
-    source: &StreamName,
-    warnings: &mut Vec<String>,
-) -> Result<HybridTime> {
-    let now = client.describe_mirrors(None).await?.time;
-    let copy = client.topic_copy(source, None).await?.filter(|copy| copy.topic.config.is_compacted());
-    let Some((name, copy)) = copy.and_then(with_mirror) else { return Ok(now) };
-    let status = Mirror::new(client, &name).status(None).await?;
-    let Some((_, freeze)) = status.stored.pending_of(source).find(|(kind, _)| kind.freezes()) else {
-        return Ok(now);
-    };
-    let then = match client.topic_copy(source, Some(freeze.since)).await {
-        Err(error) if error.code() == ErrorCode::NotCovered => None,
-        then => then?,
-    };
-    let offsets =
-        |copy: &TopicCopy| Vec::from_iter(copy.partitions.values().map(|stored| stored.offsets.clone()));
-    if freeze.since > status.history_start && then.is_some_and(|then| offsets(&then) == offsets(&copy)) {
-        return Ok(freeze.since);
-    }
-    warnings.push(compacted_while_frozen(source));
-    Ok(now)
 }
 
 fn with_mirror(copy: TopicCopy) -> Option<(MirrorName, TopicCopy)> {
@@ -187,15 +161,40 @@ impl Planner<'_> {
         let defect = coverage.defect(client).await?;
         plan.sync_point = coverage.sync_point().ok();
         plan.warnings.extend(coverage.warnings().into_iter().chain(mirror_warnings(&status)));
+        let may_lack_tombstones = coverage.may_lack_tombstones();
         for ((index, group), committed) in coverage.missing_cursors() {
             copy.partitions.entry(index).and_modify(|partition| {
                 _ = partition.cursors.insert(group, CursorCopy { committed, is_mirrored: true })
             });
         }
+        if may_lack_tombstones && self.options.as_of.is_none() {
+            self.rewind_compaction().await?;
+        }
         self.check_source_cluster(&name, &status).await?;
         defect.map_or(Ok(()), |what| {
             self.require_force(what, "choose an earlier time with --as-of, or add --force")
         })
+    }
+
+    /// Takes the records from the time when the mirror last followed the topic. A repeated command finds the same time.
+    async fn rewind_compaction(&mut self) -> Result {
+        let Restore { client, copy, records_as_of, plan, .. } = &mut self.restore;
+        let streams = client.as_of(plan.as_of).describe_topic(&plan.source).await?.streams;
+        let appends = streams.iter().map(|stream| stream.last_append);
+        let time = appends.chain(plan.sync_point).max().unwrap_or(plan.as_of);
+        let then = match client.topic_copy(&plan.source, Some(time)).await {
+            Err(error) if error.code() == ErrorCode::NotCovered => None,
+            then => then?,
+        };
+        let offsets = |copy: &TopicCopy| {
+            Vec::from_iter(copy.partitions.values().map(|stored| (stored.id, stored.offsets.clone())))
+        };
+        if then.is_some_and(|then| offsets(&then) == offsets(copy)) {
+            *records_as_of = time;
+        } else {
+            plan.warnings.push(missed_tombstones(&plan.source));
+        }
+        Ok(())
     }
 
     /// The copy of another cluster's topic may have kept the file's mirror from copying the topic of the same name.

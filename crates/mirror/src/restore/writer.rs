@@ -71,7 +71,7 @@ impl<'a> PartitionWriter<'a> {
         report: &'a dyn Fn(MappedRange) -> Result,
     ) -> Self {
         let base = restore.progress.bases[partition];
-        let options = ReadOptions { as_of: Some(restore.plan.as_of), ..ReadOptions::default() };
+        let options = ReadOptions { as_of: Some(restore.records_as_of), ..ReadOptions::default() };
         // Records behind the cut-off may have overwritten the values that it must keep.
         let view =
             if restore.before_timestamp.is_some() { ReadView::Uncompacted } else { ReadView::Compacted };
