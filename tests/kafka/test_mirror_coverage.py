@@ -331,3 +331,13 @@ def test_group_starts_at_the_first_record_of_an_idle_partition(kafka, client, mi
     mirror.ctl("restore", topic)
     mirror.ctl("promote", topic, "--force", "--yes")
     assert [side.committed(group) for side in (kafka.client, client)] == [{0: (4, ""), 1: (0, "")}] * 2
+
+
+@pytest.mark.parametrize("local_records", [0, 2])
+def test_write_to_a_promoted_topic_is_found_after_a_restart(kafka, client, mirror, topic, copied, local_records):
+    mirror.ctl("promote", topic, "--force", "--yes")
+    for value in numbered("local", local_records):
+        client.produce(topic, batch([value]))
+    mirror.once()
+    kafka.client.produce(topic, batch(["late"]))
+    fails("from after its promotion", mirror.once)
