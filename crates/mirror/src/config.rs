@@ -154,7 +154,7 @@ impl Config {
             (SYNC_INTERVALS.contains(&self.sync_interval), "sync_interval must be from 100ms to 1m"),
             (
                 !kafka.bootstrap.is_empty() && kafka.bootstrap.iter().all(is_address),
-                "kafka.bootstrap must be a list such as [\"kafka-1:9092\"]",
+                "kafka.bootstrap must be a list of HOST:PORT without a scheme, such as [\"kafka-1:9092\"]",
             ),
             (
                 kafka.tls || (kafka.ca_file.is_none() && kafka.cert_file.is_none()),

@@ -184,7 +184,9 @@ pub(crate) fn mirror_warnings(status: &Status) -> Vec<String> {
     if is_late(status) {
         let state = if status.is_running() { "late" } else { status.state };
         let age = when::format_duration(Duration::from_secs(age.as_secs() + 1));
-        warnings.push(format!("the mirror is {state}, so the records of the last {age} may be missing"));
+        let cause = if stored.delay.is_empty() { String::new() } else { format!(" ({})", stored.delay) };
+        warnings
+            .push(format!("the mirror is {state}, so the records of the last {age} may be missing{cause}"));
     }
     warnings
 }

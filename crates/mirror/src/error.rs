@@ -63,7 +63,10 @@ impl Error {
                 "kafka_malformed",
                 "check that the address is a Kafka listener, and whether it needs kafka.tls",
             ),
-            Self::Unsupported { .. } => ("kafka_unsupported", "use Kafka 2.2 or newer"),
+            Self::Unsupported { .. } => (
+                "kafka_unsupported",
+                "use Kafka 2.2 or newer, and the address of a broker instead of a controller",
+            ),
             Self::Kafka { .. } if self.is_denied() => (
                 "kafka_permission",
                 "grant Describe, DescribeConfigs and Read on the topics and groups; a restore also needs Create, Write, AlterConfigs and Delete",

@@ -225,8 +225,8 @@ impl<'a> Promotion<'a> {
             stored.pending.keys().find(|(topic, _)| self.is_all || self.topics.contains(topic))
         {
             format!("topic {topic} has a pending change ({kind})")
-        } else if let Some(what) = stored.skipped.keys().find(is_relevant) {
-            format!("{what} is not mirrored")
+        } else if let Some((what, reason)) = stored.skipped.iter().find(|(what, _)| is_relevant(what)) {
+            format!("{what} is not mirrored ({reason})")
         } else if !self.status.is_running() {
             format!("the mirror is {}", self.status.state)
         } else {

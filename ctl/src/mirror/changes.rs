@@ -24,6 +24,14 @@ fn unfinished(error: duramen_mirror::Error) -> CommandError {
     }
 }
 
+fn suggesting_force(error: duramen_mirror::Error) -> CommandError {
+    if !matches!(error, duramen_mirror::Error::Unreachable { .. }) {
+        return error.into();
+    }
+    let (_, advice) = error.code_and_advice();
+    CommandError::from(error).with_advice(format!("if Kafka is lost, add --force; otherwise {advice}"))
+}
+
 pub async fn accept(args: &AcceptArgs, to: &Connection) -> Result {
     let mirror = open(&connect(to).await?, &args.mirror)?;
     let mut plans = Vec::new();
@@ -121,7 +129,7 @@ pub async fn promote(args: &PromoteArgs, to: &Connection) -> Result {
                     eprintln!("waiting: {}", output::escaped(reason));
                 }
             };
-            promotion.wait_until_exact(args.wait, &report).await?;
+            promotion.wait_until_exact(args.wait, &report).await.map_err(suggesting_force)?;
         }
         let shown_warnings = promotion.warnings.len();
         let result = promotion.apply().await;

@@ -168,7 +168,10 @@ impl Positions {
         }
         let (_, lag, partition) = slowest?;
         let position = &all[partition];
-        let reason = match (&position.error, position.confirmed) {
+        let reason = match (position.error.as_deref(), position.confirmed) {
+            (Some(Error::Rejected { what, advice }), _) => {
+                format!("{partition} is stalled at offset {} ({what}); {advice}", position.tail)
+            }
             (Some(error), _) => format!("{partition} is stalled at offset {}: {error}", position.tail),
             (_, Some((time, stable))) if time >= read && lag > 0 && stable <= position.tail => {
                 format!("{partition} has an open transaction at offset {stable}")
