@@ -4,7 +4,7 @@ import signal
 import time
 
 import pytest
-from batches import batch
+from batches import batch, numbered
 from brokers import read_all
 from compacted import wait_for_pass, write
 from librdkafka import deliver
@@ -187,3 +187,35 @@ def test_promotion_keeps_needed_records_that_are_beyond_the_limits(kafka, client
         result = mirror.ctl("promote", "--all", "--yes")
     assert [has_warning(result, f"{name} gets unlimited retention") for name in cases] == [True, True, True, False]
     assert [client.settings(name)["retention.ms"] == "-1" for name in cases] == [True, True, True, False]
+
+
+def test_first_sync_point_covers_a_topic_that_it_has_found(kafka, mirror, topic):
+    mirror.configure(sync_interval="5s")
+    with mirror:
+        mirror.sync()
+        kafka.client.create(topic)
+        kafka.client.produce(topic, batch(["only"]))
+        mirror.sync()
+    assert mirror.ctl("restore", topic, "--as", f"new-{topic}")["records"] == 1
+
+
+def test_recreated_topic_that_is_deleted_again_counts_as_deleted(kafka, mirror, topic, copied):
+    kafka.client.delete(topic)
+    wait_for("the deletion", lambda: topic not in kafka.client.topics())
+    kafka.client.create(topic)
+    with mirror:
+        wait_until_equal(mirror.pending, ["recreated"])
+        kafka.client.delete(topic)
+        wait_until_equal(mirror.pending, ["deleted"])
+
+
+def test_deletion_counts_the_offsets_that_were_not_copied(kafka, mirror, topic, copied):
+    blocker = begin(kafka, topic)
+    deliver(blocker, topic, ["open"])
+    kafka.client.produce(topic, batch(numbered("held", 5)))
+    with mirror:
+        wait_for("the delay", lambda: "open transaction" in (mirror.status()["waiting_for"] or ""))
+        kafka.client.delete(topic)
+        wait_until_equal(mirror.pending, ["deleted"])
+        assert mirror.status()["lost_offsets"] == 6
+    assert has_warning(mirror.ctl("restore", topic, "--dry-run"), "before they were copied")

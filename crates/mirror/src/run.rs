@@ -3,12 +3,13 @@
 //! | Job | Modules |
 //! | --- | --- |
 //! | It copies the records of the assigned partitions. | `copier`, `divergence`, `positions` |
-//! | It follows the source's topics, and reaches sync points. | `cycle`, `discovery`, `cursors`, `trims`, `promoted` |
+//! | It follows the source's topics, and reaches sync points. | `cycle`, `discovery`, `deletions`, `cursors`, `trims`, `promoted` |
 //! | It sends heartbeats. | this one |
 
 mod copier;
 mod cursors;
 mod cycle;
+mod deletions;
 mod discovery;
 mod divergence;
 mod positions;

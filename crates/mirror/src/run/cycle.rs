@@ -128,7 +128,12 @@ impl<'a> Cycles<'a> {
         }
         if is_due {
             self.began = Some(Instant::now());
-            self.cycle = Some(self.begin().await?);
+            let mut cycle = self.begin().await?;
+            // A sync point covers no copy that is newer than itself. Only one more attempt is made, so that new topics can't starve it.
+            if self.view.has_copy_after(cycle.time) {
+                cycle = self.begin().await?;
+            }
+            self.cycle = Some(cycle);
         }
         let Some(cycle) = &self.cycle else { return Ok(Progress::Idle) };
         if !cycle.is_valid_in(&self.view) {
@@ -168,7 +173,7 @@ impl<'a> Cycles<'a> {
     /// An unclean election may remove records that were not copied yet. The cycle could then wait forever.
     async fn check_watermarks(&self) -> Result {
         let Some(cycle) = &self.cycle else { return Ok(()) };
-        let current = self.list(Bound::HighWatermark).await.unwrap_or_default();
+        let current = self.read_watermarks().await.unwrap_or_default();
         for (partition, end) in current.iter().filter(|_| cycle.is_valid_in(&self.view)) {
             if let Some(earlier) = cycle.watermarks.get(partition).filter(|earlier| *earlier > end) {
                 let detail =
@@ -205,7 +210,7 @@ impl<'a> Cycles<'a> {
         self.view.obstacle.clone().map_or(Ok(()), Err)?;
         let (untrimmed, starts, groups) = read?;
         let accepted_losses = self.session.positions.accepted_losses.get();
-        let watermarks = self.list(Bound::HighWatermark).await?;
+        let watermarks = self.read_watermarks().await?;
         let mut topics = ids_of(&self.view);
         topics.extend(known);
         Ok(Cycle {
@@ -223,6 +228,12 @@ impl<'a> Cycles<'a> {
     async fn list(&self, bound: Bound) -> Result<Offsets> {
         let View { metadata, topics, .. } = &self.view;
         offsets::list(self.session.kafka, metadata, &metadata.partitions(topics.keys())?, bound).await
+    }
+
+    async fn read_watermarks(&self) -> Result<Offsets> {
+        let watermarks = self.list(Bound::HighWatermark).await?;
+        self.discovery.deletions.note_watermarks(&self.view, &watermarks);
+        Ok(watermarks)
     }
 
     async fn finish(&mut self, cycle: Cycle) -> Result<MirrorStatus> {

@@ -9,13 +9,14 @@ use duramen_types::kafka::{MAX_PARTITIONS, TopicConfig};
 use duramen_types::mirror::{
     ChangeKind, MirrorStatus, PendingChange, StatusStep, Step, TopicCopy, TopicStep,
 };
-use duramen_types::{StreamName, counted};
+use duramen_types::{HybridTime, StreamName, counted};
 use futures::future::join_all;
 use futures::{StreamExt as _, stream};
 use kafka_protocol::ResponseError;
 use tokio::time::Instant;
 
 use super::Session;
+use super::deletions::Deletions;
 use super::positions::{Position, TopicFacts, Validation};
 use super::promoted::PromotedTopics;
 use crate::kafka::{Metadata, Partition, SourceTopic, is_same_id, topics};
@@ -26,6 +27,7 @@ use crate::{Acceptance, Error, Result};
 const CONCURRENT_TOPICS: usize = 8;
 /// The number of sync intervals for which a topic must be unknown before it counts as deleted.
 const INTERVALS_UNTIL_DELETED: u32 = 6;
+const RECREATED: &str = "; Kafka now has a new topic of this name";
 
 /// The source and the copy at one refresh.
 #[derive(Debug, Default)]
@@ -37,6 +39,13 @@ pub(super) struct View {
     pub(super) skipped: BTreeMap<String, String>,
     /// Why the source may have records that are not being copied. It prevents a sync point.
     pub(super) obstacle: Option<Error>,
+}
+
+impl View {
+    /// Whether one of the copies was created after that time.
+    pub(super) fn has_copy_after(&self, time: HybridTime) -> bool {
+        self.topics.values().any(|copy| copy.partitions.values().all(|partition| partition.created > time))
+    }
 }
 
 enum Outcome {
@@ -54,6 +63,7 @@ pub(super) struct Discovery<'a> {
     reported: BTreeSet<(StreamName, ChangeKind)>,
     has_defined: Cell<bool>,
     promoted: PromotedTopics,
+    pub(super) deletions: Deletions,
 }
 
 impl<'a> Discovery<'a> {
@@ -65,6 +75,7 @@ impl<'a> Discovery<'a> {
             reported: BTreeSet::new(),
             has_defined: Cell::default(),
             promoted: PromotedTopics::default(),
+            deletions: Deletions::default(),
         }
     }
 
@@ -240,6 +251,17 @@ impl<'a> Discovery<'a> {
 
     /// For a copy whose topic is not in the source's list. That list also omits the topics for which a permission is missing.
     async fn follow_missing(&self, view: &View, name: &StreamName) -> Result<Outcome> {
+        let mirror = &self.session.mirror;
+        // An operator must not accept a replacement that no longer exists.
+        if let Some(recreated) = view.status.pending.get(&(name.clone(), ChangeKind::Recreated)) {
+            let responses = self.ask_all_brokers(view, name).await?;
+            if responses.iter().all(|found| {
+                found.as_ref().is_err_and(|error| error.is(ResponseError::UnknownTopicOrPartition))
+            }) {
+                let change = pending_change(recreated.detail.trim_end_matches(RECREATED));
+                mirror.set_pending(&view.status, name, ChangeKind::Deleted, Some(change)).await?;
+            }
+        }
         if view.status.freeze_of(name).is_some_and(|kind| kind != ChangeKind::Excluded) {
             return Ok(Outcome::Retained);
         }
@@ -254,9 +276,8 @@ impl<'a> Discovery<'a> {
         if since.elapsed() < self.session.config.sync_interval * INTERVALS_UNTIL_DELETED {
             return Err(Error::NotReady(format!("topic {name} has disappeared from Kafka")));
         }
-        let change = pending_change(format!("it was deleted on Kafka; {}", completeness(&view.status)));
-        self.session
-            .mirror
+        let change = pending_change(self.deletions.report(mirror, view, name).await?);
+        mirror
             .set_pending(&view.status, name, ChangeKind::Deleted, Some(change))
             .await
             .map(|()| Outcome::Retained)
@@ -287,9 +308,11 @@ impl<'a> Discovery<'a> {
                 .pending_of(name)
                 .find(|(kind, _)| kind.freezes())
                 .map(|(_, change)| change.detail.clone());
-            let earlier =
-                earlier.unwrap_or_else(|| format!("it was deleted on Kafka; {}", completeness(&view.status)));
-            let change = pending_change(format!("{earlier}; Kafka now has a new topic of this name"));
+            let earlier = match earlier {
+                Some(detail) => detail,
+                None => self.deletions.report(&self.session.mirror, view, name).await?,
+            };
+            let change = pending_change(format!("{earlier}{RECREATED}"));
             self.session.mirror.set_pending(&view.status, name, ChangeKind::Recreated, Some(change)).await?;
         }
         Err(self.frozen(name, ChangeKind::Recreated))
@@ -374,14 +397,6 @@ impl<'a> Discovery<'a> {
 
 fn disagreement(name: &StreamName) -> Error {
     Error::NotReady(format!("the brokers disagree about topic {name}"))
-}
-
-/// Later sync points don't cover a frozen topic.
-fn completeness(status: &MirrorStatus) -> String {
-    match status.sync_point {
-        Some(time) => format!("the copy is complete up to {}", duramen_client::when::format(time)),
-        None => "the copy may be incomplete".to_owned(),
-    }
 }
 
 /// The stored positions of the partitions that have a leader.
