@@ -135,6 +135,7 @@ def test_killed_restore_has_each_record_once(kafka, mirror, topic, group):
     def size():
         return sum(path.stat().st_size for path in kafka.brokers[0].data.glob(f"{topic}-*[0-9]/*.log"))
 
+    wait_for("the removal of the old files", lambda: size() == 0)
     for _ in range(KILLS):
         before, process = size(), mirror.spawn("restore", topic, "--set=max.message.bytes=1000")
         wait_for("some records", lambda before=before, process=process: size() > before or process.poll() is not None)
