@@ -97,12 +97,14 @@ def test_narrow_token_gets_only_its_topics(secure_node, tenant):
 
 @pytest.mark.parametrize("event", ["restore", "recreation"])
 def test_running_members_skip_nothing_when_offsets_are_reused(tmp_path, topic, event):
+    # Java would race with the test to create the topic again.
+    java_settings = {"group.id": "java", "enable.auto.commit": "true", "allow.auto.create.topics": "false"}
     with Node(tmp_path) as node, RawClient(node.kafka) as client:
         client.create(topic)
         node.ctl("restore-point", "create", "empty")
         with (
             GroupConsumer(node.kafka, "librdkafka", topic, NEW) as librdkafka,
-            JavaConsumer(tmp_path, node.kafka, topic, NEW | {"group.id": "java", "enable.auto.commit": "true"}) as java,
+            JavaConsumer(tmp_path, node.kafka, topic, NEW | java_settings) as java,
         ):
             client.produce(topic, batch(["old"] * 3))
             wait_for("the old records", lambda: len(librdkafka.records()) == len(java.records()) == 3)
