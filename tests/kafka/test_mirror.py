@@ -276,6 +276,8 @@ def test_interrupted_restore_continues(kafka, client, mirror, topic, group, is_d
 
 
 def test_promotion_waits_for_the_clients_to_leave(kafka, node, client, mirror, topic, group, copied):
+    # A promotion fails if the mirror misses three heartbeats, and a busy machine can delay them.
+    mirror.configure(sync_interval="2s")
     with mirror:
         mirror.sync()
         with GroupConsumer(kafka.addresses, group, topic) as consumer:

@@ -233,7 +233,7 @@ def test_count_of_a_copy_is_marked_as_an_upper_bound(node, topic, copied):
 def test_share_group_is_reported(tmp_path, node, topic, group):
     settings = {"group.share.enable": "true", "share.coordinator.state.topic.replication.factor": 1}
     with ApacheKafka(tmp_path, settings=settings) as kafka:
-        mirror = Mirror(node, kafka.addresses, topic)
+        mirror = Mirror(node, kafka.addresses, topic, sync_interval="2s")
         kafka.client.create(topic)
         with JavaProgram(tmp_path, "ShareMember", topic, {"bootstrap.servers": kafka.addresses, "group.id": group}):
             wait_for("the group", lambda: group in kafka.client.groups())
